@@ -78,7 +78,7 @@ async fn a_failed_request_leaves_no_writes_and_no_events() {
 }
 
 #[tokio::test]
-async fn p13_tenants_get_their_own_charges_and_events() {
+async fn p13_two_tenants_sending_the_same_request_get_separate_charges_and_events() {
     let mut seen = Vec::new();
     let ann = |it: &World| serving(it).tenant(&Tenant::new("ann").unwrap());
     for service in [serving, serving, ann] {
@@ -101,7 +101,7 @@ async fn careless(
 }
 
 #[tokio::test]
-async fn p18_an_endpoint_without_a_fingerprint_never_runs() {
+async fn p18_an_endpoint_whose_handler_has_no_fingerprint_returns_500_without_running() {
     let world = World::new().await;
     let service = |it: &World| {
         let routes = axum::Router::new().fallback(endpoint(&it.pool, careless));

@@ -45,7 +45,7 @@ async fn failure(test: impl Future) -> String {
 }
 
 #[tokio::test]
-async fn delayed_messages_and_events_come_when_their_time_has_passed() {
+async fn advancing_the_harness_clock_delivers_the_delayed_messages_that_are_due() {
     let world = World::new().await;
     let mut app = (world.harness(|it| it.service(it.inbox.consumer().on("count", count_down)))).await;
     let later = Event::new("count", &3).not_before(SystemTime::now() + DAY);
@@ -61,8 +61,9 @@ async fn delayed_messages_and_events_come_when_their_time_has_passed() {
     assert_eq!(payloads, [b"2", b"1", b"0"]);
 }
 
+/// Each retry comes when it is due, with the inbox and with another broker.
 #[tokio::test]
-async fn the_harness_retries_on_time_with_any_broker_and_fails_on_a_dead_letter() {
+async fn the_harness_fails_the_test_when_retries_end_in_a_dead_letter() {
     let in_memory = |it: &World| it.service(Consumer::new("orders", InMemory::new(), Id::Producer).on("#", book));
     for service in [World::booking, in_memory] {
         let world = World::new().await;
@@ -87,7 +88,7 @@ async fn the_harness_retries_on_time_with_any_broker_and_fails_on_a_dead_letter(
 }
 
 #[tokio::test]
-async fn p19_an_outage_of_hours_creates_no_dead_letter_and_keeps_the_order() {
+async fn p19_messages_are_processed_in_order_after_a_provider_outage_of_several_hours() {
     let world = World::new().await;
     let mut app = world.harness(World::booking).await;
     world.bank.set(Fault::Outage);
@@ -116,7 +117,7 @@ async fn advancing_the_clock_runs_each_scheduled_tick_once() {
 }
 
 #[tokio::test]
-async fn p13_an_unanswered_call_fails_as_too_old_after_the_providers_window() {
+async fn p13_an_unanswered_call_is_not_retried_after_the_providers_idempotency_key_expires() {
     let world = World::new().await;
     let mut app = (world.harness(|it| it.service(it.inbox.consumer().on("due", charge)))).await;
     world.bank.set(Fault::Lost(2 * DAY));
@@ -127,7 +128,7 @@ async fn p13_an_unanswered_call_fails_as_too_old_after_the_providers_window() {
 }
 
 #[tokio::test]
-async fn a_handler_needs_no_setup_in_any_of_several_databases() {
+async fn the_harness_runs_a_handler_on_two_databases_without_further_setup() {
     for world in [World::new().await, World::new().await] {
         let mut app = Harness::for_handlers(&world.pool).await;
         let outcome = charge(app.source(), MessageId("a".into()), State(world.bank.clone())).await;
@@ -137,7 +138,7 @@ async fn a_handler_needs_no_setup_in_any_of_several_databases() {
 }
 
 #[tokio::test]
-async fn a_service_that_cannot_work_fails_the_test_with_the_reason() {
+async fn the_harness_fails_the_test_with_the_reason_when_the_service_is_misconfigured() {
     let world = World::new().await;
     let refused = failure(world.harness(|it| it.booking().schedule("night", "at three"))).await;
     assert!(refused.contains("the schedule `night` cannot run"), "{refused}");

@@ -39,7 +39,7 @@ async fn logging(world: &World) -> (Harness<Db, Bank>, Log) {
 }
 
 #[tokio::test]
-async fn the_hook_sees_each_failure_the_replay_and_a_duplicate() {
+async fn the_around_hook_is_called_for_failed_attempts_replays_and_duplicates() {
     let world = World::new().await;
     let (mut app, log) = logging(&world).await;
     app.allow_letters(1);
@@ -57,8 +57,9 @@ async fn the_hook_sees_each_failure_the_replay_and_a_duplicate() {
     assert_eq!(*log.lock().unwrap(), expected);
 }
 
+/// The hook can also pass context to the handler.
 #[tokio::test]
-async fn the_hook_gives_context_and_sees_panics_and_bad_payloads() {
+async fn the_around_hook_receives_handler_panics_and_payload_decoding_errors() {
     let world = World::new().await;
     let (mut app, log) = logging(&world).await;
     app.allow_letters(2);
@@ -80,7 +81,7 @@ async fn the_hook_gives_context_and_sees_panics_and_bad_payloads() {
 }
 
 #[tokio::test]
-async fn p3_a_hook_cannot_return_another_calls_success_as_its_own() {
+async fn p3_a_delivery_fails_if_the_around_hook_returns_another_calls_result() {
     static KEPT: Mutex<Option<Finished>> = Mutex::new(None);
     let world = World::new().await;
     let swapping = |it: &World| {

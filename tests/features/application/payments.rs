@@ -158,7 +158,7 @@ async fn lose_an_answer(world: &World, api: &Replica) {
 }
 
 #[tokio::test]
-async fn p18_a_client_never_gets_the_response_to_another_clients_business_key() {
+async fn p18_a_client_that_uses_another_clients_business_key_gets_a_409() {
     let (world, _app, api) = start().await;
     for action in ["charge", "close"] {
         let first = api.post(&format!("/ann/1001/{action}"), "k1").await;
@@ -175,8 +175,9 @@ async fn p18_a_client_never_gets_the_response_to_another_clients_business_key() 
     assert_eq!(world.applied().await, ["ann 1001", "bob 1002", "ann 1001", "bob 1002"]);
 }
 
+/// The log explains how to give each client its own business keys.
 #[tokio::test]
-async fn p18_a_client_never_gets_the_open_charge_of_another_and_the_log_says_why() {
+async fn p18_a_request_for_another_clients_unfinished_charge_gets_a_409() {
     let (world, _app, api) = start().await;
     lose_an_answer(&world, &api).await;
     let log = tempfile::NamedTempFile::new().unwrap();
@@ -193,7 +194,7 @@ async fn p18_a_client_never_gets_the_open_charge_of_another_and_the_log_says_why
 }
 
 #[tokio::test]
-async fn p13_a_decline_belongs_to_its_requests_key_and_a_new_key_calls_again() {
+async fn p13_a_declined_payment_is_attempted_again_only_with_a_new_idempotency_key() {
     for action in ["charge", "attempt"] {
         let (world, _app, api) = start().await;
         let path = format!("/ann/1001/{action}");
@@ -215,7 +216,7 @@ async fn p13_a_decline_belongs_to_its_requests_key_and_a_new_key_calls_again() {
 }
 
 #[tokio::test]
-async fn p13_a_decline_is_replayed_without_a_business_key_too() {
+async fn p13_a_repeated_request_gets_the_stored_decline_when_the_handler_has_no_business_key() {
     let (world, mut app, _) = start().await;
     world.bank.set(Fault::BadCard);
     assert_eq!(app.request(payment("ann", "k1", 5)).await.status(), 402);
@@ -227,7 +228,7 @@ async fn p13_a_decline_is_replayed_without_a_business_key_too() {
 }
 
 #[tokio::test]
-async fn a_reply_that_refuses_leaves_the_business_key_free() {
+async fn a_4xx_response_leaves_the_business_key_available_to_later_requests() {
     let (world, _app, api) = start().await;
     world.bank.set(Fault::Declined);
     assert_eq!(api.status("/ann/1001/close", "k1").await, 403);
@@ -238,7 +239,7 @@ async fn a_reply_that_refuses_leaves_the_business_key_free() {
 }
 
 #[tokio::test]
-async fn p13_a_reply_that_refuses_after_a_successful_charge_keeps_the_business_key() {
+async fn p13_a_4xx_response_after_a_successful_charge_does_not_allow_a_second_charge() {
     let (world, _app, api) = start().await;
     for key in ["k1", "k2", "k3"] {
         assert_eq!(api.status("/ann/cancelled/attempt", key).await, 410);
@@ -248,7 +249,7 @@ async fn p13_a_reply_that_refuses_after_a_successful_charge_keeps_the_business_k
 }
 
 #[tokio::test]
-async fn p13_a_decline_is_not_replayed_once_an_earlier_release_has_charged_under_its_key() {
+async fn p13_a_charge_made_by_an_earlier_release_overrides_the_stored_decline_for_its_key() {
     let (world, _app, api) = start().await;
     world.bank.set(Fault::BadCard);
     assert_eq!(api.status("/ann/1001/charge", "k1").await, 402);
@@ -263,7 +264,7 @@ async fn p13_a_decline_is_not_replayed_once_an_earlier_release_has_charged_under
 }
 
 #[tokio::test]
-async fn a_refusal_that_a_crash_has_left_on_its_business_key_is_cleared_by_the_next_request() {
+async fn a_declined_payment_can_be_retried_after_a_crash_left_its_business_key_taken() {
     let (world, _app, api) = start().await;
     world.bank.set(Fault::BadCard);
     assert_eq!(api.status("/ann/1001/attempt", "k1").await, 402);
@@ -281,7 +282,7 @@ async fn a_refusal_that_a_crash_has_left_on_its_business_key_is_cleared_by_the_n
 }
 
 #[tokio::test]
-async fn p13_a_declined_calls_result_is_applied_once_when_two_replicas_race() {
+async fn p13_two_racing_replicas_run_the_handler_once_for_each_declined_call() {
     let (world, _app, api) = start().await;
     let other = Replica::new(&world).await;
     world.bank.set(Fault::BadCard);
@@ -317,7 +318,7 @@ async fn p13_duplicates_of_a_declined_request_on_two_replicas_call_the_provider_
 }
 
 #[tokio::test]
-async fn p13_one_key_for_two_invoices_is_refused_before_the_second_call() {
+async fn p13_reusing_an_idempotency_key_for_another_invoice_gets_a_422_without_a_second_charge() {
     let (world, _app, api) = start().await;
     let other = Replica::new(&world).await;
     world.bank.set(Fault::Hang);
@@ -333,7 +334,7 @@ async fn p13_one_key_for_two_invoices_is_refused_before_the_second_call() {
 }
 
 #[tokio::test]
-async fn p13_a_key_stays_with_its_invoice_only_while_a_call_may_have_acted() {
+async fn p13_an_idempotency_key_is_reusable_for_another_invoice_only_if_nothing_was_charged() {
     let (world, _app, api) = start().await;
     lose_an_answer(&world, &api).await;
     assert_eq!(api.status("/ann/1002/charge", "k1").await, 422);
@@ -347,7 +348,7 @@ async fn p13_a_key_stays_with_its_invoice_only_while_a_call_may_have_acted() {
 }
 
 #[tokio::test]
-async fn p10_slow_requests_leave_room_in_the_pool() {
+async fn p10_slow_requests_do_not_use_up_the_connection_pool() {
     // Copies share one connection, and different requests leave a quarter of the pool.
     for (are_copies, most_connections) in [(true, 1), (false, 3)] {
         let (world, _app, api) = start().await;
@@ -371,7 +372,7 @@ async fn p10_slow_requests_leave_room_in_the_pool() {
 }
 
 #[tokio::test]
-async fn p13_requests_that_wait_for_their_provider_hold_up_no_others() {
+async fn p13_requests_waiting_for_a_slow_provider_do_not_block_other_requests() {
     let (world, _app, api) = start().await;
     world.bank.set(Fault::Hang);
     let begin = |number| api.begin(&format!("/ann/{number}/charge"), &format!("k{number}"));
@@ -397,7 +398,7 @@ async fn reports(world: &World) -> [bool; 2] {
 }
 
 #[tokio::test]
-async fn p16_an_unanswered_call_needs_attention_if_its_client_does_not_retry() {
+async fn p16_an_unanswered_provider_call_is_reported_if_the_client_does_not_retry() {
     let (world, mut app, api) = start().await;
     lose_an_answer(&world, &api).await;
     assert_eq!(reports(&world).await, [false; 2]);
@@ -407,8 +408,9 @@ async fn p16_an_unanswered_call_needs_attention_if_its_client_does_not_retry() {
     assert_eq!(reports(&world).await, [false; 2]);
 }
 
+/// Both the client and the operator are told what happens next.
 #[tokio::test]
-async fn p13_a_client_that_returns_too_late_and_the_operator_are_told_what_happens_next() {
+async fn p13_a_retry_after_the_providers_key_expired_fails_until_an_operator_resolves_the_call() {
     let (world, mut app, api) = start().await;
     lose_an_answer(&world, &api).await;
     app.advance(25 * HOUR).await;
@@ -427,7 +429,7 @@ async fn p13_a_client_that_returns_too_late_and_the_operator_are_told_what_happe
 }
 
 #[tokio::test]
-async fn an_operator_can_settle_a_requests_unanswered_call_as_not_done() {
+async fn an_operator_can_mark_a_requests_unanswered_provider_call_as_not_done() {
     let (world, _app, api) = start().await;
     lose_an_answer(&world, &api).await;
     let actions = Actions::new(&world.pool, "a test");
@@ -452,7 +454,7 @@ async fn reported(tx: &mut Tx<'_, Db>, event: &str, invoice: &str) -> anyhow::Re
 }
 
 #[tokio::test]
-async fn p13_a_charge_that_a_webhook_has_recorded_is_replayed_to_its_client_alone() {
+async fn p13_a_charge_confirmed_by_webhook_is_returned_only_to_the_client_that_requested_it() {
     let (world, _app, api) = start().await;
     lose_an_answer(&world, &api).await;
     assert!(reported(&world.pool, "evt-1", "1001").await.unwrap().is_processed());

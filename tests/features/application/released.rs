@@ -26,7 +26,7 @@ async fn with_released_rows() -> (World, Harness<Db, Bank>, Replica) {
 }
 
 #[tokio::test]
-async fn p17_the_responses_that_a_release_stored_replay_and_deduplicate() {
+async fn p17_responses_stored_by_an_earlier_release_are_returned_for_repeated_requests() {
     let (world, _app, api) = with_released_rows().await;
     let cases = [
         (
@@ -55,7 +55,7 @@ async fn p17_the_responses_that_a_release_stored_replay_and_deduplicate() {
 }
 
 #[tokio::test]
-async fn p17_a_call_that_a_release_left_unanswered_is_repeated_with_its_key() {
+async fn p17_an_earlier_releases_unanswered_call_is_retried_with_the_same_idempotency_key() {
     let (world, _app, api) = with_released_rows().await;
     // The provider's window must not have passed, however old the data is.
     let rejuvenate = sqlx::raw_sql("UPDATE idem_effects SET seen_at = seen_at * 2");

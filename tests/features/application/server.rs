@@ -21,7 +21,7 @@ async fn add_message(world: &World, id: &str) {
 }
 
 #[tokio::test]
-async fn p16_requests_drain_while_deliveries_go_on() {
+async fn p16_messages_are_still_processed_while_shutdown_waits_for_open_http_requests() {
     let (world, entered) = (World::new().await, CancellationToken::new());
     let shared = (world.clone(), entered.clone());
     let awaits_a_delivery = get(async move || {
@@ -46,8 +46,9 @@ async fn p16_requests_drain_while_deliveries_go_on() {
     running.end().await;
 }
 
+/// The event that the handler publishes is sent before the service stops.
 #[tokio::test]
-async fn p13_a_stop_waits_for_the_charge_of_a_client_that_has_gone_and_sends_its_event() {
+async fn p13_shutdown_waits_for_a_running_charge_even_if_its_client_has_disconnected() {
     let (world, outside) = (World::new().await, InMemory::new());
     let service = world.booking().publish_to(outside.clone()).grace(HOUR);
     let running = Running::start(&world, service, Some(world.api())).await.started().await;
@@ -67,7 +68,7 @@ async fn p13_a_stop_waits_for_the_charge_of_a_client_that_has_gone_and_sends_its
 }
 
 #[tokio::test]
-async fn p13_a_stopping_service_begins_no_call_that_it_would_cut_off() {
+async fn p13_shutdown_refuses_a_request_whose_provider_call_could_outlast_the_grace_period() {
     let (world, entered, gate) = (World::new().await, CancellationToken::new(), CancellationToken::new());
     let tokens = (entered.clone(), gate.clone());
     let hold = axum::middleware::map_request(move |request: axum::extract::Request| {
@@ -87,7 +88,7 @@ async fn p13_a_stopping_service_begins_no_call_that_it_would_cut_off() {
 }
 
 #[tokio::test]
-async fn p16_a_request_that_hangs_is_cancelled_at_the_end_of_the_grace() {
+async fn p16_a_hanging_request_gets_a_503_when_the_shutdown_grace_period_ends() {
     let (world, entered) = (World::new().await, CancellationToken::new());
     let signal = entered.clone();
     let hangs = get(async move || {
@@ -103,8 +104,9 @@ async fn p16_a_request_that_hangs_is_cancelled_at_the_end_of_the_grace() {
     assert_eq!(answer(request).await.0, 503);
 }
 
+/// `/livez` answers meanwhile. A second service cannot start on the same address.
 #[tokio::test]
-async fn p18_only_reads_are_served_before_the_start() {
+async fn p18_post_requests_get_a_503_until_startup_has_finished() {
     let world = World::new().await;
     let mut connections = Vec::new();
     for _ in 0..world.pool.options().get_max_connections() {
@@ -126,7 +128,7 @@ async fn p18_only_reads_are_served_before_the_start() {
 }
 
 #[tokio::test]
-async fn p16_an_outage_leaves_a_service_with_requests_ready() {
+async fn p16_a_service_with_http_routes_stays_ready_during_a_provider_outage() {
     let plain = admin::Options::new();
     let cases = [
         (false, plain, 503, true),
@@ -157,7 +159,7 @@ async fn p16_an_outage_leaves_a_service_with_requests_ready() {
 }
 
 #[tokio::test]
-async fn the_applications_own_routes_take_the_place_of_the_admin_routes() {
+async fn an_application_route_overrides_the_admin_route_with_the_same_path() {
     let world = World::new().await;
     let own = axum::Router::new().route("/metrics", get(async || "our own"));
     let own = own.route("/livez", get(async || "our own"));
@@ -172,7 +174,7 @@ async fn the_applications_own_routes_take_the_place_of_the_admin_routes() {
 }
 
 #[tokio::test]
-async fn p12_the_service_prunes_an_endpoints_claims() {
+async fn p12_a_running_service_prunes_an_endpoints_expired_idempotency_keys() {
     let world = World::new().await;
     let mut app = world.harness(serving).await;
     for key in ["old", "new"] {

@@ -42,8 +42,9 @@ async fn ping(stream: &mut TcpStream) {
     }
 }
 
+/// Idle connections that have been used, and requests with a slow handler, stay open.
 #[tokio::test]
-async fn p16_a_request_that_stops_halfway_is_closed_and_others_are_not() {
+async fn p16_the_server_closes_connections_whose_request_never_arrives_in_full() {
     let world = World::new().await;
     let running = start(&world).await;
     let mut idle = send(running.address, "").await;
@@ -74,7 +75,7 @@ async fn p16_a_request_that_stops_halfway_is_closed_and_others_are_not() {
 }
 
 #[tokio::test]
-async fn p16_a_request_that_stops_halfway_does_not_hold_up_the_stop() {
+async fn p16_a_partly_received_request_does_not_delay_shutdown() {
     let world = World::new().await;
     let running = start(&world).await;
     let _head = send(running.address, HALF_A_HEAD).await;
@@ -86,7 +87,7 @@ async fn p16_a_request_that_stops_halfway_does_not_hold_up_the_stop() {
 }
 
 #[tokio::test]
-async fn p13_the_start_warns_of_an_endpoint_whose_call_may_outlast_the_grace() {
+async fn p13_startup_warns_if_an_endpoints_provider_timeout_exceeds_the_shutdown_grace_period() {
     // The bank's timeout is 20 seconds.
     for (grace, warns) in [(10, true), (30, false)] {
         let world = World::new().await;
@@ -100,7 +101,7 @@ async fn p13_the_start_warns_of_an_endpoint_whose_call_may_outlast_the_grace() {
 }
 
 #[tokio::test]
-async fn p16_health_reports_an_open_charge_whose_client_does_not_retry() {
+async fn p16_the_health_check_reports_an_unanswered_charge_that_the_client_never_retried() {
     let world = World::new().await;
     let running = start(&world).await;
     world.bank.set(Fault::Lost(Duration::ZERO));

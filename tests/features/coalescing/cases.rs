@@ -1,7 +1,8 @@
 // The tests that every database has to pass.
 
+/// Their events get the same ids as in separate transactions.
 #[tokio::test]
-async fn p1_waiting_calls_share_a_transaction_and_keep_their_own_events() {
+async fn p1_queued_messages_are_committed_in_one_shared_transaction() {
     let world = World::new(1).await;
     let limits = async || -> String { sqlx::query_scalar(LIMITS).fetch_one(&world.pool).await.unwrap() };
     let (before, results) = (limits().await, world.together(&[Act::Pay; 3]).await);
@@ -22,7 +23,7 @@ async fn p1_waiting_calls_share_a_transaction_and_keep_their_own_events() {
 }
 
 #[tokio::test]
-async fn p2_a_repeated_message_in_a_group_is_a_duplicate_only_if_the_first_copy_commits() {
+async fn p2_a_repeated_message_in_a_shared_transaction_is_skipped_only_if_the_original_commits() {
     let world = World::new(1).await;
     assert!(is_processed(&world.deliver("old", Act::Pay).await));
     let calls = [("old", Act::Panic), ("new", Act::Pay), ("new", Act::Panic)];
@@ -46,7 +47,7 @@ async fn p2_a_repeated_message_in_a_group_is_a_duplicate_only_if_the_first_copy_
 }
 
 #[tokio::test]
-async fn p1_each_message_of_a_group_is_processed_once_whatever_the_other_bodies_do() {
+async fn p1_each_message_in_a_shared_transaction_applies_once_even_if_another_handler_misbehaves() {
     let world = World::new(1).await;
     let misdeeds = MISDEEDS.iter().chain(OWN_MISDEEDS).map(|sql| Act::Sql(sql));
     for act in misdeeds.chain([Act::PanicOnce]) {
@@ -62,7 +63,7 @@ async fn p1_each_message_of_a_group_is_processed_once_whatever_the_other_bodies_
 }
 
 #[tokio::test]
-async fn p6_a_group_member_that_fails_or_panics_does_not_fail_the_others() {
+async fn p6_a_failure_or_panic_in_a_shared_transaction_does_not_fail_the_other_messages() {
     let world = World::new(1).await;
     for (act, error) in [(Act::Fail, "refused"), (Act::Panic, "panicked")] {
         world.clear().await;
@@ -83,7 +84,7 @@ async fn p6_a_group_member_that_fails_or_panics_does_not_fail_the_others() {
 }
 
 #[tokio::test]
-async fn p5_dropping_a_group_member_does_not_fail_the_others() {
+async fn p5_cancelling_one_call_in_a_shared_transaction_does_not_fail_the_other_calls() {
     let (world, has_dropped) = (World::new(1).await, std::cell::Cell::new(false));
     let calls = [("0", Act::Pay), ("1", Act::HangOnce), ("2", Act::Pay), ("3", Act::Pay)].map(async |(id, act)| {
         // One is dropped before its turn, and then one in its body.
@@ -102,7 +103,7 @@ async fn p5_dropping_a_group_member_does_not_fail_the_others() {
 }
 
 #[tokio::test]
-async fn p16_a_slow_group_member_is_interrupted_and_runs_again_alone() {
+async fn p16_a_slow_handler_in_a_shared_transaction_is_interrupted_and_rerun_separately() {
     let world = World::new(1).await;
     set_turn_limit(&world.pool, Duration::from_secs(1));
     let calls = [("0", Act::HangOnce), ("1", Act::Pay)].map(|(id, act)| world.deliver(id, act));
@@ -114,7 +115,7 @@ async fn p16_a_slow_group_member_is_interrupted_and_runs_again_alone() {
 }
 
 #[tokio::test]
-async fn p16_a_member_that_is_no_longer_polled_holds_up_no_other() {
+async fn p16_a_queued_call_that_is_no_longer_polled_does_not_block_the_shared_transaction() {
     let world = World::new(1).await;
     set_turn_limit(&world.pool, Duration::from_millis(500));
     let held = world.pool.acquire().await.unwrap();
@@ -129,7 +130,7 @@ async fn p16_a_member_that_is_no_longer_polled_holds_up_no_other() {
 
 /// SQLite has no server to end the session. There a body that is no longer polled keeps the lock, as it would alone.
 #[tokio::test]
-async fn p16_the_server_ends_a_shared_transaction_whose_current_body_is_no_longer_polled() {
+async fn p16_the_server_ends_a_shared_transaction_whose_running_handler_is_no_longer_polled() {
     if WIRE.is_none() {
         return;
     }
@@ -160,8 +161,9 @@ async fn poll_until(holds: impl Fn() -> bool) {
     }
 }
 
+/// Also checks that each call adds at most one round trip to the transaction.
 #[tokio::test]
-async fn p4_a_lost_commit_answer_is_commit_unknown_for_all_members_and_each_adds_at_most_one_round_trip() {
+async fn p4_a_lost_commit_response_gives_commit_unknown_to_every_call_in_the_shared_transaction() {
     let Some(wire) = WIRE else { return };
     #[idempotent(key = "id", consumer = "billing", coalesce = "lane")]
     async fn plain(#[tx] tx: &mut Conn, id: usize, lane: u8) -> Result<(), idem::Error> {
@@ -218,7 +220,7 @@ async fn p4_a_lost_commit_answer_is_commit_unknown_for_all_members_and_each_adds
 }
 
 #[tokio::test]
-async fn a_transaction_a_stored_value_and_a_fingerprint_work_in_a_group() {
+async fn stored_results_and_fingerprints_work_in_a_shared_transaction() {
     #[idempotent(
         key = "id",
         consumer = "billing",
@@ -245,8 +247,9 @@ async fn a_transaction_a_stored_value_and_a_fingerprint_work_in_a_group() {
     assert_eq!(world.effects().await, ["a", "b", "c"]);
 }
 
+/// A redelivered message shares a transaction too, unless it has failed before.
 #[tokio::test]
-async fn p15_a_failure_in_a_group_costs_no_attempt_and_a_redelivery_joins_a_group_unless_it_failed_before() {
+async fn p15_a_failed_shared_transaction_does_not_count_as_an_attempt_for_its_messages() {
     #[idempotent(key = "id", consumer = "billing", coalesce = "world.lane", attempts = 1)]
     async fn once(#[tx] tx: &mut Conn, world: &World, id: &str, act: Act) -> anyhow::Result<i64> {
         world.body(tx, id, act).await
@@ -297,7 +300,7 @@ async fn tenants_never_share_a_transaction() {
 
 /// SQLite would make the inner call wait for the outer one's lock, with or without `coalesce`.
 #[tokio::test]
-async fn p16_a_nested_call_does_not_wait_for_its_caller() {
+async fn p16_a_handler_can_call_another_coalescing_handler_without_deadlocking() {
     #[idempotent(key = "id", consumer = "billing", coalesce = "account")]
     #[allow(deprecated, reason = "with `allow_pool`, the handler would join no group")]
     async fn outer(#[tx] tx: &mut Conn, world: &World, id: &str, account: u8) -> anyhow::Result<bool> {
@@ -317,7 +320,7 @@ async fn p16_a_nested_call_does_not_wait_for_its_caller() {
 
 /// Random acts and repeated ids on several connections. Each lane's messages have to take effect in their order.
 #[tokio::test]
-async fn p1_random_calls_take_effect_once_and_in_order_within_each_lane() {
+async fn p1_random_calls_take_effect_once_and_in_order_for_each_coalesce_key() {
     #[idempotent(key = "id", consumer = "billing", coalesce = "lane")]
     async fn in_lane(#[tx] tx: &mut Conn, world: &World, id: &str, lane: u8, act: Act) -> anyhow::Result<i64> {
         world.body(tx, id, act).await
@@ -356,7 +359,7 @@ async fn p1_random_calls_take_effect_once_and_in_order_within_each_lane() {
 
 /// A worker's connection is pipelined, so its groups begin and end differently from a pool's.
 #[tokio::test]
-async fn p1_groups_commit_and_fall_back_to_single_calls_on_a_connection_of_workers() {
+async fn p1_shared_transactions_work_on_the_pipelined_connections_of_workers() {
     // With one lane, no second transaction takes the pool's other connection, or conflicts with the group.
     #[idempotent(key = "id", consumer = "billing", coalesce = "lane")]
     async fn in_lane(tx: &mut Tx<'_, Db>, world: &World, id: &str, lane: u8, act: Act) -> anyhow::Result<i64> {
@@ -386,7 +389,7 @@ async fn p1_groups_commit_and_fall_back_to_single_calls_on_a_connection_of_worke
 }
 
 #[tokio::test]
-async fn p18_the_claims_of_an_abandoned_group_are_not_reported_as_in_flight() {
+async fn p18_calls_rerun_after_a_timed_out_shared_transaction_do_not_fail_as_in_flight() {
     #[idempotent(key = "id", consumer = "billing", coalesce = "id % 3", in_flight = "fail")]
     async fn impatient(#[tx] tx: &mut Conn, world: &World, id: usize) -> anyhow::Result<i64> {
         let act = if id == 0 { Act::Sql(SLOW_QUERY) } else { Act::Pay };
@@ -405,7 +408,7 @@ async fn p18_the_claims_of_an_abandoned_group_are_not_reported_as_in_flight() {
 }
 
 #[tokio::test]
-async fn p18_calls_of_one_lane_keep_their_order_when_the_password_is_rotated() {
+async fn p18_calls_with_one_coalesce_key_stay_in_order_when_the_password_is_rotated() {
     #[idempotent(key = "id", consumer = "billing", coalesce = "id / 1000")]
     async fn append(#[tx] tx: &mut Conn, id: usize, order: &Mutex<Vec<usize>>) -> anyhow::Result<()> {
         {

@@ -159,7 +159,7 @@ async fn play_bookings(world: &mut World, seed: usize, coalesces: bool) -> (Vec<
 }
 
 #[tokio::test]
-async fn p18_seeded_programs_have_the_same_results_with_and_without_coalesce() {
+async fn p18_random_workloads_have_the_same_results_with_and_without_coalesce() {
     use idem_tests::consuming::setting;
 
     let recorder = recorder();

@@ -63,7 +63,7 @@ fn backlog(messages: usize) -> InMemory {
 }
 
 #[tokio::test]
-async fn p18_concurrent_effects_do_not_exceed_the_pool_size() {
+async fn p18_concurrent_external_calls_do_not_exceed_the_pool_size() {
     idem::effects::set_namespace("coalescing");
     for shape in ["alone", "after a group", "beside a group"] {
         let (_fixture, pool) = database().await;
@@ -118,7 +118,7 @@ async fn p18_time_in_the_queue_does_not_count_towards_a_calls_timeout() {
 }
 
 #[tokio::test]
-async fn p18_a_stopping_consumer_does_not_process_its_queued_calls() {
+async fn p18_a_stopping_consumer_does_not_work_through_its_queued_calls() {
     let work = Arc::new(Work::default());
     // More than the queue can take, so the calls that have finished compete with new ones.
     let consumer = Consumer::new("hot", backlog(600), Id::Producer).grace(Duration::from_mins(2));

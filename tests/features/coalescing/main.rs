@@ -41,7 +41,7 @@ mod postgres {
     include!("results_postgres.rs");
 
     #[tokio::test]
-    async fn p1_a_body_that_manages_to_commit_the_group_loses_no_message_of_the_others() {
+    async fn p1_a_manual_commit_in_a_shared_transaction_loses_none_of_the_other_messages() {
         let world = World::new(1).await;
         for act in [Act::Sql, Act::SqlThenPanic].map(|act| act("CLOSE ALL; COMMIT")) {
             world.clear().await;
@@ -57,7 +57,7 @@ mod postgres {
     }
 
     #[tokio::test]
-    async fn a_setting_that_a_body_has_committed_alone_does_not_reach_the_next_delivery() {
+    async fn a_session_setting_committed_by_a_handler_does_not_affect_the_next_delivery() {
         let world = World::new(1).await;
         let commits = [
             "SET search_path = pg_catalog; COMMIT",
@@ -88,7 +88,7 @@ mod postgres {
     }
 
     #[tokio::test]
-    async fn slow_calls_of_one_lane_stop_waiting_for_each_other() {
+    async fn slow_calls_with_the_same_coalesce_key_fall_back_to_running_concurrently() {
         use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
         #[idempotent(key = "id", consumer = "billing", coalesce = "world.lane")]
@@ -110,7 +110,7 @@ mod postgres {
     }
 
     #[tokio::test]
-    async fn the_oldest_call_goes_first_also_if_it_has_waited_for_its_lane() {
+    async fn queued_calls_run_oldest_first_even_if_they_share_a_coalesce_key() {
         #[idempotent(key = "id", consumer = "billing", coalesce = "&id[..1]")]
         async fn append(#[tx] tx: &mut Conn, id: &str, order: &Mutex<Vec<String>>) -> anyhow::Result<()> {
             order.lock().unwrap().push(id.to_owned());
@@ -128,7 +128,7 @@ mod postgres {
     }
 
     #[tokio::test]
-    async fn the_metrics_count_a_delivery_once_and_show_its_group() {
+    async fn metrics_count_each_delivery_once_when_a_shared_transaction_is_rolled_back() {
         let recorder = recorder();
         let world = World::new(1).await;
         let _recording = metrics::set_default_local_recorder(&recorder);
@@ -146,7 +146,7 @@ mod postgres {
     }
 
     #[tokio::test]
-    async fn p1_a_swallowed_lock_timeout_is_not_committed() {
+    async fn p1_a_handler_that_ignores_a_lock_timeout_is_rerun_instead_of_committed() {
         let world = World::new(1).await;
         set_turn_limit(&world.pool, Duration::from_secs(2));
         let mut holder = world.observer.begin().await.unwrap();
@@ -199,7 +199,7 @@ mod mysql {
     }
 
     #[tokio::test]
-    async fn p1_a_member_does_not_get_the_error_of_an_abandoned_statement() {
+    async fn p1_an_error_from_one_handlers_abandoned_statement_does_not_reach_the_next_handler() {
         let world = World::new(1).await;
         let mut acts = led_by(Act::Abandon("DO SLEEP(0.1); SELECT nonsense"), Act::Careless);
         acts.rotate_right(4);
@@ -209,7 +209,7 @@ mod mysql {
     }
 
     #[tokio::test]
-    async fn p1_nothing_is_committed_after_a_swallowed_deadlock() {
+    async fn p1_a_shared_transaction_is_rerun_if_a_handler_ignores_a_deadlock_error() {
         let world = World::new(1).await;
         let mut holder = world.observer.acquire().await.unwrap();
         // The server's victim is the transaction that has written less.
@@ -237,7 +237,7 @@ mod mysql {
     }
 
     #[tokio::test]
-    async fn bodies_that_change_the_session_still_get_large_groups() {
+    async fn handlers_that_switch_the_sessions_database_can_still_share_a_large_transaction() {
         let world = World::new(1).await;
         let is_one_group = async || {
             world.delete_all().await;

@@ -304,7 +304,7 @@ impl Play<'_> {
 }
 
 #[tokio::test]
-async fn p1_random_groups_neither_lose_nor_repeat_a_message() {
+async fn p1_random_shared_transactions_neither_lose_nor_repeat_a_message() {
     use idem_tests::consuming::setting;
 
     let recorder = recorder();

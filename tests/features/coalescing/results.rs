@@ -85,7 +85,7 @@ async fn assert_same(schema: &str, scripts: &[&str]) -> (World, String) {
 }
 
 #[tokio::test]
-async fn p18_a_deferred_foreign_key_is_not_satisfied_by_a_later_members_row() {
+async fn p18_a_deferred_foreign_key_violation_is_not_hidden_by_a_later_messages_insert() {
     let scripts = ["INSERT INTO children VALUES (1)", "INSERT INTO parents VALUES (1)"];
     let (world, page) = assert_same(&FAMILY.replace("DEFERRED", DEFERRED), &scripts).await;
     if DEFERRED.contains("DEFERRED") {
@@ -94,7 +94,7 @@ async fn p18_a_deferred_foreign_key_is_not_satisfied_by_a_later_members_row() {
 }
 
 #[tokio::test]
-async fn p18_calls_fail_together_on_an_exhausted_pool() {
+async fn p18_queued_calls_time_out_together_when_the_pool_is_exhausted() {
     let mut world = World::new(1).await;
     world.reconnect(world.fixture.options(1).acquire_timeout(Duration::from_secs(2)));
     let _held = world.pool.acquire().await.unwrap();
@@ -113,7 +113,7 @@ async fn p18_calls_fail_together_on_an_exhausted_pool() {
 }
 
 #[tokio::test]
-async fn p18_a_body_that_reads_through_a_pool_sees_the_calls_before_it() {
+async fn p18_a_handler_that_reads_through_the_pool_sees_the_writes_of_earlier_calls() {
     #[idempotent(key = "id", consumer = "readers", coalesce = "lane", allow_pool)]
     async fn reads(#[tx] tx: &mut Conn, pool: &Pool<Db>, id: u8, lane: u8) -> anyhow::Result<()> {
         let earlier: i64 = sqlx::query_scalar("SELECT count(*) FROM effects")

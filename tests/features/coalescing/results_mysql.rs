@@ -11,8 +11,9 @@ impl World {
     }
 }
 
+/// With a shared snapshot, the last seat would be sold twice.
 #[tokio::test]
-async fn p18_groups_are_refused_under_repeatable_read_so_the_last_seat_is_sold_once() {
+async fn p18_transactions_are_not_shared_under_repeatable_read() {
     let mut world = World::with(ACCOUNTS).await;
     world.reconnect(options(&world.fixture, 1, LEVELS[1]));
     let book = |show: u8, comment: &str| {
@@ -35,7 +36,7 @@ async fn p18_groups_are_refused_under_repeatable_read_so_the_last_seat_is_sold_o
 }
 
 #[tokio::test]
-async fn p18_a_transfer_that_locks_in_order_does_not_deadlock_with_a_group() {
+async fn p18_a_shared_transaction_does_not_deadlock_with_a_transfer_that_locks_rows_in_order() {
     let world = World::with(ACCOUNTS).await;
     let mut transfer = world.observer.begin().await.unwrap();
     run(&mut transfer, "UPDATE accounts SET n = n - 5 WHERE id = 1")
@@ -62,7 +63,7 @@ async fn p18_a_transfer_that_locks_in_order_does_not_deadlock_with_a_group() {
 }
 
 #[tokio::test]
-async fn p18_a_body_that_ignores_errors_still_gets_its_lock() {
+async fn p18_a_handler_that_ignores_errors_still_waits_for_its_row_lock() {
     #[idempotent(key = "id", consumer = "scripts", coalesce = "lane")]
     async fn careless(#[tx] tx: &mut Conn, id: u8, lane: u8, sql: &str) -> anyhow::Result<bool> {
         Ok(run(tx, sql).await.is_ok())
@@ -90,13 +91,13 @@ async fn p18_a_body_that_ignores_errors_still_gets_its_lock() {
 }
 
 #[tokio::test]
-async fn p18_a_rolled_back_group_leaves_no_state_in_its_session() {
+async fn p18_a_rolled_back_shared_transaction_leaves_no_session_variables_behind() {
     let count = "SET @runs = COALESCE(@runs, 0) + 1; INSERT INTO effects VALUES (@runs)";
     assert_same("DO 0", &[count, "SELECT nonsense"]).await;
 }
 
 #[tokio::test]
-async fn p18_a_table_without_transactions_is_written_once() {
+async fn p18_a_myisam_table_is_written_once_even_if_another_queued_message_fails() {
     // With GTIDs, MySQL itself refuses such a write in a transaction.
     let scripts = [
         "/*M!100000 INSERT INTO effects VALUES ('a') *//*!50720 DO 0 */",
@@ -121,7 +122,7 @@ async fn p18_a_history_table_gets_the_same_versions_with_and_without_coalesce() 
 
 /// With a lock timeout of zero, MariaDB 10.11 answers SKIP LOCKED by rolling back the transaction, but keeps its savepoints.
 #[tokio::test]
-async fn p18_a_body_that_uses_skip_locked_does_not_lose_the_other_members_work() {
+async fn p18_skip_locked_in_one_handler_does_not_lose_the_shared_transactions_other_writes() {
     let world = World::with(ACCOUNTS).await;
     let mut holder = world.observer.begin().await.unwrap();
     run(&mut holder, "UPDATE accounts SET n = 1 WHERE id = 1")
@@ -137,7 +138,7 @@ async fn p18_a_body_that_uses_skip_locked_does_not_lose_the_other_members_work()
 }
 
 #[tokio::test]
-async fn p18_no_group_forms_in_a_database_that_a_hook_has_selected() {
+async fn p18_transactions_are_not_shared_if_a_pool_hook_switches_the_database() {
     let tenant = World::new(1).await;
     let mut world = World::new(1).await;
     let session = format!("{}; USE {}", LEVELS[0], tenant.fixture.name());

@@ -1,7 +1,7 @@
 // What could change a result in a group on PostgreSQL.
 
 #[tokio::test]
-async fn p18_a_deferred_trigger_sees_its_own_tenant() {
+async fn p18_a_deferred_trigger_sees_the_tenant_setting_of_the_message_that_fired_it() {
     let schema = "CREATE TABLE entries (tenant text DEFAULT current_setting('app.tenant'), cents int); \
         ALTER TABLE entries ENABLE ROW LEVEL SECURITY; \
         CREATE POLICY own ON entries USING (tenant = current_setting('app.tenant')); \
@@ -24,7 +24,7 @@ async fn p18_a_deferred_trigger_sees_its_own_tenant() {
 }
 
 #[tokio::test]
-async fn p18_a_deferred_unique_violation_is_not_hidden_by_a_later_member() {
+async fn p18_a_deferred_unique_violation_is_not_hidden_by_a_later_messages_delete() {
     let scripts = [
         "SET CONSTRAINTS ALL DEFERRED; INSERT INTO seats VALUES (1), (1)",
         "DELETE FROM seats",
@@ -34,7 +34,7 @@ async fn p18_a_deferred_unique_violation_is_not_hidden_by_a_later_member() {
 }
 
 #[tokio::test]
-async fn p18_set_local_in_one_body_does_not_apply_to_the_next_member() {
+async fn p18_set_local_in_one_handler_does_not_affect_the_next_in_a_shared_transaction() {
     let schema = "ALTER TABLE effects ALTER id SET DEFAULT concat(current_setting('app.actor', true)); \
         CREATE FUNCTION region() RETURNS text LANGUAGE sql AS $$ SELECT concat(current_setting('app.region', true)) $$";
     for scripts in [
@@ -57,7 +57,7 @@ async fn p18_set_local_in_one_body_does_not_apply_to_the_next_member() {
 }
 
 #[tokio::test]
-async fn p18_a_custom_setting_that_only_the_body_names_does_not_apply_to_the_next_member() {
+async fn p18_a_custom_setting_made_with_set_config_does_not_leak_to_the_next_message() {
     #[idempotent(key = "id", consumer = "scripts", coalesce)]
     async fn swap(#[tx] tx: &mut Conn, id: &str) -> anyhow::Result<String> {
         let swap = "SELECT concat(current_setting('app.note', true), set_config('app.note', $1, true))";
@@ -71,7 +71,7 @@ async fn p18_a_custom_setting_that_only_the_body_names_does_not_apply_to_the_nex
 }
 
 #[tokio::test]
-async fn p18_a_member_does_not_get_the_tenant_that_a_hook_has_set_for_another() {
+async fn p18_a_tenant_set_by_a_pool_hook_does_not_leak_to_another_message() {
     tokio::task_local!(static TENANT: usize);
     fn select_tenant(conn: &mut Conn) -> futures_util::future::BoxFuture<'_, sqlx::Result<()>> {
         Box::pin(run(
@@ -91,7 +91,7 @@ async fn p18_a_member_does_not_get_the_tenant_that_a_hook_has_set_for_another() 
 }
 
 #[tokio::test]
-async fn p18_a_temporary_table_is_not_shared() {
+async fn p18_transactions_are_not_shared_if_a_handler_uses_a_temporary_table() {
     let sql = "CREATE TEMP TABLE IF NOT EXISTS basket (n int) ON COMMIT DELETE ROWS; INSERT INTO basket VALUES (1); \
         INSERT INTO effects SELECT count(*) FROM basket";
     let (world, page) = assert_same("SELECT 1", &[sql; 3]).await;
@@ -113,7 +113,7 @@ async fn p18_a_history_table_gets_the_same_versions_with_and_without_coalesce() 
 }
 
 #[tokio::test]
-async fn p18_no_group_forms_at_an_isolation_level_with_one_snapshot_per_transaction() {
+async fn p18_transactions_are_not_shared_under_repeatable_read_or_serializable() {
     let mut world = World::new(1).await;
     for level in &LEVELS[1..] {
         world.delete_all().await;
@@ -125,7 +125,7 @@ async fn p18_no_group_forms_at_an_isolation_level_with_one_snapshot_per_transact
 }
 
 #[tokio::test]
-async fn p18_a_shorter_timeout_of_the_session_still_applies_in_a_group() {
+async fn p18_the_sessions_shorter_timeouts_still_apply_in_a_shared_transaction() {
     let mut world = World::new(1).await;
     world.reconnect(options(
         &world.fixture,
@@ -140,7 +140,7 @@ async fn p18_a_shorter_timeout_of_the_session_still_applies_in_a_group() {
 }
 
 #[tokio::test]
-async fn p18_an_interrupted_body_leaves_no_session_lock() {
+async fn p18_an_interrupted_handler_leaves_no_advisory_lock_on_the_session() {
     let world = World::with("CREATE SEQUENCE runs").await;
     set_turn_limit(&world.pool, Duration::from_millis(500));
     let mut holder = world.observer.begin().await.unwrap();
@@ -168,7 +168,7 @@ async fn p18_an_interrupted_body_leaves_no_session_lock() {
 }
 
 #[tokio::test]
-async fn p18_the_doctor_warns_of_what_groups_cannot_prevent() {
+async fn p18_doctor_warns_of_triggers_and_settings_that_are_unsafe_with_shared_transactions() {
     let schema = "CREATE FUNCTION touch() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN NEW.id = now(); RETURN NEW; END $$; \
         CREATE TRIGGER touch BEFORE UPDATE ON effects FOR EACH ROW EXECUTE FUNCTION touch()";
     let world = World::with(schema).await;

@@ -1,7 +1,7 @@
 // What could change a result in a group on SQLite.
 
 #[tokio::test]
-async fn p18_a_body_that_defers_foreign_keys_runs_alone() {
+async fn p18_a_handler_that_defers_foreign_keys_gets_a_transaction_of_its_own() {
     let scripts = [
         "PRAGMA defer_foreign_keys = ON",
         "INSERT INTO children VALUES (1)",

@@ -74,7 +74,7 @@ async fn work_off(pool: &PgPool, kind: &str, count: usize, workers: Option<u32>)
 }
 
 #[tokio::test]
-async fn a_backlog_is_delivered_in_groups() {
+async fn a_backlog_is_processed_in_shared_transactions() {
     let (_fixture, pool) = database().await;
     idem::coalescing::set_turn_limit(&pool, Duration::from_mins(1));
     let mut transactions = work_off(&pool, "grouped", 300, None).await;
@@ -110,7 +110,7 @@ async fn a_backlog_reuses_connections_between_deliveries_unless_workers_are_turn
 }
 
 #[tokio::test]
-async fn p16_an_idle_worker_returns_its_connection_open_and_as_it_was() {
+async fn p16_an_idle_worker_returns_its_connection_to_the_pool_open_and_unchanged() {
     let (fixture, _) = database().await;
     let pool = fixture.pool(2).await;
     let (workers, _other) = (Workers::new(&pool, 1), pool.acquire().await.unwrap());
@@ -131,7 +131,7 @@ async fn p16_an_idle_worker_returns_its_connection_open_and_as_it_was() {
 }
 
 #[tokio::test]
-async fn p16_a_connection_is_checked_out_anew_after_a_failed_delivery() {
+async fn p16_a_worker_acquires_a_fresh_connection_after_a_failed_delivery() {
     #[idempotent(key = "id", consumer = "failing", retain = "forever")]
     async fn failing(tx: &mut PgConnection, id: u32) -> sqlx::Result<()> {
         note(tx, "1 / 0").await
@@ -146,7 +146,7 @@ async fn p16_a_connection_is_checked_out_anew_after_a_failed_delivery() {
 }
 
 #[tokio::test]
-async fn p16_a_stale_prepared_statement_does_not_count_as_an_attempt() {
+async fn p16_an_error_from_a_stale_prepared_statement_does_not_count_as_an_attempt() {
     #[idempotent(key = "id", consumer = "returning", attempts = 1, retain = "forever")]
     async fn returning(tx: &mut PgConnection, MessageId(id): MessageId) -> sqlx::Result<()> {
         let insert = sqlx::query("INSERT INTO effects (id) VALUES ($1) RETURNING *");
@@ -177,8 +177,9 @@ async fn p16_a_stale_prepared_statement_does_not_count_as_an_attempt() {
     assert_eq!(effects(&other).await, ["a", "b", "c"]);
 }
 
+/// The call is made before the handler's body runs.
 #[tokio::test]
-async fn p13_an_effect_runs_before_the_body_and_holds_no_connection_during_its_call() {
+async fn p13_an_external_call_holds_no_database_connection_while_it_runs() {
     idem::effects::set_namespace("coalescing");
     let (fixture, _) = database().await;
     // The provider only gets the one connection if no delivery and no idle worker keeps it during a call.
@@ -203,7 +204,7 @@ async fn p13_an_effect_runs_before_the_body_and_holds_no_connection_during_its_c
 }
 
 #[tokio::test]
-async fn several_workers_on_one_pool_share_one_limit_of_kept_connections() {
+async fn workers_on_the_same_pool_share_one_limit_on_reserved_connections() {
     let (fixture, _) = database().await;
     let (pool, checkouts) = counting(&fixture, 3);
     let [one, other] = [(); 2].map(|()| Workers::new(&pool, 1));

@@ -26,7 +26,7 @@ async fn assert_refuses_a_new_key(pool: &PgPool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_replicas_start_and_a_change_is_refused_behind_a_pooler() {
+async fn p21_startup_checks_for_unsafe_changes_work_behind_pgbouncer() {
     let server = server().await;
     let pooler = PgBouncer::start(&server, &Settings::default().set("default_pool_size", 2));
     let pool = PgPool::connect(&pooler.url("postgres")).await.unwrap();
@@ -37,8 +37,9 @@ async fn p21_replicas_start_and_a_change_is_refused_behind_a_pooler() {
     assert_refuses_a_new_key(&pool).await;
 }
 
+/// A check of the declarations, which writes nothing, works on the standby.
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_a_standby_answers_a_check_but_admits_no_start_until_it_is_promoted() {
+async fn p21_a_service_cannot_start_on_a_standby_database_until_it_is_promoted() {
     let mut primary = server().await;
     let standby = primary.standby("standby", &Settings::default());
     primary.kill();
@@ -53,8 +54,9 @@ async fn p21_a_standby_answers_a_check_but_admits_no_start_until_it_is_promoted(
     assert_refuses_a_new_key(&pool).await;
 }
 
+/// An unchanged program starts, with a warning that it cannot write the tables.
 #[tokio::test(flavor = "multi_thread")]
-async fn p17_a_user_who_may_only_read_the_record_is_compared_and_warned() {
+async fn p17_a_changed_key_is_refused_even_for_a_read_only_database_user() {
     let server = server().await;
     let options: sqlx::postgres::PgConnectOptions = server.url("postgres").parse().unwrap();
     let pool = PgPool::connect_with(options.username("reader")).await.unwrap();

@@ -48,8 +48,9 @@ async fn deploy_with_an_unfinished_call(routes: &str) -> String {
     new.said
 }
 
+/// Otherwise mails would be sent twice.
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_splitting_a_handler_is_refused_and_no_mail_is_sent_twice() {
+async fn p21_splitting_a_handler_in_two_is_refused_at_startup() {
     let shop = Shop::new("split").await;
     let said = rolling_deploy(&shop).await;
     shop.assert_once("mail", 60).await;
@@ -63,16 +64,18 @@ async fn p21_splitting_a_handler_is_refused_and_no_mail_is_sent_twice() {
     );
 }
 
+/// Otherwise cards would be charged twice.
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_a_split_that_moves_only_an_effect_is_refused_and_no_card_is_charged_twice() {
+async fn p21_moving_an_external_call_into_a_new_handler_is_refused_at_startup() {
     let shop = Shop::new("split-effect").await;
     let said = rolling_deploy(&shop).await;
     shop.assert_once("charge", 60).await;
     assert_has(&said, &["refused", "`card` is new, and the body of `bill`"]);
 }
 
+/// Otherwise orders would be shipped twice.
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_merging_two_handlers_is_refused_and_nothing_is_shipped_twice() {
+async fn p21_merging_two_handlers_is_refused_at_startup() {
     let shop = Shop::new("merge").await;
     let said = rolling_deploy(&shop).await;
     shop.assert_once("ship", 60).await;
@@ -80,7 +83,7 @@ async fn p21_merging_two_handlers_is_refused_and_nothing_is_shipped_twice() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_renaming_the_function_and_the_consumer_is_refused() {
+async fn p21_renaming_a_handlers_function_and_consumer_is_refused_at_startup() {
     let shop = Shop::new("rename").await;
     let said = rolling_deploy(&shop).await;
     shop.assert_once("invoice", 60).await;
@@ -94,8 +97,9 @@ async fn p21_renaming_the_function_and_the_consumer_is_refused() {
     );
 }
 
+/// Otherwise redeliveries would be processed again.
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_changing_the_consumer_name_is_refused_and_redeliveries_stay_duplicates() {
+async fn p21_changing_a_handlers_consumer_name_is_refused_at_startup() {
     let shop = Shop::new("consumer").await;
     let said = deploy_and_redeliver(&shop).await;
     shop.assert_once("audit", 20).await;
@@ -118,8 +122,9 @@ async fn p21_changing_the_key_is_refused_with_an_error_that_shows_both_declarati
     );
 }
 
+/// Otherwise redeliveries would be processed again.
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_changing_the_id_source_is_refused_and_redeliveries_stay_duplicates() {
+async fn p21_changing_the_message_id_source_is_refused_at_startup() {
     let shop = Shop::new("id").await;
     let said = deploy_and_redeliver(&shop).await;
     shop.assert_once("count", 20).await;
@@ -127,19 +132,19 @@ async fn p21_changing_the_id_source_is_refused_and_redeliveries_stay_duplicates(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_changing_the_key_is_refused_while_an_effect_call_is_unfinished() {
+async fn p21_changing_the_key_is_refused_while_an_external_call_is_unfinished() {
     let said = deploy_with_an_unfinished_call("effect-key").await;
     assert_has(&said, &["refused", "another `key`", "with unsettled effects"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_changing_the_provider_is_refused_while_an_effect_call_is_unfinished() {
+async fn p21_changing_the_provider_is_refused_while_an_external_call_is_unfinished() {
     let said = deploy_with_an_unfinished_call("provider").await;
     assert_has(&said, &["refused", "via STRIPE keyed(1d)", "via ADYEN keyed(1d)"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_a_renamed_effect_without_a_ledger_is_refused() {
+async fn p21_renaming_an_external_call_that_uses_no_ledger_is_refused_at_startup() {
     let said = deploy_with_an_unfinished_call("effect-name").await;
     assert_has(
         &said,
@@ -164,7 +169,7 @@ async fn shop_with_old_claims() -> Shop {
 const CLAIMS: &str = "SELECT count(*) FROM processed_messages";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_a_canary_with_a_shorter_window_prunes_by_the_old_one_until_it_is_accepted() {
+async fn p21_a_shortened_retention_window_is_not_used_for_pruning_until_it_is_accepted() {
     let mut shop = shop_with_old_claims().await;
     let canary = shop.start(AFTER);
     // The oldest claims show that the pruner has run.
@@ -183,15 +188,16 @@ async fn p21_a_canary_with_a_shorter_window_prunes_by_the_old_one_until_it_is_ac
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_a_default_window_of_another_program_spares_claims_that_a_handler_keeps_longer() {
+async fn p21_a_pruners_default_retention_window_does_not_override_a_handlers_longer_window() {
     let shop = shop_with_old_claims().await;
     let windows = Windows::new().default_window(30 * DAY);
     let pruned = Pruner::new(&shop.pool).windows(windows).run_once().await.unwrap();
     assert_eq!(pruned.claims, 5);
 }
 
+/// The new name then inherits the pause.
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_a_renamed_consumer_is_refused_while_it_is_paused_and_inherits_the_pause_if_accepted() {
+async fn p21_renaming_a_paused_consumer_is_refused_until_the_change_is_accepted() {
     let mut shop = Shop::new("mail").await;
     shop.start(BEFORE).stop();
     let address = Address::new("production", "orders", "idem_inbox orders");
@@ -205,7 +211,7 @@ async fn p21_a_renamed_consumer_is_refused_while_it_is_paused_and_inherits_the_p
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_a_renamed_consumer_or_queue_is_refused_until_the_waiting_copies_are_done() {
+async fn p21_renaming_a_consumer_or_queue_is_refused_while_messages_wait_in_the_inbox() {
     let mut shop = Shop::new("mail").await;
     let old = shop.start(BEFORE);
     shop.leave_unfinished(0..3).await;
@@ -248,7 +254,7 @@ async fn p21_harmless_changes_deploy_without_warnings() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_adding_a_handler_deploys_with_one_warning_that_explains_how_to_split_safely() {
+async fn p21_a_deploy_that_adds_a_handler_starts_with_one_warning_about_splitting_handlers() {
     let shop = Shop::new("addition").await;
     let said = rolling_deploy(&shop).await;
     shop.assert_once("mail", 60).await;
@@ -257,8 +263,9 @@ async fn p21_adding_a_handler_deploys_with_one_warning_that_explains_how_to_spli
     assert_has(&said, &["ready", "publish an event"]);
 }
 
+/// All work is done once, also in a rolling deploy.
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_splitting_a_handler_through_an_event_does_all_work_once_in_a_rolling_deploy() {
+async fn p21_a_handler_can_be_split_safely_by_publishing_an_event_to_the_new_handler() {
     let mut shop = Shop::new("safe-split").await;
     shop.set("PUBLISH_TO", "orders");
     let old = [shop.start(BEFORE), shop.start(BEFORE)];
@@ -274,8 +281,9 @@ async fn p21_splitting_a_handler_through_an_event_does_all_work_once_in_a_rollin
     shop.assert_once("notify", 80).await;
 }
 
+/// Rolling back to the earlier build is allowed too.
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_an_accepted_change_starts_without_a_rebuild_and_so_does_its_rollback() {
+async fn p21_an_unsafe_change_starts_without_a_rebuild_once_an_operator_accepts_it() {
     let mut shop = Shop::new("key").await;
     let old = shop.start(BEFORE);
     shop.deliver(0..1).await;
@@ -296,7 +304,7 @@ async fn p21_an_accepted_change_starts_without_a_rebuild_and_so_does_its_rollbac
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_two_roles_of_one_binary_start_in_any_order() {
+async fn p21_two_processes_that_run_different_handlers_of_one_binary_start_in_any_order() {
     let mut shop = Shop::new("mail").await;
     let mail = shop.start(AFTER);
     shop.deliver(0..5).await;

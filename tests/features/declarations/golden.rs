@@ -63,7 +63,7 @@ async fn store() -> (Fixture<Sqlite>, SqlitePool) {
 }
 
 #[tokio::test]
-async fn p17_an_unchanged_handler_matches_the_record_of_version_1() {
+async fn p17_an_unchanged_handler_still_matches_its_declaration_stored_in_format_version_1() {
     let (_fixture, pool) = store().await;
     let insert = "INSERT INTO idem_declarations (consumer, version, revision, retain, record) \
         VALUES ('golden', 1, 1, 9223372036854775807, $1)";
@@ -88,7 +88,7 @@ async fn p17_an_unchanged_handler_matches_the_record_of_version_1() {
 }
 
 #[tokio::test]
-async fn p17_the_names_that_accept_changes_are_stable_across_releases() {
+async fn p17_the_names_used_to_accept_unsafe_changes_are_stable_across_releases() {
     let (_fixture, pool) = store().await;
     let book = || handler("book").window("retain", days(90));
     service(&[book(), handler("mail")]).start(&pool).await.unwrap();

@@ -27,7 +27,7 @@ async fn execute(pool: &SqlitePool, sql: &'static str) {
 }
 
 #[tokio::test]
-async fn p21_declare_checks_a_program_without_a_service_for_unsafe_changes() {
+async fn p21_declare_refuses_a_changed_key_in_a_program_that_has_no_service() {
     let fixture = Fixture::<Sqlite>::new().await;
     let pool = fixture.pool(1).await;
     idem::migrate(&pool).await.unwrap();
@@ -50,7 +50,7 @@ async fn p21_declare_checks_a_program_without_a_service_for_unsafe_changes() {
 }
 
 #[tokio::test]
-async fn p21_a_first_window_removes_nothing_until_it_is_accepted() {
+async fn p21_a_newly_added_retention_window_prunes_nothing_until_it_is_accepted() {
     let fixture = Fixture::<Sqlite>::new().await;
     let pool = fixture.pool(1).await;
     idem::migrate(&pool).await.unwrap();
@@ -102,7 +102,7 @@ impl Walk {
 }
 
 #[tokio::test]
-async fn each_finding_about_declarations_goes_away_with_its_remedy() {
+async fn each_warning_or_error_about_declarations_disappears_after_its_suggested_fix() {
     let fixture = Fixture::<Sqlite>::new().await;
     let pool = fixture.pool(2).await;
     let start = async |program: &idem::declarations::Program| match program.start(&pool).await {

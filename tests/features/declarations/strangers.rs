@@ -27,7 +27,7 @@ async fn second_mail_service(namespace: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_a_second_service_with_the_same_consumer_is_refused() {
+async fn p21_a_service_in_another_namespace_is_refused_if_it_reuses_a_consumer_name() {
     let said = second_mail_service("crm").await;
     assert_has(
         &said,
@@ -72,13 +72,13 @@ async fn second_relay(routes: &str, build: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_a_second_service_that_publishes_elsewhere_is_refused() {
+async fn p21_a_second_service_is_refused_if_it_would_relay_the_same_outbox_to_another_broker() {
     let said = second_relay("publish", AFTER).await;
     assert_has(&said, &["refused", "the outbox belongs to the namespace `production`"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_a_laptop_with_its_own_namespace_takes_no_event() {
+async fn p21_a_process_in_another_namespace_is_refused_before_it_can_take_outbox_events() {
     let said = second_relay("announce", BEFORE).await;
     assert_has(
         &said,
@@ -87,7 +87,7 @@ async fn p21_a_laptop_with_its_own_namespace_takes_no_event() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_services_with_different_handlers_share_a_database() {
+async fn p21_two_services_with_different_handlers_can_share_a_database() {
     let mut shop = Shop::new("mail").await;
     let _first = shop.start(BEFORE);
     shop.deliver(0..10).await;
@@ -105,8 +105,9 @@ async fn p21_services_with_different_handlers_share_a_database() {
     shop.assert_once("track", 10).await;
 }
 
+/// After the adoption, none of production's unfinished work is repeated.
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_a_copy_of_production_is_refused_until_it_is_adopted_and_then_repeats_nothing() {
+async fn p21_a_clone_of_the_production_database_is_refused_until_it_is_adopted() {
     let mut shop = Shop::new("effect-name").await;
     let production = shop.set("PUBLISH_TO", "events").start(BEFORE);
     shop.leave_unfinished(0..1).await;

@@ -6,8 +6,9 @@ use futures_util::FutureExt as _;
 
 use super::world::*;
 
+/// A call that was merely rejected keeps its key.
 #[tokio::test]
-async fn a_rejected_call_keeps_its_key_and_a_declined_call_gets_a_new_one() {
+async fn a_declined_call_is_retried_with_a_new_idempotency_key() {
     for column in [Keyed, Once] {
         let world = World::new(column).await;
         assert_eq!(world.deliver_after(Step::Reject).await, Rejected);
@@ -25,7 +26,7 @@ async fn a_rejected_call_keeps_its_key_and_a_declined_call_gets_a_new_one() {
 }
 
 #[tokio::test]
-async fn p13_a_rejection_after_the_lease_ended_does_not_erase_another_workers_call() {
+async fn p13_a_late_rejection_of_one_call_does_not_erase_another_workers_unanswered_retry() {
     let world = World::new(Keyed).await;
     let (delivery, bank) = (Delivery::of("billing", "m1"), &world.bank);
     let slow = Effect::<usize>::new("charge", KEYED, &5, |_| async {
@@ -52,7 +53,7 @@ async fn p13_only_one_of_several_concurrent_retries_calls_the_provider() {
 }
 
 #[tokio::test]
-async fn an_indeterminate_call_stays_uncertain_until_find_says_it_never_acted() {
+async fn a_call_with_an_unknown_outcome_is_retried_only_once_a_lookup_proves_it_failed() {
     let mut world = World::new(Keyed).await;
     assert_eq!(
         (world.deliver_after(Step::Spoil).await, world.deliver().await),
@@ -65,7 +66,7 @@ async fn an_indeterminate_call_stays_uncertain_until_find_says_it_never_acted() 
 }
 
 #[tokio::test]
-async fn p13_find_reporting_not_seen_allows_a_new_call_only_after_the_settle_time() {
+async fn p13_a_call_that_a_lookup_cannot_find_is_retried_only_after_the_providers_settle_time() {
     const SETTLE: Duration = Duration::from_hours(3);
     for (provider, keys) in [
         (ONCE.settles_within(SETTLE), 1),
@@ -95,7 +96,7 @@ async fn p13_find_reporting_not_seen_allows_a_new_call_only_after_the_settle_tim
 }
 
 #[tokio::test]
-async fn p13_a_clock_that_steps_back_does_not_lengthen_the_window() {
+async fn p13_a_clock_that_steps_back_does_not_extend_the_time_for_retrying_a_call() {
     let world = World::new(Keyed).await;
     world.deliver_after(Step::LoseAnswer).await;
     world.pass(Duration::from_hours(20)).await;
@@ -109,7 +110,7 @@ async fn p13_a_clock_that_steps_back_does_not_lengthen_the_window() {
 }
 
 #[tokio::test]
-async fn a_call_that_panics_stays_uncertain_until_an_operator_settles_it() {
+async fn a_call_that_panicked_is_not_retried_until_an_operator_resolves_it() {
     let world = World::new(Once).await;
     let ledger = Ledger::new(&world.pool);
     AssertUnwindSafe(world.deliver_after(Step::Panic))
@@ -129,7 +130,7 @@ async fn a_call_that_panics_stays_uncertain_until_an_operator_settles_it() {
 }
 
 #[tokio::test]
-async fn the_first_result_wins_even_if_a_webhook_brings_it() {
+async fn a_result_recorded_by_a_webhook_wins_over_the_providers_later_response() {
     let world = World::new(Once).await;
     let first = world.hold(Step::DelayAnswer, world.deliver()).await;
     for (result, settled) in [(7, Settled::Now), (8, Settled::AlreadyDone)] {
@@ -170,7 +171,7 @@ async fn a_call_whose_result_cannot_be_stored_is_not_repeated() {
 }
 
 #[tokio::test]
-async fn a_long_call_renews_its_lease_and_ends_at_its_timeout() {
+async fn a_long_call_keeps_renewing_its_lease_until_it_finishes_or_times_out() {
     let world = World::new(Once).await;
     let run = async |id, provider| {
         let effect = Effect::new("charge", provider, &(), async |_| {
@@ -189,7 +190,7 @@ async fn a_long_call_renews_its_lease_and_ends_at_its_timeout() {
 }
 
 #[tokio::test]
-async fn p13_declaring_a_provider_keyed_does_not_make_an_earlier_call_repeatable() {
+async fn p13_an_unanswered_call_is_not_retried_after_its_provider_is_redeclared_as_idempotent() {
     let mut world = World::new(Once).await;
     world.deliver_after(Step::LoseAnswer).await;
     world.column = Keyed;

@@ -28,8 +28,9 @@ async fn redeliver(world: &World, id: &str, amount: f64) -> Option<Reason> {
     Some(received.verdict(&delivery.catch_unwind().await.ok()?).reason())
 }
 
+/// A duplicate of a processed message is still skipped.
 #[tokio::test]
-async fn p15_an_unstorable_request_dead_letters_a_new_message_but_not_a_duplicate() {
+async fn p15_a_message_whose_provider_request_cannot_be_stored_is_dead_lettered() {
     let world = World::new(OnceWithFind).await;
     for _ in 0..2 {
         assert_eq!(redeliver(&world, "m1", f64::NAN).await, Some(Reason::GivenUp));
@@ -39,8 +40,9 @@ async fn p15_an_unstorable_request_dead_letters_a_new_message_but_not_a_duplicat
     assert_eq!(end(copy.await), Duplicate);
 }
 
+/// The deliveries in between, which wait for `find`, do not reset the count.
 #[tokio::test]
-async fn p15_a_call_that_crashes_is_given_up_although_it_waits_for_find_in_between() {
+async fn p15_a_message_whose_external_call_keeps_crashing_is_dead_lettered() {
     let world = World::new(OnceWithFind).await;
     // One crash in company, and two alone.
     for crash in 1..=3 {
@@ -55,7 +57,7 @@ async fn p15_a_call_that_crashes_is_given_up_although_it_waits_for_find_in_betwe
 
 /// The first renewal is due a third of the lease after the lease was asked for, not after it was granted.
 #[tokio::test]
-async fn a_lease_is_first_renewed_a_third_after_it_was_requested_not_granted() {
+async fn a_leases_first_renewal_is_timed_from_its_request_rather_than_its_grant() {
     const THIRD: Duration = Duration::from_mins(1);
     const LOCKED: Duration = Duration::from_millis(600);
     let (world, is_locked) = (World::new(Once).await, tokio::sync::Notify::new());

@@ -24,29 +24,29 @@ macro_rules! cells {
 }
 
 cells! {
-    p13_no_call_is_made_if_its_start_cannot_be_recorded
-    p13_after_a_crash_before_the_request_only_a_keyed_provider_is_called_again
-    p13_a_call_whose_answer_is_lost_charges_once
+    p13_the_provider_is_not_called_if_the_call_cannot_be_recorded_first
+    p13_a_call_interrupted_by_a_crash_is_retried_only_if_the_provider_is_idempotent
+    p13_a_call_whose_response_is_lost_charges_once
     p13_a_crash_before_the_answer_is_stored_charges_once
     p13_an_answer_that_comes_after_the_lease_ended_charges_once
-    p13_a_crash_in_the_body_reuses_the_stored_result
-    p13_a_rollback_of_the_body_reuses_the_stored_result
+    p13_a_redelivery_after_a_crash_in_the_handler_reuses_the_calls_stored_result
+    p13_a_redelivery_after_a_rollback_reuses_the_calls_stored_result
     p13_a_redelivery_after_a_lost_commit_response_makes_no_call
     p13_a_takeover_from_a_worker_that_is_still_calling_charges_once
     p13_a_first_request_that_arrives_after_a_takeover_charges_once
     p13_a_rejected_retry_keeps_the_key_and_request_of_the_unanswered_call
     p13_a_worker_that_is_frozen_past_its_lease_sends_no_request
-    p13_a_call_is_not_repeated_after_the_providers_window
+    p13_a_call_is_not_repeated_after_the_providers_idempotency_key_expires
 }
 
-async fn p13_no_call_is_made_if_its_start_cannot_be_recorded(world: World) {
+async fn p13_the_provider_is_not_called_if_the_call_cannot_be_recorded_first(world: World) {
     world.run("ALTER TABLE idem_effects RENAME TO away").await;
     assert_eq!((world.deliver().await, world.tally().await), (Other, [0; 4]));
     world.run("ALTER TABLE away RENAME TO idem_effects").await;
     assert_eq!((world.deliver().await, world.tally().await), (Charged(1), [1; 4]));
 }
 
-async fn p13_after_a_crash_before_the_request_only_a_keyed_provider_is_called_again(world: World) {
+async fn p13_a_call_interrupted_by_a_crash_is_retried_only_if_the_provider_is_idempotent(world: World) {
     drop(world.hold(Step::DelayRequest, world.deliver()).await);
     assert_eq!(world.deliver().await, InFlight);
     world.pass(LEASE).await;
@@ -57,7 +57,7 @@ async fn p13_after_a_crash_before_the_request_only_a_keyed_provider_is_called_ag
     );
 }
 
-async fn p13_a_call_whose_answer_is_lost_charges_once(world: World) {
+async fn p13_a_call_whose_response_is_lost_charges_once(world: World) {
     assert_eq!(
         world.deliver_after(Step::LoseAnswer).await,
         world.of([Unknown, Unknown, Uncertain, Unknown])
@@ -85,12 +85,12 @@ async fn p13_an_answer_that_comes_after_the_lease_ended_charges_once(world: Worl
     assert_eq!((world.deliver().await, first.await, world.tally().await), expected);
 }
 
-async fn p13_a_crash_in_the_body_reuses_the_stored_result(world: World) {
+async fn p13_a_redelivery_after_a_crash_in_the_handler_reuses_the_calls_stored_result(world: World) {
     drop(world.hold(Step::Answer, world.deliver_with(&world.pool, 5, STALL)).await);
     assert_eq!((world.deliver().await, world.tally().await), (Charged(1), [1; 4]));
 }
 
-async fn p13_a_rollback_of_the_body_reuses_the_stored_result(world: World) {
+async fn p13_a_redelivery_after_a_rollback_reuses_the_calls_stored_result(world: World) {
     assert_eq!(
         (world.deliver_with(&world.pool, 5, FAIL).await, world.tally().await),
         (Other, [1, 1, 1, 0])
@@ -198,7 +198,7 @@ async fn p13_a_worker_that_is_frozen_past_its_lease_sends_no_request(world: Worl
     assert_eq!(own, ["has failed: true"]);
 }
 
-async fn p13_a_call_is_not_repeated_after_the_providers_window(world: World) {
+async fn p13_a_call_is_not_repeated_after_the_providers_idempotency_key_expires(world: World) {
     world.deliver_after(Step::LoseAnswer).await;
     // The last hour is the margin.
     world.pass(Duration::from_hours(23)).await;

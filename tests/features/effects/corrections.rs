@@ -89,7 +89,7 @@ impl Letter {
 }
 
 #[tokio::test]
-async fn p13_a_correction_is_refused_while_the_old_request_may_have_acted() {
+async fn p13_a_corrected_payload_is_refused_if_the_original_call_may_have_succeeded() {
     for step in [Step::LoseAnswer, Step::Answer] {
         for handler in [Handler::Plain, Handler::WithFind, Handler::WithoutRequest, Handler::Stamped] {
             let letter = Letter::after(step, handler).await;
@@ -104,7 +104,7 @@ async fn p13_a_correction_is_refused_while_the_old_request_may_have_acted() {
 }
 
 #[tokio::test]
-async fn a_correction_is_called_once_the_old_call_is_not_done_or_undone() {
+async fn a_corrected_payload_is_sent_once_the_original_call_is_marked_not_done_or_undone() {
     for step in [Step::LoseAnswer, Step::Answer] {
         let letter = Letter::after(step, Handler::Plain).await;
         let (ledger, key) = (Ledger::new(&letter.0.pool), letter.0.key());
@@ -119,7 +119,7 @@ async fn a_correction_is_called_once_the_old_call_is_not_done_or_undone() {
 }
 
 #[tokio::test]
-async fn replacing_the_result_accepts_the_call_for_the_refused_correction_only() {
+async fn replacing_a_calls_result_unblocks_only_the_last_refused_payload_correction() {
     let letter = Letter::after(Step::Answer, Handler::Stamped).await;
     let (ledger, key) = (Ledger::new(&letter.0.pool), letter.0.key());
     for corrected in ["500", "5"] {
@@ -131,13 +131,13 @@ async fn replacing_the_result_accepts_the_call_for_the_refused_correction_only()
 }
 
 #[tokio::test]
-async fn a_corrected_payload_that_gives_the_same_request_is_replayed() {
+async fn a_corrected_payload_is_replayed_if_its_provider_request_is_unchanged() {
     let letter = Letter::after(Step::LoseAnswer, Handler::Plain).await;
     assert_eq!((&*letter.replay(Some(" 50000")).await, letter.0.tally().await), ("", [2, 1, 1, 1]));
 }
 
 #[tokio::test]
-async fn a_replay_repeats_the_call_that_was_made_for_its_own_payload() {
+async fn a_dead_letter_replay_resends_the_request_that_was_stored_for_its_payload() {
     let letter = Letter::after(Step::LoseAnswer, Handler::Stamped).await;
     assert_eq!((&*letter.replay(None).await, letter.0.tally().await), ("", [2, 1, 1, 1]));
 
@@ -149,8 +149,9 @@ async fn a_replay_repeats_the_call_that_was_made_for_its_own_payload() {
     assert_eq!((letter.0.amounts(), letter.0.tally().await), (vec![TOO_MUCH, 500, 500], [3, 2, 1, 1]));
 }
 
+/// This holds even if the effect declares no `request`.
 #[tokio::test]
-async fn a_correction_gets_a_new_key_after_a_rejection_even_without_a_request() {
+async fn a_corrected_payload_gets_a_new_idempotency_key_after_a_rejected_call() {
     let letter = Letter::after(Step::Reject, Handler::WithoutRequest).await;
     assert_eq!((&*letter.replay(Some("500")).await, letter.0.tally().await), ("", [2, 2, 1, 1]));
 }

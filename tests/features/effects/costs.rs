@@ -34,8 +34,9 @@ async fn cost(proxy: &Proxy, delivery: impl Future<Output = sqlx::Result<Outcome
     (ended, trips, writes.into_iter().map(count).sum())
 }
 
+/// A duplicate costs one write in total, and a handler without effects pays nothing.
 #[tokio::test]
-async fn a_fresh_effect_costs_two_statements_and_a_duplicate_one_in_all() {
+async fn an_external_call_adds_two_ledger_writes_to_a_new_message() {
     let world = World::new(Once).await;
     let proxy = Proxy::start(WIRE.unwrap(), &world.fixture.url, Duration::ZERO).await;
     let options = world.fixture.options(1).test_before_acquire(false);
@@ -71,7 +72,7 @@ async fn a_fresh_effect_costs_two_statements_and_a_duplicate_one_in_all() {
 
 /// The pool pings a connection when it takes it back, and by default again when it lends it.
 #[tokio::test]
-async fn on_a_pool_an_effect_costs_two_extra_pings_for_reacquiring_the_connection() {
+async fn an_external_call_on_a_pool_costs_two_extra_pings_to_reacquire_the_connection() {
     let world = World::new(Once).await;
     let proxy = Proxy::start(WIRE.unwrap(), &world.fixture.url, Duration::ZERO).await;
     let pool = world.fixture.options(1).connect(&proxy.url(&world.fixture.url)).await.unwrap();

@@ -43,7 +43,7 @@ impl World {
 }
 
 #[tokio::test]
-async fn p13_not_seen_counts_only_if_every_request_was_sent_with_find() {
+async fn p13_an_empty_lookup_permits_a_retry_only_if_every_earlier_attempt_declared_the_lookup() {
     use Search::{Absent, SeesNothing};
     for (provider, searches, expected) in [
         (KEYED, &[Absent][..], (TooOld, 1)),
@@ -64,7 +64,7 @@ async fn p13_not_seen_counts_only_if_every_request_was_sent_with_find() {
 }
 
 #[tokio::test]
-async fn p17_what_an_earlier_release_sends_counts_as_sent_without_find() {
+async fn p17_an_empty_lookup_does_not_permit_retrying_a_call_sent_by_an_earlier_release() {
     // An earlier release starts the token at 0, and adds 1 each time it takes the lease or gives it back.
     for token in ["0", "1", "token + 2"] {
         let world = World::new(Keyed).await;
@@ -76,7 +76,7 @@ async fn p17_what_an_earlier_release_sends_counts_as_sent_without_find() {
 }
 
 #[tokio::test]
-async fn not_seen_is_trusted_if_all_calls_sent_without_find_were_rejected() {
+async fn an_empty_lookup_permits_a_retry_if_the_attempts_without_a_lookup_were_rejected() {
     let world = World::new(Keyed).await;
     assert_eq!(world.deliver_after(Step::Reject).await, Rejected);
     drop(world.hold(Step::DelayRequest, world.call(KEYED, Search::SeesNothing)).await);
@@ -85,7 +85,7 @@ async fn not_seen_is_trusted_if_all_calls_sent_without_find_were_rejected() {
 }
 
 #[tokio::test]
-async fn a_failing_find_does_not_hold_up_a_safe_repetition() {
+async fn a_failing_lookup_does_not_block_a_retry_while_the_idempotency_key_is_valid() {
     for (provider, time, expected) in [
         (KEYED, LEASE, (Charged(1), [2, 1, 1, 0])),
         (KEYED, DAY, (Unknown, [1, 1, 1, 0])),
@@ -98,8 +98,9 @@ async fn a_failing_find_does_not_hold_up_a_safe_repetition() {
     }
 }
 
+/// The status in the ledger agrees.
 #[tokio::test]
-async fn p13_after_a_provider_is_redeclared_the_stricter_window_applies_and_shows_in_the_ledger() {
+async fn p13_the_shorter_idempotency_key_lifetime_applies_after_a_provider_is_redeclared() {
     let hour = Provider::keyed(Duration::from_hours(1));
     for (before, after, expected) in [
         (KEYED, hour, (TooOld, "too_old")),
@@ -117,7 +118,7 @@ async fn p13_after_a_provider_is_redeclared_the_stricter_window_applies_and_show
 }
 
 #[tokio::test]
-async fn p13_a_shorter_lease_does_not_end_one_that_was_granted() {
+async fn p13_configuring_a_shorter_lease_does_not_cut_short_a_running_calls_lease() {
     let world = World::new(Keyed).await;
     drop(world.hold(Step::DelayRequest, world.deliver()).await);
     world.pass(LEASE / 2).await;
@@ -127,7 +128,7 @@ async fn p13_a_shorter_lease_does_not_end_one_that_was_granted() {
 }
 
 #[tokio::test]
-async fn a_changed_request_gets_a_new_key_once_the_old_one_did_not_act() {
+async fn a_changed_request_gets_a_new_idempotency_key_only_if_the_earlier_call_was_rejected() {
     for (first, amount, keys, sent) in [(Step::Reject, 5, 1, 5), (Step::Reject, 6, 2, 6), (Step::LoseAnswer, 6, 1, 5)] {
         let world = World::new(Keyed).await;
         world.deliver_after(first).await;
@@ -137,7 +138,7 @@ async fn a_changed_request_gets_a_new_key_once_the_old_one_did_not_act() {
 }
 
 #[tokio::test]
-async fn p13_a_stored_request_is_repeated_only_if_its_new_type_keeps_all_its_values() {
+async fn p13_a_stored_request_is_not_resent_if_its_new_rust_type_would_lose_values() {
     #[derive(Serialize, Deserialize, Default)]
     struct Old { cents: u32 }
     #[derive(Serialize, Deserialize, Default)]
@@ -165,7 +166,7 @@ async fn p13_a_stored_request_is_repeated_only_if_its_new_type_keeps_all_its_val
 }
 
 #[tokio::test]
-async fn a_serde_skipped_field_reaches_the_call_unless_the_request_changed() {
+async fn a_retry_includes_serde_skipped_fields_unless_the_request_has_changed() {
     #[derive(Serialize, Deserialize)]
     struct Skipping(u8, #[serde(skip)] u32);
     programs! {
@@ -183,7 +184,7 @@ async fn a_serde_skipped_field_reaches_the_call_unless_the_request_changed() {
 
 /// The chapter "Upgrading" gives this remedy to programs of `d53229e`.
 #[tokio::test]
-async fn p17_a_request_built_with_clone_compiles_without_holding_a_borrow() {
+async fn p17_a_handler_that_builds_its_provider_request_with_clone_still_compiles() {
     programs! {
         send(key = id) {
             id: &str, bank: &Bank, note: String, shared: &std::sync::Mutex<String>,
@@ -211,7 +212,7 @@ programs! {
 }
 
 #[tokio::test]
-async fn p13_renaming_an_effect_or_adding_a_business_key_is_refused_while_a_call_is_open() {
+async fn p13_an_unfinished_call_blocks_its_message_after_a_rename_or_a_new_business_key() {
     for is_done in [false, true] {
         let world = World::new(Keyed).await;
         world.bank.then(Step::LoseAnswer);
@@ -229,7 +230,7 @@ async fn p13_renaming_an_effect_or_adding_a_business_key_is_refused_while_a_call
 }
 
 #[tokio::test]
-async fn a_renamed_effect_is_called_after_the_old_call_is_settled_as_undone() {
+async fn a_renamed_external_call_runs_once_the_old_call_is_marked_as_undone() {
     let world = World::new(Keyed).await;
     assert_eq!(end(debits(&world.pool, "m1", &world.bank).await), Charged(1));
     // The pruner notes that the message is done, and then its claim is forgotten.
@@ -242,7 +243,7 @@ async fn a_renamed_effect_is_called_after_the_old_call_is_settled_as_undone() {
 }
 
 #[tokio::test]
-async fn p13_a_renamed_effect_is_still_refused_after_a_worker_died_before_checking_the_old_name() {
+async fn p13_a_renamed_external_call_is_still_refused_after_a_crash_during_the_rename_check() {
     let world = World::new(Keyed).await;
     world.bank.then(Step::LoseAnswer);
     debits(&world.pool, "m1", &world.bank).await.unwrap_err();
@@ -251,8 +252,9 @@ async fn p13_a_renamed_effect_is_still_refused_after_a_worker_died_before_checki
     assert_refused(renamed(&world.pool, "m1", &world.bank).await, &["name = \"debit\""]);
 }
 
+/// An unfinished call of a removed effect blocks new calls, but a stored result is still used.
 #[tokio::test]
-async fn effects_can_be_added_and_reordered_and_a_removed_one_blocks_new_calls_but_not_stored_results() {
+async fn adding_or_reordering_external_calls_does_not_repeat_a_charge() {
     let world = World::new(Keyed).await;
     world.deliver_after(Step::LoseAnswer).await;
     world.bank.then(Step::Answer);
@@ -265,7 +267,7 @@ async fn effects_can_be_added_and_reordered_and_a_removed_one_blocks_new_calls_b
 }
 
 #[tokio::test]
-async fn an_effect_without_the_attribute_is_not_taken_for_a_renamed_one() {
+async fn a_call_made_without_the_attribute_is_not_mistaken_for_a_renamed_call() {
     let world = World::new(Keyed).await;
     let effect = Effect::new("reservation", KEYED, &(), async |_| anyhow::Ok(()));
     Delivery::of("billing", "m1").effect(&world.pool, effect).await.unwrap();
@@ -273,7 +275,7 @@ async fn an_effect_without_the_attribute_is_not_taken_for_a_renamed_one() {
 }
 
 #[tokio::test]
-async fn p13_a_repeated_call_uses_its_stored_key_after_the_namespace_changes() {
+async fn p13_a_retried_call_uses_its_stored_idempotency_key_after_the_namespace_changes() {
     let (world, other) = (World::new(Keyed).await, "6K25C3A447HTKAM1RZNWDJ5T4Q");
     drop(world.hold(Step::DelayRequest, world.deliver()).await);
     world.run(&format!("UPDATE idem_effects SET effect_key = '{other}'")).await;
@@ -282,7 +284,7 @@ async fn p13_a_repeated_call_uses_its_stored_key_after_the_namespace_changes() {
 }
 
 #[tokio::test]
-async fn p13_an_open_call_keeps_using_the_ledger_after_no_ledger_is_added() {
+async fn p13_an_unfinished_call_keeps_its_ledger_row_after_the_handler_switches_to_no_ledger() {
     #[idempotent(key = "id", consumer = "switch", redelivery = "12h", retain = "2d")]
     async fn cheap(
         #[tx] tx: &mut Conn,

@@ -9,7 +9,7 @@ use sqlx::Connection as _;
 use super::world::*;
 
 #[tokio::test]
-async fn p5_a_dropped_effect_leaves_no_transaction_on_the_callers_connection() {
+async fn p5_cancelling_an_external_call_leaves_no_open_transaction_on_the_callers_connection() {
     let world = World::new(Once).await;
     // With the delay, the future waits for each answer.
     let proxy = Proxy::start(WIRE.unwrap(), &world.fixture.url, Duration::from_millis(1)).await;

@@ -7,7 +7,7 @@ use idem::failures::Reason;
 use super::world::*;
 
 #[tokio::test]
-async fn effects_run_in_order_and_a_later_one_uses_an_earlier_value() {
+async fn an_external_call_can_use_the_result_of_the_handlers_previous_call() {
     struct Shop(World);
 
     impl Shop {
@@ -41,7 +41,7 @@ async fn effects_run_in_order_and_a_later_one_uses_an_earlier_value() {
 }
 
 #[tokio::test]
-async fn retries_repeat_the_transaction_and_not_the_effect() {
+async fn a_transaction_retry_does_not_repeat_the_external_call() {
     #[idempotent(key = "id", consumer = "billing", retries = 2, allow_pool)]
     async fn bill(
         tx: &mut idem::Tx<'_, Db>,
@@ -65,8 +65,9 @@ async fn retries_repeat_the_transaction_and_not_the_effect() {
     );
 }
 
+/// A message with that key and different content is refused.
 #[tokio::test]
-async fn p13_messages_with_one_business_key_call_once_and_different_content_is_refused() {
+async fn p13_messages_with_the_same_business_key_call_the_provider_once() {
     #[idempotent(
         key = "id",
         business_key = "id.len()",
@@ -133,7 +134,7 @@ async fn replay(world: &World, id: &str) -> u64 {
 }
 
 #[tokio::test]
-async fn settling_an_uncertain_effect_replays_its_letter() {
+async fn resolving_a_call_with_an_unknown_outcome_marks_its_dead_letter_for_replay() {
     let world = World::new(Once).await;
     world.bank.then(Step::LoseAnswer);
     assert_eq!(
@@ -148,7 +149,7 @@ async fn settling_an_uncertain_effect_replays_its_letter() {
 }
 
 #[tokio::test]
-async fn a_call_that_succeeds_after_dead_lettering_marks_the_letter_for_replay() {
+async fn a_call_that_succeeds_late_marks_its_messages_dead_letter_for_replay() {
     let world = World::new(Once).await;
     let first = world.hold(Step::DelayAnswer, attempt(&world)).await;
     world.pass(LEASE).await;
@@ -156,8 +157,9 @@ async fn a_call_that_succeeds_after_dead_lettering_marks_the_letter_for_replay()
     assert_eq!((replay(&world, "m1").await, world.tally().await), (1, [1; 4]));
 }
 
+/// A replay of the dead letter then calls the provider only for that message.
 #[tokio::test]
-async fn rejections_count_as_attempts_and_a_replay_calls_only_for_its_own_message() {
+async fn a_call_that_keeps_being_rejected_uses_up_the_messages_attempts() {
     let world = World::new(Once).await;
     for expected in [Reason::Failed, Reason::GivenUp, Reason::GivenUp] {
         if world.bank.calls().len() < 2 {
@@ -174,8 +176,9 @@ async fn rejections_count_as_attempts_and_a_replay_calls_only_for_its_own_messag
     }
 }
 
+/// A replay of its dead letter is refused.
 #[tokio::test]
-async fn with_no_ledger_a_redelivery_reuses_the_key_and_a_replay_is_refused() {
+async fn a_call_with_no_ledger_reuses_its_idempotency_key_on_redelivery() {
     #[idempotent(key = "id", consumer = "cheap", redelivery = "12h", retain = "2d")]
     async fn bill(
         #[tx] tx: &mut Conn,
@@ -205,8 +208,9 @@ async fn with_no_ledger_a_redelivery_reuses_the_key_and_a_replay_is_refused() {
     );
 }
 
+/// An effect cannot be combined with a version either.
 #[tokio::test]
-async fn the_provider_is_not_called_for_a_versioned_expired_or_duplicate_message() {
+async fn the_provider_is_not_called_for_an_expired_or_duplicate_message() {
     let world = World::new(Once).await;
     let (bank, now) = (&world.bank, std::time::SystemTime::now());
     let run = async |delivery: Delivery<'_>| {
@@ -240,7 +244,7 @@ async fn the_provider_is_not_called_for_a_versioned_expired_or_duplicate_message
 }
 
 #[tokio::test]
-async fn p13_a_replayer_that_has_lost_its_letter_starts_no_effect() {
+async fn p13_a_replay_starts_no_further_external_call_after_its_dead_letter_is_deleted() {
     #[idempotent(key = "id", consumer = "billing", in_flight = "fail")]
     async fn bill(
         #[tx] tx: &mut Conn,

@@ -53,7 +53,7 @@ impl World {
 }
 
 #[tokio::test]
-async fn each_status_in_the_ledger_agrees_with_the_outcome_of_a_delivery() {
+async fn the_ledger_status_of_a_call_matches_the_outcome_of_delivering_its_message() {
     let world = World::new(Keyed).await;
     assert_eq!(world.deliver_after(Step::Reject).await, Rejected);
     assert_eq!(world.status().await, Status::NotDone);
@@ -97,7 +97,7 @@ async fn ledger_entries_can_be_listed_by_page_and_by_dead_letter() {
 }
 
 #[tokio::test]
-async fn p12_a_ledger_row_is_pruned_with_its_claim_and_never_before() {
+async fn p12_a_calls_ledger_row_is_pruned_no_earlier_than_its_messages_claim() {
     let world = World::new(Once).await;
     for id in 0..5 {
         world.charge(Delivery::of("billing", id), true).await;
@@ -114,7 +114,7 @@ async fn p12_a_ledger_row_is_pruned_with_its_claim_and_never_before() {
 }
 
 #[tokio::test]
-async fn p13_an_effect_that_may_have_happened_is_never_pruned_while_its_message_is_unprocessed() {
+async fn p13_a_call_that_may_have_succeeded_is_never_pruned_while_its_message_is_unprocessed() {
     for (step, then, removed) in [(Some(Step::LoseAnswer), SUCCEED, 0), (None, FAIL, 0), (Some(Step::Decline), SUCCEED, 1)] {
         let world = World::new(Once).await;
         step.inspect(|step| world.bank.then(*step));
@@ -143,7 +143,7 @@ async fn p13_a_message_whose_claim_was_deleted_runs_again_without_calling_the_pr
 }
 
 #[tokio::test]
-async fn an_effect_that_was_undone_is_called_again_with_a_new_key() {
+async fn a_call_marked_as_undone_is_made_again_with_a_new_idempotency_key() {
     let world = World::new(Keyed).await;
     let ledger = Ledger::new(&world.pool);
     world.deliver_with(&world.pool, 5, FAIL).await;
@@ -157,7 +157,7 @@ async fn an_effect_that_was_undone_is_called_again_with_a_new_key() {
 }
 
 #[tokio::test]
-async fn a_pruner_that_cannot_mark_the_ledger_removes_no_claim() {
+async fn the_pruner_removes_no_claim_if_it_cannot_update_the_ledger() {
     let world = World::new(Once).await;
     world.deliver().await;
     world.outlast_the_window().await;
@@ -167,7 +167,7 @@ async fn a_pruner_that_cannot_mark_the_ledger_removes_no_claim() {
 }
 
 #[tokio::test]
-async fn the_archive_gets_each_row_before_it_is_removed() {
+async fn the_pruner_archives_each_ledger_row_before_deleting_it() {
     let (world, folder) = (World::new(Once).await, tempfile::tempdir().unwrap());
     let prune = async |archive| world.pruner().archive(archive).run_once().await.map(|pruned| pruned.effects);
     world.charge(Delivery::of("billing", "m1"), true).await;
@@ -192,7 +192,7 @@ async fn the_archive_gets_each_row_before_it_is_removed() {
 }
 
 #[tokio::test]
-async fn p12_a_ledger_row_whose_claim_partition_is_gone_is_pruned_after_its_window() {
+async fn p12_a_ledger_row_is_pruned_after_its_claims_partition_is_dropped() {
     let world = World::new(Once).await;
     // Only PostgreSQL has days; elsewhere the same is true of a claim that was removed by hand.
     let (delivery, table) = match (&world.pool as &dyn std::any::Any).downcast_ref::<sqlx::PgPool>() {

@@ -117,8 +117,9 @@ fn delayed(plan: Plan<'_>) -> Plan<'_> {
     Plan { is_read_delayed: true, ..plan }
 }
 
+/// A duplicate does not run `read` at all.
 #[tokio::test]
-async fn read_returning_none_skips_the_call_and_a_duplicate_does_not_run_read() {
+async fn the_external_call_is_skipped_when_the_read_hook_returns_none() {
     let shop = Shop::new(Keyed).await;
     assert_eq!((shop.deliver(PAID, SUCCEED).await, shop.deliver(DUE, SUCCEED).await), (SKIPPED, Duplicate));
     assert_eq!((shop.reads(), shop.world.tally().await), (1, [0, 0, 0, 1]));
@@ -128,7 +129,7 @@ async fn read_returning_none_skips_the_call_and_a_duplicate_does_not_run_read() 
 
 /// The pool has one connection, which the update needs during the call.
 #[tokio::test]
-async fn p13_read_runs_on_each_delivery_until_a_call_is_made_and_the_call_holds_no_connection() {
+async fn p13_the_read_hook_runs_on_each_delivery_until_the_provider_is_called() {
     let shop = Shop::new(Keyed).await;
     assert_eq!((shop.deliver(PAID, FAIL).await, shop.deliver(PAID, FAIL).await), (Other, Other));
     let calling = shop.world.hold(Step::DelayRequest, shop.deliver(DUE, FAIL)).await;
@@ -138,7 +139,7 @@ async fn p13_read_runs_on_each_delivery_until_a_call_is_made_and_the_call_holds_
 }
 
 #[tokio::test]
-async fn p13_read_does_not_run_again_after_a_call_that_may_have_acted() {
+async fn p13_the_read_hook_does_not_run_again_after_a_call_that_may_have_succeeded() {
     for (column, expected, amounts) in [
         (Keyed, Charged(1), &[5, 5][..]),
         (Once, Uncertain, &[5]),
@@ -156,7 +157,7 @@ async fn p13_read_does_not_run_again_after_a_call_that_may_have_acted() {
 }
 
 #[tokio::test]
-async fn p13_an_unanswered_call_cannot_be_skipped_after_its_retry_is_rejected() {
+async fn p13_a_call_that_may_have_succeeded_cannot_be_skipped_even_if_its_retry_was_rejected() {
     let shop = Shop::new(Keyed).await;
     for step in [Step::LoseAnswer, Step::Reject] {
         shop.world.bank.then(step);
@@ -166,7 +167,7 @@ async fn p13_an_unanswered_call_cannot_be_skipped_after_its_retry_is_rejected() 
 }
 
 #[tokio::test]
-async fn p13_read_runs_again_once_the_earlier_call_is_known_not_to_have_acted() {
+async fn p13_the_read_hook_runs_again_once_the_earlier_call_is_known_to_have_failed() {
     for way in ["rejected", "declined", "never", "settled"] {
         for (query, expected, amounts) in [(PAID, SKIPPED, &[5][..]), ("SELECT amount + 1 FROM invoices", Charged(1), &[5, 6])] {
             let mut shop = Shop::new(if way == "never" { OnceWithFind } else { Once }).await;
@@ -188,7 +189,7 @@ async fn p13_read_runs_again_once_the_earlier_call_is_known_not_to_have_acted() 
 }
 
 #[tokio::test]
-async fn p13_after_the_settle_time_read_runs_again_and_its_new_request_is_sent() {
+async fn p13_the_read_hook_builds_a_new_request_once_a_lost_calls_settle_time_has_passed() {
     const SETTLING: Provider = ONCE.settles_within(DAY);
     handlers! { settling SETTLING () () find; }
     let shop = Shop::new(Once).await;
@@ -202,7 +203,7 @@ async fn p13_after_the_settle_time_read_runs_again_and_its_new_request_is_sent()
 }
 
 #[tokio::test]
-async fn p13_a_call_is_not_skipped_if_another_delivery_starts_it_during_read() {
+async fn p13_a_call_is_not_skipped_if_another_delivery_starts_it_while_the_read_hook_runs() {
     for (then, expected) in [(Step::DelayAnswer, InFlight), (Step::Answer, Charged(1))] {
         let shop = Shop::new(Keyed).await;
         let other = shop.world.fixture.pool(1).await;
@@ -218,7 +219,7 @@ async fn p13_a_call_is_not_skipped_if_another_delivery_starts_it_during_read() {
 
 /// The second effect holds the first delivery up between its skip and its transaction.
 #[tokio::test]
-async fn p13_a_delivery_that_skipped_fails_if_another_calls_before_its_transaction_begins() {
+async fn p13_a_delivery_that_skipped_the_call_fails_if_another_delivery_makes_the_call_first() {
     #[idempotent(key = "id", consumer = "billing", in_flight = "fail")]
     async fn both(
         tx: &mut idem::Tx<'_, Db>,
@@ -239,7 +240,7 @@ async fn p13_a_delivery_that_skipped_fails_if_another_calls_before_its_transacti
 }
 
 #[tokio::test]
-async fn p13_no_other_delivery_calls_while_a_handler_that_skipped_the_call_runs() {
+async fn p13_the_provider_is_not_called_while_a_delivery_that_skipped_the_call_is_running() {
     let shop = Shop::new(Keyed).await;
     let other = shop.world.fixture.pool(1).await;
     assert_eq!(shop.deliver(PAID, FAIL).await, Other);
@@ -253,7 +254,7 @@ async fn p13_no_other_delivery_calls_while_a_handler_that_skipped_the_call_runs(
 }
 
 #[tokio::test]
-async fn p13_a_worker_that_dies_in_its_read_or_after_its_skip_holds_nobody_up() {
+async fn p13_a_worker_that_dies_in_or_after_the_read_hook_does_not_block_the_redelivery() {
     let shop = Shop::new(Once).await;
     drop(shop.hold(shop.deliver_on(&shop.world.pool, delayed(shop.plan(DUE, SUCCEED)))).await);
     drop(shop.hold(shop.deliver(PAID, STALL)).await);
@@ -263,8 +264,9 @@ async fn p13_a_worker_that_dies_in_its_read_or_after_its_skip_holds_nobody_up() 
     assert_eq!(shop.world.tally().await, [1; 4]);
 }
 
+/// Its status is `stranded`.
 #[tokio::test]
-async fn p13_a_success_that_turns_up_after_a_skip_is_stranded() {
+async fn p13_a_call_that_succeeds_after_its_message_skipped_it_is_flagged_in_the_ledger() {
     let shop = Shop::new(Once).await;
     let late = shop.world.hold(Step::DelayRequest, shop.deliver(DUE, SUCCEED)).await;
     shop.world.pass(LEASE).await;
@@ -275,7 +277,7 @@ async fn p13_a_success_that_turns_up_after_a_skip_is_stranded() {
 }
 
 #[tokio::test]
-async fn p13_skipping_a_renamed_effect_is_refused_if_it_was_called_under_its_old_name() {
+async fn p13_a_renamed_call_cannot_be_skipped_if_it_was_already_made_under_its_old_name() {
     handlers! {
         before KEYED () (name = "notice",);
         renamed KEYED () (name = "reminder",);
@@ -287,8 +289,9 @@ async fn p13_skipping_a_renamed_effect_is_refused_if_it_was_called_under_its_old
     assert_refused(result, &["name = \"notice\""]);
 }
 
+/// A `read` that fails counts as an attempt.
 #[tokio::test]
-async fn a_read_that_writes_is_refused_and_one_that_fails_counts_as_an_attempt() {
+async fn a_read_hook_that_writes_to_the_database_is_refused() {
     let shop = Shop::new(Keyed).await;
     let writes = shop.plan("INSERT INTO receipts VALUES (9)", SUCCEED);
     assert_refused(Box::pin(remind(&shop.world.pool, "m1", writes)).await, &["`read`", "may only read"]);
@@ -304,7 +307,7 @@ async fn a_read_that_writes_is_refused_and_one_that_fails_counts_as_an_attempt()
 }
 
 #[tokio::test]
-async fn read_works_on_workers_with_coalescing_and_in_spawned_tasks() {
+async fn the_read_hook_works_with_workers_shared_transactions_and_spawned_tasks() {
     let task = tokio::spawn(async {
         let shop = Shop::new(Keyed).await;
         let mut worker = idem::Worker::new(&shop.world.pool);

@@ -22,7 +22,7 @@ impl World {
 }
 
 #[tokio::test]
-async fn p13_an_undone_effect_cannot_be_settled_as_done_again() {
+async fn p13_a_call_marked_as_undone_cannot_be_marked_as_done_again() {
     // The second is how every release has recorded it.
     for by_hand in [None, Some("UPDATE idem_effects SET state = 'declined', result = NULL, error = 'it was undone'")] {
         let world = World::new(Keyed).await;
@@ -43,7 +43,7 @@ async fn p13_an_undone_effect_cannot_be_settled_as_done_again() {
 }
 
 #[tokio::test]
-async fn p13_a_late_answer_from_the_provider_does_not_mark_an_undone_effect_as_done() {
+async fn p13_a_late_provider_response_does_not_mark_an_undone_call_as_done() {
     for is_called_again in [false, true] {
         let world = World::new(Keyed).await;
         let late = world.hold(Step::DelayAnswer, world.deliver()).await;
@@ -58,7 +58,7 @@ async fn p13_a_late_answer_from_the_provider_does_not_mark_an_undone_effect_as_d
 }
 
 #[tokio::test]
-async fn settling_as_done_overrides_an_earlier_not_done() {
+async fn marking_a_call_as_done_overrides_marking_it_as_not_done() {
     let world = World::new(Once).await;
     world.deliver_with(&world.pool, 5, FAIL).await;
     world.refund().await;
@@ -71,7 +71,7 @@ async fn settling_as_done_overrides_an_earlier_not_done() {
 }
 
 #[tokio::test]
-async fn earlier_keys_stay_in_the_ledger_as_long_as_the_latest() {
+async fn replaced_idempotency_keys_stay_in_the_ledger_until_the_latest_key_is_pruned() {
     let world = World::new(Keyed).await;
     for step in [Step::Decline, Step::Decline, Step::LoseAnswer] {
         world.deliver_after(step).await;
@@ -93,7 +93,7 @@ async fn earlier_keys_stay_in_the_ledger_as_long_as_the_latest() {
 }
 
 #[tokio::test]
-async fn p13_a_charge_under_an_earlier_key_is_stranded_until_it_is_undone() {
+async fn p13_a_charge_under_a_replaced_idempotency_key_stays_flagged_until_it_is_refunded() {
     for is_processed in [false, true] {
         let world = World::new(Keyed).await;
         world.deliver_after(Step::LoseAnswer).await;

@@ -5,8 +5,9 @@ use sqlx::{Connection as _, Executor as _};
 
 use super::world::*;
 
+/// The same applies to a connection without autocommit.
 #[tokio::test]
-async fn p13_an_effect_is_refused_on_a_connection_in_a_transaction_or_without_autocommit() {
+async fn p13_an_external_call_is_refused_on_a_connection_with_an_open_transaction() {
     let world = World::new(Once).await;
     let (mut conn, order) = (
         Conn::connect(&world.fixture.url).await.unwrap(),
@@ -30,7 +31,7 @@ async fn p13_an_effect_is_refused_on_a_connection_in_a_transaction_or_without_au
 }
 
 #[tokio::test]
-async fn p13_the_start_of_a_call_is_committed_even_if_the_pooled_connection_had_an_open_transaction() {
+async fn p13_a_call_is_durably_recorded_even_if_the_pooled_connection_had_an_open_transaction() {
     let world = World::new(Once).await;
     world
         .run(if WIRE == Some(Wire::MySql) {
@@ -58,7 +59,7 @@ async fn p13_the_start_of_a_call_is_committed_even_if_the_pooled_connection_had_
 
 /// SQLite has no round trips to cut.
 #[tokio::test]
-async fn an_effect_completes_if_the_response_to_either_ledger_write_is_lost() {
+async fn an_external_call_completes_even_if_the_response_to_a_ledger_write_is_lost() {
     #[idempotent(key = "id", consumer = "plain", in_flight = "fail")]
     async fn plain(#[tx] tx: &mut Conn, id: &str) -> sqlx::Result<usize> {
         receipt(tx, 0, SUCCEED).await

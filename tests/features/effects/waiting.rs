@@ -92,7 +92,7 @@ impl Broker {
 }
 
 #[tokio::test]
-async fn p16_find_is_polled_so_a_call_that_turns_up_completes_before_the_settle_time() {
+async fn p16_polling_the_provider_completes_a_lost_call_without_waiting_out_the_settle_time() {
     let mut broker = Broker::after_a_500(true).await;
     let mut waited = Duration::ZERO;
     for _ in 0..3 {
@@ -107,7 +107,7 @@ async fn p16_find_is_polled_so_a_call_that_turns_up_completes_before_the_settle_
 }
 
 #[tokio::test]
-async fn p13_polling_find_during_the_settle_time_makes_no_call_and_uses_no_attempt() {
+async fn p13_polling_the_provider_for_a_lost_call_neither_repeats_it_nor_counts_as_an_attempt() {
     for (has_table, find_fails) in [(true, true), (false, true), (false, false)] {
         let started = std::time::Instant::now();
         let mut broker = Broker::after_a_500(has_table).await;

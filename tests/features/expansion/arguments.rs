@@ -211,7 +211,7 @@ handlers! {
 }
 
 #[tokio::test]
-async fn handlers_with_each_kind_of_argument_return_the_expected_outcomes() -> anyhow::Result<()> {
+async fn handlers_with_each_attribute_argument_return_the_expected_outcomes() -> anyhow::Result<()> {
     let pool = pool().await;
     let first = event("a", 1);
     assert_eq!(business(&pool, &first).await?, Outcome::Processed(42));
@@ -259,7 +259,7 @@ async fn batch_handlers_process_new_messages_and_report_duplicates() -> anyhow::
 }
 
 #[tokio::test]
-async fn handlers_with_arguments_can_run_in_a_spawned_task() -> anyhow::Result<()> {
+async fn handlers_with_attribute_arguments_can_run_in_a_spawned_task() -> anyhow::Result<()> {
     let pool = pool().await;
     let task = tokio::spawn(async move {
         let first = event("a", 1);

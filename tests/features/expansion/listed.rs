@@ -202,7 +202,7 @@ fn handlers_are_in_the_registry_even_if_they_never_run() {
 }
 
 #[test]
-fn the_registry_has_each_handlers_windows_and_arguments() {
+fn the_registry_lists_each_handlers_retention_windows_and_attribute_arguments() {
     let plain = listed("listed_plain");
     assert_eq!(plain.retain, Some(Retain::For(7 * DAY)));
     assert_eq!(plain.redelivery, Some(4 * DAY));
@@ -230,7 +230,7 @@ fn the_registry_has_each_handlers_windows_and_arguments() {
 
 /// The contract tests these with a server; here there is none.
 #[tokio::test]
-async fn handlers_with_time_compile_and_fail_without_a_server() -> anyhow::Result<()> {
+async fn handlers_with_the_time_argument_compile_and_return_an_error_without_a_server() -> anyhow::Result<()> {
     let options = sqlx::postgres::PgPoolOptions::new().acquire_timeout(Duration::from_millis(50));
     let nowhere = options.connect_lazy("postgres://postgres@127.0.0.1:1")?;
     let first = event("a");
@@ -241,7 +241,7 @@ async fn handlers_with_time_compile_and_fail_without_a_server() -> anyhow::Resul
 }
 
 #[tokio::test]
-async fn registered_handlers_run_also_when_nested_in_a_function() -> anyhow::Result<()> {
+async fn registered_handlers_process_messages_wherever_they_are_defined() -> anyhow::Result<()> {
     #[idempotent(key = "id", consumer = "listed_nested", retain = "forever")]
     async fn nested(tx: &mut SqliteConnection, id: u8) -> Answer {
         add(tx, i64::from(id)).await
@@ -267,7 +267,7 @@ async fn registered_handlers_run_also_when_nested_in_a_function() -> anyhow::Res
 
 /// A consumer with a new name does not know what was processed under the old one.
 #[tokio::test]
-async fn doctor_finds_a_consumer_that_may_have_been_renamed() -> anyhow::Result<()> {
+async fn doctor_warns_of_a_consumer_that_may_have_been_renamed() -> anyhow::Result<()> {
     let pool = pool().await;
     let named = async || -> anyhow::Result<Vec<String>> {
         let report = idem::doctor(&pool).await?;

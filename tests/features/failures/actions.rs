@@ -33,7 +33,7 @@ async fn keys(world: &World) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn p15_a_second_message_with_a_dead_lettered_business_key_gets_its_own_letter() {
+async fn p15_a_second_message_with_a_dead_lettered_business_key_is_dead_lettered_separately() {
     for [first, second] in [["m1", "m2"], ["m2", "m1"]] {
         let world = World::new().await;
         for (id, then) in [("m1", "refuse"), ("m2", "panic"), ("m2", "panic"), ("m1", "panic")] {
@@ -50,7 +50,7 @@ async fn p15_a_second_message_with_a_dead_lettered_business_key_gets_its_own_let
 }
 
 #[tokio::test]
-async fn p2_a_second_letter_is_not_applied_after_the_claim_of_its_business_key_is_gone() {
+async fn p2_a_second_dead_letter_for_an_applied_business_key_is_not_applied_after_pruning() {
     let world = World::new().await;
     deliver(&world, "m1", 5, "refuse").await;
     deliver(&world, "m2", 5, "panic").await;
@@ -61,7 +61,7 @@ async fn p2_a_second_letter_is_not_applied_after_the_claim_of_its_business_key_i
 }
 
 #[tokio::test]
-async fn dropping_a_letter_keeps_other_messages_with_its_business_key_replayable() {
+async fn discarding_a_dead_letter_leaves_others_with_the_same_business_key_replayable() {
     let world = World::new().await;
     deliver(&world, "m1", 5, "refuse").await;
     drop_letter(&world, Filter::all()).await;
@@ -75,7 +75,7 @@ async fn dropping_a_letter_keeps_other_messages_with_its_business_key_replayable
 }
 
 #[tokio::test]
-async fn a_second_message_with_the_same_business_key_and_other_content_gets_its_own_letter() {
+async fn two_messages_with_one_business_key_and_different_content_get_separate_dead_letters() {
     let world = World::new().await;
     deliver(&world, "m1", 5, "refuse").await;
     for _ in 0..2 {
@@ -87,8 +87,9 @@ async fn a_second_message_with_the_same_business_key_and_other_content_gets_its_
     assert_eq!(world.effects().await, ["m2"]);
 }
 
+/// Without `attempts`, its verdict is `DeadLetter`.
 #[tokio::test]
-async fn without_attempts_a_message_with_a_dead_lettered_business_key_gets_the_verdict_dead_letter() {
+async fn a_message_whose_business_key_is_dead_lettered_is_not_skipped_as_a_duplicate() {
     let world = World::new().await;
     deliver(&world, "m1", 5, "refuse").await;
     let (received, second) = (world.received("m2"), || Delivery::with_business_key("charge", "m2", 7));
@@ -100,7 +101,7 @@ async fn without_attempts_a_message_with_a_dead_lettered_business_key_gets_the_v
 }
 
 #[tokio::test]
-async fn a_letter_without_a_key_is_done_if_its_message_has_been_processed_meanwhile() {
+async fn replaying_a_keyless_dead_letter_skips_a_message_that_was_processed_meanwhile() {
     let world = World::new().await;
     deliver(&world, "m1", 5, "succeed").await;
     let received = world.received("[\"m1\", 5]").header("idem-id", "m1");
@@ -114,7 +115,7 @@ async fn a_letter_without_a_key_is_done_if_its_message_has_been_processed_meanwh
 }
 
 #[tokio::test]
-async fn without_an_id_the_payload_tells_a_second_message_from_a_redelivery() {
+async fn messages_without_an_id_are_told_apart_from_redeliveries_by_their_payload() {
     let deliveries: [fn() -> Delivery<'static>; 3] = [
         || Delivery::of("charge", "k").version(1),
         || Delivery::of("charge", "k").version(1).gapless_from(1),
@@ -143,7 +144,7 @@ async fn without_an_id_the_payload_tells_a_second_message_from_a_redelivery() {
 }
 
 #[tokio::test]
-async fn p13_a_good_card_behind_a_declined_one_is_charged_once_by_its_replay() {
+async fn p13_a_valid_card_dead_lettered_behind_a_declined_card_is_charged_once_on_replay() {
     fn authorise(card: &str) -> std::future::Ready<Result<String, Failed>> {
         let answer = (card == "good").then(|| card.to_owned());
         std::future::ready(answer.ok_or_else(|| Failed::declined("no funds")))

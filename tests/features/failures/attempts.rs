@@ -5,7 +5,7 @@ use idem_tests::{Proxy, cancelled_after};
 use super::world::*;
 
 #[tokio::test]
-async fn p15_a_message_that_keeps_failing_becomes_one_letter() {
+async fn p15_a_message_that_keeps_failing_becomes_exactly_one_dead_letter() {
     let world = World::new().await;
     assert_eq!(world.deliver("m1", "fail").await, Reason::Failed);
     assert_eq!(world.redeliver("m1", "fail").await, Reason::Failed);
@@ -22,7 +22,7 @@ async fn p15_a_message_that_keeps_failing_becomes_one_letter() {
 }
 
 #[tokio::test]
-async fn a_stop_between_counting_a_failure_and_the_nack_lets_the_redelivery_succeed() {
+async fn a_redelivery_succeeds_if_the_process_stopped_between_counting_a_failure_and_the_nack() {
     let world = World::new().await;
     bill(world.received("").on(&world.pool), "m1", "fail")
         .await
@@ -34,7 +34,7 @@ async fn a_stop_between_counting_a_failure_and_the_nack_lets_the_redelivery_succ
 }
 
 #[tokio::test]
-async fn a_failure_while_dead_lettering_leaves_neither_letter_nor_claim() {
+async fn a_failure_while_storing_a_dead_letter_rolls_back_the_dead_letter_and_its_claim() {
     let world = World::new().await;
     // The payload is written after the claim and the letter's row.
     world
@@ -62,7 +62,7 @@ async fn a_failure_while_dead_lettering_leaves_neither_letter_nor_claim() {
 }
 
 #[tokio::test]
-async fn p5_dead_lettering_cancelled_at_any_point_writes_both_letter_and_claim_or_neither() {
+async fn p5_a_dead_letter_and_its_claim_are_written_atomically_even_when_cancelled() {
     let world = World::by_itself().await;
     let mut messages = 0;
     for polls in 1.. {
@@ -87,7 +87,7 @@ async fn p5_dead_lettering_cancelled_at_any_point_writes_both_letter_and_claim_o
 }
 
 #[tokio::test]
-async fn a_redelivery_of_a_dead_lettered_message_is_given_up_without_running() {
+async fn a_redelivery_of_a_dead_lettered_message_does_not_run_the_handler() {
     let world = World::new().await;
     world.bury("m1").await;
     assert_eq!(world.prune().await, 0);
@@ -109,7 +109,7 @@ async fn a_redelivery_of_a_dead_lettered_message_is_given_up_without_running() {
 }
 
 #[tokio::test]
-async fn ten_lost_acknowledgements_never_give_up_a_processed_message() {
+async fn a_processed_message_is_never_dead_lettered_however_often_it_is_redelivered() {
     let world = World::new().await;
     world.deliver("m1", "succeed").await;
     world.run("DROP TABLE idem_dead_letters").await;
@@ -120,7 +120,7 @@ async fn ten_lost_acknowledgements_never_give_up_a_processed_message() {
 }
 
 #[tokio::test]
-async fn copies_that_fail_at_once_make_one_letter() {
+async fn duplicates_that_fail_concurrently_create_one_dead_letter() {
     let world = World::new().await;
     let reasons = futures_util::future::join_all((0..8).map(|_| world.deliver("m1", "refuse"))).await;
     assert!(
@@ -134,7 +134,7 @@ async fn copies_that_fail_at_once_make_one_letter() {
 }
 
 #[tokio::test]
-async fn a_message_that_is_too_old_is_given_up_with_attempts_left() {
+async fn a_message_older_than_max_age_is_dead_lettered_even_with_attempts_left() {
     let mut world = World::new().await;
     world.policy = Policy::new().max_age(Duration::from_hours(1));
     assert_eq!(world.deliver("m1", "fail").await, Reason::Failed);

@@ -33,7 +33,7 @@ fn consume(world: &World, mode: &str, queue: &mut Vec<String>) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p15_of_32_concurrent_messages_only_the_one_that_aborts_the_process_is_dead_lettered() {
+async fn p15_only_the_message_that_crashes_the_process_is_dead_lettered_among_concurrent_messages() {
     for way in ["", "-workers", "-groups", "-batch"] {
         abort_one_of_32(way).await;
     }
@@ -62,7 +62,7 @@ async fn abort_one_of_32(way: &str) {
 }
 
 #[tokio::test]
-async fn concurrent_redeliveries_on_workers_apply_once_and_leave_no_attempt_rows() {
+async fn concurrent_redeliveries_take_effect_once_and_leave_no_attempt_rows() {
     let world = World::new().await;
     let workers = idem::delivery::Workers::new(&world.pool, 4);
     let deliveries = (0..150).map(async |number| {
@@ -77,7 +77,7 @@ async fn concurrent_redeliveries_on_workers_apply_once_and_leave_no_attempt_rows
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn six_kills_amid_long_bodies_make_no_letter() {
+async fn killing_the_process_repeatedly_during_slow_handlers_creates_no_dead_letter() {
     // Like the other handlers of this consumer, with the limit that six kills cannot reach, whichever they hit.
     #[idempotent(key = "id", consumer = "billing", attempts = 5)]
     async fn patient(#[tx] tx: &mut Conn, id: &str) -> anyhow::Result<()> {
@@ -100,8 +100,9 @@ async fn six_kills_amid_long_bodies_make_no_letter() {
     assert_eq!((world.list().await, world.counts().await), (vec![], vec![]));
 }
 
+/// The first such crash goes uncounted.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_crash_between_rollback_and_count_misses_one_attempt_but_repeated_crashes_dead_letter() {
+async fn a_message_is_dead_lettered_if_the_process_keeps_crashing_before_counting_its_failure() {
     let world = World::new().await;
     let mut queue = vec!["m1=fail".to_owned()];
     assert!(!consume(&world, "first", &mut queue));
@@ -116,7 +117,7 @@ async fn a_crash_between_rollback_and_count_misses_one_attempt_but_repeated_cras
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_crash_during_a_replay_keeps_the_letter_and_raises_its_attempts() {
+async fn a_crash_during_a_replay_keeps_the_dead_letter_and_counts_as_an_attempt() {
     let world = World::new().await;
     world.bury("m1").await;
     world.mark().await;
@@ -137,7 +138,7 @@ async fn a_crash_during_a_replay_keeps_the_letter_and_raises_its_attempts() {
 }
 
 #[tokio::test]
-async fn p6_a_panic_propagates_and_counts_as_a_crash() {
+async fn p6_a_handler_panic_propagates_to_the_caller_and_counts_as_a_crash() {
     let world = World::by_itself().await;
     for _ in 0..4 {
         assert!(
@@ -175,7 +176,7 @@ async fn p16_eighty_panicking_messages_are_dead_lettered_and_not_taken_for_an_ou
 /// More suspects than connections, beside ordinary deliveries. Each has its own database, so that only the library can
 /// keep their bodies apart.
 #[tokio::test]
-async fn a_message_suspected_of_a_crash_runs_with_no_other_delivery_beside_it() {
+async fn a_message_that_may_have_crashed_the_process_is_retried_in_isolation() {
     let world = World::by_itself().await;
     let other = idem_tests::Fixture::<Db>::new().await;
     let pools = [world.pool.clone(), other.pool(4).await];

@@ -83,7 +83,7 @@ impl Stock {
 }
 
 #[tokio::test]
-async fn a_handler_with_its_own_pool_and_a_transparent_error_is_dead_lettered_and_replayed() {
+async fn a_handler_with_its_own_pool_and_error_type_can_be_dead_lettered_and_replayed() {
     let world = World::new().await;
     let (stock, received) = (Stock(world.pool.clone()), world.received("m1").correlation("c-1"));
     let result = stock.reserve(&received, "m1", false).await;
@@ -100,7 +100,7 @@ async fn a_handler_with_its_own_pool_and_a_transparent_error_is_dead_lettered_an
 }
 
 #[tokio::test]
-async fn one_consumers_letter_does_not_acknowledge_anothers_failure() {
+async fn one_consumers_dead_letter_does_not_acknowledge_a_message_that_another_consumer_failed() {
     let world = World::new().await;
     let received = world.received("m1");
     bill(received.on(&world.pool), "m1", "refuse").await.unwrap_err();
@@ -111,8 +111,9 @@ async fn one_consumers_letter_does_not_acknowledge_anothers_failure() {
     assert_eq!(received.verdict(&other).reason(), Reason::Failed);
 }
 
+/// The batch handler can also replay a dead letter.
 #[tokio::test]
-async fn a_batch_has_a_verdict_for_each_message_and_its_letter_is_replayed() {
+async fn each_message_in_a_batch_is_acknowledged_retried_or_dead_lettered_individually() {
     #[idempotent(key = "message.0", consumer = "batch", each = "message in messages")]
     async fn many(#[tx] tx: &mut Conn, messages: Vec<(&str, &str)>) -> anyhow::Result<()> {
         for (id, then) in messages {
@@ -145,7 +146,7 @@ async fn a_batch_has_a_verdict_for_each_message_and_its_letter_is_replayed() {
 }
 
 #[tokio::test]
-async fn p10_p11_attempts_dead_letters_and_replays_work_on_one_connection_in_a_spawned_task() {
+async fn p10_p11_dead_lettering_and_replay_work_on_a_single_connection_in_a_spawned_task() {
     let world = World::new().await;
     let (pool, received) = (world.fixture.pool(1).await, world.received("m1").redelivered(true));
     let task = tokio::spawn(async move {

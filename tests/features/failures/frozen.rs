@@ -34,7 +34,7 @@ async fn frozen(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p2_a_frozen_worker_that_resumes_during_a_replay_writes_no_second_letter() {
+async fn p2_a_frozen_worker_that_resumes_during_a_replay_writes_no_second_dead_letter() {
     let world = World::new().await;
     let (verdict, _) = frozen(&world, Policy::new(), async |thaw| {
         world.bury("m1").await;
@@ -57,7 +57,7 @@ async fn p2_a_frozen_worker_that_resumes_during_a_replay_writes_no_second_letter
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p2_a_frozen_worker_that_resumes_after_the_claim_was_pruned_writes_no_letter() {
+async fn p2_a_frozen_worker_that_resumes_after_the_claim_was_pruned_writes_no_dead_letter() {
     const WINDOW: Duration = Duration::from_millis(200);
     let world = World::new().await;
     let (verdict, error) = frozen(&world, Policy::new().give_up_within(WINDOW), async |_| {
@@ -78,7 +78,7 @@ async fn p2_a_frozen_worker_that_resumes_after_the_claim_was_pruned_writes_no_le
 }
 
 #[tokio::test]
-async fn a_delivery_older_than_the_redelivery_window_is_too_late_to_dead_letter() {
+async fn dead_lettering_is_refused_if_the_delivery_outlasted_the_redelivery_window() {
     #[idempotent(key = "id", consumer = "brief", attempts = 1, redelivery = "10ms", retain = "1s")]
     async fn slow(#[tx] tx: &mut Conn, id: &str) -> anyhow::Result<()> {
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -111,7 +111,7 @@ async fn frozen_replay(world: &World, meanwhile: impl Future<Output = ()>) -> [u
 }
 
 #[tokio::test]
-async fn p2_a_frozen_replayer_loses_its_lease_and_its_letter() {
+async fn p2_a_frozen_replayer_replays_nothing_after_another_takes_over_its_lease() {
     let world = World::new().await;
     world.bury("m1").await;
     world.bury("m2").await;

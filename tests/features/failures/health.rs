@@ -77,7 +77,7 @@ impl World {
 }
 
 #[tokio::test]
-async fn p16_a_pruner_is_stalled_while_it_does_not_run_or_its_runs_keep_failing() {
+async fn p16_the_pruner_is_unhealthy_while_it_is_not_running_or_keeps_failing() {
     let world = World::new().await;
     let pruner = pruner(&world.pool);
     let monitor = pruner.clone().monitor();
@@ -96,7 +96,7 @@ async fn p16_a_pruner_is_stalled_while_it_does_not_run_or_its_runs_keep_failing(
 }
 
 #[tokio::test]
-async fn p16_a_pruner_replaces_a_silent_connection() {
+async fn p16_the_pruner_replaces_a_connection_that_stops_responding() {
     let world = World::new().await;
     let Some((mute, pool)) = world.muted().await else { return };
     world.old_claim().await;
@@ -120,7 +120,7 @@ async fn p16_a_pruner_replaces_a_silent_connection() {
 }
 
 #[tokio::test]
-async fn p16_a_chunk_that_is_slower_than_the_timeout_succeeds_later() {
+async fn p16_a_pruning_batch_that_exceeds_the_timeout_succeeds_on_a_later_try() {
     let slow = match Db::NAME {
         "MySQL" => "CREATE TRIGGER slow BEFORE DELETE ON processed_messages FOR EACH ROW DO SLEEP(0.5)",
         "PostgreSQL" => {
@@ -136,7 +136,7 @@ async fn p16_a_chunk_that_is_slower_than_the_timeout_succeeds_later() {
 }
 
 #[tokio::test]
-async fn p16_a_pruner_waiting_for_anothers_lock_is_healthy_until_its_timeout() {
+async fn p16_a_pruner_waiting_for_another_pruners_lock_is_healthy_until_its_timeout() {
     if WIRE.is_none() {
         return;
     }
@@ -183,8 +183,9 @@ async fn p16_a_closed_pool_ends_a_replay_that_hangs() {
     assert_eq!(world.only_letter().await.state, State::Replay);
 }
 
+/// It is healthy while another replayer holds the lease.
 #[tokio::test]
-async fn p16_a_replayer_is_stalled_by_an_outage_and_by_errors_but_not_on_standby() {
+async fn p16_the_replayer_is_unhealthy_during_an_outage_or_database_errors() {
     let world = World::new().await;
     world.bury("m1").await;
     world.mark().await;
@@ -210,7 +211,7 @@ async fn p16_a_replayer_is_stalled_by_an_outage_and_by_errors_but_not_on_standby
 }
 
 #[tokio::test]
-async fn p16_a_replay_that_hangs_is_named_and_does_not_stop_the_others() {
+async fn p16_a_hanging_replay_is_reported_without_blocking_other_replays() {
     let world = World::new().await;
     world.bury("m1").await;
     let id = world.only_letter().await.id;
@@ -236,7 +237,7 @@ async fn p16_a_replay_that_hangs_is_named_and_does_not_stop_the_others() {
 }
 
 #[tokio::test]
-async fn p16_a_replayer_replaces_a_silent_connection() {
+async fn p16_the_replayer_replaces_a_connection_that_stops_responding() {
     let world = World::new().await;
     let Some((mute, pool)) = world.muted().await else { return };
     world.bury("m1").await;
@@ -252,7 +253,7 @@ async fn p16_a_replayer_replaces_a_silent_connection() {
 }
 
 #[tokio::test]
-async fn p16_a_letter_that_waits_for_an_earlier_version_leaves_the_replayer_healthy() {
+async fn p16_the_replayer_stays_healthy_while_a_dead_letter_waits_for_an_earlier_version() {
     #[idempotent(key = "id", consumer = "turns", version = "version", gapless)]
     async fn apply(#[tx] tx: &mut Conn, id: &str, version: i64) -> anyhow::Result<()> {
         act(tx, id, "succeed").await

@@ -36,8 +36,9 @@ async fn p7_a_dead_letter_stores_its_key_payload_and_headers_byte_for_byte() {
     }
 }
 
+/// The error gives both the size and the original failure.
 #[tokio::test]
-async fn a_payload_over_the_limit_is_refused_with_its_reason() {
+async fn a_payload_over_the_size_limit_is_not_stored_as_a_dead_letter() {
     let world = World::new().await;
     let received = Received::new(vec![7; MAX_LETTER_BYTES + 1]);
     let result = bill(received.on(&world.pool), "m1", "refuse").await;
@@ -63,7 +64,7 @@ async fn a_payload_over_the_limit_is_refused_with_its_reason() {
 }
 
 #[tokio::test]
-async fn put_stores_a_letter_unless_the_key_is_processed_dead_lettered_or_invalid() {
+async fn put_stores_a_dead_letter_only_for_a_valid_key_that_is_still_unprocessed() {
     let world = World::new().await;
     let put = async |id| {
         world
@@ -92,8 +93,9 @@ async fn put_stores_a_letter_unless_the_key_is_processed_dead_lettered_or_invali
     assert_eq!(world.effects().await, ["m1", "m2", "m3"]);
 }
 
+/// The hook for new groups is called once for each group.
 #[tokio::test]
-async fn letters_with_the_same_error_form_one_group_and_call_the_hook_once() {
+async fn dead_letters_with_the_same_error_are_grouped_together() {
     let mut world = World::new().await;
     let firsts = Arc::new(Mutex::new(Vec::new()));
     let seen = Arc::clone(&firsts);
@@ -131,7 +133,7 @@ async fn letters_with_the_same_error_form_one_group_and_call_the_hook_once() {
 }
 
 #[tokio::test]
-async fn a_late_copy_does_not_bring_a_dropped_letter_back() {
+async fn a_late_duplicate_does_not_recreate_a_discarded_dead_letter() {
     let world = World::new().await;
     world.bury("m1").await;
     world.bury("m2").await;

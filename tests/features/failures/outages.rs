@@ -13,7 +13,7 @@ use crate::switch::Switch;
 
 /// SQLite has no connection to lose, so it stops accepting writes instead.
 #[tokio::test]
-async fn p15_five_database_outages_use_no_attempt_and_make_no_dead_letter() {
+async fn p15_database_outages_do_not_use_up_a_messages_attempts() {
     let world = World::new().await;
     let switch = if WIRE.is_some() {
         Some(Switch::before(&world.fixture.url).await)
@@ -49,7 +49,7 @@ async fn p15_five_database_outages_use_no_attempt_and_make_no_dead_letter() {
 
 /// Two hours are far below the breaker's longest outage, so the test simulates them with many rounds and backdated counts.
 #[tokio::test]
-async fn p15_a_two_hour_outage_of_a_dependency_makes_no_dead_letter() {
+async fn p15_a_two_hour_outage_of_a_dependency_creates_no_dead_letter() {
     let mut world = World::new().await;
     world.policy = Policy::new().max_age(Duration::from_hours(1));
     world.deliver("m0", "succeed").await;
@@ -95,7 +95,7 @@ async fn fail(world: &World, id: &str, error: impl Into<anyhow::Error> + Send) -
 }
 
 #[tokio::test]
-async fn p15_one_success_amid_an_outage_makes_no_letter() {
+async fn p15_an_isolated_success_during_an_outage_does_not_get_failing_messages_dead_lettered() {
     let world = World::new().await;
     let mut ids: Vec<_> = (0..20).map(|number| format!("m{number}")).collect();
     for round in 0..10 {
@@ -117,7 +117,7 @@ async fn p15_one_success_amid_an_outage_makes_no_letter() {
 
 /// The closure's `()` hides whether the body ran, and both the handler and the verdict see each success.
 #[tokio::test]
-async fn the_breaker_counts_each_success_once_and_ignores_duplicates() {
+async fn the_circuit_breaker_counts_each_success_once_and_ignores_duplicates() {
     let world = World::new().await;
     for id in ["m1", "m2", "m3"] {
         world.deliver(id, "fail").await;
@@ -189,8 +189,9 @@ fn unreachable() -> [fn() -> io::Error; 4] {
     ]
 }
 
+/// It is not taken for an outage, so it pauses nothing.
 #[tokio::test]
-async fn p16_one_bad_host_pauses_nothing_and_is_given_up_once_others_succeed() {
+async fn p16_a_single_message_with_an_unreachable_host_is_dead_lettered_once_others_succeed() {
     for error in unreachable() {
         let world = World::new().await;
         for _ in 0..6 {
@@ -205,8 +206,9 @@ async fn p16_one_bad_host_pauses_nothing_and_is_given_up_once_others_succeed() {
     }
 }
 
+/// They get no dead letters, although other messages succeed.
 #[tokio::test]
-async fn p15_a_host_that_several_messages_cannot_reach_makes_no_letter_although_others_succeed() {
+async fn p15_a_host_that_several_messages_cannot_reach_is_treated_as_an_outage() {
     for error in unreachable() {
         let world = World::new().await;
         for round in 0..6 {
@@ -221,7 +223,7 @@ async fn p15_a_host_that_several_messages_cannot_reach_makes_no_letter_although_
 }
 
 #[tokio::test]
-async fn a_replay_that_cannot_connect_stays_marked() {
+async fn a_dead_letter_stays_marked_for_replay_if_its_handler_cannot_connect() {
     let world = World::new().await;
     world.bury("m1").await;
     world.mark().await;
@@ -243,7 +245,7 @@ async fn an_error_marked_as_an_outage_never_counts_as_an_attempt() {
 }
 
 #[tokio::test]
-async fn a_body_that_always_breaks_its_own_connection_is_dead_lettered() {
+async fn a_message_whose_handler_always_kills_its_own_connection_is_dead_lettered() {
     let world = World::new().await;
     let harm = match WIRE {
         Some(idem_tests::Wire::Postgres) => "SELECT pg_terminate_backend(pg_backend_pid())",
@@ -263,7 +265,7 @@ async fn a_body_that_always_breaks_its_own_connection_is_dead_lettered() {
 }
 
 #[tokio::test]
-async fn a_delivery_that_finds_its_message_in_flight_uses_no_attempt() {
+async fn finding_a_message_in_flight_elsewhere_does_not_count_as_an_attempt() {
     #[idempotent(key = "id", consumer = "billing", attempts = 1, in_flight = "fail")]
     async fn hasty(#[tx] tx: &mut Conn, id: &str) -> anyhow::Result<()> {
         act(tx, id, "succeed").await
@@ -284,7 +286,7 @@ async fn a_delivery_that_finds_its_message_in_flight_uses_no_attempt() {
 }
 
 #[tokio::test]
-async fn a_cancelled_delivery_uses_no_attempt() {
+async fn a_cancelled_delivery_does_not_count_as_an_attempt() {
     let world = World::by_itself().await;
     for _ in 0..4 {
         let (source, started) = (

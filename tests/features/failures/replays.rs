@@ -1,7 +1,7 @@
 use super::world::*;
 
 #[tokio::test]
-async fn p2_a_replay_takes_effect_once_at_any_age() {
+async fn p2_a_replayed_dead_letter_takes_effect_once_however_old_it_is() {
     let world = World::new().await;
     world.bury("m1").await;
     assert_eq!(
@@ -24,7 +24,7 @@ async fn p2_a_replay_takes_effect_once_at_any_age() {
 }
 
 #[tokio::test]
-async fn a_replay_that_fails_keeps_its_letter_and_its_claim() {
+async fn a_failed_replay_keeps_the_dead_letter_and_its_claim() {
     let world = World::new().await;
     world.bury("m1").await;
     for (then, replays, state, attempts, error) in [
@@ -45,7 +45,7 @@ async fn a_replay_that_fails_keeps_its_letter_and_its_claim() {
 }
 
 #[tokio::test]
-async fn a_payload_that_no_longer_decodes_can_be_corrected_but_keeps_its_key() {
+async fn a_dead_letters_payload_can_be_corrected_as_long_as_its_key_stays_the_same() {
     let world = World::new().await;
     world.bury("m1").await;
     let id = world.only_letter().await.id;
@@ -69,7 +69,7 @@ async fn a_payload_that_no_longer_decodes_can_be_corrected_but_keeps_its_key() {
 }
 
 #[tokio::test]
-async fn a_letter_stays_unless_the_replay_passes_it_to_its_own_handler() {
+async fn a_dead_letter_is_kept_unless_the_replay_passes_it_to_its_own_handler() {
     let world = World::new().await;
     world.bury("m1").await;
     world.mark().await;
@@ -86,7 +86,7 @@ async fn a_letter_stays_unless_the_replay_passes_it_to_its_own_handler() {
 }
 
 #[tokio::test]
-async fn p2_a_letter_whose_claim_was_deleted_is_not_replayed() {
+async fn p2_a_dead_letter_whose_claim_was_deleted_is_not_replayed() {
     let world = World::new().await;
     world.bury("m1").await;
     world.run("DELETE FROM processed_messages").await;
@@ -98,8 +98,9 @@ async fn p2_a_letter_whose_claim_was_deleted_is_not_replayed() {
     assert_eq!(world.effects().await, ["m1"]);
 }
 
+/// Both stop when their pool is closed.
 #[tokio::test]
-async fn two_workers_share_one_rate_and_stop_with_their_pool() {
+async fn two_replay_workers_share_one_rate_limit() {
     let world = World::new().await;
     for id in 0..6 {
         world.bury(&format!("m{id}")).await;
@@ -126,7 +127,7 @@ async fn two_workers_share_one_rate_and_stop_with_their_pool() {
 }
 
 #[tokio::test]
-async fn a_letter_without_a_key_stays_until_all_its_messages_are_done() {
+async fn a_keyless_dead_letter_is_kept_until_every_message_in_it_is_processed() {
     let world = World::new().await;
     world
         .letters
@@ -144,7 +145,7 @@ async fn a_letter_without_a_key_stays_until_all_its_messages_are_done() {
 }
 
 #[tokio::test]
-async fn a_letter_that_meets_an_outage_does_not_hold_up_the_others() {
+async fn a_replay_that_hits_an_outage_does_not_block_other_replays() {
     let world = World::new().await;
     world.bury("outage").await;
     world.bury("succeed").await;

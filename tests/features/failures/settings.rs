@@ -44,8 +44,9 @@ fn settings() -> &'static [&'static str] {
     }
 }
 
+/// So do effects, and all stored text stays exact.
 #[tokio::test]
-async fn p16_letters_events_effects_and_pruning_work_and_keep_text_exact_under_each_session_setting() {
+async fn p16_dead_letters_events_and_pruning_work_under_unusual_session_settings() {
     let _turn = crate::PROCESS.read().await;
     let mut failed = Vec::new();
     for setting in settings() {
@@ -74,7 +75,7 @@ async fn p16_letters_events_effects_and_pruning_work_and_keep_text_exact_under_e
 
 /// On PostgreSQL, the database also has the only other encoding that claims accept.
 #[tokio::test]
-async fn p16_letters_events_effects_and_pruning_work_for_a_user_who_owns_no_table() {
+async fn p16_dead_letters_events_and_pruning_work_for_a_database_user_who_owns_no_table() {
     if WIRE.is_none() {
         return;
     }
@@ -108,7 +109,7 @@ async fn p16_letters_events_effects_and_pruning_work_for_a_user_who_owns_no_tabl
 
 /// Deliveries refuse such a session, but a relay may have a pool of its own.
 #[tokio::test]
-async fn p14_a_relay_sends_exact_text_whatever_its_client_encoding() {
+async fn p14_the_relay_sends_text_unchanged_whatever_its_client_encoding() {
     if Db::NAME != "PostgreSQL" {
         return;
     }

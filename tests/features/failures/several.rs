@@ -52,7 +52,7 @@ async fn is_complete(world: &World) {
 }
 
 #[tokio::test]
-async fn p15_whichever_handler_fails_a_replay_at_any_age_completes_the_message() {
+async fn p15_a_replay_completes_a_multi_handler_message_whichever_handler_had_failed() {
     for (then, reason) in [
         (["refuse", OK, OK], Reason::GivenUp),
         ([OK, "refuse", OK], Reason::GivenUp),
@@ -66,8 +66,9 @@ async fn p15_whichever_handler_fails_a_replay_at_any_age_completes_the_message()
     }
 }
 
+/// It records which handlers have completed.
 #[tokio::test]
-async fn p2_a_letter_stays_while_a_later_handler_fails_and_records_the_completed_handlers() {
+async fn p2_a_dead_letter_is_kept_when_a_later_handler_fails_during_its_replay() {
     let world = World::new().await;
     deliver(&world, ["refuse", OK, OK]).await;
     for (then, replays, state, error) in [
@@ -119,7 +120,7 @@ async fn frozen_between(world: &World, meanwhile: impl Future<Output = bool>) ->
 }
 
 #[tokio::test]
-async fn p5_a_replay_that_stops_between_two_handlers_leaves_its_letter_marked() {
+async fn p5_a_replay_interrupted_between_two_handlers_leaves_the_dead_letter_marked_for_replay() {
     let world = World::new().await;
     assert_eq!(frozen_between(&world, async { false }).await, None);
     assert_eq!(world.only_letter().await.state, State::Replay);
@@ -127,8 +128,9 @@ async fn p5_a_replay_that_stops_between_two_handlers_leaves_its_letter_marked() 
     is_complete(&world).await;
 }
 
+/// A redelivery at that point does no harm.
 #[tokio::test]
-async fn p2_a_replay_paused_between_handlers_tolerates_a_redelivery_and_cannot_be_dropped() {
+async fn p2_a_dead_letter_cannot_be_discarded_while_its_replay_is_between_two_handlers() {
     let world = World::new().await;
     let replays = frozen_between(&world, async {
         assert_eq!(world.letters.discard(&Filter::all()).await.unwrap().letters, 0);
@@ -152,7 +154,7 @@ async fn p2_a_replay_paused_between_handlers_can_be_completed_by_another_replaye
 }
 
 #[tokio::test]
-async fn two_handlers_that_both_give_up_have_a_letter_each() {
+async fn two_handlers_that_both_fail_permanently_get_separate_dead_letters() {
     let world = World::new().await;
     let received = world.received("m1");
     bill(received.on(&world.pool), "m1", "refuse").await.unwrap_err();
@@ -179,7 +181,7 @@ async fn p2_a_replay_refuses_to_run_another_handler_before_the_one_that_failed()
 }
 
 #[tokio::test]
-async fn p2_a_correction_cannot_change_the_key_once_the_first_handler_is_done() {
+async fn p2_a_payload_correction_cannot_change_the_key_once_a_handler_has_completed() {
     let world = World::new().await;
     deliver(&world, ["refuse", OK, OK]).await;
     replay(&world, [OK, "refuse", OK]).await;
@@ -191,7 +193,7 @@ async fn p2_a_correction_cannot_change_the_key_once_the_first_handler_is_done() 
 }
 
 #[tokio::test]
-async fn p2_a_later_handler_does_not_run_if_its_claim_may_have_been_pruned() {
+async fn p2_a_replay_refuses_to_run_a_later_handler_whose_claim_may_have_been_pruned() {
     #[idempotent(key = "id", consumer = "packing", redelivery = "1d", retain = "30d")]
     async fn pack(#[tx] tx: &mut Conn, id: &str) -> anyhow::Result<()> {
         act(tx, "packed", OK).await
@@ -214,8 +216,9 @@ async fn p2_a_later_handler_does_not_run_if_its_claim_may_have_been_pruned() {
     assert_eq!(world.effects().await, ["m1", "packed"]);
 }
 
+/// These handlers declare no `retain`, so their claims may have been pruned at any time.
 #[tokio::test]
-async fn p2_without_retain_an_old_letter_runs_later_handlers_only_if_no_delivery_reached_them() {
+async fn p2_an_old_dead_letters_replay_runs_later_handlers_only_if_they_never_got_the_message() {
     for (goes_on, replays) in [(false, [1, 0, 0]), (true, [0, 1, 0])] {
         let world = World::new().await;
         let received = || world.received("m1").header("bytes", [0, 255]);
@@ -239,7 +242,7 @@ async fn p2_without_retain_an_old_letter_runs_later_handlers_only_if_no_delivery
 }
 
 #[tokio::test]
-async fn a_closure_that_swallows_its_own_handlers_error_keeps_the_letter() {
+async fn a_dead_letter_is_kept_if_the_replay_closure_swallows_the_handlers_error() {
     let world = World::new().await;
     world.bury("m1").await;
     let worker = DeadLetters::worker(&world.pool).on("billing", async |letter| {
@@ -249,8 +252,9 @@ async fn a_closure_that_swallows_its_own_handlers_error_keeps_the_letter() {
     assert_eq!((world.mark().await, tally(worker.run_once().await)), (1, [0, 1, 0]));
 }
 
+/// Its replay is an ordinary delivery.
 #[tokio::test]
-async fn a_letter_without_a_key_is_found_by_its_id_and_is_an_ordinary_delivery() {
+async fn a_keyless_dead_letter_can_be_found_by_its_message_id() {
     let world = World::new().await;
     for id in ["m1", "m10", "á'%"] {
         let received = world.received("m1").header("idem-id", id).header("trace", "1");
@@ -264,7 +268,7 @@ async fn a_letter_without_a_key_is_found_by_its_id_and_is_an_ordinary_delivery()
 }
 
 #[tokio::test]
-async fn a_handler_whose_content_differed_is_not_remembered_as_done() {
+async fn a_handler_that_failed_on_a_fingerprint_mismatch_runs_again_on_replay() {
     let world = World::new().await;
     let deliver = async |received: &Received| {
         let amount = text(received).to_owned();
@@ -283,7 +287,7 @@ async fn a_handler_whose_content_differed_is_not_remembered_as_done() {
 }
 
 #[tokio::test]
-async fn a_letter_stays_marked_while_a_later_handler_waits_for_an_earlier_version() {
+async fn a_replay_stays_pending_while_a_later_handler_waits_for_an_earlier_version() {
     let world = World::new().await;
     let version = |number| Delivery::of("stock", "k").version(number).gapless_from(1);
     world.letters.put(version(1), &world.received(""), "no").await.unwrap();
@@ -300,7 +304,7 @@ async fn a_letter_stays_marked_while_a_later_handler_waits_for_an_earlier_versio
 }
 
 #[tokio::test]
-async fn a_later_handlers_stranded_effect_is_listed_with_the_dead_letter() {
+async fn a_dead_letter_lists_the_external_call_of_a_later_handler_that_failed() {
     #[idempotent(key = "id", consumer = "postage")]
     async fn frank(
         #[tx] tx: &mut Conn,

@@ -57,7 +57,7 @@ fn default_jitter_spreads_delays_between_half_and_all_of_the_backoff() {
 }
 
 #[test]
-fn the_verdict_follows_the_errors_kind_the_policys_rules_and_the_messages_age() {
+fn the_retry_decision_depends_on_the_error_the_policy_and_the_messages_age() {
     const MINUTE: Duration = Duration::from_mins(1);
     let policy = Policy::new()
         .max_age(MINUTE)
@@ -106,8 +106,9 @@ fn a_give_up_rule_does_not_apply_to_a_message_that_is_in_flight() {
     );
 }
 
+/// A success closes it again.
 #[test]
-fn the_breaker_opens_for_different_messages_and_a_success_closes_it() {
+fn the_circuit_breaker_opens_when_several_different_messages_fail() {
     use Reason::{Failed, Outage, Undecided};
     let fail = |policy: &Policy, id, text| verdict(policy, id, 1, Marked::transient(format!("{text} {id}"))).reason();
     let policy = Policy::new();
@@ -154,7 +155,7 @@ fn p15_deliveries_that_the_broker_counted_during_an_outage_do_not_use_up_attempt
 }
 
 #[test]
-fn p15_after_an_outage_each_failure_counts_only_if_other_messages_succeeded_since_the_last() {
+fn p15_after_an_outage_a_failure_counts_only_if_other_messages_have_succeeded_meanwhile() {
     let policy = Policy::new();
     let fail = |id| verdict(&policy, id, 1, Marked::transient("busy")).reason();
     assert_eq!(["m1", "m2", "m3"].map(fail)[2], Reason::Outage);
@@ -163,7 +164,7 @@ fn p15_after_an_outage_each_failure_counts_only_if_other_messages_succeeded_sinc
 }
 
 #[tokio::test]
-async fn the_breaker_remembers_the_thousand_consumers_that_failed_last() {
+async fn the_circuit_breaker_tracks_only_the_thousand_most_recently_failing_consumers() {
     let policy = Policy::new();
     let pool = sqlx::SqlitePool::connect_lazy("sqlite::memory:").unwrap();
     pool.close().await;
@@ -178,7 +179,7 @@ async fn the_breaker_remembers_the_thousand_consumers_that_failed_last() {
 }
 
 #[test]
-fn p15_after_several_messages_recover_on_retry_a_new_failure_is_undecided() {
+fn p15_a_failure_is_not_counted_yet_if_other_messages_just_recovered_on_retry() {
     let policy = Policy::new();
     let fail = |id| verdict(&policy, id, 1, Marked::transient("busy")).reason();
     for id in ["m1", "m2", "m3"] {
@@ -189,7 +190,7 @@ fn p15_after_several_messages_recover_on_retry_a_new_failure_is_undecided() {
 }
 
 #[test]
-fn no_rule_makes_an_outage_of_a_decline_or_a_panic() {
+fn a_policy_rule_cannot_classify_a_decline_or_a_panic_as_an_outage() {
     let policy = Policy::new().on::<Marked>(|_| Some(Rule::Outage));
     for id in ["m1", "m2", "m3", "m4"] {
         for error in [Marked::declined("no funds"), Marked::panicked()] {
@@ -199,7 +200,7 @@ fn no_rule_makes_an_outage_of_a_decline_or_a_panic() {
 }
 
 #[test]
-fn a_rule_makes_a_refused_connection_count_like_any_failure() {
+fn a_retry_rule_makes_a_refused_connection_count_as_an_ordinary_failure() {
     let policy = Policy::new().on::<io::Error>(|_| Some(Rule::Retry));
     let refused = io::Error::from(ErrorKind::ConnectionRefused);
     assert_eq!(verdict(&policy, "m1", 1, refused).reason(), Reason::Failed);

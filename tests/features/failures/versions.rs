@@ -49,7 +49,7 @@ async fn of_version(world: &World, version: i64) -> Filter {
 }
 
 #[tokio::test]
-async fn each_version_has_its_own_attempts_and_its_own_letter() {
+async fn each_version_of_a_key_has_its_own_attempt_count_and_dead_letter() {
     let world = World::new().await;
     let failures = [
         (15, "fail", Failed),
@@ -82,14 +82,14 @@ async fn each_version_has_its_own_attempts_and_its_own_letter() {
 }
 
 #[tokio::test]
-async fn a_version_that_arrives_too_early_uses_no_attempt() {
+async fn a_version_that_arrives_before_its_predecessor_does_not_use_up_attempts() {
     let world = World::new().await;
     deliver(&world, "gapless", &[(2, "panic", Early); 8]).await;
     assert_eq!(world.counts().await, [(0, 0)]);
 }
 
 #[tokio::test]
-async fn versions_after_a_dead_lettered_one_wait_as_letters_and_are_replayed_after_it() {
+async fn versions_that_follow_a_dead_lettered_version_wait_until_it_is_replayed() {
     let world = World::new().await;
     let deliveries = [
         (1, "refuse", GivenUp),
@@ -114,8 +114,9 @@ async fn versions_after_a_dead_lettered_one_wait_as_letters_and_are_replayed_aft
     assert_eq!(world.rows("processed_messages WHERE result IS NULL").await, 1);
 }
 
+/// A version cannot be discarded before its predecessors.
 #[tokio::test]
-async fn a_dropped_version_is_skipped_in_its_turn() {
+async fn discarding_a_dead_lettered_version_lets_the_following_versions_proceed() {
     let world = World::new().await;
     deliver(
         &world,

@@ -36,7 +36,7 @@ mod mysql {
 }
 
 #[tokio::test]
-async fn every_finding_about_letters_is_gone_after_its_remedy() {
+async fn each_doctor_finding_about_dead_letters_disappears_after_its_suggested_fix() {
     let mut walked = Box::pin(sqlite::letters::walk()).await;
     walked.extend(Box::pin(postgres::letters::walk()).await);
     walked.extend(Box::pin(mysql::letters::walk()).await);
@@ -44,14 +44,14 @@ async fn every_finding_about_letters_is_gone_after_its_remedy() {
 }
 
 #[tokio::test]
-async fn every_finding_about_effects_is_gone_after_its_remedy() {
+async fn each_doctor_finding_about_external_calls_disappears_after_its_suggested_fix() {
     findings::assert_all(Suite::Effects, &Box::pin(sqlite::effects::walk()).await);
     findings::assert_all(Suite::Effects, &Box::pin(postgres::effects::walk()).await);
     findings::assert_all(Suite::Effects, &Box::pin(mysql::effects::walk()).await);
 }
 
 #[tokio::test]
-async fn every_finding_about_the_outbox_is_gone_after_its_remedy() {
+async fn each_doctor_finding_about_the_outbox_disappears_after_its_suggested_fix() {
     let mut walked = Box::pin(sqlite::outbox::walk()).await;
     walked.extend(Box::pin(postgres::outbox::walk()).await);
     walked.extend(Box::pin(mysql::outbox::walk()).await);
@@ -59,6 +59,6 @@ async fn every_finding_about_the_outbox_is_gone_after_its_remedy() {
 }
 
 #[tokio::test]
-async fn p16_rows_out_of_a_workers_reach_are_reported_until_their_remedy() {
+async fn p16_doctor_reports_rows_that_a_background_worker_cannot_see_until_that_is_fixed() {
     findings::assert_all(Suite::Reach, &Box::pin(postgres::reach::walk()).await);
 }

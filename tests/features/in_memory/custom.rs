@@ -239,13 +239,13 @@ async fn failed_check(flaw: Flaw) -> Option<(&'static str, String)> {
 }
 
 #[tokio::test]
-async fn a_sound_broker_passes_the_contract_with_and_without_the_optional_methods() {
+async fn a_correct_custom_broker_passes_the_contract_tests_with_or_without_optional_methods() {
     let checked = tokio::join!(failed_check(Flaw::None), failed_check(Flaw::Plain));
     assert_eq!(checked, (None, None));
 }
 
 #[tokio::test]
-async fn each_flaw_of_a_broker_fails_its_check() {
+async fn the_contract_tests_detect_each_kind_of_flaw_in_a_custom_broker() {
     let flaws = [
         (Flaw::DropsHeaders, "intact", "the header `trace`"),
         (Flaw::IgnoresAcknowledgements, "acknowledged", "has come again"),
@@ -271,7 +271,7 @@ fn consumer(flaw: Flaw, messages: usize) -> (Arc<Queue>, Consumer) {
 }
 
 #[tokio::test]
-async fn the_loop_stops_taking_messages_from_a_custom_broker_at_its_prefetch_or_max_bytes() {
+async fn the_consumer_stops_fetching_from_a_custom_broker_at_its_prefetch_or_byte_limit() {
     let (_fixture, pool) = database().await;
     for (bytes, taken) in [(usize::MAX, 8), (250, 3)] {
         let (queue, consumer) = consumer(Flaw::None, 50);
@@ -295,7 +295,7 @@ async fn a_failed_acknowledgement_makes_the_consumer_reconnect() {
 }
 
 #[tokio::test]
-async fn a_broker_that_withholds_its_messages_is_unhealthy() {
+async fn the_consumer_is_unhealthy_if_its_broker_has_a_backlog_but_delivers_nothing() {
     let ((_fixture, pool), (_, consumer)) = (database().await, consumer(Flaw::Withholds, 1));
     let consumer = consumer.stall_after(Duration::from_millis(300));
     let control = consumer.control();
@@ -307,7 +307,7 @@ async fn a_broker_that_withholds_its_messages_is_unhealthy() {
 }
 
 #[tokio::test]
-async fn the_doctor_compares_a_custom_brokers_redelivery_settings_with_the_handlers() {
+async fn doctor_checks_a_custom_brokers_redelivery_settings_against_the_handlers_settings() {
     for (flaw, checks) in [
         (Flaw::None, &["delivery-limit", "loss", "redelivery"][..]),
         (Flaw::Plain, &["broker"]),
@@ -324,7 +324,7 @@ async fn routed(tx: &mut Tx<'_, Postgres>, MessageId(id): MessageId) -> anyhow::
 }
 
 #[tokio::test]
-async fn a_service_routes_by_the_topic_that_a_broker_states() {
+async fn a_service_routes_by_the_topic_that_a_custom_broker_reports() {
     let ((_fixture, pool), (queue, consumer)) = (database().await, consumer(Flaw::Plain, 0));
     for (topic, id) in [("paid", "a"), ("paid", "a"), ("other", "b")] {
         queue.add(Incoming::new("").topic(topic).producer_id(id));

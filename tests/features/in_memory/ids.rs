@@ -38,8 +38,9 @@ fn assert_named(errors: &[String], causes: &[&str]) {
     );
 }
 
+/// If no id is found, the error names the headers that come close.
 #[tokio::test]
-async fn a_header_in_another_case_matches_if_it_is_unique_and_is_named_otherwise() {
+async fn the_id_header_is_matched_case_insensitively_unless_that_is_ambiguous() {
     for id in [Id::Event, Id::Header("message-id")] {
         let broker = InMemory::new();
         broker.publish_with("", &[("Message-Id", b"first"), ("Message-Id", b"a")], "");
@@ -59,7 +60,7 @@ async fn a_header_in_another_case_matches_if_it_is_unique_and_is_named_otherwise
 
 /// The first message waits until the third, which has another key, is done. The second must not pass it meanwhile.
 #[tokio::test]
-async fn an_order_finds_its_key_in_another_case_and_in_gzip() {
+async fn the_ordering_key_is_found_despite_header_case_or_gzip_compression() {
     let (_database, pool) = database().await;
     for order in [Order::EventKey, Order::Header("event-key"), Order::Field("/key")] {
         let (broker, done) = (InMemory::new(), Arc::new(Mutex::new(Vec::new())));
@@ -85,7 +86,7 @@ async fn an_order_finds_its_key_in_another_case_and_in_gzip() {
 
 /// Debezium sends such a header for an event without a key. The first message waits until the second is done.
 #[tokio::test]
-async fn events_with_an_empty_key_have_no_order() {
+async fn messages_with_an_empty_ordering_key_do_not_wait_for_each_other() {
     let (_database, pool) = database().await;
     let (broker, second) = (InMemory::new(), Arc::new(tokio::sync::Notify::new()));
     broker.publish_with("1", &[("event-key", b"")], "");
@@ -207,7 +208,7 @@ async fn p16_an_error_or_panic_in_an_id_closure_makes_the_message_a_dead_letter(
 }
 
 #[tokio::test]
-async fn a_replay_reads_the_id_again_only_if_the_letter_has_none() {
+async fn a_replay_extracts_the_message_id_again_only_if_the_dead_letter_has_none() {
     for (corrected, expected) in [
         (Id::Header("right"), "header"),
         (Id::Producer, "producer"),

@@ -75,7 +75,7 @@ async fn settled(broker: &InMemory) {
 }
 
 #[tokio::test]
-async fn a_missing_inexact_or_binary_id_makes_a_dead_letter_instead_of_being_repaired() {
+async fn a_message_with_a_missing_or_malformed_id_is_dead_lettered() {
     let (_database, pool) = database().await;
     let (broker, seen) = (InMemory::new(), Arc::new(Mutex::new(Vec::new())));
     for id in [
@@ -110,7 +110,7 @@ async fn a_missing_inexact_or_binary_id_makes_a_dead_letter_instead_of_being_rep
 }
 
 #[tokio::test]
-async fn a_letter_is_replayed_by_the_same_closure_unless_it_had_no_id() {
+async fn the_consumers_closure_can_replay_a_dead_letter_only_if_it_has_a_message_id() {
     let (_database, pool) = database().await;
     let (broker, table) = (InMemory::new(), DeadLetters::new(&pool));
     broker.publish("garbled", "{");
@@ -128,8 +128,9 @@ async fn a_letter_is_replayed_by_the_same_closure_unless_it_had_no_id() {
     assert_eq!(effects(&pool).await, ["garbled"]);
 }
 
+/// Here the handler has no `attempts` of its own.
 #[tokio::test]
-async fn p15_without_attempts_the_policy_counts_failures_and_panics_but_no_outages() {
+async fn p15_the_retry_policy_counts_failures_and_panics_but_not_outages() {
     let (_database, pool) = database().await;
     let (broker, calls) = (InMemory::new(), Arc::new([const { AtomicUsize::new(0) }; 3]));
     for id in ["0", "1", "2"] {
@@ -157,7 +158,7 @@ async fn p15_without_attempts_the_policy_counts_failures_and_panics_but_no_outag
 
 /// The held message asks for the longest pause, which only a success can end sooner.
 #[tokio::test]
-async fn p16_during_an_outage_a_new_message_is_tried_at_once_while_held_messages_wait() {
+async fn p16_a_new_message_is_tried_immediately_while_earlier_messages_wait_out_an_outage() {
     static CALLS: AtomicUsize = AtomicUsize::new(0);
     let (_database, pool) = database().await;
     let broker = InMemory::new();
@@ -200,7 +201,7 @@ async fn p16_ordered_messages_still_run_after_eighty_earlier_ones_panic() {
 }
 
 #[tokio::test]
-async fn p15_a_panicking_message_is_dead_lettered_after_the_handlers_attempts() {
+async fn p15_a_panicking_message_is_dead_lettered_once_its_attempts_are_used_up() {
     let (_database, pool) = database().await;
     let broker = InMemory::new();
     broker.publish("panics", serde_json::to_vec(&Act::Panic).unwrap());
@@ -239,7 +240,7 @@ async fn an_outage_of_one_consumer_does_not_use_up_a_concurrency_limit_shared_wi
 }
 
 #[tokio::test]
-async fn an_invalid_id_pointer_or_a_missing_dead_letter_table_fails_the_start_with_a_remedy() {
+async fn startup_fails_with_advice_for_an_invalid_id_pointer_or_a_missing_table() {
     let database = Fixture::<Postgres>::new().await;
     let (pool, broker) = (database.pool(1).await, InMemory::new());
     for (consumer, remedy) in [
@@ -258,7 +259,7 @@ async fn an_invalid_id_pointer_or_a_missing_dead_letter_table_fails_the_start_wi
 }
 
 #[tokio::test]
-async fn a_version_that_is_early_lets_its_predecessor_pass() {
+async fn a_version_that_arrives_early_does_not_block_its_predecessor() {
     #[idem::idempotent(key = "account", consumer = "versions", version = "version", gapless)]
     async fn apply(tx: &mut sqlx::PgConnection, account: &str, version: i64) -> anyhow::Result<()> {
         sqlx::query("INSERT INTO effects (id) VALUES ($1)")
@@ -299,8 +300,9 @@ async fn a_panic_in_a_batch_does_not_dead_letter_the_other_messages() {
     assert_eq!((effects(&pool).await.len(), letters(&pool).await.len()), (2, 1));
 }
 
+/// No other batch starts until the consumer is resumed.
 #[tokio::test]
-async fn a_pause_cancels_the_batch_that_outlasts_its_grace_and_starts_no_other() {
+async fn pausing_a_consumer_cancels_a_batch_that_outlasts_the_grace_period() {
     let (_database, pool) = database().await;
     let (broker, calls) = (InMemory::new(), Arc::new(AtomicUsize::new(0)));
     broker.publish("a", "");
@@ -340,7 +342,7 @@ async fn a_pause_cancels_the_batch_that_outlasts_its_grace_and_starts_no_other()
 }
 
 #[tokio::test]
-async fn a_message_whose_task_panics_outside_the_closure_comes_again() {
+async fn a_message_is_redelivered_after_a_panic_outside_its_handler() {
     let (_database, pool) = database().await;
     let broker = InMemory::new();
     broker.publish("", "");

@@ -39,7 +39,7 @@ fn error(payload: impl Into<Vec<u8>>) -> String {
 }
 
 #[test]
-fn a_byte_order_mark_and_gzip_decode_and_the_payload_stays_as_it_came() {
+fn json_with_a_byte_order_mark_or_gzip_decodes_without_changing_the_raw_payload() {
     let (marked, (start, end)) = (format!("\u{FEFF}{ORDER}"), ORDER.split_at(9));
     let members = [gzip(start), gzip(end)].concat();
     for payload in [marked.clone().into_bytes(), gzip(ORDER), gzip(&marked), members] {
@@ -51,7 +51,7 @@ fn a_byte_order_mark_and_gzip_decode_and_the_payload_stays_as_it_came() {
 }
 
 #[test]
-fn gzip_inflates_to_sixteen_mebibytes_and_no_further() {
+fn a_gzip_payload_that_inflates_beyond_sixteen_mebibytes_is_refused() {
     // The first byte is no JSON, so the parser does not have to read the rest.
     let largest = gzip(vec![b'<'; 1 << 20]).repeat(16);
     assert!(error(largest.clone()).contains("XML"));

@@ -42,7 +42,7 @@ async fn p15_a_timeout_counts_towards_the_handlers_attempts() {
 }
 
 #[tokio::test]
-async fn p15_without_attempts_the_policy_counts_timeouts() {
+async fn p15_the_retry_policy_counts_timeouts_if_the_handler_has_no_attempts_argument() {
     static CALLS: AtomicUsize = AtomicUsize::new(0);
     let ((_database, pool), broker) = (database().await, InMemory::new());
     broker.publish("hangs", "");
@@ -105,7 +105,7 @@ async fn a_timeout_in_a_batch_does_not_dead_letter_the_other_messages() {
 }
 
 #[tokio::test]
-async fn a_rate_spaces_the_deliveries_and_saves_up_no_burst() {
+async fn a_rate_limit_spaces_deliveries_evenly_even_after_an_idle_period() {
     let ((_database, pool), broker) = (database().await, InMemory::new());
     let starts = Arc::new(Mutex::new(Vec::new()));
     let noted = Arc::clone(&starts);
@@ -136,7 +136,7 @@ async fn a_rate_spaces_the_deliveries_and_saves_up_no_burst() {
 }
 
 #[tokio::test]
-async fn settings_that_would_stop_everything_are_refused() {
+async fn a_consumer_with_a_zero_rate_or_timeout_refuses_to_run() {
     let ((_database, pool), broker) = (database().await, InMemory::new());
     let new = || consumer(&broker, Id::Producer);
     for (consumer, setting) in [
@@ -159,7 +159,7 @@ async fn settings_that_would_stop_everything_are_refused() {
 }
 
 #[tokio::test]
-async fn p16_a_handler_that_hangs_makes_the_health_false_and_so_does_the_end_of_the_loop() {
+async fn p16_the_consumer_is_unhealthy_while_a_handler_hangs_or_its_loop_is_not_running() {
     let ((_database, pool), broker) = (database().await, InMemory::new());
     (0..10).for_each(|_| broker.publish("m", [0; 1000]));
     let consumer = consumer(&broker, Id::Producer).limit(&Limit::new(1)).max_bytes(2500);
@@ -186,7 +186,7 @@ async fn p16_a_handler_that_hangs_makes_the_health_false_and_so_does_the_end_of_
 }
 
 #[tokio::test]
-async fn p16_a_deliberate_wait_shows_but_is_healthy_until_it_blocks_another_message() {
+async fn p16_a_long_retry_delay_is_healthy_until_it_blocks_another_message() {
     let ((_database, pool), broker) = (database().await, InMemory::new());
     broker.publish("first", "");
     let handler = async |_| Err::<(), _>(Marked::declined("later").retry_after(Duration::from_hours(3)));

@@ -32,7 +32,7 @@ async fn book_all(tx: &mut Tx<'_, Db>, ids: Vec<MessageId>, State(script): State
 }
 
 #[tokio::test]
-async fn p19_an_outage_in_a_batch_holds_up_only_its_own_key() {
+async fn p19_an_outage_for_one_message_of_a_batch_blocks_only_messages_with_its_key() {
     for world in World::both().await {
         let ids = (0..EACH).flat_map(|number| (0..KEYS).map(move |key| format!("k{key:02}/{number}")));
         world.send("book", ids).await;

@@ -46,7 +46,7 @@ impl Fixture for World {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p19_the_inbox_keeps_the_contract_of_brokers() {
+async fn p19_the_inbox_passes_the_broker_contract_tests() {
     let world = World::new().await;
     check(&world, &world.pool).await.unwrap();
 }

@@ -120,7 +120,7 @@ impl Meter {
 }
 
 #[tokio::test]
-async fn p19_an_uncommitted_send_holds_up_no_other_message() {
+async fn p19_an_uncommitted_send_does_not_block_other_messages() {
     if has_one_writer() {
         return;
     }
@@ -141,7 +141,7 @@ async fn p19_an_uncommitted_send_holds_up_no_other_message() {
 }
 
 #[tokio::test]
-async fn p19_reminders_that_fall_due_before_their_cancel_commits_hold_up_no_other_message() {
+async fn p19_delayed_messages_with_an_uncommitted_cancel_do_not_block_other_messages() {
     if has_one_writer() {
         return;
     }
@@ -172,8 +172,9 @@ async fn p19_reminders_that_fall_due_before_their_cancel_commits_hold_up_no_othe
     assert_eq!(world.script.count("mail cancelled"), 0);
 }
 
+/// The health check reports the lock.
 #[tokio::test]
-async fn p19_a_locked_row_holds_up_only_its_key_and_the_health_says_so() {
+async fn p19_a_locked_inbox_row_blocks_only_the_messages_with_its_key() {
     if has_one_writer() {
         return;
     }
@@ -205,7 +206,7 @@ async fn p19_a_locked_row_holds_up_only_its_key_and_the_health_says_so() {
 }
 
 #[tokio::test]
-async fn callers_that_each_cancel_and_send_an_id_of_their_own_do_not_deadlock() {
+async fn concurrent_transactions_that_cancel_and_resend_different_ids_do_not_deadlock() {
     if has_one_writer() {
         return;
     }
@@ -226,7 +227,7 @@ async fn callers_that_each_cancel_and_send_an_id_of_their_own_do_not_deadlock() 
 }
 
 #[tokio::test]
-async fn a_cancel_removes_a_message_that_was_replaced_since_its_transaction_first_read() {
+async fn cancel_removes_a_message_even_if_another_transaction_has_just_replaced_it() {
     if has_one_writer() {
         return;
     }
@@ -246,7 +247,7 @@ async fn a_cancel_removes_a_message_that_was_replaced_since_its_transaction_firs
 }
 
 #[tokio::test]
-async fn p19_a_replica_takes_only_the_slow_jobs_that_it_can_start() {
+async fn p19_a_replica_fetches_no_more_slow_messages_than_its_concurrency_limit() {
     let world = World::new().await;
     world.script.fail("book", Fault::Hang);
     world.send("book", numbered("", 48)).await;
@@ -271,8 +272,9 @@ async fn p19_a_replica_takes_only_the_slow_jobs_that_it_can_start() {
     assert_eq!(world.applied("").await.len(), 48);
 }
 
+/// The health check reports the snapshot.
 #[tokio::test]
-async fn p19_an_old_snapshot_does_not_raise_the_cost_of_fetching_and_is_reported() {
+async fn p19_a_long_running_snapshot_does_not_make_fetching_from_the_inbox_more_expensive() {
     if DATABASE != "PostgreSQL" {
         return;
     }
@@ -341,7 +343,7 @@ async fn p19_startup_does_not_scan_a_large_backlog_of_delayed_messages() {
 }
 
 #[tokio::test]
-async fn p19_the_search_for_rows_without_a_due_time_reads_in_pages_and_reaches_the_last_row() {
+async fn p19_the_scan_for_rows_without_a_due_time_covers_a_large_table_in_pages() {
     let world = World::new().await;
     let first = format!("'', 7, 0, 'failed', {FAR_AHEAD}, {LONG_AGO}");
     world.fill(1, &first).await;
@@ -369,7 +371,7 @@ async fn p19_the_search_for_rows_without_a_due_time_reads_in_pages_and_reaches_t
 }
 
 #[tokio::test]
-async fn p19_the_pruner_keeps_claims_for_each_kind_of_row_that_waits() {
+async fn p19_the_pruner_keeps_claims_while_any_kind_of_older_inbox_row_is_waiting() {
     let world = World::new().await;
     world.send("book", ["a"]).await;
     world.finish([world.start()]).await;
@@ -392,7 +394,7 @@ async fn p19_the_pruner_keeps_claims_for_each_kind_of_row_that_waits() {
 }
 
 #[tokio::test]
-async fn only_a_missing_table_makes_an_error_recommend_a_migration() {
+async fn a_send_error_does_not_suggest_migrating_when_the_table_exists() {
     let world = World::new().await;
     world
         .execute("CREATE UNIQUE INDEX one_row ON idem_inbox (version)")
@@ -403,8 +405,9 @@ async fn only_a_missing_table_makes_an_error_recommend_a_migration() {
     assert!(!error.to_string().contains("migrate"), "{error}");
 }
 
+/// Following that advice works, also with concurrent callers.
 #[tokio::test]
-async fn on_sqlite_a_send_that_fails_after_a_read_recommends_idem_begin_which_works() {
+async fn a_sqlite_lock_error_on_send_recommends_idem_begin() {
     if !has_one_writer() {
         return;
     }

@@ -76,7 +76,7 @@ impl World {
 }
 
 #[tokio::test]
-async fn p19_a_delayed_message_can_be_rescheduled_until_it_is_taken() {
+async fn p19_a_delayed_message_can_be_rescheduled_until_a_consumer_fetches_it() {
     let world = World::new().await;
     let reschedule = async |id, time| {
         let mut tx = idem::begin(&world.pool).await.unwrap();
@@ -127,7 +127,7 @@ async fn p19_send_if_new_returns_false_for_an_id_that_is_waiting_or_processed() 
 }
 
 #[tokio::test]
-async fn p19_a_duplicate_that_is_delayed_beyond_the_retention_is_skipped() {
+async fn p19_a_duplicate_delayed_beyond_the_retention_window_is_still_skipped() {
     let world = World::new().await;
     world.send("book", ["a|1", "other"]).await;
     world.send_for("a|1", in_days(60)).await;
@@ -179,7 +179,7 @@ fn edits(morning: i64, just_now: i64) -> Vec<Edit> {
 }
 
 #[tokio::test]
-async fn p17_an_edited_schedule_gets_the_ticks_of_its_deploy_and_no_earlier_ones() {
+async fn p17_an_edited_cron_schedule_catches_up_only_on_ticks_missed_during_the_deploy() {
     let world = World::new().await;
     let now = this_minute();
     let morning = now - 11 * HOUR;
@@ -208,8 +208,9 @@ async fn p17_an_edited_schedule_gets_the_ticks_of_its_deploy_and_no_earlier_ones
     assert_eq!(world.ticks_of("rolled-back").await, 0);
 }
 
+/// With `schedule_unless_busy`, they are skipped instead.
 #[tokio::test]
-async fn p16_ticks_that_pile_up_are_reported_and_can_be_skipped() {
+async fn p16_the_health_check_reports_cron_ticks_that_pile_up_behind_a_failing_handler() {
     const CRON: &str = "* * * * * *";
     let world = World::new().await;
     world.script.fail("", Fault::Later);
@@ -237,7 +238,7 @@ async fn p16_ticks_that_pile_up_are_reported_and_can_be_skipped() {
 }
 
 #[tokio::test]
-async fn p16_a_schedule_whose_last_tick_is_in_the_future_is_unhealthy_until_its_remedy() {
+async fn p16_a_schedule_whose_last_tick_is_in_the_future_is_unhealthy_until_it_is_reset() {
     const CRON: &str = "* * * * * *";
     let world = World::new().await;
     let next_year = this_minute() + 365 * DAY;
@@ -251,7 +252,7 @@ async fn p16_a_schedule_whose_last_tick_is_in_the_future_is_unhealthy_until_its_
 }
 
 #[tokio::test]
-async fn p19_messages_that_were_written_under_a_fast_clock_are_shown_and_released_in_order() {
+async fn p19_messages_stored_while_the_clock_was_ahead_are_reported_and_can_be_released_in_order() {
     let world = World::new().await;
     world.send("book", ["k/0", "k/1"]).await;
     let fast = format!("UPDATE idem_inbox SET due_at = due_at + {DAY}, waits_from = waits_from + {DAY}");
@@ -267,7 +268,7 @@ async fn p19_messages_that_were_written_under_a_fast_clock_are_shown_and_release
 }
 
 #[tokio::test]
-async fn p18_a_clock_that_differs_from_the_databases_is_reported() {
+async fn p18_clock_skew_between_the_process_and_the_database_is_reported() {
     // Only MySQL lets a session set its own time.
     if DATABASE != "MySQL" {
         return;
@@ -289,7 +290,7 @@ async fn p18_a_clock_that_differs_from_the_databases_is_reported() {
 }
 
 #[tokio::test]
-async fn p18_a_custom_retry_policy_still_retries_a_missing_row() {
+async fn p18_a_row_not_found_error_is_still_retried_under_a_custom_retry_policy() {
     let hour = Duration::from_hours(1);
     let policy = Policy::new().immediate(0).backoff(hour, hour);
     let world = World::new().await;
@@ -322,7 +323,7 @@ async fn multiply(world: &World, doublings: u32) {
 }
 
 #[tokio::test]
-async fn p18_custom_waiting_settings_do_not_give_an_inbox_a_message_limit() {
+async fn p18_customising_the_waiting_options_does_not_cap_the_size_of_the_inbox() {
     // The limit does not depend on the database, and this one is the quickest to fill.
     if DATABASE != "SQLite" {
         return;
@@ -370,7 +371,7 @@ async fn p18_custom_waiting_settings_do_not_give_an_inbox_a_message_limit() {
 }
 
 #[tokio::test]
-async fn a_limited_count_reads_few_rows_and_finds_what_is_due_beside_many_delayed_messages() {
+async fn counting_with_a_limit_finds_due_messages_without_scanning_all_delayed_messages() {
     let mut world = World::new().await;
     // On PostgreSQL, the counters include other sessions, which report their reads late.
     world.pool = world.fixture.pool(1).await;

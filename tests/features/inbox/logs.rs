@@ -170,8 +170,9 @@ async fn publish(claimed: Claimed<'_, Db>, events: impl IntoIterator<Item = Even
     claim.commit().await.unwrap();
 }
 
+/// That covers payloads, headers, results and errors.
 #[tokio::test]
-async fn p19_payloads_headers_results_and_errors_are_stored_and_no_logged_statement_shows_them() {
+async fn p19_user_data_never_appears_in_the_text_of_logged_sql_statements() {
     statement_log::enable();
     let mut world = World::new().await;
     world.broker = Some(InMemory::new());

@@ -43,8 +43,9 @@ impl World {
     }
 }
 
+/// Other keys are not held up.
 #[tokio::test]
-async fn p19_a_message_waits_for_another_handlers_earlier_copy_and_other_keys_do_not() {
+async fn p19_a_message_waits_while_another_handler_retries_an_earlier_message_with_its_key() {
     for world in World::both().await {
         world.script.fail("book k/0", Fault::Later);
         world.send("book", ["k/0"]).await;
@@ -65,7 +66,7 @@ async fn p19_a_message_waits_for_another_handlers_earlier_copy_and_other_keys_do
 }
 
 #[tokio::test]
-async fn p19_a_handler_waits_for_another_only_if_the_earlier_message_was_not_routed_to_both() {
+async fn p19_handlers_wait_for_each_other_only_on_earlier_messages_that_they_do_not_both_receive() {
     for world in World::both().await {
         world.script.fail("mail", Fault::Later);
         // These are more copies than the first two pages of a search hold.
@@ -91,8 +92,9 @@ async fn p19_a_handler_waits_for_another_only_if_the_earlier_message_was_not_rou
     }
 }
 
+/// It still waits for their earlier messages.
 #[tokio::test]
-async fn p19_a_lagging_handler_holds_up_nobody_and_still_waits_for_the_others() {
+async fn p19_a_failing_on_lagging_handler_does_not_block_other_handlers() {
     for world in World::both().await {
         world.script.fail("mail k/", Fault::Later);
         world.script.fail("book other/0", Fault::Later);
@@ -110,7 +112,7 @@ async fn p19_a_lagging_handler_holds_up_nobody_and_still_waits_for_the_others() 
 }
 
 #[tokio::test]
-async fn p19_a_handler_that_misses_a_row_does_not_hold_up_the_one_that_writes_it() {
+async fn p19_a_handler_failing_with_row_not_found_does_not_block_the_handler_that_inserts_the_row() {
     for world in World::both().await {
         let needs = Fault::Needs("SELECT 1 FROM applied WHERE name = 'book k/1'");
         world.script.fail("end", needs);
@@ -124,7 +126,7 @@ async fn p19_a_handler_that_misses_a_row_does_not_hold_up_the_one_that_writes_it
 }
 
 #[tokio::test]
-async fn p17_a_missing_row_that_an_earlier_release_has_recorded_holds_up_no_other_handler() {
+async fn p17_a_row_not_found_error_stored_by_an_earlier_release_does_not_block_other_handlers() {
     let world = World::new().await;
     world.script.fail("end", Fault::Later);
     world.send("end", ["k/0"]).await;
@@ -139,7 +141,7 @@ async fn p17_a_missing_row_that_an_earlier_release_has_recorded_holds_up_no_othe
 }
 
 #[tokio::test]
-async fn p19_a_key_goes_on_once_the_handler_that_holds_it_up_is_paused_or_gone() {
+async fn p19_a_blocked_key_continues_once_the_failing_handler_is_paused_or_removed() {
     let world = World::new().await;
     world.script.fail("mail", Fault::Later);
     world.script.fail("end", Fault::Later);
@@ -164,7 +166,7 @@ async fn p19_a_key_goes_on_once_the_handler_that_holds_it_up_is_paused_or_gone()
 }
 
 #[tokio::test]
-async fn p19_a_message_waits_for_a_handler_that_only_another_version_has() {
+async fn p19_a_message_waits_for_its_keys_earlier_message_whose_handler_only_a_newer_version_has() {
     let world = World::new().await;
     world.script.fail("end", Fault::Later);
     let start = |routes: &dyn Fn(idem_consume::Consumer) -> Router<Db, Script>| {
@@ -187,8 +189,9 @@ async fn p19_a_message_waits_for_a_handler_that_only_another_version_has() {
     assert_eq!(world.applied("").await, ["end k/0", "book k/1"]);
 }
 
+/// Each message wakes the next one, whichever process takes it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p19_in_a_backlog_that_alternates_between_handlers_each_message_wakes_the_next_in_any_process() {
+async fn p19_a_backlog_that_alternates_between_handlers_drains_promptly_and_in_order() {
     let world = World::new().await;
     world.script.fail("book k/0", Fault::Later);
     let mut expected = Vec::new();

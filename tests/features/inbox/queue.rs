@@ -14,7 +14,7 @@ use super::Db;
 use super::world::{Fault, Running, World, assert_in_order, book, mail, refusal};
 
 #[tokio::test]
-async fn p19_only_committed_messages_arrive_and_a_duplicate_is_skipped() {
+async fn p19_a_sent_message_is_delivered_once_and_only_if_its_transaction_commits() {
     let world = World::new().await;
     let mut tx = world.pool.begin().await.unwrap();
     world
@@ -42,7 +42,7 @@ async fn p19_only_committed_messages_arrive_and_a_duplicate_is_skipped() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p19_three_services_keep_each_keys_order() {
+async fn p19_three_replicas_reading_one_inbox_process_each_keys_messages_in_order() {
     let world = World::new().await;
     let ids = |numbers: std::ops::Range<u32>| numbers.map(|it| format!("{}/{}", it % 5, it / 5));
     world.send("paid", ids(0..100)).await;
@@ -57,7 +57,7 @@ async fn p19_three_services_keep_each_keys_order() {
 }
 
 #[tokio::test]
-async fn p19_a_dead_process_loses_its_lease_and_a_slow_one_keeps_it() {
+async fn p19_a_messages_lease_is_extended_while_its_process_runs_and_expires_when_it_dies() {
     let world = World::new().await;
     let start = || Running::start(world.service(world.routes(Waiting::new().lease(Duration::from_secs(1)))));
     world.script.fail("book k/0", Fault::Hang);
@@ -77,8 +77,9 @@ async fn p19_a_dead_process_loses_its_lease_and_a_slow_one_keeps_it() {
     assert_eq!(world.applied("").await, ["book k/0", "book k/1"]);
 }
 
+/// Meanwhile it does not block other messages with its key.
 #[tokio::test]
-async fn p19_a_delayed_message_does_not_block_its_key_and_can_be_cancelled_until_it_is_taken() {
+async fn p19_a_delayed_message_can_be_cancelled_until_a_consumer_fetches_it() {
     let world = World::new().await;
     let cancel = async |id, commits| {
         let mut tx = idem::begin(&world.pool).await.unwrap();
@@ -128,8 +129,9 @@ async fn pay(tx: &mut Tx<'_, Db>, MessageId(id): MessageId, State(inbox): State<
     Ok(())
 }
 
+/// Handlers can also send and cancel messages in the inbox.
 #[tokio::test]
-async fn handlers_send_and_cancel_and_their_events_stay_local_or_go_to_a_broker() {
+async fn a_handlers_events_go_to_the_inbox_or_the_broker_depending_on_their_topic() {
     let world = World::new().await;
     let broker = InMemory::new();
     world.send("place", ["k/0"]).await;
@@ -151,7 +153,7 @@ async fn handlers_send_and_cancel_and_their_events_stay_local_or_go_to_a_broker(
 }
 
 #[tokio::test]
-async fn p19_the_pruner_keeps_a_claim_while_a_copy_of_its_message_waits() {
+async fn p19_the_pruner_keeps_a_claim_while_a_duplicate_of_its_message_waits_in_the_inbox() {
     let world = World::new().await;
     world.send("book", ["a"]).await;
     world.finish([world.start()]).await;
@@ -196,8 +198,9 @@ async fn p19_a_claim_is_kept_while_its_duplicate_waits_in_the_inbox_for_a_retry(
     assert_eq!(Pruner::new(&world.pool).run_once().await.unwrap().claims, 0);
 }
 
+/// All ticks that were missed during a downtime make one message.
 #[tokio::test]
-async fn three_services_make_one_message_for_each_tick_and_one_for_all_missed_ticks() {
+async fn replicas_sharing_a_cron_schedule_create_one_message_for_each_tick() {
     let world = World::new().await;
     let service = |cron| world.service(world.routes(Waiting::new())).schedule("book", cron);
     // Nothing consumes while the consumers are paused, so the table shows every message.
@@ -242,7 +245,7 @@ async fn three_services_make_one_message_for_each_tick_and_one_for_all_missed_ti
 }
 
 #[tokio::test]
-async fn settings_that_cannot_work_refuse_the_start() {
+async fn startup_is_refused_for_invalid_inbox_or_schedule_settings() {
     let world = World::new().await;
     let service = || world.service(world.routes(Waiting::new()));
     let by_field = world.inbox.consumer().order(Order::Field("/order")).on("#", mail);

@@ -89,8 +89,9 @@ async fn start_and_stop(service: Service<Db, Script>) -> String {
     findings
 }
 
+/// Handlers and HTTP requests can use it too.
 #[tokio::test]
-async fn p19_webhooks_events_handlers_and_requests_all_reach_the_services_own_inbox() {
+async fn p19_the_services_built_in_inbox_receives_webhooks_events_and_delayed_messages() {
     let world = World::new().await;
     let pool = world.pool.clone();
     let script = world.script.clone();
@@ -123,8 +124,9 @@ async fn p19_webhooks_events_handlers_and_requests_all_reach_the_services_own_in
     assert_eq!(world.applied("mail").await, ["mail remind stripe:b"]);
 }
 
+/// The broker gets the same routes as the service's own inbox.
 #[tokio::test]
-async fn p16_a_broker_gets_the_same_routes_and_an_outage_there_holds_up_only_its_handler() {
+async fn p16_a_broker_message_whose_handler_has_an_outage_does_not_block_other_handlers() {
     let world = World::new().await;
     let broker = InMemory::new();
     world.script.fail("mail", Fault::Outage);
@@ -150,7 +152,7 @@ async fn p16_a_broker_gets_the_same_routes_and_an_outage_there_holds_up_only_its
 }
 
 #[tokio::test]
-async fn p18_a_consumer_whose_messages_wait_at_the_broker_gets_a_finding_that_names_the_option() {
+async fn p18_startup_suggests_wait_in_inbox_for_a_consumer_that_retries_at_the_broker() {
     let world = World::new().await;
     let consumer = || Consumer::new("events", InMemory::new(), Id::Producer);
     let findings = start_and_stop(world.service(consumer().on("book", book))).await;
@@ -161,7 +163,7 @@ async fn p18_a_consumer_whose_messages_wait_at_the_broker_gets_a_finding_that_na
 }
 
 #[tokio::test]
-async fn p15_routes_added_with_service_on_count_attempts_in_the_database_by_default() {
+async fn p15_handlers_registered_directly_on_the_service_count_attempts_in_the_database() {
     let counted = async |world: &World, service| {
         let mut tx = idem::begin(&world.pool).await.unwrap();
         world
@@ -193,7 +195,7 @@ async fn p15_routes_added_with_service_on_count_attempts_in_the_database_by_defa
 }
 
 #[tokio::test]
-async fn settings_that_cannot_work_are_refused_with_their_remedy() {
+async fn startup_is_refused_with_advice_for_invalid_webhook_or_route_settings() {
     let world = World::new().await;
     let routed = || short(&world).on("book", book);
     let served = || routed().on("#", mail).serve("127.0.0.1:0", ()).webhook("/a", stripe());
@@ -221,7 +223,7 @@ async fn settings_that_cannot_work_are_refused_with_their_remedy() {
 }
 
 #[tokio::test]
-async fn p21_a_deployed_service_moves_to_the_short_form_without_repeating_a_message() {
+async fn p21_switching_to_the_services_built_in_inbox_repeats_no_message() {
     let world = World::new().await;
     let long_form = axum::Router::new().route("/", world.inbox.webhook(stripe()));
     let deliver = async |app: &axum::Router, id| {
@@ -267,7 +269,7 @@ async fn p21_adding_a_webhook_sender_is_accepted_but_renaming_one_is_refused() {
 }
 
 #[tokio::test]
-async fn p21_startup_refuses_a_sender_that_loses_its_name_behind_a_wildcard_route() {
+async fn p21_removing_a_webhook_senders_name_is_refused_even_with_a_wildcard_route() {
     let world = World::new().await;
     let service = |webhook| {
         short(&world)
@@ -282,7 +284,7 @@ async fn p21_startup_refuses_a_sender_that_loses_its_name_behind_a_wildcard_rout
 }
 
 #[tokio::test]
-async fn p14_a_service_does_not_take_another_roles_events_into_its_inbox_by_default() {
+async fn p14_startup_is_refused_if_the_default_relay_would_take_events_of_another_process() {
     let world = World::new().await;
     let consumer = Consumer::new("events", InMemory::new(), Id::Producer);
     let other_role = Running::start(world.service(consumer.on("mail", mail)).publish_to(InMemory::new()));

@@ -19,7 +19,7 @@ async fn act(world: &World, action: InboxAction, filter: Filter) -> u64 {
 }
 
 #[tokio::test]
-async fn p19_an_outage_of_a_lagging_mail_handler_holds_up_no_payment() {
+async fn p19_an_outage_of_an_on_lagging_mail_handler_does_not_delay_payments() {
     for world in World::both().await {
         world.script.fail("mail", Fault::Outage);
         world
@@ -69,7 +69,7 @@ async fn p19_a_provider_that_hangs_after_its_outage_gets_one_call_at_a_time() {
 }
 
 #[tokio::test]
-async fn p19_many_missing_rows_do_not_hold_up_the_message_that_writes_them() {
+async fn p19_many_messages_failing_with_row_not_found_do_not_block_the_message_that_inserts_the_row() {
     let world = World::new().await;
     world.script.fail(
         "book paid",
@@ -84,7 +84,7 @@ async fn p19_many_missing_rows_do_not_hold_up_the_message_that_writes_them() {
 }
 
 #[tokio::test]
-async fn p19_a_migration_that_is_late_costs_no_attempt() {
+async fn p19_failures_caused_by_a_pending_schema_migration_do_not_use_up_attempts() {
     for world in World::both().await {
         world.script.fail("book", Fault::Needs("SELECT count(cents) FROM late"));
         world.send("book", ["a"]).await;
@@ -101,7 +101,7 @@ async fn p19_a_migration_that_is_late_costs_no_attempt() {
 }
 
 #[tokio::test]
-async fn p19_a_message_that_has_overtaken_its_predecessor_is_retried() {
+async fn p19_a_message_that_fails_because_it_arrived_before_its_predecessor_is_retried() {
     const NEEDS: Fault = Fault::Needs("SELECT 1 FROM applied WHERE name LIKE 'book %placed'");
     for world in World::both().await {
         world.script.fail("book paid", NEEDS);
@@ -127,8 +127,9 @@ async fn p19_a_message_that_has_overtaken_its_predecessor_is_retried() {
     }
 }
 
+/// Its attempts are spread over about ten minutes.
 #[tokio::test]
-async fn p19_attempts_span_ten_minutes_and_end_in_a_letter_for_that_handler_alone() {
+async fn p19_a_handler_that_keeps_failing_is_dead_lettered_without_rerunning_other_handlers() {
     let world = World::new().await;
     world
         .script
@@ -189,7 +190,7 @@ async fn p19_a_version_that_arrives_too_early_does_not_block_later_messages_of_i
 }
 
 #[tokio::test]
-async fn p19_a_key_stays_behind_its_waiting_message_in_another_process_until_that_is_dropped() {
+async fn p19_a_waiting_message_blocks_its_key_across_restarts_until_an_operator_discards_it() {
     for world in World::both().await {
         let start = || Running::start(world.service(world.routes(Waiting::new().lease(Duration::from_secs(3)))));
         world.script.fail("mail k/first", Fault::Later);
@@ -222,8 +223,9 @@ async fn p19_a_key_stays_behind_its_waiting_message_in_another_process_until_tha
     }
 }
 
+/// A message that succeeds at once writes no row to the inbox.
 #[tokio::test]
-async fn p19_a_success_writes_no_inbox_row_and_a_full_inbox_leaves_messages_at_the_broker() {
+async fn p19_failing_messages_stay_at_the_broker_when_the_inbox_is_full() {
     let [_, world] = World::both().await;
     world.send("paid", ["k/0"]).await;
     let running = Running::start(world.service(world.routes(Waiting::new().max_messages(2))));
@@ -244,7 +246,7 @@ async fn p19_a_success_writes_no_inbox_row_and_a_full_inbox_leaves_messages_at_t
 }
 
 #[tokio::test]
-async fn p19_copies_for_a_handler_that_is_gone_are_shown_and_kept() {
+async fn p19_waiting_messages_for_a_removed_handler_are_kept_and_reported() {
     let world = World::new().await;
     world.script.fail("mail", Fault::Later);
     world.send("paid", ["a"]).await;

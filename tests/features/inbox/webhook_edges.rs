@@ -88,7 +88,7 @@ fn findings(running: &Running, check: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn p16_refused_webhooks_are_reported_by_route_and_reason_and_leave_the_service_healthy() {
+async fn p16_refused_webhooks_are_counted_by_route_and_reason_without_making_the_service_unhealthy() {
     let world = World::new().await;
     let app = Router::new().route("/stripe", world.inbox.webhook(stripe().max_bytes(100)));
     let running = started(&world).await;
@@ -121,7 +121,7 @@ async fn p16_refused_webhooks_are_reported_by_route_and_reason_and_leave_the_ser
 }
 
 #[tokio::test]
-async fn p18_a_secret_that_cannot_be_right_is_a_finding_that_does_not_quote_it() {
+async fn p18_a_malformed_webhook_secret_causes_a_warning_that_does_not_reveal_the_secret() {
     let world = World::new().await;
     let cases = [
         (Webhook::stripe("\"whsec_hunter2\""), Some("is in quotes")),
@@ -151,7 +151,7 @@ async fn p18_a_secret_that_cannot_be_right_is_a_finding_that_does_not_quote_it()
 }
 
 #[tokio::test]
-async fn a_secret_is_accepted_in_each_form_that_senders_use() {
+async fn a_webhook_secret_is_accepted_in_each_format_that_senders_use() {
     let world = World::new().await;
     let forms: [(&str, &[u8]); 8] = [
         ("whsec_a2V5MQ==", b"key1"),
@@ -175,8 +175,9 @@ async fn a_secret_is_accepted_in_each_form_that_senders_use() {
     }
 }
 
+/// A route for `webhook`, the type that earlier releases gave it, still matches.
 #[tokio::test]
-async fn p17_a_standard_webhooks_type_is_found_in_other_fields_and_its_released_route_still_matches() {
+async fn p17_a_standard_webhooks_type_is_also_read_from_alternative_json_fields() {
     let world = World::new().await;
     let standard = || Webhook::standard("a2V5").unwrap().tolerance(Duration::MAX);
     let named = app(&world, standard().name("bank").unwrap());
@@ -205,7 +206,7 @@ async fn p17_a_standard_webhooks_type_is_found_in_other_fields_and_its_released_
 }
 
 #[tokio::test]
-async fn p19_a_large_webhook_waits_for_its_retry_becomes_a_dead_letter_and_is_replayed() {
+async fn p19_a_very_large_webhook_can_be_retried_dead_lettered_and_replayed() {
     let world = World::new().await;
     let app = app(&world, Webhook::github(SECRET).unwrap());
     let body = format!(r#"{{"diff": "{}"}}"#, "x".repeat(idem::failures::MAX_LETTER_BYTES));
@@ -232,8 +233,9 @@ async fn p19_a_large_webhook_waits_for_its_retry_becomes_a_dead_letter_and_is_re
     world.finish([running]).await;
 }
 
+/// A body that the database cannot store gets a 413.
 #[tokio::test]
-async fn p18_a_body_limit_above_what_the_database_stores_warns_and_such_a_body_gets_a_413() {
+async fn p18_startup_warns_if_the_webhook_body_limit_exceeds_what_the_database_can_store() {
     let world = World::new().await;
     let limit = world.inbox.largest_message().await.unwrap();
     assert!(limit > 15 * MIB, "{limit}");
@@ -250,7 +252,7 @@ async fn p18_a_body_limit_above_what_the_database_stores_warns_and_such_a_body_g
 }
 
 #[tokio::test]
-async fn unverified_bodies_take_bounded_memory_and_do_not_keep_small_webhooks_out() {
+async fn large_unverified_uploads_use_bounded_memory_and_do_not_block_small_webhooks() {
     let world = World::new().await;
     let app = app(&world, stripe().max_bytes(8 * MIB));
     let chunk = Bytes::from(vec![0; 8 * MIB]);
@@ -273,7 +275,7 @@ async fn unverified_bodies_take_bounded_memory_and_do_not_keep_small_webhooks_ou
 }
 
 #[tokio::test]
-async fn p19_named_senders_share_neither_ids_nor_types() {
+async fn p19_named_webhook_senders_have_separate_ids_and_message_types() {
     let world = World::new().await;
     let github = |name| {
         world
@@ -303,7 +305,7 @@ async fn p19_named_senders_share_neither_ids_nor_types() {
 }
 
 #[tokio::test]
-async fn p18_an_unnamed_sender_is_a_finding_only_if_its_inbox_has_another_source() {
+async fn p18_an_unnamed_webhook_sender_causes_a_warning_only_if_its_inbox_has_another_source() {
     let world = World::new().await;
     let count = async |service| {
         let running = Running::start(service);
@@ -322,7 +324,7 @@ async fn p18_an_unnamed_sender_is_a_finding_only_if_its_inbox_has_another_source
 }
 
 #[tokio::test]
-async fn p16_a_service_is_unhealthy_while_its_webhooks_wait_in_an_inbox_that_nobody_reads() {
+async fn p16_a_service_is_unhealthy_while_its_webhooks_wait_in_an_inbox_without_a_consumer() {
     let world = World::new().await;
     let other = Inbox::new(&world.pool, "other");
     let app = Router::new().route("/", other.webhook(stripe()));
@@ -337,8 +339,9 @@ async fn p16_a_service_is_unhealthy_while_its_webhooks_wait_in_an_inbox_that_nob
     assert_eq!(world.applied("").await, ["book evt_1"]);
 }
 
+/// A route without the option warns if it receives events of both modes.
 #[tokio::test]
-async fn p18_livemode_leaves_test_events_out_and_a_route_without_it_warns_of_both_modes() {
+async fn p18_a_stripe_route_with_livemode_ignores_events_of_the_other_mode() {
     let world = World::new().await;
     let event = |id: &str, is_live: bool| {
         let body = format!(r#"{{"id": "{id}", "type": "book", "data": {{"livemode": true}}, "livemode": {is_live}}}"#);
@@ -401,8 +404,9 @@ async fn verify_batch(request: Request<Bytes>) -> Result<Acceptance, Rejection> 
     Ok(Acceptance::new(messages).response((StatusCode::ACCEPTED, "[accepted]")))
 }
 
+/// It also names their tenant and chooses the response.
 #[tokio::test]
-async fn p19_a_custom_sender_stores_batches_for_tenants_and_chooses_its_response() {
+async fn p19_a_custom_webhook_verifier_can_store_several_messages_from_one_request() {
     let world = World::new().await;
     let webhook = Webhook::from_fn(verify_batch).name("pay").unwrap();
     let app = Router::new().nest("/hooks", Router::new().route("/batch", world.inbox.webhook(webhook)));

@@ -58,7 +58,7 @@ async fn post(world: &World, webhook: Webhook, headers: &[(&str, &str)], body: &
 }
 
 #[tokio::test]
-async fn p19_signed_webhooks_are_committed_before_the_answer_and_take_effect_once() {
+async fn p19_a_signed_webhook_is_stored_before_the_response_and_takes_effect_once() {
     let world = World::new().await;
     let rotating = || {
         stripe()

@@ -86,8 +86,9 @@ async fn keyed(
     note(tx).await
 }
 
+/// It removes only its own rows from the ledger.
 #[tokio::test]
-async fn a_keyed_effect_passes_and_only_its_rows_are_removed() {
+async fn the_test_kit_passes_a_handler_whose_external_call_sends_its_idempotency_key() {
     let (_fixture, pool, bank) = world().await;
     let _ = keyed(&pool, "evt-2", &bank).await.unwrap();
     // From a proof that was interrupted.
@@ -103,8 +104,9 @@ async fn a_keyed_effect_passes_and_only_its_rows_are_removed() {
     assert_eq!(count(&pool, others).await, 1);
 }
 
+/// It leaves no dead letter behind.
 #[tokio::test]
-async fn proof_lists_an_uncertain_effect_without_failing_or_storing_a_dead_letter() {
+async fn the_test_kit_lists_calls_with_an_unknown_outcome_without_failing_the_handler() {
     #[idempotent(key = "id", consumer = "billing", attempts = 1)]
     async fn once(
         #[tx] tx: &mut Connection,
@@ -127,7 +129,7 @@ async fn proof_lists_an_uncertain_effect_without_failing_or_storing_a_dead_lette
 }
 
 #[tokio::test]
-async fn two_effects_pass_without_waiting_for_the_settle_time() {
+async fn the_test_kit_checks_two_external_calls_without_waiting_for_the_settle_time() {
     #[idempotent(key = "id", consumer = "billing", business_key = "order")]
     async fn both(
         #[tx] tx: &mut Connection,
@@ -153,7 +155,7 @@ async fn two_effects_pass_without_waiting_for_the_settle_time() {
 }
 
 #[tokio::test]
-async fn proof_finds_an_effect_that_does_not_send_its_idempotency_key() {
+async fn the_test_kit_detects_an_external_call_that_does_not_send_its_idempotency_key() {
     #[idempotent(key = "id", consumer = "billing")]
     async fn with_ledger(
         #[tx] tx: &mut Connection,
@@ -185,7 +187,7 @@ async fn proof_finds_an_effect_that_does_not_send_its_idempotency_key() {
 
 /// Within the window, the provider's memory hides this fault.
 #[tokio::test]
-async fn proof_finds_an_effect_lookup_that_uses_another_form_of_the_key() {
+async fn the_test_kit_detects_a_lookup_that_formats_the_idempotency_key_differently() {
     #[idempotent(key = "id", consumer = "billing")]
     async fn blind(
         #[tx] tx: &mut Connection,

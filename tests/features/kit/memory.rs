@@ -30,7 +30,7 @@ async fn remembers_what_it_has_seen(#[tx] tx: &mut Connection, id: &str) -> Resu
 }
 
 #[tokio::test]
-async fn proof_finds_state_that_survives_in_a_static() {
+async fn the_test_kit_detects_a_handler_that_keeps_state_in_a_static() {
     let (_fixture, pool) = database().await;
     let report = proof(&pool)
         .deliver(async |pool| counts_in_a_static(pool, "evt-1").await)
@@ -59,7 +59,7 @@ async fn pays(#[tx] tx: &mut Connection, id: &str) -> Result<(), sqlx::Error> {
 }
 
 #[tokio::test]
-async fn proof_finds_a_key_that_differs_in_each_delivery() {
+async fn the_test_kit_detects_a_key_that_differs_in_each_delivery() {
     let (_fixture, pool) = database().await;
     let arrival = AtomicI64::new(1);
     let report = proof(&pool)
@@ -93,7 +93,7 @@ async fn hides_its_errors(#[tx] tx: &mut Connection, id: &str) -> Result<(), Tex
 }
 
 #[tokio::test]
-async fn proof_finds_an_error_type_that_hides_a_lost_connection() {
+async fn the_test_kit_detects_an_error_type_that_hides_a_lost_connection() {
     let (_fixture, pool) = database().await;
     let report = proof(&pool)
         .deliver(async |pool| hides_its_errors(pool, "evt-1").await)

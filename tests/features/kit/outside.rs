@@ -21,7 +21,7 @@ async fn pays_through_a_pool(#[tx] tx: &mut Connection, id: &str, second: &Pool)
 
 /// On SQLite, the second connection waits for the first, which is found at once.
 #[tokio::test]
-async fn proof_finds_a_write_through_a_second_pool() {
+async fn the_test_kit_detects_a_write_through_a_second_pool() {
     let (fixture, pool) = database().await;
     let second = fixture.pool(2).await;
     let deliveries = AtomicU32::new(0);
@@ -61,7 +61,7 @@ async fn proof_finds_a_write_through_a_second_pool() {
 
 /// The claims in one database, the effect in another.
 #[tokio::test]
-async fn proof_finds_a_write_to_another_database() {
+async fn the_test_kit_detects_a_write_to_another_database() {
     let (_claims, claims) = database().await;
     let (_other, other) = database().await;
     let report = idem::testing::Proof::new(&claims)
@@ -86,7 +86,7 @@ async fn pays_before_the_claim(pool: &Pool, id: &str) -> Result<(), sqlx::Error>
 }
 
 #[tokio::test]
-async fn proof_finds_a_write_before_the_claim() {
+async fn the_test_kit_detects_a_write_made_before_the_duplicate_check() {
     let (_fixture, pool) = database().await;
     let report = proof(&pool)
         .deliver(async |pool| pays_before_the_claim(pool, "evt-1").await)
@@ -151,7 +151,7 @@ impl Service {
 }
 
 #[tokio::test]
-async fn proof_finds_an_external_call_without_an_idempotency_key() {
+async fn the_test_kit_detects_an_external_call_without_an_idempotency_key() {
     let (_fixture, pool) = database().await;
     let service = Service::default();
     let proof = || {
@@ -177,7 +177,7 @@ async fn proof_finds_an_external_call_without_an_idempotency_key() {
 
 /// A group that is rolled back runs a body again that has succeeded, as a failure before the commit does.
 #[tokio::test]
-async fn proof_finds_a_coalescing_handler_whose_body_is_unsafe_to_run_again() {
+async fn the_test_kit_detects_a_coalescing_handler_that_is_unsafe_to_run_again() {
     let (_fixture, pool) = database().await;
     let service = Service::default();
     let prove = async |sends_key| {

@@ -12,7 +12,7 @@ async fn pay(#[tx] tx: &mut Connection, id: &str) -> Result<i64, sqlx::Error> {
 }
 
 #[tokio::test]
-async fn a_correct_handler_passes_every_step_of_the_proof() {
+async fn a_correct_handler_passes_every_step_of_the_test_kit() {
     let (_fixture, pool) = slow_database().await;
     let report = proof(&pool).deliver(async |pool| pay(pool, "evt-1").await).await;
     report.assert();
@@ -49,7 +49,7 @@ async fn a_correct_handler_passes_every_step_of_the_proof() {
 
 /// It leaves no claim behind, so the test can run again.
 #[tokio::test]
-async fn proof_removes_its_own_claims_and_no_others() {
+async fn the_test_kit_deletes_only_the_claims_of_the_message_under_test() {
     let (_fixture, pool) = database().await;
     let _ = pay(&pool, "evt-2").await.unwrap();
     // From a proof that was interrupted.
@@ -87,7 +87,7 @@ async fn pay_all(#[tx] tx: &mut Connection, ids: Vec<String>) -> Result<(), sqlx
 }
 
 #[tokio::test]
-async fn correct_handlers_with_business_keys_versions_or_batches_pass_the_proof() {
+async fn correct_handlers_with_business_keys_versions_or_batches_pass_the_test_kit() {
     let (_fixture, pool) = database().await;
     let proof = || proof(&pool);
     proof()
@@ -114,7 +114,7 @@ async fn correct_handlers_with_business_keys_versions_or_batches_pass_the_proof(
 /// In the consumer's own transaction. If its `begin()` is cancelled, sqlx may leave a transaction open for the next
 /// borrower of the connection.
 #[tokio::test]
-async fn a_delivery_in_the_callers_transaction_passes_the_proof() {
+async fn a_delivery_in_the_callers_transaction_passes_the_test_kit() {
     let (fixture, _pool) = database().await;
     let options = fixture.options(5).after_release(|conn, _| {
         Box::pin(async move {
@@ -142,7 +142,7 @@ async fn a_delivery_in_the_callers_transaction_passes_the_proof() {
 }
 
 #[tokio::test]
-async fn deliveries_that_claim_and_commit_by_hand_pass_the_proof() {
+async fn deliveries_that_claim_and_commit_manually_pass_the_test_kit() {
     let (_fixture, pool) = database().await;
     let by_hand = async |pool: &Pool| {
         if let Claimed::Fresh(mut claim) = idem::claim(pool, "by_hand", "evt-1").await? {
@@ -168,7 +168,7 @@ async fn deliveries_that_claim_and_commit_by_hand_pass_the_proof() {
 
 /// Errors of other types, and state that is not a struct.
 #[tokio::test]
-async fn proof_accepts_anyhow_errors_and_a_state_that_is_not_a_struct() {
+async fn the_test_kit_accepts_anyhow_errors_and_a_state_that_is_not_a_struct() {
     let (_fixture, pool) = database().await;
     let report = Proof::new(&pool)
         .fresh(async |pool| fresh(pool).await.map_err(anyhow::Error::from))

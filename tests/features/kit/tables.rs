@@ -27,7 +27,7 @@ async fn drops_an_error_elsewhere(tx: &mut PgConnection, id: &str, path: &str) -
 }
 
 #[tokio::test]
-async fn proof_also_refuses_writes_to_tables_in_other_schemas() {
+async fn the_test_kit_also_injects_write_failures_into_tables_in_other_schemas() {
     let (fixture, pool) = database().await;
     let (_other, elsewhere) = database().await;
     sqlx::raw_sql("CREATE TABLE hidden (id bigint)")
@@ -49,7 +49,7 @@ async fn proof_also_refuses_writes_to_tables_in_other_schemas() {
 
 /// A table that the handler does not write to does not matter.
 #[tokio::test]
-async fn proof_is_not_blocked_by_an_open_transaction_on_an_unrelated_table() {
+async fn the_test_kit_is_not_blocked_by_an_open_transaction_on_an_unrelated_table() {
     let (_fixture, pool) = database().await;
     sqlx::raw_sql("CREATE TABLE unrelated (id bigint)")
         .execute(&pool)
@@ -69,7 +69,7 @@ async fn proof_is_not_blocked_by_an_open_transaction_on_an_unrelated_table() {
 
 /// The usual setup: migrations run as another user.
 #[tokio::test]
-async fn proof_reports_a_missing_right_to_create_triggers() {
+async fn the_test_kit_reports_a_missing_privilege_to_create_triggers() {
     let (fixture, owner) = database().await;
     // A role that exists on every server, with no rights here except those granted.
     let grant = format!(
@@ -114,7 +114,7 @@ async fn takes_a_role(tx: &mut PgConnection, id: &str) -> Result<(), sqlx::Error
 }
 
 #[tokio::test]
-async fn a_handler_that_switches_its_database_role_passes_the_proof() {
+async fn a_handler_that_switches_its_database_role_passes_the_test_kit() {
     let (fixture, pool) = database().await;
     let grant = format!(
         "GRANT USAGE ON SCHEMA {0} TO pg_signal_backend; \

@@ -22,7 +22,7 @@ async fn drops_the_first_error(#[tx] tx: &mut Connection, id: &str) -> Result<()
 
 /// Nothing fails until the database refuses a write.
 #[tokio::test]
-async fn proof_finds_a_handler_that_ignores_a_database_error() {
+async fn the_test_kit_detects_a_handler_that_ignores_a_database_error() {
     let (fixture, pool) = database().await;
     let report = proof(&pool)
         .deliver(async |pool| drops_the_last_error(pool, "evt-1").await)
@@ -63,7 +63,7 @@ async fn writes_to_no_table(#[tx] tx: &mut Connection, id: &str) -> Result<(), s
 
 /// The other databases undo only that statement.
 #[tokio::test]
-async fn proof_finds_an_ignored_statement_that_always_fails_only_on_postgres() {
+async fn the_test_kit_detects_an_ignored_always_failing_statement_on_postgres_only() {
     let (fixture, pool) = database().await;
     let report = proof(&pool)
         .deliver(async |pool| writes_to_no_table(pool, "evt-1").await)
@@ -94,7 +94,7 @@ async fn drops_its_claim(pool: &Pool, id: &str) -> Result<(), sqlx::Error> {
 }
 
 #[tokio::test]
-async fn proof_finds_a_claim_that_is_dropped_or_leaked_without_a_commit() {
+async fn the_test_kit_detects_a_claim_that_is_dropped_or_leaked_without_a_commit() {
     const EXPECTED: &str = "delivered once: it returned Ok, but neither committed nor rolled back what it claimed";
     let (_fixture, pool) = database().await;
     let report = proof(&pool)
@@ -116,7 +116,7 @@ async fn forgets_a_transaction(#[tx] tx: &mut Connection, id: &str) -> Result<()
 }
 
 #[tokio::test]
-async fn proof_finds_a_leaked_transaction() {
+async fn the_test_kit_detects_a_leaked_transaction() {
     let (_fixture, pool) = database().await;
     let report = proof(&pool)
         .deliver(async |pool| forgets_a_transaction(pool, "evt-1").await)
@@ -137,7 +137,7 @@ async fn pays(#[tx] tx: &mut Connection, id: &str) -> Result<(), sqlx::Error> {
 }
 
 #[tokio::test]
-async fn proof_finds_a_leaked_connection() {
+async fn the_test_kit_detects_a_leaked_connection() {
     let (_fixture, pool) = database().await;
     let forgets = async |pool: &Pool| {
         let _ = pays(pool, "evt-1").await?;
@@ -153,7 +153,7 @@ async fn proof_finds_a_leaked_connection() {
 
 /// The consumer around the handler acknowledges a failed message.
 #[tokio::test]
-async fn proof_finds_a_consumer_that_acknowledges_a_failed_delivery() {
+async fn the_test_kit_detects_a_consumer_that_acknowledges_a_failed_delivery() {
     let (_fixture, pool) = database().await;
     let drops = async |pool: &Pool| {
         let _ = pays(pool, "evt-1").await;
@@ -187,7 +187,7 @@ async fn outer(#[tx] tx: &mut Connection, id: &str) -> Result<(), sqlx::Error> {
 
 /// The inner handler ends before the outer one.
 #[tokio::test]
-async fn proof_finds_an_error_that_is_ignored_after_a_nested_handler() {
+async fn the_test_kit_detects_an_error_that_is_ignored_after_a_nested_handler() {
     let (_fixture, pool) = database().await;
     let report = proof(&pool).deliver(async |pool| outer(pool, "evt-1").await).await;
     let found = lines(&report);

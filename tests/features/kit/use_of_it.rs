@@ -15,7 +15,7 @@ async fn pays(#[tx] tx: &mut Connection, id: &str) -> Result<(), sqlx::Error> {
 }
 
 #[tokio::test]
-async fn proof_fails_if_the_state_is_not_reset_between_steps() {
+async fn the_test_kit_fails_if_the_state_is_not_reset_between_steps() {
     let (_fixture, pool) = database().await;
     let report = Proof::new(&pool)
         .state(effect)
@@ -29,7 +29,7 @@ async fn proof_fails_if_the_state_is_not_reset_between_steps() {
 }
 
 #[tokio::test]
-async fn proof_fails_if_the_state_closure_sees_no_change() {
+async fn the_test_kit_fails_if_the_handler_does_not_change_the_observed_state() {
     let (_fixture, pool) = database().await;
     let report = Proof::new(&pool)
         .fresh(fresh)
@@ -41,7 +41,7 @@ async fn proof_fails_if_the_state_closure_sees_no_change() {
 }
 
 #[tokio::test]
-async fn closures_that_fail_are_reported() {
+async fn the_test_kit_reports_which_of_the_users_closures_failed() {
     let (_fixture, pool) = database().await;
     let nowhere = async |pool: &Pool| sqlx::raw_sql("DELETE FROM nowhere").execute(pool).await.map(drop);
     let report = Proof::new(&pool)
@@ -68,7 +68,7 @@ async fn closures_that_fail_are_reported() {
 }
 
 #[tokio::test]
-async fn a_handler_that_panics_is_reported() {
+async fn the_test_kit_reports_a_handler_that_panics() {
     let (_fixture, pool) = database().await;
     let report = proof(&pool)
         .deliver(async |pool| {
@@ -86,7 +86,7 @@ async fn a_handler_that_panics_is_reported() {
 }
 
 #[tokio::test]
-async fn proof_reports_no_claim_for_a_delivery_on_a_spawned_task() {
+async fn the_test_kit_reports_that_it_cannot_see_a_delivery_on_a_spawned_task() {
     let (_fixture, pool) = database().await;
     let report = proof(&pool)
         .deliver(async |pool| {
@@ -103,7 +103,7 @@ async fn proof_reports_no_claim_for_a_delivery_on_a_spawned_task() {
 }
 
 #[tokio::test]
-async fn a_delivery_that_never_ends_is_reported() {
+async fn the_test_kit_reports_a_delivery_that_never_ends() {
     let (_fixture, pool) = database().await;
     // The limit also applies to `fresh` and `state`, which have to finish on a busy machine.
     let report = proof(&pool)
@@ -115,7 +115,7 @@ async fn a_delivery_that_never_ends_is_reported() {
 
 #[tokio::test]
 #[should_panic(expected = "the handler is not safe to redeliver: 1 finding in 2 steps")]
-async fn assert_panics_if_the_proof_has_a_finding() {
+async fn assert_panics_if_the_test_kit_found_a_problem() {
     let (_fixture, pool) = database().await;
     Proof::new(&pool)
         .state(effect)

@@ -68,17 +68,24 @@ macro_rules! cases {
 }
 
 cases! {
-    sqlx_error: sqlx::Error { PoolTimedOut => Some(true), RowNotFound => Some(false) }
-    anyhow_error: anyhow::Error { PoolTimedOut.into() => Some(true), RowNotFound.into() => Some(false) }
-    boxed_error: Box<dyn Error> { PoolTimedOut.into() => Some(true) }
-    shared_error: Box<dyn Error + Send + Sync + 'static> { PoolTimedOut.into() => Some(true) }
-    own_error: Wraps { PoolTimedOut.into() => Some(true), RowNotFound.into() => Some(false) }
-    own_verdict: Judges { Judges::Busy => Some(true) }
-    no_error: NoError { NoError => None }
+    the_log_shows_whether_a_sqlx_error_is_transient:
+        sqlx::Error { PoolTimedOut => Some(true), RowNotFound => Some(false) }
+    the_log_shows_whether_an_anyhow_error_is_transient:
+        anyhow::Error { PoolTimedOut.into() => Some(true), RowNotFound.into() => Some(false) }
+    the_log_shows_whether_a_boxed_error_is_transient:
+        Box<dyn Error> { PoolTimedOut.into() => Some(true) }
+    the_log_shows_whether_a_boxed_send_sync_error_is_transient:
+        Box<dyn Error + Send + Sync + 'static> { PoolTimedOut.into() => Some(true) }
+    the_log_shows_whether_a_custom_error_wrapping_sqlx_is_transient:
+        Wraps { PoolTimedOut.into() => Some(true), RowNotFound.into() => Some(false) }
+    the_log_uses_a_custom_errors_own_transience_impl:
+        Judges { Judges::Busy => Some(true) }
+    the_log_omits_transience_for_a_type_that_does_not_implement_error:
+        NoError { NoError => None }
 }
 
 #[tokio::test]
-async fn an_error_type_need_not_be_static() {
+async fn a_failure_is_logged_even_if_the_handlers_error_type_is_generic_or_borrowed() {
     let (watch, _fixture, pool) = set_up().await;
     generic(&pool, 1, Wraps::from(PoolTimedOut)).await.unwrap_err();
     watch.failure("body", Some(true));

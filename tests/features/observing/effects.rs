@@ -8,7 +8,7 @@ use sqlx::Executor as _;
 use super::events::{of, set_up};
 
 #[tokio::test]
-async fn a_failed_effect_makes_one_event() {
+async fn a_failed_external_call_logs_one_event() {
     let (watch, _fixture, pool) = set_up().await;
     assert!(idem::effects::set_namespace("test"));
     let call = async |key, provider, answer: Result<f64, Failed>| {

@@ -64,7 +64,7 @@ pub(crate) async fn fresh(pool: &Pool<Db>, delivery: Delivery<'_>) -> Claim<'sta
 }
 
 #[tokio::test]
-async fn an_invalid_message_makes_one_event() {
+async fn an_invalid_message_logs_one_event() {
     let (watch, _fixture, pool) = set_up().await;
     let body = async |_: &mut Conn| Ok::<_, Error>(());
     watch.failed("invalid_key", handler(&pool, "", WORKS).await);
@@ -84,7 +84,7 @@ async fn an_invalid_message_makes_one_event() {
 }
 
 #[tokio::test]
-async fn a_failed_claim_makes_one_event() {
+async fn a_failed_claim_logs_one_event() {
     let (watch, _fixture, pool) = set_up().await;
     let first = fresh(&pool, of("a").fingerprint(1)).await;
     watch.failed("in_flight", of("a").in_flight(InFlight::Fail).claim(&pool).await);
@@ -116,7 +116,7 @@ async fn a_failed_claim_makes_one_event() {
 }
 
 #[tokio::test]
-async fn a_failed_body_makes_one_event() {
+async fn a_failing_handler_logs_one_event() {
     let (watch, _fixture, pool) = set_up().await;
     // One connection, so that no delivery waits for the rollback of the one before.
     let conn = &mut pool.acquire().await.unwrap().detach();
@@ -141,7 +141,7 @@ async fn a_failed_body_makes_one_event() {
 }
 
 #[tokio::test]
-async fn a_failed_commit_makes_one_event() {
+async fn a_failed_commit_logs_one_event() {
     let (watch, fixture, pool) = set_up().await;
     watch.failed("transaction_lost", handler(&pool, "a", Body::Runs("ROLLBACK")).await);
     let mut claim = fresh(&pool, of("b")).await;
@@ -164,7 +164,7 @@ async fn a_failed_commit_makes_one_event() {
 }
 
 #[tokio::test]
-async fn an_unreadable_stored_value_makes_one_event() {
+async fn an_unreadable_stored_result_logs_one_event() {
     let (watch, _fixture, pool) = set_up().await;
     fresh(&pool, of("a")).await.commit_with(&true).await.unwrap();
     watch.failed("invalid_value", replays(&pool, "a", 1.0).await);
@@ -174,7 +174,7 @@ async fn an_unreadable_stored_value_makes_one_event() {
 }
 
 #[tokio::test]
-async fn a_failed_outer_transaction_makes_one_event() {
+async fn a_failure_of_the_callers_transaction_logs_one_event() {
     let (watch, _fixture, pool) = set_up().await;
     let mut outer = idem::begin(&pool).await.unwrap();
     idem::begin(&mut outer).await.unwrap_err();
@@ -187,8 +187,9 @@ async fn a_failed_outer_transaction_makes_one_event() {
     watch.failure("outer_transaction", Some(true));
 }
 
+/// The delivery's span is the parent of each statement.
 #[tokio::test]
-async fn observing_adds_no_statement_and_the_span_is_the_parent_of_each() {
+async fn tracing_and_metrics_add_no_sql_statement_to_a_delivery() {
     let (watch, fixture, pool) = set_up().await;
     pool.close().await;
     let proxy = match WIRE {

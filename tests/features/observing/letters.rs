@@ -72,7 +72,7 @@ pub(crate) async fn provoke(watch: &Watch, pool: &Pool<Db>) -> Vec<Fields> {
 }
 
 #[tokio::test]
-async fn attempts_letters_and_outages_are_logged_and_counted() {
+async fn attempts_dead_letters_and_outages_are_logged_and_counted() {
     let (watch, _fixture, pool) = set_up().await;
     let mut events = Box::pin(provoke(&watch, &pool)).await;
     assert!(!format!("{events:?}").contains("payload"));
@@ -129,7 +129,7 @@ async fn attempts_letters_and_outages_are_logged_and_counted() {
 }
 
 #[tokio::test]
-async fn missing_tables_and_a_late_copy_each_make_one_event() {
+async fn missing_tables_and_a_redelivered_dead_letter_each_log_one_event() {
     let (watch, _fixture, pool) = set_up().await;
     let received = Received::new("").redelivered(true).policy(&Policy::new());
     drop_tables(&pool).await;
@@ -147,7 +147,7 @@ async fn missing_tables_and_a_late_copy_each_make_one_event() {
 }
 
 #[tokio::test]
-async fn timing_out_behind_a_message_suspected_of_crashes_logs_one_event() {
+async fn a_timeout_while_a_possibly_crashing_message_runs_in_isolation_logs_one_event() {
     in_own_process(async || {
         let (watch, _fixture, pool) = set_up().await;
         let (received, is_alone) = (Received::new("").redelivered(true), Notify::new());
@@ -171,7 +171,7 @@ async fn timing_out_behind_a_message_suspected_of_crashes_logs_one_event() {
 }
 
 #[tokio::test]
-async fn the_gauge_counts_a_background_loop_until_it_is_dropped() {
+async fn the_background_loops_gauge_counts_a_loop_until_it_is_dropped() {
     let (watch, _fixture, pool) = set_up().await;
     drop_tables(&pool).await;
     let failed = Notify::new();

@@ -83,7 +83,7 @@ async fn each_kind_of_relay_failure_logs_one_event() {
 }
 
 #[tokio::test]
-async fn a_delivery_that_cannot_publish_makes_one_event() {
+async fn a_delivery_that_cannot_publish_logs_one_event() {
     let (watch, _fixture, pool) = set_up().await;
     let error = ship(&pool, "a", "").await.unwrap_err();
     assert!(matches!(error.downcast_ref(), Some(idem::Error::InvalidEvent(_))));

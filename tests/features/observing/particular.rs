@@ -13,7 +13,7 @@ use crate::sqlite::events as sqlite;
 const DAY: Duration = Duration::from_hours(24);
 
 #[tokio::test]
-async fn an_aborted_transaction_makes_one_event() {
+async fn an_aborted_transaction_logs_one_event() {
     let (watch, _fixture, pool) = set_up().await;
     watch.failed("aborted", handler(&pool, "a", Body::Runs("SELECT 1 / 0")).await);
     let mut outer = pool.begin().await.unwrap();
@@ -36,7 +36,7 @@ async fn a_message_without_a_daily_partition_logs_one_event() {
 }
 
 #[tokio::test]
-async fn the_fast_paths_report_each_delivery_once() {
+async fn single_statement_and_cached_deliveries_are_counted_once_in_the_metrics() {
     let (watch, _fixture, pool) = set_up().await;
     let memory = idem::Memory::new(&pool, 10, DAY);
     pool.execute("CREATE TABLE numbers (n int CHECK (n > 0))")
@@ -54,7 +54,7 @@ async fn the_fast_paths_report_each_delivery_once() {
 }
 
 #[tokio::test]
-async fn an_unfit_postgres_makes_one_event() {
+async fn a_postgres_session_with_an_unsupported_encoding_logs_one_event() {
     let (watch, _fixture, pool) = set_up().await;
     let mut conn = pool.acquire().await.unwrap();
     conn.execute("SET client_encoding = 'LATIN1'").await.unwrap();
@@ -62,7 +62,7 @@ async fn an_unfit_postgres_makes_one_event() {
 }
 
 #[tokio::test]
-async fn an_unfit_sqlite_makes_one_event() {
+async fn a_sqlite_database_without_a_journal_logs_one_event() {
     let (watch, _fixture, pool) = sqlite::set_up().await;
     let mut conn = pool.acquire().await.unwrap();
     conn.execute("PRAGMA journal_mode = OFF").await.unwrap();
@@ -70,7 +70,7 @@ async fn an_unfit_sqlite_makes_one_event() {
 }
 
 #[tokio::test]
-async fn an_unfit_mysql_makes_one_event() {
+async fn a_myisam_claims_table_logs_one_event() {
     let (watch, fixture, pool) = mysql::set_up().await;
     let table = "DROP TABLE processed_messages; CREATE TABLE processed_messages (consumer int) ENGINE = MyISAM";
     pool.execute(table).await.unwrap();
@@ -103,7 +103,7 @@ fn every_error_variant_is_covered_by_a_test_of_its_log_event() {
 }
 
 #[tokio::test]
-async fn a_repeated_claim_is_counted_as_a_retry_and_not_as_a_failure() {
+async fn a_claim_retried_after_a_conflict_is_counted_as_a_retry_rather_than_a_failure() {
     const WAITS: &str = "SELECT 1 FROM pg_stat_activity \
         WHERE wait_event = 'transactionid' AND application_name = current_setting('application_name')";
     let (watch, _fixture, pool) = set_up().await;
@@ -126,7 +126,7 @@ async fn a_repeated_claim_is_counted_as_a_retry_and_not_as_a_failure() {
 }
 
 #[tokio::test]
-async fn a_busy_or_failed_pruner_run_does_not_count_as_caught_up() {
+async fn a_skipped_or_failed_pruner_run_does_not_advance_the_caught_up_metric() {
     let (watch, _fixture, pool) = set_up().await;
     let pruner = Pruner::new(&pool).default_window(DAY);
     let old = "INSERT INTO processed_messages (consumer, message_id, processed_at) VALUES ('old', 'a', '2001-01-01')";

@@ -12,7 +12,7 @@ use crate::sqlite::events::set_up;
 use crate::watch::{Fields, Watch};
 
 #[tokio::test]
-async fn hidden_keys_stay_out_of_the_events_of_a_relay() {
+async fn hide_keys_removes_keys_from_the_relays_log_events() {
     in_own_process(async || {
         let (watch, _fixture, pool) = set_up().await;
         idem::observe::hide_keys();

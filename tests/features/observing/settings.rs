@@ -56,7 +56,7 @@ async fn hide_keys_removes_keys_and_error_texts_from_the_log() {
 }
 
 #[tokio::test]
-async fn hidden_keys_stay_out_of_the_events_of_letters() {
+async fn hide_keys_removes_keys_from_log_events_about_dead_letters() {
     in_own_process(async || {
         let (watch, _fixture, pool) = set_up().await;
         idem::observe::hide_keys();
@@ -93,7 +93,7 @@ async fn consumers_beyond_the_limit_share_one_metric_label() {
 }
 
 #[tokio::test]
-async fn an_event_names_its_message_even_if_spans_are_filtered_out() {
+async fn a_log_event_includes_its_consumer_and_key_even_if_spans_are_filtered_out() {
     let (watch, _fixture, pool) = set_up().await;
     LEVEL.set(tracing::Level::WARN);
     handler(&pool, "a", Body::Fails).await.unwrap_err();

@@ -26,8 +26,9 @@ impl Publisher for Batching {
     }
 }
 
+/// Those are still sent in order.
 #[tokio::test]
-async fn p14_events_batched_with_a_refused_event_are_sent_in_order_and_lose_no_attempt() {
+async fn p14_a_refused_event_does_not_use_up_the_attempts_of_the_events_batched_with_it() {
     let world = World::new().await;
     let keys = || ('a'..='t').map(String::from);
     let words: Vec<String> = (0..3).flat_map(|number| keys().map(move |key| format!("{key}{number}"))).collect();
@@ -43,8 +44,9 @@ async fn p14_events_batched_with_a_refused_event_are_sent_in_order_and_lose_no_a
     assert_eq!(publisher.edges.into_inner(), 4, "once among the others, and once alone");
 }
 
+/// Other keys are not held up meanwhile.
 #[tokio::test]
-async fn p16_an_event_that_cannot_be_tried_alone_loses_no_attempt_and_stops_no_other_key() {
+async fn p16_a_refusal_is_not_counted_against_an_event_until_it_can_be_retried_by_itself() {
     let world = World::new().await;
     world.publish("a1 b1").await;
     world.broker.answer(|text| match text {
@@ -62,8 +64,9 @@ async fn p16_an_event_that_cannot_be_tried_alone_loses_no_attempt_and_stops_no_o
     assert_eq!(world.broker.got(""), ["c1", "a1"]);
 }
 
+/// The error includes the panic's message.
 #[tokio::test]
-async fn p14_a_publisher_that_panics_for_a_whole_topic_is_an_outage_with_its_cause() {
+async fn p14_a_publisher_that_panics_for_a_whole_topic_is_treated_as_an_outage() {
     let world = World::new().await;
     world.publish("a1 a2 b1").await;
     world.broker.answer(|text| if text.starts_with('m') { Answer::Confirm } else { Answer::Panic });
@@ -85,7 +88,7 @@ async fn p14_a_publisher_that_panics_for_a_whole_topic_is_an_outage_with_its_cau
 }
 
 #[tokio::test]
-async fn an_event_that_makes_its_publisher_panic_while_others_get_through_is_a_dead_letter() {
+async fn an_event_is_dead_lettered_if_only_that_event_makes_the_publisher_panic() {
     let world = World::new().await;
     world.publish("a1").await;
     world.broker.answer_to("a1", Answer::Panic);

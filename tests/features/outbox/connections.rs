@@ -15,7 +15,7 @@ async fn relay_at(world: &World, url: &str) -> Relay<Db, Broker> {
 }
 
 #[tokio::test]
-async fn p16_a_connection_that_goes_silent_is_closed_and_replaced() {
+async fn p16_the_relay_replaces_a_database_connection_that_stops_responding() {
     let world = World::new().await;
     let network = Network::before(&world.fixture.url).await;
     let _relay = start(relay_at(&world, &network.url).await.database_timeout(SHORT));
@@ -33,7 +33,7 @@ async fn p16_a_connection_that_goes_silent_is_closed_and_replaced() {
 }
 
 #[tokio::test]
-async fn p16_a_database_that_is_silent_or_down_is_a_stall_and_stop_is_obeyed() {
+async fn p16_the_relay_is_unhealthy_but_can_be_stopped_while_the_database_is_unreachable() {
     let world = World::new().await;
     for (is_silent, reason) in [(true, "the database is not responding"), (false, "")] {
         let network = Network::before(&world.fixture.url).await;
@@ -47,7 +47,7 @@ async fn p16_a_database_that_is_silent_or_down_is_a_stall_and_stop_is_obeyed() {
 }
 
 #[tokio::test]
-async fn p16_statements_that_take_longer_than_the_deadline_succeed_in_the_end() {
+async fn p16_the_relay_still_sends_events_when_every_statement_exceeds_its_database_timeout() {
     let world = World::new().await;
     world.publish("a1").await;
     let proxy = Proxy::start(WIRE.unwrap(), &world.fixture.url, Duration::from_millis(110)).await;
@@ -57,7 +57,7 @@ async fn p16_statements_that_take_longer_than_the_deadline_succeed_in_the_end() 
 }
 
 #[tokio::test]
-async fn p16_a_read_that_fails_is_retried_with_a_smaller_size() {
+async fn p16_the_relay_retries_a_failed_read_with_a_smaller_batch() {
     let world = World::new().await;
     let events: Vec<String> = numbered("a", 32).iter().map(|text| format!("{text:.<5000}")).collect();
     world.publish(&events.join(" ")).await;
@@ -69,7 +69,7 @@ async fn p16_a_read_that_fails_is_retried_with_a_smaller_size() {
 }
 
 #[tokio::test]
-async fn a_cursor_that_an_open_transaction_holds_back_shows_as_a_wait() {
+async fn the_relays_health_reports_an_open_transaction_that_holds_back_its_cursor() {
     let world = World::new().await;
     let relay = start(world.relay().stall_after(SHORT));
     let mut open = world.pool.begin().await.unwrap();
@@ -86,7 +86,7 @@ async fn a_cursor_that_an_open_transaction_holds_back_shows_as_a_wait() {
 
 /// The servers only object to statements with more than one key.
 #[tokio::test]
-async fn p16_many_events_are_sent_retried_and_discarded_under_safe_updates() {
+async fn p16_bulk_outbox_operations_work_with_mysqls_sql_safe_updates() {
     if WIRE != Some(idem_tests::Wire::MySql) {
         return;
     }

@@ -18,7 +18,7 @@ impl Publisher for Headers {
 }
 
 #[tokio::test]
-async fn p14_the_connector_takes_the_relays_headers_from_their_columns() {
+async fn p14_the_debezium_connector_produces_the_same_headers_as_the_relay() {
     let fixture = Fixture::<Postgres>::new().await;
     let pool = fixture.pool(4).await;
     let outbox = Outbox::new(&pool);

@@ -44,7 +44,7 @@ async fn end(world: &World, conn: &mut Connection, ending: &str) {
 }
 
 #[tokio::test]
-async fn p14_publishing_in_sqlxs_transaction_fails_once_that_has_ended() {
+async fn p14_publishing_fails_in_a_sqlx_transaction_that_the_database_has_ended() {
     let world = shop().await;
     for ending in ENDINGS {
         let pool = world.fixture.pool(1).await;
@@ -58,7 +58,7 @@ async fn p14_publishing_in_sqlxs_transaction_fails_once_that_has_ended() {
 }
 
 #[tokio::test]
-async fn p14_publishing_in_idems_transaction_fails_once_that_has_ended() {
+async fn p14_publishing_fails_in_an_idem_transaction_that_the_database_has_ended() {
     let world = shop().await;
     for ending in ENDINGS {
         let mut outer = idem::begin(&world.pool).await.unwrap();
@@ -71,7 +71,7 @@ async fn p14_publishing_in_idems_transaction_fails_once_that_has_ended() {
 }
 
 #[tokio::test]
-async fn p14_a_handler_that_joins_an_ended_transaction_publishes_nothing() {
+async fn p14_a_handler_called_in_an_already_ended_transaction_publishes_nothing() {
     let world = shop().await;
     for ending in ENDINGS {
         let pool = world.fixture.pool(1).await;
@@ -91,7 +91,7 @@ async fn p14_a_handler_that_joins_an_ended_transaction_publishes_nothing() {
 }
 
 #[tokio::test]
-async fn p14_idems_transaction_commits_no_event_after_it_was_ended_and_begun_again() {
+async fn p14_commit_fails_and_publishes_nothing_if_the_transaction_was_ended_and_restarted() {
     let world = shop().await;
     for ending in ENDINGS {
         let mut outer = idem::begin(&world.pool).await.unwrap();
@@ -106,7 +106,7 @@ async fn p14_idems_transaction_commits_no_event_after_it_was_ended_and_begun_aga
 }
 
 #[tokio::test]
-async fn p14_an_event_stays_with_its_writes_wherever_a_nested_begin_is_cancelled() {
+async fn p14_events_and_writes_commit_together_even_if_a_nested_begin_is_cancelled() {
     let world = shop().await;
     for polls in 1.. {
         let pool = world.fixture.pool(1).await;
@@ -128,7 +128,7 @@ async fn p14_an_event_stays_with_its_writes_wherever_a_nested_begin_is_cancelled
 }
 
 #[tokio::test]
-async fn publishing_leaves_the_callers_savepoints_alone() {
+async fn publishing_does_not_interfere_with_the_callers_savepoints() {
     let world = World::new().await;
     let mut outer = idem::begin(&world.pool).await.unwrap();
     run(&mut outer, "SAVEPOINT mine").await.unwrap();

@@ -45,7 +45,7 @@ async fn p14_an_event_id_depends_on_the_business_key_and_not_on_the_message_id()
 }
 
 #[tokio::test]
-async fn p14_in_a_batch_an_event_has_the_id_that_it_would_have_alone() {
+async fn p14_an_event_gets_the_same_id_from_a_batch_handler_as_from_a_single_delivery() {
     #[idempotent(each = "id in ids", key = "id", consumer = "shipping")]
     async fn ship_all(tx: &mut Tx<'_, Db>, ids: Vec<&str>) -> Result<(), Error> {
         for stranger in [event("x1"), event("x1").caused_by("m1")] {
@@ -109,8 +109,9 @@ async fn events_inherit_correlation_id_trace_and_key_through_a_chain_of_handlers
     assert_eq!((last.key(), last.correlation_id()), (None, Some("line\\nbreak")));
 }
 
+/// It inherits `tracestate` only if it stays in the same trace.
 #[tokio::test]
-async fn trace_headers_are_inherited_case_insensitively_and_tracestate_only_within_its_trace() {
+async fn an_event_inherits_its_messages_trace_headers_whatever_their_case() {
     #[idempotent(key = "id", consumer = "next")]
     async fn pass_on(tx: &mut Tx<'_, Db>, id: usize, event: Event) -> Result<(), Error> {
         tx.publish(event).map(drop)
@@ -145,7 +146,7 @@ async fn trace_headers_are_inherited_case_insensitively_and_tracestate_only_with
 }
 
 #[tokio::test]
-async fn every_byte_arrives_as_it_was_published() {
+async fn an_events_payload_and_headers_reach_the_broker_byte_for_byte() {
     const TEXT: &str = "'); DROP TABLE outbox; -- \\' \"$1\" ? é 🦀 ";
     let world = World::new().await;
     let bytes: Vec<u8> = (0..=255).cycle().take(MAX_EVENT_BYTES - 1000).collect();
@@ -169,7 +170,7 @@ async fn every_byte_arrives_as_it_was_published() {
 }
 
 #[tokio::test]
-async fn a_bad_event_is_a_permanent_error_before_anything_is_written() {
+async fn publishing_an_invalid_event_fails_with_a_permanent_error() {
     let world = World::new().await;
     let large = |bytes| Event::bytes("large", "text/plain", vec![0; bytes]);
     let cases = [

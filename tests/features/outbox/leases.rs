@@ -41,8 +41,9 @@ impl Frozen {
     }
 }
 
+/// Both send the same ids, so only the first occurrence of each event counts.
 #[tokio::test]
-async fn p14_after_a_lost_lease_both_relays_send_the_same_ids_and_first_occurrences_stay_in_order() {
+async fn p14_events_stay_in_order_when_a_second_relay_takes_over_from_a_frozen_relay() {
     let world = World::new().await;
     world.publish("a1 a2 a3").await;
     let mut old = Frozen::while_sending(&world).await;
@@ -58,7 +59,7 @@ async fn p14_after_a_lost_lease_both_relays_send_the_same_ids_and_first_occurren
 }
 
 #[tokio::test]
-async fn p14_a_relay_that_has_lost_its_lease_makes_no_dead_letter() {
+async fn p14_a_relay_that_has_lost_its_lease_creates_no_dead_letter() {
     let world = World::new().await;
     world.publish("a1 a2").await;
     let mut old = Frozen::while_sending(&world).await;
@@ -74,7 +75,7 @@ async fn p14_a_relay_that_has_lost_its_lease_makes_no_dead_letter() {
 }
 
 #[tokio::test]
-async fn p14_a_relay_that_has_lost_its_lease_does_not_read_on_from_its_cursor() {
+async fn p14_a_relay_that_has_lost_its_lease_does_not_send_newer_events_out_of_order() {
     let world = World::new().await;
     world.publish("a1 a2").await;
     let mut old = Frozen::while_sending(&world).await;
@@ -94,7 +95,7 @@ async fn p14_a_relay_that_has_lost_its_lease_does_not_read_on_from_its_cursor() 
 }
 
 #[tokio::test]
-async fn p14_an_event_that_one_relay_gives_up_may_still_be_sent_by_another() {
+async fn p14_an_event_dead_lettered_by_one_relay_unblocks_its_key_if_another_relay_sends_it() {
     let world = World::new().await;
     world.publish("a1").await;
     let mut old = Frozen::while_sending(&world).await;
@@ -109,7 +110,7 @@ async fn p14_an_event_that_one_relay_gives_up_may_still_be_sent_by_another() {
 }
 
 #[tokio::test]
-async fn relays_share_the_keys_and_hand_them_back_when_they_stop() {
+async fn relays_divide_the_keys_among_themselves_and_release_them_on_shutdown() {
     let world = World::new().await;
     let other = world.broker.connect();
     let owners = async |count: i64, ranges: i64| {
@@ -138,7 +139,7 @@ async fn relays_share_the_keys_and_hand_them_back_when_they_stop() {
 }
 
 #[tokio::test]
-async fn p14_keys_keep_their_order_under_random_refusals_and_relays_that_come_and_go() {
+async fn p14_each_keys_events_stay_in_order_under_random_refusals_and_relay_restarts() {
     const KEYS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
     let world = World::new().await;
     let random = Mutex::new(fastrand::Rng::with_seed(30));

@@ -7,7 +7,7 @@ use super::world::*;
 const HOUR: Duration = Duration::from_hours(1);
 
 #[tokio::test]
-async fn p14_a_key_keeps_its_order_when_a_truncate_puts_its_events_on_both_sides_of_the_cursor() {
+async fn p14_a_keys_events_stay_in_order_when_the_outbox_is_truncated_under_a_running_relay() {
     let world = World::new().await;
     world.publish("b1 b2 b3 b4 b5").await;
     let relay = start(world.relay());
@@ -20,7 +20,7 @@ async fn p14_a_key_keeps_its_order_when_a_truncate_puts_its_events_on_both_sides
 }
 
 #[tokio::test]
-async fn p14_a_new_event_is_sent_although_it_reuses_the_position_of_one_in_flight() {
+async fn p14_a_new_event_is_sent_even_if_it_reuses_an_in_flight_events_position() {
     let world = World::new().await;
     world.publish("b1 c1").await;
     world.broker.answer_to("c1", Answer::Delay);
@@ -34,7 +34,7 @@ async fn p14_a_new_event_is_sent_although_it_reuses_the_position_of_one_in_fligh
 }
 
 #[tokio::test]
-async fn p14_a_new_event_is_sent_although_it_reuses_the_position_of_a_dead_or_delayed_one() {
+async fn p14_a_new_event_is_sent_even_if_it_reuses_a_dead_or_delayed_events_position() {
     let world = World::new().await;
     let next_hour = SystemTime::now() + HOUR;
     world.publish_all([event("a-dead"), event("b-later").not_before(next_hour), event("c-later").not_before(next_hour)]).await;

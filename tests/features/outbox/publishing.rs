@@ -6,7 +6,7 @@ use idem_tests::{Wire, cancelled_after};
 use super::world::*;
 
 #[tokio::test]
-async fn p14_nothing_is_published_before_commit_and_the_relay_finds_it_after() {
+async fn p14_an_event_is_sent_only_after_its_handlers_transaction_commits() {
     let world = World::new().await;
     let failed = ship(&world.pool, "m1", "a1 a2", "fail").await.unwrap_err();
     let Ok(Claimed::Fresh(mut claim)) = idem::claim(&world.pool, "shipping", "m2").await else {
@@ -27,7 +27,7 @@ async fn p14_nothing_is_published_before_commit_and_the_relay_finds_it_after() {
 }
 
 #[tokio::test]
-async fn p14_a_delivery_that_is_dropped_anywhere_leaves_both_its_claim_and_its_events_or_neither() {
+async fn p14_a_cancelled_delivery_commits_its_claim_and_events_together_or_not_at_all() {
     let world = World::new().await;
     for polls in 1.. {
         let id = format!("m{polls}");
@@ -41,7 +41,7 @@ async fn p14_a_delivery_that_is_dropped_anywhere_leaves_both_its_claim_and_its_e
 }
 
 #[tokio::test]
-async fn p14_a_body_that_has_lost_its_transaction_publishes_nothing() {
+async fn p14_a_handler_that_rolls_back_its_own_transaction_publishes_nothing() {
     let world = World::new().await;
     let mut worker = Worker::new(&world.pool);
     for then in ["ROLLBACK", "ROLLBACK; SET autocommit = 1", "ROLLBACK; BEGIN"] {
@@ -59,7 +59,7 @@ async fn p14_a_body_that_has_lost_its_transaction_publishes_nothing() {
 }
 
 #[tokio::test]
-async fn p14_events_go_into_the_claims_schema_even_if_the_body_switches_schemas() {
+async fn p14_events_are_stored_in_the_original_schema_even_if_the_handler_switches_schemas() {
     let (world, other) = (World::new().await, World::new().await);
     let then = match WIRE {
         Some(Wire::Postgres) => format!("SET search_path = {}", other.fixture.name()),
@@ -94,7 +94,7 @@ async fn p14_events_in_the_callers_transaction_commit_or_roll_back_with_it() {
 }
 
 #[tokio::test]
-async fn p14_a_savepoint_that_is_rolled_back_takes_its_events_with_it() {
+async fn p14_rolling_back_a_savepoint_discards_the_events_published_in_it() {
     #[idempotent(key = "id", consumer = "shipping", replay)]
     async fn partly(tx: &mut Tx<'_, Db>, id: &str) -> anyhow::Result<String> {
         tx.publish(event("a1"))?;
@@ -121,7 +121,7 @@ async fn p14_a_savepoint_that_is_rolled_back_takes_its_events_with_it() {
 }
 
 #[tokio::test]
-async fn p14_a_savepoint_that_is_dropped_anywhere_keeps_its_writes_and_its_events_together() {
+async fn p14_a_cancelled_savepoint_keeps_or_discards_its_writes_and_events_together() {
     #[idempotent(key = "polls", consumer = "shipping")]
     async fn dropping(tx: &mut Tx<'_, Db>, polls: u32, has_ended: &mut bool) -> anyhow::Result<()> {
         let part = tx.nested(async |tx: &mut Tx<'_, Db>| {

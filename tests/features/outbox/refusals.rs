@@ -5,7 +5,7 @@ use super::world::*;
 const HOUR: Duration = Duration::from_hours(1);
 
 #[tokio::test]
-async fn p14_a_refused_event_is_not_overtaken() {
+async fn p14_later_events_of_a_key_wait_while_the_broker_refuses_an_earlier_event() {
     let world = World::new().await;
     let events = numbered("a", 700);
     world.publish(&events.join(" ")).await;
@@ -22,8 +22,9 @@ async fn p14_a_refused_event_is_not_overtaken() {
     assert!(world.broker.got("") == [events, vec!["a-last".to_owned()]].concat());
 }
 
+/// Other keys are not held up.
 #[tokio::test]
-async fn p14_a_refused_event_backs_off_and_ends_as_a_dead_letter_while_other_keys_go_on() {
+async fn p14_a_refused_event_is_retried_with_backoff_and_then_dead_lettered() {
     const COLUMNS: &str = "key_hash, id, aggregatetype, aggregateid, type, payload, headers, published_at";
     let world = World::new().await;
     world.publish("a1").await;
@@ -61,7 +62,7 @@ async fn p14_a_refused_event_backs_off_and_ends_as_a_dead_letter_while_other_key
 }
 
 #[tokio::test]
-async fn p14_a_halted_key_goes_on_in_order_once_its_letter_is_retried_or_discarded() {
+async fn p14_a_blocked_key_resumes_in_order_once_its_dead_letter_is_retried_or_discarded() {
     let world = World::new().await;
     world.publish("a1 a2 b1 b2").await;
     world.broker.answer(|_| Answer::Refuse);
@@ -80,7 +81,7 @@ async fn p14_a_halted_key_goes_on_in_order_once_its_letter_is_retried_or_discard
 }
 
 #[tokio::test]
-async fn a_dead_letter_does_not_halt_its_key_if_its_topic_is_set_to_go_on() {
+async fn a_dead_letter_does_not_block_its_key_if_its_topic_has_the_go_on_option() {
     let world = World::new().await;
     let events = [event("a1").topic("mail"), event("a2"), event("b1"), event("b2")];
     world.publish_all(events).await;
@@ -113,7 +114,7 @@ async fn p14_an_event_older_than_max_age_is_dead_lettered_instead_of_sent() {
 }
 
 #[tokio::test]
-async fn an_event_with_damaged_headers_is_a_dead_letter() {
+async fn an_event_with_corrupt_headers_is_dead_lettered() {
     let world = World::new().await;
     world.publish("a1 b1").await;
     world.run("UPDATE outbox SET headers = '[' WHERE position = 1").await;
@@ -123,7 +124,7 @@ async fn an_event_with_damaged_headers_is_a_dead_letter() {
 }
 
 #[tokio::test]
-async fn a_halted_key_that_is_discarded_whole_sends_nothing() {
+async fn discarding_all_events_of_a_blocked_key_sends_none_of_them() {
     let world = World::new().await;
     world.publish(&numbered("a", 4000).join(" ")).await;
     world.broker.answer_to("a0", Answer::Refuse);

@@ -8,7 +8,7 @@ use idem_tests::Wire;
 use super::world::*;
 
 #[tokio::test]
-async fn p14_an_event_that_was_confirmed_but_not_deleted_is_sent_again_under_its_id() {
+async fn p14_an_event_is_resent_with_the_same_id_if_the_relay_dies_before_deleting_it() {
     let world = World::new().await;
     world.publish("a1 a2").await;
     world.broker.answer_to("a1", Answer::Swallow);
@@ -23,7 +23,7 @@ async fn p14_an_event_that_was_confirmed_but_not_deleted_is_sent_again_under_its
 }
 
 #[tokio::test]
-async fn p14_an_outage_of_the_broker_or_a_lost_confirm_counts_no_attempt() {
+async fn p14_a_broker_outage_or_a_lost_confirmation_does_not_count_as_an_attempt() {
     let world = World::new().await;
     world.publish("a1 a2 b1").await;
     world.broker.answer(|text| if text == "a1" { Answer::Unavailable } else { Answer::Swallow });
@@ -37,7 +37,7 @@ async fn p14_an_outage_of_the_broker_or_a_lost_confirm_counts_no_attempt() {
 }
 
 #[tokio::test]
-async fn p14_the_relay_outlasts_errors_of_the_database() {
+async fn p14_the_relay_resumes_sending_after_database_errors() {
     let world = World::new().await;
     let errors = Arc::new(AtomicUsize::new(0));
     let counter = errors.clone();
@@ -56,7 +56,7 @@ async fn p14_the_relay_outlasts_errors_of_the_database() {
 
 /// A server hands out the same positions again after it has lost commits.
 #[tokio::test]
-async fn p14_events_at_positions_that_are_handed_out_again_are_not_lost() {
+async fn p14_no_event_is_lost_when_the_database_reuses_outbox_positions() {
     let world = World::new().await;
     world.publish("a1 a2 a3 b1").await;
     world.broker.answer_to("b1", Answer::Delay);
@@ -76,8 +76,9 @@ async fn p14_events_at_positions_that_are_handed_out_again_are_not_lost() {
     assert_eq!(world.broker.firsts("").len(), 8);
 }
 
+/// Its own events stay in order.
 #[tokio::test]
-async fn p14_a_slow_key_with_a_long_backlog_keeps_its_order_and_holds_up_no_other() {
+async fn p14_a_slow_key_with_a_long_backlog_does_not_block_other_keys() {
     let world = World::new().await;
     let backlog = numbered("a", 6000);
     world.publish(&backlog.join(" ")).await;
@@ -93,7 +94,7 @@ async fn p14_a_slow_key_with_a_long_backlog_keeps_its_order_and_holds_up_no_othe
 }
 
 #[tokio::test]
-async fn p14_the_relay_goes_on_beside_an_old_snapshot() {
+async fn p14_the_relay_keeps_sending_while_another_transaction_holds_an_old_snapshot() {
     let world = World::new().await;
     let mut old = world.pool.begin().await.unwrap();
     sqlx::raw_sql("SELECT count(*) FROM outbox").execute(&mut *old).await.unwrap();
@@ -106,7 +107,7 @@ async fn p14_the_relay_goes_on_beside_an_old_snapshot() {
 }
 
 #[tokio::test]
-async fn no_more_events_wait_for_their_confirms_than_allowed() {
+async fn the_number_of_unconfirmed_events_stays_within_the_concurrency_limit() {
     let world = World::new().await;
     world.publish("a1 b1 c1 d1").await;
     world.broker.answer(|_| Answer::Delay);
@@ -116,7 +117,7 @@ async fn no_more_events_wait_for_their_confirms_than_allowed() {
 }
 
 #[tokio::test]
-async fn sent_events_are_kept_for_a_time_and_can_be_sent_again() {
+async fn keep_sent_retains_sent_events_so_that_they_can_be_resent() {
     const DAY: Duration = Duration::from_hours(24);
     let world = World::new().await;
     world.publish("a1 a2 b1").await;
@@ -143,7 +144,7 @@ async fn a_relay_returns_an_error_when_its_pool_is_closed() {
 }
 
 #[tokio::test]
-async fn p14_keys_for_which_the_broker_is_unavailable_make_room_for_others() {
+async fn p14_a_key_that_keeps_failing_as_unavailable_gives_its_concurrency_slot_to_other_keys() {
     let world = World::new().await;
     world.publish("a1 a2 b1").await;
     world.broker.answer_to("a1", Answer::Unavailable);
@@ -155,7 +156,7 @@ async fn p14_keys_for_which_the_broker_is_unavailable_make_room_for_others() {
 }
 
 #[tokio::test]
-async fn events_are_sent_although_pruning_the_sent_copies_fails() {
+async fn events_are_sent_even_if_pruning_the_table_of_sent_events_fails() {
     let world = World::new().await;
     world.run("DROP TABLE idem_outbox_sent").await;
     world.publish("a1").await;

@@ -45,14 +45,14 @@ async fn outlasts<DB: idem::Backend>(pool: &Pool<DB>, fault: impl Future<Output 
 }
 
 #[tokio::test]
-async fn p14_polling_goes_on_after_postgres_restarts() {
+async fn p14_the_relay_keeps_sending_after_postgres_restarts() {
     let mut server = Postgres::start(Settings::default());
     let pool = sqlx::PgPool::connect(&server.url("postgres")).await.unwrap();
     outlasts(&pool, async { server.restart_immediate() }).await;
 }
 
 #[tokio::test]
-async fn p14_polling_goes_on_after_mariadb_restarts() {
+async fn p14_the_relay_keeps_sending_after_mariadb_restarts() {
     let mut server = MariaDb::start(Settings::default());
     let administrator = sqlx::MySqlPool::connect(&server.url("")).await.unwrap();
     sqlx::raw_sql("CREATE DATABASE shop")
@@ -64,7 +64,7 @@ async fn p14_polling_goes_on_after_mariadb_restarts() {
 }
 
 #[tokio::test]
-async fn p14_polling_goes_on_after_a_failover() {
+async fn p14_the_relay_keeps_sending_after_a_failover() {
     let mut primary = Postgres::start(Settings::default());
     let standby = primary.standby("standby", &Settings::default());
     let pool = sqlx::PgPool::connect(&primary.url("postgres")).await.unwrap();
@@ -79,8 +79,9 @@ async fn p14_polling_goes_on_after_a_failover() {
     outlasts(&pool, Box::pin(failover)).await;
 }
 
+/// It also starts listening again.
 #[tokio::test]
-async fn p14_polling_goes_on_while_notifications_are_lost_and_the_relay_listens_again() {
+async fn p14_the_relay_keeps_sending_when_its_listen_connection_is_killed() {
     let fixture = Fixture::<sqlx::Postgres>::new().await;
     let pool = fixture.pool(3).await;
     let kill_listener = async || {
@@ -102,7 +103,7 @@ async fn p14_polling_goes_on_while_notifications_are_lost_and_the_relay_listens_
 
 /// A server of its own, because a channel belongs to the whole database.
 #[tokio::test]
-async fn a_commit_is_announced_to_other_processes() {
+async fn committing_an_event_notifies_listeners_in_other_processes() {
     let server = Postgres::start(Settings::default());
     let pool = sqlx::PgPool::connect(&server.url("postgres")).await.unwrap();
     let outbox = outbox(&pool).await;

@@ -47,8 +47,9 @@ struct Simulation {
     positions: usize,
 }
 
+/// The health check reports each fault that stops events.
 #[tokio::test]
-async fn p16_random_faults_show_in_health_and_end_with_everything_sent_in_order() {
+async fn p16_the_relay_sends_every_event_in_order_after_random_faults() {
     let seed = std::env::var("IDEM_SEED").map_or(std::any::type_name::<Db>().len() as u64, |seed| seed.parse().unwrap());
     let mut simulation = Simulation::new(seed).await;
     let mut faults = vec![Fault::Flaky, Fault::CutOff, Fault::DatabaseFails, Fault::DatabaseIsSilent, Fault::PositionsGoBack];

@@ -23,13 +23,13 @@ async fn gets_past(world: &World, relay: Relay<Db, Broker>, count: u32, answer: 
 }
 
 #[tokio::test]
-async fn p16_a_topic_that_is_unavailable_holds_up_no_other() {
+async fn p16_an_unavailable_topic_does_not_block_other_topics() {
     let world = World::new().await;
     gets_past(&world, world.relay(), 3000, Answer::Unavailable, "healthy").await;
 }
 
 #[tokio::test]
-async fn p16_keys_that_are_unavailable_hold_up_no_other_of_their_topic() {
+async fn p16_unavailable_keys_do_not_block_other_keys_of_the_same_topic() {
     let world = World::new().await;
     gets_past(&world, world.relay().concurrency(8), 200, Answer::Unavailable, "broken").await;
 }
@@ -42,7 +42,7 @@ async fn p16_a_topic_that_never_answers_exhausts_neither_concurrency_nor_memory(
 }
 
 #[tokio::test]
-async fn p16_the_retries_of_one_topic_do_not_starve_those_of_another() {
+async fn p16_retries_for_one_topic_do_not_starve_retries_for_another_topic() {
     let world = World::new().await;
     let backlog = (0..200).map(|key| event("x").key(key).topic("broken"));
     world.publish_all(backlog.chain([event("a1")])).await;
@@ -57,7 +57,7 @@ async fn p16_the_retries_of_one_topic_do_not_starve_those_of_another() {
 }
 
 #[tokio::test]
-async fn p16_a_relay_does_not_queue_at_a_busy_pool_for_each_statement() {
+async fn p16_the_relay_reuses_its_connection_instead_of_queueing_at_a_busy_pool() {
     tokio::task_local! {
         static IS_RELAY: ();
     }
@@ -92,7 +92,7 @@ async fn p16_a_relay_does_not_queue_at_a_busy_pool_for_each_statement() {
 }
 
 #[tokio::test]
-async fn p16_a_relay_that_cannot_reach_the_broker_leaves_its_keys_to_one_that_can() {
+async fn p16_a_relay_that_cannot_reach_the_broker_hands_its_keys_to_another_relay() {
     let world = World::new().await;
     let cut_off = world.broker.connect();
     cut_off.answer(|_| Answer::Unavailable);
@@ -107,7 +107,7 @@ async fn p16_a_relay_that_cannot_reach_the_broker_leaves_its_keys_to_one_that_ca
 }
 
 #[tokio::test]
-async fn p16_stop_is_obeyed_while_the_database_and_the_broker_are_unavailable() {
+async fn p16_the_relay_can_be_stopped_while_the_database_and_the_broker_are_unavailable() {
     let world = World::new().await;
     let pool = world.fixture.options(1).acquire_timeout(HOUR).connect(&world.fixture.url).await.unwrap();
     world.publish("a1").await;
@@ -137,7 +137,7 @@ async fn flush_waits_while_the_broker_is_unavailable() {
 }
 
 #[tokio::test]
-async fn an_event_with_not_before_does_not_wait_for_its_key() {
+async fn a_delayed_event_does_not_wait_for_earlier_events_with_its_key() {
     let world = World::new().await;
     world.publish("a1 a2").await;
     // The lane of `b` is so long that its key lags.
@@ -160,7 +160,7 @@ async fn an_event_with_not_before_does_not_wait_for_its_key() {
 }
 
 #[tokio::test]
-async fn p16_what_is_read_ahead_is_bounded_in_bytes_from_the_first_read_on() {
+async fn p16_the_relay_never_reads_ahead_more_than_its_byte_limit() {
     let world = World::new().await;
     let large = |key| Event::bytes("noted", "text/plain", "x".repeat(10_000)).key(key).header("x-more", "x".repeat(10_000));
     world.publish_all((0..40).map(large)).await;
@@ -177,7 +177,7 @@ async fn p16_what_is_read_ahead_is_bounded_in_bytes_from_the_first_read_on() {
 }
 
 #[tokio::test]
-async fn p16_keys_that_are_leased_by_a_relay_that_does_not_work_are_a_stall() {
+async fn p16_a_standby_relay_is_unhealthy_while_events_wait_under_an_inactive_relays_lease() {
     let world = World::new().await;
     world.relay().flush().await.unwrap();
     world.run("UPDATE idem_leases SET ends_at = ends_at + 3600000").await;
@@ -192,8 +192,9 @@ async fn p16_keys_that_are_leased_by_a_relay_that_does_not_work_are_a_stall() {
     standby.is_healthy().await;
 }
 
+/// The health check lists these waits.
 #[tokio::test]
-async fn p16_halted_keys_backoff_and_delays_are_reported_as_waits_and_leave_the_relay_healthy() {
+async fn p16_the_relay_stays_healthy_while_events_wait_for_a_backoff_a_delay_or_an_operator() {
     let world = World::new().await;
     world.publish("a1 a2").await;
     world.broker.answer(|_| Answer::Refuse);
@@ -208,7 +209,7 @@ async fn p16_halted_keys_backoff_and_delays_are_reported_as_waits_and_leave_the_
 }
 
 #[tokio::test]
-async fn p16_a_topic_whose_events_are_all_refused_is_reported_as_a_stall() {
+async fn p16_the_relay_is_unhealthy_while_the_broker_refuses_every_event_of_a_topic() {
     let world = World::new().await;
     world.publish("a1 a2 b1").await;
     world.broker.answer(|_| Answer::Refuse);

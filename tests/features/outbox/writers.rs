@@ -7,7 +7,7 @@ use sqlx::AssertSqlSafe;
 use super::world::*;
 
 #[tokio::test]
-async fn p14_a_lower_position_that_commits_later_is_neither_skipped_nor_overtaken() {
+async fn p14_an_event_whose_transaction_commits_late_is_still_sent_in_order() {
     let world = World::new().await;
     let relay = start(world.relay());
     let mut late = world.pool.begin().await.unwrap();
@@ -26,7 +26,7 @@ async fn p14_a_lower_position_that_commits_later_is_neither_skipped_nor_overtake
 }
 
 #[tokio::test]
-async fn p14_events_take_their_positions_after_the_locks_of_the_body() {
+async fn p14_events_of_transactions_that_lock_the_same_row_are_sent_in_commit_order() {
     let world = World::new().await;
     world.run("CREATE TABLE stock (item int PRIMARY KEY, amount int); INSERT INTO stock VALUES (1, 0)").await;
     let lock = "UPDATE stock SET amount = amount + 1";
@@ -44,8 +44,9 @@ async fn p14_events_take_their_positions_after_the_locks_of_the_body() {
     assert_eq!(world.flush().await, ["a1", "a2"]);
 }
 
+/// A delivery without events pays nothing.
 #[tokio::test]
-async fn publishing_costs_one_insert_for_all_events_and_nothing_without_any() {
+async fn a_delivery_writes_all_its_events_with_one_insert() {
     let world = World::new().await;
     let proxy = Proxy::start(WIRE.unwrap(), &world.fixture.url, Duration::ZERO).await;
     let pool = world.fixture.options(1).connect(&proxy.url(&world.fixture.url)).await.unwrap();

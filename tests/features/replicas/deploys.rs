@@ -28,8 +28,9 @@ async fn both(routes: [&str; 2], kind: &str, handler: &str, step: usize) -> (Wor
     (run(true).await, run(false).await)
 }
 
+/// With an inbox, it also gets them in order.
 #[tokio::test(flavor = "multi_thread")]
-async fn p20_a_second_handler_gets_every_message_and_with_an_inbox_in_order() {
+async fn p20_a_second_handler_added_in_a_rolling_deploy_gets_every_message() {
     let routes = ["ordered paid:first", "ordered paid:first paid:second"];
     let (with, without) = both(routes, "paid", "second", 1).await;
     assert!(is_in_order(&with.applied("second").await));
@@ -44,7 +45,7 @@ async fn p20_during_a_deploy_a_new_type_reaches_its_handler_and_leaves_no_dead_l
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p20_a_type_that_was_ignored_reaches_a_handler_that_both_versions_have() {
+async fn p20_a_previously_ignored_type_reaches_its_handler_during_a_rolling_deploy() {
     both(
         ["ignore paid:first", "ignore paid:first sent:first"],
         "sent",
@@ -55,7 +56,7 @@ async fn p20_a_type_that_was_ignored_reaches_a_handler_that_both_versions_have()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p20_a_version_that_reads_types_differently_is_offered_every_message_and_picks_its_own() {
+async fn p20_a_version_that_routes_by_another_field_gets_its_messages_during_a_rolling_deploy() {
     both(
         ["ignore paid:first", "ignore by-field even:second"],
         "sent",
@@ -66,7 +67,7 @@ async fn p20_a_version_that_reads_types_differently_is_offered_every_message_and
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p20_a_replica_that_was_frozen_does_not_acknowledge_with_outdated_routes() {
+async fn p20_a_replica_that_resumes_after_a_freeze_loses_no_message_for_a_newly_added_handler() {
     let world = World::new(true).await;
     let old = [world.start("paid:first"), world.start("paid:first")];
     // On SQLite, a process that is frozen in a write would lock the others out.
@@ -136,7 +137,7 @@ async fn p20_a_removed_handler_gets_its_messages_until_its_last_process_has_stop
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p20_an_old_replica_leaves_the_replay_of_a_new_type_alone() {
+async fn p20_an_old_replica_does_not_replay_dead_letters_of_a_type_that_it_cannot_route() {
     let world = World::new(false).await;
     let _old = [world.start("paid:first"), world.start("paid:first")];
     world.send("sent", 0..10).await;
@@ -148,7 +149,7 @@ async fn p20_an_old_replica_leaves_the_replay_of_a_new_type_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p12_a_dead_letter_older_than_its_handlers_claims_is_not_replayed_automatically() {
+async fn p12_a_dead_letter_older_than_the_retention_window_is_not_replayed_automatically() {
     let world = World::new(false).await;
     let _old = world.start("paid:first");
     stop(world.start("paid:first paid:second"));
@@ -169,7 +170,7 @@ async fn p12_a_dead_letter_older_than_its_handlers_claims_is_not_replayed_automa
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p20_a_service_with_the_same_names_on_another_queue_is_no_replica() {
+async fn p20_a_service_with_the_same_names_on_another_queue_is_not_treated_as_a_replica() {
     let mut world = World::new(true).await;
     let _own = world.start("paid:first");
     world.settings.push(("QUEUE", "other".to_owned()));

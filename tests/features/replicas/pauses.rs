@@ -9,8 +9,9 @@ use tokio::time::sleep;
 
 use super::world::{World, is_in_order, orders, stop};
 
+/// The pause outlasts a restart.
 #[tokio::test(flavor = "multi_thread")]
-async fn p20_a_pause_stops_every_replica_and_its_replays_and_outlasts_a_restart() {
+async fn p20_pausing_a_consumer_stops_its_deliveries_and_replays_on_every_replica() {
     const ROUTES: &str = "paid:first sent:first";
     let world = World::new(false).await;
     let earlier = world.start("paid:first");
@@ -65,18 +66,18 @@ async fn p20_a_paused_handlers_messages_wait_in_the_inbox_in_order() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p20_without_an_inbox_a_paused_handlers_messages_wait_as_letters() {
+async fn p20_without_an_inbox_a_paused_handlers_messages_wait_as_dead_letters() {
     pause_a_handler(false, "paid:first paid:second", 20).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p20_without_an_inbox_a_paused_handler_holds_up_its_keys() {
+async fn p20_without_an_inbox_a_paused_handlers_ordered_messages_block_their_keys() {
     let world = pause_a_handler(false, "ordered paid:first paid:second", 3).await;
     assert!(is_in_order(&world.applied("second").await));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_pause_that_would_stop_nothing_is_refused() {
+async fn a_pause_with_an_unknown_handler_or_an_overlong_reason_is_refused() {
     let world = World::new(false).await;
     let _process = world.start("paid:first");
     for (handler, why, kind) in [

@@ -6,7 +6,7 @@ use idem_tests::consuming::until;
 use super::world::{World, stop};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p20_an_outage_shows_with_its_cause_and_its_backlog() {
+async fn p20_replica_status_reports_show_an_outages_cause_and_backlog() {
     for waits in [true, false] {
         let world = World::new(waits).await;
         let _all = [(); 3].map(|()| world.start("paid:mail"));
@@ -26,7 +26,7 @@ async fn p20_an_outage_shows_with_its_cause_and_its_backlog() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p20_processes_that_are_gone_are_reported_as_missing_until_others_replace_them() {
+async fn p20_a_killed_process_is_reported_as_missing_until_another_replaces_it() {
     let world = World::new(false).await;
     let [first, mut second, third] = [(); 3].map(|()| world.start("paid:first"));
     assert_eq!(world.replicas().await.absent_services(), []);
@@ -55,7 +55,7 @@ async fn p20_processes_that_are_gone_are_reported_as_missing_until_others_replac
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p17_without_its_tables_a_service_works_and_warns_until_they_appear() {
+async fn p17_a_service_runs_with_a_warning_while_the_replica_tables_are_missing() {
     let mut world = World::new(false).await;
     world.execute("DROP TABLE idem_processes; DROP TABLE idem_pauses").await;
     world.settings.push(("MIGRATES", "false".to_owned()));
@@ -68,7 +68,7 @@ async fn p17_without_its_tables_a_service_works_and_warns_until_they_appear() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p20_while_a_report_waits_for_its_commit_the_next_renews_the_lease_if_the_row_is_recent() {
+async fn p20_a_heartbeat_renews_the_lease_during_a_slow_commit_only_if_its_row_is_recent() {
     let world = World::new(false).await;
     let pool = world.fixture.pool(2).await;
     let member = Member::new(&pool, "test", Vec::new());

@@ -5,7 +5,7 @@ use idem::replicas::LEASE;
 use super::world::World;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p20_a_service_keeps_delivering_while_its_reports_wait_for_a_commit() {
+async fn p20_a_service_keeps_delivering_while_its_heartbeats_are_slow_to_commit() {
     let world = World::new(false).await;
     let _process = world.start("paid:first");
     // This keeps the row recent, as slow commits that do finish would, and then lets no report finish at all.

@@ -14,7 +14,7 @@ async fn deliver(pool: &SqlitePool, key: &str) -> Result<Outcome<()>, idem::Erro
 
 /// The connection serves the next delivery as if nothing had happened.
 #[tokio::test]
-async fn p5_a_chunk_that_sqlite_has_rolled_back_leaves_the_pool_clean() {
+async fn p5_the_pool_stays_usable_after_sqlite_rolls_back_a_pruning_transaction() {
     let (_fixture, pool) = table(1).await;
     let pruner = Pruner::new(&pool)
         .window("billing", Duration::from_hours(7 * 24))
@@ -30,7 +30,7 @@ async fn p5_a_chunk_that_sqlite_has_rolled_back_leaves_the_pool_clean() {
 }
 
 #[tokio::test]
-async fn p5_a_migration_on_a_full_disk_leaves_the_pool_clean() {
+async fn p5_the_pool_stays_usable_after_a_migration_fails_on_a_full_disk() {
     let fixture = idem_tests::Fixture::<sqlx::Sqlite>::new().await;
     let pool = fixture.pool(1).await;
     // The existing data takes up all the space that is allowed.

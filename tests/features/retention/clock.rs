@@ -142,8 +142,18 @@ macro_rules! days_pass {
     };
 }
 
-days_pass!(p12_days_pass_on_postgres, postgres, sqlx::Postgres, sqlx::PgConnection);
-days_pass!(p12_days_pass_on_mariadb, mariadb, sqlx::MySql, sqlx::MySqlConnection);
+days_pass!(
+    p12_claims_expire_by_the_servers_clock_on_postgres,
+    postgres,
+    sqlx::Postgres,
+    sqlx::PgConnection
+);
+days_pass!(
+    p12_claims_expire_by_the_servers_clock_on_mariadb,
+    mariadb,
+    sqlx::MySql,
+    sqlx::MySqlConnection
+);
 
 /// The table by days over three weeks: days are created ahead and dropped, each message runs once, and one that is too
 /// old is refused.

@@ -29,7 +29,7 @@ async fn oldest(pool: &PgPool) -> Day {
 }
 
 #[tokio::test]
-async fn p12_a_partition_is_kept_until_the_windows_of_all_its_consumers_end() {
+async fn p12_a_partition_is_kept_until_the_retention_windows_of_all_its_consumers_end() {
     let (_fixture, pool) = table(2).await;
     Days::new(&pool).retain(30 * DAY).ahead(2).create().await.unwrap();
     let day = ago(&pool, 10).await;
@@ -134,7 +134,7 @@ async fn partitions_are_created_in_the_schema_of_their_parent_table() {
 
 /// A time limit is meant for interactive statements; pruning a large table takes as long as it needs.
 #[tokio::test]
-async fn a_time_limit_for_statements_does_not_stop_the_pruner() {
+async fn the_sessions_statement_timeout_does_not_apply_to_the_pruner() {
     let (fixture, pool) = table(1).await;
     super::pruner::many(&pool, "billing", "new ", 0.0, 100).await;
     // By this clock, the claims are past their window only for a statement that has no time limit.
@@ -157,7 +157,7 @@ async fn a_time_limit_for_statements_does_not_stop_the_pruner() {
 
 /// During a migration, a message that the plain table knows is a duplicate, however old it is.
 #[tokio::test]
-async fn p2_an_old_message_with_a_claim_in_the_plain_table_is_a_duplicate_and_not_expired() {
+async fn p2_an_old_message_recorded_in_the_unpartitioned_table_is_a_duplicate_rather_than_expired() {
     let (_fixture, pool) = table(2).await;
     Days::new(&pool).retain(WEEK).create().await.unwrap();
     let nothing = async |_: &mut Conn| Ok::<_, Error>(());
@@ -322,7 +322,7 @@ async fn p12_concurrent_pruners_archive_every_claim_of_a_partition_before_it_is_
 }
 
 #[tokio::test]
-async fn partitions_are_created_although_a_window_is_too_short() {
+async fn partitions_are_created_even_if_a_retention_window_is_invalid() {
     let (_fixture, pool) = table(1).await;
     let days = Days::new(&pool).retain(WEEK).ahead(1);
     days.create().await.unwrap();

@@ -348,7 +348,7 @@ async fn the_doctor_and_deliveries_work_under_every_session_mode() {
 }
 
 #[tokio::test]
-async fn p12_the_pruner_prunes_under_any_mode_of_the_session() {
+async fn p12_pruning_works_under_every_session_mode() {
     for mode in MODES {
         let (_fixture, pool) = table(1).await;
         for key in ["old 1", "old 2"] {

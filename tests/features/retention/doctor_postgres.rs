@@ -296,7 +296,7 @@ async fn rights_that_are_missing_are_named() -> Vec<findings::Place> {
 }
 
 #[tokio::test]
-async fn doctor_reports_short_windows_overdue_claims_and_claims_without_a_window() {
+async fn doctor_reports_retention_windows_that_are_too_short_missing_or_not_enforced() {
     let (_fixture, pool) = table(1).await;
     claim(&pool, "billing", "late", 20.0 * DAY).await;
     claim(&pool, "mail", "kept", 20.0 * DAY).await;
@@ -537,7 +537,7 @@ async fn p3_policies_that_hide_claims_are_found() -> Vec<findings::Place> {
 /// In an older table, the default is the start of the transaction. `migrate` changes it for the owner, and still works
 /// for others.
 #[tokio::test]
-async fn p12_migrate_replaces_the_transaction_start_time_as_the_default_of_older_tables() {
+async fn p12_migrate_upgrades_the_timestamp_default_of_tables_created_by_earlier_releases() {
     let (fixture, pool) = table(1).await;
     idem::retention::Days::new(&pool).retain(WEEK).create().await.unwrap();
     let (role, schema) = (format!("{}_role", fixture.name()), fixture.name());

@@ -74,7 +74,7 @@ async fn ids(pool: &Pool<Db>) -> Vec<i64> {
 }
 
 #[tokio::test]
-async fn only_unmarked_letters_past_their_window_are_discarded() {
+async fn the_pruner_discards_expired_dead_letters_unless_they_are_marked_for_replay() {
     let (_fixture, pool, letters) = tables().await;
     put(&letters, of("old")).await;
     let archived = put(&letters, of("archived")).await;
@@ -112,7 +112,7 @@ async fn only_unmarked_letters_past_their_window_are_discarded() {
 }
 
 #[tokio::test]
-async fn a_letter_that_is_marked_for_replay_during_a_run_is_not_discarded() {
+async fn a_dead_letter_marked_for_replay_during_pruning_is_not_discarded() {
     let (_fixture, pool, letters) = tables().await;
     let version = |version: i64| of("account").version(version).gapless_from(1);
     put(&letters, version(1)).await;
@@ -150,8 +150,9 @@ async fn p12_the_claim_of_a_dead_lettered_message_is_never_pruned() {
     }
 }
 
+/// The claim is later archived without the payload.
 #[tokio::test]
-async fn p12_a_discarded_claim_gets_a_new_window_and_is_archived_without_its_payload() {
+async fn p12_discarding_a_dead_letter_restarts_the_retention_window_of_its_claim() {
     let (_fixture, pool, letters) = tables().await;
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("claims.jsonl");
@@ -181,7 +182,7 @@ async fn p12_a_discarded_claim_gets_a_new_window_and_is_archived_without_its_pay
 }
 
 #[tokio::test]
-async fn attempt_counts_are_pruned_once_their_message_has_a_claim_or_is_abandoned() {
+async fn attempt_counts_are_pruned_once_their_message_is_processed_or_abandoned() {
     let (fixture, pool, _) = tables().await;
     fail(&pool, of("abandoned")).await;
     age(&pool, "idem_attempts", 2).await;
@@ -215,7 +216,7 @@ async fn attempt_counts_are_pruned_once_their_message_has_a_claim_or_is_abandone
 }
 
 #[tokio::test]
-async fn claims_are_pruned_even_if_a_side_table_is_unusable() {
+async fn claims_are_pruned_even_if_the_attempts_or_dead_letters_table_is_broken() {
     let (_fixture, pool, _) = tables().await;
     for table in ["idem_attempts", "idem_dead_letters"] {
         claim(&pool, "billing", "old", 2.0 * WEEK.as_secs_f64()).await;

@@ -13,7 +13,7 @@ const DAY: f64 = 24.0 * 60.0 * 60.0;
 
 /// A trigger holds up the removal. Meanwhile, claims that stay are not locked, however old they are.
 #[tokio::test]
-async fn p12_a_pruning_chunk_does_not_lock_the_claims_that_it_keeps() {
+async fn p12_pruning_does_not_lock_the_claims_that_it_keeps() {
     let (_fixture, pool) = table(3).await;
     for key in ["aggregate", "|order", "old 1", "old 2", "old 3"] {
         claim(&pool, "billing", key, 30.0 * DAY).await;
@@ -61,7 +61,7 @@ async fn rows_read(pool: &MySqlPool) -> u64 {
 
 /// Versions and business keys stay, and a pruner does not read them again in every run.
 #[tokio::test]
-async fn later_runs_do_not_reread_old_claims_that_are_kept_forever() {
+async fn later_pruner_runs_do_not_reread_old_claims_that_are_kept_forever() {
     let (_fixture, pool) = table(1).await;
     many(&pool, "billing", "|order ", 30.0 * DAY, 5000).await;
     let pruner = Pruner::new(&pool).window("billing", WEEK);

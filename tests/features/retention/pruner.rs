@@ -61,7 +61,7 @@ pub(crate) async fn keys(pool: &Pool<Db>) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn p12_only_claims_past_their_consumers_window_are_pruned() {
+async fn p12_only_claims_older_than_their_consumers_retention_window_are_pruned() {
     let (_fixture, pool) = table(2).await;
     for (consumer, window) in [("billing", 7.0), ("mail", 2.0), ("other", 4.0)] {
         for (key, age) in [("old", window + 0.01), ("young", window - 0.01), ("new", 0.0)] {
@@ -100,7 +100,7 @@ async fn p12_only_claims_past_their_consumers_window_are_pruned() {
 
 /// As long as a claim is within its window by the database's clock, every run leaves it.
 #[tokio::test]
-async fn p12_repeated_runs_keep_a_claim_until_its_window_ends() {
+async fn p12_repeated_pruner_runs_keep_a_claim_until_its_retention_window_ends() {
     const WINDOW: f64 = 4.0;
     let (_fixture, pool) = table(2).await;
     let pruner = Pruner::new(&pool).default_window(Duration::from_secs_f64(WINDOW));
@@ -126,7 +126,7 @@ async fn p12_repeated_runs_keep_a_claim_until_its_window_ends() {
 /// Again and again, claims all around the boundary, next to a consumer with a shorter window: every claim that is
 /// removed was past its window.
 #[tokio::test]
-async fn p12_claims_near_the_end_of_their_window_are_never_pruned_early() {
+async fn p12_claims_near_the_end_of_their_retention_window_are_never_pruned_early() {
     const WINDOW: f64 = 100.0;
     let (_fixture, pool) = table(2).await;
     let pruner = Pruner::new(&pool)
@@ -162,7 +162,7 @@ async fn p12_claims_near_the_end_of_their_window_are_never_pruned_early() {
 }
 
 #[tokio::test]
-async fn p12_consumers_without_a_window_are_reported_and_not_pruned() {
+async fn p12_consumers_without_a_retention_window_are_reported_and_not_pruned() {
     let (_fixture, pool) = table(2).await;
     claim(&pool, "billing", "a", 900.0 * DAY).await;
     claim(&pool, "mail", "b", 900.0 * DAY).await;
@@ -182,7 +182,7 @@ async fn p12_consumers_without_a_window_are_reported_and_not_pruned() {
 }
 
 #[tokio::test]
-async fn p12_versions_and_business_keys_are_kept() {
+async fn p12_the_ordinary_retention_window_does_not_prune_versions_or_business_keys() {
     let (_fixture, pool) = table(2).await;
     for key in ["aggregate", "|order 1", "evt", "a|b"] {
         claim(&pool, "billing", key, 900.0 * DAY).await;
@@ -235,7 +235,7 @@ async fn p12_each_transaction_removes_a_bounded_number_of_claims() {
 }
 
 #[tokio::test]
-async fn p12_a_locked_claim_is_left_for_a_later_run() {
+async fn p12_the_pruner_leaves_a_locked_claim_for_a_later_run() {
     let (_fixture, pool) = table(2).await;
     many(&pool, "billing", "old ", 30.0 * DAY, 20).await;
     let pruner = Pruner::new(&pool).window("billing", WEEK).pause(Duration::ZERO);
@@ -268,7 +268,7 @@ async fn p12_a_locked_claim_is_left_for_a_later_run() {
 
 /// If the database has one writer at a time, it has one pruner at a time, and there is no lock to hold.
 #[tokio::test]
-async fn p12_one_pruner_works_at_a_time() {
+async fn p12_a_pruner_skips_its_run_while_another_pruner_holds_the_lock() {
     let Some(lock) = db::PRUNERS_LOCK else {
         return;
     };
@@ -305,7 +305,7 @@ async fn p12_one_pruner_works_at_a_time() {
 }
 
 #[tokio::test]
-async fn p12_a_window_that_is_too_short_removes_nothing() {
+async fn p12_the_pruner_refuses_a_retention_window_that_is_too_short_for_redeliveries() {
     let (_fixture, pool) = table(2).await;
     claim(&pool, "billing", "old", 30.0 * DAY).await;
     let windows = Windows::new().window("billing", WEEK).redelivery("billing", WEEK);
@@ -362,7 +362,7 @@ async fn p12_pruning_works_on_a_table_without_the_index() {
 
 /// The run is dropped at each of its waits, and the next one removes the rest.
 #[tokio::test]
-async fn p12_a_run_cancelled_anywhere_loses_no_claim_within_its_window() {
+async fn p12_cancelling_the_pruner_at_any_point_removes_no_unexpired_claim() {
     let (_fixture, pool) = table(1).await;
     let pruner = Pruner::new(&pool)
         .window("billing", WEEK)
@@ -395,7 +395,7 @@ async fn p12_a_run_cancelled_anywhere_loses_no_claim_within_its_window() {
 
 /// `run` survives a database that is not there yet.
 #[tokio::test]
-async fn run_goes_on_after_failures() {
+async fn the_pruner_keeps_running_after_a_failed_run() {
     let fixture: Fixture<Db> = Fixture::new().await;
     let pool = fixture.pool(2).await;
     let errors = Arc::new(Mutex::new(Vec::new()));
@@ -457,7 +457,7 @@ async fn p12_a_claim_whose_time_has_an_unexpected_type_is_not_pruned() {
 
 /// Between two chunks, consumers can use the pool's only connection.
 #[tokio::test]
-async fn p9_consumers_can_use_the_only_connection_between_the_pruners_chunks() {
+async fn p9_consumers_can_use_the_pools_only_connection_between_pruning_batches() {
     let (fixture, pool) = table(1).await;
     many(&pool, "billing", "old", 8.0 * DAY, 3000).await;
     pool.close().await;
@@ -502,7 +502,7 @@ async fn a_running_pruner_returns_when_its_pool_is_closed() {
 }
 
 #[tokio::test]
-async fn closing_the_pool_ends_the_pause_between_chunks() {
+async fn closing_the_pool_stops_a_pruner_that_is_pausing_between_batches() {
     let (_fixture, pool) = table(2).await;
     claim(&pool, "billing", "old", 8.0 * DAY).await;
     let pausing = Arc::new(tokio::sync::Notify::new());

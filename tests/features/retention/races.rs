@@ -39,7 +39,7 @@ async fn deliver(pool: &Pool<Db>, message: &str, errors: &AtomicU64) -> Outcome<
 
 #[allow(clippy::too_many_lines, reason = "one scene")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p12_two_pruners_beside_busy_consumers_remove_only_old_claims_and_cause_no_errors() {
+async fn p12_concurrent_pruners_remove_only_expired_claims_without_disturbing_busy_consumers() {
     let (fixture, pool) = table(8).await;
     sqlx::raw_sql(db::EFFECTS).execute(&pool).await.unwrap();
     // These were delivered long ago, and have no recorded effect. If one ran again, that would be its first.

@@ -7,7 +7,7 @@ use super::backlog::{BATCHED, GROUPED, Payload, batched};
 use super::*;
 
 #[tokio::test]
-async fn p2_waiting_messages_share_batches_and_duplicates_are_left_out() {
+async fn p2_a_backlog_is_processed_in_batches_that_exclude_duplicates() {
     let test = Test::new().await;
     test.send_all("a", 5);
     test.settle(BATCHED(test.consumer())).await;
@@ -27,8 +27,9 @@ async fn a_single_message_is_handled_without_waiting_for_a_batch_to_fill() {
     assert_eq!(test.effects().await, ids);
 }
 
+/// It can then be replayed by itself.
 #[tokio::test]
-async fn p15_a_poison_message_in_a_batch_uses_only_its_own_attempts_and_is_replayed_alone() {
+async fn p15_a_poison_message_in_a_batch_is_dead_lettered_without_affecting_the_others() {
     for (fault, attempts) in [(Fault::Transient, 3), (Fault::Permanent, 1)] {
         let test = Test::new().await;
         test.script.fail("a10", fault);
@@ -78,7 +79,7 @@ async fn batching_continues_after_a_slow_batch_fails_on_a_poison_message() {
 }
 
 #[tokio::test]
-async fn p16_a_message_that_hangs_or_panics_in_a_batch_is_the_only_dead_letter() {
+async fn p16_only_the_message_that_hangs_or_panics_in_a_batch_is_dead_lettered() {
     for (fault, error) in [
         (
             Fault::Hang,
@@ -108,8 +109,9 @@ async fn a_message_that_does_not_decode_is_taken_out_of_its_batch() {
     assert!(test.transactions().await < 9);
 }
 
+/// It leaves no rows in `idem_attempts`.
 #[tokio::test]
-async fn p15_a_redelivered_backlog_shares_transactions_and_leaves_no_attempt_records() {
+async fn p15_a_redelivered_backlog_is_still_processed_in_shared_transactions() {
     for way in [BATCHED, GROUPED] {
         let test = Test::new().await;
         let ids = test.send_all("a", 60);
@@ -129,7 +131,7 @@ async fn p15_a_redelivered_backlog_shares_transactions_and_leaves_no_attempt_rec
 }
 
 #[tokio::test]
-async fn p14_an_event_of_a_batch_is_the_same_as_that_of_a_single_message() {
+async fn p14_an_event_published_in_a_batch_inherits_the_key_of_the_message_that_caused_it() {
     #[idempotent(
         each = "MessageId(id) in ids",
         key = "id",
@@ -176,7 +178,7 @@ async fn p19_messages_from_the_inbox_are_delivered_in_batches() {
 }
 
 #[tokio::test]
-async fn p17_a_handler_with_each_can_still_iterate_over_the_parts_of_one_message() {
+async fn p17_a_batch_handler_can_iterate_over_the_items_inside_one_message() {
     #[idempotent(each = "part in parts", key = "part", consumer = "parts", retain = "forever")]
     async fn parts(tx: &mut PgConnection, Json(parts): Json<Vec<String>>) -> anyhow::Result<()> {
         write(tx, &parts.join(" ")).await
@@ -191,7 +193,7 @@ async fn p17_a_handler_with_each_can_still_iterate_over_the_parts_of_one_message
 }
 
 #[tokio::test]
-async fn p18_a_batch_that_commits_by_itself_causes_a_warning() {
+async fn p18_a_batch_handler_that_commits_manually_causes_a_warning() {
     #[idempotent(each = "id in ids", key = "id.0", consumer = "committing", retain = "forever")]
     async fn committing(tx: &mut PgConnection, ids: Vec<MessageId>) -> anyhow::Result<()> {
         write(tx, &ids.len().to_string()).await?;

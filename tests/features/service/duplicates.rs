@@ -61,7 +61,7 @@ async fn the_service_warns_if_most_messages_have_the_same_id() {
 }
 
 #[tokio::test]
-async fn a_producer_that_resends_causes_no_warning() {
+async fn occasional_resends_by_a_producer_cause_no_duplicates_warning() {
     let test = Test::new().await;
     // Five actions come again under a new id, and then everything comes twice more.
     for _ in 0..3 {

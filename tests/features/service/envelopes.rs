@@ -32,7 +32,7 @@ pub(super) fn wrap(envelope: Envelope, id: &str, message: &Value) -> String {
 }
 
 #[tokio::test]
-async fn p18_an_id_is_found_inside_the_envelope() {
+async fn p18_the_message_id_can_be_read_from_the_message_inside_an_envelope() {
     let with = Id::with(|message| Ok(message.json::<Value>()?["tag"].as_str().ok_or("no tag")?.to_owned()));
     for envelope in ALL {
         let test = Test::new().await;
@@ -72,7 +72,7 @@ async fn p17_an_id_field_of_the_envelope_is_never_read_from_the_inner_message() 
 }
 
 #[tokio::test]
-async fn p18_a_dead_letter_without_an_id_is_replayed_under_the_id_that_a_new_copy_gets() {
+async fn p18_a_replayed_dead_letter_that_had_no_id_is_deduplicated_against_a_redelivery() {
     let test = Test::new().await;
     let routes = |pointer| {
         test.consumer_by(Id::Field(pointer))
@@ -91,7 +91,7 @@ async fn p18_a_dead_letter_without_an_id_is_replayed_under_the_id_that_a_new_cop
 }
 
 #[tokio::test]
-async fn a_compressed_envelope_is_opened() {
+async fn a_gzip_compressed_envelope_is_unwrapped_for_the_handler() {
     let test = Test::new().await;
     let message = json!({"id": "a", "text": "x".repeat(1000)});
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
@@ -168,7 +168,7 @@ pub(super) fn send_with(test: &Test, id: &str, headers: &str, payload: &str) {
 }
 
 #[tokio::test]
-async fn p18_cloud_events_are_read_as_their_specification_says() {
+async fn p18_cloud_events_are_decoded_in_every_mode_of_the_specification() {
     let test = Test::new().await;
     let typed = |format: &str| structured(&format!(r#""datacontenttype":"{format}","data":"7""#));
     let both = "Content-Type=Application/CloudEvents+JSON; charset=UTF-8,ce_type=Stale";

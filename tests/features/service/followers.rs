@@ -63,7 +63,7 @@ async fn p15_later_messages_of_a_key_continue_in_order_after_a_dead_letter() {
 }
 
 #[tokio::test]
-async fn p16_a_message_that_hangs_after_following_its_predecessor_makes_the_service_unhealthy() {
+async fn p16_a_message_that_hangs_behind_an_earlier_message_of_its_key_makes_the_service_unhealthy() {
     let test = Test::new().await;
     test.script.fail("a01", Fault::Hang);
     test.send_all("a", 2);
@@ -95,7 +95,7 @@ async fn messages_of_one_key_keep_their_order_across_different_batching_handlers
 }
 
 #[tokio::test]
-async fn p16_a_stop_while_a_keys_messages_share_transactions_keeps_every_message_and_the_order() {
+async fn p16_shutdown_during_shared_transactions_neither_loses_nor_reorders_messages() {
     for way in [BATCHED, GROUPED] {
         let test = Test::new().await;
         let ids = test.send_all("a", 90);

@@ -10,7 +10,7 @@ fn all_three(consumer: Consumer) -> Routes {
 }
 
 #[tokio::test]
-async fn p1_a_handler_that_fails_neither_skips_nor_repeats_another() {
+async fn p1_a_failing_handler_does_not_make_the_messages_other_handlers_skip_or_repeat() {
     for (failing, consumer) in [("audit", "audit"), ("bill", "billing")] {
         for (fault, calls) in [
             (Fault::Permanent, 1..=1),
@@ -63,7 +63,7 @@ async fn only_the_handler_that_times_out_gets_a_dead_letter() {
 }
 
 #[tokio::test]
-async fn a_message_is_kept_until_its_last_handler_is_done() {
+async fn a_message_is_not_acknowledged_until_its_last_handler_has_finished() {
     let test = Test::new().await;
     test.script.fail("audit a", Fault::Permanent);
     test.script.fail("bill a", Fault::Outage);
@@ -87,7 +87,7 @@ async fn a_message_is_kept_until_its_last_handler_is_done() {
 }
 
 #[tokio::test]
-async fn one_handlers_outage_does_not_use_up_anothers_attempts() {
+async fn one_handlers_outage_does_not_use_up_another_handlers_attempts() {
     let test = Test::new().await;
     test.script.fail("bill a", Fault::Outage);
     test.script.fail("ship a", Fault::Later);
@@ -100,7 +100,7 @@ async fn one_handlers_outage_does_not_use_up_anothers_attempts() {
 }
 
 #[tokio::test]
-async fn letters_of_one_key_replay_in_their_order_across_consumers() {
+async fn dead_letters_with_the_same_key_are_replayed_in_order_across_handlers() {
     let test = Test::new().await;
     let routes = || {
         test.consumer()
@@ -178,7 +178,7 @@ async fn dead_letters_marked_for_replay_during_an_outage_keep_their_order() {
 }
 
 #[tokio::test]
-async fn p17_a_consumers_claims_and_letters_carry_over_to_the_service() {
+async fn p17_claims_and_dead_letters_stay_valid_after_moving_from_a_plain_consumer_to_a_service() {
     let test = Test::new().await;
     idem::migrate(&test.pool).await.unwrap();
     test.script.fail("bill b", Fault::Permanent);

@@ -23,7 +23,7 @@ async fn warns_of_memory<DB: idem::Backend>(service: Service<DB>, tenant: &str) 
 }
 
 #[tokio::test]
-async fn p18_a_consumer_in_memory_warns_unless_it_runs_until_settled() {
+async fn p18_an_in_memory_broker_causes_a_warning_except_under_run_until_settled() {
     let test = Test::new().await;
     let service = Service::new(&test.pool, "tests").consume(test.consumer().on("#", echo));
     assert!(warns_of_memory(service, test.fixture.name()).await);
@@ -33,12 +33,15 @@ async fn p18_a_consumer_in_memory_warns_unless_it_runs_until_settled() {
 #[test]
 fn p18_a_warning_goes_to_stderr_without_a_tracing_subscriber() {
     let mut command = std::process::Command::new(std::env::current_exe().unwrap());
-    let output = command.arg("p18_a_consumer_in_memory_warns").output().unwrap();
+    let output = command
+        .arg("p18_an_in_memory_broker_causes_a_warning")
+        .output()
+        .unwrap();
     assert_has(&String::from_utf8_lossy(&output.stderr), "idem: warning [in-memory]");
 }
 
 #[tokio::test]
-async fn p18_a_publisher_in_memory_warns_if_the_database_outlasts_the_process() {
+async fn p18_an_in_memory_publisher_causes_a_warning_if_the_database_is_persistent() {
     let server = Fixture::<MySql>::new().await;
     let wrapped = Arc::new((InMemory::new(), InMemory::new()));
     let service = Service::new(&server.pool(2).await, "tests").publish_to(wrapped);
@@ -54,7 +57,7 @@ async fn p18_a_publisher_in_memory_warns_if_the_database_outlasts_the_process() 
 }
 
 #[tokio::test]
-async fn p18_a_cloud_events_id_without_its_source_warns() {
+async fn p18_the_service_warns_if_a_cloud_events_id_is_used_without_its_source() {
     const WARNING: &str = "only unique within its `source`";
     let test = Test::new().await;
     let routes = |id| test.consumer_by(id).on("#", bill);
@@ -80,7 +83,7 @@ async fn p18_a_cloud_events_id_without_its_source_warns() {
 }
 
 #[tokio::test]
-async fn p18_the_service_warns_if_copies_of_one_message_get_different_ids() {
+async fn p18_the_service_warns_if_duplicates_of_one_message_would_get_different_ids() {
     let test = Test::new().await;
     let routes = |id| test.consumer_by(id).on("#", bill).envelope(Envelope::Sns);
     assert_has(&test.settle(routes(Id::Position)).await, "differs between copies");
@@ -166,7 +169,7 @@ async fn p18_a_warning_names_the_handler_that_ended_its_own_transaction() {
 }
 
 #[test]
-fn p18_a_setting_that_replaces_an_earlier_one_warns() {
+fn p18_the_service_warns_if_a_builder_call_overrides_an_earlier_setting() {
     type Change = fn(Service<Sqlite>) -> Service<Sqlite>;
     let publish: Change = |service| service.publish_to(InMemory::new());
     let elsewhere: Change = Service::relay_elsewhere;

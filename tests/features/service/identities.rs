@@ -105,7 +105,7 @@ async fn run_replicas(test: &Test, new: usize, messages: &[String]) {
 }
 
 #[tokio::test]
-async fn p18_switching_ids_in_a_rolling_deploy_runs_no_message_and_no_effect_twice() {
+async fn p18_switching_the_id_source_in_a_rolling_deploy_repeats_no_message_or_external_call() {
     let test = Test::new().await;
     // This message is charged under its old id, and stays a dead letter throughout the deploy.
     test.script.fail("0", Fault::Permanent);
@@ -124,7 +124,7 @@ async fn p18_switching_ids_in_a_rolling_deploy_runs_no_message_and_no_effect_twi
 }
 
 #[tokio::test]
-async fn p18_a_corrected_envelope_gets_the_id_of_its_copies() {
+async fn p18_a_dead_letter_with_a_corrected_envelope_is_recognised_as_a_duplicate() {
     let test = Test::new().await;
     let routes = || {
         let routes = test.consumer_by(Id::Field("/id")).on("Paid", bill);
@@ -210,13 +210,13 @@ macro_rules! on_each_database {
 }
 
 on_each_database! {
-    p18_a_new_id_for_processed_messages_is_refused_on_postgres: Postgres, "ids-postgres";
-    p18_a_new_id_for_processed_messages_is_refused_on_mysql: MySql, "ids-mysql";
-    p18_a_new_id_for_processed_messages_is_refused_on_sqlite: Sqlite, "ids-sqlite";
+    p18_changing_the_message_id_source_is_refused_on_postgres: Postgres, "ids-postgres";
+    p18_changing_the_message_id_source_is_refused_on_mysql: MySql, "ids-mysql";
+    p18_changing_the_message_id_source_is_refused_on_sqlite: Sqlite, "ids-sqlite";
 }
 
 #[tokio::test]
-async fn ids_that_cannot_work_are_refused_at_the_start() {
+async fn startup_is_refused_for_invalid_message_id_settings() {
     let test = Test::new().await;
     let routes = |id| test.consumer_by(id).on("#", bill);
     let switched = |id, time| routes(Id::Producer).envelope(Envelope::Sns).switch_id(id, time);

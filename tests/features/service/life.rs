@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use super::*;
 
 #[tokio::test]
-async fn a_published_event_is_routed_by_its_name_when_the_service_receives_it() {
+async fn a_service_routes_its_own_published_event_by_the_events_name() {
     let test = Test::new().await;
     test.send("paid", "a", "");
     let service = test.service(test.consumer().on("paid", announce).on("OrderShipped", echo));
@@ -54,7 +54,7 @@ async fn p16_a_handler_that_publishes_without_a_relay_makes_the_service_unhealth
 }
 
 #[tokio::test]
-async fn the_doctors_errors_refuse_the_start_unless_they_are_waived() {
+async fn startup_is_refused_if_the_doctor_finds_an_error_that_is_not_waived() {
     let test = Test::new().await;
     let service = || test.service(test.consumer().on("#", bill));
     let missing = refusal(service().without_migrations()).await;
@@ -82,7 +82,7 @@ async fn the_doctors_errors_refuse_the_start_unless_they_are_waived() {
 }
 
 #[tokio::test]
-async fn p16_startup_waits_for_an_unavailable_database_and_fails_for_a_wrong_one() {
+async fn p16_startup_waits_for_an_unreachable_database_but_fails_for_a_nonexistent_database() {
     let mut test = Test::new().await;
     let options = (*test.pool.connect_options()).clone();
     let closed = std::net::TcpListener::bind("127.0.0.1:0")
@@ -130,7 +130,7 @@ impl Publisher for Flawed {
 }
 
 #[tokio::test]
-async fn p16_a_loop_that_dies_is_reported_and_started_again() {
+async fn p16_a_background_loop_that_panics_is_reported_and_restarted() {
     let test = Test::new().await;
     test.send("paid", "a", "");
     let relay = Outbox::new(&test.pool).relay(Flawed(test.broker.clone(), AtomicBool::new(false)));
@@ -162,7 +162,7 @@ async fn gated(
 }
 
 #[tokio::test]
-async fn a_stop_finishes_the_running_delivery_and_sends_its_event() {
+async fn shutdown_finishes_the_running_delivery_and_sends_its_event() {
     let (test, outside, hour) = (Test::new().await, InMemory::new(), Duration::from_hours(1));
     test.script.fail("gated", Fault::Hang);
     test.send("paid", "a", "");
@@ -179,7 +179,7 @@ async fn a_stop_finishes_the_running_delivery_and_sends_its_event() {
 }
 
 #[tokio::test]
-async fn a_stop_cancels_work_that_outlasts_the_grace_period() {
+async fn shutdown_cancels_work_that_outlasts_the_grace_period() {
     let test = Test::new().await;
     test.script.fail("bill a", Fault::Hang);
     test.send("paid", "a", "");

@@ -11,7 +11,7 @@ use super::*;
 
 /// Has a service start twice, fail a message, stall, recover, stop, and be refused. `IDEM_TEST_LOG` says who listens.
 #[tokio::test]
-async fn scenario() {
+async fn scenario_a_service_recovers_from_an_outage() {
     let listener = std::env::var("IDEM_TEST_LOG").unwrap_or_default();
     let log = tempfile::NamedTempFile::new().unwrap();
     if !listener.is_empty() {
@@ -46,7 +46,7 @@ async fn scenario() {
 }
 
 fn stderr_with(listener: &str) -> String {
-    stderr_of("logs::scenario", listener)
+    stderr_of("logs::scenario_a_service_recovers_from_an_outage", listener)
 }
 
 fn stderr_of(scenario: &str, listener: &str) -> String {
@@ -58,7 +58,7 @@ fn stderr_of(scenario: &str, listener: &str) -> String {
 }
 
 #[test]
-fn a_service_logs_its_start_its_failures_its_health_and_its_stop() {
+fn a_service_logs_its_startup_failed_messages_health_changes_and_shutdown() {
     let log = stderr_with("subscriber");
     for line in [
         "the service has started",
@@ -97,7 +97,7 @@ fn p18_failures_go_to_stderr_without_a_tracing_subscriber() {
 
 /// Has one message fail for good on the route that `IDEM_TEST_LOG` names, and prints its dead letter's id.
 #[tokio::test]
-async fn letter_scenario() {
+async fn scenario_a_permanent_failure_creates_a_dead_letter() {
     let route = std::env::var("IDEM_TEST_LOG");
     if route.as_ref().is_ok_and(|route| route.contains("secret")) {
         idem::observe::hide_keys();
@@ -128,7 +128,7 @@ fn alarms(log: &str) -> Vec<&str> {
 }
 
 #[test]
-fn a_permanent_failure_is_one_line_with_its_error_and_the_command_for_its_letter() {
+fn a_permanent_failure_logs_one_error_line_with_the_command_to_inspect_its_dead_letter() {
     for (route, error, show) in [
         ("bill", "never", "idem dead show 1"),
         ("batch", "never", "idem dead show 1"),
@@ -139,7 +139,7 @@ fn a_permanent_failure_is_one_line_with_its_error_and_the_command_for_its_letter
         ("audit secret", "(hidden)", "idem dead list --handler=audit"),
         ("unknown", "no route", "idem dead list --handler=orders --key=m-1"),
     ] {
-        let log = stderr_of("logs::letter_scenario", route);
+        let log = stderr_of("logs::scenario_a_permanent_failure_creates_a_dead_letter", route);
         let [line] = alarms(&log)[..] else {
             panic!("not one line for `{route}`: {log}");
         };
@@ -154,7 +154,7 @@ fn a_permanent_failure_is_one_line_with_its_error_and_the_command_for_its_letter
 
 /// Starts a service that has addresses, and findings of several lines.
 #[tokio::test]
-async fn start_scenario() {
+async fn scenario_a_service_starts_once_its_table_is_durable() {
     if std::env::var("IDEM_TEST_LOG").is_ok_and(|listener| !listener.is_empty()) {
         let subscriber = tracing_subscriber::fmt().with_ansi(false);
         subscriber.with_writer(std::io::stderr).init();
@@ -180,7 +180,10 @@ async fn start_scenario() {
 
 #[test]
 fn the_startup_log_line_names_the_versions_and_the_bound_addresses() {
-    let log = stderr_of("logs::start_scenario", "subscriber");
+    let log = stderr_of(
+        "logs::scenario_a_service_starts_once_its_table_is_durable",
+        "subscriber",
+    );
     let line = log
         .lines()
         .find(|line| line.contains("the service has started"))
@@ -194,9 +197,9 @@ fn the_startup_log_line_names_the_versions_and_the_bound_addresses() {
 }
 
 #[test]
-fn a_finding_is_one_line_without_an_escaped_line_break() {
+fn a_multi_line_warning_is_logged_as_one_line_without_escaped_line_breaks() {
     for listener in ["subscriber", ""] {
-        let log = stderr_of("logs::start_scenario", listener);
+        let log = stderr_of("logs::scenario_a_service_starts_once_its_table_is_durable", listener);
         assert!(!log.contains(r"\n"), "{log}");
         for event in ["the service cannot run", "warning [replaced]"] {
             let line = log.lines().find(|line| line.contains(event)).unwrap();
@@ -207,7 +210,7 @@ fn a_finding_is_one_line_without_an_escaped_line_break() {
 
 /// Has the first message of a key fail, while 39 healthy ones follow it into its queue.
 #[tokio::test]
-async fn followers_scenario() {
+async fn scenario_later_messages_of_a_key_succeed_after_the_first_fails() {
     if std::env::var_os("IDEM_TEST_LOG").is_some() {
         let subscriber = tracing_subscriber::fmt().with_ansi(false);
         subscriber.with_writer(std::io::stderr).init();
@@ -222,7 +225,10 @@ async fn followers_scenario() {
 
 #[test]
 fn messages_queued_behind_a_failing_message_are_not_logged_as_failures() {
-    let log = stderr_of("logs::followers_scenario", "subscriber");
+    let log = stderr_of(
+        "logs::scenario_later_messages_of_a_key_succeed_after_the_first_fails",
+        "subscriber",
+    );
     let failures: Vec<_> = log.lines().filter(|line| line.contains("delivery failed")).collect();
     assert_eq!(failures.len(), 1, "{failures:#?}");
     assert_has(failures[0], "a00");

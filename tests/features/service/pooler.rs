@@ -53,7 +53,7 @@ async fn make_room(monitor: Monitor, other: PgConnection) {
 }
 
 #[tokio::test]
-async fn p18_a_pooler_check_that_could_not_run_is_repeated_and_then_refuses_an_unsafe_pooler() {
+async fn p18_startup_refuses_an_unsafe_pooler_even_if_the_first_check_could_not_connect() {
     let crowded = crowded("unsafe-pooler", "").await;
     let started = make_room(crowded.service.monitor(), crowded.other);
     let refusal = crowded.service.run_until(started).await.unwrap_err().to_string();
@@ -61,14 +61,14 @@ async fn p18_a_pooler_check_that_could_not_run_is_repeated_and_then_refuses_an_u
 }
 
 #[tokio::test]
-async fn p16_a_pooler_check_that_could_not_run_is_repeated_and_then_lets_a_safe_service_start() {
+async fn p16_startup_succeeds_behind_a_safe_pooler_once_the_retried_check_can_connect() {
     let crowded = crowded("safe-pooler", "&statement-cache-capacity=0").await;
     let started = make_room(crowded.service.monitor(), crowded.other);
     crowded.service.run_until(started).await.unwrap();
 }
 
 #[tokio::test]
-async fn p17_a_service_that_never_has_room_for_the_pooler_check_can_waive_it() {
+async fn p17_waiving_the_pooler_check_lets_a_service_start_behind_a_full_pooler() {
     let crowded = crowded("waived-pooler", "&statement-cache-capacity=0").await;
     let service = crowded.service.waive("pooler-unchecked");
     let monitor = service.monitor();

@@ -39,7 +39,7 @@ async fn a_message_of_an_unknown_type_becomes_a_dead_letter_that_a_later_deploy_
 }
 
 #[tokio::test]
-async fn the_message_type_is_read_from_the_source_that_route_by_names() {
+async fn the_message_type_is_read_from_the_header_or_field_that_route_by_selects() {
     let with = RouteBy::with(|message| {
         Ok(message.json::<serde_json::Value>()?["kind"]
             .as_str()
@@ -74,8 +74,9 @@ async fn the_message_type_is_read_from_the_source_that_route_by_names() {
     }
 }
 
+/// A message that is not in the envelope becomes a dead letter, with its payload unchanged.
 #[tokio::test]
-async fn an_envelope_is_opened_for_the_handler_and_kept_in_the_dead_letter() {
+async fn an_envelope_is_unwrapped_for_the_handler() {
     const INSIDE: &str = r#"{"cents":12345678901234567890.10}"#;
     let quoted = serde_json::to_string(INSIDE).unwrap();
     let sns = format!(r#"{{"TopicArn":"arn:aws:sns:eu-west-1:1:Paid","Message":{quoted}}}"#);
@@ -160,7 +161,7 @@ async fn takes_all(
 }
 
 #[tokio::test]
-async fn extracted_values_reach_both_the_handlers_body_and_its_effect() {
+async fn extracted_values_reach_both_the_handler_and_its_external_call() {
     let test = Test::new().await;
     test.broker.publish_to("paid", "a", &[("color", b"red")], "[7, 8]");
     test.broker.publish_to("paid", "b", &[("color", b"blue")], "[7, \"x\"]");
@@ -198,7 +199,7 @@ async fn tax(tx: &mut PgConnection, MessageId(id): MessageId, State(script): Sta
 }
 
 #[tokio::test]
-async fn routes_that_cannot_work_are_refused_at_the_start() {
+async fn startup_is_refused_for_invalid_or_conflicting_routes() {
     let test = Test::new().await;
     let paid = || test.consumer().on("orders.paid", bill);
     let closure = |_, MessageId(_): MessageId| async { anyhow::Ok(()) };
@@ -224,7 +225,7 @@ async fn routes_that_cannot_work_are_refused_at_the_start() {
 }
 
 #[tokio::test]
-async fn handlers_of_one_consumer_do_not_run_if_a_message_matches_both_under_different_names() {
+async fn a_message_that_matches_two_handlers_with_the_same_consumer_is_dead_lettered() {
     let test = Test::new().await;
     test.broker
         .publish_to("orders.paid", "a", &[("event-name", b"Paid")], "");
@@ -235,7 +236,7 @@ async fn handlers_of_one_consumer_do_not_run_if_a_message_matches_both_under_dif
 }
 
 #[tokio::test]
-async fn handlers_of_one_consumer_have_their_own_letters() {
+async fn two_handlers_with_the_same_consumer_get_separate_dead_letters() {
     let test = Test::new().await;
     let routes = || test.consumer().on("#", bill).on("#", tax).allow_shared_consumers();
     test.script.fail("bill a", Fault::Permanent);
@@ -250,7 +251,7 @@ async fn handlers_of_one_consumer_have_their_own_letters() {
 }
 
 #[tokio::test]
-async fn a_service_runs_and_replays_on_mysql() {
+async fn a_service_processes_messages_and_replays_dead_letters_on_mysql() {
     #[idempotent(key = "id", consumer = "tally", retain = "forever")]
     async fn tally(tx: &mut sqlx::MySqlConnection, MessageId(id): MessageId) -> sqlx::Result<()> {
         sqlx::query("DO 0").execute(tx).await.map(drop)

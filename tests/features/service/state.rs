@@ -35,7 +35,7 @@ async fn greet(
 }
 
 #[tokio::test]
-async fn handlers_take_parts_of_the_state() {
+async fn handlers_can_extract_individual_parts_of_the_services_state() {
     let test = Test::new().await;
     test.send("paid", "a", "");
     let (script, name) = (test.script.clone(), "hello");

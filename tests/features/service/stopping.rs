@@ -53,7 +53,7 @@ async fn stop_during_the_first_call(test: &Test, routes: Routes) -> String {
 }
 
 #[tokio::test]
-async fn a_running_delivery_may_finish_its_calls_during_the_grace_period() {
+async fn a_running_delivery_finishes_its_external_calls_during_the_shutdown_grace_period() {
     let test = Test::new().await;
     test.send("paid", "a", "");
     let findings = stop_during_the_first_call(&test, test.consumer().on("#", sell)).await;
@@ -62,7 +62,7 @@ async fn a_running_delivery_may_finish_its_calls_during_the_grace_period() {
 }
 
 #[tokio::test]
-async fn a_call_that_could_outlast_the_grace_waits_for_the_next_start() {
+async fn an_external_call_that_could_outlast_the_grace_period_is_deferred_until_restart() {
     let test = Test::new().await;
     let routes = || test.consumer().on("#", sell_slowly);
     test.send("paid", "a", "");
@@ -83,7 +83,7 @@ async fn mark_a_letter(test: &Test) {
 }
 
 #[tokio::test]
-async fn a_running_replay_may_finish_its_calls_during_the_grace_period() {
+async fn a_running_replay_finishes_its_external_calls_during_the_shutdown_grace_period() {
     let test = Test::new().await;
     mark_a_letter(&test).await;
     stop_during_the_first_call(&test, test.consumer().on("#", sell)).await;

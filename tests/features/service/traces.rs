@@ -106,7 +106,7 @@ async fn forwarded(headers: &[(&str, &[u8])]) -> HashMap<String, [Option<String>
 }
 
 #[tokio::test]
-async fn one_trace_spans_two_services() {
+async fn a_trace_continues_from_one_service_to_the_next_through_an_event() {
     let traces = Traces::new();
     let (first, second) = (Test::new().await, Test::new().await);
     first.broker.publish_to("orders.paid", "m-1", TRACED, "");
@@ -182,8 +182,9 @@ async fn a_plain_consumer_continues_valid_trace_contexts_and_ignores_invalid_one
     }
 }
 
+/// The span of the failed delivery has an error status.
 #[tokio::test]
-async fn a_failure_marks_its_span_and_the_replay_stays_in_the_trace() {
+async fn a_dead_letters_replay_continues_the_trace_of_the_failed_delivery() {
     let (traces, test) = (Traces::new(), Test::new().await);
     test.script.fail("audit m", Fault::Permanent);
     test.broker.publish_to("orders", "m", TRACED, "");
@@ -200,8 +201,9 @@ async fn a_failure_marks_its_span_and_the_replay_stays_in_the_trace() {
     assert_eq!(replay.status, Status::Unset);
 }
 
+/// An event that sets its own context keeps it.
 #[tokio::test]
-async fn an_event_starts_a_trace_if_its_message_has_none_and_keeps_its_own_context() {
+async fn an_event_gets_a_new_trace_if_its_message_has_no_valid_trace_context() {
     let traces = Traces::new();
     let events = forwarded(&[("traceparent", b"invalid"), TRACED[1]]).await;
     let span = traces.find("delivery", "consumer", "forwarding").await.span_context;
@@ -210,8 +212,9 @@ async fn an_event_starts_a_trace_if_its_message_has_none_and_keeps_its_own_conte
     assert_eq!(events["own"], [Some(OWN.to_owned()), None]);
 }
 
+/// Entries of `tracestate` that brokers cannot carry are dropped.
 #[tokio::test]
-async fn an_unsampled_trace_is_propagated_without_a_tracestate_that_brokers_cannot_carry() {
+async fn an_unsampled_trace_context_is_propagated_to_published_events() {
     let _traces = Traces::new();
     let unsampled = format!("00-{TRACE}-{PRODUCER}-00");
     let headers = [("traceparent", unsampled.as_bytes()), ("tracestate", b"a=1,b=x\ny")];

@@ -63,7 +63,7 @@ impl<S: tracing::Subscriber> Layer<S> for Warnings {
 }
 
 #[tokio::test]
-async fn two_stores_with_one_name_get_one_warning() {
+async fn two_databases_with_the_same_tenant_name_cause_one_warning() {
     let (_turn, bank, log) = (TURN.lock().await, Bank::default(), Warnings::default());
     let (one, other) = (Shop::new().await, Shop::new().await);
     let tenant = Tenant::new(one.fixture.name()).unwrap();

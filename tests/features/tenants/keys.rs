@@ -16,7 +16,7 @@ macro_rules! fresh {
 }
 
 #[tokio::test]
-async fn p13_p14_two_tenants_get_different_keys_and_ids() {
+async fn p13_p14_two_tenants_get_different_idempotency_keys_and_event_ids_for_the_same_message() {
     let (_turn, bank) = (TURN.lock().await, Bank::default());
     let mut derived = BTreeSet::new();
     for (Shop { pool, fixture: _kept }, _) in [Shop::named().await, Shop::named().await] {
@@ -30,7 +30,7 @@ async fn p13_p14_two_tenants_get_different_keys_and_ids() {
 }
 
 #[tokio::test]
-async fn p13_a_tenants_effect_keys_are_the_same_through_every_kind_of_source() {
+async fn p13_a_tenants_idempotency_keys_do_not_depend_on_how_the_connection_is_passed() {
     let (_turn, bank) = (TURN.lock().await, Bank::default());
     let (shop, tenant) = Shop::named().await;
     let (pool, unnamed, received) = (&shop.pool, &shop.fixture.pool(1).await, Received::new("{}"));
@@ -55,7 +55,7 @@ async fn p13_a_tenants_effect_keys_are_the_same_through_every_kind_of_source() {
 }
 
 #[tokio::test]
-async fn p14_a_tenants_event_ids_are_the_same_through_every_kind_of_source() {
+async fn p14_a_tenants_event_ids_do_not_depend_on_how_the_connection_is_passed() {
     let _turn = TURN.lock().await;
     let (shop, tenant) = Shop::named().await;
     let pool = &shop.pool;
@@ -92,7 +92,7 @@ async fn p14_a_tenants_event_ids_are_the_same_through_every_kind_of_source() {
 }
 
 #[tokio::test]
-async fn p13_a_call_that_is_under_way_keeps_its_key_when_the_tenant_changes() {
+async fn p13_an_unfinished_call_keeps_its_idempotency_key_when_the_tenant_changes() {
     let _turn = TURN.lock().await;
     let (shop, tenant) = Shop::named().await;
     let other = Tenant::new(format!("{tenant}-other")).unwrap();

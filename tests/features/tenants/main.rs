@@ -36,7 +36,7 @@ static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// One test, because a delivery without a tenant is remembered for good, and so has to come last.
 #[tokio::test]
-async fn doctor_reports_stores_that_lack_distinct_tenant_names() {
+async fn doctor_reports_databases_that_lack_distinct_tenant_names() {
     let _turn = TURN.lock().await;
     let walked = [
         Box::pin(postgres::check::before_any_delivery()).await,

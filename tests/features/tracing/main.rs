@@ -157,7 +157,7 @@ async fn retried(tx: &mut SqliteConnection, id: u32) -> anyhow::Result<()> {
 }
 
 #[tokio::test]
-async fn spans_record_the_outcomes_that_arguments_such_as_replay_add() {
+async fn a_span_records_the_outcomes_of_replayed_versioned_and_business_key_deliveries() {
     let (_fixture, pool, recorder, _guard) = set_up().await;
     for outcome in ["processed", "replayed", "replayed"] {
         let _ = replays(&pool, 1).await.unwrap();
@@ -194,7 +194,7 @@ async fn spans_record_the_outcomes_that_arguments_such_as_replay_add() {
 
 /// A batch has one span, which names its first message.
 #[tokio::test]
-async fn a_batch_has_one_span() {
+async fn a_batch_is_traced_as_one_span() {
     let (_fixture, pool, recorder, _guard) = set_up().await;
     for (ids, name, outcome) in [
         (vec![7, 8, 9], "7 and 2 more", "processed"),
@@ -210,7 +210,7 @@ async fn a_batch_has_one_span() {
 }
 
 #[tokio::test]
-async fn deliveries_without_the_attribute_have_one_span_too() {
+async fn deliveries_made_with_once_or_claim_are_traced_as_one_span() {
     let (_fixture, pool, recorder, _guard) = set_up().await;
     for outcome in ["processed", "duplicate"] {
         let once = idem::once(&pool, "billing", "once", async |_: &mut SqliteConnection| {

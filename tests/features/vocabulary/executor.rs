@@ -44,7 +44,7 @@ macro_rules! on_database {
             }
 
             #[tokio::test]
-            async fn p1_queries_on_a_tx_commit_and_roll_back_with_the_claim() {
+            async fn p1_queries_on_the_handlers_tx_commit_or_roll_back_together_with_the_claim() {
                 let fixture = Fixture::<Db>::new().await;
                 let pool = fixture.pool(2).await;
                 idem::migrate(&pool).await.unwrap();

@@ -106,7 +106,7 @@ async fn p2_a_handler_keyed_by_message_id_skips_a_duplicate() {
 }
 
 #[tokio::test]
-async fn p17_a_handler_that_stops_destructuring_its_extractors_repeats_no_message() {
+async fn p17_changing_how_a_handler_destructures_its_extractors_does_not_change_its_keys() {
     #[idempotent(key = "(id, payment.id)", consumer = "moved")]
     async fn before(
         tx: &mut Tx<'_, Postgres>,
@@ -131,7 +131,7 @@ async fn p17_a_handler_that_stops_destructuring_its_extractors_repeats_no_messag
 }
 
 #[tokio::test]
-async fn a_message_id_is_text_in_a_query_and_in_json() {
+async fn a_message_id_binds_to_a_query_and_serializes_to_json_as_text() {
     #[idempotent(key = "id", consumer = "texts")]
     async fn store(tx: &mut Tx<Postgres>, id: MessageId) -> anyhow::Result<()> {
         assert_eq!(id, "m-1");
@@ -173,7 +173,7 @@ async fn a_key_can_read_a_payload_field_through_axums_json_and_idems_json() {
 }
 
 #[tokio::test]
-async fn a_batch_takes_axums_json_and_a_part_of_the_state() {
+async fn a_batch_handler_accepts_axums_json_and_state_extractors() {
     #[idempotent(each = "(id, _) in payments", key = "id", consumer = "batches")]
     async fn book(
         tx: &mut Tx<Postgres>,
@@ -215,7 +215,7 @@ async fn an_optional_payload_that_is_empty_or_wrong_becomes_a_dead_letter() {
 }
 
 #[tokio::test]
-async fn a_service_serves_an_endpoint_with_the_same_extractors_on_a_socket_address() {
+async fn an_http_endpoint_can_use_the_same_extractors_as_message_handlers() {
     async fn quote(State(fee): State<Fee>, Json(payment): Json<Payment>) -> String {
         format!("net {}", payment.amount - fee.0)
     }

@@ -58,8 +58,9 @@ fn unsafe_changes() -> Vec<(Sketch, Sketch, &'static str)> {
     ]
 }
 
+/// An accepted change can be rolled back.
 #[tokio::test]
-async fn p21_each_unsafe_change_is_refused_until_it_is_accepted_and_can_then_be_rolled_back() {
+async fn p21_each_unsafe_change_to_a_handler_is_refused_until_it_is_accepted() {
     let store = Store::new().await;
     for (old, new, reason) in unsafe_changes() {
         store.begin_with(std::slice::from_ref(&old)).await;
@@ -101,8 +102,9 @@ async fn p21_each_harmless_change_starts_without_warnings_and_can_be_rolled_back
     }
 }
 
+/// That also applies to a rollback.
 #[tokio::test]
-async fn p21_any_change_starts_without_claims_but_its_rollback_is_refused_once_claims_exist() {
+async fn p21_changing_a_key_is_allowed_only_while_no_message_has_been_processed() {
     let store = Store::new().await;
     let [old, new] = [book(), book().with("key", "Json.id")].map(|book| service(&[book]));
     store.start(&old).await;
@@ -112,7 +114,7 @@ async fn p21_any_change_starts_without_claims_but_its_rollback_is_refused_once_c
 }
 
 #[tokio::test]
-async fn p21_a_dead_letter_or_an_effect_without_a_ledger_is_enough_to_refuse_a_change() {
+async fn p21_changing_a_key_is_refused_if_a_dead_letter_or_unfinished_call_may_exist() {
     let store = Store::new().await;
     let changed = service(&[book().with("key", "Json.id")]);
     store.start(&service(&[book().effect_without_ledger("charge")])).await;
@@ -127,7 +129,7 @@ async fn p21_a_dead_letter_or_an_effect_without_a_ledger_is_enough_to_refuse_a_c
 }
 
 #[tokio::test]
-async fn p21_an_acceptance_fits_an_environment_that_skipped_a_version_and_no_later_change() {
+async fn p21_accepting_a_change_covers_any_earlier_version_but_no_later_change() {
     let store = Store::new().await;
     let version = |key| service(&[book().with("key", key)]);
     store.begin_with(&[book().with("key", "Json.b")]).await;
@@ -145,7 +147,7 @@ async fn p21_an_acceptance_fits_an_environment_that_skipped_a_version_and_no_lat
 }
 
 #[tokio::test]
-async fn p21_functions_that_share_a_consumer_are_compared_by_the_types_that_they_get() {
+async fn p21_handlers_sharing_a_consumer_are_matched_across_deploys_by_message_type() {
     let store = Store::new().await;
     let function = |name, key, types| book().named(name).with("key", key).on(types);
     let both = [function("one", "Json.a", "paid"), function("two", "Json.b", "sent")];
@@ -176,7 +178,7 @@ async fn p21_a_program_without_routes_may_rename_a_function_but_not_change_its_k
 }
 
 #[tokio::test]
-async fn p21_naming_a_tenant_is_refused_only_for_an_effect_without_a_ledger() {
+async fn p21_adding_a_tenant_name_is_refused_only_if_an_external_call_uses_no_ledger() {
     let store = Store::new().await;
     for (book, starts) in [
         (book().effect("charge", "STRIPE"), true),
@@ -189,8 +191,9 @@ async fn p21_naming_a_tenant_is_refused_only_for_an_effect_without_a_ledger() {
     }
 }
 
+/// It makes no difference that the old version was the last to start.
 #[tokio::test]
-async fn p21_once_a_switch_has_passed_the_old_id_is_refused_even_if_it_has_restarted_last() {
+async fn p21_the_old_message_id_source_is_refused_once_the_switch_id_time_has_passed() {
     let store = Store::new().await;
     let old = service(&[book().envelope()]);
     store.begin_with(&[book().switch(4_000_000_000)]).await;
@@ -204,7 +207,7 @@ async fn p21_once_a_switch_has_passed_the_old_id_is_refused_even_if_it_has_resta
 }
 
 #[tokio::test]
-async fn p21_moving_a_handler_to_a_consumer_with_another_id_is_refused() {
+async fn p21_moving_a_handler_to_a_consumer_with_another_message_id_source_is_refused() {
     let store = Store::new().await;
     let audit = || handler("audit").on("sent");
     store.begin_with(&[book(), audit()]).await;
@@ -214,7 +217,7 @@ async fn p21_moving_a_handler_to_a_consumer_with_another_id_is_refused() {
 }
 
 #[tokio::test]
-async fn p21_two_roles_with_different_keys_for_one_consumer_restart_without_warnings() {
+async fn p21_two_processes_with_different_keys_for_one_consumer_restart_without_warnings() {
     let store = Store::new().await;
     let other = || book().named("other").with("key", "Json.id").from("events");
     let roles = [service(&[book(), other().on("")]), service(&[book().on(""), other()])];
@@ -225,7 +228,7 @@ async fn p21_two_roles_with_different_keys_for_one_consumer_restart_without_warn
 }
 
 #[tokio::test]
-async fn p21_a_renamed_tenant_is_compared_with_the_old_one() {
+async fn p21_renaming_a_tenant_is_refused_if_an_external_call_uses_no_ledger() {
     let store = Store::new().await;
     let for_tenant = |tenant: &str| {
         let mut program = service(&[book().effect_without_ledger("charge")]);

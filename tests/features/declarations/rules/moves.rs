@@ -18,8 +18,9 @@ fn mail() -> Sketch {
     handler("mail")
 }
 
+/// An accepted change can be rolled back.
 #[tokio::test]
-async fn p21_moving_work_between_handlers_is_refused_until_accepted_and_can_then_be_rolled_back() {
+async fn p21_moving_work_between_handlers_is_refused_until_the_change_is_accepted() {
     let store = Store::new().await;
     let charging = |sketch: Sketch| sketch.effect("charge", "STRIPE").with("body", "charges");
     for (old, new, reason) in [
@@ -75,7 +76,7 @@ async fn p21_moving_work_between_handlers_is_refused_until_accepted_and_can_then
 }
 
 #[tokio::test]
-async fn p21_adding_and_removing_handlers_in_deploys_of_their_own_is_not_refused() {
+async fn p21_adding_and_removing_handlers_in_separate_deploys_is_allowed() {
     let store = Store::new().await;
     store.begin_with(&[book()]).await;
     assert_eq!(
@@ -95,7 +96,7 @@ async fn p21_adding_and_removing_handlers_in_deploys_of_their_own_is_not_refused
 }
 
 #[tokio::test]
-async fn p21_a_new_handler_is_refused_in_place_of_one_removed_in_an_earlier_deploy() {
+async fn p21_a_new_handler_is_refused_if_it_replaces_a_handler_removed_in_an_earlier_deploy() {
     let store = Store::new().await;
     store.begin_with(&[book(), mail()]).await;
     store.start(&service(&[book()])).await;
@@ -103,7 +104,7 @@ async fn p21_a_new_handler_is_refused_in_place_of_one_removed_in_an_earlier_depl
 }
 
 #[tokio::test]
-async fn p21_a_removed_handler_may_come_back_as_it_was_but_not_edited_in_place_of_another() {
+async fn p21_a_removed_handler_may_replace_its_successor_only_if_its_code_is_unchanged() {
     let store = Store::new().await;
     store.begin_with(&[book(), mail()]).await;
     store.start(&service(&[mail()])).await;
@@ -112,7 +113,7 @@ async fn p21_a_removed_handler_may_come_back_as_it_was_but_not_edited_in_place_o
 }
 
 #[tokio::test]
-async fn p21_after_a_canary_has_died_the_running_replicas_decide_what_is_a_split() {
+async fn p21_a_handler_split_is_detected_against_running_replicas_rather_than_a_stopped_canary() {
     let store = Store::new().await;
     store.begin_with(&[book()]).await;
     let _old = store.run(&service(&[book()])).await;
@@ -123,7 +124,7 @@ async fn p21_after_a_canary_has_died_the_running_replicas_decide_what_is_a_split
 }
 
 #[tokio::test]
-async fn p21_a_handler_routed_by_another_role_of_the_binary_does_not_count_as_removed() {
+async fn p21_a_handler_run_by_another_process_of_the_same_binary_does_not_count_as_removed() {
     let store = Store::new().await;
     for queue in ["orders", "mails"] {
         let roles = |book: Sketch| {
@@ -145,7 +146,7 @@ async fn p21_a_handler_routed_by_another_role_of_the_binary_does_not_count_as_re
 }
 
 #[tokio::test]
-async fn p21_a_split_into_a_new_role_is_refused_whichever_role_starts_first() {
+async fn p21_splitting_a_handler_across_two_processes_is_refused_whichever_starts_first() {
     let store = Store::new().await;
     store.begin_with(&[book()]).await;
     let mailing = service(&[edited_book().on(""), mail().from("mails")]);
@@ -155,7 +156,7 @@ async fn p21_a_split_into_a_new_role_is_refused_whichever_role_starts_first() {
 }
 
 #[tokio::test]
-async fn p21_a_program_without_routes_is_compared_by_its_functions_and_their_messages() {
+async fn p21_renaming_or_splitting_a_handler_is_also_refused_in_a_program_without_routes() {
     let store = Store::new().await;
     let on_orders = |sketch: Sketch| sketch.with("message_type", "Order");
     for (new, starts) in [
@@ -177,7 +178,7 @@ async fn p21_a_program_without_routes_is_compared_by_its_functions_and_their_mes
 }
 
 #[tokio::test]
-async fn p21_a_canary_that_has_added_a_handler_and_died_does_not_hide_the_split() {
+async fn p21_a_handler_split_is_refused_even_if_a_stopped_canary_already_added_the_new_handler() {
     let store = Store::new().await;
     store.begin_with(&[book()]).await;
     let _old = store.run(&service(&[book()])).await;
@@ -187,7 +188,7 @@ async fn p21_a_canary_that_has_added_a_handler_and_died_does_not_hide_the_split(
 }
 
 #[tokio::test]
-async fn p21_a_rollback_may_bring_back_a_handler_beside_the_body_that_it_has_run_with() {
+async fn p21_rolling_back_to_a_version_that_had_a_since_removed_handler_is_allowed() {
     let store = Store::new().await;
     store.begin_with(&[book(), mail()]).await;
     store.start(&service(&[book()])).await;
@@ -199,15 +200,16 @@ async fn p21_a_rollback_may_bring_back_a_handler_beside_the_body_that_it_has_run
 }
 
 #[tokio::test]
-async fn p21_merging_the_handler_of_another_role_is_refused() {
+async fn p21_merging_in_a_handler_that_another_process_runs_is_refused() {
     let store = Store::new().await;
     store.begin_with(&[book(), mail().on("")]).await;
     store.start(&service(&[book().on(""), mail().from("mails")])).await;
     store.refusal(&service(&[edited_book()])).await;
 }
 
+/// The old name is refused from then on.
 #[tokio::test]
-async fn p21_after_claims_were_moved_to_a_new_name_it_starts_and_the_old_name_is_refused() {
+async fn p21_a_consumer_can_be_renamed_after_its_claims_are_moved_to_the_new_name() {
     let store = Store::new().await;
     store.begin_with(&[book()]).await;
     store.execute("UPDATE processed_messages SET consumer = 'mail'").await;

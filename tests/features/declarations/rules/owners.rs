@@ -14,8 +14,9 @@ fn relay(namespace: &str) -> Program {
     program
 }
 
+/// A program that only links the handler, and gives it no route, may start.
 #[tokio::test]
-async fn p21_another_namespace_is_refused_for_an_owned_handler_or_outbox_unless_it_only_links_the_handler() {
+async fn p21_startup_is_refused_if_another_namespace_owns_the_handler_or_the_outbox() {
     let store = Store::new().await;
     store.start(&service(&[handler("mail")])).await;
     store.start(&relay("production")).await;
@@ -33,7 +34,7 @@ async fn p21_another_namespace_is_refused_for_an_owned_handler_or_outbox_unless_
 }
 
 #[tokio::test]
-async fn p17_where_claims_predate_the_record_a_second_namespace_is_warned_until_the_owner_is_named() {
+async fn p17_two_namespaces_on_an_upgraded_database_get_warnings_until_an_owner_is_chosen() {
     let store = Store::new().await;
     store.claim("mail", "1").await;
     let [production, crm] = ["production", "crm"].map(|namespace| {
@@ -58,7 +59,7 @@ async fn p17_where_claims_predate_the_record_a_second_namespace_is_warned_until_
 }
 
 #[tokio::test]
-async fn p17_a_program_that_an_earlier_release_has_run_starts_beside_one_that_was_recorded_first() {
+async fn p17_handlers_that_already_ran_under_an_earlier_release_are_not_refused_as_new() {
     let store = Store::new().await;
     let mut consumer = Consumer::default();
     consumer.name = "orders".to_owned();
@@ -77,7 +78,7 @@ async fn p17_a_program_that_an_earlier_release_has_run_starts_beside_one_that_wa
 }
 
 #[tokio::test]
-async fn p21_adopting_a_copy_pauses_its_consumers_and_stops_its_events() {
+async fn p21_adopting_a_cloned_database_pauses_its_consumers_and_holds_back_its_events() {
     let store = Store::new().await;
     let outbox = Outbox::new(&store.pool);
     outbox.migrate().await.unwrap();

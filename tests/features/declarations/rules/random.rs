@@ -191,7 +191,7 @@ impl Run<'_> {
 }
 
 #[tokio::test]
-async fn p21_random_deploys_that_nobody_accepts_end_in_a_refusal_or_in_exactly_once() {
+async fn p21_random_deploys_are_either_refused_or_process_each_message_exactly_once() {
     let store = Store::new().await;
     let first_seed = setting("IDEM_SEED", 1);
     let mut refusals = 0;

@@ -9,7 +9,7 @@ use crate::assert_has;
 use crate::sketch::{handler, service};
 
 #[tokio::test]
-async fn p21_replicas_of_one_version_all_start_at_once() {
+async fn p21_replicas_of_the_same_version_can_start_concurrently() {
     let store = Store::new().await;
     let program = service(&[handler("book"), handler("mail")]);
     let findings = join_all((0..8).map(|_| store.start(&program))).await;
@@ -32,7 +32,7 @@ async fn p21_only_one_of_two_conflicting_versions_that_start_at_once_is_admitted
 }
 
 #[tokio::test]
-async fn p21_a_running_process_without_claims_blocks_a_change_until_it_falls_silent() {
+async fn p21_changing_a_key_is_refused_while_a_process_of_the_old_version_is_running() {
     let store = Store::new().await;
     let changed = service(&[handler("book").with("key", "Json.id")]);
     let canary = store.run(&service(&[handler("book")])).await;
@@ -47,7 +47,7 @@ async fn p21_a_running_process_without_claims_blocks_a_change_until_it_falls_sil
 }
 
 #[tokio::test]
-async fn p21_a_process_that_has_recorded_its_start_counts_as_running_before_its_first_report() {
+async fn p21_a_process_that_just_started_counts_as_running_before_its_first_heartbeat() {
     let store = Store::new().await;
     let mut first = service(&[handler("book")]);
     first.process = Some(7);
@@ -64,7 +64,7 @@ async fn p21_a_process_that_has_recorded_its_start_counts_as_running_before_its_
 }
 
 #[tokio::test]
-async fn p17_without_the_tables_every_change_starts_with_a_warning() {
+async fn p17_an_unsafe_change_only_warns_if_the_declarations_table_is_missing() {
     let store = Store::new().await;
     store.begin_with(&[handler("book")]).await;
     store.execute("DROP TABLE idem_declarations").await;
@@ -74,7 +74,7 @@ async fn p17_without_the_tables_every_change_starts_with_a_warning() {
 }
 
 #[tokio::test]
-async fn p17_a_record_of_a_newer_release_is_left_as_it_is() {
+async fn p17_a_declaration_stored_by_a_newer_release_is_not_overwritten() {
     let store = Store::new().await;
     store.begin_with(&[handler("book")]).await;
     store
@@ -87,7 +87,7 @@ async fn p17_a_record_of_a_newer_release_is_left_as_it_is() {
 }
 
 #[tokio::test]
-async fn p21_a_record_stays_small_through_many_deploys() {
+async fn p21_a_consumers_stored_declarations_stay_small_after_many_deploys() {
     let store = Store::new().await;
     store.begin_with(&[handler("book")]).await;
     for edit in 0..50 {
@@ -100,7 +100,7 @@ async fn p21_a_record_stays_small_through_many_deploys() {
 }
 
 #[tokio::test]
-async fn p21_a_canary_that_has_renamed_a_consumer_and_died_does_not_hide_a_later_pause() {
+async fn p21_renaming_a_paused_consumer_is_refused_even_if_a_canary_used_the_new_name_earlier() {
     let store = Store::new().await;
     store.begin_with(&[handler("book")]).await;
     let mut renamed = service(&[handler("book")]);

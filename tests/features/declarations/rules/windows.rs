@@ -33,7 +33,7 @@ impl Store {
 }
 
 #[tokio::test]
-async fn p21_a_longer_window_takes_effect_at_once_and_a_shorter_one_when_it_is_accepted() {
+async fn p21_shortening_a_retention_window_needs_acceptance_but_lengthening_it_does_not() {
     let store = Store::new().await;
     store.begin_with(&[book(days(90))]).await;
     assert_eq!(store.start(&service(&[book(Retain::Forever)])).await, "");
@@ -56,7 +56,7 @@ async fn p21_a_longer_window_takes_effect_at_once_and_a_shorter_one_when_it_is_a
 }
 
 #[tokio::test]
-async fn p21_each_kind_of_window_needs_acceptance_to_shrink_or_to_appear() {
+async fn p21_adding_or_shortening_any_kind_of_retention_window_needs_acceptance() {
     let store = Store::new().await;
     let plain = || handler("book").with("business_key", "Json.order");
     for argument in ["retain", "business_retain", "letter_retain"] {
@@ -69,7 +69,7 @@ async fn p21_each_kind_of_window_needs_acceptance_to_shrink_or_to_appear() {
 }
 
 #[tokio::test]
-async fn p21_a_shorter_window_needs_no_acceptance_without_claims() {
+async fn p21_shortening_a_retention_window_needs_no_acceptance_while_there_are_no_claims() {
     let store = Store::new().await;
     store.start(&service(&[book(days(90))])).await;
     assert_eq!(store.start(&service(&[book(days(9))])).await, "");
@@ -77,7 +77,7 @@ async fn p21_a_shorter_window_needs_no_acceptance_without_claims() {
 }
 
 #[tokio::test]
-async fn p21_a_window_set_by_consumer_name_overrides_the_recorded_one_with_a_warning() {
+async fn p21_a_pruners_per_consumer_retention_window_overrides_the_stored_window_with_a_warning() {
     let store = Store::new().await;
     store.begin_with(&[book(Retain::Forever)]).await;
     store.age_claims().await;
@@ -86,8 +86,9 @@ async fn p21_a_window_set_by_consumer_name_overrides_the_recorded_one_with_a_war
     assert_eq!((report.claims, report.below_record), (1, vec!["book".to_owned()]));
 }
 
+/// A longer window that has never been declared before does take effect.
 #[tokio::test]
-async fn p21_an_accepted_window_survives_an_old_replicas_restart_but_not_a_new_and_longer_one() {
+async fn p21_restarting_an_old_replica_does_not_undo_an_accepted_shorter_retention_window() {
     let store = Store::new().await;
     store.begin_with(&[book(days(90))]).await;
     let short = service(&[book(days(9))]);
