@@ -51,7 +51,7 @@ async fn visit(address: SocketAddr, state: &str) -> Promises {
 }
 
 #[tokio::test]
-async fn p17_the_admin_port_has_every_released_route_and_field() {
+async fn p17_the_admin_port_still_serves_every_route_and_field_of_earlier_releases() {
     let store = Fixture::<Sqlite>::new().await;
     let healthy = service(&store, &store.pool(3).await);
     let monitor = healthy.monitor();

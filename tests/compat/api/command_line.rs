@@ -75,7 +75,7 @@ async fn execute(pool: &SqlitePool, sql: &'static str) {
 }
 
 #[tokio::test]
-async fn p17_claims_have_every_released_field_and_exit_code() {
+async fn p17_claim_commands_keep_the_json_fields_and_exit_codes_of_earlier_releases() {
     let database = Fixture::<Sqlite>::new().await;
     let (pool, mut script) = (database.pool(1).await, Script::new(&database.url));
     for name in ["postgres", "postgresql", "mysql", "mariadb", "sqlite"] {
@@ -117,7 +117,7 @@ async fn p17_claims_have_every_released_field_and_exit_code() {
 }
 
 #[tokio::test]
-async fn p17_days_have_every_released_field() {
+async fn p17_partition_commands_keep_the_json_fields_of_earlier_releases() {
     let database = Fixture::<Postgres>::new().await;
     let mut script = Script::new(&database.url);
     let migrated = script.run(0, "migrate --by-day");
@@ -138,7 +138,7 @@ async fn p17_days_have_every_released_field() {
 }
 
 #[tokio::test]
-async fn p17_letters_and_effects_have_every_released_field() {
+async fn p17_dead_letter_and_effect_commands_keep_the_json_fields_of_earlier_releases() {
     let database = Fixture::<Sqlite>::new().await;
     let (pool, mut script) = (database.pool(2).await, Script::new(&database.url));
     script.run(0, "migrate --letters");
@@ -182,7 +182,7 @@ async fn p17_letters_and_effects_have_every_released_field() {
 }
 
 #[tokio::test]
-async fn p17_the_outbox_has_every_released_field() {
+async fn p17_outbox_commands_keep_the_json_fields_of_earlier_releases() {
     let database = Fixture::<Sqlite>::new().await;
     let (pool, mut script) = (database.pool(2).await, Script::new(&database.url));
     script.run(0, "migrate --outbox");
@@ -214,7 +214,7 @@ async fn p17_the_outbox_has_every_released_field() {
 }
 
 #[tokio::test]
-async fn p17_replicas_pauses_and_jobs_have_every_released_field() {
+async fn p17_replica_pause_and_job_commands_keep_the_json_fields_of_earlier_releases() {
     const STORE: &str = "tests/compat/service/data/763310c/sqlite.sql";
     // What these commands print must not depend on how long ago the store was recorded.
     const TIMES: &str = "UPDATE idem_processes SET state = 'running', seen_at = 1000 * unixepoch('now', '+1 day'); \

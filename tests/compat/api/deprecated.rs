@@ -20,7 +20,7 @@ fn has_no_lease<DB: idem::Backend + idem::testing::Harms>(lease: Option<&idem::L
 }
 
 #[tokio::test]
-async fn p17_the_old_paths_name_todays_items() {
+async fn p17_deprecated_import_paths_still_compile_and_work() {
     let (_database, pool) = database().await;
     let mut batch = Deliveries::of("paths");
     let _: Pushed<'_, '_> = batch.push("a");
@@ -65,7 +65,7 @@ async fn of_batch(tx: &mut Tx<'_, Sqlite>, ids: Vec<&'static str>) -> sqlx::Resu
 /// Providers remember these keys, so any other would charge a message that is under way twice. The expected keys are
 /// those that 5681659 gives to the same handlers.
 #[tokio::test]
-async fn p17_idempotency_keys_are_those_of_the_first_release() {
+async fn p17_idempotency_keys_for_external_calls_are_unchanged_since_the_first_release() {
     let (_database, pool) = database().await;
     let keys = |outcome: sqlx::Result<Outcome<Vec<String>>>| outcome.unwrap().value().unwrap();
     assert_eq!(keys(plain(&pool, "evt-1").await), ["billing:evt-1"]);
@@ -79,8 +79,9 @@ async fn p17_idempotency_keys_are_those_of_the_first_release() {
     assert_eq!(batch(vec!["a", "c"]).await, ["mail:c"]);
 }
 
+/// A missing partition is still a transient error.
 #[tokio::test]
-async fn p17_a_match_on_no_partition_compiles_and_the_error_stays_transient() {
+async fn p17_code_that_matches_the_deprecated_no_partition_error_still_compiles() {
     let database = Fixture::<Postgres>::new().await;
     let pool = database.pool(1).await;
     idem::migrate(&pool).await.unwrap();

@@ -4,7 +4,7 @@ use crate::command_line::idem;
 use crate::releases::{Promises, assert_kept};
 
 #[test]
-fn p17_the_help_has_every_released_word() {
+fn p17_the_cli_help_still_lists_every_command_and_option_of_earlier_releases() {
     let mut today = Promises::new();
     walk(&[], &mut today);
     // The help does not list this older name of `days`.

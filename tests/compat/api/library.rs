@@ -19,7 +19,7 @@ fn check(arguments: &[&str]) -> String {
 }
 
 #[test]
-fn p17_the_libraries_have_every_released_item() {
+fn p17_the_crates_still_export_every_public_item_of_earlier_releases() {
     record("library.txt", || LISTING.lines().map(str::to_owned).collect());
     let compared = check(&["compare"]);
     for release in releases() {
@@ -29,7 +29,7 @@ fn p17_the_libraries_have_every_released_item() {
 
 /// `src/lib.rs` names the runtime's items one by one. An item that it lacks would be hidden in the documentation.
 #[test]
-fn the_documentation_has_every_item_of_the_runtime() {
+fn the_facade_crate_documents_every_public_item_of_the_runtime_crate() {
     let is_reference = |line: &&str| line.starts_with("use ") || line.starts_with("mod ");
     let items = LISTING.lines().filter(|line| !is_reference(line));
     let lacking: Vec<&str> = items.filter(|line| line.contains("idem_runtime::")).collect();
@@ -60,7 +60,7 @@ fn the_broker_crates_re_export_the_clients_whose_types_they_expose() {
 }
 
 #[test]
-fn p17_the_released_examples_compile() {
+fn p17_the_examples_of_earlier_releases_still_compile() {
     for release in releases() {
         let compiled = check(&["examples", &release]);
         assert!(compiled.lines().any(|name| name == "quickstart"), "{compiled}");

@@ -9,7 +9,7 @@ fn promises<'l>(name: &str, instrument: &str, unit: &str, labels: impl Iterator<
 }
 
 #[test]
-fn p17_every_released_metric_is_there() {
+fn p17_every_metric_of_earlier_releases_is_still_exported() {
     let mut today = Promises::new();
     for metric in idem::observe::METRICS {
         let (instrument, labels) = (format!("{:?}", metric.instrument), metric.labels.iter().copied());

@@ -89,7 +89,7 @@ async fn exhausts_another_pool(tx: &mut SqliteConnection, id: &str) -> sqlx::Res
 
 /// Under `attempts` the library knows which errors are the body's, so the policy's rules still decide about those.
 #[tokio::test]
-async fn p17_a_policy_rule_applies_to_errors_of_a_pool_that_the_body_uses() {
+async fn p17_a_retry_policy_rule_applies_to_errors_from_a_pool_used_inside_the_handler() {
     let database = Fixture::<Sqlite>::new().await;
     let pool = database.pool(2).await;
     idem::migrate(&pool).await.unwrap();

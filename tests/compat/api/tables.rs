@@ -4,7 +4,7 @@ use crate::command_line::idem;
 use crate::releases::{Promises, assert_kept};
 
 #[test]
-fn p17_the_tables_have_every_released_column_and_index() {
+fn p17_the_tables_still_have_every_column_and_index_of_earlier_releases() {
     let mut today = Promises::new();
     for database in ["postgres", "mysql", "sqlite"] {
         for part in ["--service", "--inbox"] {

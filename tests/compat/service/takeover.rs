@@ -21,7 +21,7 @@ fn compat() -> PathBuf {
 }
 
 #[tokio::test]
-async fn p17_a_service_takes_over_the_store_of_each_release() {
+async fn p17_a_service_finishes_the_pending_work_in_a_database_from_each_earlier_release() {
     if let Some(release) = release::to_record() {
         Box::pin(record(&release)).await;
     }

@@ -9,7 +9,7 @@ use crate::inspect::Inspect;
 use crate::program::archives;
 
 on_each_database! {
-    p17_the_archive_of_every_release_can_be_appended_to
+    p17_the_pruner_can_append_to_an_archive_written_by_any_earlier_release
 }
 
 /// A pruner would create each day since the data was written, which takes longer every year.
@@ -17,7 +17,7 @@ async fn drop_days<DB: Inspect>(pool: &Pool<DB>) {
     DB::execute(pool, "DROP TABLE IF EXISTS processed_messages_by_day").await;
 }
 
-async fn p17_the_archive_of_every_release_can_be_appended_to<DB: Inspect>() {
+async fn p17_the_pruner_can_append_to_an_archive_written_by_any_earlier_release<DB: Inspect>() {
     before_and_after_migrate::<DB>(1, async |pool, format| {
         drop_days(pool).await;
         let folder = tempfile::tempdir().unwrap();
@@ -51,7 +51,7 @@ fn keys_in(lines: &str) -> Vec<String> {
 
 /// The rows of the last chunk are still in their table then, so only that chunk may be missing afterwards.
 #[tokio::test]
-async fn p17_an_archive_whose_end_is_torn_is_continued() {
+async fn p17_the_pruner_can_append_to_an_archive_file_with_a_truncated_end() {
     let database = Database::<Sqlite>::of(NEWEST).await;
     let folder = tempfile::tempdir().unwrap();
     let [_, plain, gzip] = archives::all::<Sqlite>(folder.path());

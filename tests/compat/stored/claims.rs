@@ -13,8 +13,8 @@ use crate::program::fingerprints::{self, CENTS};
 use crate::program::{claims, days, deliver};
 
 on_each_database! {
-    p17_every_stored_claim_is_recognised
-    p17_other_content_under_a_stored_fingerprint_is_a_mismatch
+    p17_a_message_processed_by_an_earlier_release_is_still_a_duplicate
+    p17_changed_content_is_a_mismatch_against_a_fingerprint_stored_by_an_earlier_release
 }
 
 #[track_caller]
@@ -29,7 +29,7 @@ fn assert_duplicates_and_a_replay(mut seen: Vec<Seen>) {
     assert_all(&seen, &Duplicate);
 }
 
-async fn p17_every_stored_claim_is_recognised<DB: Inspect>() {
+async fn p17_a_message_processed_by_an_earlier_release_is_still_a_duplicate<DB: Inspect>() {
     before_and_after_migrate::<DB>(1, async |pool, _| {
         assert_all(&claims::keys(pool).await, &Duplicate);
         assert_all(&claims::business_keys(pool).await, &Duplicate);
@@ -59,7 +59,7 @@ async fn p17_every_stored_claim_is_recognised<DB: Inspect>() {
     .await;
 }
 
-async fn p17_other_content_under_a_stored_fingerprint_is_a_mismatch<DB: Inspect>() {
+async fn p17_changed_content_is_a_mismatch_against_a_fingerprint_stored_by_an_earlier_release<DB: Inspect>() {
     before_and_after_migrate::<DB>(1, async |pool, _| {
         assert_all(&fingerprints::deliver_all(pool, CENTS + 1).await, &Mismatch);
         let same_action = |cents| Delivery::with_business_key("charges", "evt-2", "order-1").fingerprint(cents);
@@ -79,7 +79,7 @@ pub(crate) async fn day_of_writing(pool: &PgPool) -> u64 {
 }
 
 #[tokio::test]
-async fn p17_stored_days_are_recognised_and_dropped_in_time() {
+async fn p17_daily_partitions_from_an_earlier_release_deduplicate_until_they_expire() {
     before_and_after_migrate::<Postgres>(1, async |pool, _| {
         let today = day_of_writing(pool).await;
         assert_duplicates_and_a_replay(days::deliver_all(pool, today, CENTS).await);

@@ -14,10 +14,10 @@ use crate::program::{Db, Seen};
 use crate::side_program::effects::{self, Bank, Script};
 
 on_each_database! {
-    p17_every_way_compares_a_fingerprint_of_format_1
-    p17_a_fingerprint_of_an_unknown_form_is_transient
-    p17_a_fingerprint_of_an_unknown_form_makes_no_dead_letter
-    p17_an_effect_with_a_fingerprint_of_an_unknown_form_waits
+    p17_every_delivery_api_can_compare_a_fingerprint_stored_in_format_1
+    p17_a_stored_fingerprint_in_an_unknown_format_causes_a_transient_error
+    p17_a_stored_fingerprint_in_an_unknown_format_does_not_dead_letter_the_message
+    p17_an_external_call_is_not_made_if_its_stored_fingerprint_has_an_unknown_format
 }
 
 #[idempotent(key = "id", consumer = "payments", fingerprint = "(cents, \"EUR\")", attempts = 1)]
@@ -69,7 +69,7 @@ async fn every_way<DB: Db>(pool: &Pool<DB>, cents: i64) -> Vec<Result<bool, Erro
     results
 }
 
-async fn p17_every_way_compares_a_fingerprint_of_format_1<DB: Inspect>() {
+async fn p17_every_delivery_api_can_compare_a_fingerprint_stored_in_format_1<DB: Inspect>() {
     let database = Database::<DB>::of(1).await;
     idem::migrate(&database.pool).await.unwrap();
     let same = every_way(&database.pool, CENTS).await;
@@ -92,7 +92,7 @@ fn is_unknown(error: &Error) -> bool {
     error.is_transient() && error.to_string().contains("newer release")
 }
 
-async fn p17_a_fingerprint_of_an_unknown_form_is_transient<DB: Inspect>() {
+async fn p17_a_stored_fingerprint_in_an_unknown_format_causes_a_transient_error<DB: Inspect>() {
     let database = Database::<DB>::of(NEWEST).await;
     for unknown in ["02".repeat(31), "01".repeat(30), String::new()] {
         store(&database.pool, &unknown).await;
@@ -104,7 +104,7 @@ async fn p17_a_fingerprint_of_an_unknown_form_is_transient<DB: Inspect>() {
     assert_eq!(without.await, Seen::Duplicate, "this one compares nothing");
 }
 
-async fn p17_a_fingerprint_of_an_unknown_form_makes_no_dead_letter<DB: Inspect>() {
+async fn p17_a_stored_fingerprint_in_an_unknown_format_does_not_dead_letter_the_message<DB: Inspect>() {
     let database = Database::<DB>::of(NEWEST).await;
     let pool = &database.pool;
     store(pool, &"02".repeat(31)).await;
@@ -129,7 +129,7 @@ async fn p17_a_fingerprint_of_an_unknown_form_makes_no_dead_letter<DB: Inspect>(
     assert_eq!(DB::texts(pool, attempts).await, [""; 0]);
 }
 
-async fn p17_an_effect_with_a_fingerprint_of_an_unknown_form_waits<DB: Inspect>() {
+async fn p17_an_external_call_is_not_made_if_its_stored_fingerprint_has_an_unknown_format<DB: Inspect>() {
     let database = Database::<DB>::of(NEWEST).await;
     let update = format!("UPDATE idem_effects SET fingerprint = '{}'", "02".repeat(31));
     DB::execute(&database.pool, &update).await;

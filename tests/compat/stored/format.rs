@@ -15,10 +15,10 @@ use crate::program::{Db, Seen, deliver};
 use crate::side_program::letters::{self, Body};
 
 on_each_database! {
-    p17_migrate_records_the_format_in_many_processes_at_once
-    p17_a_newer_format_stops_all_that_deletes_or_rewrites
-    p17_migrate_leaves_the_callers_transaction_alone
-    p17_another_programs_table_of_that_name_is_no_record
+    p17_concurrent_migrations_all_succeed_and_record_the_format_version
+    p17_a_newer_format_version_blocks_every_operation_that_deletes_or_rewrites_data
+    p17_migrate_does_not_commit_the_callers_open_transaction
+    p17_an_unrelated_table_named_idem_format_is_ignored
 }
 
 async fn recorded<DB: Db>(pool: &Pool<DB>) -> Option<u32> {
@@ -48,7 +48,7 @@ async fn own_migration<DB: Inspect>() -> Database<DB> {
     database
 }
 
-async fn p17_migrate_records_the_format_in_many_processes_at_once<DB: Inspect>() {
+async fn p17_concurrent_migrations_all_succeed_and_record_the_format_version<DB: Inspect>() {
     for format in 1..=NEWEST {
         let database = Database::<DB>::of(format).await;
         let pool = &database.pool;
@@ -71,7 +71,7 @@ async fn p17_migrate_records_the_format_in_many_processes_at_once<DB: Inspect>()
     }
 }
 
-async fn p17_a_newer_format_stops_all_that_deletes_or_rewrites<DB: Inspect>() {
+async fn p17_a_newer_format_version_blocks_every_operation_that_deletes_or_rewrites_data<DB: Inspect>() {
     let database = Database::<DB>::of(NEWEST).await;
     let (pool, newer) = (&database.pool, NEWEST + 1);
     idem::migrate(pool).await.unwrap();
@@ -134,7 +134,7 @@ async fn p17_a_newer_format_stops_all_that_deletes_or_rewrites<DB: Inspect>() {
     assert_eq!(deliver(pool, Delivery::of("keys", "new")).await, Seen::Processed);
 }
 
-async fn p17_migrate_leaves_the_callers_transaction_alone<DB: Inspect>() {
+async fn p17_migrate_does_not_commit_the_callers_open_transaction<DB: Inspect>() {
     let database = own_migration::<DB>().await;
     let pool = &database.pool;
     let mut outer = pool.begin().await.unwrap();
@@ -151,7 +151,7 @@ async fn p17_migrate_leaves_the_callers_transaction_alone<DB: Inspect>() {
     assert_eq!(recorded(pool).await, None);
 }
 
-async fn p17_another_programs_table_of_that_name_is_no_record<DB: Inspect>() {
+async fn p17_an_unrelated_table_named_idem_format_is_ignored<DB: Inspect>() {
     let database = own_migration::<DB>().await;
     DB::execute(&database.pool, "CREATE TABLE idem_format (name text)").await;
     assert_works_without_a_record(&database.pool).await;
@@ -165,7 +165,7 @@ async fn pool_after<DB: Inspect>(database: &Database<DB>, statements: String) ->
 }
 
 #[tokio::test]
-async fn p17_a_role_without_rights_on_the_record_works_on_postgres() {
+async fn p17_a_postgres_role_needs_no_privileges_on_the_format_version_table() {
     let database = own_migration::<Postgres>().await;
     let (owner, name) = (&database.pool, database.fixture.name());
     let role = format!(
@@ -185,7 +185,7 @@ async fn p17_a_role_without_rights_on_the_record_works_on_postgres() {
 }
 
 #[tokio::test]
-async fn p17_a_user_without_rights_on_the_record_works_on_mysql() {
+async fn p17_a_mysql_user_needs_no_privileges_on_the_format_version_table() {
     let database = own_migration::<MySql>().await;
     // MySQL allows 32 characters.
     let (owner, name) = (&database.pool, &database.fixture.name()[..32]);
@@ -221,7 +221,7 @@ async fn p17_migrate_succeeds_in_a_read_only_session() {
 }
 
 #[tokio::test]
-async fn p17_the_record_is_committed_with_autocommit_off() {
+async fn p17_migrate_commits_the_format_version_even_with_autocommit_off() {
     let database = own_migration::<MySql>().await;
     let pool = pool_after(&database, "SET autocommit = 0".to_owned()).await;
     idem::migrate(&pool).await.unwrap();
@@ -231,7 +231,7 @@ async fn p17_the_record_is_committed_with_autocommit_off() {
 
 /// Recording takes no lock on the table of claims, so it does not wait for a delivery.
 #[tokio::test]
-async fn p17_the_format_is_recorded_beside_a_delivery_in_flight() {
+async fn p17_migrate_records_the_format_version_without_waiting_for_a_running_delivery() {
     async fn on<DB: Inspect>() {
         let database = own_migration::<DB>().await;
         let in_flight = idem::claim(&database.pool, "new", "evt-1").await.unwrap();
@@ -244,7 +244,7 @@ async fn p17_the_format_is_recorded_beside_a_delivery_in_flight() {
 }
 
 #[tokio::test]
-async fn p17_each_tenant_has_the_record_beside_its_claims() {
+async fn p17_migrate_records_the_format_version_in_the_schema_of_the_tenants_claims_table() {
     let (tenant, other) = (own_migration::<Postgres>().await, Database::<Postgres>::empty().await);
     let newer = "CREATE TABLE idem_format AS SELECT 99 AS version";
     Postgres::execute(&other.pool, newer).await;

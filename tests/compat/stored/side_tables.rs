@@ -13,16 +13,17 @@ use crate::side_program::events::{self, Broker};
 use crate::side_program::letters::{self, Body, GIVEN_UP, HEADERS};
 
 on_each_database! {
-    p17_stored_letters_stop_their_messages_and_are_replayed
-    p17_stored_effects_go_on_under_their_keys
-    p17_stored_events_are_sent_under_their_ids
+    p17_dead_letters_stored_by_an_earlier_release_can_be_replayed
+    p17_external_calls_recorded_by_an_earlier_release_resume_with_their_idempotency_keys
+    p17_outbox_events_stored_by_an_earlier_release_are_sent_with_their_original_ids
 }
 
 fn library_error<T: std::fmt::Debug>(result: anyhow::Result<T>) -> Error {
     result.unwrap_err().downcast().unwrap()
 }
 
-async fn p17_stored_letters_stop_their_messages_and_are_replayed<DB: Inspect>() {
+/// Until then, redeliveries of their messages are refused.
+async fn p17_dead_letters_stored_by_an_earlier_release_can_be_replayed<DB: Inspect>() {
     before_and_after_migrate::<DB>(WITH_SIDE_TABLES, async |pool, _| {
         for payload in GIVEN_UP {
             let error = library_error(letters::deliver(pool, payload, Body::Succeeds).await);
@@ -78,7 +79,7 @@ async fn p17_stored_letters_stop_their_messages_and_are_replayed<DB: Inspect>() 
     .await;
 }
 
-async fn p17_stored_effects_go_on_under_their_keys<DB: Inspect>() {
+async fn p17_external_calls_recorded_by_an_earlier_release_resume_with_their_idempotency_keys<DB: Inspect>() {
     before_and_after_migrate::<DB>(WITH_SIDE_TABLES, async |pool, _| {
         let mut entries = Vec::new();
         for filter in [ledger::Filter::all(), ledger::Filter::all().status(Status::Applied)] {
@@ -130,7 +131,7 @@ async fn p17_stored_effects_go_on_under_their_keys<DB: Inspect>() {
     .await;
 }
 
-async fn p17_stored_events_are_sent_under_their_ids<DB: Inspect>() {
+async fn p17_outbox_events_stored_by_an_earlier_release_are_sent_with_their_original_ids<DB: Inspect>() {
     before_and_after_migrate::<DB>(WITH_SIDE_TABLES, async |pool, _| {
         let (table, all) = (Outbox::new(pool), outbox::Filter::all());
         let mut counts = Vec::new();

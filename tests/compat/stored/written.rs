@@ -13,10 +13,10 @@ use crate::program::{self, archives};
 use crate::side_program;
 
 on_each_database! {
-    p17_the_current_code_stores_the_same_data_as_the_newest_format
+    p17_the_current_code_writes_the_same_data_as_the_newest_format_snapshot
 }
 
-async fn p17_the_current_code_stores_the_same_data_as_the_newest_format<DB: Inspect>() {
+async fn p17_the_current_code_writes_the_same_data_as_the_newest_format_snapshot<DB: Inspect>() {
     let (today, folder) = (Database::<DB>::empty().await, tempfile::tempdir().unwrap());
     program::write(&today.pool, folder.path()).await;
     side_program::write(&today.pool, folder.path()).await;
@@ -122,7 +122,7 @@ async fn assert_excludes_the_pruner<DB: Inspect>(lock: &str) {
 }
 
 #[tokio::test]
-async fn p17_the_pruner_takes_the_lock_of_the_newest_format() {
+async fn p17_the_pruner_uses_the_same_advisory_lock_as_earlier_releases() {
     let lock = "SELECT pg_advisory_lock((7236837::bigint << 32) | 'processed_messages'::regclass::oid::bigint)";
     assert_excludes_the_pruner::<Postgres>(lock).await;
     let lock = "DO GET_LOCK(CONCAT('idem.prune.', LEFT(SHA2(DATABASE(), 256), 32)), 0)";

@@ -7,7 +7,7 @@ use std::process::Command;
 use idem_tests::examples::{PATIENCE, Process, build, succeeded};
 
 #[test]
-fn seaorm_bills_each_order_once() {
+fn the_seaorm_example_bills_each_order_once() {
     let output = Command::new(build("seaorm")).output().unwrap();
     let expected = [
         "order o-1: Processed(1)",
@@ -19,8 +19,9 @@ fn seaorm_bills_each_order_once() {
     assert_eq!(succeeded(&output).lines().collect::<Vec<_>>(), expected);
 }
 
+/// A stored response is only replayed to the client that sent the request.
 #[test]
-fn idempotency_key_debits_once_and_replays_only_to_its_client() {
+fn the_idempotency_key_example_debits_once_for_a_repeated_request() {
     let mut command = Command::new(build("idempotency_key"));
     command.env("API_TOKEN", "open-sesame").env("LISTEN", "127.0.0.1:0");
     let mut service = Process::start(&mut command, "idempotency_key");

@@ -19,7 +19,7 @@ fn command(database: &str, arguments: &[&str]) -> Command {
 }
 
 #[tokio::test]
-async fn batch_settles_each_message_though_one_is_poison() {
+async fn the_batch_example_dead_letters_a_poison_message_and_acknowledges_the_rest() {
     let fixture = Fixture::<Postgres>::new().await;
     let start = || {
         let mut command = command(&fixture.url, &[]);
@@ -68,7 +68,7 @@ OK: each of the 90 events is in the ledger once."
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn batch_measure_runs_three_variants_with_the_expected_round_trips() {
+async fn the_batch_examples_benchmark_reports_the_expected_round_trips() {
     let fixture = Fixture::<Postgres>::new().await;
     let proxy = Proxy::start(Wire::Postgres, &fixture.url, Duration::ZERO).await;
     let url = proxy.url(&fixture.url);
@@ -113,7 +113,7 @@ fn statements<'o>(stdout: &'o str, name: &str) -> &'o str {
 }
 
 #[test]
-fn batch_reports_bad_arguments_and_an_unreachable_server() {
+fn the_batch_example_reports_bad_arguments_and_an_unreachable_server() {
     let nowhere = "postgres://postgres:secret@127.0.0.1:1/postgres";
     let run = |url: &str, arguments: &[&str]| -> Output { command(url, arguments).output().unwrap() };
     for arguments in [&["measures"][..], &["measure", "1", "2"]] {

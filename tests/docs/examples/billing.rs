@@ -86,7 +86,7 @@ fn transfer(id: &str, invoice: &str) -> String {
 }
 
 #[test]
-fn billing_runs_without_a_server_and_stops_at_ctrl_c() {
+fn the_billing_example_runs_without_a_database_server_until_ctrl_c() {
     let (mut billing, address) = start(&build("billing"), None, "billing");
     let requests = [issue("a"), issue("a"), pay("a"), pay("a"), transfer("t", "a")];
     let statuses = requests.map(|request| send(address, &request).unwrap());
@@ -99,7 +99,7 @@ fn billing_runs_without_a_server_and_stops_at_ctrl_c() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p16_after_sigterm_billing_is_unready_but_still_answers_requests() {
+async fn p16_after_sigterm_the_billing_example_reports_not_ready_but_still_answers_requests() {
     let (program, fixture) = (build("billing"), Fixture::<Postgres>::new().await);
     for url in [None, Some(fixture.url.as_str())] {
         let admin = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
@@ -117,7 +117,7 @@ async fn p16_after_sigterm_billing_is_unready_but_still_answers_requests() {
 }
 
 #[test]
-fn billing_sets_up_its_service_in_at_most_thirty_lines() {
+fn the_billing_example_sets_up_its_service_in_at_most_thirty_lines() {
     let source = include_str!("../../../examples/billing/service.rs");
     let lines = source.lines().filter(|line| !line.is_empty()).count();
     assert!(lines <= 30, "{lines}");
@@ -204,7 +204,7 @@ async fn column(pool: &PgPool, select: &'static str) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p19_replicas_that_are_stopped_and_killed_book_each_webhook_and_charge_each_card_once() {
+async fn p19_each_webhook_and_card_payment_is_booked_once_while_replicas_are_killed() {
     let (program, fixture) = (build("billing"), Fixture::<Postgres>::new().await);
     let (pool, traffic) = (fixture.pool(1).await, Arc::new(Traffic::default()));
     let launch = |index: usize| {
@@ -272,7 +272,7 @@ async fn p19_replicas_that_are_stopped_and_killed_book_each_webhook_and_charge_e
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p13_each_charge_is_recorded_once_although_replicas_are_killed_and_clients_never_return() {
+async fn p13_each_charge_is_recorded_once_when_replicas_are_killed_and_clients_do_not_retry() {
     let (program, fixture) = (build("billing"), Fixture::<Postgres>::new().await);
     let (pool, traffic) = (fixture.pool(1).await, Arc::new(Traffic::default()));
     let launch = |index: usize| {

@@ -79,7 +79,7 @@ fn balances(stdout: &str) -> BTreeMap<String, i64> {
 }
 
 #[test]
-fn quickstart_processes_the_shipped_deliveries_once() {
+fn quickstart_processes_each_of_its_sample_messages_once() {
     let output = quickstart(None, "");
     let stdout = succeeded(&output);
     // Any of the three that arrive together may be the first.
@@ -118,7 +118,7 @@ OK: the balances are the sums over the 7 distinct events."
 }
 
 #[test]
-fn quickstart_reads_standard_input_and_files() {
+fn quickstart_reads_messages_from_standard_input_or_a_file() {
     let input = TempDir::new().unwrap();
     let path = input.path().join("deliveries.jsonl");
     // Blank lines and Windows line endings are not deliveries.
@@ -134,7 +134,7 @@ fn quickstart_reads_standard_input_and_files() {
 }
 
 #[test]
-fn quickstart_counts_random_redeliveries_once() {
+fn quickstart_applies_randomly_redelivered_messages_once() {
     let mut random = Random(0x9e37_79b9_7f4a_7c15);
     let mut deliveries = Vec::new();
     let mut expected = BTreeMap::new();
@@ -212,7 +212,7 @@ impl Random {
 }
 
 #[test]
-fn quickstart_names_the_line_of_bad_input() {
+fn quickstart_reports_the_line_number_of_invalid_input() {
     let event = SHIPPED.lines().next().unwrap();
     let mut cases = vec![
         (
@@ -253,7 +253,7 @@ fn quickstart_names_the_line_of_bad_input() {
 
 /// Two events under one key are a bug in the producer that no consumer can repair. Here they make the sums differ.
 #[test]
-fn quickstart_exits_with_1_if_the_balances_are_not_the_sums() {
+fn quickstart_exits_with_1_if_the_final_balances_are_wrong() {
     let event = |amount: i64, fails_at_first: bool| {
         json!({
             "specversion": "1.0", "source": "s", "id": "1", "type": "test",
@@ -269,7 +269,7 @@ fn quickstart_exits_with_1_if_the_balances_are_not_the_sums() {
 }
 
 #[tokio::test]
-async fn existing_code_prints_the_expected_outcomes() {
+async fn the_existing_code_example_prints_the_expected_outcomes() {
     // Reports a missing server.
     let fixture = Fixture::<Postgres>::new().await;
     let start = || {
@@ -326,7 +326,7 @@ OK: every order counts once for each consumer.
 }
 
 #[test]
-fn existing_code_reports_an_unreachable_server() {
+fn the_existing_code_example_reports_an_unreachable_server() {
     let run = |url: &str| {
         let mut command = Command::new(&*EXISTING_CODE);
         command.env("DATABASE_URL", url).output().unwrap()
@@ -343,7 +343,7 @@ fn existing_code_reports_an_unreachable_server() {
 
 /// The build trusts `.sqlx`, so a table that has changed would only fail at run time.
 #[tokio::test]
-async fn existing_codes_offline_query_data_matches_its_schema() {
+async fn the_existing_code_examples_offline_query_data_matches_its_schema() {
     let fixture = Fixture::<Postgres>::new().await;
     let pool = fixture.pool(1).await;
     let mut conn = pool.acquire().await.unwrap();
@@ -395,7 +395,7 @@ async fn existing_codes_offline_query_data_matches_its_schema() {
 
 /// The handwritten version loses the message and acknowledges it. With idem it is an error.
 #[tokio::test]
-async fn by_hand_loses_a_message_for_which_idem_returns_an_error() {
+async fn handwritten_deduplication_loses_a_message_where_idem_returns_an_error() {
     let fixture = Fixture::<Postgres>::new().await;
     let output = Command::new(&*BY_HAND)
         .env("DATABASE_URL", &fixture.url)

@@ -6,7 +6,7 @@ use idem_tests::examples::{build, succeeded};
 use idem_tests::own::MessageServer;
 
 #[test]
-fn the_custom_mqtt_broker_passes_the_contract_and_books_each_payment_once() {
+fn the_custom_mqtt_broker_example_passes_the_broker_contract_tests() {
     let (mut example, server) = (Command::new(build("mqtt")), MessageServer::mosquitto());
     let output = example.env("MQTT_ADDRESS", server.url()).output().unwrap();
     let expected = [

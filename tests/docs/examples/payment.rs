@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 static PAYMENT: LazyLock<PathBuf> = LazyLock::new(|| build("payment"));
 
 #[test]
-fn payment_charges_each_order_once() {
+fn the_payment_example_charges_each_order_once() {
     // One pipe keeps the lines of both processes in order, and closes only once the provider has ended, too.
     let (reader, writer) = std::io::pipe().unwrap();
     let mut example = Command::new(&*PAYMENT)
@@ -77,7 +77,7 @@ OK: each of the 8 orders has one charge and one receipt.
 ";
 
 #[test]
-fn payment_has_a_provider_that_would_charge_a_careless_client_twice() {
+fn the_fake_payment_provider_charges_again_once_an_idempotency_key_expires() {
     let mut provider = Process::start(
         Command::new(&*PAYMENT).arg("provider").stdin(Stdio::piped()),
         "provider",

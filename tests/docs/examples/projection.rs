@@ -52,8 +52,9 @@ fn balances(stdout: &str) -> BTreeMap<String, i64> {
         .collect()
 }
 
+/// It also records all changes in order.
 #[test]
-fn projection_ends_with_the_latest_balances_and_all_changes_in_order() {
+fn the_projection_example_ends_with_the_latest_balance_of_each_account() {
     for seed in 0..20 {
         let output = projection(&[&seed.to_string()]);
         let stdout = succeeded(&output);
@@ -108,14 +109,14 @@ fn projection_ends_with_the_latest_balances_and_all_changes_in_order() {
 }
 
 #[test]
-fn projection_is_the_same_for_the_same_seed() {
+fn the_projection_example_prints_the_same_output_for_the_same_seed() {
     let first = projection(&[]);
     assert_eq!(succeeded(&first), succeeded(&projection(&["1"])));
     assert_ne!(succeeded(&first), succeeded(&projection(&["2"])));
 }
 
 #[test]
-fn projection_exits_with_1_when_the_balances_are_not_the_latest() {
+fn the_projection_example_exits_with_1_if_a_final_balance_is_outdated() {
     let output = projection(&["7", "unversioned"]);
     let error = failed(&output);
     assert!(
@@ -131,7 +132,7 @@ fn projection_exits_with_1_when_the_balances_are_not_the_latest() {
 }
 
 #[test]
-fn projection_reports_bad_arguments() {
+fn the_projection_example_reports_bad_arguments() {
     let usage = "usage: projection [SEED [unversioned]]";
     for arguments in [&["1", "2"][..], &["1", "unversioned", "3"]] {
         assert_eq!(failed(&projection(arguments)), usage);

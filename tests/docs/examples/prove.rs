@@ -9,7 +9,7 @@ use idem_tests::examples::{build, text};
 static PROVE: LazyLock<PathBuf> = LazyLock::new(|| build("prove"));
 
 #[test]
-fn prove_passes_the_correct_handler_and_reports_the_broken_ones() {
+fn the_prove_example_passes_the_correct_handler_and_reports_the_broken_ones() {
     let output = Command::new(&*PROVE).output().expect("it starts");
     let (stdout, stderr) = (text(&output.stdout), text(&output.stderr));
     assert!(output.status.success(), "{stdout}{stderr}");

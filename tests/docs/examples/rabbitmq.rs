@@ -22,7 +22,7 @@ const ACCOUNTS: usize = 5;
 const NEVER_MS: u64 = 3_600_000;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p2_p3_a_consumer_killed_between_commit_and_ack_has_each_effect_once() {
+async fn p2_p3_each_message_is_applied_once_when_the_consumer_is_killed_between_commit_and_ack() {
     let stage = Stage::build().await;
     // In its own task, so a panic there does not leave the queues and the database behind.
     let result = tokio::spawn(scenario(stage.clone())).await;

@@ -17,7 +17,7 @@ fn run(database: &str, arguments: &[&str]) -> Output {
 }
 
 #[test]
-fn retention_prunes_expired_claims_and_shows_that_a_short_window_repeats_a_message() {
+fn the_retention_example_processes_a_message_again_after_its_claim_is_pruned() {
     let output = run("postgres://nobody@127.0.0.1:1/nowhere", &[]);
     let stdout = succeeded(&output);
     // Only the time of the claim differs between runs.
@@ -53,7 +53,7 @@ OK: within the window once; past it a second time, which is why a window exceeds
 }
 
 #[tokio::test]
-async fn retention_measure_on_postgres_removes_only_the_expired_claims() {
+async fn the_retention_benchmark_on_postgres_removes_only_expired_claims() {
     let fixture = Fixture::<Postgres>::new().await;
     let mut command = Command::new(&*RETENTION);
     let command = command
@@ -106,7 +106,7 @@ async fn retention_measure_on_postgres_removes_only_the_expired_claims() {
 }
 
 #[tokio::test]
-async fn retention_measure_on_mysql_removes_only_the_expired_claims() {
+async fn the_retention_benchmark_on_mysql_removes_only_expired_claims() {
     let fixture = Fixture::<MySql>::new().await;
     let output = run(&fixture.url, &["measure", "20000", "2000"]);
     let stdout = succeeded(&output);
@@ -119,7 +119,7 @@ async fn retention_measure_on_mysql_removes_only_the_expired_claims() {
 }
 
 #[test]
-fn retention_reports_bad_arguments_and_an_unreachable_server() {
+fn the_retention_example_reports_bad_arguments_and_an_unreachable_server() {
     let nowhere = "postgres://postgres:secret@127.0.0.1:1/postgres";
     for arguments in [&["measures"][..], &["measure", "1"], &["measure", "1", "2", "3"]] {
         let output = run(nowhere, arguments);

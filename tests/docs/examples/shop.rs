@@ -23,7 +23,7 @@ async fn number(file: &Path, select: &'static str) -> i64 {
 }
 
 #[tokio::test]
-async fn p19_the_shop_loses_nothing_when_it_is_killed() {
+async fn p19_the_shop_example_loses_no_order_when_its_process_is_killed() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("shop.db");
     let mut command = Command::new(build("shop"));

@@ -369,8 +369,9 @@ async fn a_webhook_with_a_missing_or_invalid_signature_is_refused() {
     assert_eq!(stage.balances().await, (100, 0));
 }
 
+/// The others are answered without waiting for it.
 #[tokio::test(flavor = "multi_thread")]
-async fn p2_p9_of_twenty_concurrent_copies_one_is_processed_and_the_others_do_not_wait() {
+async fn p2_p9_only_one_of_twenty_concurrent_duplicate_webhooks_is_processed() {
     let stage = Stage::start().await;
     // While the first one is blocked, the others are answered.
     let held = stage.hold_alice().await;
@@ -418,7 +419,7 @@ async fn p2_p9_of_twenty_concurrent_copies_one_is_processed_and_the_others_do_no
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p3_p5_killed_or_hung_up_on_at_any_point_each_payment_counts_once() {
+async fn p3_p5_each_payment_is_applied_once_despite_a_server_kill_or_client_disconnect() {
     let mut stage = Stage::start().await;
     // Committed, but not yet answered.
     stage.restart(NEVER_MS);
@@ -476,7 +477,7 @@ async fn after_a_stop_signal_running_requests_still_get_their_responses() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p4_transient_errors_get_503_and_permanent_ones_500() {
+async fn p4_a_transient_error_returns_503_and_a_permanent_error_returns_500() {
     let mut stage = Stage::start().await;
     // The answer to COMMIT is lost, so the outcome is unknown until the next delivery.
     let proxy = Proxy::start(Wire::Postgres, &stage.fixture.url, Duration::ZERO).await;
@@ -508,7 +509,7 @@ async fn p4_transient_errors_get_503_and_permanent_ones_500() {
 
 /// A real shell parses the command, and a fake `curl` prints its arguments.
 #[tokio::test(flavor = "multi_thread")]
-async fn sign_prints_a_request_that_is_accepted() {
+async fn the_sign_command_prints_a_request_that_the_server_accepts() {
     let stage = Stage::start().await;
     let body = r#"{"account": "alice", "amount": 100, "note": "it's $HOME"}"#;
     let output = command("not used")
