@@ -67,7 +67,7 @@ impl Together {
 }
 
 #[tokio::test]
-async fn p2_a_batch_reports_the_indexes_of_its_fresh_and_duplicate_messages() {
+async fn p2_a_batch_reports_the_indexes_of_its_new_and_duplicate_messages() {
     for together in TOGETHER {
         let test = Test::new(1).await;
         let _ = on_connection(&test.pool, "b", Body::Succeeds).await.unwrap();
@@ -92,7 +92,7 @@ async fn p2_a_batch_reports_the_indexes_of_its_fresh_and_duplicate_messages() {
 }
 
 #[tokio::test]
-async fn p2_a_batch_of_duplicates_does_not_run_the_body() {
+async fn p2_a_batch_of_duplicates_does_not_run_the_handler() {
     let test = Test::new(1).await;
     let messages = batch_of(["a", "b", "c"]);
     let first = Together::Each.deliver(&test.pool, messages.clone(), Body::Succeeds);
@@ -127,7 +127,7 @@ async fn p10_an_empty_batch_takes_no_connection() {
 }
 
 #[tokio::test]
-async fn p1_an_error_of_the_body_undoes_the_whole_batch() {
+async fn p1_a_handler_error_rolls_back_the_whole_batch() {
     for together in TOGETHER {
         let test = Test::new(1).await;
         let messages = batch_of(["a", "b", "a"]);
@@ -151,7 +151,7 @@ async fn p1_an_error_of_the_body_undoes_the_whole_batch() {
 }
 
 #[tokio::test]
-async fn p6_a_panic_undoes_the_whole_batch() {
+async fn p6_a_handler_panic_rolls_back_the_whole_batch() {
     let test = Test::new(1).await;
     for together in TOGETHER {
         let pool = test.pool.clone();
@@ -183,7 +183,7 @@ async fn p7_one_bad_key_fails_the_batch_before_a_connection_is_taken() {
 }
 
 #[tokio::test]
-async fn p1_a_batch_joins_an_outer_transaction() {
+async fn p1_a_batch_can_run_inside_the_callers_transaction() {
     for together in TOGETHER {
         let test = Test::new(1).await;
         let mut outer = test.pool.begin().await.unwrap();

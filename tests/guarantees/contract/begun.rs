@@ -56,7 +56,7 @@ async fn p1_rolling_back_or_dropping_an_outer_transaction_undoes_its_claims() {
 }
 
 #[tokio::test]
-async fn p1_an_outer_transaction_leaves_the_callers_connection_as_it_was() {
+async fn p1_the_callers_connection_returns_to_autocommit_after_an_outer_transaction_ends() {
     let test = Test::new(1).await;
     let mut held = test.pool.acquire().await.unwrap();
     for (index, commits) in [true, false, true].into_iter().enumerate() {
@@ -104,7 +104,7 @@ async fn p1_begin_is_refused_inside_another_transaction() {
 
 /// If the transaction was ended and begun anew by hand, it is not the one with the deliveries.
 #[tokio::test]
-async fn p1_commit_fails_if_the_outer_transaction_was_replaced_by_another() {
+async fn p1_commit_fails_if_the_outer_transaction_was_replaced_by_a_new_transaction() {
     let test = Test::new(1).await;
     for form in FORMS {
         let message = format!("{form:?}");

@@ -61,7 +61,7 @@ async fn run_on(pool: &Pool<Db>, sql: &str) {
 }
 
 #[tokio::test]
-async fn p4_a_claim_error_that_no_message_caused_is_transient() {
+async fn p4_a_claim_error_unrelated_to_the_message_is_transient() {
     for (what, break_it, mend_it) in CLAIM_FAILS {
         let test = Test::new(1).await;
         run_on(&test.pool, break_it).await;
@@ -75,7 +75,7 @@ async fn p4_a_claim_error_that_no_message_caused_is_transient() {
 }
 
 #[tokio::test]
-async fn p4_a_claim_error_that_the_key_caused_is_permanent() {
+async fn p4_a_claim_error_caused_by_the_messages_key_is_permanent() {
     for (what, break_it) in KEY_AT_FAULT {
         let test = Test::new(1).await;
         run_on(&test.pool, break_it).await;
@@ -93,7 +93,7 @@ async fn runs(#[tx] tx: &mut Conn, message: &str, sql: &str) -> Result<(), Fail>
 }
 
 #[tokio::test]
-async fn p4_a_body_error_from_a_missing_migration_is_transient() {
+async fn p4_a_handler_error_caused_by_a_missing_migration_is_transient() {
     let test = Test::new(1).await;
     run_on(&test.pool, AHEAD_SETUP).await;
     for (index, sql) in AHEAD.iter().enumerate() {
@@ -106,7 +106,7 @@ async fn p4_a_body_error_from_a_missing_migration_is_transient() {
 }
 
 #[tokio::test]
-async fn p4_a_body_error_that_the_message_caused_is_permanent() {
+async fn p4_a_handler_error_caused_by_the_message_is_permanent() {
     let test = Test::new(1).await;
     run_on(&test.pool, AHEAD_SETUP).await;
     for (index, sql) in MESSAGE_AT_FAULT.iter().enumerate() {

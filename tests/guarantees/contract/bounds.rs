@@ -18,7 +18,7 @@ const A_SECOND: InFlight = InFlight::Within(Duration::from_secs(1));
 /// Twenty deliveries at once. Each holds the message for most of the limit and then fails, so the others wait for one
 /// holder after another. Without a limit for all holders together, the last would wait for nineteen.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p9_the_in_flight_timeout_covers_the_waits_for_all_successive_holders_of_a_claim() {
+async fn p9_the_in_flight_timeout_limits_the_total_wait_across_successive_lock_holders() {
     const HOLDS: Duration = Duration::from_millis(900);
     let test = Test::new(20).await;
     for way in [Way::Once, Way::Claim] {
@@ -86,7 +86,7 @@ async fn p9_the_in_flight_timeout_also_limits_the_wait_for_a_table_lock() {
 }
 
 #[tokio::test]
-async fn p9_the_in_flight_timeout_also_limits_the_wait_for_a_table_lock_in_an_outer_transaction() {
+async fn p9_the_in_flight_timeout_limits_a_table_lock_wait_in_an_outer_transaction() {
     assert_bounded(true).await;
 }
 
@@ -146,7 +146,7 @@ async fn assert_bounded(joins: bool) {
 /// Batches without a common key, on many connections at once, are never in flight for each other: waiting for something
 /// of the table's, such as its growth, is not waiting for a message.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p9_batches_without_a_common_key_are_never_in_flight() {
+async fn p9_concurrent_batches_with_disjoint_keys_never_fail_as_in_flight() {
     const WORKERS: usize = 16;
     const BATCHES: usize = 12;
     let test = Test::new(16).await;
@@ -188,7 +188,7 @@ async fn all(#[tx] tx: &mut Conn, messages: Vec<String>) -> Result<(), Fail> {
 
 /// The limit also holds for a batch whose messages are claimed one by one after the batch as a whole has failed.
 #[tokio::test]
-async fn p9_the_in_flight_timeout_covers_all_messages_of_a_batch_together() {
+async fn p9_the_in_flight_timeout_limits_the_total_wait_of_a_batch() {
     let test = Test::new(2).await;
     let in_flight = match test.number(db::WAITS_A_SECOND).await {
         0 => 100,

@@ -67,7 +67,7 @@ async fn p2_a_message_with_a_known_id_or_a_known_business_key_is_a_duplicate() {
 
 /// This also holds on a held connection, and in an outer transaction that is rolled back.
 #[tokio::test]
-async fn p1_the_new_id_of_a_duplicate_action_is_committed_or_rolled_back_with_its_transaction() {
+async fn p1_a_new_id_for_a_known_business_key_is_saved_only_if_its_transaction_commits() {
     for way in WAYS {
         let test = Test::new(2).await;
         let _ = deliver(way, &test.pool, None, "A", Body::Succeeds).await.unwrap();
@@ -163,7 +163,7 @@ async fn p2_a_message_without_an_id_is_deduplicated_by_its_business_key() {
 }
 
 #[tokio::test]
-async fn p1_a_body_error_leaves_neither_the_id_nor_the_business_key_claimed() {
+async fn p1_a_handler_error_rolls_back_the_claims_of_both_id_and_business_key() {
     for way in WAYS {
         let test = Test::new(1).await;
         for held in [false, true] {
@@ -207,7 +207,7 @@ async fn p1_ids_and_business_keys_are_deduplicated_in_an_outer_transaction() {
 }
 
 #[tokio::test]
-async fn p7_a_bad_key_of_either_kind_is_found_before_a_connection_is_taken() {
+async fn p7_an_invalid_id_or_business_key_fails_before_a_connection_is_taken() {
     let test = Test::new(1).await;
     let longest = "k".repeat(MAX_KEY_BYTES - 1);
     for way in WAYS {

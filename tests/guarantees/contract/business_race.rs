@@ -76,7 +76,7 @@ fn name(round: u64, what: &str) -> String {
 
 /// Each id twice, and each action under two ids.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p2_two_business_keys_under_four_concurrent_ids_are_each_processed_once() {
+async fn p2_each_business_key_is_processed_once_when_sent_concurrently_under_several_ids() {
     let test = Test::new(8).await;
     for round in 0..15 {
         let pairs: Vec<_> = [("1", "A"), ("2", "B"), ("3", "B"), ("4", "A")]
@@ -101,7 +101,7 @@ async fn p2_two_business_keys_under_four_concurrent_ids_are_each_processed_once(
 /// (id1, A), (id2, B), (id1, B), (id2, A): an id that asks for two actions is a duplicate for the second one, so an
 /// action may be left out, but none is done twice.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p2_concurrent_messages_with_crossed_ids_and_business_keys_run_no_action_twice() {
+async fn p2_no_business_key_is_processed_twice_when_concurrent_messages_reuse_ids() {
     let test = Test::new(8).await;
     for round in 0..15 {
         let pairs: Vec<_> = [("1", "A"), ("2", "B"), ("1", "B"), ("2", "A")]

@@ -56,7 +56,7 @@ async fn p5_a_cancelled_delivery_is_all_or_nothing_and_leaves_the_pool_clean() {
 }
 
 #[tokio::test]
-async fn p5_a_cancelled_delivery_with_a_failing_body_commits_nothing() {
+async fn p5_a_cancelled_delivery_with_a_failing_handler_commits_nothing() {
     let test = Test::slow(1).await;
     at_every_await(async |form, polls, answered, message| {
         let delivery = deliver(form, &test.pool, &message, Body::Fails);
@@ -128,7 +128,7 @@ async fn p5_a_redelivery_succeeds_after_a_cancellation_on_a_plain_connection() {
 
 /// The outer transaction is unchanged, or reports that it is not.
 #[tokio::test]
-async fn p5_a_cancelled_delivery_leaves_the_outer_transaction_intact_or_makes_it_fail() {
+async fn p5_a_cancelled_delivery_never_silently_corrupts_the_outer_transaction() {
     let test = Test::slow(1).await;
     at_every_await(async |form, polls, answered, message| {
         let mut held = test.pool.acquire().await.unwrap();
@@ -176,7 +176,7 @@ async fn p5_a_cancelled_delivery_leaves_the_outer_transaction_intact_or_makes_it
 /// On PostgreSQL, a delivery that was rolled back leaves the name of its savepoint behind. If a later delivery is
 /// dropped half-way, its rollback must not go back to that savepoint, which would undo the deliveries in between.
 #[tokio::test]
-async fn p5_a_delivery_cancelled_in_an_outer_transaction_does_not_undo_earlier_ones() {
+async fn p5_cancelling_a_delivery_in_an_outer_transaction_does_not_undo_earlier_deliveries() {
     let test = Test::slow(1).await;
     let known = on_connection(&test.pool, "known", Body::Succeeds).await;
     assert!(known.unwrap().is_processed());

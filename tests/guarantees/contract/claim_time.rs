@@ -25,7 +25,7 @@ pub(crate) async fn assert_own_time(test: &Test, deliveries: Vec<Delivery<'stati
 }
 
 #[tokio::test]
-async fn p12_a_claim_gets_the_time_of_its_statement_and_not_of_its_transaction() {
+async fn p12_a_claim_is_timestamped_at_its_insert_rather_than_at_transaction_start() {
     let test = Test::new(1).await;
     let version = |version| Delivery::of("billing", "version").version(version);
     // The row of this claim is updated later.
@@ -46,7 +46,7 @@ async fn p12_a_claim_gets_the_time_of_its_statement_and_not_of_its_transaction()
 }
 
 #[tokio::test]
-async fn p12_the_claims_of_a_batch_get_the_time_of_their_statement_and_not_of_their_transaction() {
+async fn p12_batch_claims_are_timestamped_at_their_insert_rather_than_at_transaction_start() {
     let test = Test::new(1).await;
     let mut outer = test.pool.begin().await.unwrap();
     effect(&mut outer, "outer").await.unwrap();

@@ -110,7 +110,7 @@ async fn an_option_adds_round_trips_only_to_deliveries_that_use_it() {
 }
 
 #[tokio::test]
-async fn a_worker_adds_two_round_trips() {
+async fn a_delivery_on_a_worker_adds_only_two_round_trips_to_the_handlers_queries() {
     let Counted { test, proxy, conn } = Counted::new().await;
     conn.close().await.unwrap();
     // Without this, a worker on a busy machine might take itself for idle, and test its connection.
@@ -222,7 +222,7 @@ async fn a_delivery_without_options_sends_one_claim_statement() {
 
 /// No statement is kept prepared here, so each size is prepared separately.
 #[tokio::test]
-async fn a_batch_of_a_hundred_costs_as_much_as_one_of_one() {
+async fn a_batch_of_a_hundred_messages_takes_as_many_round_trips_as_a_batch_of_one() {
     for together in TOGETHER {
         let mut counted = Counted::new().await;
         let mut costs = Vec::new();

@@ -16,7 +16,7 @@ async fn p3_the_first_delivery_is_processed_and_committed() {
 }
 
 #[tokio::test]
-async fn p2_a_duplicate_does_not_run_the_body() {
+async fn p2_a_duplicate_does_not_run_the_handler() {
     let test = Test::new(2).await;
     for first in FORMS {
         let message = format!("{first:?}");
@@ -36,7 +36,7 @@ async fn p2_a_duplicate_does_not_run_the_body() {
 }
 
 #[tokio::test]
-async fn p1_an_error_of_the_body_undoes_everything_and_the_redelivery_is_fresh() {
+async fn p1_a_handler_error_rolls_back_everything_so_the_redelivery_is_processed() {
     let test = Test::new(2).await;
     for form in FORMS {
         let message = format!("{form:?}");
@@ -54,7 +54,7 @@ async fn p1_an_error_of_the_body_undoes_everything_and_the_redelivery_is_fresh()
 }
 
 #[tokio::test]
-async fn p6_a_panic_rolls_back_and_propagates() {
+async fn p6_a_handler_panic_rolls_back_the_transaction_and_propagates_to_the_caller() {
     let test = Test::new(1).await;
     for form in FORMS {
         let message = format!("{form:?}");
@@ -76,7 +76,7 @@ async fn ship(#[tx] tx: &mut Conn, message: &str) -> Result<u64, Fail> {
 }
 
 #[tokio::test]
-async fn p8_each_consumer_processes_the_message_once() {
+async fn p8_two_consumers_each_process_the_same_message_once() {
     let test = Test::new(2).await;
     for expected in [Outcome::Processed(7), Outcome::Duplicate] {
         let outcome = on_connection(&test.pool, "evt-1", Body::Succeeds).await;

@@ -39,7 +39,7 @@ impl Test {
 
 /// An operator who has aborted `idem forget` relies on the claim: without it, a redelivery is applied twice.
 #[tokio::test]
-async fn a_claim_removal_that_is_cancelled_while_it_waits_for_a_lock_removes_nothing() {
+async fn cancelling_a_claim_removal_while_it_waits_for_a_lock_removes_nothing() {
     let test = Test::new(3).await;
     let operator = idem::operator::Operator::new(&test.pool);
     let table = idem::operator::Table::Plain;
@@ -61,7 +61,7 @@ async fn a_claim_removal_that_is_cancelled_while_it_waits_for_a_lock_removes_not
 /// The server keeps waiting until the other delivery ends. Then the connection works as before: with the session's own
 /// settings, and in no transaction.
 #[tokio::test]
-async fn p5_cancelling_a_wait_for_another_delivery_leaves_the_callers_connection_as_it_was() {
+async fn p5_cancelling_a_wait_for_another_delivery_leaves_the_callers_connection_unchanged() {
     for in_flight in BOUNDS {
         assert_no_mark_on_a_held_connection(in_flight, true).await;
     }
@@ -102,7 +102,7 @@ pub(crate) async fn assert_no_mark_on_a_held_connection(in_flight: InFlight, has
 }
 
 #[tokio::test]
-async fn p5_cancelling_a_wait_for_another_delivery_leaves_the_outer_transaction_as_it_was() {
+async fn p5_cancelling_a_wait_for_another_delivery_leaves_the_outer_transaction_unchanged() {
     for in_flight in BOUNDS {
         assert_no_mark_in_an_outer_transaction(in_flight, true).await;
     }
@@ -206,7 +206,7 @@ async fn assert_costs_no_place(has_verdict: bool) {
 
 /// Without a verdict, the next statement gets the wait's error, once.
 #[tokio::test]
-async fn p5_a_cancelled_wait_that_later_times_out_leaves_pool_and_transaction_as_they_were() {
+async fn p5_a_cancelled_wait_that_later_times_out_leaves_the_pool_and_transaction_usable() {
     assert_costs_no_place(false).await;
     assert_no_mark_in_an_outer_transaction(SHORT, false).await;
 }

@@ -115,7 +115,7 @@ async fn p4_other_library_errors_are_found_inside_every_handler_error_type() {
 
 /// An error from the body itself is not the library's, and is returned unchanged.
 #[tokio::test]
-async fn p4_an_error_from_the_body_is_not_mistaken_for_a_library_error() {
+async fn p4_a_handler_error_is_not_mistaken_for_a_library_error() {
     let test = Test::new(1).await;
     let mut conn = test.pool.acquire().await.unwrap();
     run(&mut conn, "CREATE TABLE once (id int PRIMARY KEY)").await.unwrap();

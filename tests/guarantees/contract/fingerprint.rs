@@ -53,8 +53,9 @@ fn assert_mismatch<T: std::fmt::Debug>(result: Result<T, Fail>, what: &str) {
     assert!(!error.is_transient(), "{what}: for the dead letters");
 }
 
+/// A redelivery with equal content is a duplicate.
 #[tokio::test]
-async fn p4_equal_content_is_a_duplicate_and_other_content_a_mismatch() {
+async fn p4_a_redelivery_with_different_content_fails_with_a_fingerprint_mismatch() {
     let test = Test::new(1).await;
     for first in WAYS {
         let message = format!("{first:?}");
@@ -159,7 +160,7 @@ async fn p4_a_stored_value_is_replayed_only_if_the_fingerprint_matches() {
 
 /// Two ids for one action are one message if their content is equal.
 #[tokio::test]
-async fn p4_a_known_business_key_with_other_content_is_a_mismatch() {
+async fn p4_a_known_business_key_with_different_content_fails_with_a_mismatch() {
     let test = Test::new(1).await;
     let run = async |id, action, amount: i64| {
         let delivery = db::with_business_key("billing", id, action).fingerprint(amount);

@@ -22,7 +22,7 @@ enum Before {
 /// Whatever exists after the body's rollback, no delivery is `Ok` if nothing of it stays, and no commit is `Ok` without
 /// what was acknowledged before.
 #[tokio::test]
-async fn p3_work_that_a_body_undid_by_rolling_back_to_the_callers_savepoint_is_never_reported_as_done() {
+async fn p3_work_undone_by_a_rollback_to_the_callers_savepoint_is_never_reported_as_committed() {
     let test = Test::new(1).await;
     let known = deliver(Form::Once, &test.pool, "known", Body::Succeeds).await;
     assert!(known.unwrap().is_processed());
@@ -113,7 +113,7 @@ async fn assert_honest(test: &Test, kind: Kind, before: Before, depth: usize, ba
 /// The body uses the name of the caller's own savepoint while another with that name is left behind: the delivery fails
 /// each time.
 #[tokio::test]
-async fn p3_a_delivery_that_has_rolled_itself_back_is_not_a_success() {
+async fn p3_a_delivery_fails_if_its_handler_rolls_back_to_a_savepoint_before_the_claim() {
     let test = Test::new(1).await;
     for kind in KINDS {
         for fails in [false, true] {
@@ -140,7 +140,7 @@ async fn p3_a_delivery_that_has_rolled_itself_back_is_not_a_success() {
 
 /// The rollback takes an earlier delivery along. An even earlier one has left a savepoint with sqlx's name behind.
 #[tokio::test]
-async fn p3_a_rollback_to_the_callers_named_savepoint_is_not_committed() {
+async fn p3_the_outer_commit_fails_if_a_handler_rolled_back_to_the_callers_savepoint() {
     let test = Test::new(1).await;
     for kind in KINDS {
         let [first, second, third] = [1, 2, 3].map(|number| format!("{kind:?} {number}"));

@@ -124,7 +124,7 @@ async fn p2_gapless_versions_are_applied_only_in_consecutive_order() {
 }
 
 #[tokio::test]
-async fn p2_a_gapless_key_accepts_only_the_declared_first_version_at_the_start() {
+async fn p2_a_new_gapless_key_accepts_only_the_declared_first_version() {
     let test = Test::new(1).await;
     for way in WAYS {
         for first in [1, 0, -3] {
@@ -144,7 +144,7 @@ async fn p2_a_gapless_key_accepts_only_the_declared_first_version_at_the_start()
 }
 
 #[tokio::test]
-async fn p2_a_gapless_key_whose_claim_has_no_version_counts_as_not_started() {
+async fn p2_a_gapless_key_claimed_without_a_version_still_expects_the_first_version() {
     let test = Test::new(1).await;
     for way in WAYS {
         for first in [1, 0, -3] {

@@ -88,7 +88,7 @@ pub(crate) async fn start<'p>(pool: &'p Pool<Db>, message: &str) -> idem::delive
 }
 
 #[tokio::test]
-async fn p9_a_second_delivery_fails_as_in_flight_at_once_or_after_its_timeout() {
+async fn p9_a_concurrent_duplicate_fails_as_in_flight_when_its_timeout_expires() {
     let test = patient().await;
     for way in WAYS {
         for (in_flight, least) in [(InFlight::Fail, 0), (A_LITTLE, 290)] {
@@ -223,7 +223,7 @@ async fn p9_the_in_flight_timeout_applies_to_every_kind_of_claim() {
 
 /// Whatever a delivery looks up, it only meets the claims of its own message.
 #[tokio::test]
-async fn p9_other_messages_in_flight_are_not_waited_for() {
+async fn p9_a_delivery_does_not_wait_for_concurrent_deliveries_of_other_messages() {
     // SQLite has one writer at a time.
     if db::WIRE.is_none() {
         return;

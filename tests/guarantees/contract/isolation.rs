@@ -72,7 +72,7 @@ async fn level_of_the_session(conn: &mut Conn) -> String {
 }
 
 #[tokio::test]
-async fn p11_the_body_runs_at_the_requested_isolation_level_and_the_session_keeps_its_own() {
+async fn p11_the_requested_isolation_level_applies_to_the_handler_but_not_to_the_session() {
     let test = Test::new(1).await;
     let mut conn = test.pool.acquire().await.unwrap();
     let own = level_of_the_session(&mut conn).await;

@@ -45,7 +45,7 @@ async fn hang(form: Form, pool: &Pool<Db>, message: &str, begun: &Notify) -> Res
 }
 
 #[tokio::test]
-async fn p5_a_delivery_dropped_in_its_body_closes_its_connection_only_if_that_uses_a_network() {
+async fn p5_a_delivery_dropped_mid_handler_closes_its_connection_except_on_sqlite() {
     let test = Test::new(1).await;
     for form in FORMS {
         let message = format!("{form:?}");

@@ -35,7 +35,7 @@ const DIFFERENT: [&str; 25] = [
 ];
 
 #[tokio::test]
-async fn p7_keys_are_byte_exact() {
+async fn p7_keys_are_compared_byte_for_byte() {
     let test = Test::new(2).await;
     for key in DIFFERENT {
         let outcome = on_connection(&test.pool, key, Body::Succeeds).await;
@@ -49,7 +49,7 @@ async fn p7_keys_are_byte_exact() {
 }
 
 #[tokio::test]
-async fn p8_consumers_are_byte_exact() {
+async fn p8_consumer_names_are_compared_byte_for_byte() {
     let test = Test::new(2).await;
     for consumer in ["billing", "Billing", "bílling", "billing."] {
         let claimed = db::claim(&test.pool, consumer, "evt-1").await.unwrap();
@@ -88,7 +88,7 @@ async fn p7_composite_keys_with_different_parts_never_collide() {
 }
 
 #[tokio::test]
-async fn p7_the_longest_key_is_kept_whole() {
+async fn p7_a_key_of_the_maximum_length_is_stored_without_truncation() {
     let test = Test::new(2).await;
     let consumer = "c".repeat(MAX_CONSUMER_BYTES);
     // Random, because a database may compress its index entries.
@@ -110,7 +110,7 @@ async fn p7_the_longest_key_is_kept_whole() {
 
 /// The pool never connects: its size stays 0.
 #[tokio::test]
-async fn p7_bad_keys_are_errors_before_a_connection_is_taken() {
+async fn p7_an_invalid_key_fails_before_a_connection_is_taken() {
     let test = Test::new(1).await;
     let lazy = test.fixture.options(1).connect_lazy(&test.fixture.url).unwrap();
     let long = "k".repeat(MAX_KEY_BYTES + 1);

@@ -131,7 +131,7 @@ async fn assert_lost(test: &Test, misdeed: Misdeed, redelivered: Outcome<u64>) {
 }
 
 #[tokio::test]
-async fn p3_a_body_that_cancels_a_nested_begin_fails_with_transaction_lost() {
+async fn p3_a_handler_that_cancels_a_nested_begin_fails_with_transaction_lost() {
     let test = Test::slow(1).await;
     assert_lost(&test, Misdeed::CancelsNestedBegin(1), Outcome::Processed(7)).await;
     // A `begin()` that is polled to completion, or not polled at all, is harmless.
@@ -147,25 +147,25 @@ async fn p3_a_body_that_cancels_a_nested_begin_fails_with_transaction_lost() {
 }
 
 #[tokio::test]
-async fn p3_a_body_that_leaks_a_nested_transaction_fails_with_transaction_lost() {
+async fn p3_a_handler_that_leaks_a_nested_transaction_fails_with_transaction_lost() {
     let test = Test::slow(1).await;
     assert_lost(&test, Misdeed::ForgetsNested, Outcome::Processed(7)).await;
 }
 
 #[tokio::test]
-async fn p3_a_body_that_sends_rollback_fails_with_transaction_lost() {
+async fn p3_a_handler_that_sends_rollback_fails_with_transaction_lost() {
     let test = Test::slow(1).await;
     assert_lost(&test, Misdeed::Runs("ROLLBACK"), Outcome::Processed(7)).await;
 }
 
 #[tokio::test]
-async fn p3_a_body_that_sends_commit_is_not_reported_as_processed() {
+async fn p3_a_handler_that_sends_commit_is_not_reported_as_processed() {
     let test = Test::slow(1).await;
     assert_committed(&test, "COMMIT").await;
 }
 
 #[tokio::test]
-async fn p3_a_body_that_replaces_its_transaction_is_not_reported_as_processed() {
+async fn p3_a_handler_that_replaces_its_transaction_is_not_reported_as_processed() {
     let test = Test::new(1).await;
     assert_lost(&test, Misdeed::Runs("ROLLBACK; BEGIN"), Outcome::Processed(7)).await;
     assert_committed(&test, "COMMIT; BEGIN").await;
@@ -191,7 +191,7 @@ async fn assert_committed(test: &Test, commit: &'static str) {
 
 /// Any code in the program may have leaked the transaction. A delivery that joined it would never be committed.
 #[tokio::test]
-async fn p3_a_transaction_that_was_forgotten_on_a_pooled_connection_is_not_joined() {
+async fn p3_a_delivery_refuses_to_join_a_transaction_leaked_on_a_pooled_connection() {
     let test = Test::new(1).await;
     for form in FORMS {
         for held in [false, true] {

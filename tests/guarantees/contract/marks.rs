@@ -91,7 +91,7 @@ fn assert_verdict<E: StdError + Send + Sync + 'static>(expected: bool, error: im
 }
 
 #[test]
-fn p4_a_transient_or_permanent_mark_is_found_through_every_error_wrapper() {
+fn p4_an_error_marked_transient_or_permanent_stays_so_inside_every_error_wrapper() {
     assert_verdict(true, || Billing::Payments(Http(503)));
     assert_verdict(false, || Billing::Payments(Http(404)));
     assert_verdict(false, || Billing::NoPrice);
@@ -106,7 +106,7 @@ fn p4_a_transient_or_permanent_mark_is_found_through_every_error_wrapper() {
 }
 
 #[test]
-fn p4_a_transient_or_permanent_mark_overrides_the_errors_source() {
+fn p4_marking_an_error_transient_or_permanent_overrides_the_classification_of_its_source() {
     assert_verdict(true, || Billing::Database(sqlx::Error::RowNotFound));
     assert_verdict(false, || Billing::Database(sqlx::Error::PoolTimedOut));
     assert!(idem::is_transient(&Billing::Database(sqlx::Error::PoolClosed)));
@@ -121,7 +121,7 @@ fn p4_a_transient_or_permanent_mark_overrides_the_errors_source() {
 /// A mark around a whole function, or a match arm for all other variants, must not send a message in flight to the dead
 /// letters.
 #[test]
-fn p4_a_mark_never_changes_whether_a_library_error_is_transient() {
+fn p4_marking_a_library_error_does_not_change_whether_it_is_transient() {
     let lost = || idem::Error::CommitUnknown(sqlx::Error::WorkerCrashed);
     assert_verdict(true, || Careless::Delivery(lost()));
     assert_verdict(true, || Marked::permanent(lost()));
@@ -148,7 +148,7 @@ async fn p4_a_timeout_error_is_transient() {
 
 /// A mark does not change the error's text, and the marked error can be taken out again.
 #[test]
-fn a_marked_error_keeps_its_text_and_can_be_unwrapped() {
+fn an_error_marked_transient_or_permanent_keeps_its_text_and_can_be_unwrapped() {
     let marked = Marked::transient(Http(503));
     assert_eq!(marked.to_string(), "HTTP 503");
     let links = std::iter::successors(Some(&marked as &dyn StdError), |&error| error.source());

@@ -17,7 +17,7 @@ async fn once<'c>(
 }
 
 #[tokio::test]
-async fn a_remembered_duplicate_needs_no_database() {
+async fn the_memory_cache_detects_a_duplicate_without_the_database() {
     let test = Test::new(1).await;
     let memory = Memory::new(&test.pool, 100, LONG);
     let version = |number| Delivery::of("billing", "aggregate").version(number);
@@ -38,7 +38,7 @@ async fn a_remembered_duplicate_needs_no_database() {
 }
 
 #[tokio::test]
-async fn p3_only_what_was_committed_is_remembered() {
+async fn p3_the_memory_cache_remembers_only_committed_messages() {
     let test = Test::new(2).await;
     let memory = Memory::new(&test.pool, 100, LONG);
     let claimed = idem::claim(&memory, "billing", "evt-1").await.unwrap();
@@ -72,7 +72,7 @@ async fn p3_only_what_was_committed_is_remembered() {
 }
 
 #[tokio::test]
-async fn a_memory_forgets_a_message_when_told_to_or_when_it_expires() {
+async fn the_memory_cache_forgets_a_message_on_request_or_on_expiry() {
     let test = Test::new(1).await;
     let runs_again = async |memory: &Memory<Db>, message| {
         sqlx::raw_sql(db::FORGET).execute(&test.pool).await.unwrap();
@@ -102,7 +102,7 @@ async fn briefly(#[tx] tx: &mut Conn, id: &str) -> sqlx::Result<()> {
 }
 
 #[tokio::test]
-async fn a_memory_does_not_outlive_a_retention_window() {
+async fn memory_cache_entries_do_not_outlive_the_retention_window() {
     let test = Test::new(1).await;
     let memory = Memory::new(&test.pool, 100, LONG);
     assert!(briefly(&memory, "evt-1").await.unwrap().is_processed());
@@ -112,7 +112,7 @@ async fn a_memory_does_not_outlive_a_retention_window() {
 /// The same random deliveries go to two databases. On one, most go through a memory, and the rest stand for other
 /// processes.
 #[tokio::test]
-async fn p2_a_memory_answers_like_the_database() {
+async fn p2_random_deliveries_have_the_same_outcomes_with_and_without_the_memory_cache() {
     let (with, without) = (Test::new(1).await, Test::new(1).await);
     let memory = Memory::new(&with.pool, 1000, LONG);
     let mut random = fastrand::Rng::with_seed(1);

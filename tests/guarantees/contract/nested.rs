@@ -6,7 +6,7 @@ use sqlx::Acquire;
 use super::*;
 
 #[tokio::test]
-async fn p1_a_joined_delivery_commits_with_the_outer_transaction() {
+async fn p1_a_delivery_in_an_outer_transaction_commits_with_that_transaction() {
     let test = Test::new(2).await;
     for form in FORMS {
         let message = format!("{form:?}");
@@ -27,7 +27,7 @@ async fn p1_a_joined_delivery_commits_with_the_outer_transaction() {
 }
 
 #[tokio::test]
-async fn p1_the_outer_rollback_undoes_the_claim() {
+async fn p1_rolling_back_the_outer_transaction_undoes_the_claim() {
     let test = Test::new(2).await;
     for form in FORMS {
         let message = format!("{form:?}");
@@ -51,7 +51,7 @@ async fn p1_the_outer_rollback_undoes_the_claim() {
 }
 
 #[tokio::test]
-async fn p1_a_failing_body_in_an_outer_transaction_undoes_only_its_own_writes() {
+async fn p1_a_failing_handler_in_an_outer_transaction_undoes_only_its_own_writes() {
     let test = Test::new(2).await;
     for form in FORMS {
         let message = format!("{form:?}");
@@ -99,7 +99,7 @@ async fn with_savepoints(tx: &mut Transaction<'_, Db>, message: &str) -> Result<
 }
 
 #[tokio::test]
-async fn p11_a_body_can_use_savepoints_in_its_own_and_in_an_outer_transaction() {
+async fn p11_a_handler_can_use_savepoints_with_or_without_an_outer_transaction() {
     let test = Test::new(2).await;
     assert_eq!(
         with_savepoints(&test.pool, "evt-1").await.unwrap(),
@@ -176,7 +176,7 @@ async fn p1_nested_handlers_in_an_outer_transaction_keep_only_the_calls_that_suc
 /// The caller's transaction was rolled back because a nested `begin()` was dropped half-way, which its owner cannot
 /// see.
 #[tokio::test]
-async fn p3_a_lost_outer_transaction_is_not_joined_and_not_committed() {
+async fn p3_a_silently_rolled_back_outer_transaction_refuses_deliveries_and_commit() {
     let test = Test::slow(1).await;
     for form in FORMS {
         let message = format!("{form:?}");

@@ -21,7 +21,7 @@ async fn batch(test: &Test, messages: &[String], calls: &AtomicUsize) -> Results
 }
 
 #[tokio::test]
-async fn p4_one_poisoned_message_does_not_hold_up_the_others() {
+async fn p4_a_poison_message_in_a_batch_does_not_block_the_other_messages() {
     let test = Test::new(1).await;
     let mut messages: Vec<_> = (0..20).map(|number| format!("message {number}")).collect();
     messages[11] = "poison".to_owned();
@@ -52,7 +52,7 @@ async fn p4_one_poisoned_message_does_not_hold_up_the_others() {
 }
 
 #[tokio::test]
-async fn p2_batch_reports_which_of_its_messages_are_duplicates() {
+async fn p2_a_batch_reports_which_of_its_messages_are_duplicates() {
     let test = Test::new(1).await;
     let _ = on_connection(&test.pool, "a", Body::Succeeds).await.unwrap();
     let calls = AtomicUsize::new(0);
@@ -76,8 +76,9 @@ async fn p2_batch_reports_which_of_its_messages_are_duplicates() {
     }
 }
 
+/// An empty batch has no results.
 #[tokio::test]
-async fn p4_an_empty_batch_has_no_results_and_a_failed_batch_of_one_is_not_retried() {
+async fn p4_a_failed_batch_of_one_message_is_not_retried() {
     let test = Test::new(1).await;
     let calls = AtomicUsize::new(0);
     assert!(batch(&test, &[], &calls).await.is_empty());
@@ -173,7 +174,7 @@ async fn p4_retrying_one_by_one_stops_when_the_database_becomes_unreachable() {
 
 /// The handler's own connection to another server says nothing about the other messages.
 #[tokio::test]
-async fn p4_another_connection_that_fails_does_not_stop_the_rest() {
+async fn p4_a_connection_error_from_another_server_does_not_stop_the_rest_of_the_batch() {
     let test = Test::new(1).await;
     let messages = batch_of(["other 1", "a", "other 2", "b"]);
     let results: Results = idem::batch(messages, |messages| async {
@@ -200,7 +201,7 @@ async fn p4_another_connection_that_fails_does_not_stop_the_rest() {
 
 /// Some messages always break their body's connection, wherever they are in the batch: two in a row are not an outage.
 #[tokio::test]
-async fn p4_messages_that_break_their_own_connection_do_not_stop_the_rest() {
+async fn p4_messages_that_break_their_own_connection_do_not_stop_the_rest_of_the_batch() {
     let make: [fn() -> sqlx::Error; 3] = [
         || sqlx::Error::Protocol("too many arguments for query: 80000".to_owned()),
         || sqlx::Error::Io(std::io::ErrorKind::BrokenPipe.into()),
@@ -239,7 +240,7 @@ async fn panicking(#[tx] tx: &mut Conn, messages: Vec<String>) -> Result<(), Fai
 
 /// P6: the panic reaches the caller once the other messages are done. The message's own transaction is rolled back.
 #[tokio::test]
-async fn p6_a_message_that_panics_does_not_hold_up_the_others() {
+async fn p6_a_message_that_panics_does_not_stop_the_rest_of_the_batch() {
     let test = Test::new(1).await;
     for delivery in 0..3 {
         let pool = test.pool.clone();
@@ -261,7 +262,7 @@ async fn p6_a_message_that_panics_does_not_hold_up_the_others() {
 
 /// This also holds if the handler panics before it has returned a future, and for a single message.
 #[tokio::test]
-async fn p6_a_panic_before_the_handler_returns_its_future_does_not_hold_up_the_other_messages() {
+async fn p6_a_panic_before_the_handler_returns_its_future_does_not_stop_the_rest_of_the_batch() {
     let test = Test::new(1).await;
     for (messages, expected) in [(batch_of(["poison", "a"]), 1), (batch_of(["poison"]), 1)] {
         let pool = test.pool.clone();
@@ -279,7 +280,7 @@ async fn p6_a_panic_before_the_handler_returns_its_future_does_not_hold_up_the_o
 
 /// To get results, run the handler in a task, which turns a panic into an error, as the docs say.
 #[tokio::test]
-async fn p6_a_panic_in_a_spawned_handler_becomes_the_error_of_that_message_only() {
+async fn p6_a_panic_in_a_spawned_handler_fails_only_that_message() {
     let test = Test::new(1).await;
     let messages = batch_of(["a", "poison", "b"]);
     let results: Vec<anyhow::Result<_>> = idem::batch(messages, |messages| {

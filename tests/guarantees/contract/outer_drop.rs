@@ -20,7 +20,7 @@ async fn unless_it_hangs<F: Future>(may_be_cancelled: bool, future: F) -> Option
 
 /// The second of three deliveries is dropped at every await point, including its SAVEPOINT and its RELEASE.
 #[tokio::test]
-async fn p3_dropping_a_delivery_never_silently_undoes_others_in_the_outer_transaction() {
+async fn p3_dropping_a_delivery_never_silently_undoes_other_deliveries_in_the_outer_transaction() {
     let test = Test::slow(1).await;
     for form in FORMS {
         for answered in [false, true] {
@@ -73,7 +73,7 @@ async fn p3_dropping_a_delivery_never_silently_undoes_others_in_the_outer_transa
 
 /// A worker that drops nothing shares its pool with others that drop whole outer transactions at every await point.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p3_dropped_outer_transactions_do_not_undo_the_work_of_other_users_of_the_pool() {
+async fn p3_dropping_an_outer_transaction_does_not_undo_other_work_on_the_pool() {
     // On MySQL, each dropped transaction may cost the pool a place, because sqlx waits there for an answer that never
     // comes.
     let (rounds, places) = if db::CANCELLED_IS_UNUSABLE { (1, 80) } else { (3, 4) };

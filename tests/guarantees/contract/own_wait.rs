@@ -95,7 +95,7 @@ impl Test {
 }
 
 #[tokio::test]
-async fn p9_the_claims_lock_timeout_does_not_stay_set_on_a_pool() {
+async fn p9_the_claims_lock_timeout_is_reset_on_a_pooled_connection() {
     let mut test = Test::new(2).await;
     test.set_wait().await;
     for way in WAYS {
@@ -122,7 +122,7 @@ async fn p9_the_claims_lock_timeout_does_not_stay_set_on_a_pool() {
 }
 
 #[tokio::test]
-async fn p9_the_claims_lock_timeout_does_not_stay_set_on_the_callers_connection() {
+async fn p9_the_claims_lock_timeout_is_reset_on_the_callers_connection() {
     let mut test = Test::new(1).await;
     test.set_wait().await;
     for way in WAYS {
@@ -141,7 +141,7 @@ async fn p9_the_claims_lock_timeout_does_not_stay_set_on_the_callers_connection(
 }
 
 #[tokio::test]
-async fn p9_the_claims_lock_timeout_does_not_stay_set_in_an_outer_transaction() {
+async fn p9_the_claims_lock_timeout_is_reset_in_an_outer_transaction() {
     let mut test = Test::new(1).await;
     test.set_wait().await;
     for way in WAYS {
@@ -177,7 +177,7 @@ where
 }
 
 #[tokio::test]
-async fn p5_the_claims_lock_timeout_does_not_stay_set_after_a_cancellation() {
+async fn p5_the_claims_lock_timeout_is_reset_after_a_delivery_is_cancelled() {
     let mut test = Test::slow(1).await;
     test.set_wait().await;
     at_every_await(async |way, in_flight, polls, message| {
@@ -194,7 +194,7 @@ async fn p5_the_claims_lock_timeout_does_not_stay_set_after_a_cancellation() {
 }
 
 #[tokio::test]
-async fn p5_the_claims_lock_timeout_does_not_stay_set_after_a_duplicate_is_cancelled() {
+async fn p5_the_claims_lock_timeout_is_reset_after_a_duplicate_is_cancelled() {
     let mut test = Test::slow(1).await;
     test.set_wait().await;
     at_every_await(async |way, in_flight, polls, message| {
@@ -211,7 +211,7 @@ async fn p5_the_claims_lock_timeout_does_not_stay_set_after_a_duplicate_is_cance
 
 /// The holder keeps using the connection. On MySQL it must be closed.
 #[tokio::test]
-async fn p5_the_claims_lock_timeout_does_not_stay_set_on_the_callers_connection_after_a_cancellation() {
+async fn p5_the_claims_lock_timeout_is_reset_on_the_callers_connection_after_a_cancellation() {
     let mut test = Test::slow(1).await;
     test.set_wait().await;
     for joins in [false, true] {
@@ -256,7 +256,7 @@ async fn p5_the_claims_lock_timeout_does_not_stay_set_on_the_callers_connection_
 
 /// The wait itself is dropped, as by a timeout around the delivery.
 #[tokio::test]
-async fn p5_the_claims_lock_timeout_does_not_stay_set_after_its_wait_is_cancelled() {
+async fn p5_the_claims_lock_timeout_is_reset_after_a_lock_wait_is_cancelled() {
     let mut test = Test::new(2).await;
     test.set_wait().await;
     for way in WAYS {

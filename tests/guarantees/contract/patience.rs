@@ -9,7 +9,7 @@ use crate::contract::*;
 use crate::limits_sent::Watched;
 
 #[tokio::test]
-async fn p9_migrate_lets_deliveries_pass_while_it_waits() {
+async fn p9_migrate_does_not_block_new_deliveries_while_it_waits_for_a_table_lock() {
     let fixture = Fixture::new().await;
     let pool = fixture.pool(4).await;
     let mut conn = pool.acquire().await.unwrap();

@@ -122,7 +122,7 @@ async fn start_holding(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p9_an_uncommitted_delivery_is_waited_for_instead_of_counting_as_a_duplicate() {
+async fn p9_a_duplicate_waits_for_the_uncommitted_first_delivery_to_finish() {
     let test = Test::new(2).await;
     for (message, verdict, expected) in [
         ("fails", Body::Fails, Outcome::Processed(7)),

@@ -84,7 +84,7 @@ async fn deliver_receipt<'c>(
 }
 
 #[tokio::test]
-async fn p2_a_duplicate_gets_the_first_value() {
+async fn p2_with_replay_a_duplicate_gets_the_first_deliverys_return_value() {
     let test = Test::new(1).await;
     for first in WAYS {
         let message = format!("{first:?}");
@@ -128,7 +128,7 @@ async fn p8_each_consumer_replays_its_own_stored_value() {
 }
 
 #[tokio::test]
-async fn p2_a_claim_without_a_value_is_a_plain_duplicate() {
+async fn p2_a_duplicate_replays_nothing_if_the_first_delivery_stored_no_value() {
     let test = Test::new(1).await;
     for way in WAYS {
         let message = format!("{way:?}");

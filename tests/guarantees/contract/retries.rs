@@ -100,7 +100,7 @@ impl Test {
 }
 
 #[tokio::test]
-async fn p2_a_delivery_that_lost_a_conflict_runs_again() {
+async fn p2_a_delivery_is_retried_after_a_transaction_conflict() {
     let (test, others) = Test::new(1).await.with_conflicts().await;
     for kind in KINDS {
         for conflicts in [0, 1, 3] {

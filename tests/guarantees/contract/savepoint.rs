@@ -70,7 +70,7 @@ async fn on_conn(#[tx] tx: &mut Conn, message: &str, parts: &[Part]) -> Result<V
 }
 
 #[tokio::test]
-async fn p1_a_savepoint_that_fails_is_undone_and_the_rest_commits() {
+async fn p1_a_failed_savepoint_is_rolled_back_and_the_rest_of_the_transaction_commits() {
     let test = Test::new(2).await;
     let parts = [
         Part::Succeeds,

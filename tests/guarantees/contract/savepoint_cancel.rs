@@ -69,7 +69,7 @@ async fn p5_a_delivery_that_fails_after_a_cancelled_savepoint_is_rolled_back_com
 /// On MySQL a statement that is dropped half-way leaves the connection out of step: the delivery fails, and none of it
 /// is applied.
 #[tokio::test]
-async fn p5_a_cancelled_savepoint_leaves_the_transaction_as_it_was() {
+async fn p5_a_cancelled_savepoint_leaves_the_enclosing_transaction_unchanged() {
     let test = Test::slow(1).await;
     for (part, nests) in PARTS {
         let (mut polls, mut kept) = (0, 0);

@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn migrate_runs_in_many_processes_at_once() {
+async fn migrate_succeeds_when_many_processes_run_it_at_once() {
     for _ in 0..5 {
         let fixture: Fixture<Db> = Fixture::new().await;
         let mut tasks = tokio::task::JoinSet::new();
@@ -30,7 +30,7 @@ async fn migrate_runs_in_many_processes_at_once() {
 }
 
 #[tokio::test]
-async fn a_missing_table_says_to_migrate() {
+async fn the_error_for_a_missing_claims_table_suggests_migrate() {
     let fixture: Fixture<Db> = Fixture::new().await;
     let pool = fixture.pool(1).await;
     for form in FORMS {
@@ -49,7 +49,7 @@ async fn a_missing_table_says_to_migrate() {
 }
 
 #[tokio::test]
-async fn migrate_keeps_the_claims() {
+async fn running_migrate_again_keeps_existing_claims() {
     let test = Test::new(1).await;
     let _ = on_connection(&test.pool, "evt-1", Body::Succeeds).await.unwrap();
     db::migrate(&test.pool).await.unwrap();

@@ -71,7 +71,7 @@ async fn is_killed_on_transaction(
 }
 
 #[tokio::test]
-async fn p4_a_connection_killed_in_the_body_or_before_commit_is_transient_and_commits_nothing() {
+async fn p4_a_connection_killed_before_commit_causes_a_transient_error_and_commits_nothing() {
     let test = Test::new(1).await;
     for goes_on in [true, false] {
         for form in [Form::Connection, Form::Transaction] {
@@ -143,7 +143,7 @@ async fn p4_a_worker_keeps_its_connection_until_it_breaks() {
 
 /// The connection is cut while an answer is on its way, so the client cannot know the result.
 #[tokio::test]
-async fn p4_a_connection_cut_during_an_answer_is_a_transient_error() {
+async fn p4_a_connection_cut_during_a_server_response_is_a_transient_error() {
     let mut test = Test::new(1).await;
     let url = test.fixture.url.clone();
     let proxy = Proxy::start(db::WIRE.unwrap(), &url, Duration::ZERO).await;

@@ -20,7 +20,7 @@ async fn long(#[tx] tx: &mut Conn, message: &str, value: String) -> Result<Strin
 }
 
 #[tokio::test]
-async fn p4_a_stored_value_of_another_type_is_a_permanent_error() {
+async fn p4_replaying_a_stored_value_of_another_type_is_a_permanent_error() {
     let test = Test::new(1).await;
     let _ = issue(&test.pool, "evt-1", receipt(1)).await.unwrap();
     for way in WAYS {
@@ -45,7 +45,7 @@ async fn p4_a_stored_value_of_another_type_is_a_permanent_error() {
 }
 
 #[tokio::test]
-async fn p1_a_value_that_is_too_long_undoes_the_delivery() {
+async fn p1_a_return_value_too_long_to_store_rolls_back_the_delivery() {
     let test = Test::new(1).await;
     // The JSON form adds two quotes. The characters have up to four bytes, to check that bytes are counted.
     let longest = |filler: &str| filler.repeat((MAX_VALUE_BYTES - 2) / filler.len());
@@ -96,7 +96,7 @@ async fn measure(#[tx] tx: &mut Conn, message: &str, value: f64) -> Result<f64, 
 
 /// JSON stores this value as `null`.
 #[tokio::test]
-async fn p1_a_value_that_could_not_be_decoded_again_undoes_the_delivery() {
+async fn p1_a_return_value_that_cannot_be_deserialized_rolls_back_the_delivery() {
     let test = Test::new(1).await;
     for way in WAYS {
         for value in [f64::NAN, f64::INFINITY] {
@@ -147,7 +147,7 @@ async fn summarize(#[tx] tx: &mut Conn, message: &str, value: Measured) -> Resul
 }
 
 #[tokio::test]
-async fn p1_a_value_that_would_decode_to_a_different_value_undoes_the_delivery() {
+async fn p1_a_return_value_that_changes_when_deserialized_rolls_back_the_delivery() {
     let test = Test::new(1).await;
     for way in WAYS {
         for (number, value) in [
@@ -209,7 +209,7 @@ async fn loses_its_transaction(
 
 /// By now, the claim and its value belong to the other worker.
 #[tokio::test]
-async fn p1_a_run_that_lost_its_transaction_stores_no_value() {
+async fn p1_a_delivery_that_lost_its_transaction_stores_no_return_value() {
     let test = Test::new(1).await;
     let others = test.fixture.pool(1).await;
     for replays in [true, false] {
@@ -235,7 +235,7 @@ async fn p1_a_run_that_lost_its_transaction_stores_no_value() {
 
 /// The value of one version would get in the way of the next, and that of a batch would belong to none of its messages.
 #[tokio::test]
-async fn p4_storing_a_value_with_a_version_or_a_batch_is_refused() {
+async fn p4_storing_a_return_value_is_refused_for_versioned_messages_and_batches() {
     let test = Test::new(1).await;
     for version in [1, 2] {
         let delivery = Delivery::of("billing", "aggregate").version(version);

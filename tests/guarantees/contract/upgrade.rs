@@ -45,7 +45,7 @@ fn deliveries(id: &str) -> Vec<Delivery<'_>> {
 }
 
 #[tokio::test]
-async fn plain_deliveries_work_on_an_older_table() {
+async fn plain_deliveries_work_on_a_claims_table_with_an_older_schema() {
     let test = older().await;
     for form in FORMS {
         let message = format!("{form:?}");
@@ -64,7 +64,7 @@ async fn plain_deliveries_work_on_an_older_table() {
 
 /// Claims in an older table get their own time even before anybody migrates, unlike its default.
 #[tokio::test]
-async fn p12_a_claim_in_an_unmigrated_table_gets_the_time_of_its_statement() {
+async fn p12_a_claim_in_an_unmigrated_table_is_timestamped_at_its_insert() {
     let test = older().await;
     let forget = "DELETE FROM processed_messages";
     run(&mut test.pool.acquire().await.unwrap(), forget).await.unwrap();
@@ -72,7 +72,7 @@ async fn p12_a_claim_in_an_unmigrated_table_gets_the_time_of_its_statement() {
 }
 
 #[tokio::test]
-async fn p4_a_newer_argument_on_an_older_table_says_to_migrate() {
+async fn p4_an_option_that_needs_a_missing_column_fails_with_a_hint_to_migrate() {
     let test = older().await;
     let assert_schema = |error: Fail| {
         assert!(matches!(error, Fail::Delivery(Error::Schema(_))), "{error:?}");
@@ -148,7 +148,7 @@ async fn migrate_upgrades_an_older_table_in_place() {
 }
 
 #[tokio::test]
-async fn migrate_upgrades_in_many_processes_at_once() {
+async fn a_schema_upgrade_succeeds_when_many_processes_run_migrate_at_once() {
     for _ in 0..3 {
         let test = older().await;
         let mut tasks = tokio::task::JoinSet::new();
@@ -198,7 +198,7 @@ async fn migrate_finishes_an_upgrade_that_was_interrupted() {
 
 /// The library's first fingerprints were a SHA-256 of JSON.
 #[tokio::test]
-async fn p17_a_fingerprint_of_an_earlier_form_is_compared_by_its_rules() {
+async fn p17_a_fingerprint_stored_in_an_older_format_is_still_compared_correctly() {
     let test = Test::new(1).await;
     let deliver = async |amount: i64| {
         let delivery = Delivery::of("billing", "evt-1").fingerprint((amount, "EUR"));

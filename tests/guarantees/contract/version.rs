@@ -33,8 +33,9 @@ impl Test {
     }
 }
 
+/// An equal version is a duplicate, and an older one is stale.
 #[tokio::test]
-async fn p2_a_newer_version_is_processed_an_equal_one_is_a_duplicate_and_an_older_one_is_stale() {
+async fn p2_only_a_version_newer_than_the_stored_version_is_processed() {
     let test = Test::new(1).await;
     for way in WAYS {
         let order = format!("{way:?}");
@@ -71,7 +72,7 @@ async fn p2_a_newer_version_is_processed_an_equal_one_is_a_duplicate_and_an_olde
 }
 
 #[tokio::test]
-async fn p2_negative_versions_down_to_i64_min_are_ordered_like_any_others() {
+async fn p2_negative_versions_down_to_i64_min_are_ordered_correctly() {
     let test = Test::new(1).await;
     for way in WAYS {
         let order = format!("{way:?}");
@@ -125,7 +126,7 @@ async fn p4_a_version_above_i64_max_is_refused_before_a_connection_is_taken() {
 }
 
 #[tokio::test]
-async fn p1_an_error_of_the_body_leaves_the_old_version() {
+async fn p1_a_handler_error_leaves_the_stored_version_unchanged() {
     let test = Test::new(1).await;
     for way in WAYS {
         let order = format!("{way:?}");
@@ -150,7 +151,7 @@ async fn p1_an_error_of_the_body_leaves_the_old_version() {
 }
 
 #[tokio::test]
-async fn p8_each_consumer_has_its_own_version() {
+async fn p8_each_consumer_tracks_its_own_version_of_a_key() {
     let test = Test::new(1).await;
     for (consumer, version, expected) in [
         ("orders", 5, Outcome::Processed(7)),
@@ -168,7 +169,7 @@ async fn p8_each_consumer_has_its_own_version() {
 
 /// Retention depends on the claim's time.
 #[tokio::test]
-async fn p12_a_new_version_updates_the_claims_time() {
+async fn p12_a_newer_version_updates_the_claims_timestamp() {
     let test = Test::new(1).await;
     for way in WAYS {
         let order = format!("{way:?}");
@@ -230,7 +231,7 @@ async fn p2_a_key_claimed_without_a_version_accepts_any_first_version() {
 }
 
 #[tokio::test]
-async fn p4_a_version_with_a_business_key_a_fingerprint_or_replay_is_refused() {
+async fn p4_a_version_cannot_be_combined_with_a_business_key_fingerprint_or_replay() {
     let test = Test::new(1).await;
     test.pool.close().await;
     let plain = || Delivery::of("orders", "order");

@@ -85,7 +85,7 @@ async fn race(gapless: bool) -> (Test, Vec<i64>, Vec<Fail>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p2_shuffled_versions_end_at_the_latest_one() {
+async fn p2_versions_delivered_in_random_order_end_at_the_highest_version() {
     let (test, applied, errors) = race(false).await;
     assert!(errors.is_empty(), "{errors:?}");
     let is_rising = applied.windows(2).all(|pair| pair[0] < pair[1]);
@@ -96,7 +96,7 @@ async fn p2_shuffled_versions_end_at_the_latest_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p2_shuffled_versions_without_gaps_are_all_applied_in_order() {
+async fn p2_gapless_versions_delivered_in_random_order_are_all_applied_in_order() {
     let (test, applied, errors) = race(true).await;
     assert!(applied.iter().copied().eq(1..=100), "{applied:?}");
     for error in errors {

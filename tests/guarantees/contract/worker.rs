@@ -16,7 +16,7 @@ async fn once(worker: &mut Worker<Db>, delivery: Delivery<'_>) -> Result<Outcome
 }
 
 #[tokio::test]
-async fn p1_a_worker_goes_on_after_errors_and_panics() {
+async fn p1_a_worker_stays_usable_after_handler_errors_and_panics() {
     let test = Test::new(1).await;
     let mut worker = Worker::new(&test.pool);
     for (first, second) in FORMS.into_iter().flat_map(|first| FORMS.map(|second| (first, second))) {
@@ -41,7 +41,7 @@ async fn p1_a_worker_goes_on_after_errors_and_panics() {
 }
 
 #[tokio::test]
-async fn p1_a_nested_commit_on_a_worker_commits_nothing() {
+async fn p1_a_nested_commit_on_a_worker_is_undone_if_the_handler_fails() {
     let test = Test::new(1).await;
     let mut worker = Worker::new(&test.pool);
     for (message, body, effects) in [("first", Body::Succeeds, 1), ("second", Body::Fails, 0)] {
@@ -57,7 +57,7 @@ async fn p1_a_nested_commit_on_a_worker_commits_nothing() {
 }
 
 #[tokio::test]
-async fn p3_a_body_that_rolls_back_on_a_worker_fails_with_transaction_lost() {
+async fn p3_a_handler_that_sends_rollback_on_a_worker_fails_with_transaction_lost() {
     let test = Test::new(1).await;
     let mut worker = Worker::new(&test.pool);
     for sql in ["ROLLBACK", "ROLLBACK; BEGIN"] {
@@ -100,7 +100,7 @@ async fn p5_a_worker_stays_usable_after_a_delivery_is_cancelled_at_any_point() {
 }
 
 #[tokio::test]
-async fn p9_an_idle_worker_holds_no_claim() {
+async fn p9_an_idle_worker_does_not_block_other_workers_deliveries() {
     let test = Test::new(2).await;
     let (mut one, mut other) = (Worker::new(&test.pool), Worker::new(&test.pool));
     let claimed = db::claim(&mut one, "billing", "evt-1").await.unwrap();
@@ -120,7 +120,7 @@ async fn p9_an_idle_worker_holds_no_claim() {
 }
 
 #[tokio::test]
-async fn p2_every_argument_works_on_a_worker() {
+async fn p2_every_delivery_option_works_on_a_worker() {
     const KEY: &str = "'); COMMIT; -- \\' $1 é";
     let test = Test::new(1).await;
     let mut worker = Worker::new(&test.pool);

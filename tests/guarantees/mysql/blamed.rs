@@ -118,7 +118,7 @@ async fn large(#[tx] tx: &mut Conn, messages: Vec<String>) -> Result<(), sqlx::E
 
 /// The server refuses a packet over its limit and hangs up; the client may see either.
 #[tokio::test]
-async fn p4_messages_that_the_server_hangs_up_on_do_not_stop_the_rest() {
+async fn p4_a_message_over_the_packet_limit_does_not_stop_the_rest_of_the_batch() {
     let test = Test::new(1).await;
     let messages = ["large 1", "large 2", "a", "b"].map(str::to_owned);
     let results = idem::batch(messages.to_vec(), |messages| large(&test.pool, messages)).await;

@@ -19,7 +19,7 @@ async fn runs(#[tx] tx: &mut Conn, message: &str, sql: &'static str) -> Result<u
 /// DDL first commits the transaction, including the claim, and then meets the fence. Creating temporary tables in a
 /// body does not.
 #[tokio::test]
-async fn p3_ddl_in_a_body_commits_the_claim_and_fails() {
+async fn p3_ddl_in_a_handler_fails_after_implicitly_committing_the_claim() {
     let test = Test::new(1).await;
     for sql in [
         "CREATE TABLE other (id int)",
@@ -44,7 +44,7 @@ async fn p3_ddl_in_a_body_commits_the_claim_and_fails() {
 
 /// The seal is a savepoint, and disappears with its transaction.
 #[tokio::test]
-async fn p3_a_body_that_replaces_its_transaction_fails_with_transaction_lost() {
+async fn p3_a_handler_that_replaces_its_transaction_fails_with_transaction_lost() {
     let test = Test::new(1).await;
     for (sql, redelivered) in [
         ("ROLLBACK; BEGIN", Outcome::Processed(7)),
@@ -114,7 +114,7 @@ async fn swallows_a_deadlock(
 
 /// The server has rolled the transaction back, so COMMIT would succeed without committing anything.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p3_a_swallowed_deadlock_is_not_a_success() {
+async fn p3_a_delivery_fails_if_its_handler_ignores_a_deadlock_error() {
     let test = Test::new(3).await;
     create_locks(&test.pool).await;
     let mut times = 0;
@@ -151,7 +151,7 @@ async fn deadlocks(#[tx] tx: &mut Conn, message: &str, barrier: &Barrier) -> Res
 /// The deadlock of one delivery has rolled back the whole transaction that it joined. Later deliveries in that
 /// transaction must not leave a claim without its effect.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p1_after_a_deadlock_the_outer_transaction_takes_no_more_deliveries() {
+async fn p1_after_a_deadlock_the_outer_transaction_refuses_further_deliveries() {
     for form in FORMS {
         let test = Test::new(3).await;
         create_locks(&test.pool).await;
@@ -264,7 +264,7 @@ async fn p4_errors_are_classified_as_transient_or_permanent_by_their_number() {
 /// The client reads each answer one too late, as it may after a cancelled statement: it takes an earlier OK for the
 /// claim's answer.
 #[tokio::test]
-async fn p2_a_stale_answer_does_not_make_a_duplicate_new() {
+async fn p2_a_leftover_server_response_does_not_make_a_duplicate_look_new() {
     let mut test = Test::new(1).await;
     let url = test.fixture.url.clone();
     let proxy = idem_tests::Proxy::start(db::WIRE.unwrap(), &url, Duration::ZERO).await;
@@ -298,7 +298,7 @@ async fn p2_a_stale_answer_does_not_make_a_duplicate_new() {
 /// The claim's answer is then ambiguous. The delivery fails with an error that says why, and leaves no transaction
 /// open.
 #[tokio::test]
-async fn an_auto_increment_trigger_on_the_claims_fails_deliveries_with_an_explanation() {
+async fn an_auto_increment_trigger_on_the_claims_table_fails_deliveries_with_an_explanation() {
     let test = Test::new(1).await;
     let audit = "CREATE TABLE audit (id bigint PRIMARY KEY AUTO_INCREMENT, what varbinary(2000)) ENGINE = InnoDB; \
         CREATE TRIGGER audited AFTER INSERT ON processed_messages FOR EACH ROW INSERT INTO audit (what) VALUES (NEW.message_id)";
@@ -320,7 +320,7 @@ async fn an_auto_increment_trigger_on_the_claims_fails_deliveries_with_an_explan
 /// The caller ignored the deadlock's error. What was delivered before it is gone, and COMMIT would succeed without
 /// committing anything.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p3_commit_notices_an_outer_transaction_that_the_server_rolled_back() {
+async fn p3_commit_fails_if_the_server_rolled_back_the_outer_transaction() {
     let test = Test::new(3).await;
     create_locks(&test.pool).await;
     let mut outer = test.pool.begin().await.unwrap();

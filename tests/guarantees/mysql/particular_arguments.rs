@@ -39,7 +39,7 @@ async fn p2_the_repeats_column_distinguishes_new_claims_from_existing_ones() {
 /// If a batch claims in several statements, a later one may deadlock. The first one has set the fence, which would keep
 /// a new transaction from beginning.
 #[tokio::test]
-async fn p2_a_batch_of_several_statements_retries_its_claims_after_a_deadlock() {
+async fn p2_a_large_batch_retries_its_claims_after_a_deadlock() {
     const CLAIM: &str = "INSERT INTO processed_messages (consumer, message_id) VALUES ('billing', '{}')";
     let test = Test::new(3).await;
     let messages: Vec<String> = (0..4_000).map(|index| format!("{index:04}")).collect();
@@ -126,7 +126,7 @@ async fn bounded(#[tx] tx: &mut Conn, message: &str) -> Result<u64, Fail> {
 
 /// The isolation level cannot be set in a transaction that was begun by hand, which sqlx does not know about.
 #[tokio::test]
-async fn p9_nothing_is_left_set_when_begin_fails() {
+async fn p9_the_sessions_lock_timeout_is_restored_when_begin_fails() {
     let test = Test::new(1).await;
     let mut conn = test.pool.acquire().await.unwrap();
     run(&mut conn, db::SET_OWN_WAIT).await.unwrap();
@@ -142,7 +142,7 @@ async fn p9_nothing_is_left_set_when_begin_fails() {
 
 /// COMMIT would seem to succeed, because the server has begun another transaction by itself.
 #[tokio::test]
-async fn p3_without_autocommit_an_outer_transaction_that_has_ended_is_not_committed() {
+async fn p3_commit_fails_for_a_rolled_back_outer_transaction_with_autocommit_off() {
     let test = Test::new(1).await;
     let mut outer = test.pool.begin().await.unwrap();
     run(&mut outer, "SET autocommit = 0").await.unwrap();

@@ -188,7 +188,7 @@ async fn p1_writes_after_an_ignored_deadlock_in_an_outer_transaction_are_not_com
 
 /// As sqlx does it: ROLLBACK after the server has already rolled back.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p1_after_a_deadlock_in_a_joined_delivery_the_caller_rolls_back() {
+async fn p1_the_caller_can_roll_back_the_outer_transaction_after_a_delivery_deadlocks() {
     let test = Test::new(3).await;
     create_locks(&test.pool).await;
     let mut times = 0;
@@ -235,7 +235,7 @@ async fn p1_writes_after_a_cancelled_nested_begin_are_not_committed() {
 
 /// sqlx queues a ROLLBACK TO for a savepoint that is dropped during its RELEASE, and the next statement gets its error.
 #[tokio::test]
-async fn p1_an_error_that_a_body_leaves_behind_does_not_end_the_callers_transaction() {
+async fn p1_a_failed_savepoint_rollback_in_a_handler_does_not_end_the_callers_transaction() {
     let test = Test::new(1).await;
     let mut outer = test.pool.begin().await.unwrap();
     effect(&mut outer, "before").await.unwrap();

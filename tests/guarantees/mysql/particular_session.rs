@@ -53,7 +53,7 @@ impl Two {
 }
 
 #[tokio::test]
-async fn p2_a_redelivery_is_recognised_after_the_body_changed_its_session() {
+async fn p2_a_redelivery_is_a_duplicate_even_if_the_handler_changed_session_settings() {
     let two = Two::new().await;
     let test = &two.test;
     for from in SOURCES {
@@ -86,7 +86,7 @@ async fn p2_a_redelivery_is_recognised_after_the_body_changed_its_session() {
 
 /// A body that fails after the change.
 #[tokio::test]
-async fn p4_the_session_is_restored_after_a_body_changes_it_and_fails() {
+async fn p4_session_settings_are_restored_after_a_handler_changes_them_and_fails() {
     let two = Two::new().await;
     let test = &two.test;
     for from in SOURCES {
@@ -115,7 +115,7 @@ async fn p4_the_session_is_restored_after_a_body_changes_it_and_fails() {
 
 /// LOCK TABLES ends the transaction, and the next user of the connection would inherit its locks.
 #[tokio::test]
-async fn p5_locks_on_tables_do_not_outlive_their_delivery() {
+async fn p5_table_locks_taken_by_a_handler_are_released_when_the_delivery_ends() {
     let test = Test::new(1).await;
     for from in SOURCES {
         for kind in KINDS {
@@ -149,7 +149,7 @@ async fn p5_locks_on_tables_do_not_outlive_their_delivery() {
 /// A documented limit: this is a COMMIT. Everything before it stays, including the claim. In sqlx's own transaction,
 /// where autocommit is on already, it changes nothing.
 #[tokio::test]
-async fn p3_turning_autocommit_on_in_a_body_counts_as_a_manual_commit() {
+async fn p3_turning_autocommit_on_in_a_handler_counts_as_a_manual_commit() {
     let test = Test::new(1).await;
     for from in SOURCES {
         let message = format!("{from:?}");
@@ -169,7 +169,7 @@ async fn p3_turning_autocommit_on_in_a_body_counts_as_a_manual_commit() {
 
 /// An isolation level cannot be set within a transaction, so each delivery shows that the last one has left none.
 #[tokio::test]
-async fn a_worker_ends_its_transactions_in_any_session() {
+async fn a_worker_leaves_no_transaction_open_whatever_the_sessions_commit_settings() {
     let test = Test::new(1).await;
     for set in [
         "SET autocommit = 0",

@@ -40,7 +40,7 @@ async fn a_standalone_mariadb_does_not_read_the_claim_back_after_commit() {
 }
 
 #[tokio::test]
-async fn a_server_without_the_variables_of_galera_is_asked_for_them_once() {
+async fn a_server_without_galera_variables_is_queried_for_them_only_once() {
     let (packets, is_mariadb) = packets(true).await;
     assert!(has(&packets, "EXISTS"), "{packets:?}");
     // MySQL skips the comment that names them.

@@ -173,7 +173,7 @@ async fn p4_a_type_or_enum_value_that_is_not_migrated_yet_is_a_transient_error()
 
 /// A full NOTIFY queue is only noticed at COMMIT. So are deferred constraints, but those are the message's fault.
 #[tokio::test]
-async fn p4_at_commit_a_full_notify_queue_is_transient_and_a_failed_constraint_is_not() {
+async fn p4_a_full_notify_queue_at_commit_is_a_transient_error() {
     for (code, expected) in [("54000", true), ("23514", false), ("P0001", false)] {
         let test = Test::new(1).await;
         let sql = format!(
@@ -194,7 +194,7 @@ async fn p4_at_commit_a_full_notify_queue_is_transient_and_a_failed_constraint_i
 
 /// Only a wait for a row means that another worker has the message.
 #[tokio::test]
-async fn p9_a_table_lock_is_not_reported_as_another_worker() {
+async fn p9_a_table_lock_timeout_is_not_blamed_on_another_worker() {
     let mut test = Test::new(1).await;
     let mut holder = test.pool.begin().await.unwrap();
     let options = test
@@ -240,7 +240,7 @@ async fn refers(#[tx] tx: &mut Conn, message: &str) -> Result<(), sqlx::Error> {
 /// The body's deferred constraint fails at COMMIT. A handler's `sqlx::Error` is the same as without the library, and
 /// the library's error can also be found.
 #[tokio::test]
-async fn p4_a_failed_deferred_constraint_reaches_the_caller_as_the_databases_own_error() {
+async fn p4_a_deferred_constraint_violation_reaches_the_caller_as_the_original_database_error() {
     let test = Test::new(1).await;
     let mut conn = test.pool.acquire().await.unwrap();
     let tables = "CREATE TABLE orders (id int PRIMARY KEY); \
@@ -288,7 +288,7 @@ async fn large(#[tx] tx: &mut Conn, messages: Vec<String>) -> Result<(), sqlx::E
 
 /// sqlx refuses more than 65,535 parameters by itself.
 #[tokio::test]
-async fn p4_messages_that_sqlx_refuses_do_not_stop_the_rest() {
+async fn p4_a_message_over_the_parameter_limit_does_not_stop_the_rest_of_the_batch() {
     let test = Test::new(1).await;
     let messages = ["large 1", "large 2", "a", "b"].map(str::to_owned);
     let results = idem::batch(messages.to_vec(), |messages| large(&test.pool, messages)).await;

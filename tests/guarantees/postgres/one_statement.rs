@@ -29,7 +29,7 @@ async fn through_a_proxy() -> (Test, Proxy) {
 }
 
 #[tokio::test]
-async fn one_statement_is_one_round_trip() {
+async fn a_single_statement_delivery_takes_one_round_trip() {
     let (test, proxy) = through_a_proxy().await;
     let mut worker = Worker::new(&test.pool);
     assert!(on_connection(&mut worker, "known", Body::Succeeds).await.is_ok());
@@ -68,7 +68,7 @@ async fn p2_racing_single_statement_deliveries_apply_each_message_once() {
 }
 
 #[tokio::test]
-async fn p2_a_statement_that_escapes_its_condition_is_not_applied_twice() {
+async fn p2_a_statement_with_side_effects_outside_its_claim_condition_is_not_applied_twice() {
     const ESCAPES: &str = "CREATE TABLE watched (message text); \
         CREATE FUNCTION write(text) RETURNS bool LANGUAGE sql AS 'INSERT INTO effects VALUES ($1) RETURNING true'; \
         CREATE FUNCTION watch() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM write(TG_WHEN); RETURN NULL; END'; \
@@ -118,7 +118,7 @@ async fn execute_refuses_a_statement_that_cannot_be_made_conditional_on_the_clai
 }
 
 #[tokio::test]
-async fn p3_a_statement_is_not_acknowledged_in_a_leaked_transaction() {
+async fn p3_a_single_statement_delivery_commits_even_on_a_connection_with_a_leaked_transaction() {
     let test = Test::new(1).await;
     for message in ["unprepared", "prepared"] {
         sqlx::raw_sql("BEGIN").execute(&test.pool).await.unwrap();
@@ -131,7 +131,7 @@ async fn p3_a_statement_is_not_acknowledged_in_a_leaked_transaction() {
 }
 
 #[tokio::test]
-async fn p4_a_statement_fails_like_a_transaction() {
+async fn p4_a_single_statement_delivery_returns_the_same_errors_as_a_transactional_delivery() {
     let test = Test::new(2).await;
     let fails_alike = async |message: &str| {
         let delivery = Delivery::of("billing", message).in_flight(InFlight::Fail);
@@ -160,8 +160,9 @@ async fn p4_a_statement_fails_like_a_transaction() {
     fails_alike("no table").await;
 }
 
+/// The retry is a duplicate.
 #[tokio::test]
-async fn p4_a_lost_answer_to_execute_is_commit_unknown_and_the_retry_a_duplicate() {
+async fn p4_a_lost_response_to_execute_fails_with_commit_unknown() {
     let (test, proxy) = through_a_proxy().await;
     proxy.cut_answer_to("evt-1");
     let error = execute(&test.pool, "evt-1", EFFECT).await.unwrap_err();
@@ -173,8 +174,9 @@ async fn p4_a_lost_answer_to_execute_is_commit_unknown_and_the_retry_a_duplicate
     assert_eq!(test.effects_of("evt-1").await, 1);
 }
 
+/// The pool stays clean.
 #[tokio::test]
-async fn p5_a_cancelled_execute_leaves_a_clean_pool_and_its_retry_applies_once() {
+async fn p5_a_cancelled_execute_is_applied_exactly_once_after_a_retry() {
     let test = Test::slow(1).await;
     for polls in 0.. {
         let message = polls.to_string();
@@ -189,7 +191,7 @@ async fn p5_a_cancelled_execute_leaves_a_clean_pool_and_its_retry_applies_once()
 }
 
 #[tokio::test]
-async fn p9_the_effect_waits_as_long_as_its_session_allows() {
+async fn p9_the_users_statement_runs_with_the_sessions_own_lock_timeout() {
     const WAIT: &str = "INSERT INTO effects SELECT $1 || current_setting('lock_timeout') WHERE {fresh}";
     let test = Test::new(1).await;
     sqlx::raw_sql(db::SET_OWN_WAIT).execute(&test.pool).await.unwrap();
@@ -197,8 +199,9 @@ async fn p9_the_effect_waits_as_long_as_its_session_allows() {
     assert_eq!(test.effects_of("waits 7s").await, 1);
 }
 
+/// In these cases it falls back to a transaction.
 #[tokio::test]
-async fn p11_other_arguments_and_sources_use_a_transaction() {
+async fn p11_execute_also_works_with_versions_business_keys_and_outer_transactions() {
     let test = Test::new(1).await;
     let mut outer = idem::begin(&test.pool).await.unwrap();
     assert_eq!(
@@ -234,7 +237,7 @@ async fn p11_other_arguments_and_sources_use_a_transaction() {
 
 /// Behind a pooler, an unnamed statement could be replaced by another client's.
 #[tokio::test]
-async fn p11_without_a_statement_cache_there_is_a_transaction() {
+async fn p11_execute_falls_back_to_a_transaction_when_the_statement_cache_is_off() {
     let (test, proxy) = through_a_proxy().await;
     let options = (*test.pool.connect_options()).clone().statement_cache_capacity(0);
     let pool = test.fixture.options(1).connect_lazy_with(options);

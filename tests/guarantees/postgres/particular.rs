@@ -47,7 +47,7 @@ async fn swallowing<'c>(
 
 /// COMMIT would answer ROLLBACK, which sqlx treats as success.
 #[tokio::test]
-async fn p3_a_swallowed_error_is_not_a_success() {
+async fn p3_a_delivery_fails_if_its_handler_ignores_an_sql_error() {
     let test = Test::new(1).await;
     for form in FORMS {
         for source in ["pool", "held", "joined"] {
@@ -83,7 +83,7 @@ async fn p3_a_swallowed_error_is_not_a_success() {
 }
 
 #[tokio::test]
-async fn p3_commit_notices_an_aborted_outer_transaction() {
+async fn p3_commit_fails_if_the_outer_transaction_was_aborted() {
     let test = Test::new(1).await;
     let mut outer = test.pool.begin().await.unwrap();
     assert!(
@@ -124,7 +124,7 @@ async fn references(#[tx] tx: &mut Conn, message: &str, parent: i32) -> Result<u
 
 /// The constraint is checked at COMMIT, after the seal.
 #[tokio::test]
-async fn p1_a_deferred_constraint_fails_at_commit() {
+async fn p1_a_deferred_constraint_violation_at_commit_rolls_back_the_delivery() {
     let test = Test::new(1).await;
     let tables = "CREATE TABLE parent (id int PRIMARY KEY); INSERT INTO parent VALUES (1); \
         CREATE TABLE child (parent int REFERENCES parent DEFERRABLE INITIALLY DEFERRED)";
@@ -212,7 +212,7 @@ async fn p9_waiting_for_another_worker_times_out_as_in_flight() {
 
 /// The loser of the race cannot see the winner's claim in its snapshot, so it claims again with a new one.
 #[tokio::test]
-async fn p9_losing_under_repeatable_read_finds_the_duplicate() {
+async fn p9_the_loser_of_a_race_under_repeatable_read_gets_a_duplicate() {
     for level in ["REPEATABLE READ", "SERIALIZABLE"] {
         let mut test = Test::new(1).await;
         let options = test.fixture.options(3).after_connect(move |conn, _| {
@@ -245,7 +245,7 @@ async fn p9_losing_under_repeatable_read_finds_the_duplicate() {
 }
 
 #[tokio::test]
-async fn unprepared_leaves_no_prepared_statement() {
+async fn a_delivery_through_unprepared_leaves_no_prepared_statement() {
     let test = Test::new(1).await;
     let statements = "SELECT count(*) FROM pg_prepared_statements WHERE statement LIKE '%processed_messages%'";
     let count = || {
@@ -322,7 +322,7 @@ async fn p9_waiting_for_another_worker_also_times_out_in_the_callers_transaction
 /// A delivery that stops waiting for another worker's claim returns its place in the pool at once, not when that wait
 /// would have ended.
 #[tokio::test]
-async fn p5_a_cancelled_wait_does_not_keep_its_place_in_the_pool() {
+async fn p5_a_cancelled_wait_for_another_worker_frees_its_pool_slot_at_once() {
     let test = crate::contract::in_flight::patient().await;
     for form in FORMS {
         let message = format!("{form:?}");

@@ -32,7 +32,7 @@ async fn careless(conn: &mut Conn, joiner: Option<Form>, polls: usize) -> bool {
 }
 
 #[tokio::test]
-async fn p4_nothing_stays_of_a_body_that_goes_on_after_a_refused_savepoint() {
+async fn p4_nothing_commits_if_a_handler_continues_after_a_failed_savepoint() {
     let test = Test::slow(1).await;
     for joiner in joiners() {
         for polls in 1.. {
@@ -52,7 +52,7 @@ async fn p4_nothing_stays_of_a_body_that_goes_on_after_a_refused_savepoint() {
 }
 
 #[tokio::test]
-async fn p1_the_callers_aborted_transaction_stays_aborted_and_its_connection_usable() {
+async fn p1_the_connection_is_usable_after_the_caller_rolls_back_an_aborted_transaction() {
     let test = Test::new(1).await;
     let mut conn = test.pool.acquire().await.unwrap();
     for joiner in joiners() {
@@ -68,7 +68,7 @@ async fn p1_the_callers_aborted_transaction_stays_aborted_and_its_connection_usa
 
 /// The body rolls back further than its claim, so the delivery gives the caller's connection up.
 #[tokio::test]
-async fn p6_a_delivery_that_is_dropped_while_it_gives_up_a_connection_leaves_the_pool_clean() {
+async fn p6_a_delivery_dropped_while_it_discards_its_connection_leaves_the_pool_clean() {
     let test = Test::new(1).await;
     let acts = [Act::Runs("ROLLBACK TO SAVEPOINT _sqlx_savepoint_1")];
     // How much of an answer has arrived by a poll varies.

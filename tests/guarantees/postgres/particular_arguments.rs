@@ -20,7 +20,7 @@ async fn replays(#[tx] tx: &mut Conn, message: &str, swallows: bool) -> Result<u
 
 /// The statement that stores the value is the first to fail.
 #[tokio::test]
-async fn p3_a_swallowed_error_is_not_a_success_with_replay_either() {
+async fn p3_a_delivery_with_replay_fails_if_its_handler_ignores_an_sql_error() {
     let test = Test::new(1).await;
     for way in ["attribute", "joined", "once", "claim"] {
         let delivery = db::of("billing", way);

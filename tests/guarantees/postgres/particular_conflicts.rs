@@ -49,7 +49,7 @@ async fn p4_a_claim_that_keeps_losing_conflicts_is_retried_a_limited_number_of_t
 }
 
 #[tokio::test]
-async fn p4_a_claim_that_fails_otherwise_is_not_tried_again() {
+async fn p4_a_claim_that_fails_without_a_conflict_is_not_retried() {
     let test = Test::new(1).await;
     fail_claims(&test, "23514", 1000).await;
     let error = tries_again(&test.pool, "evt-1").await.unwrap_err();
@@ -58,7 +58,7 @@ async fn p4_a_claim_that_fails_otherwise_is_not_tried_again() {
 }
 
 #[tokio::test]
-async fn p4_in_a_transaction_of_the_callers_a_claim_is_tried_once() {
+async fn p4_a_claim_conflict_in_the_callers_transaction_is_not_retried() {
     let test = Test::new(1).await;
     fail_claims(&test, "40001", 1000).await;
     let mut outer = test.pool.begin().await.unwrap();
@@ -71,7 +71,7 @@ async fn p4_in_a_transaction_of_the_callers_a_claim_is_tried_once() {
 }
 
 #[tokio::test]
-async fn p1_a_conflict_in_a_transaction_of_the_callers_leaves_the_callers_work() {
+async fn p1_a_claim_conflict_in_the_callers_transaction_keeps_the_callers_writes() {
     let test = Test::new(2).await;
     let begin = "BEGIN ISOLATION LEVEL REPEATABLE READ";
     let mut outer = test.pool.begin_with(begin).await.unwrap();

@@ -99,7 +99,7 @@ async fn new_test() -> Test {
 }
 
 #[tokio::test]
-async fn p2_copy_in_a_handler_is_all_or_nothing_on_a_pool() {
+async fn p2_sql_copy_in_a_handler_is_atomic_on_a_pool() {
     let test = new_test().await;
     for copying in ALL {
         for handler in HANDLERS {
@@ -112,7 +112,7 @@ async fn p2_copy_in_a_handler_is_all_or_nothing_on_a_pool() {
 }
 
 #[tokio::test]
-async fn p2_copy_in_a_handler_is_all_or_nothing_on_a_held_connection_of_a_pool() {
+async fn p2_sql_copy_in_a_handler_is_atomic_on_an_acquired_pool_connection() {
     let test = new_test().await;
     for copying in ALL {
         for handler in HANDLERS {
@@ -128,7 +128,7 @@ async fn p2_copy_in_a_handler_is_all_or_nothing_on_a_held_connection_of_a_pool()
 
 /// The library cannot close the connection, so if it gives the connection up, the server ends it.
 #[tokio::test]
-async fn p2_copy_in_a_handler_is_all_or_nothing_on_a_plain_connection() {
+async fn p2_sql_copy_in_a_handler_is_atomic_on_a_plain_connection() {
     let test = new_test().await;
     for copying in ALL {
         for handler in HANDLERS {
@@ -143,7 +143,7 @@ async fn p2_copy_in_a_handler_is_all_or_nothing_on_a_plain_connection() {
 }
 
 #[tokio::test]
-async fn p2_copy_in_a_handler_is_all_or_nothing_in_an_outer_transaction() {
+async fn p2_sql_copy_in_a_handler_is_atomic_in_an_outer_transaction() {
     let test = new_test().await;
     for copying in ALL {
         for handler in HANDLERS {

@@ -20,7 +20,7 @@ const RAISES: [(&str, &str, bool); 8] = [
 ];
 
 #[tokio::test]
-async fn p4_what_a_deferred_trigger_raises_is_the_handlers_own_error() {
+async fn p4_an_error_from_a_deferred_trigger_is_returned_as_the_handlers_error() {
     let test = Test::new(1).await;
     let trigger = "CREATE FUNCTION fail() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RETURN NULL; END $$; \
         CREATE CONSTRAINT TRIGGER fail AFTER INSERT ON effects DEFERRABLE INITIALLY DEFERRED \

@@ -7,7 +7,7 @@ use crate::contract::*;
 
 /// The usual role of an application in production may use the table, but not create one.
 #[tokio::test]
-async fn migrate_needs_no_rights_where_the_table_is_there() {
+async fn migrate_needs_no_ddl_privileges_if_the_table_already_exists() {
     let test = Test::new(1).await;
     let role = test.fixture.name();
     let sql = format!(
@@ -43,7 +43,7 @@ async fn migrate_needs_no_rights_where_the_table_is_there() {
 /// A table that would merge or repeat messages is refused, even an old one. This includes a table that is partitioned
 /// by arrival, whose key has to contain the arrival.
 #[tokio::test]
-async fn p8_a_table_with_another_key_is_refused() {
+async fn p8_a_claims_table_with_the_wrong_primary_key_is_refused() {
     let test = Test::new(1).await;
     for end in [
         ", PRIMARY KEY (message_id))",
@@ -85,7 +85,7 @@ async fn drop_database(fixture: &Fixture<Db>, pool: sqlx::PgPool, name: &str) {
 }
 
 #[tokio::test]
-async fn p7_a_database_that_merges_or_refuses_keys_is_refused() {
+async fn p7_a_database_whose_encoding_cannot_store_every_key_is_refused() {
     for encoding in ["EUC_JP", "LATIN1"] {
         let (fixture, pool, name) = with_encoding(encoding).await;
         let mut conn = pool.acquire().await.unwrap();
@@ -132,7 +132,7 @@ async fn p7_a_database_that_merges_or_refuses_keys_is_refused() {
 
 /// The UTF-8 of `é`, read as LATIN1, is `Ã©`.
 #[tokio::test]
-async fn an_operator_forgets_the_right_key_in_another_encoding() {
+async fn forget_removes_the_right_claim_in_a_latin1_database() {
     let (fixture, pool, name) = with_encoding("LATIN1").await;
     let rows = "INSERT INTO processed_messages (consumer, message_id) VALUES ('billing', 'é'), ('billing', 'Ã©')";
     let create = format!("{}; {rows}", idem::sql::POSTGRES);
@@ -147,7 +147,7 @@ async fn an_operator_forgets_the_right_key_in_another_encoding() {
 
 /// `SQL_ASCII` stores bytes unchanged.
 #[tokio::test]
-async fn p7_keys_are_exact_in_sql_ascii() {
+async fn p7_keys_are_compared_byte_for_byte_in_an_sql_ascii_database() {
     let (fixture, pool, name) = with_encoding("SQL_ASCII").await;
     idem::migrate(&pool).await.unwrap();
     sqlx::raw_sql(db::EFFECTS).execute(&pool).await.unwrap();
@@ -163,7 +163,7 @@ async fn p7_keys_are_exact_in_sql_ascii() {
 /// An older table in a later schema of the search path is upgraded there. An empty table must not hide it, because all
 /// duplicates would then be new.
 #[tokio::test]
-async fn p12_migrate_creates_no_second_table_that_would_hide_the_existing_one() {
+async fn p12_migrate_does_not_shadow_an_existing_claims_table_with_a_new_one() {
     let (front, test) = (Fixture::<Db>::new().await, Test::new(1).await);
     let behind = test.fixture.name();
     // The name is as given in a connection's options, not yet folded to lower case.

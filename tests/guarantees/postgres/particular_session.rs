@@ -57,7 +57,7 @@ impl Two {
 }
 
 #[tokio::test]
-async fn p2_a_redelivery_is_recognised_after_the_body_changed_its_session() {
+async fn p2_a_redelivery_is_a_duplicate_even_if_the_handler_changed_session_settings() {
     let two = Two::new().await;
     let test = &two.test;
     for from in SOURCES {
@@ -90,7 +90,7 @@ async fn p2_a_redelivery_is_recognised_after_the_body_changed_its_session() {
 
 /// A body that fails after the change.
 #[tokio::test]
-async fn p4_the_session_is_restored_after_a_body_changes_it_and_fails() {
+async fn p4_session_settings_are_restored_after_a_handler_changes_them_and_fails() {
     let two = Two::new().await;
     let test = &two.test;
     for from in SOURCES {
@@ -151,7 +151,7 @@ async fn p2_a_delivery_preserves_the_local_settings_of_the_callers_transaction()
 
 /// Statements that reset or discard the whole session. PostgreSQL refuses DISCARD ALL within a transaction.
 #[tokio::test]
-async fn p3_a_body_that_resets_its_session_is_committed_whole_or_not_at_all() {
+async fn p3_a_handler_that_resets_its_session_commits_all_or_nothing() {
     const RESETS: [&str; 6] = [
         "RESET ALL",
         "DISCARD PLANS",
@@ -196,7 +196,7 @@ async fn p3_a_body_that_resets_its_session_is_committed_whole_or_not_at_all() {
 
 /// The time limit of a claim's wait ends with its transaction, whoever learns of its end.
 #[tokio::test]
-async fn p5_a_dropped_claim_that_then_times_out_leaves_a_held_connection_unchanged() {
+async fn p5_a_cancelled_claim_that_later_times_out_leaves_the_callers_connection_unchanged() {
     let bound = crate::dropped_wait::SHORT;
     crate::dropped_wait::assert_no_mark_on_a_held_connection(bound, false).await;
 }

@@ -36,7 +36,7 @@ async fn process<'c>(source: impl idem::Source<'c, Database = Db>, message: &str
 }
 
 #[tokio::test]
-async fn a_plain_delivery_sends_nothing_to_plan() {
+async fn a_plain_delivery_sends_no_statement_that_needs_query_planning() {
     let (test, proxy) = watched("SELECT").await;
     process(&test.pool, "warm").await;
     let _ = proxy.take();
@@ -70,7 +70,7 @@ async fn the_server_reuses_the_plans_of_prepared_claims() {
 }
 
 #[tokio::test]
-async fn a_worker_takes_over_a_connection_that_has_prepared_the_seal() {
+async fn a_worker_reuses_the_pre_commit_check_already_prepared_on_its_connection() {
     let (test, proxy) = watched("SELECT").await;
     process(&test.pool, "on the pool").await;
     let mut worker = Worker::new(&test.pool);
@@ -81,7 +81,7 @@ async fn a_worker_takes_over_a_connection_that_has_prepared_the_seal() {
 }
 
 #[tokio::test]
-async fn grants_on_columns_refuse_the_lock_only_once() {
+async fn a_table_lock_denied_by_column_level_grants_is_attempted_only_once() {
     let grants = "DO $$ BEGIN CREATE ROLE NAME; EXCEPTION WHEN duplicate_object THEN END $$; \
         GRANT USAGE ON SCHEMA NAME TO NAME; GRANT ALL ON effects TO NAME; GRANT ALL ON ALL SEQUENCES IN SCHEMA NAME TO NAME; \
         GRANT SELECT, INSERT (consumer, message_id, processed_at) ON processed_messages TO NAME; SET ROLE NAME";
@@ -105,7 +105,7 @@ async fn grants_on_columns_refuse_the_lock_only_once() {
 
 /// The claim reports the session's settings in lines.
 #[tokio::test]
-async fn a_line_break_in_the_search_path_is_kept() {
+async fn a_search_path_containing_a_line_break_is_preserved() {
     let (test, _proxy) = watched("SET search_path = NAME, \"a\nb\"").await;
     process(&test.pool, "evt-1").await;
     let path = sqlx::query_scalar::<_, String>("SHOW search_path").fetch_one(&test.pool);
@@ -122,7 +122,7 @@ async fn settings(#[tx] tx: &mut Conn, message: &str) -> Result<String, Fail> {
 }
 
 #[tokio::test]
-async fn the_body_sees_the_same_settings_after_a_fallback_to_the_full_checks() {
+async fn the_handler_sees_the_same_session_settings_when_the_claim_uses_its_slow_path() {
     let claim = "BEGIN; INSERT INTO processed_messages (consumer, message_id) VALUES ('billing', 'evt-1')";
     for on_worker in [false, true] {
         for obstacle in [None, Some(claim), Some(db::LOCK_TABLE)] {
@@ -155,7 +155,7 @@ async fn the_body_sees_the_same_settings_after_a_fallback_to_the_full_checks() {
 
 /// The lock on the table does not cover this, and the claim has set no bound yet when it opens the index.
 #[tokio::test]
-async fn p9_a_wait_for_an_index_is_bounded() {
+async fn p9_a_claim_times_out_when_the_primary_key_index_is_locked() {
     let (test, proxy) = watched("SELECT").await;
     let mut holder = Conn::connect(&test.fixture.url).await.unwrap();
     let lock = "BEGIN; ALTER INDEX processed_messages_pkey SET TABLESPACE pg_default";
@@ -172,7 +172,7 @@ async fn p9_a_wait_for_an_index_is_bounded() {
 }
 
 #[tokio::test]
-async fn a_session_may_be_reset_between_deliveries() {
+async fn deliveries_succeed_after_the_session_is_reset_between_them() {
     let (test, _proxy) = watched("SELECT").await;
     for reset in ["DEALLOCATE ALL", "RESET ALL", "DISCARD ALL"] {
         for number in 0..3 {
@@ -186,7 +186,7 @@ async fn a_session_may_be_reset_between_deliveries() {
 }
 
 #[tokio::test]
-async fn p11_no_delivery_fails_if_the_hooks_of_the_pool_deallocate_and_prepare_statements() {
+async fn p11_deliveries_succeed_when_pool_hooks_deallocate_prepared_statements() {
     let test = Test::new(1).await;
     let options = test.fixture.options(1).after_release(|conn, _| {
         Box::pin(async {
@@ -206,7 +206,7 @@ async fn p11_no_delivery_fails_if_the_hooks_of_the_pool_deallocate_and_prepare_s
 }
 
 #[tokio::test]
-async fn p11_a_duplicate_after_a_reset_does_not_hide_that_the_seal_is_gone() {
+async fn p11_a_new_message_succeeds_after_deallocate_all_followed_by_a_duplicate() {
     let (test, _proxy) = watched("SELECT").await;
     for message in ["evt-1", "evt-2"] {
         process(&test.pool, message).await;
@@ -228,7 +228,7 @@ async fn deallocates(#[tx] tx: &mut Conn, message: &str) -> Result<(), Fail> {
 }
 
 #[tokio::test]
-async fn a_body_that_deallocates_the_seal_fails_only_once() {
+async fn a_handler_that_deallocates_the_pre_commit_check_fails_only_its_first_delivery() {
     let (test, _proxy) = watched("SELECT").await;
     process(&test.pool, "warm").await;
     let error = deallocates(&test.pool, "evt-1").await.unwrap_err();

@@ -50,7 +50,7 @@ async fn is_same(
 }
 
 #[test]
-fn p2_equal_contents_are_one_message_and_others_are_refused() {
+fn p2_fingerprints_match_only_if_the_contents_are_equal() {
     let runtime = runtime();
     let pool = runtime.block_on(sqlite());
     proptest!(cases(300), |(one in content(), other in content())| {
@@ -61,7 +61,7 @@ fn p2_equal_contents_are_one_message_and_others_are_refused() {
 }
 
 #[test]
-fn p2_the_order_of_a_map_does_not_matter() {
+fn p2_a_maps_fingerprint_does_not_depend_on_its_entry_order() {
     let runtime = runtime();
     let pool = runtime.block_on(sqlite());
     proptest!(cases(100), |(map in prop::collection::btree_map(text(4), 0_u8..9, 0..12))| {

@@ -42,7 +42,7 @@ async fn stored(pool: &sqlx::SqlitePool, key: &impl Key) -> Result<String, idem:
 }
 
 #[test]
-fn p7_what_is_stored_can_be_read_back_or_is_a_clear_error() {
+fn p7_any_key_either_round_trips_through_storage_or_fails_with_a_clear_error() {
     let runtime = runtime();
     let pool = runtime.block_on(sqlite());
     proptest!(cases(400), |(tree in tree())| {
@@ -59,7 +59,7 @@ fn p7_what_is_stored_can_be_read_back_or_is_a_clear_error() {
 }
 
 #[test]
-fn p7_keys_that_look_alike_stay_distinct() {
+fn p7_similar_composite_keys_are_stored_as_distinct_keys() {
     let runtime = runtime();
     let pool = runtime.block_on(sqlite());
     proptest!(cases(400), |([one, other] in near())| {
@@ -71,7 +71,7 @@ fn p7_keys_that_look_alike_stay_distinct() {
 
 /// A business key is stored in the same column, in its own namespace.
 #[test]
-fn p7_a_business_key_is_never_taken_for_a_key() {
+fn p7_a_business_key_never_collides_with_a_message_id() {
     let runtime = runtime();
     let pool = runtime.block_on(sqlite());
     proptest!(cases(200), |([one, other] in near())| {
@@ -145,7 +145,7 @@ macro_rules! servers {
 }
 
 servers! {
-    p7_postgres_keeps_every_byte Postgres "SELECT convert_to(message_id, 'UTF8') FROM processed_messages"
-    p7_mysql_keeps_every_byte MySql "SELECT message_id FROM processed_messages"
-    p7_sqlite_keeps_every_byte Sqlite "SELECT CAST(message_id AS blob) FROM processed_messages"
+    p7_postgres_stores_keys_unchanged Postgres "SELECT convert_to(message_id, 'UTF8') FROM processed_messages"
+    p7_mysql_stores_keys_unchanged MySql "SELECT message_id FROM processed_messages"
+    p7_sqlite_stores_keys_unchanged Sqlite "SELECT CAST(message_id AS blob) FROM processed_messages"
 }

@@ -85,7 +85,10 @@ proptest! {
     }
 
     #[test]
-    fn a_retention_window_round_trips_through_its_text(text in prop_oneof![nearly(), Just("forever".to_owned())], redelivery in any::<u32>()) {
+    fn a_formatted_retention_window_parses_back_to_the_same_value(
+        text in prop_oneof![nearly(), Just("forever".to_owned())],
+        redelivery in any::<u32>(),
+    ) {
         let redelivery = Duration::from_secs(redelivery.into());
         match text.parse::<Retain>() {
             Ok(retain) => {

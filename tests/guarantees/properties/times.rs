@@ -33,7 +33,7 @@ proptest! {
     #![proptest_config(cases(2000))]
 
     #[test]
-    fn a_time_has_the_calendars_day(seconds in prop_oneof![any::<i64>(), -100_000..LAST_SECOND + 100_000]) {
+    fn a_timestamp_maps_to_its_utc_calendar_day(seconds in prop_oneof![any::<i64>(), -100_000..LAST_SECOND + 100_000]) {
         prop_assert_eq!(written(Day::of_unix(seconds)), calendar(seconds));
         if let Some(time) = chrono::DateTime::from_timestamp(seconds, 0) {
             prop_assert_eq!(written(time.day()), calendar(seconds));
@@ -51,7 +51,7 @@ proptest! {
     }
 
     #[test]
-    fn days_are_in_the_order_of_time(one in 0..LAST_SECOND, other in 0..LAST_SECOND) {
+    fn days_sort_in_the_same_order_as_their_timestamps(one in 0..LAST_SECOND, other in 0..LAST_SECOND) {
         let (one, other) = (one.min(other), one.max(other));
         let (first, second) = (Day::of_unix(one).unwrap(), Day::of_unix(other).unwrap());
         prop_assert!(first <= second);
@@ -60,7 +60,7 @@ proptest! {
     }
 
     #[test]
-    fn an_id_has_the_day_of_its_time(millis in 0_u64..1 << 48, random in any::<u128>()) {
+    fn a_uuid_v7_or_ulid_maps_to_the_day_of_its_timestamp(millis in 0_u64..1 << 48, random in any::<u128>()) {
         let expected = calendar(i64::try_from(millis / 1000).unwrap());
         let version_7 = (u128::from(millis) << 80) | (7 << 76) | ((random >> 52) & !(0xf << 76));
         let version_7 = (version_7 & !(0b11 << 62)) | (0b10 << 62);
@@ -74,7 +74,7 @@ proptest! {
     }
 
     #[test]
-    fn only_a_version_7_uuid_has_a_day(id in any::<u128>()) {
+    fn only_a_version_7_uuid_can_be_mapped_to_a_day(id in any::<u128>()) {
         let id = uuid::Uuid::from_u128(id);
         let day = id.day();
         prop_assert_eq!(day.is_err_and(|fault| fault == InvalidTime::NoTime), id.get_version_num() != 7);
@@ -82,7 +82,7 @@ proptest! {
     }
 
     #[test]
-    fn any_text_is_a_day_or_an_error(text in prop_oneof![
+    fn extracting_a_day_from_arbitrary_text_never_panics(text in prop_oneof![
         text(40),
         prop::collection::vec(prop::sample::select("0123456789ABCDEFGHJKMNPQRSTVWXYZ-éu".chars().collect::<Vec<_>>()), 20..40).prop_map(String::from_iter),
     ]) {

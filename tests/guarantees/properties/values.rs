@@ -106,7 +106,7 @@ fn garbage() -> impl Strategy<Value = Vec<u8>> {
 }
 
 #[test]
-fn p4_whatever_is_stored_is_a_value_or_an_error_and_no_second_run() {
+fn p4_a_corrupted_stored_value_never_makes_the_handler_run_again() {
     let runtime = runtime();
     let pool = runtime.block_on(sqlite());
     let first = runtime.block_on(returns(&pool, "evt-1", Some(Value::Unit)));
@@ -132,7 +132,7 @@ fn p4_whatever_is_stored_is_a_value_or_an_error_and_no_second_run() {
 }
 
 #[test]
-fn p4_a_value_of_another_type_is_an_error() {
+fn p4_replaying_a_stored_value_as_another_type_is_an_error() {
     let runtime = runtime();
     let pool = runtime.block_on(sqlite());
     proptest!(cases(100), |(value in value())| {

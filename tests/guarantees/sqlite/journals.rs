@@ -5,7 +5,7 @@ use crate::contract::*;
 /// With `journal_mode = OFF` a rollback is incomplete: a failed delivery would leave its claim, and its redelivery
 /// would be a duplicate.
 #[tokio::test]
-async fn p1_without_a_journal_nothing_is_delivered() {
+async fn p1_deliveries_are_refused_when_the_journal_mode_is_off() {
     let test = Test::new(1).await;
     let version = |number| Delivery::of("billing", "version").version(number);
     let first = version(1).once(&test.pool, async |_: &mut Conn| Ok::<_, Fail>(()));
@@ -72,7 +72,7 @@ async fn p1_without_a_journal_nothing_is_delivered() {
 /// What a failed delivery wrote to an attached database without a journal would stay, and its redelivery would write it
 /// again.
 #[tokio::test]
-async fn p2_beside_an_attached_database_without_a_journal_nothing_is_delivered() {
+async fn p2_deliveries_are_refused_when_an_attached_database_has_its_journal_off() {
     let test = Test::new(1).await;
     let attach = "ATTACH ':memory:' AS other; CREATE TABLE other.more (n integer)";
     sqlx::raw_sql(attach).execute(&test.pool).await.unwrap();

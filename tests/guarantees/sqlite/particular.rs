@@ -16,7 +16,7 @@ async fn swallows(#[tx] tx: &mut Conn, message: &str, sql: &'static str) -> Resu
 
 /// A conflict can roll the transaction back, and another can take its place.
 #[tokio::test]
-async fn p3_a_transaction_that_was_rolled_back_is_noticed() {
+async fn p3_a_delivery_fails_with_transaction_lost_if_sqlite_rolled_back_its_transaction() {
     let test = Test::new(1).await;
     let table = "CREATE TABLE one (id integer PRIMARY KEY); INSERT INTO one VALUES (1)";
     sqlx::raw_sql(table).execute(&test.pool).await.unwrap();
@@ -58,7 +58,7 @@ async fn references(#[tx] tx: &mut Conn, message: &str, parent: i32) -> Result<u
 }
 
 #[tokio::test]
-async fn p1_a_deferred_constraint_fails_at_commit() {
+async fn p1_a_deferred_constraint_violation_at_commit_rolls_back_the_delivery() {
     let test = Test::new(1).await;
     let tables = "CREATE TABLE parent (id integer PRIMARY KEY); INSERT INTO parent VALUES (1); \
         CREATE TABLE child (parent integer REFERENCES parent DEFERRABLE INITIALLY DEFERRED)";
@@ -93,7 +93,7 @@ async fn p9_waiting_for_another_worker_times_out_as_in_flight() {
 /// SQLite ends the transaction by itself, and sqlx does not notice: neither the connection nor its pool may continue to
 /// believe in it.
 #[tokio::test]
-async fn p3_after_an_automatic_rollback_the_connection_is_in_no_transaction() {
+async fn p3_the_connection_is_not_left_in_a_transaction_after_an_automatic_rollback() {
     let test = Test::new(1).await;
     let trigger = "CREATE TRIGGER guard BEFORE INSERT ON effects WHEN NEW.message LIKE 'bad%' \
         BEGIN SELECT RAISE(ROLLBACK, 'over the limit'); END";
@@ -119,7 +119,7 @@ async fn p3_after_an_automatic_rollback_the_connection_is_in_no_transaction() {
 }
 
 #[tokio::test]
-async fn p3_an_outer_transaction_that_was_rolled_back_is_not_joined_and_not_committed() {
+async fn p3_a_rolled_back_outer_transaction_refuses_deliveries_and_commit() {
     let test = Test::new(1).await;
     let trigger = "CREATE TRIGGER guard BEFORE INSERT ON effects WHEN NEW.message LIKE 'bad%' \
         BEGIN SELECT RAISE(ROLLBACK, 'over the limit'); END";
@@ -164,7 +164,7 @@ async fn p3_an_outer_transaction_that_was_rolled_back_is_not_joined_and_not_comm
 
 /// A table that would merge or repeat messages is refused, even an old one.
 #[tokio::test]
-async fn p8_a_table_with_another_key_is_refused() {
+async fn p8_a_claims_table_with_the_wrong_primary_key_is_refused() {
     let test = Test::new(1).await;
     for key in [", PRIMARY KEY (message_id)", ""] {
         let table = format!(
@@ -182,7 +182,7 @@ async fn p8_a_table_with_another_key_is_refused() {
 
 /// A delivery that is dropped while it finds this out must not revive the transaction.
 #[tokio::test]
-async fn p5_a_delivery_cancelled_while_joining_a_dead_transaction_does_not_revive_it() {
+async fn p5_a_cancelled_delivery_does_not_make_a_rolled_back_outer_transaction_committable() {
     let test = Test::new(1).await;
     let table = "CREATE TABLE one (id integer PRIMARY KEY); INSERT INTO one VALUES (1)";
     sqlx::raw_sql(table).execute(&test.pool).await.unwrap();
@@ -214,7 +214,7 @@ async fn p5_a_delivery_cancelled_while_joining_a_dead_transaction_does_not_reviv
 /// An older table in an attached database is upgraded there. An empty table must not hide it, because all duplicates
 /// would then be new.
 #[tokio::test]
-async fn p12_migrate_creates_no_second_table_that_would_hide_the_existing_one() {
+async fn p12_migrate_does_not_shadow_an_existing_claims_table_with_a_new_one() {
     let (front, test) = (Fixture::<Db>::new().await, Test::new(1).await);
     let _ = on_connection(&test.pool, "evt-1", Body::Succeeds).await.unwrap();
     let behind = test.fixture.url.trim_start_matches("sqlite://");
@@ -244,7 +244,7 @@ async fn p12_migrate_creates_no_second_table_that_would_hide_the_existing_one() 
 
 /// Whatever an older table's default is, a claim has its real age, and is not pruned before its window is over.
 #[tokio::test]
-async fn p12_the_time_of_a_claim_is_not_the_tables_default() {
+async fn p12_a_claims_timestamp_ignores_the_columns_default_value() {
     for default in ["CURRENT_DATE", "(datetime('now', '-3 days', 'localtime'))", "''"] {
         let test = Test::new(1).await;
         let statement = idem::sql::SQLITE.replace("(strftime('%Y-%m-%d %H:%M:%f', 'now'))", default);

@@ -48,7 +48,7 @@ async fn p1_writes_after_sqlite_ended_the_transaction_are_not_committed() {
 
 /// The body begins another transaction in its place.
 #[tokio::test]
-async fn p1_a_transaction_that_a_body_begins_after_losing_its_own_is_not_committed() {
+async fn p1_a_transaction_that_a_handler_begins_after_losing_the_original_is_not_committed() {
     let test = Test::new(1).await;
     run(&mut test.pool.acquire().await.unwrap(), TABLES).await.unwrap();
     for from in SOURCES {
@@ -64,7 +64,7 @@ async fn p1_a_transaction_that_a_body_begins_after_losing_its_own_is_not_committ
 
 /// The library leaves a hook on the connection, which its holder uses for other things between deliveries.
 #[tokio::test]
-async fn p11_between_deliveries_the_connection_commits_normally() {
+async fn p11_the_callers_own_writes_commit_normally_between_deliveries() {
     let test = Test::new(1).await;
     run(&mut test.pool.acquire().await.unwrap(), TABLES).await.unwrap();
     let mut held = test.pool.acquire().await.unwrap();
@@ -85,7 +85,7 @@ async fn p11_between_deliveries_the_connection_commits_normally() {
 
 /// The worker thread is still busy when the part fails, so it has yet to roll back for the cancelled `begin`.
 #[tokio::test]
-async fn p1_a_savepoint_that_fails_after_a_cancelled_begin_does_not_end_the_callers_transaction() {
+async fn p1_a_savepoint_failing_after_a_cancelled_begin_keeps_the_callers_transaction_open() {
     const SLOW: &str = "WITH RECURSIVE s (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM s WHERE n < 300000) \
         SELECT count(*) FROM s";
     let test = Test::new(1).await;
@@ -105,7 +105,7 @@ async fn p1_a_savepoint_that_fails_after_a_cancelled_begin_does_not_end_the_call
 /// The cancelled `begin` takes the part's level with it. One more rollback would take the forgotten level, and the
 /// delivery would then commit without that level's write.
 #[tokio::test]
-async fn p1_a_savepoint_that_is_dropped_after_a_cancelled_begin_does_not_hide_a_forgotten_transaction() {
+async fn p1_a_leaked_transaction_fails_the_delivery_even_after_a_cancelled_savepoint() {
     const SLOW: &str = "WITH RECURSIVE s (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM s WHERE n < 300000) \
         SELECT count(*) FROM s";
     let test = Test::new(1).await;

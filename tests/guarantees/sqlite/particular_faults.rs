@@ -7,7 +7,7 @@ use sqlx::sqlite::SqliteConnectOptions;
 use crate::contract::*;
 
 #[tokio::test]
-async fn p4_a_file_that_cannot_be_written_is_transient() {
+async fn p4_a_read_only_database_file_causes_a_transient_error() {
     let test = Test::new(1).await;
     let options = SqliteConnectOptions::from_str(&test.fixture.url).unwrap();
     let options = options.create_if_missing(false).read_only(true);
@@ -32,7 +32,7 @@ async fn fills(#[tx] tx: &mut Conn, message: &str, bytes: i64) -> Result<u64, Fa
 }
 
 #[tokio::test]
-async fn p4_a_full_disk_is_transient() {
+async fn p4_a_full_disk_causes_a_transient_error() {
     let test = Test::new(1).await;
     let mut conn = test.pool.acquire().await.unwrap();
     run(&mut conn, "PRAGMA max_page_count = 200").await.unwrap();

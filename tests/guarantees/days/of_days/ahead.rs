@@ -4,7 +4,7 @@ use super::*;
 use crate::contract::by_hand::WAYS;
 
 #[tokio::test]
-async fn p4_a_clock_that_is_days_ahead_is_a_permanent_error() {
+async fn p4_a_message_dated_too_far_in_the_future_is_a_permanent_error() {
     let clocked = Clocked::with_days("2126-12-31", 2, 0, 1).await;
     for days in [2, 3, 400] {
         let event = clocked.event("evt-1", days);
@@ -47,7 +47,7 @@ async fn p2_a_message_from_a_future_day_is_accepted_if_its_partition_exists() {
 
 /// Nobody has created the day, which is not the message's fault.
 #[tokio::test]
-async fn p4_a_day_that_was_not_created_yet_is_a_transient_error() {
+async fn p4_a_daily_partition_that_is_not_created_yet_causes_a_transient_error() {
     for (clock, days) in [("2126-12-31 12:00:00+00", 1), ("2127-01-02 00:00:00+00", 2)] {
         let clocked = Clocked::with_days("2126-12-31", 2, 0, 1).await;
         clocked.set_clock(clock).await;

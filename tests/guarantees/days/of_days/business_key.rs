@@ -51,7 +51,7 @@ async fn p2_messages_of_different_days_with_one_business_key_are_applied_once() 
 
 /// A refused message does not count as the action.
 #[tokio::test]
-async fn p12_an_expired_message_does_not_claim_its_business_key() {
+async fn p12_a_message_older_than_the_retention_window_does_not_claim_its_business_key() {
     let clocked = Clocked::with_days("2126-11-30", 2, 1, 1).await;
     for way in WAYS {
         let action = format!("{way:?}");

@@ -21,7 +21,7 @@ async fn assert_without_gap(clocked: &Clocked, first: &str, last: &str) {
 }
 
 #[tokio::test]
-async fn creation_is_idempotent_and_without_gap_around_midnight() {
+async fn daily_partitions_are_created_without_gaps_or_repeats_around_midnight() {
     let clocked = Clocked::new("2128-02-27", 1).await;
     let days = clocked.days(2).ahead(1);
     for (now, created, last) in [
@@ -49,7 +49,7 @@ async fn creation_is_idempotent_and_without_gap_around_midnight() {
 
 /// A message whose claim was dropped with its day would count as new.
 #[tokio::test]
-async fn p12_a_dropped_day_is_never_made_again() {
+async fn p12_a_dropped_daily_partition_is_never_recreated_automatically() {
     let clocked = Clocked::with_days("2126-11-30", 5, 1, 1).await;
     let old = clocked.event("old", -5);
     assert!(
@@ -73,7 +73,7 @@ async fn p12_a_dropped_day_is_never_made_again() {
 
 /// After months without a pruner, whichever of the two comes first.
 #[tokio::test]
-async fn p12_a_dropped_day_is_not_created_again_even_after_all_days_expired() {
+async fn p12_a_dropped_daily_partition_is_not_recreated_even_after_all_partitions_expired() {
     let clocked = Clocked::with_days("2126-11-30", 2, 2, 1).await;
     let event = clocked.event("evt-1", 0);
     assert!(
@@ -98,7 +98,7 @@ async fn p12_a_dropped_day_is_not_created_again_even_after_all_days_expired() {
 
 /// Creates the days and the table.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn eight_concurrent_callers_create_each_day_only_once() {
+async fn eight_concurrent_callers_create_each_daily_partition_only_once() {
     for round in 0..5 {
         let clocked = Clocked::new("2126-11-30", 1).await;
         for (ahead, expected) in [(3, 7), (20, 17)] {
@@ -128,7 +128,7 @@ async fn eight_concurrent_callers_create_each_day_only_once() {
 
 /// Neither waits for the other.
 #[tokio::test]
-async fn p10_creating_days_and_an_open_claim_do_not_wait_for_each_other() {
+async fn p10_creating_daily_partitions_does_not_wait_for_an_uncommitted_claim() {
     let clocked = Clocked::with_days("2126-11-30", 1, 0, 3).await;
     let event = clocked.event("open", 0);
     let Claimed::Fresh(mut open) = event.delivery().claim(clocked.pool()).await.unwrap() else {
@@ -166,7 +166,7 @@ async fn p10_creating_days_and_an_open_claim_do_not_wait_for_each_other() {
 
 /// It leaves no open transaction behind, and no half-created days.
 #[tokio::test]
-async fn p5_creating_days_cancelled_anywhere_leaves_no_gap_and_a_usable_pool() {
+async fn p5_partition_creation_cancelled_anywhere_leaves_no_gap_and_a_usable_pool() {
     for is_new in [true, false] {
         let mut polls = 0;
         loop {
@@ -220,7 +220,7 @@ async fn p5_migrate_cancelled_anywhere_leaves_a_clean_pool_and_can_be_repeated()
 
 /// What was in it is unknown, so it counts as dropped for its age.
 #[tokio::test]
-async fn p12_a_day_that_somebody_has_dropped_is_not_made_again() {
+async fn p12_a_manually_dropped_daily_partition_is_not_recreated_automatically() {
     let clocked = Clocked::with_days("2126-11-30", 3, 1, 1).await;
     let event = clocked.event("evt-1", -1);
     let first = event.deliver(Way::Once, clocked.pool(), Body::Succeeds);

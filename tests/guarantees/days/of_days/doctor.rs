@@ -44,7 +44,7 @@ async fn follow(clocked: &Clocked, finding: &Finding) {
 }
 
 #[tokio::test]
-async fn each_fault_of_the_days_is_found_and_fixed() {
+async fn doctor_reports_each_partitioning_problem_with_a_remedy_that_works() {
     let mut walked = BTreeSet::new();
     for (clock, sql, what) in [
         (

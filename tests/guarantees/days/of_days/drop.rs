@@ -11,7 +11,7 @@ use crate::contract::by_hand::WAYS;
 const SOON: Duration = Duration::from_secs(5);
 
 #[tokio::test]
-async fn p12_a_day_is_past_the_window_when_its_last_moment_is() {
+async fn p12_a_daily_partition_is_dropped_only_when_its_whole_day_is_past_retention() {
     let clocked = Clocked::with_days("2126-11-30", 3, 3, 1).await;
     let days = clocked.days(2);
     for (now, dropped, first) in [
@@ -28,7 +28,7 @@ async fn p12_a_day_is_past_the_window_when_its_last_moment_is() {
 }
 
 #[tokio::test]
-async fn p12_without_a_window_nothing_is_dropped() {
+async fn p12_no_daily_partition_is_dropped_without_a_retention_window() {
     let clocked = Clocked::with_days("2126-11-30", 3, 3, 1).await;
     clocked.set_clock("2127-01-10 12:00:00+00").await;
     for days in [
@@ -46,7 +46,7 @@ async fn p12_without_a_window_nothing_is_dropped() {
 
 /// Only the dropping session waits for a transaction that has used the table.
 #[tokio::test]
-async fn p12_a_drop_makes_no_consumer_wait() {
+async fn p12_dropping_a_daily_partition_does_not_block_consumers() {
     let clocked = Clocked::with_days("2126-11-30", 3, 1, 4).await;
     let of_the_day = clocked.event("of the day", -3);
     let of_today = clocked.event("of today", 0);
@@ -88,7 +88,7 @@ async fn p12_a_drop_makes_no_consumer_wait() {
 
 /// A delivery that still sees the day, but no longer finds it.
 #[tokio::test]
-async fn p4_a_day_that_is_dropped_at_this_moment_is_transient() {
+async fn p4_a_delivery_racing_with_the_drop_of_its_partition_fails_with_a_transient_error() {
     let clocked = Clocked::with_days("2126-11-30", 3, 1, 2).await;
     clocked.set_clock("2126-12-01 12:00:00+00").await;
     for way in WAYS {
@@ -123,7 +123,7 @@ async fn p4_a_day_that_is_dropped_at_this_moment_is_transient() {
 
 /// It gives up after ten seconds, and the next one continues.
 #[tokio::test]
-async fn p12_a_drop_does_not_wait_forever() {
+async fn p12_a_blocked_partition_drop_times_out_instead_of_waiting_forever() {
     let alone = Alone::new().await;
     let clocked = alone.clocked("2126-11-30", 2).await.with(3, 1).await;
     let event = clocked.event("open", -3);
@@ -145,7 +145,7 @@ async fn p12_a_drop_does_not_wait_forever() {
 
 /// Each day is dropped once. A session that finds another one at work leaves it the rest.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p12_eight_concurrent_pruners_drop_and_archive_each_day_once() {
+async fn p12_eight_concurrent_pruners_drop_and_archive_each_daily_partition_once() {
     let clocked = Clocked::with_days("2126-11-30", 20, 1, 1).await;
     for days in -20..0 {
         let event = clocked.event(format!("{days}"), days);
@@ -177,7 +177,7 @@ async fn p12_eight_concurrent_pruners_drop_and_archive_each_day_once() {
 
 /// The session's own limit on waiting is restored.
 #[tokio::test]
-async fn p9_dropping_days_restores_the_sessions_lock_timeout() {
+async fn p9_dropping_daily_partitions_restores_the_sessions_lock_timeout() {
     let clocked = Clocked::with_days("2126-11-30", 3, 1, 1).await;
     // Just under the library's own bound, because creating days waits for a lock that other tests take too.
     clocked.run("SET lock_timeout = '9876ms'").await;
@@ -191,7 +191,7 @@ async fn p9_dropping_days_restores_the_sessions_lock_timeout() {
 
 /// Like the pruner: without any window, every redelivery would run again.
 #[tokio::test]
-async fn p12_a_window_of_zero_is_refused_and_drops_nothing() {
+async fn p12_a_retention_window_of_zero_is_refused_and_drops_no_partition() {
     let clocked = Clocked::with_days("2126-11-30", 3, 3, 1).await;
     clocked.set_clock("2127-01-10 12:00:00+00").await;
     let days = clocked.names().await;

@@ -28,7 +28,7 @@ fn ulid(milliseconds: u64) -> String {
 }
 
 #[tokio::test]
-async fn p2_a_uuid_v7_or_ulid_is_claimed_under_the_day_in_the_id() {
+async fn p2_a_uuid_v7_or_ulid_is_claimed_in_the_partition_of_its_timestamp() {
     let clocked = Clocked::with_days("2026-11-30", 1, 1, 1).await;
     let noon = clocked.start.duration_since(UNIX_EPOCH).unwrap().as_millis();
     let noon = u64::try_from(noon).unwrap();
@@ -58,7 +58,7 @@ async fn p2_a_uuid_v7_or_ulid_is_claimed_under_the_day_in_the_id() {
 
 /// The pool never connects: its size stays 0.
 #[tokio::test]
-async fn p7_an_id_without_a_time_is_an_error_before_a_connection_is_taken() {
+async fn p7_an_id_without_a_timestamp_fails_before_a_connection_is_taken() {
     let clocked = Clocked::new("2026-11-30", 1).await;
     let fixture = &clocked.test.fixture;
     let lazy = fixture.options(1).connect_lazy(&fixture.url).unwrap();

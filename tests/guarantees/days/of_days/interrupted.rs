@@ -146,7 +146,7 @@ async fn slowly(clocked: &Clocked) -> (idem_tests::Proxy, Pool<Db>) {
 }
 
 #[tokio::test]
-async fn p5_a_drop_that_is_cancelled_anywhere_is_finished_by_the_next() {
+async fn p5_a_partition_drop_cancelled_anywhere_is_finished_by_the_next_pruner_run() {
     let alone = Alone::new().await;
     // Both include every step of a drop without an archive.
     for to in [To::Table, To::File] {
@@ -173,7 +173,7 @@ async fn p5_a_drop_that_is_cancelled_anywhere_is_finished_by_the_next() {
 }
 
 #[tokio::test]
-async fn p12_a_drop_whose_connection_is_lost_is_finished_by_the_next() {
+async fn p12_a_partition_drop_that_loses_its_connection_is_finished_by_the_next_pruner_run() {
     let alone = Alone::new().await;
     for to in [To::Nowhere, To::Table, To::File] {
         for statement in [
@@ -203,7 +203,7 @@ async fn p12_a_drop_whose_connection_is_lost_is_finished_by_the_next() {
 /// The server's own process is killed while it waits for transactions that may still use the day, which is then half
 /// detached.
 #[tokio::test]
-async fn p12_a_day_that_was_detached_half_way_is_finished_by_the_next() {
+async fn p12_a_half_detached_partition_is_dropped_by_the_next_pruner_run() {
     let alone = Alone::new().await;
     for to in [To::Nowhere, To::Table, To::File] {
         let test = Interrupted::new(to, &alone).await;
@@ -251,7 +251,7 @@ async fn p12_a_day_that_was_detached_half_way_is_finished_by_the_next() {
 
 /// In between, a day is an ordinary table with a mark. One that somebody else has detached is left alone.
 #[tokio::test]
-async fn p12_a_day_that_was_detached_is_dropped_by_the_next() {
+async fn p12_a_detached_partition_is_dropped_by_the_next_pruner_run() {
     let alone = Alone::new().await;
     for (to, is_ours) in [
         (To::Nowhere, true),

@@ -85,7 +85,7 @@ async fn rotate(clocked: &Clocked, keep: u32, ahead: u16, delivered: &AtomicU64)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p12_days_are_made_and_dropped_under_load() {
+async fn p12_no_message_is_applied_twice_while_partitions_are_created_and_dropped_under_load() {
     let behind = u32::try_from(BEHIND).unwrap();
     let clocked = Arc::new(Clocked::with_days("2126-11-30", behind, 0, 2).await);
     let stop = Arc::new(AtomicBool::new(false));

@@ -59,7 +59,7 @@ async fn partitioning_by_arrival_would_miss_a_duplicate_after_midnight() {
 
 /// Days are in UTC, whatever the time zone of a worker or of the session that creates them.
 #[tokio::test]
-async fn p2_the_time_zone_of_a_session_does_not_matter() {
+async fn p2_daily_partitions_use_utc_whatever_the_sessions_time_zone() {
     let clocked = Clocked::new("2126-11-30", 1).await;
     let mut pools = Vec::new();
     for zone in ["Pacific/Kiritimati", "Pacific/Niue", "UTC"] {

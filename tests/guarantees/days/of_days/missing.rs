@@ -77,7 +77,7 @@ async fn p12_todays_dropped_partition_is_recreated_only_on_request() {
 
 /// However many there are; they are created in chunks.
 #[tokio::test]
-async fn p12_a_dropped_day_is_reported_as_removed_however_many_days_were_created() {
+async fn p12_a_dropped_partition_is_reported_as_removed_however_many_partitions_exist() {
     for behind in [22, 23, 24, 54] {
         let clocked = Clocked::with_days("2126-11-30", behind, 7, 1).await;
         let event = process(&clocked, "evt-1", 0).await;
@@ -96,7 +96,7 @@ async fn p12_a_dropped_day_is_reported_as_removed_however_many_days_were_created
 }
 
 #[tokio::test]
-async fn p12_a_day_dropped_between_others_refuses_its_messages_as_expired() {
+async fn p12_messages_for_a_partition_dropped_from_the_middle_are_refused_as_expired() {
     let clocked = Clocked::with_days("2126-11-30", 5, 2, 1).await;
     let event = process(&clocked, "evt-1", -3).await;
     clocked.run("DROP TABLE processed_messages_2126_11_27").await;
@@ -107,9 +107,9 @@ async fn p12_a_day_dropped_between_others_refuses_its_messages_as_expired() {
     nobody_makes_them_again(&clocked, "--again-from 2126-11-27").await;
 }
 
-/// It has its claims.
+/// The partition still has its claims, so a redelivery is a duplicate.
 #[tokio::test]
-async fn p12_a_detached_day_is_attached_again() {
+async fn p12_a_detached_partition_is_reattached_with_its_claims_on_request() {
     for days in [-2, 0] {
         let clocked = Clocked::with_days("2126-11-30", 3, 2, 1).await;
         let event = process(&clocked, "evt-1", days).await;
@@ -131,7 +131,7 @@ async fn p12_a_detached_day_is_attached_again() {
 
 /// A clock was forty days ahead for a while, and a pruner ran meanwhile.
 #[tokio::test]
-async fn p12_days_dropped_while_the_clock_was_ahead_are_recreated_only_on_request() {
+async fn p12_partitions_dropped_while_the_clock_was_ahead_are_recreated_only_on_request() {
     let clocked = Clocked::with_days("2126-11-30", 3, 2, 1).await;
     let event = process(&clocked, "evt-1", 0).await;
     clocked.set_clock("2127-01-09 12:00:00+00").await;
@@ -153,7 +153,7 @@ async fn p12_days_dropped_while_the_clock_was_ahead_are_recreated_only_on_reques
 
 /// The producer is not to blame if another clock agrees with it.
 #[tokio::test]
-async fn p4_a_database_clock_that_is_behind_is_reported_instead_of_blaming_the_message() {
+async fn p4_a_database_clock_that_is_behind_is_reported_as_a_clock_mismatch() {
     let clocked = Clocked::with_days("2026-01-10", 1, 1, 1).await;
     let event = Event {
         id: "evt-1".to_owned(),
@@ -168,7 +168,7 @@ async fn p4_a_database_clock_that_is_behind_is_reported_instead_of_blaming_the_m
 }
 
 #[tokio::test]
-async fn days_are_created_whatever_the_sessions_date_settings() {
+async fn daily_partitions_are_created_whatever_the_sessions_date_style() {
     for style in ["SQL, YMD", "German", "Postgres, DMY"] {
         let clocked = Clocked::new("2126-11-30", 1).await;
         clocked.run(format!("SET DateStyle = '{style}'")).await;
@@ -180,14 +180,14 @@ async fn days_are_created_whatever_the_sessions_date_settings() {
 }
 
 #[tokio::test]
-async fn days_are_created_at_most_a_year_ahead() {
+async fn daily_partitions_are_created_at_most_a_year_ahead() {
     let clocked = Clocked::new("2126-11-30", 1).await;
     assert_eq!(clocked.days(1).ahead(u16::MAX).create().await.unwrap(), 368);
 }
 
 /// A pruner has detached the day, but could not write its archive.
 #[tokio::test]
-async fn p12_a_day_that_awaits_archiving_is_not_dropped_without_an_archive() {
+async fn p12_a_partition_awaiting_archiving_is_not_dropped_by_a_pruner_without_an_archive() {
     let clocked = Clocked::with_days("2126-11-30", 3, 1, 1).await;
     process(&clocked, "evt-1", -3).await;
     clocked.next_day().await;

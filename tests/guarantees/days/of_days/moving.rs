@@ -64,7 +64,7 @@ async fn deliver_all(program: Program, pool: &Pool<Db>, events: &[Event]) -> Vec
 
 /// Any two successive versions in a deployment, in both directions, recognise each other's claims.
 #[tokio::test]
-async fn p2_each_step_of_the_move_to_days_recognises_the_claims_of_adjacent_steps() {
+async fn p2_successive_steps_of_the_migration_to_partitions_recognise_each_others_claims() {
     let clocked = Clocked::with_days("2126-11-30", 2, 1, 1).await;
     for (first, second) in [
         (Program::Plain, Program::Moving),
@@ -95,7 +95,7 @@ async fn p2_each_step_of_the_move_to_days_recognises_the_claims_of_adjacent_step
 
 /// Without `from_plain` in between, the two do not know each other's claims.
 #[tokio::test]
-async fn without_from_plain_a_message_runs_twice() {
+async fn switching_to_partitions_without_from_plain_processes_a_message_twice() {
     let clocked = Clocked::with_days("2126-11-30", 2, 1, 1).await;
     let event = clocked.event("evt-1", 0);
     for program in [Program::Plain, Program::ByDay] {
@@ -108,7 +108,7 @@ async fn without_from_plain_a_message_runs_twice() {
 /// A redelivery that finds a claim in one table creates the one in the other, which is then found there when the first
 /// table is gone.
 #[tokio::test]
-async fn p2_with_from_plain_a_duplicate_gets_a_claim_in_both_tables() {
+async fn p2_with_from_plain_a_duplicate_is_claimed_in_both_the_plain_and_partitioned_tables() {
     let clocked = Clocked::with_days("2126-11-30", 2, 1, 1).await;
     for (first, last, forget) in [
         (Program::Plain, Program::ByDay, "processed_messages"),
@@ -143,7 +143,7 @@ async fn p2_with_from_plain_a_duplicate_gets_a_claim_in_both_tables() {
 
 /// The plain table may keep claims for longer than the days exist.
 #[tokio::test]
-async fn p2_an_old_message_with_a_plain_claim_is_a_duplicate_and_not_expired() {
+async fn p2_an_expired_message_with_a_claim_in_the_plain_table_is_a_duplicate() {
     let clocked = Clocked::with_days("2126-11-30", 2, 1, 1).await;
     let (known, unknown) = (clocked.event("known", -9), clocked.event("unknown", -9));
     let outcome = Program::Plain.deliver(clocked.pool(), &known, Body::Succeeds);
@@ -192,14 +192,14 @@ async fn race(programs: [Program; 2]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p2_racing_old_and_new_workers_apply_each_message_once() {
+async fn p2_workers_racing_during_the_migration_to_partitions_apply_each_message_once() {
     race([Program::Plain, Program::Moving]).await;
     race([Program::Moving, Program::ByDay]).await;
 }
 
 /// Batches of both kinds, overlapping and in any order: no deadlock, and each message once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p2_racing_batches_of_old_and_new_workers_apply_each_message_once() {
+async fn p2_batches_racing_during_the_migration_to_partitions_apply_each_message_once() {
     let clocked = Arc::new(Clocked::with_days("2126-11-30", 2, 1, 6).await);
     for programs in [[Program::Plain, Program::Moving], [Program::Moving, Program::ByDay]] {
         let mut tasks = JoinSet::new();
@@ -229,7 +229,7 @@ async fn p2_racing_batches_of_old_and_new_workers_apply_each_message_once() {
 
 /// A previously stored value is returned, even by a worker that looks in both tables.
 #[tokio::test]
-async fn p2_a_value_is_found_in_either_table() {
+async fn p2_a_stored_return_value_is_replayed_from_the_plain_or_the_partitioned_table() {
     let clocked = Clocked::with_days("2126-11-30", 2, 1, 1).await;
     let delivery = |program: Program, event: &Event, content: i64| match program {
         Program::Plain => Delivery::of("billing", &event.id).fingerprint(content),

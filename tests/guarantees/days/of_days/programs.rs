@@ -144,7 +144,7 @@ async fn fault(program: &[Op]) -> Option<String> {
 }
 
 #[tokio::test]
-async fn p12_random_operations_on_days_never_make_a_processed_message_run_again() {
+async fn p12_random_partition_operations_never_make_a_processed_message_run_again() {
     let seeds = match std::env::var("IDEM_TEST_SEED") {
         Ok(seed) => vec![seed.parse().unwrap()],
         Err(_) => (0..60).collect::<Vec<u64>>(),

@@ -6,7 +6,7 @@ use super::*;
 use crate::contract::by_hand::WAYS;
 
 #[tokio::test]
-async fn p12_an_expired_message_is_refused() {
+async fn p12_a_message_older_than_the_oldest_partition_is_refused_as_expired() {
     let clocked = Clocked::with_days("2126-11-30", 2, 1, 1).await;
     let (expired, kept) = (clocked.event("expired", -3), clocked.event("kept", -2));
     for way in WAYS {
@@ -34,7 +34,7 @@ async fn p12_an_expired_message_is_refused() {
 
 /// Even if the claim existed before the day was dropped.
 #[tokio::test]
-async fn p12_a_message_that_was_processed_is_refused_when_its_claim_is_gone() {
+async fn p12_a_processed_message_is_refused_as_expired_after_its_partition_is_dropped() {
     let clocked = Clocked::with_days("2126-11-30", 3, 1, 1).await;
     let event = clocked.event("evt-1", -3);
     let outcome = event.deliver(Way::Attribute, clocked.pool(), Body::Succeeds).await;
@@ -52,7 +52,7 @@ async fn p12_a_message_that_was_processed_is_refused_when_its_claim_is_gone() {
 }
 
 #[tokio::test]
-async fn p12_a_refusal_leaves_the_outer_transaction_usable() {
+async fn p12_refusing_an_expired_message_leaves_the_outer_transaction_usable() {
     let clocked = Clocked::with_days("2126-11-30", 2, 1, 1).await;
     let (expired, kept) = (clocked.event("expired", -3), clocked.event("kept", -1));
     let ahead = clocked.event("ahead", 9);
@@ -85,7 +85,7 @@ async fn returns_sqlx(#[tx] tx: &mut Conn, event: &Event) -> Result<(), sqlx::Er
 }
 
 #[tokio::test]
-async fn p4_a_missing_day_stays_transient_or_permanent_when_wrapped_in_an_sqlx_error() {
+async fn p4_a_missing_partition_error_keeps_its_classification_inside_an_sqlx_error() {
     let clocked = Clocked::with_days("2126-11-30", 2, 0, 1).await;
     for (days, text, is_transient) in [
         (-3, "claims are only kept from 2126-11-28 on", false),
@@ -104,7 +104,7 @@ async fn p4_a_missing_day_stays_transient_or_permanent_when_wrapped_in_an_sqlx_e
 
 /// The other arguments do not bypass the refusal, and leave nothing behind.
 #[tokio::test]
-async fn p12_an_expired_message_is_refused_whatever_its_other_options() {
+async fn p12_an_expired_message_is_refused_whatever_the_delivery_options() {
     let clocked = Clocked::with_days("2126-11-30", 2, 1, 1).await;
     let expired = clocked.event("evt-1", -3);
     let with_action = Delivery::with_business_key("billing", "evt-1", "action").time(expired.time);
@@ -161,7 +161,7 @@ async fn pay_all_by_hand(clocked: &Clocked, events: Vec<Event>) -> Result<BatchO
 }
 
 #[tokio::test]
-async fn p4_an_expired_message_fails_its_batch_but_the_others_succeed_one_by_one() {
+async fn p4_an_expired_message_in_a_batch_does_not_block_the_other_messages() {
     for by_hand in [false, true] {
         let clocked = Clocked::with_days("2126-11-30", 2, 1, 1).await;
         let deliver = async |events: Vec<Event>| {
@@ -202,7 +202,7 @@ async fn p4_an_expired_message_fails_its_batch_but_the_others_succeed_one_by_one
 
 /// If several cannot be claimed, the oldest is named.
 #[tokio::test]
-async fn p4_a_batch_names_the_first_day_at_fault() {
+async fn p4_a_batch_error_reports_the_earliest_day_that_has_no_partition() {
     let clocked = Clocked::with_days("2126-11-30", 2, 1, 1).await;
     let batch = |days: &[i64]| -> Vec<Event> {
         let event = |days: &i64| clocked.event(format!("{days}"), *days);

@@ -30,7 +30,7 @@ async fn drop_role(clocked: &Clocked) {
 }
 
 #[tokio::test]
-async fn a_consumer_needs_no_rights_on_the_days() {
+async fn a_consumer_needs_no_privileges_on_individual_daily_partitions() {
     let clocked = Clocked::with_days("2126-11-30", 2, 1, 1).await;
     let pool = consumers(&clocked).await;
     // Created later, by the owner.
@@ -64,7 +64,7 @@ async fn a_consumer_needs_no_rights_on_the_days() {
 
 /// It may ask whether there is anything to do, and is told if there is.
 #[tokio::test]
-async fn p12_missing_privileges_for_days_are_reported_and_leave_no_lock() {
+async fn p12_partition_maintenance_without_privileges_fails_and_leaves_no_lock() {
     let clocked = Clocked::with_days("2126-11-30", 2, 1, 1).await;
     let pool = consumers(&clocked).await;
     let days = |retain: u32| Days::new(&pool).retain(retain * A_DAY);
