@@ -130,7 +130,7 @@ impl Deployment {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p19_a_new_handler_gets_its_records_in_order_while_a_slow_one_holds_back_the_offset() {
+async fn p19_a_newly_deployed_handler_gets_records_in_order_despite_a_lagging_offset_commit() {
     let deployment = Deployment::new(Kind::Kafka).await;
     let messages = in_one_partition(36);
     // Its key differs, but its partition does not.
@@ -148,7 +148,7 @@ async fn p19_a_new_handler_gets_its_records_in_order_while_a_slow_one_holds_back
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p19_a_new_handler_gets_its_messages_in_order_when_rabbitmq_has_missed_acknowledgements() {
+async fn p19_a_newly_deployed_handler_gets_messages_in_order_despite_lost_rabbitmq_acks() {
     const BASIC_ACK: &[u8] = b"\x00\x00\x00\x0d\x00\x3c\x00\x50";
     let deployment = Deployment::new(Kind::Rabbit).await;
     let world = &deployment.world;

@@ -34,7 +34,7 @@ async fn the_sqs_example_books_each_payment_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p14_the_outbox_keeps_three_sums_equal_however_it_is_killed() {
+async fn p14_the_outbox_example_loses_and_duplicates_no_event_when_its_processes_are_killed() {
     crate::publishers::example::sums_are_equal(Command::new(build("outbox"))).await;
 }
 

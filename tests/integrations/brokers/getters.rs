@@ -109,9 +109,8 @@ async fn publish(world: &World, seconds: u64) {
     }
 }
 
-pub(crate) async fn a_messages_key_topic_time_and_position_come_from_the_broker_and_survive_retry_and_replay(
-    mut world: World,
-) {
+/// The metadata is the key, the topic, the time and the position.
+pub(crate) async fn broker_metadata_of_a_message_survives_retries_and_dead_letter_replay(mut world: World) {
     let kind = world.setup.kind;
     if kind == Kind::Sqs {
         world.setup.name.push_str(".fifo");

@@ -7,7 +7,7 @@ use idem_tests::Fixture;
 use sqlx::Postgres;
 
 #[tokio::test]
-async fn an_id_that_the_broker_lacks_is_refused_at_the_start() {
+async fn startup_is_refused_if_the_broker_cannot_supply_the_configured_message_id() {
     let database = Fixture::<Postgres>::new().await;
     let pool = database.pool(1).await;
     for consumer in [

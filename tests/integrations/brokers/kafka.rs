@@ -27,7 +27,7 @@ pub(crate) fn in_one_partition(count: usize) -> Vec<Sent> {
 
 /// The other tests rely on this. Otherwise a busy machine would cause redeliveries that they do not expect.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lone_test_worker_that_freezes_for_five_seconds_gets_no_redelivery() {
+async fn a_consumer_frozen_for_five_seconds_gets_no_redelivery_with_the_test_settings() {
     let world = World::new(Kind::Kafka).await;
     let mut worker = world.worker().await;
     let messages = [sent("slow", Act::WaitInside)];
@@ -40,8 +40,9 @@ async fn a_lone_test_worker_that_freezes_for_five_seconds_gets_no_redelivery() {
     assert_eq!(worker.starts().len(), 1);
 }
 
+/// Only a limited number of later records start meanwhile.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_slow_record_holds_back_the_offset_commit_and_limits_how_many_later_records_start() {
+async fn offsets_are_not_committed_past_a_slow_record() {
     let mut world = World::new(Kind::Kafka).await;
     world.setup.window = 10;
     let (mut first, mut messages) = (world.worker().await, in_one_partition(40));
@@ -79,7 +80,7 @@ async fn a_slow_record_holds_back_the_offset_commit_and_limits_how_many_later_re
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_markers_of_transactions_leave_holes_that_stop_nothing() {
+async fn offset_gaps_from_transaction_markers_do_not_stall_the_consumer() {
     let mut world = World::new(Kind::Kafka).await;
     world.setup.window = 4;
     world.declare().await;
@@ -103,7 +104,7 @@ async fn the_markers_of_transactions_leave_holes_that_stop_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_partition_that_was_paused_goes_on_after_a_rebalance() {
+async fn a_paused_partition_resumes_after_a_rebalance() {
     let mut world = World::new(Kind::Kafka).await.crowded();
     world.setup.window = 1;
     let (mut first, mut messages) = (world.worker().await, in_one_partition(24));
@@ -121,8 +122,9 @@ async fn a_partition_that_was_paused_goes_on_after_a_rebalance() {
     world.finish(&mut first, &messages, 0).await;
 }
 
+/// Either the table or the dead-letter topic has to accept it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_oversized_dead_letter_stops_its_partition_until_the_table_or_the_dead_letter_topic_takes_it() {
+async fn an_oversized_dead_letter_blocks_its_partition_until_it_can_be_stored() {
     let mut world = World::new(Kind::Kafka).await;
     world.setup.copies_letters = true;
     world.declare().await;
@@ -150,7 +152,7 @@ async fn an_oversized_dead_letter_stops_its_partition_until_the_table_or_the_dea
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn doctor_compares_the_retention_with_the_handlers_windows() {
+async fn doctor_reports_topic_retention_that_exceeds_the_handlers_redelivery_window() {
     let mut world = World::new(Kind::Kafka).await;
     let (hour, day) = ("3600000", "86400000");
     for (name, settings, expected) in [
@@ -190,7 +192,7 @@ async fn doctor_compares_the_retention_with_the_handlers_windows() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_missing_topic_fails_the_start_without_declare() {
+async fn startup_fails_if_the_topic_is_missing_and_not_declared() {
     let mut world = World::new(Kind::Kafka).await;
     world.setup.declares = false;
     assert!(world.refusal().await.starts_with("cannot find the topic"));

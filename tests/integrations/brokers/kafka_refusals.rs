@@ -27,7 +27,7 @@ async fn cluster_with(messages: &[Sent]) -> (World, MockCluster<'static, Default
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn while_commits_are_refused_no_record_starts_beyond_the_window() {
+async fn the_consumer_stops_at_its_read_ahead_limit_while_offset_commits_fail() {
     let (mut world, cluster) = cluster_with(&in_one_partition(12)).await;
     world.setup.window = 4;
     cluster.request_errors(OffsetCommit, &vec![TOO_LARGE; 10_000]);
@@ -44,7 +44,7 @@ async fn while_commits_are_refused_no_record_starts_beyond_the_window() {
 
 /// The first commit learns that the group has moved on. A broker would refuse a second one too, so it shows as an error.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_partition_that_is_lost_gets_no_last_commit() {
+async fn no_offset_is_committed_for_a_partition_after_it_is_lost() {
     let (mut world, cluster) = cluster_with(&in_one_partition(2)).await;
     // The cluster takes about this long to assign the partition again, so the test ends before that.
     world.setup.session = Duration::from_mins(5);
@@ -70,7 +70,7 @@ async fn a_partition_that_is_lost_gets_no_last_commit() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_key_keeps_its_order_when_its_partition_is_revoked_and_comes_back() {
+async fn a_key_keeps_its_order_when_its_partition_is_revoked_and_reassigned() {
     let other = Sent {
         key: 4,
         ..sent("other", Act::Pay)

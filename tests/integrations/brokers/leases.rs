@@ -11,7 +11,7 @@ use idem_consume_tests::{ATTEMPTS, Act, Kind};
 
 use crate::stage::{Sent, World, effects, ids, many, sent};
 
-pub(crate) async fn running_and_waiting_messages_outlast_the_ack_deadline_without_a_redelivery(mut world: World) {
+pub(crate) async fn messages_held_longer_than_the_ack_deadline_are_not_redelivered(mut world: World) {
     world.setup.limit = 1;
     // More than fit into one request to SQS.
     let (mut first, messages) = (world.worker().await, many("m", 12, Act::WaitInside));
@@ -28,7 +28,7 @@ pub(crate) async fn running_and_waiting_messages_outlast_the_ack_deadline_withou
 }
 
 /// No lease runs out during this test. On SQS, the delay is beyond the ceiling.
-pub(crate) async fn a_failed_message_waits_in_the_broker_and_a_shutdown_returns_the_others_at_once(mut world: World) {
+pub(crate) async fn shutdown_returns_unfinished_messages_at_once_but_keeps_a_failed_messages_delay(mut world: World) {
     (world.setup.session, world.setup.window, world.setup.limit) = (Duration::from_hours(24), 2, 1);
     let (mut first, messages) = (world.worker().await, many("m", 2, Act::WaitInside));
     world.publish(&[sent("later", Act::Tomorrow)]).await;
@@ -47,7 +47,7 @@ pub(crate) async fn a_failed_message_waits_in_the_broker_and_a_shutdown_returns_
     assert_eq!(first.said("start later").len() + second.said("start later").len(), 1);
 }
 
-pub(crate) async fn p15_a_message_on_its_last_delivery_is_held_until_it_is_a_letter(mut world: World) {
+pub(crate) async fn p15_a_failing_message_is_dead_lettered_even_after_the_brokers_last_delivery(mut world: World) {
     world.setup.delivery_limit = 0;
     let mut worker = world.worker().await;
     world.publish(&[sent("poison", Act::Poison)]).await;
@@ -56,7 +56,7 @@ pub(crate) async fn p15_a_message_on_its_last_delivery_is_held_until_it_is_a_let
 }
 
 /// The broker would hand out the later messages while the first ones are still on loan.
-pub(crate) async fn the_order_survives_a_crash(world: World) {
+pub(crate) async fn messages_of_one_key_stay_in_order_after_a_consumer_crash(world: World) {
     let mut world = world.hasty();
     (world.setup.is_ordered, world.setup.window) = (true, 4);
     let (mut first, messages) = (world.worker().await, of_one_key());
@@ -71,13 +71,13 @@ pub(crate) async fn the_order_survives_a_crash(world: World) {
     assert_eq!(effects(&world.pool).await, ids(&messages));
 }
 
-pub(crate) async fn a_missing_queue_or_stream_fails_the_start_without_declare(mut world: World) {
+pub(crate) async fn startup_fails_if_the_queue_or_stream_is_missing_and_not_declared(mut world: World) {
     world.setup.declares = false;
     let refusal = world.refusal().await;
     assert!(refusal.starts_with("cannot find the "), "{refusal}");
 }
 
-pub(crate) async fn p18_an_order_beside_gapless_warns(world: World) {
+pub(crate) async fn p18_doctor_warns_when_key_ordering_is_combined_with_a_gapless_handler(world: World) {
     #[allow(dead_code, reason = "the doctor only needs its registration")]
     #[idem::idempotent(key = "account", consumer = "balances", version = "version", gapless)]
     async fn apply(tx: &mut sqlx::PgConnection, account: i64, version: i64) -> sqlx::Result<()> {

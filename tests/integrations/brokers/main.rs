@@ -68,22 +68,22 @@ macro_rules! on_every_broker {
 mod promises {
     on_every_broker! {
         contract::p2_a_message_is_processed_once_and_its_duplicate_acknowledged,
-        contract::p4_a_transient_failure_comes_again_after_its_delay,
-        contract::p15_a_message_that_cannot_succeed_is_dead_lettered_in_the_table_and_on_the_broker,
-        contract::p15_only_the_message_that_kills_its_process_is_dead_lettered,
-        contract::p15_an_outage_dead_letters_no_message,
-        contract::p2_a_kill_between_commit_and_acknowledgement_doubles_nothing,
-        contract::a_shutdown_finishes_running_deliveries_and_returns_waiting_messages_to_the_broker,
+        contract::p4_a_message_that_fails_transiently_is_redelivered_after_its_retry_delay,
+        contract::p15_a_message_that_cannot_succeed_is_dead_lettered_in_the_database_and_the_broker,
+        contract::p15_only_the_message_that_crashes_its_process_is_dead_lettered,
+        contract::p15_a_database_outage_does_not_dead_letter_any_message,
+        contract::p2_a_kill_between_commit_and_acknowledgement_applies_no_message_twice,
+        contract::shutdown_finishes_running_deliveries_and_returns_waiting_messages_to_the_broker,
         contract::p5_a_shutdown_cancels_deliveries_that_outlast_its_grace_period,
-        contract::a_cut_connection_loses_and_doubles_nothing,
+        contract::each_message_is_applied_once_when_the_broker_connection_is_cut,
         contract::each_message_is_processed_once_while_workers_join_pause_resume_and_stop,
-        contract::a_limit_of_32_runs_32_deliveries_at_once_on_a_pool_of_8_connections,
+        contract::a_consumer_runs_32_concurrent_deliveries_on_a_pool_of_8_connections,
         contract::messages_with_one_key_run_in_order_without_blocking_other_keys,
         contract::bad_messages_in_a_batch_are_dead_lettered_and_the_others_succeed,
-        contract::p16_messages_that_wait_hours_for_an_effect_do_not_block_other_messages,
-        contract::p16_a_silent_broker_makes_the_health_false_and_delays_no_stop,
-        contract::a_successful_delivery_costs_no_more_database_round_trips_than_a_direct_call,
-        getters::a_messages_key_topic_time_and_position_come_from_the_broker_and_survive_retry_and_replay,
+        contract::p16_messages_waiting_hours_for_an_external_call_do_not_block_other_messages,
+        contract::p16_an_unresponsive_broker_makes_the_consumer_unhealthy_without_delaying_shutdown,
+        contract::the_consumer_loop_adds_no_database_round_trips_to_a_successful_delivery,
+        getters::broker_metadata_of_a_message_survives_retries_and_dead_letter_replay,
     }
 }
 
@@ -93,33 +93,33 @@ on_every_broker! {
 }
 
 on_every_broker! { delays_on_rabbitmq, Rabbit,
-    contract::p16_poison_that_fills_the_prefetch_lets_new_messages_through
+    contract::p16_poison_that_fills_the_prefetch_does_not_block_new_messages
 }
 
 on_every_broker! { leases_on_nats, Nats,
-    contract::p16_poison_that_fills_the_prefetch_lets_new_messages_through
-    leases::running_and_waiting_messages_outlast_the_ack_deadline_without_a_redelivery
-    leases::a_failed_message_waits_in_the_broker_and_a_shutdown_returns_the_others_at_once
-    leases::p15_a_message_on_its_last_delivery_is_held_until_it_is_a_letter
-    leases::the_order_survives_a_crash
-    leases::a_missing_queue_or_stream_fails_the_start_without_declare
-    leases::p18_an_order_beside_gapless_warns
+    contract::p16_poison_that_fills_the_prefetch_does_not_block_new_messages
+    leases::messages_held_longer_than_the_ack_deadline_are_not_redelivered
+    leases::shutdown_returns_unfinished_messages_at_once_but_keeps_a_failed_messages_delay
+    leases::p15_a_failing_message_is_dead_lettered_even_after_the_brokers_last_delivery
+    leases::messages_of_one_key_stay_in_order_after_a_consumer_crash
+    leases::startup_fails_if_the_queue_or_stream_is_missing_and_not_declared
+    leases::p18_doctor_warns_when_key_ordering_is_combined_with_a_gapless_handler
 }
 
 on_every_broker! { leases_on_redis, Redis,
-    contract::p16_poison_that_fills_the_prefetch_lets_new_messages_through
-    leases::running_and_waiting_messages_outlast_the_ack_deadline_without_a_redelivery
-    leases::a_failed_message_waits_in_the_broker_and_a_shutdown_returns_the_others_at_once
-    leases::the_order_survives_a_crash
-    leases::a_missing_queue_or_stream_fails_the_start_without_declare
-    leases::p18_an_order_beside_gapless_warns
+    contract::p16_poison_that_fills_the_prefetch_does_not_block_new_messages
+    leases::messages_held_longer_than_the_ack_deadline_are_not_redelivered
+    leases::shutdown_returns_unfinished_messages_at_once_but_keeps_a_failed_messages_delay
+    leases::messages_of_one_key_stay_in_order_after_a_consumer_crash
+    leases::startup_fails_if_the_queue_or_stream_is_missing_and_not_declared
+    leases::p18_doctor_warns_when_key_ordering_is_combined_with_a_gapless_handler
 }
 
 on_every_broker! { leases_on_sqs, Sqs,
-    contract::p16_poison_that_fills_the_prefetch_lets_new_messages_through
-    leases::running_and_waiting_messages_outlast_the_ack_deadline_without_a_redelivery
-    leases::a_failed_message_waits_in_the_broker_and_a_shutdown_returns_the_others_at_once
-    leases::p15_a_message_on_its_last_delivery_is_held_until_it_is_a_letter
-    leases::a_missing_queue_or_stream_fails_the_start_without_declare
-    leases::p18_an_order_beside_gapless_warns
+    contract::p16_poison_that_fills_the_prefetch_does_not_block_new_messages
+    leases::messages_held_longer_than_the_ack_deadline_are_not_redelivered
+    leases::shutdown_returns_unfinished_messages_at_once_but_keeps_a_failed_messages_delay
+    leases::p15_a_failing_message_is_dead_lettered_even_after_the_brokers_last_delivery
+    leases::startup_fails_if_the_queue_or_stream_is_missing_and_not_declared
+    leases::p18_doctor_warns_when_key_ordering_is_combined_with_a_gapless_handler
 }

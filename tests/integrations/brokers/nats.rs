@@ -21,7 +21,7 @@ use crate::leases::{assert_findings, of_one_key};
 use crate::stage::{Broker, Nats, Sent, World, effects, ids, many, sent};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_second_process_waits_while_the_first_is_alive_and_then_takes_over_in_order() {
+async fn an_ordered_standby_consumer_takes_over_only_after_the_active_one_dies() {
     let mut world = World::new(Kind::Nats).await.crowded();
     (world.setup.is_ordered, world.setup.window) = (true, 4);
     let (mut first, messages) = (world.worker().await, of_one_key());
@@ -51,8 +51,9 @@ async fn a_message_that_exceeds_max_deliver_is_reported() {
         .await;
 }
 
+/// The original message is terminated.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dead_letter_is_terminated_and_copied_whatever_its_headers_and_size() {
+async fn a_dead_letter_is_republished_whatever_its_headers_and_size() {
     let mut world = World::new(Kind::Nats).await;
     world.setup.copies_letters = true;
     let (mut worker, nats) = (world.worker().await, nats(&world));
@@ -73,8 +74,9 @@ async fn a_dead_letter_is_terminated_and_copied_whatever_its_headers_and_size() 
     timeout(Duration::from_mins(1), terminated.next()).await.unwrap();
 }
 
+/// With `Id::Producer`, the id is the producer's own.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ids_come_from_the_producer_or_from_a_position_that_a_recreated_stream_does_not_repeat() {
+async fn position_based_message_ids_stay_unique_after_the_stream_is_recreated() {
     let world = World::new(Kind::Nats).await;
     let mut headers = HeaderMap::new();
     headers.insert("Nats-Msg-Id", "own");
@@ -92,7 +94,7 @@ async fn ids_come_from_the_producer_or_from_a_position_that_a_recreated_stream_d
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn dead_letters_that_would_be_consumed_again_are_refused() {
+async fn a_dead_letter_subject_that_the_consumer_itself_reads_is_refused() {
     let world = World::new(Kind::Nats).await;
     let stream = idem_consume::nats::Stream::new(&world.setup.broker, "wide", "billing");
     let stream = stream.declare(["wide.>"]);
@@ -109,7 +111,7 @@ async fn dead_letters_that_would_be_consumed_again_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_consumer_recovers_from_a_deleted_durable_and_from_a_server_restart() {
+async fn a_consumer_recovers_from_a_deleted_durable_and_a_server_restart() {
     let mut world = World::new(Kind::Nats).await.hasty();
     let (mut worker, messages) = (world.worker().await, many("m", 10, Act::Pay));
     let context = &nats(&world).context;
@@ -129,7 +131,7 @@ async fn a_consumer_recovers_from_a_deleted_durable_and_from_a_server_restart() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_existing_consumer_is_obeyed_unless_it_would_lose_messages() {
+async fn an_existing_durables_settings_are_used_unless_they_would_lose_messages() {
     let world = World::new(Kind::Nats).await;
     let cumulative = consumer::Config {
         ack_policy: AckPolicy::All,
@@ -153,7 +155,7 @@ async fn an_existing_consumer_is_obeyed_unless_it_would_lose_messages() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn doctor_reports_settings_that_drop_messages_or_redeliver_after_the_claims_are_pruned() {
+async fn doctor_reports_stream_settings_that_could_lose_or_repeat_messages() {
     let world = World::new(Kind::Nats).await;
     let aging = |hours| stream::Config {
         max_age: Duration::from_hours(hours),

@@ -17,7 +17,7 @@ pub(crate) fn recorder() -> PrometheusRecorder {
 }
 
 #[tokio::test]
-async fn an_outage_pauses_the_loop_and_shows_in_the_metrics_and_spans() {
+async fn a_handler_outage_pauses_the_consumer_and_shows_in_its_metrics() {
     let (_database, pool) = database().await;
     let (broker, recorder, calls) = (InMemory::new(), recorder(), Arc::new(AtomicUsize::new(0)));
     let _recorder = metrics::set_default_local_recorder(&recorder);
@@ -50,7 +50,7 @@ async fn an_outage_pauses_the_loop_and_shows_in_the_metrics_and_spans() {
 }
 
 #[test]
-fn the_reference_and_the_dashboard_have_exactly_the_loops_metrics() {
+fn the_docs_and_dashboard_list_exactly_the_metrics_that_the_consumer_exports() {
     let recorder = recorder();
     let _consumer = metrics::with_local_recorder(&recorder, || Consumer::new("billing", InMemory::new(), Id::Producer));
     let page = recorder.handle().render();

@@ -35,9 +35,9 @@ macro_rules! with_publishers {
 
 with_publishers!(to_rabbitmq: Rabbit, to_kafka: Kafka, to_nats: Nats, to_redis: Redis, to_sqs: Sqs => [
     contract::p14_events_arrive_with_their_ids_keys_and_headers,
-    contract::p14_of_many_in_flight_only_the_unroutable_are_refused,
-    contract::p14_a_cut_connection_is_an_outage_that_ends,
-    contract::correlation_and_key_pass_through_three_services,
+    contract::p14_only_unroutable_events_are_refused_when_many_are_published_concurrently,
+    contract::p14_a_publisher_reports_an_outage_until_its_cut_connection_is_restored,
+    contract::correlation_id_and_key_propagate_through_three_services,
     contract::p18_a_cloud_event_has_the_same_id_on_every_broker,
 ]);
 

@@ -94,7 +94,7 @@ fn text(text: &str) -> AMQPValue {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_delayed_message_waits_in_the_broker_and_keeps_its_history() {
+async fn a_delayed_retry_waits_in_a_broker_queue_and_keeps_its_attempt_count() {
     let mut world = World::new(Kind::Rabbit).await;
     world.setup.window = 1;
     let (mut worker, name, channel) = (world.worker().await, world.setup.name.as_str(), &world.rabbit().channel);
@@ -143,7 +143,7 @@ async fn a_delayed_message_waits_in_the_broker_and_keeps_its_history() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_its_waiting_queue_a_delayed_message_is_held() {
+async fn a_retry_waits_in_the_process_if_the_delay_queue_is_missing() {
     let world = World::new(Kind::Rabbit).await;
     let (worker, messages) = (world.worker().await, [sent("flaky", Act::Flaky)]);
     world.rabbit().delete(".wait.short").await;
@@ -153,7 +153,7 @@ async fn without_its_waiting_queue_a_delayed_message_is_held() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_letter_too_large_for_the_table_is_held_until_the_broker_has_it() {
+async fn an_oversized_dead_letter_stays_unacknowledged_until_the_dead_letter_queue_has_it() {
     let world = World::new(Kind::Rabbit).await;
     let mut worker = world.worker().await;
     world.rabbit().delete(".dead").await;
@@ -179,7 +179,7 @@ async fn a_letter_too_large_for_the_table_is_held_until_the_broker_has_it() {
 
 /// If each letter kept the only place until its copy timed out, the good message would outwait the test's patience.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_copy_that_gets_no_answer_times_out_and_holds_no_place() {
+async fn a_hung_dead_letter_publish_times_out_without_blocking_other_messages() {
     const LETTERS: usize = 30;
     let mut world = World::new(Kind::Rabbit).await;
     (world.setup.limit, world.setup.copies_letters) = (1, true);
@@ -199,7 +199,7 @@ async fn a_copy_that_gets_no_answer_times_out_and_holds_no_place() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn doctor_sums_the_ttl_of_all_attempts_and_compares_the_delivery_limit_with_attempts() {
+async fn doctor_checks_the_queues_ttl_and_delivery_limit_against_the_retry_attempts() {
     let world = World::new(Kind::Rabbit).await;
     let queue = |hours, limit| {
         world
@@ -254,7 +254,7 @@ async fn doctor_sums_the_ttl_of_all_attempts_and_compares_the_delivery_limit_wit
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_missing_queue_fails_the_start_without_declare() {
+async fn startup_fails_if_the_queue_is_missing_and_not_declared() {
     let mut world = World::new(Kind::Rabbit).await;
     world.setup.declares = false;
     assert!(world.refusal().await.starts_with("cannot find the queue"));

@@ -14,7 +14,7 @@ use crate::leases::{assert_findings, of_one_key};
 use crate::stage::{Broker, Redis, Sent, World, effects, ids, many, sent, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn with_an_order_processes_take_turns() {
+async fn messages_of_one_key_stay_in_order_across_two_consumer_processes() {
     let mut world = World::new(Kind::Redis).await;
     (world.setup.is_ordered, world.setup.window) = (true, 4);
     let (mut first, messages) = (world.worker().await, of_one_key());
@@ -31,7 +31,7 @@ async fn with_an_order_processes_take_turns() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_trimmed_entry_is_finished_by_the_process_that_has_it_or_else_reported() {
+async fn a_trimmed_pending_entry_is_reported_as_lost_only_if_its_consumer_died() {
     let mut world = World::new(Kind::Redis).await.crowded();
     (world.setup.limit, world.setup.window) = (1, 2);
     let (redis, name) = (redis(&world), &world.setup.name);
@@ -63,8 +63,9 @@ async fn a_trimmed_entry_is_finished_by_the_process_that_has_it_or_else_reported
     assert_eq!(world.backlog().await, 0);
 }
 
+/// Of the group's empty members, only idem's own are removed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_entry_claimed_by_another_program_stays_there_and_only_idems_empty_members_are_removed() {
+async fn a_consumer_does_not_take_back_an_entry_claimed_by_another_program() {
     let mut world = World::new(Kind::Redis).await.hasty();
     world.setup.window = 1;
     let (redis, name, mut worker) = (redis(&world), &world.setup.name, world.worker().await);
@@ -89,8 +90,9 @@ async fn an_entry_claimed_by_another_program_stays_there_and_only_idems_empty_me
     assert!(is_left("stranger") && !is_left("idem-consume-old"), "{left:?}");
 }
 
+/// A message with a long retry delay waits in the process without being redelivered.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_long_retry_delay_waits_in_the_process_and_an_oversized_letter_goes_to_the_dead_stream() {
+async fn an_oversized_dead_letter_goes_to_the_dead_letter_stream() {
     let mut world = World::new(Kind::Redis).await;
     // A claim that ran out on a busy machine would deliver the entry again, so a renewal has four seconds to spare.
     world.setup.session = Duration::from_secs(6);
@@ -108,8 +110,9 @@ async fn a_long_retry_delay_waits_in_the_process_and_an_oversized_letter_goes_to
     assert!(world.copies().await[0].0 == huge.payload);
 }
 
+/// It starts at the first entry of the stream.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_consumer_starts_at_the_first_entry_and_outlives_its_server() {
+async fn a_consumer_processes_every_entry_despite_a_server_restart() {
     let mut world = World::new(Kind::Redis).await.hasty();
     let messages = many("m", 100, Act::WaitInside);
     world.publish(&messages).await;

@@ -41,7 +41,7 @@ async fn a_fifo_group_keeps_its_order_through_failures_and_a_shutdown() {
 
 /// A shutdown that runs out of time leaves its messages to their visibility timeout, as a kill does.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fifo_group_keeps_its_order_when_its_messages_are_never_released() {
+async fn a_fifo_group_keeps_its_order_when_messages_return_by_visibility_timeout() {
     let mut world = World::new(Kind::Sqs).await;
     world.setup.name.push_str(".fifo");
     world.broker = Broker::Sqs(Sqs::new(&world.setup.name));
@@ -60,7 +60,7 @@ async fn a_fifo_group_keeps_its_order_when_its_messages_are_never_released() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_delete_that_fails_within_a_batch_is_counted_and_the_others_hold() {
+async fn one_failed_delete_in_a_batch_does_not_affect_the_other_acknowledgements() {
     let world = World::new(Kind::Sqs).await;
     let (mut worker, messages) = (world.worker().await, many("m", 4, Act::WaitAfter));
     world.publish(&messages[..1]).await;
@@ -76,7 +76,7 @@ async fn a_delete_that_fails_within_a_batch_is_counted_and_the_others_hold() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_redrive_policy_moves_a_message_by_itself() {
+async fn a_redrive_policy_moves_an_over_delivered_message_to_the_dead_letter_queue() {
     let mut world = World::new(Kind::Sqs).await.crowded();
     world.setup.delivery_limit = 0;
     let mut first = world.worker().await;
@@ -93,7 +93,7 @@ async fn a_redrive_policy_moves_a_message_by_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn doctor_compares_the_retention_and_the_redrive_policy() {
+async fn doctor_reports_unsafe_retention_and_redrive_policy_settings() {
     let mut world = World::new(Kind::Sqs).await;
     world.setup.delivery_limit = 4;
     world.declare().await;

@@ -33,7 +33,7 @@ async fn p1_a_repeated_request_gets_the_first_response_without_its_cookie() {
 }
 
 #[tokio::test]
-async fn p17_under_the_deprecated_constructor_a_refusal_is_stored_and_commits() {
+async fn p17_the_deprecated_layer_commits_and_stores_a_4xx_response() {
     let server = Server::start().await;
     let request = server.request_through(deprecated_layer(&server.pool), "k1").await;
     let refusal = request.with("status", "402").send().await;
@@ -42,8 +42,9 @@ async fn p17_under_the_deprecated_constructor_a_refusal_is_stored_and_commits() 
     assert_eq!(server.payments().await, 1);
 }
 
+/// The others get a 409 without waiting for a connection.
 #[tokio::test(flavor = "multi_thread")]
-async fn p2_one_of_fifty_concurrent_duplicates_runs_and_the_rest_do_not_wait_for_a_connection() {
+async fn p2_only_one_of_fifty_concurrent_duplicate_requests_runs() {
     let server = Server::start().await;
     let request = server.request("k1").with("then", "pause");
     let mut answers: FuturesUnordered<_> = (0..50).map(|_| request.clone().send()).collect();
@@ -65,7 +66,7 @@ async fn p2_one_of_fifty_concurrent_duplicates_runs_and_the_rest_do_not_wait_for
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p2_requests_with_different_keys_do_not_refuse_each_other() {
+async fn p2_concurrent_requests_with_different_keys_all_succeed() {
     let server = Server::start().await;
     for answer in join_all((0..6).map(|key| server.request(&key.to_string()).send())).await {
         answer.assert_fresh(201);
@@ -74,7 +75,7 @@ async fn p2_requests_with_different_keys_do_not_refuse_each_other() {
 }
 
 #[tokio::test]
-async fn p2_a_request_that_runs_in_another_process_is_a_409() {
+async fn p2_a_duplicate_of_a_request_running_in_another_process_gets_409() {
     let server = Server::start().await;
     let first = tokio::spawn(server.request("k1").with("then", "pause").send());
     server.pause.reached().await;
@@ -90,7 +91,7 @@ async fn p2_a_request_that_runs_in_another_process_is_a_409() {
 }
 
 #[tokio::test]
-async fn the_same_key_with_another_method_path_or_body_is_a_422() {
+async fn reusing_a_key_with_another_method_path_or_body_gets_422() {
     let server = Server::start().await;
     let request = || server.request("k1");
     let first = request().send().await;
@@ -108,8 +109,9 @@ async fn the_same_key_with_another_method_path_or_body_is_a_422() {
     assert_eq!(server.payments().await, 1);
 }
 
+/// The quoted and the bare form of a key are the same key.
 #[tokio::test]
-async fn a_missing_or_malformed_key_is_a_400_and_both_forms_are_one_key() {
+async fn a_missing_or_malformed_idempotency_key_gets_400() {
     let server = Server::start().await;
     let missing = server.request("").without("idempotency-key").send().await;
     assert_eq!(missing.assert_problem(400, "is missing")["type"], "about:blank");
@@ -149,7 +151,7 @@ async fn a_missing_or_malformed_key_is_a_400_and_both_forms_are_one_key() {
 }
 
 #[tokio::test]
-async fn p3_a_failure_is_rolled_back_and_not_stored() {
+async fn p3_a_failed_request_is_rolled_back_and_its_response_is_not_stored() {
     let server = Server::start().await;
     let request = || server.request("k1");
     for status in ["500", "503", "408", "429"] {
@@ -170,7 +172,7 @@ async fn p3_a_failure_is_rolled_back_and_not_stored() {
 }
 
 #[tokio::test]
-async fn p5_under_the_deprecated_constructor_a_client_that_hangs_up_is_rolled_back() {
+async fn p5_the_deprecated_layer_rolls_back_a_request_whose_client_disconnects() {
     let server = Server::start().await;
     let request = server.request_through(deprecated_layer(&server.pool), "k1").await;
     let first = tokio::spawn(request.with("then", "pause").send());
@@ -191,7 +193,7 @@ async fn p3_a_transaction_that_outlives_its_endpoint_is_never_committed() {
 }
 
 #[tokio::test]
-async fn no_client_gets_the_response_of_another() {
+async fn a_client_never_gets_another_clients_stored_response() {
     let server = Server::start().await;
     let pairs = [
         ("a", "b|c"),
@@ -224,7 +226,7 @@ async fn no_client_gets_the_response_of_another() {
 }
 
 #[tokio::test]
-async fn what_is_too_large_is_refused_before_anything_commits() {
+async fn an_oversized_request_or_response_is_refused_before_anything_commits() {
     let server = Server::start().await;
     let small = server
         .request_through(layer(&server.pool).max_request_bytes(3), "k1")
@@ -247,8 +249,9 @@ async fn what_is_too_large_is_refused_before_anything_commits() {
     respond("fill", MAX_RESPONSE_BYTES).await.assert_replays(&largest);
 }
 
+/// With or without a key, events commit together with their request.
 #[tokio::test]
-async fn an_optional_key_may_be_missing_and_events_commit_with_their_request() {
+async fn with_optional_keys_a_request_without_a_key_runs_every_time() {
     let server = Server::start().await;
     let outbox = idem::Outbox::new(&server.pool);
     outbox.migrate().await.unwrap();
@@ -267,7 +270,7 @@ async fn an_optional_key_may_be_missing_and_events_commit_with_their_request() {
 }
 
 #[tokio::test]
-async fn a_get_passes_through_and_has_no_transaction() {
+async fn a_get_request_bypasses_the_layer_and_has_no_transaction() {
     let server = Server::start().await;
     let get = |path| server.request("\"").to(Method::GET, path).body("").send();
     assert_eq!(get("/v1/payments").await.body, "a list");
@@ -275,7 +278,7 @@ async fn a_get_passes_through_and_has_no_transaction() {
 }
 
 #[tokio::test]
-async fn p4_a_claim_without_a_readable_response_never_runs_again() {
+async fn p4_a_request_whose_stored_response_is_unreadable_is_not_run_again() {
     let server = Server::start().await;
     server.request("k1").send().await.assert_fresh(201);
     for sql in [

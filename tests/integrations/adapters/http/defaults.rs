@@ -17,7 +17,7 @@ use super::Db;
 use super::server::{Pause, Server, deprecated_layer, layer, pay, route};
 
 #[tokio::test]
-async fn p18_a_refusal_rolls_back_its_writes_and_events_unless_it_keeps_them() {
+async fn p18_a_4xx_response_rolls_back_writes_and_events_unless_the_endpoint_opts_to_keep_them() {
     let server = Server::start().await;
     let outbox = idem::Outbox::new(&server.pool);
     outbox.migrate().await.unwrap();
@@ -30,7 +30,11 @@ async fn p18_a_refusal_rolls_back_its_writes_and_events_unless_it_keeps_them() {
         let kept = || request.clone().with("keep", "yes");
         kept().with("then", "discard").send().await.assert_fresh(404);
         for status in [408, 429, 500] {
-            kept().with("status", status.to_string()).send().await.assert_fresh(status);
+            kept()
+                .with("status", status.to_string())
+                .send()
+                .await
+                .assert_fresh(status);
         }
     }
     assert_eq!((server.payments().await, events().await), (0, 0));
@@ -53,12 +57,14 @@ async fn p18_a_unique_violation_that_is_answered_with_409_commits_nothing() {
 }
 
 #[tokio::test]
-async fn p18_a_rejected_request_runs_once_it_is_corrected() {
+async fn p18_a_rejected_request_can_be_corrected_and_retried_with_the_same_key() {
     let server = Server::start().await;
     let endpoint = async |_: Transaction<Db>, headers: HeaderMap, _: Json<Value>| {
         headers.get("token").map(|_| "done").ok_or(StatusCode::UNAUTHORIZED)
     };
-    let request = server.request_to(route(endpoint).route_layer(layer(&server.pool))).await;
+    let request = server
+        .request_to(route(endpoint).route_layer(layer(&server.pool)))
+        .await;
     request.clone().send().await.assert_fresh(415);
     let request = request.with("content-type", "application/json");
     request.clone().send().await.assert_fresh(401);
@@ -75,10 +81,12 @@ async fn give_up(State(pause): State<Arc<Pause>>, request: Request, next: Next) 
 }
 
 #[tokio::test]
-async fn p18_an_abandoned_request_finishes_and_its_retry_gets_the_response() {
+async fn p18_a_request_finishes_after_its_client_disconnects_and_the_retry_gets_its_response() {
     let server = Server::start().await;
     let give_up = middleware::from_fn_with_state(Arc::clone(&server.pause), give_up);
-    let request = server.request_to(route(pay).layer(layer(&server.pool)).layer(give_up)).await;
+    let request = server
+        .request_to(route(pay).layer(layer(&server.pool)).layer(give_up))
+        .await;
     request.clone().with("then", "pause").send().await.assert_fresh(504);
     request.send().await.assert_problem(409, "still being processed");
     server.pause.end();
@@ -89,7 +97,7 @@ async fn p18_an_abandoned_request_finishes_and_its_retry_gets_the_response() {
 }
 
 #[tokio::test]
-async fn p5_an_abandoned_request_is_rolled_back_if_it_is_too_slow_or_has_no_key() {
+async fn p5_a_disconnected_request_is_rolled_back_if_it_is_too_slow_or_has_no_key() {
     let server = Server::start().await;
     let hasty = layer(&server.pool).finish_within(Duration::from_millis(1));
     let patient = layer(&server.pool).finish_within(Duration::MAX).optional();
@@ -119,7 +127,12 @@ async fn p18_endpoints_can_read_through_a_pool_that_several_layers_share() {
         let router = route(read_through_pool).layer(layer.optional());
         let request = server.request_to(router.layer(Extension(pool.clone()))).await;
         for _ in 0..10 {
-            requests.push(request.clone().with("idempotency-key", requests.len().to_string()).send());
+            requests.push(
+                request
+                    .clone()
+                    .with("idempotency-key", requests.len().to_string())
+                    .send(),
+            );
             requests.push(request.clone().without("idempotency-key").send());
         }
     }
@@ -129,7 +142,7 @@ async fn p18_endpoints_can_read_through_a_pool_that_several_layers_share() {
 }
 
 #[tokio::test]
-async fn p18_an_endpoint_that_waits_for_a_pool_of_one_is_told_why() {
+async fn p18_an_endpoint_starved_by_a_one_connection_pool_gets_an_explanatory_error() {
     let server = Server::start().await;
     let pool = server.impatient_pool().await;
     let router = route(read_through_pool).layer(layer(&pool)).layer(Extension(pool));
@@ -153,17 +166,25 @@ const SPELLINGS: [(&str, &str, &str, &[&str]); 6] = [
         "Application/Merge-Patch+JSON; charset=utf-8",
         "[100000000000000000001,0.10000000000000000001]",
         "[100000000000000000001, 0.10000000000000000001]",
-        &["[100000000000000000002,0.10000000000000000001]", "[100000000000000000001,0.1]"],
+        &[
+            "[100000000000000000002,0.10000000000000000001]",
+            "[100000000000000000001,0.1]",
+        ],
     ),
     ("application/json", "[[1],23]", "[[1], 23]", &["[[1,23]]", "[[1],2,3]"]),
     (FORM, "b=1&a=2&a=3", "a=2&a=3&b=1", &["b=1&a=3&a=2", "b=1&a=2"]),
-    (FORM, "x[][a]=1&x[][b]=2&y=3", "y=3&x[][a]=1&x[][b]=2", &["x[][b]=2&x[][a]=1&y=3"]),
+    (
+        FORM,
+        "x[][a]=1&x[][b]=2&y=3",
+        "y=3&x[][a]=1&x[][b]=2",
+        &["x[][b]=2&x[][a]=1&y=3"],
+    ),
     ("text/plain", "[1,2]", "[1,2]", &["[1, 2]"]),
 ];
 const FORM: &str = "application/x-www-form-urlencoded";
 
 #[tokio::test]
-async fn p18_a_retry_that_is_spelled_differently_is_replayed() {
+async fn p18_a_retry_with_equivalent_but_reformatted_content_gets_the_stored_response() {
     let server = Server::start().await;
     for (key, (content_type, body, same, others)) in SPELLINGS.into_iter().enumerate() {
         let request = |query| {
@@ -185,7 +206,7 @@ async fn p18_a_retry_that_is_spelled_differently_is_replayed() {
 }
 
 #[tokio::test]
-async fn p18_an_upload_with_a_new_boundary_is_replayed() {
+async fn p18_a_retried_upload_with_a_new_multipart_boundary_gets_the_stored_response() {
     let server = Server::start().await;
     for (key, layer) in [("k1", layer(&server.pool)), ("k2", deprecated_layer(&server.pool))] {
         let request = server.request_through(layer, key).await;
@@ -204,8 +225,9 @@ async fn p18_an_upload_with_a_new_boundary_is_replayed() {
     }
 }
 
+/// It can be added to an endpoint that already has stored responses.
 #[tokio::test]
-async fn p18_a_custom_fingerprint_decides_and_can_be_added_to_a_live_endpoint() {
+async fn p18_a_custom_fingerprint_decides_whether_a_retry_matches_the_first_request() {
     let server = Server::start().await;
     let custom = layer(&server.pool).fingerprint(|request, body| {
         let currency = request.headers.get("currency").map(|value| value.as_bytes().to_vec());
@@ -213,7 +235,12 @@ async fn p18_a_custom_fingerprint_decides_and_can_be_added_to_a_live_endpoint() 
     });
     let request = server.request_through(custom, "k1").await;
     let first = request.clone().send().await;
-    request.clone().body("1, sent later").send().await.assert_replays(&first);
+    request
+        .clone()
+        .body("1, sent later")
+        .send()
+        .await
+        .assert_replays(&first);
     for other in [
         request.clone().body("200"),
         request.clone().with("currency", "EUR"),
@@ -223,7 +250,11 @@ async fn p18_a_custom_fingerprint_decides_and_can_be_added_to_a_live_endpoint() 
     }
     server.request("k1").send().await.assert_replays(&first);
     let before = server.request("k2").send().await;
-    request.with("idempotency-key", "k2").send().await.assert_replays(&before);
+    request
+        .with("idempotency-key", "k2")
+        .send()
+        .await
+        .assert_replays(&before);
 }
 
 #[tokio::test]

@@ -7,8 +7,9 @@ use idem_tests::{Proxy, Wire};
 
 use super::server::{Server, deprecated_layer, layer};
 
+/// A 4xx response that rolls back still reaches the client.
 #[tokio::test]
-async fn p4_after_a_failed_statement_only_a_refusal_reaches_the_client() {
+async fn p4_a_success_response_after_an_ignored_sql_error_becomes_a_500() {
     let server = Server::start().await;
     for layer in [layer(&server.pool), deprecated_layer(&server.pool)] {
         let request = server.request_through(layer, "k1").await.with("then", "SELECT 1 / 0");
@@ -30,7 +31,7 @@ async fn p4_after_a_failed_statement_only_a_refusal_reaches_the_client() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p4_a_lost_commit_is_a_503_and_the_retry_gets_the_response() {
+async fn p4_a_lost_commit_response_gives_503_and_the_retry_gets_the_stored_response() {
     let server = Server::start().await;
     let proxy = Proxy::start(Wire::Postgres, &server.fixture.url, Duration::ZERO).await;
     let pool = sqlx::PgPool::connect(&proxy.url(&server.fixture.url)).await.unwrap();
@@ -52,7 +53,7 @@ async fn p4_a_lost_commit_is_a_503_and_the_retry_gets_the_response() {
 
 /// The stored key, fingerprint and response have to mean the same to every later release.
 #[tokio::test]
-async fn p17_the_stored_form_does_not_change() {
+async fn p17_the_storage_format_of_keys_and_responses_is_unchanged() {
     let server = Server::start().await;
     server.request("k1").send().await.assert_fresh(201);
     let claim = sqlx::query_as("SELECT message_id, encode(fingerprint, 'hex'), result FROM processed_messages");
@@ -69,7 +70,7 @@ async fn p17_the_stored_form_does_not_change() {
 }
 
 #[tokio::test]
-async fn the_pruner_knows_the_declared_window() {
+async fn the_pruner_removes_a_stored_response_after_its_declared_retention_window() {
     let server = Server::start().await;
     let consumer = idem_axum::consumer!("api", retain = "2d", redelivery = "24h");
     let layer = IdempotencyLayer::atomic(&server.pool, consumer, |_| Some(7));

@@ -77,7 +77,7 @@ fn layers(server: &Server) -> [IdempotencyLayer<Db>; 3] {
 }
 
 #[tokio::test]
-async fn p17_the_responses_that_a_release_stored_are_replayed() {
+async fn p17_responses_stored_by_an_earlier_release_are_replayed() {
     let server = with_released_claims().await;
     let mut cases = Vec::new();
     for layer in layers(&server) {

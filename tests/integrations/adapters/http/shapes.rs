@@ -17,7 +17,7 @@ use tower_http::timeout::TimeoutLayer;
 use super::server::{Server, client, deprecated_layer, layer, pay, route};
 
 #[tokio::test]
-async fn p18_a_request_takes_effect_once_however_the_layer_is_attached() {
+async fn p18_a_request_takes_effect_once_however_the_layer_is_attached_to_the_router() {
     let server = Server::start().await;
     let once = layer(&server.pool);
     let api = Router::new().route("/payments", post(pay).layer(once.clone()));
@@ -49,7 +49,7 @@ async fn p18_a_request_takes_effect_once_however_the_layer_is_attached() {
 }
 
 #[tokio::test]
-async fn p18_two_layers_that_disagree_are_refused() {
+async fn p18_two_nested_layers_with_different_settings_fail_the_request_with_500() {
     let server = Server::start().await;
     for outer in [
         IdempotencyLayer::atomic(&server.pool, "other", client),
@@ -67,7 +67,7 @@ async fn p18_two_layers_that_disagree_are_refused() {
 
 #[tokio::test]
 #[allow(deprecated, reason = "released programs call it")]
-async fn p17_two_deprecated_layers_with_their_own_consumers_still_work() {
+async fn p17_two_nested_deprecated_layers_with_different_consumers_still_work() {
     let server = Server::start().await;
     let outer = IdempotencyLayer::new(&server.pool, "other", client);
     let request = server
@@ -97,7 +97,7 @@ async fn p18_a_wrong_path_or_a_redirect_does_not_use_up_the_key() {
 }
 
 #[tokio::test]
-async fn p18_a_retry_never_gets_an_encoding_that_it_does_not_accept() {
+async fn p18_a_replayed_response_never_has_a_content_encoding_that_the_retry_does_not_accept() {
     let server = Server::start().await;
     let outside = route(pay).layer(layer(&server.pool)).layer(CompressionLayer::new());
     let inside = route(pay).layer(CompressionLayer::new()).layer(layer(&server.pool));
@@ -115,7 +115,7 @@ async fn p18_a_retry_never_gets_an_encoding_that_it_does_not_accept() {
 }
 
 #[tokio::test]
-async fn p18_a_body_limit_on_either_side_is_a_413_that_is_not_stored() {
+async fn p18_a_413_from_a_body_limit_is_not_stored_whatever_the_layer_order() {
     let server = Server::start().await;
     let limit = RequestBodyLimitLayer::new(2);
     for router in [
@@ -135,7 +135,7 @@ async fn p18_a_body_limit_on_either_side_is_a_413_that_is_not_stored() {
 }
 
 #[tokio::test]
-async fn p18_a_timeout_or_authorization_inside_the_layer_leaves_nothing() {
+async fn p18_a_timeout_or_403_from_inner_middleware_does_not_use_up_the_key() {
     let server = Server::start().await;
     let timeout = TimeoutLayer::with_status_code(StatusCode::REQUEST_TIMEOUT, Duration::from_millis(50));
     let deny = middleware::from_fn(async |_: Request, _: Next| StatusCode::FORBIDDEN);
@@ -157,7 +157,7 @@ async fn an_endpoint_sees_the_task_locals_of_its_middleware() {
 }
 
 #[tokio::test]
-async fn p9_a_request_waits_for_its_turn_no_longer_than_for_a_connection() {
+async fn p9_a_request_queued_for_a_connection_gets_503_after_the_pools_acquire_timeout() {
     let server = Server::start().await;
     let request = server
         .request_through(layer(&server.impatient_pool().await), "k1")
@@ -174,7 +174,7 @@ async fn p9_a_request_waits_for_its_turn_no_longer_than_for_a_connection() {
 }
 
 #[tokio::test]
-async fn a_layer_can_be_given_the_whole_pool() {
+async fn use_whole_pool_lets_requests_occupy_every_connection() {
     let server = Server::start().await;
     let request = server.request_through(layer(&server.pool).use_whole_pool(), "").await;
     let send = |key| {
@@ -196,7 +196,7 @@ async fn a_layer_can_be_given_the_whole_pool() {
 }
 
 #[tokio::test]
-async fn p2_three_replicas_run_each_key_once() {
+async fn p2_requests_sent_to_three_replicas_run_once_per_key() {
     let server = Server::start().await;
     let mut requests = Vec::new();
     for layer in [layer, layer, deprecated_layer] {

@@ -24,7 +24,7 @@ async fn bill(tx: &mut Tx<'_, Db>, id: &str, cents: i64) -> Result<(i32, u64), D
 }
 
 #[tokio::test]
-async fn p1_a_message_takes_effect_once_and_its_value_is_replayed() -> Result<(), DbErr> {
+async fn p1_a_duplicate_message_replays_the_first_return_value_without_running_again() -> Result<(), DbErr> {
     let world = World::new(1).await;
     let name = "it's \"m1\" $1 ?";
     assert_eq!(bill(pool(&world.db)?, name, 5).await?, Outcome::Processed((1, 1)));
@@ -37,7 +37,7 @@ async fn p1_a_message_takes_effect_once_and_its_value_is_replayed() -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p2_of_twenty_tasks_at_once_one_runs_the_body() {
+async fn p2_only_one_of_twenty_concurrent_deliveries_runs_the_handler() {
     let world = World::new(4).await;
     let tasks = (0..20).map(|_| {
         let db = world.db.clone();
@@ -49,7 +49,7 @@ async fn p2_of_twenty_tasks_at_once_one_runs_the_body() {
 }
 
 #[tokio::test]
-async fn p3_a_failed_body_leaves_neither_writes_nor_a_claim() {
+async fn p3_a_failed_handler_leaves_neither_writes_nor_a_claim() {
     let world = World::new(1).await;
     let failed = world.deliver(async |db| {
         add(&db, "lost").await?;
@@ -65,7 +65,7 @@ async fn p3_a_failed_body_leaves_neither_writes_nor_a_claim() {
 }
 
 #[tokio::test]
-async fn p4_a_body_that_ends_or_aborts_its_transaction_is_not_processed() {
+async fn p4_a_delivery_fails_if_its_handler_ends_or_aborts_the_transaction() {
     let world = World::new(1).await;
     let mut misdeeds = vec!["ROLLBACK"];
     if world.db.get_database_backend() == DbBackend::Postgres {
@@ -123,7 +123,7 @@ async fn in_a_group(#[tx] tx: &mut Connection, id: &str) -> Result<(), DbErr> {
 }
 
 #[tokio::test]
-async fn p1_members_of_a_group_keep_their_own_writes() {
+async fn p1_a_failing_handler_in_a_shared_transaction_does_not_undo_other_handlers_writes() {
     let world = World::new(1).await;
     for ids in [["a", "b", "c", "a"], ["d", "e", "bad", "f"]] {
         let results = join_all(ids.map(|id| in_a_group(world.pool(), id))).await;
@@ -136,7 +136,7 @@ async fn p1_members_of_a_group_keep_their_own_writes() {
 }
 
 #[test]
-fn a_connection_without_a_pool_is_an_error() {
+fn getting_the_pool_of_a_disconnected_sea_orm_connection_is_an_error() {
     let error = pool::<Db>(&DatabaseConnection::default()).unwrap_err();
     assert!(error.to_string().contains("idem needs a pool of"), "{error}");
 }

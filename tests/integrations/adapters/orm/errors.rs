@@ -85,7 +85,7 @@ async fn p4_a_db_err_is_classified_by_the_sqlx_error_inside_it() {
 }
 
 #[tokio::test]
-async fn p15_an_exhausted_or_closed_pool_of_sea_orm_is_an_outage() {
+async fn p15_an_exhausted_or_closed_sea_orm_pool_counts_as_an_outage() {
     let world = World::new(1).await;
     let options = world.fixture.options(1).acquire_timeout(Duration::from_millis(50));
     let pool = options.connect_lazy(&world.fixture.url).unwrap();
@@ -111,7 +111,7 @@ async fn counted(#[tx] tx: &mut Connection, id: &str, sql: &'static str) -> anyh
 }
 
 #[tokio::test]
-async fn p15_only_a_permanent_error_makes_a_dead_letter_at_once() {
+async fn p15_only_a_permanent_error_dead_letters_a_message_on_the_first_attempt() {
     let world = World::new(1).await;
     let letters = DeadLetters::new(world.pool());
     letters.migrate().await.unwrap();
@@ -170,7 +170,7 @@ async fn careless(#[tx] tx: &mut Connection, id: i32, both: &Barrier) -> Result<
 
 /// PostgreSQL loses only the savepoint to a deadlock, and MySQL the whole transaction.
 #[tokio::test]
-async fn p4_a_deadlock_whose_error_is_dropped_never_commits_half_a_body() {
+async fn p4_an_ignored_deadlock_error_never_commits_part_of_a_handlers_writes() {
     let world = World::new(2).await;
     add(&world.db, "one").await.unwrap();
     add(&world.db, "two").await.unwrap();
@@ -210,7 +210,7 @@ async fn generic_transfer(#[tx] tx: &mut Connection, id: i32, both: &Barrier, ru
 }
 
 #[tokio::test]
-async fn p18_a_deadlock_inside_a_transaction_error_is_retried() {
+async fn p18_a_deadlock_wrapped_in_a_transaction_error_is_retried() {
     let world = World::new(2).await;
     add(&world.db, "one").await.unwrap();
     add(&world.db, "two").await.unwrap();
@@ -267,7 +267,7 @@ impl idem::error::Transience for NotYet {
 idem::transience!(NotYet);
 
 #[test]
-fn p18_marks_and_pool_errors_count_inside_a_transaction_error() {
+fn p18_an_error_wrapped_in_a_transaction_error_keeps_its_classification() {
     let judged = |error| reason(&Policy::new(), "m1", error);
     let outage = || idem::error::Marked::outage("the bank is down");
     assert_eq!(judged(TransactionError::Transaction(NotYet).into()), Reason::Failed);
@@ -291,7 +291,7 @@ async fn bypassing(#[tx] _: &mut Connection, id: &str, world: &World) -> Result<
 }
 
 #[tokio::test]
-async fn p17_a_handler_that_is_warned_about_its_pool_still_runs() {
+async fn p17_a_handler_with_a_compile_warning_about_bypassing_its_transaction_still_runs() {
     let world = World::new(2).await;
     assert!(bypassing(world.pool(), "m1", &world).await.unwrap().is_processed());
 }

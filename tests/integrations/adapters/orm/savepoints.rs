@@ -2,7 +2,10 @@
 
 use idem::{Event, Outcome, Tx, idempotent};
 use idem_sea_orm::Orm;
-use sea_orm::{AccessMode, ConnectionTrait, DbErr, EntityTrait, IsolationLevel, PaginatorTrait, TransactionSession, TransactionTrait};
+use sea_orm::{
+    AccessMode, ConnectionTrait, DbErr, EntityTrait, IsolationLevel, PaginatorTrait, TransactionSession,
+    TransactionTrait,
+};
 
 use super::Db;
 use super::world::{World, add};
@@ -17,7 +20,7 @@ fn assert_refused<T: std::fmt::Debug>(result: Result<T, DbErr>, text: &str) {
 }
 
 #[tokio::test]
-async fn only_what_is_committed_at_every_level_remains() {
+async fn a_nested_write_persists_only_if_every_enclosing_transaction_commits() {
     let world = World::new(1).await;
     let result = world.deliver(async |db| {
         add(&db, "before").await?;
@@ -41,7 +44,7 @@ async fn only_what_is_committed_at_every_level_remains() {
 }
 
 #[tokio::test]
-async fn transactions_that_are_open_when_the_body_returns_are_rolled_back() {
+async fn nested_transactions_left_open_by_the_handler_are_rolled_back() {
     let world = World::new(1).await;
     let result = world.deliver(async |db| {
         add(&db, "kept").await?;
@@ -70,7 +73,7 @@ async fn a_leaked_transaction_fails_the_delivery() {
 
 /// On SeaORM's own pool these would be two connections, and the rollback of one would not undo the other's write.
 #[tokio::test]
-async fn a_write_beside_an_open_transaction_is_refused_rather_than_lost() {
+async fn a_write_outside_an_open_nested_transaction_is_refused_rather_than_lost() {
     let world = World::new(1).await;
     let result = world.deliver(async |db| {
         let outer = db.begin().await?;
@@ -93,7 +96,7 @@ async fn a_write_beside_an_open_transaction_is_refused_rather_than_lost() {
 }
 
 #[tokio::test]
-async fn what_a_savepoint_cannot_do_is_refused() {
+async fn transaction_options_that_a_savepoint_cannot_support_are_refused() {
     let world = World::new(1).await;
     let result = world.deliver(async |db| {
         let serializable = db.begin_with_config(Some(IsolationLevel::Serializable), None);
@@ -108,7 +111,7 @@ async fn what_a_savepoint_cannot_do_is_refused() {
 }
 
 #[tokio::test]
-async fn a_nested_save_is_kept_or_undone_as_a_whole() {
+async fn saving_a_model_with_its_children_is_atomic() {
     let world = World::new(1).await;
     let with_lines = |name: &str, articles: [&str; 2]| {
         let invoice = invoice::ActiveModel::builder().set_name(name).set_cents(1);
@@ -127,7 +130,7 @@ async fn a_nested_save_is_kept_or_undone_as_a_whole() {
 }
 
 #[tokio::test]
-async fn a_closure_is_committed_only_if_it_succeeds() {
+async fn a_transaction_closure_is_committed_only_if_it_succeeds() {
     let world = World::new(1).await;
     let result = world.deliver(async |db| {
         let failed = db.transaction::<_, (), DbErr>(|inner| {
@@ -146,7 +149,7 @@ async fn a_closure_is_committed_only_if_it_succeeds() {
 }
 
 #[tokio::test]
-async fn transactions_that_overlap_take_turns() {
+async fn concurrent_nested_transactions_run_one_after_another() {
     let world = World::new(1).await;
     let result = world.deliver(async |db| {
         let part = async |name: &str, is_kept: bool| {
@@ -165,7 +168,7 @@ async fn transactions_that_overlap_take_turns() {
 }
 
 #[tokio::test]
-async fn p14_events_are_kept_or_undone_with_their_transaction() {
+async fn p14_events_published_in_a_nested_transaction_commit_or_roll_back_with_it() {
     #[idempotent(key = "id", consumer = "publishes")]
     async fn publishes(tx: &mut Tx<'_, Db>, id: &str) -> Result<(), DbErr> {
         let event = |name| Event::new(name, &id);
@@ -190,16 +193,21 @@ async fn p14_events_are_kept_or_undone_with_their_transaction() {
     idem::Outbox::new(world.pool()).migrate().await.unwrap();
     let pool = world.pool().clone();
     let delivery = tokio::spawn(async move { publishes(&pool, "m1").await });
-    assert_eq!((delivery.await.unwrap(), world.names().await), (PROCESSED, vec!["kept".to_owned()]));
+    assert_eq!(
+        (delivery.await.unwrap(), world.names().await),
+        (PROCESSED, vec!["kept".to_owned()])
+    );
     for (condition, expected) in [("1 = 1", 4), ("type IN ('before', 'kept', 'after', 'on the tx')", 4)] {
         let select = format!("SELECT 1 FROM outbox WHERE {condition}");
-        let rows = world.db.query_all_raw(sea_orm::Statement::from_string(world.db.get_database_backend(), select));
+        let rows = world
+            .db
+            .query_all_raw(sea_orm::Statement::from_string(world.db.get_database_backend(), select));
         assert_eq!(rows.await.unwrap().len(), expected);
     }
 }
 
 #[tokio::test]
-async fn an_orm_without_a_tx_says_how_to_publish() {
+async fn publishing_without_a_tx_parameter_fails_with_a_hint_to_declare_one() {
     let world = World::new(1).await;
     let result = world.deliver(async |db| db.publish(Event::new("lost", &1)).await.map(drop));
     assert_refused(result.await, "declare `tx: &mut idem::Tx");

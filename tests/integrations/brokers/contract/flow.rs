@@ -8,7 +8,7 @@ use idem_tests::{Proxy, Wire};
 
 use crate::stage::{Sent, World, effects, ids, many, sent};
 
-pub(crate) async fn a_limit_of_32_runs_32_deliveries_at_once_on_a_pool_of_8_connections(mut world: World) {
+pub(crate) async fn a_consumer_runs_32_concurrent_deliveries_on_a_pool_of_8_connections(mut world: World) {
     (world.setup.limit, world.setup.pool) = (32, 8);
     let (mut worker, messages) = (world.worker().await, many("m", 64, Act::WaitBefore));
     world.publish(&messages).await;
@@ -61,7 +61,7 @@ pub(crate) async fn bad_messages_in_a_batch_are_dead_lettered_and_the_others_suc
 }
 
 /// The pool's own round trip after a delivery may fall on either side of a count, so this counts many deliveries.
-pub(crate) async fn a_successful_delivery_costs_no_more_database_round_trips_than_a_direct_call(mut world: World) {
+pub(crate) async fn the_consumer_loop_adds_no_database_round_trips_to_a_successful_delivery(mut world: World) {
     const COUNTED: usize = 12;
     let proxy = Proxy::start(Wire::Postgres, &world.database.url, Duration::ZERO).await;
     let url = proxy.url(&world.database.url);

@@ -6,7 +6,7 @@ use idem_consume_tests::{Act, Kind};
 
 use crate::stage::{World, many, sent};
 
-pub(crate) async fn p2_a_kill_between_commit_and_acknowledgement_doubles_nothing(world: World) {
+pub(crate) async fn p2_a_kill_between_commit_and_acknowledgement_applies_no_message_twice(world: World) {
     let (mut first, messages) = (world.worker().await, many("m", 4, Act::WaitAfter));
     world.publish(&messages).await;
     first.until_said("done ", 4).await;
@@ -20,9 +20,7 @@ pub(crate) async fn p2_a_kill_between_commit_and_acknowledgement_doubles_nothing
     assert!(second.starts().len() >= 4 && second.starts().iter().all(|start| start.count == 2));
 }
 
-pub(crate) async fn a_shutdown_finishes_running_deliveries_and_returns_waiting_messages_to_the_broker(
-    mut world: World,
-) {
+pub(crate) async fn shutdown_finishes_running_deliveries_and_returns_waiting_messages_to_the_broker(mut world: World) {
     // With an order, the running messages are the first of their partitions.
     world.setup.is_ordered = true;
     let (mut first, mut messages) = (world.worker().await, many("m", 4, Act::WaitInside));
@@ -51,7 +49,7 @@ pub(crate) async fn p5_a_shutdown_cancels_deliveries_that_outlast_its_grace_peri
     world.finish(&mut second, &messages, 0).await;
 }
 
-pub(crate) async fn a_cut_connection_loses_and_doubles_nothing(world: World) {
+pub(crate) async fn each_message_is_applied_once_when_the_broker_connection_is_cut(world: World) {
     let world = world.hasty();
     let (mut worker, mut messages) = (world.worker().await, many("m", 20, Act::WaitInside));
     world.publish(&messages).await;

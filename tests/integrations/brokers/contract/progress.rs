@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::stage::{World, ids, many, until};
 
-pub(crate) async fn p16_messages_that_wait_hours_for_an_effect_do_not_block_other_messages(mut world: World) {
+pub(crate) async fn p16_messages_waiting_hours_for_an_external_call_do_not_block_other_messages(mut world: World) {
     const PROVIDER: Provider = Provider::keyed(Duration::from_hours(24))
         .timeout(Duration::from_secs(1))
         .lease(Duration::from_secs(2))
@@ -56,7 +56,7 @@ pub(crate) async fn p16_messages_that_wait_hours_for_an_effect_do_not_block_othe
     assert_eq!((world.effects().await, world.letters().await.len()), (ids(&good), 0));
 }
 
-pub(crate) async fn p16_a_silent_broker_makes_the_health_false_and_delays_no_stop(world: World) {
+pub(crate) async fn p16_an_unresponsive_broker_makes_the_consumer_unhealthy_without_delaying_shutdown(world: World) {
     world.declare().await;
     world.publish(&many("m", 1, Act::Pay)).await;
     let consumer = world.setup.consumer().grace(Duration::from_secs(1));

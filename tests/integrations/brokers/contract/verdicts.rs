@@ -17,7 +17,7 @@ pub(crate) async fn p2_a_message_is_processed_once_and_its_duplicate_acknowledge
     world.finish(&mut worker, &messages, 0).await;
 }
 
-pub(crate) async fn p4_a_transient_failure_comes_again_after_its_delay(world: World) {
+pub(crate) async fn p4_a_message_that_fails_transiently_is_redelivered_after_its_retry_delay(world: World) {
     let (mut worker, messages) = (world.worker().await, [sent("flaky", Act::Flaky)]);
     world.publish(&messages).await;
     world.finish(&mut worker, &messages, 0).await;
@@ -28,7 +28,7 @@ pub(crate) async fn p4_a_transient_failure_comes_again_after_its_delay(world: Wo
     }
 }
 
-pub(crate) async fn p15_a_message_that_cannot_succeed_is_dead_lettered_in_the_table_and_on_the_broker(
+pub(crate) async fn p15_a_message_that_cannot_succeed_is_dead_lettered_in_the_database_and_the_broker(
     mut world: World,
 ) {
     world.setup.copies_letters = true;
@@ -78,7 +78,7 @@ pub(crate) async fn p15_a_message_that_cannot_succeed_is_dead_lettered_in_the_ta
     assert_eq!(poison.letter.attempts, ATTEMPTS);
 }
 
-pub(crate) async fn p15_only_the_message_that_kills_its_process_is_dead_lettered(world: World) {
+pub(crate) async fn p15_only_the_message_that_crashes_its_process_is_dead_lettered(world: World) {
     let world = world.hasty();
     world.declare().await;
     let neighbours = many("m", 24, Act::Pay);
@@ -104,7 +104,7 @@ pub(crate) async fn p15_only_the_message_that_kills_its_process_is_dead_lettered
 }
 
 /// `IDEM_OUTAGE` is its length in seconds.
-pub(crate) async fn p15_an_outage_dead_letters_no_message(mut world: World) {
+pub(crate) async fn p15_a_database_outage_does_not_dead_letter_any_message(mut world: World) {
     // RabbitMQ would give up a message that is returned twice.
     (
         world.setup.delivery_limit,
@@ -166,7 +166,7 @@ pub(crate) async fn p15_an_outage_dead_letters_no_message(mut world: World) {
 }
 
 /// Only for brokers that can deliver a message later.
-pub(crate) async fn p16_poison_that_fills_the_prefetch_lets_new_messages_through(mut world: World) {
+pub(crate) async fn p16_poison_that_fills_the_prefetch_does_not_block_new_messages(mut world: World) {
     world.setup.window = 4;
     world.declare().await;
     let good = many("m", 5, Act::Pay);

@@ -9,7 +9,7 @@ use crate::stage::{MockKafka, World, many, setting, until};
 const RECORD: usize = 100_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_partitions_together_stay_within_max_bytes() {
+async fn buffered_records_of_all_partitions_together_stay_within_max_bytes() {
     let kafka = MockKafka::new(1, 32).await;
     for number in 0..96 {
         kafka.send(number % 32, &format!("slow{number}"), RECORD).await;
@@ -26,7 +26,7 @@ async fn all_partitions_together_stay_within_max_bytes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stuck_partitions_leave_another_partition_its_share_of_max_bytes() {
+async fn stuck_partitions_do_not_use_up_another_partitions_share_of_max_bytes() {
     let kafka = MockKafka::new(1, 4).await;
     let consumer = MockKafka::consumer(kafka.topic()).max_bytes(24 * RECORD);
     let running = kafka.run(consumer).await;

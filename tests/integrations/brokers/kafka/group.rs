@@ -10,9 +10,10 @@ use rdkafka::types::RDKafkaApiKey::{Fetch, OffsetCommit};
 
 use crate::stage::{KafkaProxy, MockKafka, until};
 
-/// The mock cluster makes every rebalance last for almost a session, as Kafka does while a member is dead.
+/// The session timeout is short. The mock cluster makes every rebalance last for almost a session, as Kafka does while
+/// a member is dead.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p16_a_rebalance_that_waits_for_a_session_to_expire_shows_and_the_session_is_short() {
+async fn p16_a_rebalance_waiting_for_a_dead_member_is_reported_as_a_stall() {
     let kafka = MockKafka::new(1, 2).await;
     let proxy = KafkaProxy::before(&kafka.cluster.bootstrap_servers()).await;
     let topic = Topic::new(&proxy.address, "orders", "billing");
@@ -27,7 +28,7 @@ async fn p16_a_rebalance_that_waits_for_a_session_to_expire_shows_and_the_sessio
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p18_a_second_consumer_with_the_same_instance_id_is_refused_until_the_first_has_stopped() {
+async fn p18_a_second_running_consumer_with_the_same_group_instance_id_is_refused() {
     let kafka = MockKafka::new(1, 1).await;
     kafka.cluster.create_topic("refunds", 1, 1).unwrap();
     let proxy = KafkaProxy::before(&kafka.cluster.bootstrap_servers()).await;
@@ -126,7 +127,7 @@ fn time_of_members() -> Duration {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn new_records_are_no_redeliveries_however_many_partitions_there_are() {
+async fn new_records_are_not_counted_as_redeliveries_even_with_many_partitions() {
     let (few, many) = tokio::join!(
         Box::pin(cost_of(256, 4, Duration::ZERO)),
         Box::pin(cost_of(256, 128, Duration::ZERO))

@@ -18,7 +18,7 @@ use super::in_one_partition;
 use crate::stage::{MockKafka, Running, World, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn records_that_expire_while_no_consumer_runs_are_reported_at_the_start() {
+async fn records_that_expired_while_no_consumer_ran_are_reported_as_lost_at_startup() {
     let kafka = MockKafka::new(1, 1).await;
     assert_eq!(kafka.warm(kafka.topic()).await.stop().await.last_loss, None);
     for number in 0..8 {
@@ -30,7 +30,7 @@ async fn records_that_expire_while_no_consumer_runs_are_reported_at_the_start() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn records_that_expire_behind_a_slow_one_are_reported() {
+async fn records_that_expire_while_waiting_behind_a_slow_record_are_reported_as_lost() {
     let kafka = MockKafka::new(1, 1).await;
     let running = kafka.warm(kafka.topic().ahead(1)).await;
     kafka.send(0, "slow", 1).await;
@@ -44,7 +44,7 @@ async fn records_that_expire_behind_a_slow_one_are_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn records_that_expired_before_the_group_began_are_no_loss() {
+async fn records_that_expired_before_the_consumer_group_existed_are_not_reported_as_lost() {
     let kafka = MockKafka::new(1, 1).await;
     for number in 0..8 {
         kafka.send(0, &format!("m{number}"), 900_000).await;
@@ -55,7 +55,7 @@ async fn records_that_expired_before_the_group_began_are_no_loss() {
 
 /// If the commit stayed before the last marker, the marker's expiry would put it out of range.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn transaction_markers_are_not_reported_as_a_loss_and_the_commit_passes_the_last_marker() {
+async fn offsets_are_committed_past_transaction_markers_without_reporting_a_loss() {
     let (world, patience) = (World::new(Kind::Kafka).await, Duration::from_mins(1));
     world.declare().await;
     let mut config = world.kafka().config.clone();
@@ -77,7 +77,7 @@ async fn transaction_markers_are_not_reported_as_a_loss_and_the_commit_passes_th
 /// Tansu answers a fetch from a deleted topic without the topic's id, which crashes librdkafka. The mock cluster cannot
 /// delete topics, so this test and the next two give the client the answers that Kafka would.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_deleted_topic_is_reported_and_read_once_it_is_back() {
+async fn a_deleted_topic_is_reported_and_consumed_again_after_it_is_recreated() {
     let kafka = MockKafka::new(1, 1).await;
     let running = kafka.warm(kafka.topic()).await;
     kafka.cluster.topic_error("orders", UNKNOWN_TOPIC).unwrap();
@@ -91,7 +91,7 @@ async fn a_deleted_topic_is_reported_and_read_once_it_is_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_commit_beyond_the_end_of_a_topic_that_was_made_again_is_reported() {
+async fn a_committed_offset_beyond_the_end_of_a_recreated_topic_is_reported_as_a_loss() {
     let kafka = MockKafka::new(1, 1).await;
     let mut list = TopicPartitionList::new();
     list.add_partition_offset("orders", 0, Offset::Offset(1000)).unwrap();
@@ -102,7 +102,7 @@ async fn a_commit_beyond_the_end_of_a_topic_that_was_made_again_is_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn offsets_that_go_back_under_a_running_record_are_reported() {
+async fn an_offset_reset_while_a_record_is_processing_is_reported_as_a_loss() {
     let kafka = MockKafka::new(1, 1).await;
     let running = kafka.warm(kafka.topic()).await;
     kafka.send(0, "slow", 1).await;

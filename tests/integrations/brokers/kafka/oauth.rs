@@ -33,7 +33,7 @@ fn publisher(world: &World) -> Kafka {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_client_authenticates_with_an_oauth_token_and_renews_it_before_it_expires() {
+async fn clients_renew_their_oauth_token_before_it_expires() {
     let mut world = World::new(Kind::Kafka).await;
     world.setup.copies_letters = true;
     world.declare().await;
@@ -76,7 +76,7 @@ async fn each_client_authenticates_with_an_oauth_token_and_renews_it_before_it_e
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn errors_say_why_there_is_no_token_or_no_topic() {
+async fn a_failed_token_fetch_and_a_missing_topic_give_distinct_errors() {
     let world = World::new(Kind::Kafka).await;
     Outbox::new(&world.pool).migrate().await.unwrap();
     let failing = || std::future::ready(Token::Err(anyhow::anyhow!("no credentials")));

@@ -53,8 +53,9 @@ async fn required(tx: &mut PgConnection, MessageId(id): MessageId, Json(value): 
     Ok(())
 }
 
+/// An empty value is an error, and the error of plain `Json` suggests `Option`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn optional_json_takes_a_tombstone_but_no_empty_value_and_plain_json_names_it() {
+async fn a_tombstone_record_is_extracted_as_none_by_optional_json() {
     let world = World::new(Kind::Kafka).await;
     world.declare().await;
     produce(&world, &[("set", Some("7")), ("deleted", None), ("empty", Some(""))]).await;
@@ -78,7 +79,7 @@ async fn optional_json_takes_a_tombstone_but_no_empty_value_and_plain_json_names
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_copy_of_a_dead_tombstone_is_a_tombstone_and_that_of_an_empty_value_is_not() {
+async fn the_dead_letter_topic_keeps_tombstones_distinct_from_empty_values() {
     let mut world = World::new(Kind::Kafka).await;
     world.setup.copies_letters = true;
     world.declare().await;
@@ -105,7 +106,7 @@ async fn the_copy_of_a_dead_tombstone_is_a_tombstone_and_that_of_an_empty_value_
 
 /// Tansu reports the end of a partition with an open transaction as 0, so the transaction comes first.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p16_records_behind_an_open_transaction_are_a_backlog_and_the_health_names_it() {
+async fn p16_health_reports_records_blocked_by_an_open_kafka_transaction() {
     let world = World::new(Kind::Kafka).await;
     world.declare().await;
     let messages = in_one_partition(21);

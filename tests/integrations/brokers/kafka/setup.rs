@@ -9,7 +9,7 @@ use idem_consume_tests::{Act, Kind};
 use crate::stage::{Line, MockKafka, Running, Sent, World, sent, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn doctor_accepts_a_topic_that_is_yet_to_be_declared_and_creates_nothing() {
+async fn doctor_warns_about_a_topic_that_will_be_declared_but_does_not_create_it() {
     let mut world = World::new(Kind::Kafka).await;
     let findings = world.setup.consumer().doctor().await.unwrap();
     let [finding] = &findings[..] else {
@@ -22,7 +22,7 @@ async fn doctor_accepts_a_topic_that_is_yet_to_be_declared_and_creates_nothing()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_reachable_bootstrap_server_of_a_list_is_enough_to_consume() {
+async fn the_consumer_works_if_only_one_of_its_bootstrap_servers_is_reachable() {
     let kafka = MockKafka::new(1, 1).await;
     let (up, down) = (
         kafka.cluster.bootstrap_servers(),
@@ -34,7 +34,7 @@ async fn one_reachable_bootstrap_server_of_a_list_is_enough_to_consume() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_property_that_is_refused_is_named_without_its_value() {
+async fn the_error_for_an_invalid_property_shows_its_name_but_not_its_value() {
     let kafka = MockKafka::new(1, 1).await;
     let consumer = MockKafka::consumer(kafka.topic().set("ssl.key.pasword", "hunter2"));
     let error = format!("{:?}", consumer.doctor().await.unwrap_err());
@@ -91,7 +91,7 @@ async fn ignore(tx: &mut sqlx::PgConnection, MessageId(id): MessageId) -> anyhow
 
 /// librdkafka's own cluster cannot describe a topic's configuration.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_service_that_may_not_describe_its_topic_names_the_waiver() {
+async fn a_service_that_cannot_read_its_topics_config_suggests_waiving_the_check() {
     let (world, kafka) = (World::new(Kind::Kafka).await, MockKafka::new(1, 1).await);
     let tenant = idem::Tenant::new(&world.setup.name).unwrap();
     let service = || {

@@ -19,7 +19,7 @@ use crate::stage::{MockKafka, Running, World, until};
 
 /// Like log events, statistics make a poll return nothing although the queue has more. They are easier to have many of.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn brokers_that_were_unavailable_are_read_again_however_many_events_wait() {
+async fn consuming_resumes_after_a_broker_outage_despite_many_queued_client_events() {
     let kafka = MockKafka::new(3, 1).await;
     let running = kafka.warm(kafka.topic().set("statistics.interval.ms", "25")).await;
     kafka.cluster.broker_down(-1).unwrap();
@@ -58,7 +58,7 @@ async fn refused_from_the_start(request: RDKafkaApiKey, error: RDKafkaRespErr, r
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_denied_lookup_of_the_groups_coordinator_makes_the_consumer_unhealthy() {
+async fn a_denied_group_coordinator_lookup_makes_the_consumer_unhealthy() {
     refused_from_the_start(FindCoordinator, GROUP_FORBIDDEN, "Group authorization failed").await;
 }
 
@@ -166,7 +166,7 @@ async fn records_that_wait_behind_a_long_retry_delay_make_the_consumer_unhealthy
 
 /// The loop would not notice this by itself if other partitions had traffic.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_health_names_a_partition_that_makes_no_progress() {
+async fn the_health_report_identifies_a_partition_that_makes_no_progress() {
     let kafka = MockKafka::new(1, 1).await;
     kafka.send(0, "tomorrow", 1).await;
     for id in ["overtakes", "waits"] {
@@ -180,7 +180,7 @@ async fn the_health_names_a_partition_that_makes_no_progress() {
 
 /// Each group has one partition for two members, and waits for longer than a join may take.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_standby_and_an_idle_member_are_healthy_in_each_protocol() {
+async fn idle_group_members_stay_healthy_under_every_rebalance_protocol() {
     let idle = async |property, value| {
         let kafka = MockKafka::new(1, 1).await;
         kafka.send(0, "first", 1).await;
@@ -205,7 +205,7 @@ async fn a_standby_and_an_idle_member_are_healthy_in_each_protocol() {
 
 /// A request for metadata waits for 20 seconds, so only a process that does not wait for it ends in time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn attempts_to_connect_leave_no_threads_and_do_not_delay_a_stop() {
+async fn repeated_connection_attempts_neither_leak_threads_nor_delay_shutdown() {
     let world = World::new(Kind::Kafka).await;
     let mut worker = world.worker().await;
     let threads = worker.status("Threads");

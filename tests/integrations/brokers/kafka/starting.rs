@@ -27,7 +27,7 @@ async fn finish_with(running: Running, expected: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p16_with_latest_a_quiet_partition_keeps_what_it_gets_during_a_restart() {
+async fn p16_with_offset_reset_latest_records_sent_during_a_restart_are_not_skipped() {
     let kafka = MockKafka::new(1, 3).await;
     kafka.send(1, "before the group", 1).await;
     let proxy = KafkaProxy::before(&kafka.cluster.bootstrap_servers()).await;
@@ -42,7 +42,7 @@ async fn p16_with_latest_a_quiet_partition_keeps_what_it_gets_during_a_restart()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p16_with_latest_a_healthy_consumer_has_committed_its_start_in_each_protocol() {
+async fn p16_with_offset_reset_latest_records_sent_once_the_consumer_is_healthy_are_read() {
     let start = async |property, value| {
         let kafka = MockKafka::new(1, 2).await;
         kafka.send(1, "before the group", 1).await;
@@ -64,7 +64,7 @@ async fn p16_with_latest_a_healthy_consumer_has_committed_its_start_in_each_prot
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p16_with_latest_a_start_that_cannot_be_committed_reads_nothing_and_does_not_move() {
+async fn p16_with_offset_reset_latest_the_consumer_waits_until_its_start_offset_is_committed() {
     let kafka = MockKafka::new(1, 1).await;
     kafka.send(0, "before the group", 1).await;
     kafka.refuse(OffsetCommit, TOO_LARGE);
@@ -79,7 +79,7 @@ async fn p16_with_latest_a_start_that_cannot_be_committed_reads_nothing_and_does
 
 /// An earlier release only committed the partitions from which it had read.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p17_with_latest_a_partition_that_never_got_an_offset_is_not_read_from_its_beginning() {
+async fn p17_with_offset_reset_latest_a_partition_without_a_committed_offset_starts_at_its_end() {
     let kafka = MockKafka::new(1, 2).await;
     kafka.send(0, "done", 1).await;
     kafka.send(0, "a", 1).await;
@@ -95,7 +95,7 @@ async fn p17_with_latest_a_partition_that_never_got_an_offset_is_not_read_from_i
 
 /// librdkafka's own interval between two refreshes is longer than the test waits.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p16_a_partition_that_is_added_under_a_running_consumer_is_read() {
+async fn p16_a_partition_added_while_the_consumer_runs_is_consumed() {
     let kafka = MockKafka::new(1, 2).await;
     let proxy = KafkaProxy::before(&kafka.cluster.bootstrap_servers()).await;
     proxy.hide_partitions(1);
@@ -107,7 +107,7 @@ async fn p16_a_partition_that_is_added_under_a_running_consumer_is_read() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p16_with_latest_a_partition_that_is_added_during_a_restart_is_read_from_its_beginning() {
+async fn p16_with_offset_reset_latest_a_partition_added_during_a_restart_is_read_in_full() {
     let kafka = MockKafka::new(1, 2).await;
     let proxy = KafkaProxy::before(&kafka.cluster.bootstrap_servers()).await;
     proxy.hide_partitions(1);

@@ -34,17 +34,17 @@ macro_rules! on_both {
 }
 
 on_both!([
-    p16_messages_larger_than_max_bytes_arrive_a_few_at_a_time_after_small_ones,
-    p16_a_fetch_that_is_too_large_for_the_server_gets_smaller,
-    p16_an_order_goes_on_after_a_clean_restart,
-    p16_a_silent_server_is_noticed,
-    p16_a_consumer_takes_its_own_messages_back_after_a_lost_connection,
-    p16_an_order_goes_on_after_a_lost_connection,
-    p16_large_messages_arrive_over_a_slow_network,
-    doctor_accepts_what_is_yet_to_be_declared_and_creates_nothing,
+    p16_only_a_few_messages_larger_than_max_bytes_are_buffered_at_a_time,
+    p16_the_fetch_size_shrinks_when_it_exceeds_the_servers_buffer_limit,
+    p16_ordered_consumption_resumes_at_once_after_a_clean_restart,
+    p16_an_unresponsive_server_makes_the_consumer_unhealthy,
+    p16_a_consumer_reclaims_its_unacknowledged_messages_after_reconnecting,
+    p16_ordered_consumption_resumes_at_once_after_a_lost_connection,
+    p16_large_messages_are_all_processed_over_a_slow_network,
+    doctor_accepts_a_stream_that_will_be_declared_but_does_not_create_it,
 ]);
 
-async fn p16_messages_larger_than_max_bytes_arrive_a_few_at_a_time_after_small_ones(world: World) {
+async fn p16_only_a_few_messages_larger_than_max_bytes_are_buffered_at_a_time(world: World) {
     world.declare().await;
     let (small, large) = (many("a", 1, Act::Pay), padded(many("b", 8, Act::Pay), 500_000));
     let (consumer, go) = (world.setup.consumer().max_bytes(400_000), CancellationToken::new());
@@ -73,7 +73,7 @@ async fn p16_messages_larger_than_max_bytes_arrive_a_few_at_a_time_after_small_o
 }
 
 /// The server cuts a connection that has more than 2 MB to be sent.
-async fn p16_a_fetch_that_is_too_large_for_the_server_gets_smaller(world: World) {
+async fn p16_the_fetch_size_shrinks_when_it_exceeds_the_servers_buffer_limit(world: World) {
     let mut world = world.hasty();
     world.setup.is_ordered = true;
     world.declare().await;
@@ -91,7 +91,7 @@ async fn p16_a_fetch_that_is_too_large_for_the_server_gets_smaller(world: World)
 }
 
 /// No lease runs out during this test.
-async fn p16_an_order_goes_on_after_a_clean_restart(mut world: World) {
+async fn p16_ordered_consumption_resumes_at_once_after_a_clean_restart(mut world: World) {
     (world.setup.session, world.setup.is_ordered, world.setup.window) = (Duration::from_hours(24), true, 4);
     let (mut first, messages) = (world.worker().await, of_one_key());
     world.publish(&messages).await;
@@ -103,7 +103,7 @@ async fn p16_an_order_goes_on_after_a_clean_restart(mut world: World) {
 }
 
 /// No lease runs out during this test, and the delayed message keeps its delay.
-async fn p16_a_consumer_takes_its_own_messages_back_after_a_lost_connection(mut world: World) {
+async fn p16_a_consumer_reclaims_its_unacknowledged_messages_after_reconnecting(mut world: World) {
     (world.setup.session, world.setup.limit) = (Duration::from_hours(24), 1);
     let (mut worker, messages) = (world.worker().await, many("m", 4, Act::WaitInside));
     world.publish(&[sent("later", Act::Tomorrow)]).await;
@@ -119,7 +119,7 @@ async fn p16_a_consumer_takes_its_own_messages_back_after_a_lost_connection(mut 
 }
 
 /// No lease runs out during this test.
-async fn p16_an_order_goes_on_after_a_lost_connection(mut world: World) {
+async fn p16_ordered_consumption_resumes_at_once_after_a_lost_connection(mut world: World) {
     (world.setup.session, world.setup.is_ordered) = (Duration::from_hours(24), true);
     let (mut worker, messages) = (world.worker().await, of_one_key());
     world.publish(&messages[..8]).await;
@@ -140,7 +140,7 @@ async fn cut(world: &World, worker: &mut Worker) {
 
 /// A fetch of all that the budget allows would take several times as long as a lease. A busy machine only makes the
 /// fetches smaller.
-async fn p16_large_messages_arrive_over_a_slow_network(world: World) {
+async fn p16_large_messages_are_all_processed_over_a_slow_network(world: World) {
     let mut world = world.hasty();
     world.declare().await;
     let (messages, network) = (
@@ -166,7 +166,7 @@ async fn p16_large_messages_arrive_over_a_slow_network(world: World) {
     assert!(largest < 2_000_000, "{largest} bytes");
 }
 
-async fn p16_a_silent_server_is_noticed(world: World) {
+async fn p16_an_unresponsive_server_makes_the_consumer_unhealthy(world: World) {
     let mut world = world.hasty();
     let (mut worker, messages) = (world.worker().await, many("m", 3, Act::Pay));
     server(&mut world).freeze();
@@ -176,7 +176,7 @@ async fn p16_a_silent_server_is_noticed(world: World) {
     world.finish(&mut worker, &messages, 0).await;
 }
 
-async fn doctor_accepts_what_is_yet_to_be_declared_and_creates_nothing(mut world: World) {
+async fn doctor_accepts_a_stream_that_will_be_declared_but_does_not_create_it(mut world: World) {
     if world.setup.kind == Kind::Nats {
         assert_findings(world.setup.nats(), &[(Error, "forever")]).await;
     } else {

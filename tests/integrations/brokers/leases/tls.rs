@@ -16,7 +16,7 @@ use super::faults::{configure_nats, server};
 use crate::stage::{World, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nats_takes_certificates_a_list_of_servers_and_the_credentials_in_its_urls() {
+async fn nats_clients_connect_with_tls_certificates_and_credentials_from_a_url_list() {
     let mut world = World::new(Kind::Nats).await;
     world.declare().await;
     let [ca, certificate, key] = certificates(server(&mut world));
@@ -39,7 +39,7 @@ async fn nats_takes_certificates_a_list_of_servers_and_the_credentials_in_its_ur
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn redis_takes_a_client_with_certificates() {
+async fn redis_clients_connect_with_tls_client_certificates() {
     let mut world = World::new(Kind::Redis).await;
     world.declare().await;
     let (server, port) = (server(&mut world), free_port().to_string());

@@ -12,7 +12,7 @@ use crate::leases::assert_findings;
 use crate::stage::{Running, World};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_gains_the_subjects_that_it_lacks_and_keeps_the_rest() {
+async fn declaring_an_existing_stream_adds_missing_subjects_and_keeps_its_other_settings() {
     let world = World::new(Kind::Nats).await;
     let context = &nats(&world).context;
     let config = |name: &str, subjects: &[&str]| stream::Config {
@@ -45,7 +45,7 @@ async fn a_stream_gains_the_subjects_that_it_lacks_and_keeps_the_rest() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn with_a_max_age_what_is_declared_passes_the_doctor() {
+async fn a_stream_declared_with_a_max_age_passes_the_doctor() {
     let world = World::new(Kind::Nats).await;
     let declared = || world.setup.nats().max_age(Duration::from_hours(24));
     assert_findings(declared(), &[]).await;
@@ -55,7 +55,7 @@ async fn with_a_max_age_what_is_declared_passes_the_doctor() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_max_age_the_error_about_a_handlers_windows_names_the_method() {
+async fn doctor_suggests_max_age_for_a_stream_that_keeps_messages_forever() {
     let world = World::new(Kind::Nats).await;
     let findings = world.setup.consumer().doctor().await.unwrap();
     assert!(

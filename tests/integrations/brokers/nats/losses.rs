@@ -14,7 +14,7 @@ use crate::leases::assert_findings;
 use crate::stage::{World, many, sent, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_old_acknowledgement_settles_nothing_in_a_stream_that_is_created_again() {
+async fn a_late_ack_does_not_acknowledge_a_message_in_a_recreated_stream() {
     let mut world = World::new(Kind::Nats).await;
     // With its window full, the first process does not notice. No lease runs out or is extended.
     (world.setup.window, world.setup.session) = (1, Duration::from_hours(24));
@@ -32,7 +32,7 @@ async fn an_old_acknowledgement_settles_nothing_in_a_stream_that_is_created_agai
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_delayed_nak_from_before_the_durable_was_recreated_postpones_no_message() {
+async fn a_late_nak_does_not_delay_a_message_of_a_recreated_durable() {
     let mut world = World::new(Kind::Nats).await;
     (world.setup.window, world.setup.limit, world.setup.session) = (2, 1, Duration::from_hours(24));
     let mut first = world.worker().await;
@@ -54,7 +54,7 @@ async fn a_delayed_nak_from_before_the_durable_was_recreated_postpones_no_messag
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_that_is_deleted_is_declared_again_and_reported() {
+async fn a_deleted_stream_is_recreated_and_reported_as_a_loss() {
     let world = World::new(Kind::Nats).await;
     let (mut worker, messages) = (world.worker().await, many("m", 2, Act::Pay));
     world.publish(&messages[..1]).await;
@@ -68,7 +68,7 @@ async fn a_stream_that_is_deleted_is_declared_again_and_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn messages_that_are_removed_before_they_are_read_are_reported() {
+async fn messages_removed_before_they_are_read_are_reported_as_lost() {
     let mut world = World::new(Kind::Nats).await;
     world.setup.window = 1;
     let short = || stream::Config {
@@ -114,7 +114,7 @@ async fn messages_that_are_removed_before_they_are_read_are_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_event_that_an_interest_stream_would_drop_is_refused_until_it_has_a_consumer() {
+async fn publishing_to_an_interest_stream_is_refused_until_it_has_a_consumer() {
     let world = World::new(Kind::Nats).await;
     let (name, outbox) = (&world.setup.name, Outbox::new(&world.pool));
     outbox.migrate().await.unwrap();

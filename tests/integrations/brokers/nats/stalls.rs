@@ -15,12 +15,12 @@ use crate::leases::faults::configure_nats;
 use crate::stage::{Running, World, effects, ids, many, sent, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p16_a_message_that_the_client_cannot_parse_is_named_and_the_others_get_past_it() {
+async fn p16_an_unparsable_message_is_reported_and_does_not_block_other_messages() {
     unparsable(false).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p16_with_an_order_a_message_that_the_client_cannot_parse_is_named_until_it_is_deleted() {
+async fn p16_an_ordered_consumer_reports_an_unparsable_message_until_it_is_deleted() {
     unparsable(true).await;
 }
 
@@ -46,8 +46,9 @@ async fn unparsable(is_ordered: bool) {
     assert!(!is_ordered || effects(&world.pool).await == ids(&messages));
 }
 
+/// Three permissions are enough to consume.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p16_consuming_needs_three_rights_and_the_lack_of_one_is_named() {
+async fn p16_a_missing_nats_permission_is_reported_in_the_consumers_health() {
     let mut world = World::new(Kind::Nats).await;
     world.declare().await;
     let messages = many("m", 3, Act::Pay);
@@ -72,7 +73,7 @@ async fn p16_consuming_needs_three_rights_and_the_lack_of_one_is_named() {
 
 /// The server does not understand the garbled request for a delay, so it keeps the message for all of `AckWait`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p16_a_redelivery_that_is_held_back_is_a_stall_although_new_messages_flow() {
+async fn p16_an_overdue_redelivery_is_reported_as_a_stall_although_new_messages_flow() {
     let mut world = World::new(Kind::Nats).await;
     let network = Gateway::to(&world.setup.broker).await;
     network.replace("-NAK", "-NOP");
@@ -101,7 +102,7 @@ async fn p16_a_redelivery_that_is_held_back_is_a_stall_although_new_messages_flo
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p16_an_order_that_waits_for_the_messages_of_a_dead_process_is_a_stall() {
+async fn p16_an_ordered_consumer_reports_a_stall_while_a_dead_process_holds_earlier_messages() {
     let mut world = World::new(Kind::Nats).await;
     (world.setup.session, world.setup.is_ordered) = (Duration::from_hours(24), true);
     let mut first = world.worker().await;

@@ -59,7 +59,7 @@ impl Intercept for Requests {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p14_sqs_gets_batches_and_only_the_event_at_fault_is_refused() {
+async fn p14_sqs_refuses_only_the_invalid_event_of_a_batch() {
     let (world, requests) = (world(Kind::Sqs).await, Requests::default());
     let publisher = requests.publisher(&world);
     let send = async |lengths: &[usize]| {
@@ -144,7 +144,7 @@ impl Intercept for FailsSecond {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p14_batches_keep_each_key_in_order_on_a_fifo_queue() {
+async fn p14_batched_publishing_keeps_each_key_in_order_on_a_fifo_queue() {
     let (mut world, requests) = (World::new(Kind::Sqs).await, Requests::default());
     world.setup.name.push_str(".fifo");
     let outbox = Outbox::new(&world.pool);
@@ -166,7 +166,7 @@ async fn p14_batches_keep_each_key_in_order_on_a_fifo_queue() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_standard_queue_gets_the_key_as_the_group() {
+async fn the_event_key_becomes_the_message_group_on_a_standard_sqs_queue() {
     let world = world(Kind::Sqs).await;
     world.store([world.event(0).key("acme"), world.event(1)]).await;
     flush(&world, world.setup.relay(&world.pool)).await;

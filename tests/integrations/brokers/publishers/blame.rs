@@ -21,7 +21,7 @@ use super::{assert_unavailable, flush, verdict, world};
 use crate::stage::Broker;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p14_a_batch_that_kafka_refuses_makes_no_dead_letters() {
+async fn p14_events_are_not_dead_lettered_when_kafka_rejects_their_whole_batch() {
     let (world, cluster) = (world(Kind::Kafka).await, MockCluster::new(1).unwrap());
     cluster.create_topic(&world.setup.name, 1, 1).unwrap();
     let events = (0..21).map(|number| world.event(number).key(number.to_string()));
@@ -34,7 +34,7 @@ async fn p14_a_batch_that_kafka_refuses_makes_no_dead_letters() {
 
 /// The calls need not be one relay's, since several relays may share a publisher.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p14_kafka_refuses_only_a_record_that_had_a_batch_to_itself() {
+async fn p14_a_kafka_record_counts_as_refused_only_if_it_fails_when_sent_alone() {
     let (world, cluster) = (world(Kind::Kafka).await, MockCluster::new(1).unwrap());
     cluster.create_topic(&world.setup.name, 1, 1).unwrap();
     let event = world.outgoing(world.event(0).key("order-1")).await;
@@ -51,7 +51,7 @@ async fn p14_kafka_refuses_only_a_record_that_had_a_batch_to_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p14_a_panic_in_connecting_to_nats_is_an_outage_with_its_cause() {
+async fn p14_a_panic_while_connecting_to_nats_is_reported_as_an_outage() {
     let world = world(Kind::Nats).await;
     let options = ConnectOptions::with_auth_callback(|_| async { panic!("no provider of cryptography") });
     let publisher = Nats::new(&world.setup.broker).options(options);
@@ -63,7 +63,7 @@ async fn p14_a_panic_in_connecting_to_nats_is_an_outage_with_its_cause() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nats_is_unavailable_while_its_disk_fails() {
+async fn a_nats_disk_failure_is_reported_as_an_outage() {
     let world = world(Kind::Nats).await;
     let Broker::Nats(nats) = &world.broker else {
         unreachable!()
@@ -90,7 +90,7 @@ async fn nats_is_unavailable_while_its_disk_fails() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rabbitmq_is_unavailable_while_it_forbids_the_whole_exchange() {
+async fn a_forbidden_rabbitmq_exchange_is_reported_as_an_outage() {
     let world = world(Kind::Rabbit).await;
     let (channel, name) = (&world.rabbit().channel, format!("{}-internal", world.setup.name));
     let internal = ExchangeDeclareOptions {
@@ -112,7 +112,7 @@ async fn rabbitmq_is_unavailable_while_it_forbids_the_whole_exchange() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn redis_refuses_a_forbidden_stream_and_is_unavailable_while_it_forbids_all() {
+async fn a_redis_permission_error_is_an_outage_only_if_it_affects_all_streams() {
     let world = world(Kind::Redis).await;
     let Broker::Redis(redis) = &world.broker else {
         unreachable!()

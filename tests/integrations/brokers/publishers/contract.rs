@@ -103,7 +103,7 @@ pub(super) async fn p18_a_cloud_event_has_the_same_id_on_every_broker(world: Wor
     assert_eq!(world.effects().await, [format!("{SOURCE} {}", ids[0])]);
 }
 
-pub(super) async fn p14_of_many_in_flight_only_the_unroutable_are_refused(world: World) {
+pub(super) async fn p14_only_unroutable_events_are_refused_when_many_are_published_concurrently(world: World) {
     let count = if world.setup.kind == Kind::Sqs { 30 } else { 200 };
     let (unroutable, good): (BTreeSet<_>, BTreeSet<_>) = (0..count).partition(|number| number % 5 == 3);
     let events = (0..count).map(|number| {
@@ -126,7 +126,7 @@ pub(super) async fn p14_of_many_in_flight_only_the_unroutable_are_refused(world:
     assert_eq!(received, good);
 }
 
-pub(super) async fn p14_a_cut_connection_is_an_outage_that_ends(world: World) {
+pub(super) async fn p14_a_publisher_reports_an_outage_until_its_cut_connection_is_restored(world: World) {
     let publisher = world.setup.publisher();
     let [first, second] = [
         world.outgoing(world.event(1)).await,
@@ -163,7 +163,7 @@ async fn invoice(tx: &mut Tx<'_, Postgres>, id: &str, topic: &str) -> sqlx::Resu
 }
 
 /// The services share one outbox and one queue, and only the first names a key or a trace.
-pub(super) async fn correlation_and_key_pass_through_three_services(world: World) {
+pub(super) async fn correlation_id_and_key_propagate_through_three_services(world: World) {
     let placed = world.event(0).key(("eu", 42)).traceparent(TRACE);
     let first = world.store([placed]).await[0].to_string();
     let (seen, topic) = (Arc::new(Mutex::new(Vec::new())), world.setup.destination());

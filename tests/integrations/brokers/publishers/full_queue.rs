@@ -59,7 +59,7 @@ async fn drain(world: &World, queue: &ShortString) -> Vec<Vec<u8>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p14_retries_for_a_full_queue_do_not_flood_the_topics_other_queue_with_duplicates() {
+async fn p14_retries_for_one_full_queue_do_not_flood_another_queue_with_duplicates() {
     let world = world(Kind::Rabbit).await;
     let mut no_room = FieldTable::default();
     no_room.insert("x-max-length".into(), 0.into());

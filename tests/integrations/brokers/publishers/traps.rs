@@ -22,8 +22,9 @@ use tokio::time::timeout;
 use super::{assert_unavailable, header, verdict, world};
 use crate::stage::{Broker, World};
 
+/// The event's id, type, correlation id and content type become AMQP properties.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rabbitmq_gets_properties_and_a_full_queue_is_an_outage() {
+async fn a_full_rabbitmq_queue_is_reported_as_an_outage() {
     let world = world(Kind::Rabbit).await;
     let (publisher, channel) = (world.setup.publisher(), &world.rabbit().channel);
     let mut one_place = FieldTable::default();
@@ -58,8 +59,9 @@ async fn rabbitmq_gets_properties_and_a_full_queue_is_an_outage() {
     verdict(&publisher, &event).await.unwrap();
 }
 
+/// It also drops a repeated event.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nats_drops_a_repetition_and_refuses_what_no_stream_takes() {
+async fn nats_refuses_an_event_that_no_stream_accepts() {
     let world = world(Kind::Nats).await;
     let Broker::Nats(nats) = &world.broker else {
         unreachable!()
@@ -102,7 +104,7 @@ async fn nats_drops_a_repetition_and_refuses_what_no_stream_takes() {
 
 /// Tansu refuses nothing, so this runs on librdkafka's own cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn kafka_records_have_the_events_key_and_refusals_are_told_from_outages() {
+async fn the_kafka_publisher_distinguishes_refused_records_from_outages() {
     let (world, cluster) = (world(Kind::Kafka).await, MockCluster::new(1).unwrap());
     cluster.create_topic(&world.setup.name, 1, 1).unwrap();
     // A new producer has to connect within this time, or a later attempt meets the error that was meant for it.
@@ -135,8 +137,9 @@ async fn kafka_records_have_the_events_key_and_refusals_are_told_from_outages() 
     assert_eq!(record.unwrap().unwrap().key(), Some(&b"order-1"[..]));
 }
 
+/// A payload that is not text is refused.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sqs_gets_groups_and_deduplication_ids_and_only_text() {
+async fn sqs_fifo_events_get_a_message_group_and_a_deduplication_id() {
     let mut world = World::new(Kind::Sqs).await;
     world.setup.name.push_str(".fifo");
     idem::Outbox::new(&world.pool).migrate().await.unwrap();
@@ -165,8 +168,9 @@ async fn sqs_gets_groups_and_deduplication_ids_and_only_text() {
     }
 }
 
+/// An event for a key that is not a stream is refused.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn redis_refuses_another_type_and_is_unavailable_without_memory() {
+async fn redis_running_out_of_memory_is_reported_as_an_outage() {
     let world = world(Kind::Redis).await;
     let Broker::Redis(redis) = &world.broker else {
         unreachable!()
@@ -186,7 +190,7 @@ async fn redis_refuses_another_type_and_is_unavailable_without_memory() {
 
 /// RabbitMQ, Kafka and NATS replace their connections by the same code.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_publish_that_is_cancelled_on_a_silent_connection_makes_the_next_one_reconnect() {
+async fn the_publisher_reconnects_after_a_publish_is_cancelled_on_a_hung_connection() {
     let world = world(Kind::Redis).await;
     let (publisher, event) = (world.setup.publisher(), world.outgoing(world.event(0)).await);
     let Broker::Redis(redis) = &world.broker else {

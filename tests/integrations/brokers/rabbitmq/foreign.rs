@@ -74,7 +74,7 @@ impl Producer {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p16_properties_that_lapin_cannot_parse_stop_nothing_and_reach_the_handler() {
+async fn p16_a_message_with_properties_that_lapin_cannot_parse_still_reaches_the_handler() {
     let world = World::new(Kind::Rabbit).await;
     let (name, mut producer) = (&world.setup.name, Producer::connect().await);
     let nested = entry(BINARY, b'S', b"x");
@@ -133,7 +133,7 @@ async fn p16_properties_that_lapin_cannot_parse_stop_nothing_and_reach_the_handl
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p16_a_letter_whose_headers_fill_a_frame_is_not_held() {
+async fn p16_a_dead_letter_whose_headers_fill_an_amqp_frame_is_still_acknowledged() {
     let mut world = World::new(Kind::Rabbit).await;
     world.setup.copies_letters = true;
     let (name, mut producer) = (&world.setup.name, Producer::connect().await);

@@ -34,7 +34,7 @@ async fn findings(queue: Queue, order: Order) -> Vec<(Severity, &'static str, St
 
 /// A waiting queue keeps the default limit, because its dead-letter route leads to the main queue.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn looking_at_a_letter_or_a_waiting_message_never_deletes_it() {
+async fn repeatedly_requeueing_a_dead_letter_or_delayed_message_never_deletes_it() {
     let world = World::new(Kind::Rabbit).await;
     world.declare().await;
     let rabbit = world.rabbit();
@@ -56,7 +56,7 @@ async fn looking_at_a_letter_or_a_waiting_message_never_deletes_it() {
 
 /// RabbitMQ refuses to declare a queue that exists with other arguments.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p17_the_queues_of_earlier_releases_open_and_doctor_names_their_danger() {
+async fn p17_queues_from_earlier_releases_still_work_but_doctor_warns_of_possible_loss() {
     let world = World::new(Kind::Rabbit).await;
     let (name, rabbit) = (world.setup.name.as_str(), world.rabbit());
     let leading_to = |queue: &str| {
@@ -90,7 +90,7 @@ async fn p17_the_queues_of_earlier_releases_open_and_doctor_names_their_danger()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p15_an_outage_outlasts_the_delivery_limit_of_a_plain_quorum_queue() {
+async fn p15_a_database_outage_loses_no_message_despite_a_quorum_queues_delivery_limit() {
     let mut world = World::new(Kind::Rabbit).await;
     (world.setup.declares, world.setup.grace) = (false, Duration::ZERO);
     // The default of RabbitMQ 4, stated so that RabbitMQ 3 does the same.
@@ -113,7 +113,7 @@ async fn p15_an_outage_outlasts_the_delivery_limit_of_a_plain_quorum_queue() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn with_an_order_doctor_reports_the_delivery_limit_of_a_plain_quorum_queue() {
+async fn doctor_reports_a_quorum_queues_delivery_limit_for_an_ordered_consumer() {
     let world = World::new(Kind::Rabbit).await;
     let queue = || Queue::new(&world.setup.broker, &world.setup.name).single_active_consumer();
     let errors = async |queue, order| {
@@ -137,7 +137,7 @@ async fn with_an_order_doctor_reports_the_delivery_limit_of_a_plain_quorum_queue
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn doctor_passes_before_the_first_declaration_and_creates_nothing() {
+async fn doctor_accepts_a_queue_that_will_be_declared_but_does_not_create_it() {
     let mut world = World::new(Kind::Rabbit).await;
     let queue = world.setup.queue().ttl(Duration::from_hours(7));
     assert_eq!(findings(queue.clone(), Order::Any).await, []);
@@ -163,7 +163,7 @@ async fn a_queue_of_type_stream_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p16_a_queue_that_is_made_again_without_bindings_is_unhealthy_until_a_message_arrives() {
+async fn p16_recreating_a_queue_without_bindings_makes_the_consumer_unhealthy_until_a_message_arrives() {
     let world = World::new(Kind::Rabbit).await;
     Watched::run(&world, world.setup.consumer(), async |watched| {
         assert_eq!(watched.control.health().last_loss, None);
@@ -180,7 +180,7 @@ async fn p16_a_queue_that_is_made_again_without_bindings_is_unhealthy_until_a_me
 
 /// The next session finds a queue of the same name, as it also may while the broker is still deleting the old one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p16_a_queue_that_another_process_has_made_again_first_is_reported() {
+async fn p16_a_deleted_queue_is_reported_even_if_another_process_recreated_it_first() {
     let world = World::new(Kind::Rabbit).await;
     Watched::run(&world, world.setup.consumer(), async |watched| {
         // A session declares the queue of dead letters before it looks for its own.
@@ -196,7 +196,7 @@ async fn p16_a_queue_that_another_process_has_made_again_first_is_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_queue_that_is_made_again_gets_its_bindings_back() {
+async fn the_consumer_restores_the_bindings_of_a_recreated_queue() {
     let world = World::new(Kind::Rabbit).await;
     let key = &world.setup.name;
     let consumer = Consumer::new("billing", world.setup.queue().bind("amq.direct", key), Id::Producer);

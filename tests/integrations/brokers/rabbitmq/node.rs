@@ -16,8 +16,9 @@ use tokio::time::timeout;
 use super::Watched;
 use crate::stage::{Broker, Line, Rabbit, Sent, World, many, until};
 
+/// They also connect over TLS.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p16_clients_connect_over_tls_and_report_a_memory_alarm_and_a_deleted_user() {
+async fn p16_clients_report_a_memory_alarm_and_a_deleted_user() {
     let (node, mut world) = (block_in_place(Node::start), World::new(Kind::Rabbit).await);
     world.broker = Broker::Rabbit(Rabbit::at(&node.url(), &world.setup.name).await);
     world.setup.broker = node.url();

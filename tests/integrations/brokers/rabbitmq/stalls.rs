@@ -27,7 +27,7 @@ fn large(count: usize) -> Vec<Sent> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p16_the_prefetch_follows_the_size_of_the_messages() {
+async fn p16_the_prefetch_count_adapts_to_the_message_size() {
     let world = World::new(Kind::Rabbit).await;
     let (consumer, rabbit) = (world.setup.consumer().max_bytes(MAX_BYTES), world.rabbit());
     Watched::run(&world, consumer, async |watched| {
@@ -52,7 +52,7 @@ async fn p16_the_prefetch_follows_the_size_of_the_messages() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p16_with_an_order_large_messages_wait_outside_the_process() {
+async fn p16_an_ordered_consumer_buffers_only_a_few_large_messages() {
     let (world, messages) = (World::new(Kind::Rabbit).await, large(40));
     let consumer = world.setup.consumer().order(Order::Key).max_bytes(MAX_BYTES);
     Watched::run(&world, consumer, async |watched| {
@@ -69,7 +69,7 @@ async fn p16_with_an_order_large_messages_wait_outside_the_process() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_order_survives_a_restart() {
+async fn messages_of_one_key_stay_in_order_across_a_consumer_restart() {
     let world = World::new(Kind::Rabbit).await;
     let consumer = || {
         let queue = world.setup.queue().prefetch(8).single_active_consumer();
@@ -93,7 +93,7 @@ async fn an_order_survives_a_restart() {
 
 /// Both consumers see the same backlog, but it is only the active one's.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p16_a_backlog_behind_a_full_prefetch_is_a_stall_but_not_for_a_standby() {
+async fn p16_only_the_active_consumer_reports_a_backlog_behind_a_full_prefetch_as_a_stall() {
     let world = World::new(Kind::Rabbit).await;
     let consumer = |seconds| {
         let queue = world.setup.queue().prefetch(1).single_active_consumer();
@@ -116,7 +116,7 @@ async fn p16_a_backlog_behind_a_full_prefetch_is_a_stall_but_not_for_a_standby()
 
 /// With rare heartbeats, only the loop's question about the backlog finds the silence.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p16_a_silent_connection_is_closed_and_replaced() {
+async fn p16_an_unresponsive_connection_is_closed_and_replaced() {
     let world = World::new(Kind::Rabbit).await;
     let (listener, server) = (
         TcpListener::bind("127.0.0.1:0").await.unwrap(),
@@ -153,7 +153,7 @@ async fn p16_a_silent_connection_is_closed_and_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p16_progress_ends_the_stall_of_connections_that_soon_failed() {
+async fn p16_processing_messages_restores_health_after_repeated_connection_failures() {
     let world = World::new(Kind::Rabbit).await;
     let consumer = world.setup.consumer().stall_after(Duration::from_hours(1));
     Watched::run(&world, consumer, async |watched| {

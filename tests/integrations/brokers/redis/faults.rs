@@ -13,7 +13,7 @@ use crate::leases::assert_findings;
 use crate::stage::{World, many, sent, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_old_acknowledgement_settles_nothing_in_a_stream_that_is_created_again() {
+async fn a_late_ack_does_not_acknowledge_a_message_in_a_recreated_stream() {
     let mut world = World::new(Kind::Redis).await;
     (world.setup.window, world.setup.session) = (1, Duration::from_hours(24));
     let (redis, name, mut first) = (redis(&world), &world.setup.name, world.worker().await);
@@ -31,7 +31,7 @@ async fn an_old_acknowledgement_settles_nothing_in_a_stream_that_is_created_agai
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p16_a_stream_that_is_deleted_under_its_consumer_is_reported() {
+async fn p16_a_stream_deleted_while_it_is_consumed_is_reported_as_a_loss() {
     let world = World::new(Kind::Redis).await;
     let (mut worker, messages) = (world.worker().await, many("m", 2, Act::Pay));
     world.publish(&messages[..1]).await;
@@ -43,7 +43,7 @@ async fn p16_a_stream_that_is_deleted_under_its_consumer_is_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn entries_that_are_removed_before_they_are_read_are_reported_once() {
+async fn entries_removed_before_they_are_read_are_reported_as_lost_once() {
     let world = World::new(Kind::Redis).await;
     let (redis, name, messages) = (redis(&world), &world.setup.name, many("m", 10, Act::Pay));
     world.declare().await;
@@ -72,7 +72,7 @@ async fn entries_that_are_removed_before_they_are_read_are_reported_once() {
 
 /// After these commands, Redis 8 no longer knows how many entries the group has read. Nor does Redis 7 after `SETID`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn entries_that_are_deleted_after_their_acknowledgement_are_no_loss() {
+async fn entries_deleted_after_their_acknowledgement_are_not_reported_as_lost() {
     let world = World::new(Kind::Redis).await;
     let (redis, name, messages) = (redis(&world), &world.setup.name, many("m", 9, Act::Pay));
     let daily = || world.setup.redis().trimmed_after(Duration::from_hours(24));
@@ -98,7 +98,7 @@ async fn entries_that_are_deleted_after_their_acknowledgement_are_no_loss() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p16_a_consumer_outlives_a_full_memory_the_loss_of_its_rights_and_its_group() {
+async fn p16_a_consumer_recovers_from_full_memory_revoked_permissions_and_a_deleted_group() {
     let world = World::new(Kind::Redis).await.hasty();
     let (redis, name, messages) = (redis(&world), &world.setup.name, many("m", 9, Act::Pay));
     world.declare().await;
@@ -122,7 +122,7 @@ async fn p16_a_consumer_outlives_a_full_memory_the_loss_of_its_rights_and_its_gr
 
 /// Redis 8.8 has `XNACK` for this. Older servers get the largest count of deliveries from `XCLAIM`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p16_an_entry_that_another_program_has_released_for_good_stops_nothing() {
+async fn p16_an_entry_with_the_maximum_delivery_count_does_not_stall_the_consumer() {
     let world = World::new(Kind::Redis).await;
     let (redis, name, messages) = (redis(&world), &world.setup.name, many("m", 3, Act::Pay));
     world.declare().await;
@@ -146,7 +146,7 @@ async fn p16_an_entry_that_another_program_has_released_for_good_stops_nothing()
 
 /// No claim runs out during this test. With its window full, the consumer leaves both of its connections idle.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p16_connections_that_the_server_closes_while_they_are_idle_are_replaced() {
+async fn p16_idle_connections_closed_by_the_server_are_replaced() {
     let mut world = World::new(Kind::Redis).await;
     (world.setup.window, world.setup.session) = (1, Duration::from_hours(24));
     let (redis, mut worker, publisher) = (redis(&world), world.worker().await, world.setup.publisher());

@@ -93,7 +93,7 @@ async fn shows_and_ends(fault: Mode, reason: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_silent_connection_makes_the_consumer_unhealthy() {
+async fn an_unresponsive_connection_makes_the_consumer_unhealthy() {
     shows_and_ends(Mode::Silent, "deadline has elapsed").await;
 }
 
@@ -108,7 +108,7 @@ async fn a_denied_delete_makes_the_consumer_unhealthy() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_queue_that_is_deleted_and_declared_again_is_reported() {
+async fn a_deleted_and_recreated_queue_is_reported_as_a_loss() {
     let world = World::new(Kind::Sqs).await.hasty();
     let running = Running::start(world.setup.consumer(), &world.pool).await;
     // A queue's time of creation is in seconds.
@@ -121,7 +121,7 @@ async fn a_queue_that_is_deleted_and_declared_again_is_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn doctor_judges_the_queue_that_would_be_declared_and_creates_nothing() {
+async fn doctor_checks_the_settings_of_a_queue_that_will_be_declared_without_creating_it() {
     let mut world = World::new(Kind::Sqs).await;
     world.setup.delivery_limit = 4;
     let expected = [(Error, "gives up after 4 redeliveries"), (Warning, "for 14d")];
@@ -131,7 +131,7 @@ async fn doctor_judges_the_queue_that_would_be_declared_and_creates_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fifo_group_behind_a_long_delay_makes_only_the_consumer_that_holds_it_unhealthy() {
+async fn a_delayed_fifo_group_makes_only_the_consumer_that_holds_it_unhealthy() {
     let mut world = World::new(Kind::Sqs).await;
     world.setup.name.push_str(".fifo");
     world.broker = Broker::Sqs(Sqs::new(&world.setup.name));
@@ -148,7 +148,7 @@ async fn a_fifo_group_behind_a_long_delay_makes_only_the_consumer_that_holds_it_
 
 /// No visibility runs out during this test.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_clean_restart_with_an_order_goes_on_at_once() {
+async fn a_fifo_group_resumes_at_once_after_a_clean_restart() {
     let mut world = World::new(Kind::Sqs).await;
     world.setup.name.push_str(".fifo");
     world.broker = Broker::Sqs(Sqs::new(&world.setup.name));
@@ -166,7 +166,7 @@ async fn a_clean_restart_with_an_order_goes_on_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_message_with_binary_attributes_is_dead_lettered_and_later_messages_run() {
+async fn a_message_with_binary_attributes_is_dead_lettered_without_blocking_the_queue() {
     let world = World::new(Kind::Sqs).await.hasty();
     let running = Running::start(world.setup.consumer(), &world.pool).await;
     let binary = MessageAttributeValue::builder().data_type("Binary.guid");

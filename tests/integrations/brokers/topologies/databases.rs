@@ -264,12 +264,12 @@ macro_rules! on {
             use super::*;
 
             #[tokio::test(flavor = "multi_thread")]
-            async fn p16_the_service_follows_an_endpoint_whose_old_primary_stays_read_only() {
+            async fn p16_the_service_reconnects_to_the_new_primary_when_the_old_one_turns_read_only() {
                 Box::pin(moved_endpoint::<$pair>()).await;
             }
 
             #[tokio::test(flavor = "multi_thread")]
-            async fn p16_deliveries_on_silent_connections_are_abandoned_after_a_failover() {
+            async fn p16_deliveries_on_hung_connections_are_abandoned_after_a_failover() {
                 Box::pin(silent_connections::<$pair>()).await;
             }
 
@@ -279,7 +279,7 @@ macro_rules! on {
             }
 
             #[tokio::test(flavor = "multi_thread")]
-            async fn p16_slow_handlers_go_on_and_leave_connections_to_the_application() {
+            async fn p16_slow_handlers_keep_running_without_exhausting_the_applications_pool() {
                 Box::pin(slow_handlers::<$pair>()).await;
             }
         }

@@ -31,12 +31,12 @@ async fn p16_the_service_keeps_working_when_the_leader_enters_lame_duck_mode() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p16_the_service_outlasts_a_killed_leader() {
+async fn p16_the_service_recovers_after_the_stream_leader_is_killed() {
     killed_leader(1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p16_two_replicas_of_the_service_outlast_a_killed_leader() {
+async fn p16_two_service_replicas_recover_after_the_stream_leader_is_killed() {
     killed_leader(2).await;
 }
 
@@ -52,8 +52,9 @@ async fn killed_leader(replicas: usize) {
     trial.finish().await;
 }
 
+/// The doctor reports an existing stream that has fewer.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn declare_gives_each_stream_three_replicas_and_the_doctor_finds_one_with_fewer() {
+async fn a_stream_declared_on_a_three_node_cluster_gets_three_replicas() {
     let (cluster, (_database, pool)) = (Cluster::start(3).await, database().await);
     let context = cluster.context().await;
     let stream = |name: &str| Stream::new(&cluster.urls, name, "trial").declare([format!("{name}.>")]);
@@ -86,7 +87,7 @@ async fn declare_gives_each_stream_three_replicas_and_the_doctor_finds_one_with_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn declare_settles_for_one_replica_on_a_cluster_of_two() {
+async fn a_stream_declared_on_a_two_node_cluster_gets_one_replica() {
     let (cluster, (_database, pool)) = (Cluster::start(2).await, database().await);
     let stream = Stream::new(&cluster.urls, "trial", "trial").declare([TOPIC]);
     declare(stream, &pool).await;

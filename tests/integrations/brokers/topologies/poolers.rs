@@ -21,7 +21,7 @@ async fn trial(server: &Postgres) -> Trial<sqlx::Postgres> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p16_a_service_refuses_a_pooler_that_loses_prepared_statements() {
+async fn p16_startup_is_refused_behind_a_pooler_that_loses_prepared_statements() {
     let (server, nats) = (Postgres::start(Settings::default()), MessageServer::nats());
     let trial = trial(&server).await;
     for settings in [
@@ -40,7 +40,7 @@ async fn p16_a_service_refuses_a_pooler_that_loses_prepared_statements() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p16_an_unprepared_service_works_behind_any_pooler() {
+async fn p16_a_service_without_a_statement_cache_works_behind_any_pooler() {
     let server = Postgres::start(Settings::default());
     let pooler = PgBouncer::start(&server, &sessions());
     Box::pin(works(&server, pooler, "&statement-cache-capacity=0")).await;

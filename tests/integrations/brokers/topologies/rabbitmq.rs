@@ -22,7 +22,7 @@ fn clients(nodes: &[Node; 3]) -> (Queue, idem_outbox::RabbitMq) {
 
 /// On RabbitMQ 3, a channel that is first used while the queue has no leader gets nacks for good.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p16_killed_nodes_stop_the_service_only_while_its_queue_has_no_leader() {
+async fn p16_killed_nodes_stall_the_service_only_while_its_queue_has_no_leader() {
     let (mut nodes, database) = (block_in_place(Node::cluster), Fixture::<Postgres>::new().await);
     let (direct, pool) = (database.pool(4).await, database.pool(8).await);
     let (mut trial, (queue, publisher)) = (Trial::new(&direct, "orders").await, clients(&nodes));
@@ -43,7 +43,7 @@ async fn p16_killed_nodes_stop_the_service_only_while_its_queue_has_no_leader() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p16_progress_restores_the_health_during_a_rolling_restart() {
+async fn p16_the_service_turns_healthy_again_as_messages_flow_during_a_rolling_restart() {
     let (mut nodes, database) = (block_in_place(Node::cluster), Fixture::<Postgres>::new().await);
     let (direct, pool) = (database.pool(4).await, database.pool(8).await);
     let (mut trial, (queue, publisher)) = (Trial::new(&direct, "orders").await, clients(&nodes));

@@ -21,7 +21,7 @@ use crate::trial::Trial;
 const KEY: &str = "trial";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p16_the_service_leaves_a_demoted_primary_and_follows_its_address() {
+async fn p16_the_service_reconnects_to_the_new_primary_after_a_failover() {
     let ((old, new), database) = (pair().await, Fixture::<Postgres>::new().await);
     let address = Gateway::to(old.url()).await;
     let (trial, pool) = trial(&address.url, &database).await;
@@ -37,7 +37,7 @@ async fn p16_the_service_leaves_a_demoted_primary_and_follows_its_address() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p16_the_service_follows_its_sentinels_when_the_primary_is_killed() {
+async fn p16_the_service_finds_the_new_primary_through_sentinel_after_a_kill() {
     let ((mut old, new), database) = (pair().await, Fixture::<Postgres>::new().await);
     let mut down = block_in_place(|| MessageServer::sentinel(&old, ""));
     block_in_place(|| down.kill());
@@ -62,8 +62,9 @@ async fn p16_the_service_follows_its_sentinels_when_the_primary_is_killed() {
     trial.finish().await;
 }
 
+/// An invalid URL is explained without showing the password.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_url_of_sentinels_takes_credentials_and_a_database_and_its_faults_are_named() {
+async fn a_sentinel_url_supports_credentials_and_a_database_number() {
     let (primary, event) = (block_in_place(MessageServer::redis), event().await);
     let open = block_in_place(|| MessageServer::sentinel(&primary, ""));
     let closed = block_in_place(|| MessageServer::sentinel(&primary, "requirepass s@cret"));
@@ -93,7 +94,7 @@ async fn a_url_of_sentinels_takes_credentials_and_a_database_and_its_faults_are_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_user_without_dangerous_commands_works_through_a_url_of_sentinels() {
+async fn a_user_without_dangerous_commands_can_connect_through_a_sentinel_url() {
     let primary = block_in_place(MessageServer::redis);
     let sentinel = block_in_place(|| MessageServer::sentinel(&primary, ""));
     let rights = ("SETUSER", "app", "on", ">secret", "~*", "+@all", "-@dangerous");
@@ -124,7 +125,7 @@ async fn a_user_without_dangerous_commands_works_through_a_url_of_sentinels() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_doctor_warns_of_a_primary_that_would_go_on_writing_without_its_replicas() {
+async fn doctor_warns_if_the_primary_accepts_writes_without_its_replicas() {
     let (primary, _replica) = pair().await;
     let stream = || Stream::new(primary.url(), KEY, "trial").declare();
     let found = doctor(stream()).await.unwrap();
@@ -137,7 +138,7 @@ async fn the_doctor_warns_of_a_primary_that_would_go_on_writing_without_its_repl
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn redis_cluster_is_refused_by_name() {
+async fn redis_cluster_is_refused_with_an_explicit_error() {
     let buses = [(); 2].map(|()| idem_tests::own::free_port().to_string());
     let node = |bus| MessageServer::redis_with(&["--cluster-enabled", "yes", "--cluster-port", bus]);
     let (owner, other) = block_in_place(|| (node(&buses[0]), node(&buses[1])));

@@ -10,7 +10,7 @@ use sqlx::{PgConnection, PgPool};
 use crate::{Cluster, run};
 
 #[tokio::test]
-async fn every_finding_is_gone_after_its_remedy() {
+async fn each_doctor_finding_on_citus_disappears_after_its_remedy_is_applied() {
     let mut walked = BTreeSet::from([one_phase().await, distributed_claims().await]);
     walked.extend(on_a_worker().await);
     findings::assert_all(Suite::Citus, &walked);

@@ -94,7 +94,7 @@ async fn read(output: &mut Lines<BufReader<ChildStdout>>, count: usize, records:
 }
 
 #[tokio::test]
-async fn p14_debezium_replaces_the_relay() {
+async fn p14_debezium_publishes_the_same_outbox_messages_as_the_built_in_relay() {
     let server = Postgres::start(Settings::default().set("wal_level", "logical"));
     let pool = PgPool::connect(&server.url("postgres")).await.unwrap();
     let (outbox, relayed) = (Outbox::new(&pool), Relayed::default());

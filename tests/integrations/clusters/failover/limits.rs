@@ -9,7 +9,7 @@ use crate::{Failed, bill};
 
 /// The limit: an asynchronous standby lacks the last commits.
 #[tokio::test]
-async fn limit_an_asynchronous_standby_loses_what_was_acknowledged() {
+async fn limit_failover_to_an_asynchronous_standby_loses_acknowledged_messages() {
     let cluster = Cluster::start().await;
     cluster.cut_off().await;
     let workers = pool(&cluster.primary.url("postgres"), 1).await;
@@ -27,7 +27,7 @@ async fn limit_an_asynchronous_standby_loses_what_was_acknowledged() {
 /// The limit: a primary that restarts shows commits that its standby lacks, and a duplicate writes nothing that would
 /// wait for the standby.
 #[tokio::test]
-async fn limit_a_duplicate_does_not_wait_for_the_standby() {
+async fn limit_a_duplicate_is_acknowledged_before_the_standby_has_its_claim() {
     let mut cluster = Cluster::synchronous().await;
     let workers = pool(&cluster.primary.url("postgres"), 2).await;
     let monitor = pool(&cluster.primary.url("postgres"), 1).await;
@@ -46,7 +46,7 @@ async fn limit_a_duplicate_does_not_wait_for_the_standby() {
 
 /// A standby refuses deliveries with a transient error, so a worker that is connected to the wrong server does no harm.
 #[tokio::test]
-async fn p4_a_standby_refuses_deliveries() {
+async fn p4_a_delivery_to_a_standby_fails_with_a_transient_error() {
     let cluster = Cluster::start().await;
     let workers = pool(&cluster.standby.url("postgres"), 1).await;
     let error = bill(&workers, 1).await.unwrap_err();

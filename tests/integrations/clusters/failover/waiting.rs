@@ -36,7 +36,7 @@ async fn signal(monitor: &PgPool, function: &'static str) {
 
 /// If it is terminated, it is unknown whether the message was processed, and the redelivery finds out.
 #[tokio::test]
-async fn p4_a_terminated_commit_is_unknown_and_its_redelivery_a_duplicate() {
+async fn p4_a_commit_terminated_while_waiting_for_the_standby_fails_as_commit_unknown() {
     let cluster = Cluster::synchronous().await;
     let workers = pool(&cluster.primary.url("postgres"), 4).await;
     let monitor = pool(&cluster.primary.url("postgres"), 1).await;
@@ -64,7 +64,7 @@ async fn p4_a_terminated_commit_is_unknown_and_its_redelivery_a_duplicate() {
 
 /// A delivery whose worker has given up stays in flight until the standby answers.
 #[tokio::test]
-async fn p5_p9_a_delivery_that_is_dropped_while_it_waits_stays_in_flight() {
+async fn p5_p9_a_delivery_dropped_while_waiting_for_the_standby_stays_in_flight() {
     let cluster = Cluster::synchronous().await;
     let workers = pool(&cluster.primary.url("postgres"), 4).await;
     let monitor = pool(&cluster.primary.url("postgres"), 1).await;
@@ -93,7 +93,7 @@ async fn p5_p9_a_delivery_that_is_dropped_while_it_waits_stays_in_flight() {
 /// The limit: a cancelled COMMIT reports success, with a warning that no client sees, and the message is lost with the
 /// primary.
 #[tokio::test]
-async fn limit_a_cancelled_commit_says_ok_without_the_standby() {
+async fn limit_a_cancelled_commit_reports_success_before_the_standby_has_it() {
     let cluster = Cluster::synchronous().await;
     let workers = pool(&cluster.primary.url("postgres"), 4).await;
     let monitor = pool(&cluster.primary.url("postgres"), 1).await;

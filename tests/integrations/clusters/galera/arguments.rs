@@ -24,7 +24,7 @@ async fn charge(tx: &mut MySqlConnection, message: i64, order: i64) -> Result<()
 
 /// Three messages that ask for one action, each on a different node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p2_three_messages_with_one_business_key_on_three_nodes_apply_once() {
+async fn p2_one_business_key_sent_to_three_nodes_at_once_is_applied_once() {
     const ORDERS: i64 = 60;
     let cluster = turn().await;
     let pools = cluster.tables(4).await;
@@ -112,7 +112,7 @@ const PROJECTIONS: &str = "CREATE TABLE projections (id bigint PRIMARY KEY, vers
 /// Versions that arrive in any order, each on all nodes at once: only newer ones are applied, and the newest comes
 /// last.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p2_versions_only_go_up() {
+async fn p2_versions_racing_on_all_nodes_are_applied_only_in_increasing_order() {
     const VERSIONS: i64 = 20;
     let cluster = turn().await;
     let pools = cluster.tables(4).await;
@@ -188,7 +188,7 @@ async fn retried(tx: &mut MySqlConnection, message: i64) -> Result<(), Failed> {
 
 /// With `retries`, a failed certification is repeated at once, and the broker does not notice.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p2_retries_hide_failed_certifications() {
+async fn p2_the_retries_option_retries_galera_certification_failures() {
     let cluster = turn().await;
     let pools = cluster.tables(4).await;
     for message in 0..60 {

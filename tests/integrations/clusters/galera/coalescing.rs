@@ -18,7 +18,7 @@ async fn bill(tx: &mut MySqlConnection, message: i64) -> Result<bool, Failed> {
 
 /// The limit: a group is an XA transaction, which Galera refuses. Its deliveries run alone, and each message applies once.
 #[tokio::test]
-async fn limit_no_group_forms_on_galera() {
+async fn limit_shared_transactions_are_not_used_on_galera() {
     const MESSAGES: i64 = 32;
     let cluster = turn().await;
     let pools = cluster.tables(1).await;

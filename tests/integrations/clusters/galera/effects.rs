@@ -23,7 +23,7 @@ const LEASE: Duration = Duration::from_mins(10);
 
 /// "Started" is committed on one node only, so the others do not call.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p13_only_one_of_three_racing_nodes_calls_the_effect() {
+async fn p13_only_one_of_three_racing_nodes_makes_the_external_call() {
     let cluster = turn().await;
     let pools = tables(&cluster).await;
     for number in 0..40 {
@@ -42,7 +42,7 @@ async fn p13_only_one_of_three_racing_nodes_calls_the_effect() {
 
 /// A node that has not heard of "started", of the result or of the claim does not call.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p13_a_node_that_lags_behind_calls_nothing() {
+async fn p13_a_lagging_node_does_not_repeat_an_external_call() {
     let cluster = turn().await;
     let pools = tables(&cluster).await;
     sqlx::raw_sql(BALLAST).execute(&pools[0]).await.unwrap();
@@ -75,7 +75,7 @@ async fn p13_a_node_that_lags_behind_calls_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p13_another_node_takes_over_from_a_dead_worker() {
+async fn p13_another_node_takes_over_the_external_call_of_a_dead_worker() {
     let cluster = turn().await;
     let pools = tables(&cluster).await;
     let (again, found) = ((Charged, [2, 1, 1]), (Charged, [1; 3]));
@@ -97,7 +97,7 @@ async fn p13_another_node_takes_over_from_a_dead_worker() {
 
 /// The first worker's late success is taken, and the rejection on the other node has made no new key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p13_an_effect_acts_once_when_a_worker_on_another_node_outlives_its_lease() {
+async fn p13_an_external_call_takes_effect_once_when_its_worker_outlives_its_lease() {
     let cluster = turn().await;
     let pools = tables(&cluster).await;
     for (row, is_rejected) in [(0, false), (1, true)] {

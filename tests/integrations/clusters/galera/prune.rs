@@ -16,7 +16,7 @@ const CLAIMS: &str = "INSERT INTO processed_messages (consumer, message_id, proc
 
 /// They conflict, try again, and remove what is past its window and nothing else.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p12_pruners_on_all_nodes_remove_the_expired_claims() {
+async fn p12_concurrent_pruners_on_all_nodes_remove_only_expired_claims() {
     let cluster = turn().await;
     let pools = cluster.tables(4).await;
     sqlx::raw_sql(CLAIMS).execute(&pools[0]).await.unwrap();

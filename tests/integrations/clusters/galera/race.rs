@@ -45,7 +45,7 @@ async fn p2_a_message_delivered_to_all_nodes_at_once_is_applied_once() {
 /// Different messages that change the same row, through all nodes at once: each may be aborted by others at any point
 /// up to its COMMIT, and what returned `Ok` is there.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p3_ok_means_committed_wherever_another_node_aborts() {
+async fn p3_a_delivery_that_returns_ok_is_committed_despite_conflicts_between_nodes() {
     let cluster = turn().await;
     let pools = cluster.tables(4).await;
     let messages: Vec<i64> = (0..3 * MESSAGES).map(|number| 10 * number).collect();

@@ -103,7 +103,7 @@ async fn credits(pool: &MySqlPool) -> i64 {
 
 /// Whatever the body does after losing its transaction, its delivery fails with a transient error.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p1_p4_a_transaction_that_another_node_has_aborted_is_not_a_success() {
+async fn p1_p4_a_transaction_aborted_by_another_node_fails_with_a_transient_error() {
     let cluster = turn().await;
     let pools = cluster.tables(3).await;
     let error = overtaken(&pools, 1, Then::Returns).await;

@@ -94,7 +94,7 @@ async fn every_source_is_refused(url: &str) {
 }
 
 #[tokio::test]
-async fn p2_several_primaries_are_refused_unless_only_one_is_written_to() {
+async fn p2_deliveries_are_refused_in_multi_primary_mode_unless_the_check_is_waived() {
     const SEVERAL: &str = "SELECT group_replication_switch_to_multi_primary_mode()";
     let group = MySqlGroup::start().await;
     let tables =

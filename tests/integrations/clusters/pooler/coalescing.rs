@@ -21,7 +21,7 @@ async fn bill(tx: &mut PgConnection, message: i64, transactions: &Mutex<BTreeSet
 }
 
 #[tokio::test]
-async fn p2_groups_form_behind_a_pooler_and_apply_each_message_once() {
+async fn p2_shared_transactions_behind_a_pooler_apply_each_message_once() {
     const MESSAGES: i64 = 600;
     let setup = Setup::start().await;
     let (broker, transactions) = (Broker::new(1, 0..MESSAGES), Mutex::default());

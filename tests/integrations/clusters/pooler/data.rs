@@ -8,7 +8,7 @@ use idem::{Claimed, DeadLetters, Delivery, Event, Outbox, Worker};
 use crate::setup::Setup;
 
 #[tokio::test]
-async fn p11_each_message_event_and_effect_gets_its_own_data_behind_a_pooler() {
+async fn p11_concurrent_clients_behind_a_pooler_never_get_each_others_payloads() {
     let setup = Setup::start().await;
     assert!(idem::effects::set_namespace("pooler"));
     Queue::new(&setup.direct, "jobs").migrate().await.unwrap();

@@ -13,7 +13,7 @@ use crate::setup::{Setup, pool};
 
 /// Wherever it is dropped, a delivery leaves no session in a transaction, and no changed setting.
 #[tokio::test]
-async fn p5_cancelled_deliveries_leave_nothing_in_a_session() {
+async fn p5_a_cancelled_delivery_leaves_no_transaction_or_setting_in_the_pooled_session() {
     let setup = Setup::start().await;
     // Each answer takes a moment, so a delivery can be dropped at each of them.
     let delay = Duration::from_millis(2);

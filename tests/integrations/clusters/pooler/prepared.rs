@@ -8,7 +8,7 @@ use crate::setup::{Setup, pool};
 /// The limit: without `Unprepared`, a second client finds the first one's statement under its own statement's name. Its
 /// delivery fails with a transient error, and applies nothing.
 #[tokio::test]
-async fn limit_a_prepared_claim_fails_in_another_clients_session() {
+async fn limit_a_prepared_claim_fails_when_clients_share_a_pooled_session() {
     let setup = Setup::with_sessions(1).await;
     let (one, other) = (setup.clients(1).await, setup.clients(1).await);
     assert_eq!(bill(&one, 0).await.unwrap(), Outcome::Processed(()));
@@ -26,7 +26,7 @@ async fn limit_a_prepared_claim_fails_in_another_clients_session() {
 
 /// The second worker meets the first one's statements, and then the first one loses them.
 #[tokio::test]
-async fn p11_workers_do_without_prepare_behind_a_pooler() {
+async fn p11_workers_keep_working_when_a_pooler_loses_their_prepared_statements() {
     let setup = Setup::with_sessions(1).await;
     let clients = setup.clients(3).await;
     let mut workers = [idem::Worker::new(&clients), idem::Worker::new(&clients)];
@@ -43,7 +43,7 @@ async fn p11_workers_do_without_prepare_behind_a_pooler() {
 
 /// `doctor` notices the pooler.
 #[tokio::test]
-async fn doctor_sees_the_pooler() {
+async fn doctor_detects_a_connection_pooler() {
     let setup = Setup::start().await;
     let through = setup.clients(3).await;
     let past = pool(&setup.server.url("postgres"), 3).await;
