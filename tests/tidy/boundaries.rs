@@ -61,7 +61,7 @@ fn files_that_name_a_database(src: &Path) -> Vec<String> {
 }
 
 #[test]
-fn few_shared_files_of_the_runtime_name_a_database() {
+fn few_shared_runtime_files_mention_a_specific_database() {
     let files = files_that_name_a_database(&root().join("idem-runtime/src"));
     assert!(
         (1..=MOST_FILES_THAT_NAME_A_DATABASE).contains(&files.len()),
@@ -72,7 +72,7 @@ fn few_shared_files_of_the_runtime_name_a_database() {
 }
 
 #[test]
-fn the_check_for_database_names_looks_only_at_code() {
+fn the_database_name_check_ignores_comments_and_strings() {
     for (text, is_found) in [
         ("impl Backend for sqlx::Postgres {}", true),
         ("fn f(_: &PgPool) {}", true),
@@ -122,7 +122,7 @@ fn only_one_file_uses_the_internals_of_sqlx() {
 }
 
 #[test]
-fn the_internals_of_sqlx_are_found_in_paths_and_in_text() {
+fn the_sqlx_internals_check_finds_uses_in_paths_and_strings() {
     let src = tree(&[
         ("a.rs", "use sqlx_core::rt::sleep;"),
         ("b.rs", "const NAME: &str = \"_sqlx_savepoint_1\";"),
@@ -184,7 +184,7 @@ fn the_console_has_no_sql() {
 }
 
 #[test]
-fn the_sql_check_tells_statements_from_advice_in_messages() {
+fn the_sql_check_distinguishes_statements_from_advice_in_error_messages() {
     for (code, is_found) in [
         ("f(\"SELECT consumer FROM processed_messages\")", true),
         ("concat!(\"SELECT \", now!())", true),
@@ -220,7 +220,7 @@ fn files_without_a_summary(src: &Path) -> Vec<String> {
 }
 
 #[test]
-fn every_file_says_what_it_is_for() {
+fn every_source_file_starts_with_a_summary_comment() {
     assert_none(
         "a file begins with a `//!` sentence",
         &in_the_product(files_without_a_summary),
@@ -228,7 +228,7 @@ fn every_file_says_what_it_is_for() {
 }
 
 #[test]
-fn a_file_without_a_summary_is_found() {
+fn the_summary_check_reports_a_file_without_a_summary_comment() {
     let src = tree(&[
         ("lib.rs", "#![doc = include_str!(\"../README.md\")]"),
         ("a.rs", "//! Does a thing."),

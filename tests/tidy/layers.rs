@@ -195,7 +195,7 @@ fn no_files_import_each_other_in_a_cycle() {
 }
 
 #[test]
-fn a_cycle_is_found_however_it_is_written() {
+fn the_cycle_check_finds_a_cycle_whatever_the_import_syntax() {
     for (parent, is_cycle) in [
         ("use child::f;", true),
         ("use crate::parent::{child::f as h};", true),
@@ -248,7 +248,7 @@ fn against_the_layers(krate: &Crate, layers: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn the_modules_are_layered_as_listed() {
+fn modules_import_only_from_lower_layers() {
     let mut found = Vec::new();
     for (name, layers) in LAYERS {
         let violations = against_the_layers(&read(name), layers);
@@ -258,7 +258,7 @@ fn the_modules_are_layered_as_listed() {
 }
 
 #[test]
-fn every_violation_of_the_layers_is_named() {
+fn the_layer_check_reports_every_violation() {
     let src = tree(&[
         ("lib.rs", "pub use high::Item;"),
         ("low.rs", ""),
@@ -289,7 +289,7 @@ fn imports_of_databases(krate: &Crate) -> Vec<String> {
 }
 
 #[test]
-fn nothing_imports_the_module_of_a_database() {
+fn shared_code_does_not_import_a_database_specific_module() {
     let krate = read("idem-runtime");
     for database in DATABASES {
         assert!(krate.files().any(|file| file.top == database), "no module `{database}`");
@@ -301,7 +301,7 @@ fn nothing_imports_the_module_of_a_database() {
 }
 
 #[test]
-fn an_import_of_a_database_is_found_also_through_its_public_path() {
+fn the_import_check_finds_a_database_import_through_a_re_export() {
     for (file, text, is_found) in [
         ("shared.rs", "use crate::postgres::Days;", true),
         ("shared.rs", "use crate::public::Days;", true),

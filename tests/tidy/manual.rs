@@ -18,7 +18,7 @@ fn readme_and_chapters(root: &Path) -> Vec<Document> {
 }
 
 #[test]
-fn every_chapter_is_in_both_tables_of_contents_and_in_the_api() {
+fn every_guide_chapter_is_listed_in_the_contents_and_the_api_docs() {
     let read = |file: &str| fs::read_to_string(root().join(file)).unwrap();
     let (summary, index) = (read("guide/src/SUMMARY.md"), read("guide/src/index.md"));
     let library = read("src/lib.rs");
@@ -56,7 +56,7 @@ fn dead_links(root: &Path) -> Vec<String> {
 }
 
 #[test]
-fn no_link_is_dead() {
+fn the_documentation_has_no_dead_links() {
     assert_none("a relative link leads to a file and a heading", &dead_links(root()));
 }
 
@@ -137,7 +137,7 @@ fn misquotes(root: &Path) -> Vec<String> {
 }
 
 #[test]
-fn every_rust_block_quotes_a_program() {
+fn every_rust_block_in_the_docs_is_quoted_from_a_compiled_program() {
     assert_none("a block quotes `examples` or `guide/programs`", &misquotes(root()));
 }
 

@@ -51,7 +51,7 @@ fn package<'p>(packages: &'p [Value], name: &str) -> &'p Value {
 
 /// The macro crate cannot depend on the runtime, and a symbolic link would not build from a checkout on Windows.
 #[test]
-fn both_copies_of_the_duration_parser_are_the_same() {
+fn the_macro_and_runtime_crates_have_identical_duration_parsers() {
     let copies = ["idem-macros", "idem-runtime"].map(|name| read(&format!("{name}/src/duration.rs")));
     assert!(
         copies[0] == copies[1],
@@ -107,7 +107,7 @@ fn all_crates_and_the_changelog_have_the_same_version() {
 
 /// Cargo builds one version of each compatible range, so a cap makes it refuse programs that need a newer one.
 #[test]
-fn no_dependency_has_an_upper_cap() {
+fn no_dependency_has_an_upper_version_bound() {
     let packages = packages();
     let ours = packages.iter().filter(|package| package["source"].is_null());
     let dependencies = ours.flat_map(|package| package["dependencies"].as_array().unwrap());
@@ -154,7 +154,7 @@ fn the_examples_without_features_build_no_broker_client() {
 }
 
 #[test]
-fn the_short_tier_builds_no_broker_client() {
+fn the_default_test_run_builds_no_broker_client() {
     let tiers = read("tests/tiers.toml");
     let packages = tiers.lines().find_map(|line| line.strip_prefix("packages = ")).unwrap();
     let packages: Vec<&str> = serde_json::from_str(packages).unwrap();
@@ -185,7 +185,7 @@ fn locked(file: &str) -> BTreeMap<String, (BTreeSet<String>, BTreeSet<String>)> 
 
 /// The suites run on two versions of sqlx, and everything else is the same.
 #[test]
-fn the_second_lock_has_the_oldest_sqlx() {
+fn the_alternative_lock_file_differs_only_by_pinning_the_oldest_sqlx() {
     let (newest, oldest) = (locked("Cargo.lock"), locked(".ci/oldest.lock"));
     let versions_of_sqlx = |lock: &BTreeMap<String, (BTreeSet<String>, _)>| lock["sqlx"].0.clone();
     let wanted = read("Cargo.toml");
@@ -285,7 +285,7 @@ fn the_library_adds_only_the_listed_dependencies_to_sqlx() {
 }
 
 #[test]
-fn a_user_with_one_broker_compiles_one_client() {
+fn enabling_one_broker_feature_compiles_only_that_brokers_client() {
     for feature in CLIENTS.map(|(feature, _)| feature).into_iter().chain([""]) {
         let tree = cargo(&[
             "tree",

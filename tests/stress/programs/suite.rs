@@ -28,12 +28,12 @@ fn is_alike(one: &str, other: &str) -> bool {
 }
 
 #[tokio::test]
-async fn p1_to_p6_hold_for_random_programs() {
+async fn p1_to_p6_delivery_guarantees_hold_for_randomly_generated_handlers() {
     run_all(Via::Pool, 300).await;
 }
 
 #[tokio::test]
-async fn p1_to_p6_hold_for_random_programs_on_a_worker() {
+async fn p1_to_p6_delivery_guarantees_hold_for_randomly_generated_handlers_on_a_worker() {
     run_all(Via::Worker, 60).await;
 }
 

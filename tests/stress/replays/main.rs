@@ -25,21 +25,27 @@ const FEW: i64 = 200;
 const MOST_ROUNDS: u32 = 20;
 
 #[tokio::test]
-async fn interrupted_replays_take_effect_once_on_postgres() {
+async fn interrupted_dead_letter_replays_take_effect_once_on_postgres() {
     Box::pin(run::<sqlx::Postgres>(
-        "interrupted_replays_take_effect_once_on_postgres",
+        "interrupted_dead_letter_replays_take_effect_once_on_postgres",
     ))
     .await;
 }
 
 #[tokio::test]
-async fn interrupted_replays_take_effect_once_on_mysql() {
-    Box::pin(run::<sqlx::MySql>("interrupted_replays_take_effect_once_on_mysql")).await;
+async fn interrupted_dead_letter_replays_take_effect_once_on_mysql() {
+    Box::pin(run::<sqlx::MySql>(
+        "interrupted_dead_letter_replays_take_effect_once_on_mysql",
+    ))
+    .await;
 }
 
 #[tokio::test]
-async fn interrupted_replays_take_effect_once_on_sqlite() {
-    Box::pin(run::<sqlx::Sqlite>("interrupted_replays_take_effect_once_on_sqlite")).await;
+async fn interrupted_dead_letter_replays_take_effect_once_on_sqlite() {
+    Box::pin(run::<sqlx::Sqlite>(
+        "interrupted_dead_letter_replays_take_effect_once_on_sqlite",
+    ))
+    .await;
 }
 
 async fn run<DB: Db>(test: &'static str) {

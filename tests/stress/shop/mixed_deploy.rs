@@ -46,14 +46,14 @@ async fn deploy_and_roll_back(world: World, new: &Program) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p17_orders_are_handled_once_beside_the_last_release_on_nats() {
+async fn p17_orders_are_handled_once_while_two_releases_run_together_on_nats() {
     let world = World::start(Broker::Nats(MessageServer::nats()), RELEASED.clone()).await;
     deploy_and_roll_back(world, &Program::current()).await;
 }
 
 /// Today's shop may use the tables of the last release, but can neither alter them nor create others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p17_orders_are_handled_once_beside_the_last_release_on_rabbitmq_without_the_right_to_create_tables() {
+async fn p17_orders_are_handled_once_while_two_releases_run_on_rabbitmq_without_ddl_privileges() {
     const USER: &str = "CREATE USER restricted;
         REVOKE CREATE ON SCHEMA public FROM PUBLIC;
         GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO restricted;

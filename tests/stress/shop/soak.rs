@@ -42,7 +42,7 @@ async fn p19_orders_are_handled_once_under_faults_on_the_inbox() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p19_orders_are_handled_once_under_faults_on_the_inbox_behind_nats() {
+async fn p19_orders_are_handled_once_under_faults_on_nats_with_an_inbox() {
     let broker = Broker::Inbox(Some(MessageServer::nats()));
     soak(World::start(broker, Program::current()).await, &FAULTS).await;
 }

@@ -188,7 +188,7 @@ mod tests {
 
     /// A starting server removes all temporary tables from its folder, even those of other servers.
     #[test]
-    fn a_server_leaves_the_temporary_tables_of_others_alone() {
+    fn a_test_server_does_not_delete_other_servers_temporary_tables() {
         let shared = Home::new(&Settings::default(), "mysql");
         let table = shared.join("#sql-temptable-1-2-3.MAI");
         shared.run("touch", &[&table]);

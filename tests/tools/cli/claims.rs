@@ -7,11 +7,11 @@ use crate::run::run;
 
 on_each_database! {
     show_prints_every_stored_field_of_a_claim
-    forget_lets_the_next_delivery_run
+    forget_lets_the_next_delivery_of_the_message_run_again
     show_suggests_similar_claims_when_the_key_is_not_found
-    forget_needs_a_terminal_or_yes
+    forget_without_a_terminal_requires_the_yes_flag
     show_and_forget_match_keys_byte_for_byte
-    forget_gives_up_when_somebody_holds_the_claim
+    forget_times_out_when_another_session_locks_the_claim
 }
 
 async fn full(db: &Db) {
@@ -72,7 +72,7 @@ async fn show_prints_every_stored_field_of_a_claim(db: Db) {
     }
 }
 
-async fn forget_lets_the_next_delivery_run(db: Db) {
+async fn forget_lets_the_next_delivery_of_the_message_run_again(db: Db) {
     let db = db.migrated();
     full(&db).await;
     let forgotten = db.idem(&["forget", "billing", "evt-1", "--yes"]).done();
@@ -137,7 +137,7 @@ async fn show_suggests_similar_claims_when_the_key_is_not_found(db: Db) {
     assert_eq!(db.claims().await, 5);
 }
 
-async fn forget_needs_a_terminal_or_yes(db: Db) {
+async fn forget_without_a_terminal_requires_the_yes_flag(db: Db) {
     let db = db.migrated();
     full(&db).await;
     let answer = db.idem(&["forget", "billing", "evt-1"]);
@@ -161,7 +161,7 @@ async fn show_and_forget_match_keys_byte_for_byte(db: Db) {
     }
 }
 
-async fn forget_gives_up_when_somebody_holds_the_claim(db: Db) {
+async fn forget_times_out_when_another_session_locks_the_claim(db: Db) {
     let db = db.migrated();
     full(&db).await;
     let held = db.hold("billing", "evt-1").await;
@@ -176,7 +176,7 @@ async fn forget_gives_up_when_somebody_holds_the_claim(db: Db) {
 
 /// MySQL would also give up by itself, after 50 seconds. A trigger shows the limit under which the claim is removed.
 #[tokio::test]
-async fn forget_waits_for_five_seconds_on_mysql() {
+async fn forget_uses_a_five_second_lock_timeout_on_mysql() {
     let db = Db::mysql().await.migrated();
     db.insert("billing", &["evt-1"], 1).await;
     db.sql(
@@ -190,7 +190,7 @@ async fn forget_waits_for_five_seconds_on_mysql() {
 
 /// The URL may come from a program that sets its own time zone.
 #[tokio::test]
-async fn times_are_in_utc_whatever_the_url_says() {
+async fn times_are_shown_in_utc_whatever_the_urls_time_zone() {
     let db = Db::mysql().await.migrated();
     db.insert("billing", &["evt-1"], 1).await;
     let show = ["show", "billing", "evt-1", "--json"];

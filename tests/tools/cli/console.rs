@@ -10,7 +10,7 @@ use crate::dead::program::has;
 use crate::run::{command, run};
 
 on_each_database! {
-    the_console_is_served_at_the_link_that_it_prints
+    the_console_command_prints_a_working_link
     status_lists_dead_letters_and_uncertain_effects_as_needing_attention
 }
 
@@ -24,7 +24,7 @@ fn request(address: &str, line: &str, token: &str) -> String {
     answer
 }
 
-async fn the_console_is_served_at_the_link_that_it_prints(db: Db) {
+async fn the_console_command_prints_a_working_link(db: Db) {
     let db = db.with_letters();
     db.three_letters().await;
     let mut idem = command(&["console", "--listen", "127.0.0.1:0", "--read-only", "--hide-data"]);
@@ -67,7 +67,7 @@ async fn status_lists_dead_letters_and_uncertain_effects_as_needing_attention(db
 
 /// The refusal comes before anything connects or listens.
 #[test]
-fn an_address_beyond_loopback_needs_a_token() {
+fn the_console_needs_a_token_to_listen_on_a_non_loopback_address() {
     run(&["console", "--listen", "0.0.0.0:0"]).fails(2, &["other machines", "IDEM_CONSOLE_TOKEN"]);
     run(&["console", "--token", "short"]).fails(2, &["16 to 256"]);
 }

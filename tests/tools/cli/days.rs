@@ -10,7 +10,7 @@ fn days(json: &Value) -> Vec<&str> {
 }
 
 #[tokio::test]
-async fn days_are_created_listed_and_dropped() {
+async fn daily_partitions_can_be_created_listed_and_dropped() {
     let db = Db::postgres().await.migrated();
     db.idem(&["days"]).fails(
         4,
@@ -82,7 +82,7 @@ async fn daily_partitions_are_refused_on_databases_other_than_postgres() {
 }
 
 #[tokio::test]
-async fn claims_by_day_are_counted_shown_and_forgotten() {
+async fn status_show_and_forget_work_on_claims_in_daily_partitions() {
     let db = Db::postgres().await.migrated();
     db.idem(&["days", "create", "--retain", "3d"]).done();
     db.sql(

@@ -5,10 +5,10 @@ use serde_json::json;
 use crate::db::{Db, on_each_database};
 
 on_each_database! {
-    p21_prune_keeps_a_recorded_window_unless_the_consumer_is_named
-    p21_an_accepted_change_is_shown_and_puts_its_window_into_force
-    p21_adopt_asks_first_and_then_pauses_the_copy
-    status_folds_the_rows_of_a_process_that_keeps_crashing
+    p21_prune_shortens_a_declared_retention_window_only_for_an_explicitly_named_consumer
+    p21_accepting_a_handler_change_applies_its_new_retention_window
+    p21_adopt_takes_over_a_copied_database_with_its_consumers_paused
+    status_summarises_the_many_entries_of_a_crash_looping_process
 }
 
 const CHANGE: &str = "billing:0123456789ab";
@@ -31,7 +31,7 @@ async fn record(db: &Db) {
     db.insert("billing", &["old"], 40).await;
 }
 
-async fn p21_prune_keeps_a_recorded_window_unless_the_consumer_is_named(db: Db) {
+async fn p21_prune_shortens_a_declared_retention_window_only_for_an_explicitly_named_consumer(db: Db) {
     record(&db).await;
     db.insert("unrecorded", &["old"], 40).await;
     assert_eq!(
@@ -47,7 +47,8 @@ async fn p21_prune_keeps_a_recorded_window_unless_the_consumer_is_named(db: Db) 
     assert_eq!(db.claims().await, 0);
 }
 
-async fn p21_an_accepted_change_is_shown_and_puts_its_window_into_force(db: Db) {
+/// `status`, `doctor` and `history` show the change.
+async fn p21_accepting_a_handler_change_applies_its_new_retention_window(db: Db) {
     db.line("migrate").done();
     db.idem(&["accept", CHANGE])
         .fails(1, &["`idem_declarations`", "idem migrate --letters"]);
@@ -70,7 +71,8 @@ async fn p21_an_accepted_change_is_shown_and_puts_its_window_into_force(db: Db) 
     assert_eq!(db.line("prune --retain 30d --redelivery 1d --json").json()["claims"], 1);
 }
 
-async fn p21_adopt_asks_first_and_then_pauses_the_copy(db: Db) {
+/// It asks for confirmation first.
+async fn p21_adopt_takes_over_a_copied_database_with_its_consumers_paused(db: Db) {
     record(&db).await;
     db.line("adopt staging").fails(2, &["--yes"]);
     db.line("adopt staging --from nobody --yes")
@@ -85,7 +87,7 @@ async fn p21_adopt_asks_first_and_then_pauses_the_copy(db: Db) {
     db.line("resume orders").done();
 }
 
-async fn status_folds_the_rows_of_a_process_that_keeps_crashing(db: Db) {
+async fn status_summarises_the_many_entries_of_a_crash_looping_process(db: Db) {
     db.line("migrate --letters").done();
     let seen = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() - 20_000;
     let rows: Vec<String> = (0..300)
@@ -99,7 +101,7 @@ async fn status_folds_the_rows_of_a_process_that_keeps_crashing(db: Db) {
 }
 
 #[tokio::test]
-async fn p21_dropping_days_keeps_those_within_a_recorded_window() {
+async fn p21_drop_expired_keeps_partitions_within_a_declared_retention_window() {
     let db = Db::postgres().await;
     record(&db).await;
     db.line("days create --retain 41d").done();

@@ -4,12 +4,13 @@ use crate::db::{Db, Kind, on_each_database};
 
 on_each_database! {
     doctor_reports_a_freshly_migrated_table_as_healthy
-    p17_the_format_is_shown_and_a_newer_one_stops_every_command
+    p17_commands_refuse_a_database_with_a_newer_format_version
     doctor_reports_a_wrong_primary_key_as_an_error
     doctor_reports_claims_that_are_overdue_for_pruning
 }
 
-async fn p17_the_format_is_shown_and_a_newer_one_stops_every_command(db: Db) {
+/// `doctor` shows the version.
+async fn p17_commands_refuse_a_database_with_a_newer_format_version(db: Db) {
     let db = db.migrated();
     db.insert("billing", &["evt-1"], 30).await;
     let format = || {
@@ -106,7 +107,7 @@ async fn doctor_reports_claims_that_are_overdue_for_pruning(db: Db) {
 }
 
 #[tokio::test]
-async fn doctor_drops_its_note_about_windows_once_they_are_passed_as_options() {
+async fn doctor_omits_its_retention_note_when_retention_options_are_given() {
     let db = Db::sqlite().await.migrated();
     let report = db.idem(&["doctor", "--json"]).json();
     assert_eq!(report["findings"][0]["check"], "windows", "{report}");

@@ -8,10 +8,10 @@ use crate::db::{Db, on_each_database};
 use crate::dead::program::{has, with_pool};
 
 on_each_database! {
-    an_uncertain_effect_is_settled_and_its_letter_marked
-    settle_refuses_an_outcome_that_the_effects_status_does_not_allow
-    a_requests_unanswered_call_needs_attention_and_settling_says_what_follows
-    prune_removes_effects_with_their_claims
+    settling_an_uncertain_external_call_marks_its_dead_letter_for_replay
+    settle_refuses_an_outcome_that_the_external_calls_status_does_not_allow
+    status_reports_an_http_requests_unanswered_external_call
+    prune_removes_external_call_records_together_with_their_claims
 }
 
 impl Db {
@@ -34,7 +34,7 @@ impl Db {
     }
 }
 
-async fn an_uncertain_effect_is_settled_and_its_letter_marked(db: Db) {
+async fn settling_an_uncertain_external_call_marks_its_dead_letter_for_replay(db: Db) {
     let db = db.with_letters();
     has(&db.line("effects list").done(), &["no effects"]);
     let (key, stranded) = (db.charge("evt-1", None).await, db.charge("evt-2", Some("ch_2")).await);
@@ -68,7 +68,7 @@ async fn an_uncertain_effect_is_settled_and_its_letter_marked(db: Db) {
     assert_eq!(json!([effects[0]["result"], effects[1]]), json!(["\"ch_1\"", null]));
 }
 
-async fn settle_refuses_an_outcome_that_the_effects_status_does_not_allow(db: Db) {
+async fn settle_refuses_an_outcome_that_the_external_calls_status_does_not_allow(db: Db) {
     let db = db.with_letters();
     let (uncertain, stranded) = (db.charge("evt-1", None).await, db.charge("evt-2", Some("ch_2")).await);
     let settle = |key: &str, options: &str| db.line(&format!("effects settle {key} --yes {options}"));
@@ -95,7 +95,8 @@ async fn settle_refuses_an_outcome_that_the_effects_status_does_not_allow(db: Db
     );
 }
 
-async fn a_requests_unanswered_call_needs_attention_and_settling_says_what_follows(db: Db) {
+/// `settle` explains what happens to the request afterwards.
+async fn status_reports_an_http_requests_unanswered_external_call(db: Db) {
     let db = db.with_letters();
     let key = db.charge("ann", None).await;
     // This is how an endpoint leaves a call to a provider with keys.
@@ -112,7 +113,7 @@ async fn a_requests_unanswered_call_needs_attention_and_settling_says_what_follo
     );
 }
 
-async fn prune_removes_effects_with_their_claims(db: Db) {
+async fn prune_removes_external_call_records_together_with_their_claims(db: Db) {
     let db = db.with_letters();
     let key = db.charge("evt-1", Some("ch_1")).await;
     db.sql("INSERT INTO processed_messages (consumer, message_id, processed_at) VALUES ('billing', 'evt-1', '2001-01-01 00:00:00')").await;

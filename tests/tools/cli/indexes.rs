@@ -4,9 +4,9 @@ use crate::db::{Db, Kind, on_each_database};
 use crate::unfit::follow;
 
 on_each_database! {
-    a_new_table_gets_its_index_beside_renamed_ones
-    a_new_archive_gets_its_index_beside_a_renamed_one
-    an_index_on_other_columns_is_not_taken_for_the_pruners_index
+    migrate_indexes_a_new_claims_table_when_a_renamed_table_has_the_index_name
+    prune_indexes_a_new_archive_table_when_a_renamed_table_has_the_index_name
+    an_index_with_the_right_name_but_wrong_columns_is_not_taken_for_the_pruning_index
 }
 
 /// How many indexes of a table include a column.
@@ -28,7 +28,7 @@ async fn indexes(db: &Db, table: &str, column: &str) -> i64 {
     .await
 }
 
-async fn a_new_table_gets_its_index_beside_renamed_ones(db: Db) {
+async fn migrate_indexes_a_new_claims_table_when_a_renamed_table_has_the_index_name(db: Db) {
     let db = db.migrated();
     for old in ["oldest", "older"] {
         db.sql(&format!("ALTER TABLE processed_messages RENAME TO {old}")).await;
@@ -46,7 +46,7 @@ async fn a_new_table_gets_its_index_beside_renamed_ones(db: Db) {
     assert_eq!(indexes(&db, "processed_messages", "processed_at").await, 1);
 }
 
-async fn a_new_archive_gets_its_index_beside_a_renamed_one(db: Db) {
+async fn prune_indexes_a_new_archive_table_when_a_renamed_table_has_the_index_name(db: Db) {
     let db = db.migrated();
     let prune = ["prune", "--retain", "7d", "--redelivery", "4d", "--archive-table"];
     db.idem(&prune).done();
@@ -56,7 +56,7 @@ async fn a_new_archive_gets_its_index_beside_a_renamed_one(db: Db) {
     assert_eq!(indexes(&db, "processed_messages_archive", "message_id").await, 1);
 }
 
-async fn an_index_on_other_columns_is_not_taken_for_the_pruners_index(db: Db) {
+async fn an_index_with_the_right_name_but_wrong_columns_is_not_taken_for_the_pruning_index(db: Db) {
     let db = db.migrated();
     let on = if db.kind == Kind::MySql {
         "ON processed_messages"

@@ -54,7 +54,7 @@ async fn every_command_times_out_when_the_table_is_locked(db: Db) {
 
 /// Behind a pooler in transaction mode, the next moment the session serves another client.
 #[tokio::test]
-async fn a_poolers_sessions_are_left_as_they_were() {
+async fn commands_do_not_change_the_lock_timeout_of_a_pooled_session() {
     let server = Postgres::start(Settings::default());
     let pooler = PgBouncer::start(&server, &Settings::default().set("default_pool_size", 1));
     let url = pooler.url("postgres");
@@ -72,7 +72,7 @@ async fn a_poolers_sessions_are_left_as_they_were() {
 
 /// Triggers record the limit that is in force, so no time is measured.
 #[tokio::test]
-async fn forget_waits_as_long_as_it_was_told_to() {
+async fn forget_uses_the_connect_timeout_as_its_lock_timeout() {
     let postgres = "CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
           INSERT INTO seen VALUES (extract(epoch FROM current_setting('lock_timeout')::interval)); RETURN OLD; END $$; \
         CREATE TRIGGER note AFTER DELETE ON processed_messages FOR EACH ROW EXECUTE FUNCTION note()";

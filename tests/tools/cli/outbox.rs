@@ -10,8 +10,8 @@ use crate::db::{Db, on_each_database};
 use crate::dead::program::{has, with_pool};
 
 on_each_database! {
-    events_are_counted_listed_and_shown
-    a_dead_letter_is_retried_and_sent_events_are_resent
+    outbox_events_can_be_counted_listed_and_shown
+    outbox_retry_and_resend_make_the_relay_send_events_again
     outbox_drop_skips_events_that_the_prompt_did_not_cover
 }
 
@@ -50,7 +50,7 @@ impl Db {
     }
 }
 
-async fn events_are_counted_listed_and_shown(db: Db) {
+async fn outbox_events_can_be_counted_listed_and_shown(db: Db) {
     db.line("outbox status").fails(4, &["`idem migrate --outbox`"]);
     db.sql(&db.line("schema --outbox").done()).await;
     has(&db.line("outbox list").done(), &["the outbox is empty"]);
@@ -108,7 +108,7 @@ async fn events_are_counted_listed_and_shown(db: Db) {
     assert_eq!(db.line("outbox show 1 --sent --payload").done(), "c");
 }
 
-async fn a_dead_letter_is_retried_and_sent_events_are_resent(db: Db) {
+async fn outbox_retry_and_resend_make_the_relay_send_events_again(db: Db) {
     db.line("migrate --outbox").done();
     db.publish(&[("mail", "7", "a"), ("orders", "7", "b"), ("mail", "8", "c")])
         .await;

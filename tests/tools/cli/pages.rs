@@ -8,7 +8,7 @@ use tempfile::TempDir;
 use crate::run::run;
 
 #[test]
-fn completions_are_there_for_each_shell() {
+fn completions_are_generated_for_each_shell() {
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         let script = run(&["completions", shell]).done();
         assert!(script.contains("drop-expired"), "{shell}");
@@ -24,7 +24,7 @@ fn completions_are_there_for_each_shell() {
 }
 
 #[test]
-fn man_pages_are_there_for_each_command() {
+fn man_pages_are_generated_for_each_command() {
     let page = run(&["man"]).done();
     assert!(page.contains(".TH idem 1"), "{page}");
     assert!(page.contains("Exit codes"), "{page}");
@@ -65,7 +65,7 @@ fn man_pages_are_there_for_each_command() {
 
 /// The program accepts each of these lines.
 #[test]
-fn the_guide_shows_commands_that_exist() {
+fn every_command_shown_in_the_guide_exists() {
     let chapter = include_str!("../../../guide/src/console.md");
     let blocks = chapter.split("```").skip(1).step_by(2);
     let lines: Vec<&str> = blocks

@@ -10,14 +10,14 @@ use crate::db::{Db, on_each_database};
 use crate::run::{Answer, command};
 
 on_each_database! {
-    prune_removes_only_the_claims_past_their_window
-    a_dry_run_changes_nothing
-    prune_applies_separate_windows_for_consumers_and_business_keys
+    prune_removes_only_claims_older_than_the_retention_window
+    a_prune_dry_run_changes_nothing
+    prune_applies_separate_retention_windows_for_consumers_and_business_keys
     prune_archives_the_claims_that_it_removes
     prune_removes_nothing_if_a_consumers_name_is_misspelled
     prune_stops_if_the_archive_cannot_be_written
     prune_exits_as_busy_while_another_pruner_runs
-    ctrl_c_stops_between_chunks
+    ctrl_c_stops_prune_after_the_current_chunk
 }
 
 const WEEK: [&str; 5] = ["prune", "--retain", "7d", "--redelivery", "4d"];
@@ -30,7 +30,7 @@ async fn filled(db: Db) -> Db {
     db
 }
 
-async fn prune_removes_only_the_claims_past_their_window(db: Db) {
+async fn prune_removes_only_claims_older_than_the_retention_window(db: Db) {
     let db = filled(db).await;
     let pruned = db.idem(&WEEK).done();
     assert!(pruned.starts_with("removed 4 claims in "), "{pruned}");
@@ -41,7 +41,7 @@ async fn prune_removes_only_the_claims_past_their_window(db: Db) {
     assert_eq!(again, "removed nothing: no claim is past its window\n");
 }
 
-async fn a_dry_run_changes_nothing(db: Db) {
+async fn a_prune_dry_run_changes_nothing(db: Db) {
     let db = filled(db).await;
     let dry = [&WEEK[..], &["--dry-run"]].concat();
     let due = db.idem(&dry).done();
@@ -65,7 +65,7 @@ async fn a_dry_run_changes_nothing(db: Db) {
     assert_eq!(nothing, "nothing is past its window; nothing would be removed\n");
 }
 
-async fn prune_applies_separate_windows_for_consumers_and_business_keys(db: Db) {
+async fn prune_applies_separate_retention_windows_for_consumers_and_business_keys(db: Db) {
     let db = filled(db).await;
     let pruned = db.idem(&[
         "prune",
@@ -211,7 +211,7 @@ async fn prune_exits_as_busy_while_another_pruner_runs(db: Db) {
     assert_eq!(db.claims().await, 2);
 }
 
-async fn ctrl_c_stops_between_chunks(db: Db) {
+async fn ctrl_c_stops_prune_after_the_current_chunk(db: Db) {
     let db = db.migrated();
     many(&db).await;
     let mut prune = command(&[&WEEK[..], &SLOW, &["--json"]].concat());

@@ -7,12 +7,12 @@ use crate::run::run;
 
 on_each_database! {
     migrate_creates_or_upgrades_the_table_and_leaves_a_current_one_unchanged
-    the_schema_for_a_service_leaves_no_table_to_migrate
+    the_printed_service_schema_creates_every_table_that_migrate_would
     commands_suggest_migrate_if_the_claims_table_is_missing
     commands_suggest_migrate_if_the_claims_table_is_outdated
     status_counts_the_claims_of_each_consumer
     status_says_that_an_empty_table_has_no_claims_yet
-    status_estimates_when_asked
+    status_with_estimate_shows_approximate_claim_counts
 }
 
 async fn migrate_creates_or_upgrades_the_table_and_leaves_a_current_one_unchanged(db: Db) {
@@ -41,7 +41,7 @@ async fn migrate_creates_or_upgrades_the_table_and_leaves_a_current_one_unchange
     );
 }
 
-async fn the_schema_for_a_service_leaves_no_table_to_migrate(db: Db) {
+async fn the_printed_service_schema_creates_every_table_that_migrate_would(db: Db) {
     let tables = match db.kind {
         Kind::Postgres => "SELECT count(*) FROM pg_tables WHERE schemaname = current_schema() AND tablename",
         Kind::MySql => "SELECT count(*) FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name",
@@ -181,7 +181,7 @@ async fn status_says_that_an_empty_table_has_no_claims_yet(db: Db) {
 }
 
 /// On SQLite the numbers are exact, because its tables are always counted.
-async fn status_estimates_when_asked(db: Db) {
+async fn status_with_estimate_shows_approximate_claim_counts(db: Db) {
     let db = db.migrated();
     let keys: Vec<String> = (0..2000).map(|key| format!("evt-{key}")).collect();
     let keys: Vec<&str> = keys.iter().map(String::as_str).collect();

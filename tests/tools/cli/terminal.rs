@@ -119,7 +119,7 @@ async fn output_is_coloured_only_on_a_terminal_that_allows_it() {
 }
 
 #[tokio::test]
-async fn everything_fits_the_terminal() {
+async fn command_output_fits_the_terminal_width() {
     let db = Db::sqlite().await.migrated();
     for consumer in ["billing", "mail", "search-index-of-products"] {
         db.insert(consumer, &["evt-1"], 30).await;
@@ -164,7 +164,7 @@ async fn everything_fits_the_terminal() {
 }
 
 #[tokio::test]
-async fn keys_cannot_control_the_terminal() {
+async fn escape_sequences_in_keys_cannot_control_the_terminal() {
     const KEY: &str = "a\u{9b}2J\u{202e}b\u{2066}";
     let db = Db::sqlite().await.migrated();
     db.insert("billing", &[KEY], 0).await;

@@ -6,11 +6,11 @@ use crate::run::run;
 const PRUNE: &[&str] = &["prune", "--retain", "2h", "--redelivery", "1h"];
 
 on_each_database! {
-    a_foreign_table_is_left_alone
-    claims_without_times_are_carried_over
+    a_claims_table_not_created_by_idem_is_reported_and_not_altered
+    claims_from_a_table_without_timestamps_survive_the_suggested_migration
     a_view_in_place_of_the_claims_table_is_reported
     a_missing_column_is_reported_even_if_the_index_is_missing_too
-    prune_reports_claims_that_a_foreign_key_keeps_it_from_deleting
+    prune_reports_claims_that_a_foreign_key_prevents_it_from_deleting
 }
 
 /// Follows the first remedy that is printed after `what`.
@@ -37,7 +37,7 @@ async fn walk(db: &Db, what: &str) {
     db.idem(&["doctor"]).done();
 }
 
-async fn a_foreign_table_is_left_alone(db: Db) {
+async fn a_claims_table_not_created_by_idem_is_reported_and_not_altered(db: Db) {
     db.sql("CREATE TABLE processed_messages (id int PRIMARY KEY)").await;
     db.idem(&["status"]).fails(8, &["was not created by idem"]);
     walk(&db, "was not created by idem").await;
@@ -45,7 +45,7 @@ async fn a_foreign_table_is_left_alone(db: Db) {
     db.sql("INSERT INTO old_processed_messages VALUES (1)").await;
 }
 
-async fn claims_without_times_are_carried_over(db: Db) {
+async fn claims_from_a_table_without_timestamps_survive_the_suggested_migration(db: Db) {
     db.sql("CREATE TABLE processed_messages (consumer text, message_id text)")
         .await;
     db.sql("INSERT INTO processed_messages VALUES ('billing', 'evt-1')")
@@ -80,7 +80,7 @@ async fn a_missing_column_is_reported_even_if_the_index_is_missing_too(db: Db) {
     assert_eq!(found(), [false; 2]);
 }
 
-async fn prune_reports_claims_that_a_foreign_key_keeps_it_from_deleting(db: Db) {
+async fn prune_reports_claims_that_a_foreign_key_prevents_it_from_deleting(db: Db) {
     let db = db.migrated();
     db.insert("billing", &["evt-1", "evt-2"], 30).await;
     let kind = if db.kind == Kind::MySql {
@@ -110,7 +110,7 @@ async fn walk_warning(db: &Db, what: &str) {
 }
 
 #[tokio::test]
-async fn an_invalid_index_is_not_up_to_date() {
+async fn an_invalid_index_is_reported_with_a_working_remedy() {
     let db = Db::postgres().await.migrated();
     db.sql("UPDATE pg_index SET indisvalid = false WHERE indexrelid = 'processed_messages_processed_at'::regclass")
         .await;
@@ -118,7 +118,7 @@ async fn an_invalid_index_is_not_up_to_date() {
 }
 
 #[tokio::test]
-async fn p12_local_times_are_not_pruned_early() {
+async fn p12_claims_with_local_time_timestamps_are_not_pruned_early() {
     let db = Db::sqlite().await;
     db.sql(&idem::sql::SQLITE.replace("'now'", "'now', 'localtime'")).await;
     db.insert("billing", &["fresh"], 0).await;
@@ -133,7 +133,7 @@ async fn p12_local_times_are_not_pruned_early() {
 }
 
 #[tokio::test]
-async fn p12_times_with_an_offset_are_not_pruned_early() {
+async fn p12_claims_with_utc_offset_timestamps_are_not_pruned_early() {
     let db = Db::sqlite().await.migrated();
     db.insert("billing", &["fresh"], 0).await;
     db.sql("UPDATE processed_messages SET processed_at = datetime('now', '-8 hours') || '-08:00'")
@@ -143,7 +143,7 @@ async fn p12_times_with_an_offset_are_not_pruned_early() {
 }
 
 #[tokio::test]
-async fn unreadable_times_are_reported() {
+async fn unparsable_claim_timestamps_are_reported() {
     let db = Db::sqlite().await.migrated();
     db.insert("billing", &["evt-1"], 0).await;
     db.sql("UPDATE processed_messages SET processed_at = CURRENT_DATE")
@@ -184,8 +184,9 @@ async fn every_command_refuses_a_search_path_with_two_claims_tables() {
     }
 }
 
+/// The table may be in a later schema than the claims.
 #[tokio::test]
-async fn an_archive_in_a_later_schema_is_used_and_two_are_refused() {
+async fn prune_needs_exactly_one_archive_table_on_the_search_path() {
     let (first, second) = (Db::postgres().await.migrated(), Db::postgres().await);
     let url = both(&first, &second);
     let prune = [PRUNE, &["--archive-table", "--url", &url]].concat();

@@ -7,7 +7,7 @@ use idem_tests::examples::text;
 use crate::run::{Answer, command, run};
 
 #[test]
-fn help_tells_the_exit_codes_and_no_password() {
+fn help_lists_the_exit_codes_without_leaking_the_database_password() {
     let mut help = command(&["--help"]);
     help.env("DATABASE_URL", "postgres://u:geheim@h/db");
     let help = Answer::from(help.output().unwrap()).done();
@@ -175,7 +175,7 @@ fn an_invalid_database_url_is_explained_with_a_correction() {
 
 /// Errors in the windows are reported before a database is asked for.
 #[test]
-fn invalid_windows_are_rejected_before_connecting() {
+fn invalid_retention_windows_are_rejected_before_connecting() {
     let unreachable = "--url=postgres://u:geheim@127.0.0.1:1/db";
     let prune = run(&["prune", unreachable, "--retain", "1d", "--redelivery", "2d"]);
     prune.fails(2, &["keep them for longer than 2d"]);

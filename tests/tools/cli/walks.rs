@@ -38,7 +38,7 @@ const NOT_WALKED: [(&str, &str); 6] = [
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn every_error_has_a_remedy_that_works() {
+async fn every_error_message_suggests_a_remedy_that_works() {
     let mut operator = Operator::new();
     for db in [Db::postgres().await, Db::mysql().await, Db::sqlite().await] {
         arguments::days(operator.on(&db.url), &db);

@@ -113,7 +113,7 @@ pub(crate) async fn counts(store: &Store<Db>) -> [u64; 3] {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn p20_a_replay_is_followed_and_stopped_behind_a_load_balancer() {
+async fn p20_a_replay_job_can_be_watched_and_stopped_behind_a_load_balancer() {
     let (store, balancer) = start().await;
     let site = &balancer.site;
     send(&store, ("orders", "pay"), 0..6).await;
@@ -150,7 +150,7 @@ async fn p20_a_replay_is_followed_and_stopped_behind_a_load_balancer() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn p20_a_message_that_has_failed_four_times_shows_its_error_on_every_replica() {
+async fn p20_every_replica_shows_the_last_error_of_a_failing_message() {
     let (store, balancer) = start().await;
     send(&store, ("warehouse", "reserve"), 2..3).await;
     for (id, order) in [("from-the-broker", "order-1"), ("reserve-2", "order-2")] {

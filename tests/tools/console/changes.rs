@@ -60,7 +60,7 @@ async fn a_drop_skips_dead_letters_that_changed_after_the_confirmation_page() {
 }
 
 #[tokio::test]
-async fn a_replay_shows_its_progress_and_says_if_no_replayer_runs() {
+async fn the_replay_page_shows_progress_and_warns_if_no_replay_worker_runs() {
     let (store, site) = open().await;
     for payload in ["good", "bad", "good"] {
         let received = Received::new(payload);
@@ -94,7 +94,7 @@ async fn a_replay_shows_its_progress_and_says_if_no_replayer_runs() {
 }
 
 #[tokio::test]
-async fn a_correction_is_checked_and_does_not_overwrite_another() {
+async fn a_payload_correction_is_refused_if_it_is_invalid_or_outdated() {
     let (store, site) = open().await;
     store.give_up("a", b"{\"cents\":\"1\"}", "not a number").await;
     store.give_up("b", b"\x00\x01", "not JSON").await;
@@ -123,7 +123,7 @@ async fn a_correction_is_checked_and_does_not_overwrite_another() {
 }
 
 #[tokio::test]
-async fn an_effect_is_only_settled_as_its_status_allows() {
+async fn an_external_call_can_only_be_settled_as_its_status_allows() {
     let (store, site) = open().await;
     let uncertain = store.charge("charge", "a", None).await;
     let stranded = store.charge("charge", "b", Some("ch_2")).await;
@@ -158,7 +158,7 @@ async fn an_effect_is_only_settled_as_its_status_allows() {
 }
 
 #[tokio::test]
-async fn an_effect_is_not_undone_while_its_letter_is_replayed() {
+async fn an_external_call_cannot_be_marked_undone_while_its_dead_letter_is_replayed() {
     let (store, site) = open().await;
     let settle = format!("/effects/{}/settle", store.charge("charge", "a", Some("ch_1")).await);
     store.give_up("a", b"{}", "the body failed").await;
@@ -169,8 +169,9 @@ async fn an_effect_is_not_undone_while_its_letter_is_replayed() {
     assert_eq!(site.log().len(), 0);
 }
 
+/// Sent events can be resent.
 #[tokio::test]
-async fn events_are_dropped_and_resent_unless_they_have_changed() {
+async fn dropping_outbox_events_skips_events_changed_since_the_confirmation_page() {
     let (store, site) = open().await;
     let events = [
         ("mail", "7", "a"),
@@ -214,7 +215,7 @@ async fn ship(tx: &mut Tx<'_, Db>, id: &str) -> anyhow::Result<()> {
 }
 
 #[tokio::test]
-async fn a_timeline_links_a_claim_to_the_messages_that_its_events_became() {
+async fn a_messages_timeline_links_to_the_events_that_it_published() {
     let (store, site) = open().await;
     for id in ["order-1", "order-2"] {
         let received = Received::new("{}");
@@ -258,7 +259,7 @@ async fn a_timeline_links_a_claim_to_the_messages_that_its_events_became() {
 }
 
 #[tokio::test]
-async fn a_missing_table_and_a_closed_pool_are_explained() {
+async fn pages_explain_a_missing_table_or_an_unavailable_database() {
     let fixture = Fixture::<Db>::new().await;
     let pool = fixture.pool(2).await;
     let site = Site::of(Console::new(&pool)).await;

@@ -20,7 +20,7 @@ async fn open() -> (Store<Db>, Site) {
 }
 
 #[tokio::test]
-async fn a_message_is_found_by_its_key_its_id_and_its_payload() {
+async fn search_finds_a_message_by_key_id_or_payload() {
     const ID: &str = "0193b6a2-beef-7000-8000-00000000abcd";
     let (store, site) = open().await;
     let received = Received::new(r#"{"id":"order-901","note":"100% o'clock"}"#).header("idem-id", ID);
@@ -70,8 +70,9 @@ async fn a_message_is_found_by_its_key_its_id_and_its_payload() {
     site.get("/message?id=evt-7").await.has(200, &["/letters/2\""]);
 }
 
+/// Groups that an earlier release has stored stay as they are.
 #[tokio::test]
-async fn http_statuses_form_groups_of_their_own_and_stored_groups_stay() {
+async fn dead_letters_with_different_http_statuses_get_separate_error_groups() {
     let (store, site) = open().await;
     for (key, status) in [("a", 503), ("b", 402), ("c", 1), ("d", 503), ("e", 401)] {
         store
@@ -100,7 +101,7 @@ async fn http_statuses_form_groups_of_their_own_and_stored_groups_stay() {
 }
 
 #[tokio::test]
-async fn gzip_and_windows_line_breaks_are_read_and_corrected_as_text() {
+async fn gzip_and_crlf_payloads_keep_their_encoding_when_corrected_as_text() {
     let (store, site) = open().await;
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::best());
     gzip.write_all(br#"{"cents":"12"}"#).unwrap();
@@ -140,8 +141,9 @@ async fn mail(tx: &mut Tx<'_, Db>, id: &str, fails: bool) -> anyhow::Result<()> 
     }
 }
 
+/// Deliveries and pages also work without the table of errors.
 #[tokio::test]
-async fn a_last_error_is_hidden_erased_and_pruned_and_needs_no_table() {
+async fn a_messages_last_error_can_be_hidden_erased_and_pruned() {
     let (store, site) = open().await;
     let deliver = async |id, fails| {
         let received = Received::new("{}").policy(&idem::Policy::new().without_breaker());
@@ -190,7 +192,7 @@ async fn a_last_error_is_hidden_erased_and_pruned_and_needs_no_table() {
 }
 
 #[tokio::test]
-async fn a_read_only_console_needs_only_the_right_to_read() {
+async fn a_read_only_console_needs_only_select_privileges() {
     let store = Store::<Db>::new().await;
     let effect = store.charge("charge", "a", None).await;
     store.give_up("a", b"{}", "no account").await;

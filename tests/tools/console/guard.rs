@@ -55,7 +55,7 @@ async fn the_token_is_exchanged_for_a_cookie_and_removed_from_the_url() {
 }
 
 #[tokio::test]
-async fn a_foreign_host_and_input_past_a_limit_are_refused() {
+async fn requests_with_a_foreign_host_or_oversized_input_are_refused() {
     let store = Store::<Sqlite>::new().await;
     let site = Site::of(Console::new(&store.pool)).await;
     for (host, status) in [
@@ -88,7 +88,7 @@ async fn a_foreign_host_and_input_past_a_limit_are_refused() {
 }
 
 #[tokio::test]
-async fn a_mounted_console_asks_the_login_and_keeps_to_its_path() {
+async fn a_nested_console_uses_the_apps_login_and_its_mount_path() {
     let store = Store::<Sqlite>::new().await;
     let access = Access::login(|request| Some(request.headers.get("x-user")?.to_str().ok()?.to_owned()));
     let console = Console::new(&store.pool).router(access.host("admin.invalid"));
@@ -115,7 +115,7 @@ async fn a_mounted_console_asks_the_login_and_keeps_to_its_path() {
 }
 
 #[tokio::test]
-async fn a_console_keeps_to_its_proxys_prefix() {
+async fn console_links_include_the_reverse_proxys_path_prefix() {
     let store = Store::<Sqlite>::new().await;
     let set = Site::of(Console::new(&store.pool).base_path("/ops/idem/").unwrap()).await;
     let told = Site::of(Console::new(&store.pool)).await;
@@ -174,7 +174,7 @@ async fn a_console_keeps_to_its_proxys_prefix() {
 }
 
 #[test]
-fn only_a_token_that_was_set_is_enough_beyond_loopback() {
+fn a_non_loopback_address_requires_an_explicitly_set_token() {
     let (own, any) = ("127.0.0.1:1".parse().unwrap(), "0.0.0.0:1".parse().unwrap());
     let [one, other] = [(); 2].map(|()| Access::random_token().unwrap());
     assert_ne!(one.link(own, "").unwrap(), other.link(own, "").unwrap());

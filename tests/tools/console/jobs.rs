@@ -33,7 +33,7 @@ async fn count(store: &Store<Db>, state: State) -> u64 {
 }
 
 #[tokio::test]
-async fn a_stop_from_another_process_ends_a_job_between_two_steps() {
+async fn another_process_can_stop_a_job_between_two_steps() {
     for (action, letters, dead, figures) in [
         (REPLAY, 1200, 1200, "0 replayed, 500 unmarked, 700 not reached"),
         (LetterAction::Drop, 5, 4, "1 dropped, 4 not reached"),
@@ -54,7 +54,7 @@ async fn a_stop_from_another_process_ends_a_job_between_two_steps() {
 }
 
 #[tokio::test]
-async fn a_job_whose_process_has_died_is_shown_and_continued() {
+async fn a_job_can_be_continued_after_its_process_dies() {
     let (store, actions) = planned(LetterAction::Drop, 4).await;
     let dies = async move { actions.run_job(1, |_| panic!("the process dies after one step")).await };
     assert!(tokio::spawn(dies).await.unwrap_err().is_panic());
@@ -86,7 +86,7 @@ async fn a_job_whose_process_has_died_is_shown_and_continued() {
 }
 
 #[tokio::test]
-async fn a_process_that_was_only_frozen_makes_no_step_after_another_has_continued() {
+async fn a_frozen_process_does_not_resume_a_job_that_another_process_took_over() {
     let (store, actions) = planned(LetterAction::Drop, 3).await;
     let frozen = actions.run_job(1, |_| drop(store.idem("dead continue 1").done())).await;
     assert_eq!(frozen.unwrap().items.len(), 1);
@@ -95,7 +95,7 @@ async fn a_process_that_was_only_frozen_makes_no_step_after_another_has_continue
 }
 
 #[tokio::test]
-async fn a_stop_leaves_later_decisions_and_running_replays_alone() {
+async fn stopping_a_replay_job_skips_dead_letters_that_are_running_or_were_marked_again() {
     let (store, actions) = planned(REPLAY, 5).await;
     actions.run_job(1, |_| {}).await.unwrap();
     has(&store.idem("dead replay 2").done(), &["idem dead stop 2"]);
@@ -122,7 +122,7 @@ async fn a_stop_leaves_later_decisions_and_running_replays_alone() {
 }
 
 #[tokio::test]
-async fn a_letter_that_is_dropped_or_marked_again_while_its_replay_waits_has_not_failed_again() {
+async fn a_replay_job_does_not_count_dead_letters_changed_by_an_operator_as_failed() {
     let (store, actions) = planned(REPLAY, 6).await;
     actions.run_job(1, |_| {}).await.unwrap();
     let fail_again = "UPDATE idem_dead_letters SET state = 'dead', last_at = 2 WHERE id = 5";
@@ -158,7 +158,7 @@ async fn book(tx: &mut Tx<'_, Db>, account: &str, version: i64, is_fixed: bool) 
 }
 
 #[tokio::test]
-async fn a_letter_that_was_waiting_for_its_predecessor_waits_again_after_a_stop() {
+async fn stopping_a_replay_returns_an_out_of_order_dead_letter_to_waiting() {
     let store = Store::<Db>::new().await;
     for version in [1, 2] {
         let received = Received::new(version.to_string());
@@ -179,7 +179,7 @@ async fn a_letter_that_was_waiting_for_its_predecessor_waits_again_after_a_stop(
 }
 
 #[tokio::test]
-async fn without_the_tables_letters_are_still_replayed_and_dropped() {
+async fn dead_letters_can_be_replayed_and_dropped_without_the_job_tables() {
     let (store, _) = planned(REPLAY, 3).await;
     store.execute("DROP TABLE idem_jobs; DROP TABLE idem_job_letters").await;
     let site = Site::of(Console::new(&store.pool)).await;

@@ -35,23 +35,23 @@ macro_rules! through_both {
 }
 
 through_both! {
-    a_drop_skips_letters_that_are_marked_or_corrected_during_its_confirmation
-    p13_an_effect_is_not_undone_while_its_letter_is_marked
-    p13_a_bulk_replay_skips_a_refunded_charge_and_names_its_letter
-    only_one_of_two_opposite_settlements_of_an_effect_is_applied
-    a_repeated_resend_sends_one_copy_each_time
-    a_letter_is_not_lost_to_another_letters_correction
-    a_producers_corrected_copy_is_kept_with_its_letter
-    a_drop_warns_of_a_resent_payload_and_skips_a_letter_that_gets_one_during_confirmation
-    a_correction_is_checked_and_recorded
-    erasing_removes_the_data_and_still_prevents_a_second_run
-    erasing_names_what_is_unfinished
-    waiting_messages_are_shown_run_and_dropped_unless_they_are_taken
-    p19_the_handler_that_holds_up_a_key_is_named
-    without_the_history_a_change_is_made_and_not_recorded
+    a_drop_skips_dead_letters_that_change_during_its_confirmation
+    p13_an_external_call_cannot_be_marked_undone_while_its_dead_letter_awaits_replay
+    p13_a_bulk_replay_skips_and_lists_dead_letters_whose_charge_was_refunded
+    only_one_of_two_conflicting_resolutions_of_an_external_call_is_applied
+    repeating_a_resend_does_not_queue_an_event_twice
+    a_dead_letter_is_kept_if_its_corrected_payload_duplicates_another_message
+    a_corrected_payload_resent_by_the_producer_is_stored_with_the_dead_letter
+    a_drop_warns_when_the_producer_has_resent_a_dead_letter_with_another_payload
+    a_payload_correction_is_validated_and_recorded_in_the_history
+    erasing_a_messages_data_still_prevents_it_from_running_again
+    erasing_is_refused_with_a_list_of_the_messages_unfinished_work
+    inbox_messages_can_be_run_or_dropped_unless_a_worker_has_taken_them
+    p19_the_inbox_shows_which_handler_blocks_a_waiting_message
+    operator_changes_succeed_unrecorded_when_the_history_table_is_missing
 }
 
-async fn waiting_messages_are_shown_run_and_dropped_unless_they_are_taken(store: &Store<Db>, front: &Front) {
+async fn inbox_messages_can_be_run_or_dropped_unless_a_worker_has_taken_them(store: &Store<Db>, front: &Front) {
     let inbox = idem::inbox::Queue::new(&store.pool, "billing");
     inbox.migrate().await.unwrap();
     let send = async |id| {
@@ -82,7 +82,7 @@ async fn waiting_messages_are_shown_run_and_dropped_unless_they_are_taken(store:
     );
 }
 
-async fn p19_the_handler_that_holds_up_a_key_is_named(store: &Store<Db>, front: &Front) {
+async fn p19_the_inbox_shows_which_handler_blocks_a_waiting_message(store: &Store<Db>, front: &Front) {
     use idem::inbox::{NewRow, Queue, State, Wait, held_up_by};
     let inbox = Queue::new(&store.pool, "billing");
     inbox.migrate().await.unwrap();
@@ -115,7 +115,7 @@ async fn execute(store: &Store<Db>, statement: &'static str) {
     sqlx::raw_sql(statement).execute(&store.pool).await.unwrap();
 }
 
-async fn a_drop_skips_letters_that_are_marked_or_corrected_during_its_confirmation(store: &Store<Db>, front: &Front) {
+async fn a_drop_skips_dead_letters_that_change_during_its_confirmation(store: &Store<Db>, front: &Front) {
     for key in ["a", "b", "c"] {
         store.give_up(key, b"{}", "no account").await;
     }
@@ -132,7 +132,10 @@ async fn a_drop_skips_letters_that_are_marked_or_corrected_during_its_confirmati
     has(&front.history("c").await, &["dropped dead letter 3"]);
 }
 
-async fn p13_an_effect_is_not_undone_while_its_letter_is_marked(store: &Store<Db>, front: &Front) {
+async fn p13_an_external_call_cannot_be_marked_undone_while_its_dead_letter_awaits_replay(
+    store: &Store<Db>,
+    front: &Front,
+) {
     let key = store.charge("charge", "a", Some("ch_1")).await;
     store.give_up("a", b"{}", "the body failed").await;
     let question = front.ask(Change::Settle(key, "undone")).await;
@@ -149,7 +152,7 @@ async fn p13_an_effect_is_not_undone_while_its_letter_is_marked(store: &Store<Db
     assert_eq!(store.states().await, ["1 dead"]);
 }
 
-async fn p13_a_bulk_replay_skips_a_refunded_charge_and_names_its_letter(store: &Store<Db>, front: &Front) {
+async fn p13_a_bulk_replay_skips_and_lists_dead_letters_whose_charge_was_refunded(store: &Store<Db>, front: &Front) {
     let refunded = store.charge("charge", "a", Some("ch_1")).await;
     let mail = store.charge("mail", "a", None).await;
     let refunded_without_key = store.charge("charge", "c", Some("ch_3")).await;
@@ -175,7 +178,7 @@ async fn p13_a_bulk_replay_skips_a_refunded_charge_and_names_its_letter(store: &
     assert_eq!(store.states().await, ["1 replay", "2 replay", "3 dead"]);
 }
 
-async fn only_one_of_two_opposite_settlements_of_an_effect_is_applied(store: &Store<Db>, front: &Front) {
+async fn only_one_of_two_conflicting_resolutions_of_an_external_call_is_applied(store: &Store<Db>, front: &Front) {
     for (message, answers, status) in [
         ("a", ["not done", "done"], None),
         ("b", ["done", "not done"], Some("1")),
@@ -200,7 +203,7 @@ async fn only_one_of_two_opposite_settlements_of_an_effect_is_applied(store: &St
 }
 
 #[tokio::test]
-async fn only_one_of_two_concurrent_settlements_of_an_effect_wins() {
+async fn only_one_of_two_concurrent_resolutions_of_an_external_call_succeeds() {
     let store = Store::<Db>::new().await;
     let actions = Actions::new(&store.pool, "test");
     for round in 0..10 {
@@ -215,7 +218,7 @@ async fn only_one_of_two_concurrent_settlements_of_an_effect_wins() {
     }
 }
 
-async fn a_repeated_resend_sends_one_copy_each_time(store: &Store<Db>, front: &Front) {
+async fn repeating_a_resend_does_not_queue_an_event_twice(store: &Store<Db>, front: &Front) {
     store
         .publish([event("orders", "7", "a"), event("orders", "7", "b")])
         .await;
@@ -248,7 +251,7 @@ async fn place_orders(store: &Store<Db>) -> Vec<String> {
     placed.lock().unwrap().clone()
 }
 
-async fn a_letter_is_not_lost_to_another_letters_correction(store: &Store<Db>, front: &Front) {
+async fn a_dead_letter_is_kept_if_its_corrected_payload_duplicates_another_message(store: &Store<Db>, front: &Front) {
     const FIRST: &str = r#"{"order":1}"#;
     for payload in [r#"{"order":1"#, r#"{"order":2"#] {
         store
@@ -291,7 +294,7 @@ async fn deliver(store: &Store<Db>, payload: &str) {
     assert_eq!(received.verdict(&result), Verdict::Acknowledge { reason });
 }
 
-async fn a_producers_corrected_copy_is_kept_with_its_letter(store: &Store<Db>, front: &Front) {
+async fn a_corrected_payload_resent_by_the_producer_is_stored_with_the_dead_letter(store: &Store<Db>, front: &Front) {
     for payload in ["[-100]", "[-100]", "[4711]", "[4711]"] {
         deliver(store, payload).await;
     }
@@ -317,7 +320,8 @@ async fn a_producers_corrected_copy_is_kept_with_its_letter(store: &Store<Db>, f
     assert_eq!(records.len(), 1, "{records:?}");
 }
 
-async fn a_drop_warns_of_a_resent_payload_and_skips_a_letter_that_gets_one_during_confirmation(
+/// A dead letter that gets such a payload during the confirmation is skipped.
+async fn a_drop_warns_when_the_producer_has_resent_a_dead_letter_with_another_payload(
     store: &Store<Db>,
     front: &Front,
 ) {
@@ -337,7 +341,7 @@ async fn a_drop_warns_of_a_resent_payload_and_skips_a_letter_that_gets_one_durin
     assert_eq!(store.states().await, ["3 dead"]);
 }
 
-async fn a_correction_is_checked_and_recorded(store: &Store<Db>, front: &Front) {
+async fn a_payload_correction_is_validated_and_recorded_in_the_history(store: &Store<Db>, front: &Front) {
     store.give_up("a", br#"{"cents":-100}"#, "negative").await;
     front
         .make(Change::Correct(1, r#"{"cents":99900"#))
@@ -363,7 +367,7 @@ async fn a_correction_is_checked_and_recorded(store: &Store<Db>, front: &Front) 
     has(&front.history("a").await, &parts);
 }
 
-async fn erasing_removes_the_data_and_still_prevents_a_second_run(store: &Store<Db>, front: &Front) {
+async fn erasing_a_messages_data_still_prevents_it_from_running_again(store: &Store<Db>, front: &Front) {
     const SECRET: &str = "jo@example.org";
     let process = async |key: &str| {
         let delivery = Delivery::of("billing", key);
@@ -446,7 +450,7 @@ async fn erasing_removes_the_data_and_still_prevents_a_second_run(store: &Store<
     has(&error.to_string(), &["it was erased"]);
 }
 
-async fn erasing_names_what_is_unfinished(store: &Store<Db>, front: &Front) {
+async fn erasing_is_refused_with_a_list_of_the_messages_unfinished_work(store: &Store<Db>, front: &Front) {
     let uncertain = store.charge("charge", "a", None).await;
     store.give_up("a", b"{}", "uncertain").await;
     store.publish([event("orders", "a", "payload")]).await;
@@ -472,7 +476,7 @@ async fn erasing_names_what_is_unfinished(store: &Store<Db>, front: &Front) {
     assert!(store.ledger.show(&key).await.unwrap().unwrap().result.is_some());
 }
 
-async fn without_the_history_a_change_is_made_and_not_recorded(store: &Store<Db>, front: &Front) {
+async fn operator_changes_succeed_unrecorded_when_the_history_table_is_missing(store: &Store<Db>, front: &Front) {
     execute(store, "DROP TABLE idem_history").await;
     let key = store.charge("charge", "z", None).await;
     front

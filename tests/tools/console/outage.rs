@@ -9,7 +9,7 @@ use crate::postgres::balanced::{counts, send, start};
 use crate::until;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn p20_an_outage_is_seen_a_handler_is_paused_and_a_replay_is_stopped() {
+async fn p20_an_operator_can_pause_a_handler_and_stop_a_replay_during_an_outage() {
     let (store, balancer) = start().await;
     send(&store, ("orders", "pay"), 0..200).await;
     until("the dead letters", async || counts(&store).await == [200, 0, 0]).await;

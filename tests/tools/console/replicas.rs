@@ -79,7 +79,7 @@ async fn p20_the_overview_reports_healthy_only_when_a_process_is_reporting() {
 }
 
 #[tokio::test]
-async fn dead_letters_do_not_count_as_applied() {
+async fn the_overview_does_not_count_dead_letters_as_applied_messages() {
     let fixture = Fixture::<Postgres>::new().await;
     let pool = fixture.pool(3).await;
     let letters = DeadLetters::new(&pool);
@@ -102,7 +102,7 @@ async fn dead_letters_do_not_count_as_applied() {
 /// ```
 #[tokio::test]
 #[ignore = "a measurement"]
-async fn a_hundred_processes() {
+async fn measures_the_overviews_response_time_with_a_hundred_processes() {
     let fixture = Fixture::<Postgres>::new().await;
     let pool = fixture.pool(5).await;
     DeadLetters::new(&pool).migrate().await.unwrap();
@@ -123,7 +123,7 @@ async fn a_hundred_processes() {
 }
 
 #[tokio::test]
-async fn p21_the_overview_shows_declarations_and_changes_as_text() {
+async fn p21_the_overview_shows_handler_declarations_and_changes_with_html_escaped() {
     let fixture = Fixture::<Postgres>::new().await;
     let pool = fixture.pool(3).await;
     DeadLetters::new(&pool).migrate().await.unwrap();
@@ -148,7 +148,7 @@ async fn p21_the_overview_shows_declarations_and_changes_as_text() {
 }
 
 #[tokio::test]
-async fn p16_refused_webhooks_need_attention_until_their_route_accepts_one() {
+async fn p16_the_overview_flags_rejected_webhooks_until_their_route_accepts_a_webhook() {
     let fixture = Fixture::<Postgres>::new().await;
     let pool = fixture.pool(3).await;
     DeadLetters::new(&pool).migrate().await.unwrap();

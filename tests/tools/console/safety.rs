@@ -43,8 +43,9 @@ async fn fill(store: &Store<Sqlite>, name: &'static str, personal: &str) -> [Vec
     [pages, questions].map(|paths| paths.split(' ').map(str::to_owned).collect())
 }
 
+/// The browser has to sign in first.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_browser_must_sign_in_and_is_safe_from_markup_and_other_origins() {
+async fn the_console_resists_html_injection_and_cross_origin_requests_in_a_browser() {
     let store = Store::<Sqlite>::new().await;
     let [pages, questions] = fill(&store, MARKUP, MARKUP).await;
     let site = Site::of(Console::new(&store.pool).name(MARKUP)).await;
@@ -147,7 +148,7 @@ async fn nothing_can_be_changed(browser: &Browser, site: &Site, pages: &[String]
 }
 
 #[tokio::test]
-async fn hidden_data_is_on_no_page() {
+async fn with_hide_data_no_page_shows_message_data() {
     let store = Store::<Sqlite>::new().await;
     let pages = fill(&store, "mail", "classified").await.concat();
     let site = Site::of(Console::new(&store.pool).hide_data()).await;

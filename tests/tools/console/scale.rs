@@ -26,7 +26,7 @@ const PAGES: &str = "/ /letters /letters?consumer=mail /letters?consumer=billing
 
 #[tokio::test]
 #[ignore = "a measurement"]
-async fn pages_and_load() {
+async fn measures_page_times_and_database_load_with_large_tables() {
     let fixture = Fixture::<Postgres>::new().await;
     let url = std::env::var("IDEM_SCALE_URL").unwrap_or_else(|_| fixture.url.clone());
     let pool = PgPool::connect(&url).await.unwrap();

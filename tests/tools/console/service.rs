@@ -18,7 +18,7 @@ async fn greet(tx: &mut Tx<'_, Sqlite>, MessageId(id): MessageId) -> anyhow::Res
 }
 
 #[tokio::test]
-async fn a_consumer_is_paused_and_resumed() {
+async fn the_console_can_pause_and_resume_a_consumer() {
     let (fixture, broker) = (Fixture::<Sqlite>::new().await, InMemory::new());
     let pool = fixture.pool(3).await;
     let service = Service::new(&pool, "test")
@@ -51,7 +51,7 @@ async fn a_consumer_is_paused_and_resumed() {
 }
 
 #[tokio::test]
-async fn a_console_needs_the_admin_port() {
+async fn startup_fails_if_a_console_is_configured_without_an_admin_port() {
     let fixture = Fixture::<Sqlite>::new().await;
     let pool = fixture.pool(1).await;
     let service = Service::new(&pool, "test").console(Console::new(&pool), Access::random_token().unwrap());

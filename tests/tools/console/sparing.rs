@@ -7,7 +7,7 @@ use sqlx::{Executor as _, MySql, Postgres};
 use crate::store::Store;
 
 #[tokio::test]
-async fn a_letter_that_is_marked_during_a_drop_is_spared() {
+async fn a_drop_skips_a_dead_letter_that_is_concurrently_marked_for_replay() {
     const WAITS: &str = "SELECT 1 FROM pg_stat_activity WHERE $1 = ANY (pg_blocking_pids(pid))";
     let store = Store::<Postgres>::new().await;
     for key in ["a", "b"] {

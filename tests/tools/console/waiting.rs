@@ -70,7 +70,7 @@ async fn during_an_outage(store: &Store<Postgres>, console: Console<Postgres>, v
 }
 
 #[tokio::test]
-async fn p20_an_outage_is_one_concern_and_every_page_counts_the_same_messages() {
+async fn p20_an_outage_is_reported_as_one_problem_with_the_same_counts_on_every_page() {
     let store = store().await;
     for id in ["delayed", "orphan-1", "orphan-2"] {
         send(&store, id, tomorrow()).await;
@@ -109,7 +109,7 @@ async fn p20_an_outage_is_one_concern_and_every_page_counts_the_same_messages() 
 
 /// Two of the switches apply to a whole process, so the next test runs this one in processes of their own.
 #[tokio::test]
-async fn hiding_scenario() {
+async fn health_routes_and_console_hide_data_as_the_environment_variable_selects() {
     let Ok(switch) = std::env::var("IDEM_TEST_HIDE") else {
         return;
     };
@@ -133,10 +133,13 @@ async fn hiding_scenario() {
 }
 
 #[test]
-fn each_switch_hides_data_on_the_health_routes_and_one_hides_it_everywhere() {
+fn only_the_process_wide_hiding_switches_also_hide_data_in_the_logs() {
     for (switch, is_logged) in [("none", true), ("all", false), ("keys", false), ("console", true)] {
         let mut command = std::process::Command::new(std::env::current_exe().unwrap());
-        let command = command.args(["--exact", "waiting::hiding_scenario"]);
+        let command = command.args([
+            "--exact",
+            "waiting::health_routes_and_console_hide_data_as_the_environment_variable_selects",
+        ]);
         let output = command.env("IDEM_TEST_HIDE", switch).output().unwrap();
         assert!(output.status.success(), "{switch}: {output:?}");
         let log = String::from_utf8(output.stderr).unwrap();
@@ -144,8 +147,9 @@ fn each_switch_hides_data_on_the_health_routes_and_one_hides_it_everywhere() {
     }
 }
 
+/// They also work when the count of those messages fails.
 #[tokio::test]
-async fn no_page_reads_all_delayed_messages_or_fails_with_its_count() {
+async fn pages_do_not_scan_all_delayed_messages() {
     const COLUMNS: &str = "version, queue, handler, message_id, topic, is_fresh, is_redelivered, state, attempt, \
         due_at, sent_at, waits_from, size, headers, payload";
     let store = store().await;
@@ -179,7 +183,7 @@ async fn no_page_reads_all_delayed_messages_or_fails_with_its_count() {
 }
 
 #[tokio::test]
-async fn the_status_is_estimated_if_the_server_cuts_its_count_off() {
+async fn status_falls_back_to_an_estimate_if_its_count_query_is_cancelled() {
     let store = store().await;
     // The first query that reads a claim is cancelled.
     let slow = "INSERT INTO processed_messages (consumer, message_id) VALUES ('billing', 'a'); \
@@ -195,7 +199,7 @@ async fn the_status_is_estimated_if_the_server_cuts_its_count_off() {
 }
 
 #[tokio::test]
-async fn p16_a_message_that_was_written_under_a_fast_clock_needs_attention_until_it_is_released() {
+async fn p16_status_flags_a_message_postdated_by_a_fast_clock_until_it_is_released() {
     let store = store().await;
     send(&store, "card", tomorrow()).await;
     store.execute("UPDATE idem_inbox SET state = 'ready'").await;

@@ -244,7 +244,7 @@ async fn p19_keys_keep_their_order_across_handlers_under_faults() {
 
 /// The last release only keeps each handler's own order. So the order across handlers begins when its last process stops.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p17_rows_that_the_last_release_leaves_waiting_arrive_once_and_in_order_in_a_mixed_deploy() {
+async fn p17_messages_queued_by_the_last_release_arrive_once_and_in_order_in_a_mixed_deploy() {
     let old = block_in_place(|| released("subscriptions-process"));
     let mut world = World::start(&old).await;
     world.fail("activate").await;

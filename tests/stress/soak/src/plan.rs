@@ -180,7 +180,7 @@ mod tests {
     };
 
     #[test]
-    fn the_same_seed_plans_the_same_faults_and_another_seed_does_not() {
+    fn the_fault_plan_is_determined_by_its_seed() {
         let deal = |seed| {
             let mut plan = Plan::new(ALL, seed, 100);
             (0..20_000).filter_map(|count| plan.due(count)).collect::<Vec<_>>()

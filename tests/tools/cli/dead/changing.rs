@@ -9,10 +9,10 @@ use crate::run::{Answer, command};
 
 on_each_database! {
     dead_letter_commands_change_nothing_without_a_clear_selection
-    replay_marks_letters_for_the_worker
-    archived_letters_can_only_be_read_or_dropped
+    replay_marks_dead_letters_for_the_replay_worker
+    archived_dead_letters_can_only_be_read_or_dropped
     a_confirmed_drop_skips_dead_letters_that_arrived_after_the_prompt
-    dropping_a_gapless_version_before_its_predecessor_is_skipped
+    drop_skips_a_gapless_dead_letter_whose_previous_version_is_still_dead
 }
 
 async fn dead_letter_commands_change_nothing_without_a_clear_selection(db: Db) {
@@ -38,7 +38,7 @@ async fn dead_letter_commands_change_nothing_without_a_clear_selection(db: Db) {
     assert_eq!(db.ids("--state dead"), [1, 2, 3]);
 }
 
-async fn replay_marks_letters_for_the_worker(db: Db) {
+async fn replay_marks_dead_letters_for_the_replay_worker(db: Db) {
     let db = db.with_letters();
     db.three_letters().await;
     let marked = db.line("dead replay 1 9 --rate 500");
@@ -64,7 +64,7 @@ async fn replay_marks_letters_for_the_worker(db: Db) {
     );
 }
 
-async fn archived_letters_can_only_be_read_or_dropped(db: Db) {
+async fn archived_dead_letters_can_only_be_read_or_dropped(db: Db) {
     let db = db.with_letters();
     db.three_letters().await;
     has(&db.line("dead archive 3 --yes").done(), &["archived 1 dead letter"]);
@@ -92,7 +92,7 @@ async fn a_confirmed_drop_skips_dead_letters_that_arrived_after_the_prompt(db: D
     assert_eq!((code, db.ids("")), (1, vec![2, 4]));
 }
 
-async fn dropping_a_gapless_version_before_its_predecessor_is_skipped(db: Db) {
+async fn drop_skips_a_gapless_dead_letter_whose_previous_version_is_still_dead(db: Db) {
     let db = db.with_letters();
     for version in [2, 1] {
         db.give_up(

@@ -6,10 +6,10 @@ use super::program::{has, with_pool};
 use crate::db::{Db, on_each_database};
 
 on_each_database! {
-    a_letter_without_a_key_is_found_by_its_messages_id
-    drop_names_the_effects_that_it_leaves_behind
-    a_letter_does_not_expire_before_its_effect_is_settled
-    settle_says_which_letters_it_has_marked
+    a_dead_letter_without_a_key_is_found_by_its_message_id
+    drop_lists_the_unresolved_external_calls_of_the_dropped_dead_letters
+    prune_keeps_a_dead_letter_until_its_external_call_is_resolved
+    settle_reports_which_dead_letters_it_marked_for_replay
 }
 
 impl Db {
@@ -20,7 +20,7 @@ impl Db {
     }
 }
 
-async fn a_letter_without_a_key_is_found_by_its_messages_id(db: Db) {
+async fn a_dead_letter_without_a_key_is_found_by_its_message_id(db: Db) {
     let db = db.with_letters();
     db.put_without_key("evt-10").await;
     db.put_without_key("evt-1").await;
@@ -33,7 +33,7 @@ async fn a_letter_without_a_key_is_found_by_its_messages_id(db: Db) {
     }
 }
 
-async fn drop_names_the_effects_that_it_leaves_behind(db: Db) {
+async fn drop_lists_the_unresolved_external_calls_of_the_dropped_dead_letters(db: Db) {
     let db = db.with_letters();
     let (stranded, uncertain) = (db.charge("evt-1", Some("ch_1")).await, db.charge("evt-2", None).await);
     let other = db.charge("evt-3", Some("ch_3")).await;
@@ -56,7 +56,7 @@ async fn drop_names_the_effects_that_it_leaves_behind(db: Db) {
     assert!(!dropped.contains(&other), "{dropped}");
 }
 
-async fn a_letter_does_not_expire_before_its_effect_is_settled(db: Db) {
+async fn prune_keeps_a_dead_letter_until_its_external_call_is_resolved(db: Db) {
     let db = db.with_letters();
     let key = db.charge("evt-1", Some("ch_1")).await;
     db.three_letters().await;
@@ -70,7 +70,7 @@ async fn a_letter_does_not_expire_before_its_effect_is_settled(db: Db) {
     assert_eq!(db.ids(""), [3]);
 }
 
-async fn settle_says_which_letters_it_has_marked(db: Db) {
+async fn settle_reports_which_dead_letters_it_marked_for_replay(db: Db) {
     let db = db.with_letters();
     db.give_up(Delivery::of("mail", "evt-9"), "mailbox is full").await;
     let mut keys = Vec::new();

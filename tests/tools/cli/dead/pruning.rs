@@ -6,10 +6,10 @@ use super::program::has;
 use crate::db::{Db, on_each_database};
 
 on_each_database! {
-    prune_drops_the_letters_that_its_dry_run_counts
+    prune_removes_exactly_the_dead_letters_that_its_dry_run_counts
 }
 
-async fn prune_drops_the_letters_that_its_dry_run_counts(db: Db) {
+async fn prune_removes_exactly_the_dead_letters_that_its_dry_run_counts(db: Db) {
     const PRUNE: &str = "prune --letter-window billing=30d";
     let db = db.migrated();
     assert_eq!(db.line(&format!("{PRUNE} --dry-run --json")).json()["letters"], 0);

@@ -9,8 +9,8 @@ use crate::run::command;
 
 on_each_database! {
     tables_from_the_printed_schema_can_store_dead_letters
-    filters_and_pages_select_letters
-    hostile_bytes_reach_a_pipe_whole_and_a_terminal_escaped
+    dead_letters_can_be_filtered_and_paginated
+    control_bytes_in_a_dead_letter_are_escaped_on_a_terminal_but_not_in_a_pipe
 }
 
 async fn tables_from_the_printed_schema_can_store_dead_letters(db: Db) {
@@ -28,7 +28,7 @@ async fn tables_from_the_printed_schema_can_store_dead_letters(db: Db) {
     assert_eq!(db.ids(""), [1, 2, 3]);
 }
 
-async fn filters_and_pages_select_letters(db: Db) {
+async fn dead_letters_can_be_filtered_and_paginated(db: Db) {
     let db = db.with_letters();
     db.three_letters().await;
     db.sql("UPDATE idem_dead_letters SET last_at = 1700000000050 WHERE id = 2")
@@ -75,7 +75,7 @@ async fn filters_and_pages_select_letters(db: Db) {
     db.line("dead list --since yesterday").fails(2, &["write an age"]);
 }
 
-async fn hostile_bytes_reach_a_pipe_whole_and_a_terminal_escaped(db: Db) {
+async fn control_bytes_in_a_dead_letter_are_escaped_on_a_terminal_but_not_in_a_pipe(db: Db) {
     const TEXT: &str = "a\u{9b}J\u{202e}b\x1bc";
     let db = db.with_letters();
     let payload = [TEXT.as_bytes(), &[0xff; 2000], b"\0\r"].concat();

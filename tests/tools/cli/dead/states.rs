@@ -8,7 +8,7 @@ use crate::db::{Db, on_each_database};
 
 on_each_database! {
     show_describes_dead_lettered_and_discarded_claims_in_words
-    forget_refuses_a_claim_until_its_letter_is_dropped
+    forget_refuses_a_claim_until_its_dead_letter_is_dropped
     forget_refuses_a_claim_that_is_dead_lettered_during_the_prompt
 }
 
@@ -51,7 +51,7 @@ async fn show_describes_dead_lettered_and_discarded_claims_in_words(db: Db) {
     assert_eq!(db.line("forget billing lookalike --yes --json").json()["removed"], 1);
 }
 
-async fn forget_refuses_a_claim_until_its_letter_is_dropped(db: Db) {
+async fn forget_refuses_a_claim_until_its_dead_letter_is_dropped(db: Db) {
     let db = db.with_letters();
     db.give_up(Delivery::of("billing", "it's;$(x)"), "no").await;
     let forget = "forget billing it's;$(x) --yes";

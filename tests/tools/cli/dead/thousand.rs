@@ -43,7 +43,7 @@ fn letter(n: u32) -> (Delivery<'static>, Received, String) {
 }
 
 #[tokio::test]
-async fn a_thousand_dead_letters_with_three_errors_are_handled_as_three_groups() {
+async fn a_thousand_dead_letters_are_grouped_by_their_three_errors() {
     let db = Db::postgres().await.with_letters();
     db.give_up_all((1..=1000).map(letter).collect()).await;
     has(&screen(&db, "status"), &["`idem dead groups`"]);

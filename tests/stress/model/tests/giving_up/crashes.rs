@@ -38,7 +38,7 @@ const FAILING_COPIES: World = World {
 };
 
 #[test]
-fn crash_counting_holds_its_invariants_in_every_interleaving() {
+fn the_crash_counting_model_holds_its_invariants_in_every_interleaving() {
     let messages = &[Poison, Innocent, Failing];
     holds("poison, innocent and failing", World { messages, ..ONE });
     holds("poison and innocent, two processes", World { processes: 2, ..POISON });
@@ -67,12 +67,12 @@ fn removing_any_rule_of_crash_counting_breaks_an_invariant() {
 }
 
 #[test]
-fn two_copies_in_one_process_can_exceed_the_bound_on_crashes() {
+fn concurrent_duplicates_in_one_process_can_exceed_the_crash_limit() {
     breaks("two copies in one process", World { copies: 2, ..POISON }, BOUNDED);
 }
 
 #[test]
-fn an_outage_looks_like_a_crash_to_another_process_until_it_is_recorded() {
+fn another_process_can_mistake_an_unrecorded_outage_for_a_crash() {
     holds("innocent, five outages, two processes, prompt", PROMPT);
     breaks(
         "outages, two processes",
@@ -93,7 +93,7 @@ fn an_outage_looks_like_a_crash_to_another_process_until_it_is_recorded() {
 }
 
 #[test]
-fn a_live_run_looks_like_a_crash_to_another_process() {
+fn another_process_can_mistake_a_running_delivery_for_a_crash() {
     holds("innocent, two copies, two processes", COPIES);
     holds("failing, two copies, two processes", FAILING_COPIES);
     breaks(

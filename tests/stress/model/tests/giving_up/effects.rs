@@ -43,7 +43,7 @@ const ONCE_SETTLES: World = World {
 };
 
 #[test]
-fn effects_hold_their_invariants_for_every_kind_of_provider() {
+fn external_calls_hold_their_invariants_for_every_kind_of_provider() {
     holds("once", ONCE);
     holds(
         "once, `find`",
@@ -58,7 +58,7 @@ fn effects_hold_their_invariants_for_every_kind_of_provider() {
 }
 
 #[test]
-fn effects_hold_their_invariants_after_a_deploy_a_correction_or_a_refund() {
+fn external_calls_hold_their_invariants_after_a_deploy_a_correction_or_a_refund() {
     holds("keyed, `find` added or removed", FIND_ADDED);
     holds("keyed, payload corrected", CORRECTED);
     holds("keyed, charge refunded", REFUNDED);
@@ -71,13 +71,13 @@ const FOUR_CALLS: World = World {
 };
 
 #[test]
-fn calling_with_a_new_key_after_the_providers_window_charges_once() {
+fn calling_with_a_new_key_after_the_providers_key_expiry_charges_once() {
     holds("keyed, `find`, settle time, four calls", FOUR_CALLS);
 }
 
 /// The checker found this run, but the search takes too long to repeat.
 #[test]
-fn reusing_the_old_key_after_the_providers_window_can_charge_twice() {
+fn reusing_a_key_after_the_providers_key_expiry_can_charge_twice() {
     use Action::{Answer, Arrive, Decide, Die, Forget, Release, Send, Start, Take, Tick};
     use Outcome::{Charge, Decline};
     let world = World {
@@ -106,7 +106,7 @@ fn reusing_the_old_key_after_the_providers_window_can_charge_twice() {
 }
 
 #[test]
-fn removing_any_rule_of_effects_breaks_an_invariant() {
+fn removing_any_rule_of_external_calls_breaks_an_invariant() {
     for (mutation, mut world, promise) in [
         (Mutation::NoFence, KEYED, CHARGED_ONCE),
         (Mutation::StartedUncommitted, KEYED, CHARGED_ONCE),
@@ -139,7 +139,7 @@ fn removing_any_rule_of_effects_breaks_an_invariant() {
 }
 
 #[test]
-fn deliveries_of_one_action_never_call_under_two_keys() {
+fn one_business_action_never_calls_the_provider_with_two_idempotency_keys() {
     use identity::Mutation::{
         IgnoresOtherRows, KeyFromMessage, LooksBeforeStarted, ReplaysWithoutLedger, RowForEachVersion, VersionsShareRow,
     };
@@ -163,14 +163,14 @@ fn deliveries_of_one_action_never_call_under_two_keys() {
 }
 
 #[test]
-fn a_read_that_skips_the_effect_never_hides_an_earlier_call() {
+fn skipping_an_external_call_after_a_read_never_hides_an_earlier_call() {
     for case in [Case::Plain, Case::ByDay, Case::WrongOperator] {
         holds(&format!("`{case:?}`"), reading::World { case, mutation: None });
     }
 }
 
 #[test]
-fn removing_any_rule_for_skipped_effects_breaks_an_invariant() {
+fn removing_any_rule_for_skipped_external_calls_breaks_an_invariant() {
     use reading::Mutation;
     for (mutation, case, promise) in [
         (Mutation::ReadsAfterCall, Case::Plain, NOT_HIDDEN),

@@ -14,7 +14,7 @@ const EQUAL: World = World { keys: &[0, 0], ..TWO };
 const COUNTED: World = World { counts: true, ..TWO };
 
 #[test]
-fn coalesced_deliveries_hold_their_invariants_in_every_interleaving() {
+fn shared_transactions_hold_their_invariants_in_every_interleaving() {
     for keys in [&[0, 1][..], &[0, 0], &[0, 1, 2], &[0, 0, 1], &[0, 1, 0], &[0, 1, 1]] {
         holds(&format!("keys {keys:?}"), World { keys, ..TWO });
     }
@@ -24,7 +24,7 @@ fn coalesced_deliveries_hold_their_invariants_in_every_interleaving() {
 }
 
 #[test]
-fn removing_any_rule_of_coalescing_breaks_an_invariant() {
+fn removing_any_rule_of_shared_transactions_breaks_an_invariant() {
     for (mutation, mut world, promise) in [
         (Mutation::NoFence, TWO, CLAIMED),
         (Mutation::NoCheckBetweenTurns, TWO, ONCE),
@@ -45,6 +45,6 @@ fn removing_any_rule_of_coalescing_breaks_an_invariant() {
 }
 
 #[test]
-fn a_body_that_writes_after_ending_the_transaction_doubles_its_effect() {
+fn a_handler_that_writes_after_ending_the_shared_transaction_can_apply_twice() {
     breaks("a body escapes", World { escapes: true, ..TWO }, ONCE);
 }

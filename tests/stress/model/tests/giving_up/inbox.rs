@@ -4,7 +4,7 @@ use idem_model::inbox::{KEPT, Mutation, ORDER, WOKEN, World};
 use stateright::{Checker as _, HasDiscoveries, Model as _};
 
 #[test]
-fn p19_waiting_messages_take_effect_once_and_in_order() {
+fn p19_messages_waiting_in_the_inbox_take_effect_once_and_in_order() {
     for (messages, faults) in [(2, 3), (3, 2)] {
         let world = World {
             messages,

@@ -37,7 +37,7 @@ fn removing_any_rule_of_dead_letters_breaks_an_invariant() {
 }
 
 #[test]
-fn dead_lettering_without_running_the_body_is_safe_only_with_a_lower_age_limit() {
+fn dead_lettering_an_unprocessed_message_needs_a_lower_age_limit_to_be_safe() {
     let mut world = World {
         suspects: true,
         mutation: Some(Mutation::SameAgeLimit),
@@ -53,7 +53,7 @@ fn dead_lettering_without_running_the_body_is_safe_only_with_a_lower_age_limit()
 }
 
 #[test]
-fn a_dead_letter_of_several_handlers_replays_safely_only_with_its_progress_and_age() {
+fn replaying_a_dead_letter_for_several_handlers_needs_its_progress_and_age_to_be_safe() {
     use several::Mutation::{FirstHandlerRemoves, NoLetterAge, NoProgress};
     let world = |swallows, mutation| several::World { swallows, mutation };
     holds("two handlers", world(false, None));
@@ -67,8 +67,9 @@ fn a_dead_letter_of_several_handlers_replays_safely_only_with_its_progress_and_a
     }
 }
 
+/// This needs a tombstone for each of them.
 #[test]
-fn two_dead_letters_with_one_business_key_are_safe_only_with_a_tombstone_each() {
+fn two_dead_letters_with_one_business_key_are_neither_lost_nor_applied_twice() {
     use shared::Mutation::{FirstDropDiscards, ReplayWithoutClaim, SecondNotKept};
     holds("two messages for one action", shared::World { mutation: None });
     for (mutation, promise) in [

@@ -33,8 +33,9 @@ fn p20_removing_any_rule_of_a_rolling_deploy_breaks_an_invariant() {
     }
 }
 
+/// A report may only skip its write if the process's own row outlasts the lease.
 #[test]
-fn p20_with_slow_commits_a_report_may_only_read_if_its_own_row_outlasts_the_lease() {
+fn p20_a_new_handler_gets_every_message_even_when_status_reports_commit_slowly() {
     let world = |mutation| World {
         replicas: 1,
         has_slow_commits: true,

@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn each_charge_is_accounted_for() {
+    fn the_check_reports_a_charge_without_exactly_one_matching_receipt() {
         let both = [(1, 0), (2, 1)];
         assert_eq!(findings(&[1, 2], &both, &[]), "");
         assert_eq!(
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_interrupted_call_without_a_key_may_be_uncertain() {
+    fn the_check_allows_an_uncertain_outcome_only_for_an_interrupted_call_without_a_key() {
         let after = |lines| findings(&[1, 2], &[(1, 0)], lines);
         assert_eq!(after(&["open 2", "gone", "uncertain 2"]), "");
         assert_eq!(after(&["open 2", "closed 2 no answer", "uncertain 2"]), "");

@@ -149,7 +149,7 @@ async fn the_check_reports_a_wrong_balance_version_or_claim() {
 }
 
 #[tokio::test]
-async fn the_check_reports_a_missing_doubled_altered_or_undeserved_dead_letter() {
+async fn the_check_reports_a_missing_or_incorrect_dead_letter() {
     let (_folder, store) = applied().await;
     for (fault, finding) in [
         ("INSERT INTO ledger VALUES (1)", "poison 1 was applied"),
