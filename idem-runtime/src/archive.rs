@@ -86,7 +86,9 @@ impl Archive {
             && !lines.is_empty()
         {
             let mut appended = file.append(&lines).map_err(PruneError::Archive)?;
-            // The rows stay in the file whenever COMMIT may have succeeded, also if this future is dropped meanwhile.
+            // Keep the rows in the file whenever COMMIT may have deleted them from their table, which includes the case
+            // that this future is dropped during the COMMIT. They are removed from the file only if COMMIT certainly
+            // failed.
             appended.is_kept = true;
             let committed = commit.await;
             appended.is_kept = matches!(committed, Ok(()) | Err(Error::CommitUnknown(_)));

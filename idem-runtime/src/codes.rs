@@ -25,15 +25,16 @@ macro_rules! by_database {
 pub(crate) fn classify(error: &sqlx::Error) -> ErrorClass {
     match error {
         sqlx::Error::Database(error) => classify_database(&**error),
-        // A protocol error usually means that the connection is desynchronized. sqlx uses the same variant, with only a
-        // different text, for what it refuses to send, such as more than 65,535 parameters.
+        // Treat a protocol error as a lost connection, because it usually means that client and server are out of step.
+        // sqlx also uses that variant for a query that it refuses to send, such as one with more than 65,535
+        // parameters, and only the text tells the two apart.
         sqlx::Error::Io(_) | sqlx::Error::Protocol(_) | sqlx::Error::WorkerCrashed | sqlx::Error::PoolClosed => {
             ErrorClass::Disconnected
         }
         sqlx::Error::PoolTimedOut
         | sqlx::Error::BeginFailed
         | sqlx::Error::Tls(_)
-        // The database is not as the program expects: a deploy and its migration are not both complete.
+        // A missing type or column is transient: during a deploy, the program and the schema may briefly not match.
         | sqlx::Error::TypeNotFound { .. }
         | sqlx::Error::ColumnNotFound(_)
         | sqlx::Error::ColumnIndexOutOfBounds { .. } => ErrorClass::Transient,
@@ -87,9 +88,11 @@ pub(crate) enum Stale {
     ReadOnly,
     /// A migration has invalidated a prepared statement.
     Plan,
-    /// sqlx remembers the columns of a prepared statement. They may be outdated, or the query may be wrong.
+    /// sqlx's cached list of a prepared statement's columns may be outdated. The same error also occurs if the query is
+    /// wrong.
     Columns,
-    /// Without its cache, sqlx loses a statement when it first looks up a custom type. The same connection then works.
+    /// With its statement cache turned off, sqlx loses the unnamed prepared statement when it first looks up a custom
+    /// type. A retry on the same connection works.
     Unnamed,
 }
 
@@ -110,13 +113,13 @@ pub(crate) fn stale_of_database(error: &dyn DatabaseError) -> Option<Stale> {
     cause
 }
 
-/// Whether the database refuses to remove this one claim, because something refers to it or a user's trigger objects.
-/// Others can still be removed.
+/// Whether the database refused to delete a claim because a foreign key refers to it or a user's trigger objects. Other
+/// claims can still be deleted.
 pub(crate) fn is_refused(error: &sqlx::Error) -> bool {
     let code = error.as_database_error().and_then(DatabaseError::code);
     code.is_some_and(|code| {
-        // SQLSTATE: integrity constraint violation, RAISE EXCEPTION, SIGNAL. In SQLite, the low byte is
-        // SQLITE_CONSTRAINT.
+        // Match PostgreSQL's RAISE EXCEPTION (P0001), MySQL's SIGNAL (45000), and any constraint violation: SQLSTATE
+        // class 23, or an SQLite code whose low byte is SQLITE_CONSTRAINT (19).
         let is_constraint = |number: u32| number & 0xff == 19;
         matches!(&*code, "P0001" | "45000")
             || code.len() == 5 && code.starts_with("23")
@@ -206,11 +209,12 @@ pub(crate) enum ErrorClass {
     Aborted,
     /// The transaction or savepoint does not exist.
     NoTransaction,
-    /// Division by zero, by which PostgreSQL's seal fails if the transaction is not the claim's.
+    /// Division by zero. On PostgreSQL, the check before COMMIT fails this way on purpose if the transaction is no
+    /// longer the one that inserted the claim.
     DivisionByZero,
     /// The statement names a table or a column that does not exist.
     NoTable,
-    /// The table by days has no partition for the row.
+    /// `processed_messages_by_day`, the table of claims with one partition for each day, has no partition for the row.
     NoDay,
     /// SQLite has one code for a missing table, savepoint and transaction; the step that failed tells them apart.
     NoTableOrTransaction,
@@ -222,7 +226,8 @@ impl ErrorClass {
     /// Whether the broker should redeliver the message.
     pub(crate) fn is_transient(self) -> bool {
         match self {
-            // Without the table every message would fail, so no message is at fault.
+            // A missing table or partition counts as transient, because it makes every message fail and so is no
+            // message's fault.
             ErrorClass::Conflict
             | ErrorClass::Transient
             | ErrorClass::LockTimeout
@@ -230,7 +235,8 @@ impl ErrorClass {
             | ErrorClass::Disconnected
             | ErrorClass::NoTable
             | ErrorClass::NoDay
-            // A missing transaction means that something was cancelled half-way.
+            // A missing transaction is transient too: it means that an operation was cancelled half-way, which is not
+            // the message's fault.
             | ErrorClass::NoTransaction => true,
             ErrorClass::DivisionByZero
             | ErrorClass::NoTableOrTransaction
@@ -248,7 +254,8 @@ mod postgres {
 
     /// <https://www.postgresql.org/docs/current/errcodes-appendix.html>
     pub(super) fn class(error: &PgDatabaseError) -> ErrorClass {
-        // Whatever the reason, the connection is closed. Poolers use codes of their own for this: pgbouncer sends 08P01.
+        // After a FATAL or PANIC error the server closes the connection, whatever the code. So check the severity
+        // first, because poolers use codes of their own: pgbouncer sends 08P01.
         if matches!(error.severity(), PgSeverity::Fatal | PgSeverity::Panic) {
             return ErrorClass::Disconnected;
         }
@@ -279,17 +286,18 @@ mod postgres {
             }
             // query_canceled
             "57014" => ErrorClass::StatementTimeout,
-            // object_in_use, read_only_sql_transaction (a server that is no longer the primary); insufficient_privilege, no
-            // such database, and prepared statements lost to DISCARD ALL or a pooler, where no message is at fault;
-            // fdw_unable_to_establish_connection, snapshot_too_old
+            // These errors are transient, because no message is at fault: object_in_use, read_only_sql_transaction (a
+            // server that is no longer the primary), insufficient_privilege, no such database, prepared statements lost
+            // to DISCARD ALL or a pooler (two codes), fdw_unable_to_establish_connection, snapshot_too_old.
             "55006" | "25006" | "42501" | "3D000" | "26000" | "42P05" | "HV00N" | "72000"
-            // What the statement names is missing, or not what the statement was written for: a deploy and its migration
-            // are not both complete. undefined_object (a type, a role, a constraint), undefined_function,
-            // ambiguous_function, ambiguous_column, datatype_mismatch, cannot_coerce, wrong_object_type, generated_always
+            // These are transient because the program and the schema may briefly not match during a deploy:
+            // undefined_object (a type, a role, a constraint), undefined_function, ambiguous_function,
+            // ambiguous_column, datatype_mismatch, cannot_coerce, wrong_object_type, generated_always.
             | "42704" | "42883" | "42725" | "42702" | "42804" | "42846" | "42809" | "428C9" => {
                 ErrorClass::Transient
             }
-            // invalid_text_representation, for an enum without this value
+            // invalid_text_representation is transient if an enum lacks the value, because a pending migration may add
+            // it.
             "22P02" if matches!(error.routine(), Some("enum_in" | "enum_recv")) => ErrorClass::Transient,
             // feature_not_supported, for a prepared statement that a migration invalidated
             "0A000" if stale(error) == Some(Stale::Plan) => ErrorClass::Transient,
@@ -319,9 +327,12 @@ mod postgres {
         }
     }
 
-    /// Data exceptions; integrity constraints; a row that is too large for its index; a view's check option. Two are not
-    /// included: not-null, since the library stores no nulls there; and unique, since ON CONFLICT handles the key's own,
-    /// and during a REINDEX CONCURRENTLY it may miss the copy of the index.
+    /// Whether the error is caused by a value that idem tried to store: a data exception, a violated constraint, a row
+    /// that is too large for its index, or a view's check option.
+    ///
+    /// Not-null violations do not count, since idem stores no nulls in such columns. Unique violations do not count
+    /// either: ON CONFLICT handles those of the key, except that it may miss the copy of the index during a REINDEX
+    /// CONCURRENTLY.
     pub(super) fn lies_in_the_values(error: &PgDatabaseError) -> bool {
         match error.code() {
             "23502" | "23505" => false,
@@ -330,8 +341,8 @@ mod postgres {
         }
     }
 
-    /// A full NOTIFY queue is detected at COMMIT. It has the same code as a row that is too large for an index, but that
-    /// error names the index.
+    /// Whether a COMMIT failed because the NOTIFY queue is full. A row that is too large for an index has the same
+    /// code, but that error names the index.
     pub(super) fn is_of_commit(error: &PgDatabaseError) -> bool {
         error.code() == "54000" && error.constraint().is_none()
     }
@@ -365,7 +376,7 @@ mod mysql {
         match error.number() {
             // no such table, unknown column
             1146 | 1054 => ErrorClass::NoTable,
-            // SAVEPOINT does not exist; in a body also FUNCTION or PROCEDURE
+            // SAVEPOINT does not exist. A handler's own query gets the same code for a missing FUNCTION or PROCEDURE.
             1305 => ErrorClass::NoTransaction,
             // lock wait timeout; NOWAIT
             1205 | 3572 => ErrorClass::LockTimeout,
@@ -393,12 +404,13 @@ mod mysql {
             // internal error
             | 1016 | 1017 | 1023 | 1024 | 1026 | 1033 | 1034 | 1194 | 1195 | 1712 | 1812 | 1814 | 1877 | 1878 | 1932 | 1534 | 1598 | 3019
             | 1028 | 1297 | 1815
-            // What the statement names is missing, or not what the statement was written for: a deploy and its migration
-            // are not both complete. Function, index, sequence, definer of a trigger or view; number of columns, or of a
-            // routine's arguments; column without a value, ambiguous, generated; view that is stale, not updatable, not
+            // The next errors are transient because the program and the schema may briefly not match during a deploy:
+            // missing function, index, sequence, definer of a trigger or view; number of columns, or of a routine's
+            // arguments; column without a value, ambiguous, generated; view that is stale, not updatable, not
             // insertable; row without a partition
             | 1630 | 1176 | 4091 | 1449 | 1136 | 1318 | 1364 | 1052 | 1906 | 3105 | 1356 | 1288 | 1471 | 1526
-            // "data truncated": an ENUM without this value
+            // "Data truncated" is transient, because it is the error for an ENUM that lacks the value, which a pending
+            // migration may add.
             | 1265 => ErrorClass::Transient,
             _ => ErrorClass::Permanent,
         }
@@ -414,8 +426,9 @@ mod mysql {
         }
     }
 
-    /// Data too long, out of range, incorrect; foreign key; CHECK on MariaDB and on MySQL; a view's check option. Duplicate
-    /// entries are not included: ON DUPLICATE KEY handles those of the key.
+    /// Whether the error is caused by a value that idem tried to store: data that is too long, out of range or
+    /// incorrect, a foreign key, a CHECK (MariaDB's and MySQL's code), or a view's check option. Duplicate entries do
+    /// not count, because ON DUPLICATE KEY handles those of the key.
     pub(super) fn lies_in_the_values(error: &MySqlDatabaseError) -> bool {
         matches!(
             error.number(),
@@ -437,7 +450,8 @@ mod sqlite {
         match code & 0xff {
             // SQLITE_ERROR: no such table, no such savepoint, no transaction is active
             1 => ErrorClass::NoTableOrTransaction,
-            // COMMITHOOK: the write guard refused a write whose transaction was gone
+            // CONSTRAINT_COMMITHOOK: idem's commit hook refused a write, because the handler's transaction had already
+            // ended.
             19 if code == 531 => ErrorClass::NoTransaction,
             // BUSY_SNAPSHOT: another connection has written since this transaction's first read
             5 if code == 517 => ErrorClass::Conflict,
@@ -452,13 +466,15 @@ mod sqlite {
         }
     }
 
-    /// SQLite has no server, and prepares its statements again by itself.
+    /// Always returns `None`: an SQLite connection cannot go stale, because there is no server, and SQLite re-prepares
+    /// outdated statements by itself.
     pub(super) fn stale(_: &SqliteError) -> Option<Stale> {
         None
     }
 
-    /// TOOBIG, MISMATCH, and constraints. Three constraints are not included: NOTNULL, since the library stores no nulls
-    /// there; UNIQUE, since ON CONFLICT handles the key's own; and triggers, which may raise anything.
+    /// Whether the error is caused by a value that idem tried to store: TOOBIG, MISMATCH, or a violated constraint.
+    /// Three constraints are not included: NOTNULL, since the library stores no nulls there; UNIQUE, since ON CONFLICT
+    /// handles the key's own; and triggers, which may raise anything.
     pub(super) fn lies_in_the_values(error: &SqliteError) -> bool {
         let code = code(error);
         match code & 0xff {
@@ -468,7 +484,7 @@ mod sqlite {
         }
     }
 
-    /// BUSY, with all its extended codes.
+    /// Whether the error is `SQLITE_BUSY`, or one of its extended codes.
     pub(super) fn is_busy(error: &SqliteError) -> bool {
         code(error) & 0xff == 5
     }
@@ -477,8 +493,9 @@ mod sqlite {
         error.code().and_then(|code| code.parse().ok()).unwrap_or_default()
     }
 
-    /// Whether the error is TOOBIG. A claim provokes that error, by storing a huge value instead of the key, if a
-    /// database has no journal. A real key is never that long.
+    /// Whether the error reveals that the database has its journal turned off, and so cannot roll back. In that case,
+    /// the claim's INSERT provokes TOOBIG on purpose, by storing a huge value instead of the key. A real key is never
+    /// that long.
     pub(super) fn has_no_journal(error: &SqliteError) -> bool {
         code(error) == 18
     }

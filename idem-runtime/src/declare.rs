@@ -111,6 +111,6 @@ fn announce(finding: &Finding) {
         tracing::warn!(target: "idem", %finding, "the program starts despite a finding");
         return;
     }
-    // `eprintln!` would panic if stderr is closed.
+    // Use `writeln!` and ignore its error, because `eprintln!` would panic if stderr is closed.
     writeln!(std::io::stderr(), "idem: {finding}").ok();
 }

@@ -305,13 +305,13 @@ pub async fn left_by_migrate<DB: Backend>(pool: &Pool<DB>) -> Result<Vec<Finding
     Ok(findings)
 }
 
-/// Turns the notes about claims that are kept forever into warnings, once the table has a million claims.
+/// Turns the notes about claims that are never pruned into warnings, once the table has a million claims.
 async fn weigh_growth<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, findings: &mut [Finding]) {
     const MILLIONTH: &str = "SELECT 1 FROM processed_messages LIMIT 1 OFFSET 999999";
     if !findings.iter().any(|finding| finding.check == "growth") {
         return;
     }
-    // If the claims cannot be read, another finding says why.
+    // Ignore a failure of this query. If the table of claims cannot be read, another check reports why.
     let millionth = autonomous::run(guard, MILLIONTH).await;
     if millionth.is_ok_and(|result| !result.rows.is_empty()) {
         for finding in findings.iter_mut().filter(|finding| finding.check == "growth") {
@@ -327,7 +327,8 @@ async fn age<DB: Backend>(
     recorded: &[String],
     findings: &mut Vec<Finding>,
 ) {
-    // Report only claims that are well past their window: by a tenth of it, plus a day.
+    // Report only claims that the pruner should have deleted long ago: those older than their retention period plus
+    // 10%, plus one day.
     let mut late = Bounds::new(windows);
     late.stretch(|window| window * 1.1 + 24.0 * 60.0 * 60.0);
     let run::PruneBacklog { consumers, due } = match run::due(guard, &late).await {
@@ -340,8 +341,8 @@ async fn age<DB: Backend>(
             ));
         }
     };
-    // Leave other programs' recorded consumers out of the guess about renames. For a consumer with a record, the check
-    // at startup already detects a rename.
+    // When guessing whether a handler was renamed, ignore other programs' consumers that have stored declarations. The
+    // check at startup already detects a rename of those.
     let unrecorded: Vec<String> = consumers
         .iter()
         .filter(|consumer| !recorded.contains(consumer) || handlers().any(|handler| handler.consumer == *consumer))
@@ -349,7 +350,8 @@ async fn age<DB: Backend>(
         .collect();
     program::renamed(handlers(), &unrecorded, windows, findings);
     for consumer in windows.without_window(&consumers) {
-        // Skip this program's own consumers, because `program::examine` already reports their handlers.
+        // Skip this program's own consumers, because `program::examine` has already reported their missing retention
+        // period.
         if handlers().any(|handler| handler.consumer == consumer) {
             continue;
         }

@@ -16,7 +16,8 @@ pub(crate) async fn find<DB: Backend>(conn: &mut DB::Connection) -> sqlx::Result
     let identity = match DB::query(conn, engines.identity.to_owned()).await {
         Ok(result) => result.rows.first().and_then(|row| row.text(0).ok()).unwrap_or_default(),
         Err(error) if codes::classify(&error) == ErrorClass::Disconnected => return Err(error),
-        // A server may keep its version secret.
+        // The query for the server's identity failed, for example because this user may not run it. Report nothing,
+        // since the engine is unknown.
         Err(_) => return Ok(None),
     };
     let engine = engines.known.iter().find(|engine| identity.contains(engine.sign));

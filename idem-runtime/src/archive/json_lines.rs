@@ -108,7 +108,8 @@ pub(crate) struct AppendedChunk {
 impl Drop for AppendedChunk {
     fn drop(&mut self) {
         if !self.is_kept {
-            // If truncating fails too, the claims end up in the file twice.
+            // Cut the chunk off the file again. A failure is ignored: the chunk's rows are then archived a second time
+            // by a later run, and none is lost.
             self.file.set_len(self.before).ok();
         }
     }

@@ -22,8 +22,11 @@ pub(crate) async fn in_company() -> Result<Permit, Error> {
     wait_for(1).await
 }
 
-/// Takes all permits, and so waits until no other delivery runs. It first sleeps longer the more `crashes` the message
-/// has, so that innocent messages finish first, and kills from outside do not all hit the same message.
+/// Takes all permits, and so waits until no other delivery runs. A message runs alone if it may have crashed a process,
+/// so that another crash can be blamed on it.
+///
+/// The function first sleeps, for longer the more `crashes` the message has. Messages with fewer crashes thus finish
+/// first, and a process that is repeatedly killed from outside is not always running the same message.
 pub(crate) async fn alone(crashes: u32) -> Result<Permit, Error> {
     sleep(Duration::from_millis(200) * crashes.min(10)).await;
     wait_for(PERMITS).await

@@ -42,18 +42,19 @@ pub(crate) struct Attempt<DB: Backend> {
     limit: u32,
     started: Moment,
     permit: Option<Permit>,
-    /// Set for a redelivery.
+    /// The data for recording in `idem_attempts` that this delivery starts. Only a redelivery has it.
     start: Option<Arc<Start<DB>>>,
     /// Whether `record_start` already ran. It must run only once, although effects and retries each connect anew.
     pub(crate) has_started: bool,
-    /// The delivery's start, if that is recorded in the database.
+    /// Set while the database has this delivery recorded as started, and not yet as ended.
     run: Option<Run<DB>>,
-    /// Set if the message's row holds no failures, only this start. It may then be deleted in one statement with
-    /// others.
+    /// Set if the message's row in `idem_attempts` counts no failures, and only records that this delivery started. The
+    /// row can then be deleted in one statement with the rows of other deliveries.
     entry: Option<JournalEntry<DB>>,
     pub(crate) batch: BatchAttempt<DB>,
     is_alone: bool,
-    /// The timeout's error, if this call only records that a timeout cancelled the previous call.
+    /// The error to record if the consumer's timeout cancelled the handler's previous call. The present call then only
+    /// counts that failure, and does not run the body.
     timeout: Option<String>,
     pub(crate) has_run_body: bool,
     pub(crate) has_failed_effect: bool,
@@ -79,7 +80,8 @@ impl<DB: Backend> Attempt<DB> {
         }
     }
 
-    /// If there is an attempt, wraps the future that connects so that it also records the attempt's start.
+    /// Wraps the future that acquires the connection, so that it also records in the database that the attempt starts.
+    /// Returns `taken` unchanged if no attempts are counted.
     pub(crate) fn counted<'a, 'c: 'a>(
         attempt: Option<&'a mut Self>,
         taken: SourceAnswer<'c, 'c, DB>,
@@ -97,8 +99,9 @@ impl<DB: Backend> Attempt<DB> {
         }
     }
 
-    /// Waits until no message runs alone. Fails instead if this call only has to record a timeout. Does nothing if the
-    /// delivery was already admitted.
+    /// Takes a permit to run, which waits while a message that may have crashed a process is running alone. Fails
+    /// instead if this call only has to count the timeout of the previous call. Does nothing if the delivery already
+    /// has a permit.
     pub(crate) async fn admit(&mut self, message: &MessageRequest<'_>) -> Result<(), Error> {
         if self.permit.is_some() {
             return Ok(());
@@ -114,7 +117,8 @@ impl<DB: Backend> Attempt<DB> {
         Ok(())
     }
 
-    /// Releases the permit during `wait`. Otherwise a message that waits to run alone could block `wait` forever.
+    /// Releases this delivery's permit while it awaits `wait`, and then takes a permit again. Otherwise there could be
+    /// a deadlock with a message that waits for all permits in order to run alone.
     pub(crate) async fn stand_by(&mut self, wait: impl Future<Output = ()>) -> Result<(), Error> {
         self.permit = None;
         wait.await;
@@ -137,7 +141,8 @@ impl<DB: Backend> Attempt<DB> {
         Ok(guard)
     }
 
-    /// The start that has to be recorded before the body runs, if this is a redelivery.
+    /// Returns the data for recording that this delivery starts, which lets a later delivery detect a crash. Returns
+    /// `None` for a first delivery and for the replay of a dead letter, whose starts are not recorded here.
     pub(crate) fn redelivery(&mut self, message: &MessageRequest<'_>) -> Option<Arc<Start<DB>>> {
         if self.start.is_none() && self.received.is_redelivered() && !self.received.is_replay() {
             self.start = Some(Start::new(message.identity(), &self.pool));
@@ -151,9 +156,11 @@ impl<DB: Backend> Attempt<DB> {
         self.received.unfinished().started(hash(message.identity()));
     }
 
-    /// Records the start of a redelivery, unless its group already did. If an earlier start has no recorded end, the
-    /// message may have crashed a process, and has to run alone. It then calls `step_aside` before it waits for that,
-    /// to release whatever the other deliveries need to finish.
+    /// Records in `idem_attempts` that a redelivery starts, unless that was already done for all deliveries of a shared
+    /// transaction.
+    ///
+    /// If an earlier delivery started and never ended, the message may have crashed a process, so it waits until it can
+    /// run alone. Before that wait, `step_aside` is called to release whatever the other deliveries need to finish.
     pub(crate) async fn record_start<'c>(
         &mut self,
         mut guard: ConnectionGuard<'c, DB>,
@@ -168,7 +175,8 @@ impl<DB: Backend> Attempt<DB> {
         }
         self.has_started = true;
 
-        // First try the statement that records many starts at once. It only covers messages without a row.
+        // First try to record this start in one statement with those of other redeliveries, which saves round trips.
+        // That only works for a message that has no row in `idem_attempts` yet.
         let counts = &start.counts;
         let run_id = start.run_id;
         let entry = JournalEntry::new(&guard);
@@ -182,8 +190,9 @@ impl<DB: Backend> Attempt<DB> {
             return Ok(guard);
         }
 
-        // Copy this process's open runs before the statement. A cancelled run's end may be recorded right after the
-        // statement reads the row. The process then forgets that run, which would look like a crash.
+        // Before the query, note which runs (started deliveries) of this process have no recorded end. A background
+        // task may record the end of a cancelled run just after the query has read the row, and remove the run from
+        // that set. Without the copy, the run would then be mistaken for a crash.
         let ours_before = run::ours();
         let Some(count) = Count::from_result(&autonomous::run(&mut guard, &counts.start(run_id)).await?)? else {
             return Ok(guard);
@@ -191,7 +200,8 @@ impl<DB: Backend> Attempt<DB> {
         match count.run.filter(|earlier| *earlier != run_id) {
             None if count.failures == 0 => self.entry = Some(entry),
             None => drop(entry),
-            // The earlier run is still going on in this process, or was cancelled here, so it did not crash.
+            // The earlier delivery is still running in this process, or was cancelled here. It did not crash, so the
+            // message need not run alone.
             Some(earlier) if ours_before.contains(&earlier) || run::is_ours(earlier) => return Ok(guard),
             Some(_) if count.crashes >= self.limit => {
                 let error = "the process crashed or panicked each time this message ran alone";
@@ -242,7 +252,8 @@ impl<DB: Backend> Attempt<DB> {
         Ok(guard)
     }
 
-    /// Deletes the count of a message that now has a claim. If that fails here, the pruner deletes it later.
+    /// Deletes the message's row in `idem_attempts`, which is no longer needed once the message has a claim. If that
+    /// fails, the pruner deletes the row later.
     pub(crate) async fn settled(&mut self, guard: Option<ConnectionGuard<'_, DB>>, message: &MessageRequest<'_>) {
         if let Some(run) = self.run.take() {
             run.recorded();
@@ -269,7 +280,8 @@ impl<DB: Backend> Attempt<DB> {
             failure = Failure::from_error(&Marked::transient(error.clone()), &self.received.0.policy);
         }
         self.received.trail().failure = Some(failure.text.clone());
-        // Do not count failures that the testing kit injected. They must cause no dead letter and no open circuit.
+        // Treat a failure that the testing kit injected as `InFlight`, which costs no attempt. It must neither
+        // dead-letter the message nor open the circuit breaker.
         if failpoints::is_harmed() {
             failure.reason = Reason::InFlight;
         }
@@ -322,7 +334,8 @@ impl<DB: Backend> Attempt<DB> {
         if let Some(run) = self.run.take() {
             run.recorded();
         }
-        // If the message got a claim meanwhile, nothing was counted. Redeliver it at once, so that it finds the claim.
+        // No count is returned if another delivery processed or dead-lettered the message meanwhile. In that case, ask
+        // for an immediate redelivery, which finds the other delivery's claim.
         let overtaken = Verdict::Redeliver {
             after: Duration::ZERO,
             reason: Reason::InFlight,
@@ -347,8 +360,8 @@ impl<DB: Backend> Attempt<DB> {
         }
     }
 
-    /// Undoes the recorded start of a delivery whose body did not run. If the message waits for an earlier version that
-    /// is a dead letter, it is also stored as a letter, which waits for that one.
+    /// Takes back the record that this delivery started, because its body did not run. If the message has to wait for
+    /// an earlier version that was dead-lettered, it is dead-lettered too, to be replayed after that version.
     async fn give_back(
         &mut self,
         guard: &mut ConnectionGuard<'_, DB>,
@@ -390,8 +403,8 @@ impl<DB: Backend> Attempt<DB> {
         ConnectionGuard::acquire(&self.pool).await
     }
 
-    /// Stores the message as a dead letter and returns [`Error::GivenUp`]. Returns `None` if the state of its claim
-    /// prevented that.
+    /// Stores the message as a dead letter and returns [`Error::GivenUp`]. Returns `None` if the message needs no dead
+    /// letter, for example because another delivery processed it.
     async fn give_up(
         &self,
         guard: &mut ConnectionGuard<'_, DB>,

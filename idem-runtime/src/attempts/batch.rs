@@ -64,7 +64,8 @@ impl<DB: Backend> BatchAttempt<DB> {
         Ok(guard)
     }
 
-    /// Deletes the recorded starts. If that fails and the messages have no claims, a task records their ends later.
+    /// Deletes the rows in `idem_attempts` that record the start of the batch's messages. If that fails and the
+    /// messages have no claims, a background task later records that they ended, so that they do not look like crashes.
     pub(crate) async fn end(&mut self, guard: Option<ConnectionGuard<'_, DB>>, have_claims: bool) {
         let all = std::mem::take(&mut self.starts);
         let is_deleted = match guard {

@@ -11,14 +11,16 @@ use crate::error::Error;
 use crate::protocol::connection::ConnectionGuard;
 use crate::sqlx_internals::{AsyncSemaphore, spawn, timeout};
 
-/// How long a delivery waits for another delivery to record its start. It is bounded, as that connection may hang.
+/// How long a delivery waits for another delivery to record its start in a shared statement. The wait is bounded
+/// because the other delivery's connection may hang.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// The rows of finished messages are deleted once there are this many, or once no redelivery is under way.
 const MOST_FINISHED: usize = 64;
 
 struct Journal<DB: Backend> {
-    /// A lock. The delivery that holds it records all starts that are waiting.
+    /// A lock. The delivery that holds it writes the pending starts of all redeliveries to the database, in one
+    /// statement.
     turn: AsyncSemaphore,
     state: Mutex<JournalState<DB>>,
 }
@@ -30,15 +32,18 @@ struct JournalState<DB: Backend> {
     entries: usize,
 }
 
-/// A redelivery's use of its pool's journal.
+/// A redelivery's handle to its pool's journal, which collects the writes of concurrent redeliveries to `idem_attempts`
+/// so that they share statements. Holds `None` if the redelivery writes by itself.
 pub(super) struct JournalEntry<DB: Backend>(Option<Arc<Journal<DB>>>);
 
-/// The pool's state holds its journal weakly, because the starts in a journal hold the pool.
+/// The journal's place in the pool's shared state. The reference is weak to avoid a cycle: the journal holds `Start`s,
+/// and each of those holds the pool.
 type JournalSlot<DB> = Mutex<Weak<Journal<DB>>>;
 
 impl<DB: Backend> JournalEntry<DB> {
-    /// Joins the pool's journal, unless the delivery has a tenant or takes its connection straight from the pool. A
-    /// pool's hooks may point each connection at other tables, so only those of `Workers` are known to be alike.
+    /// Joins the pool's journal, through which redeliveries share their statements on `idem_attempts`. A delivery that
+    /// has a tenant, or takes its connection straight from the pool, does not join: a pool's hooks may point each
+    /// connection at other tables, and only the connections of `Workers` are known to use the same ones.
     pub(super) fn new(guard: &ConnectionGuard<'_, DB>) -> Self {
         let is_shared = guard.lender.is_some() && guard.route.tenant.is_none();
         if !is_shared {
@@ -55,8 +60,8 @@ impl<DB: Backend> JournalEntry<DB> {
         Self(Some(journal))
     }
 
-    /// Records the start in one statement with those of other redeliveries. Does nothing if this is the only one, and
-    /// the caller then records the start by itself.
+    /// Records that this redelivery starts, in one statement with the starts of concurrent redeliveries. Does nothing
+    /// if there are no others, and the caller then sends its own statement.
     pub(super) async fn record(
         &self,
         guard: &mut ConnectionGuard<'_, DB>,

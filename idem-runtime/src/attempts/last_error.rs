@@ -54,10 +54,10 @@ pub(crate) async fn write<DB: Backend>(
         .map(drop)
 }
 
-/// The condition that the error `e` belongs to the count `a`.
+/// The SQL condition that joins a row `e` of `idem_errors` to the same message's row `a` of `idem_attempts`.
 pub(crate) const OF_COUNT: &str = "e.consumer = a.consumer AND e.message_id = a.message_id AND e.version = a.version";
 
-/// Removes the errors whose messages are no longer counted.
+/// Deletes the stored errors of messages that no longer have a row in `idem_attempts`.
 pub(crate) async fn prune<DB: Backend>(run: &Context<'_, DB>, pruned: &Pruned) -> Result<(), Error> {
     let select = format!(
         "SELECT consumer, message_id, version, failed_at FROM idem_errors AS e \

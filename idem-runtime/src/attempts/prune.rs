@@ -13,7 +13,8 @@ use crate::message::tombstone::Tombstone;
 use crate::protocol::autonomous;
 use crate::pruning::Context;
 
-/// A count is deleted after this long without a delivery. Its message expired, or went to the broker's dead letters.
+/// A message's count of attempts is deleted after this long without a delivery. The message has then presumably
+/// expired, or gone to the broker's own dead-letter queue.
 const ABANDONED_AFTER: Duration = Duration::from_hours(30 * 24);
 
 /// Deletes the counts of messages that have a claim or were abandoned. It reads first and then deletes by key, because
@@ -82,7 +83,7 @@ impl CountRow {
         })
     }
 
-    /// The condition for this row, unless a delivery has touched it since.
+    /// Returns an SQL condition that matches this row only if no delivery has updated it since it was read.
     fn unchanged(&self) -> String {
         let [consumer, key, version] = &self.key;
         let last_at = self.last_at;

@@ -80,7 +80,8 @@ impl Counts {
         &self.key
     }
 
-    /// Records these runs for the messages that have no row, and selects the run of each message.
+    /// Returns SQL that inserts a row with the given run id for each message that has no row yet. It returns the run id
+    /// in each message's row, which tells the caller whose rows were inserted.
     pub(super) fn start_all(sql: &Syntax, starts: &[(&Self, i64)]) -> String {
         let row = |(counts, run): &(&Self, i64)| {
             format!("({}, 0, 0, {run}, {now}, {now})", counts.key.join(", "), now = sql.now)
@@ -93,13 +94,14 @@ impl Counts {
         )
     }
 
-    /// Deletes the rows that still have these runs.
+    /// Returns a DELETE for these messages' rows. It skips a row in which another delivery has since stored its run id.
     pub(super) fn delete_all(starts: &[(&Self, i64)]) -> String {
         let runs = one_of("run", starts.iter().map(|(_, run)| run));
         format!("DELETE FROM idem_attempts WHERE {} AND {runs}", Self::rows(starts))
     }
 
-    /// The condition for the rows of these messages. A list is much cheaper to plan than as many alternatives.
+    /// Returns the SQL condition for the rows of these messages. It uses `IN` lists, which are much cheaper to plan
+    /// than one `OR` for each message.
     fn rows(starts: &[(&Self, i64)]) -> String {
         let mut messages = BTreeMap::<_, Vec<_>>::new();
         for [consumer, message, version] in starts.iter().map(|(counts, _)| &counts.key) {
@@ -118,7 +120,8 @@ impl Counts {
         self.upsert(&format!("0, 0, {run}"), &changes)
     }
 
-    /// Records that a message starts alone, and counts a crash in advance. A delivery that ends resets that count.
+    /// Records that a message starts to run alone in its process, and counts a crash in advance, since a real crash
+    /// could not be recorded afterwards. A delivery that ends resets that count.
     pub(crate) fn start_alone(&self, run: i64) -> String {
         let changes = format!("crashes = idem_attempts.crashes + 1, run = {run}");
         self.upsert(&format!("0, 1, {run}"), &changes)
@@ -146,7 +149,8 @@ impl Counts {
         format!("UPDATE idem_attempts SET crashes = crashes - 1 WHERE {row} AND crashes > 0")
     }
 
-    /// Records afterwards that this run did not crash. If another run started since, that one stays recorded.
+    /// Records that the delivery with this run id ended without a crash. If another delivery has started since, its run
+    /// id stays in the row.
     pub(crate) fn clear(&self, run: i64) -> String {
         let row = &self.row;
         format!("UPDATE idem_attempts SET crashes = 0, run = nullif(run, {run}) WHERE {row}")

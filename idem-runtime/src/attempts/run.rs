@@ -10,8 +10,9 @@ use crate::backend::Backend;
 use crate::protocol::autonomous;
 use crate::sqlx_internals::{sleep, spawn};
 
-/// A recorded start. If it is dropped before its end is recorded, because the delivery was cancelled or the database is
-/// away, a task records the end as soon as it can. A panic counts as a crash.
+/// A delivery that the database has recorded as started. A start without a recorded end counts as a crash. So if this
+/// value is dropped early, because the delivery was cancelled or the database is down, a background task records the
+/// end as soon as it can. After a panic no end is recorded, so a panic counts as a crash.
 pub(crate) struct Run<DB: Backend> {
     pub(crate) run_id: i64,
     /// The pool and the statement with which to record the end, unless that is already done.
@@ -32,12 +33,13 @@ impl<DB: Backend> Run<DB> {
     }
 }
 
-/// Whether the run belongs to this process and has no recorded end yet. Such a run did not crash.
+/// Whether the delivery with this run id belongs to this process and has no recorded end yet. Such a delivery did not
+/// crash.
 pub(crate) fn is_ours(run_id: i64) -> bool {
     unrecorded().contains(&run_id)
 }
 
-/// All runs for which [`is_ours`] holds now.
+/// Returns the ids of this process's deliveries that are recorded as started, and not yet as ended.
 pub(crate) fn ours() -> BTreeSet<i64> {
     unrecorded().clone()
 }
@@ -51,7 +53,8 @@ impl<DB: Backend> Drop for Run<DB> {
     }
 }
 
-/// Runs the statement that clears the message, and keeps trying for about a day.
+/// Runs the statement `clear`, which records that a cancelled delivery ended without a crash. Retries for about a day
+/// if the database is down.
 async fn record_later<DB: Backend>(run_id: i64, pool: Pool<DB>, clear: String) {
     for tries in 1..17_000 {
         if autonomous::run_on(&pool, &clear).await.is_ok() || pool.is_closed() {

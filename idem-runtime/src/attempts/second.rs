@@ -13,7 +13,8 @@ use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::request::MessageRequest;
 use crate::verdict::received::Received;
 
-/// Whether a claim that failed with this error may have met the tombstone of another message.
+/// Whether this error of a claim may mean that a different message with the same key, business key or version was
+/// dead-lettered. The present message may then need a dead letter of its own.
 pub(crate) fn may_be(message: &MessageRequest<'_>, error: &Error) -> bool {
     match error {
         Error::Letter(LetterError::ActionGivenUp) => true,

@@ -23,12 +23,13 @@ use crate::protocol::connection::ConnectionGuard;
 /// The most rows in one statement. This stays within every database's limits, whatever the length of the keys.
 const MOST_ROWS: usize = 256;
 
-/// The start of one redelivery, which its group or another delivery may record.
+/// The data for recording in `idem_attempts` that one redelivery starts. Another delivery may write it, together with
+/// other starts in one statement.
 pub(crate) struct Start<DB: Backend> {
     pub(super) counts: Counts,
     pub(super) run_id: i64,
     pub(super) pool: Pool<DB>,
-    /// Set once the start is recorded, until the delivery takes it.
+    /// Set once the start is written to the database, until the redelivery takes the `Run` out.
     run: Mutex<Option<Run<DB>>>,
 }
 
@@ -46,7 +47,8 @@ impl<DB: Backend> Start<DB> {
         self.run().is_some()
     }
 
-    /// The run of this start, for a caller that has just recorded it.
+    /// Creates the guard that makes sure that this delivery's end is recorded. Call it when the start is written to the
+    /// database.
     pub(super) fn new_run(&self) -> Run<DB> {
         Run::new(self.run_id, &self.pool, self.counts.clear(self.run_id))
     }
@@ -87,7 +89,8 @@ pub(super) async fn delete<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, sta
     true
 }
 
-/// Ends the starts of messages that have a claim. If their rows cannot be deleted here, the pruner does that.
+/// Deletes the rows that record the starts of these deliveries, whose messages now have claims. If that fails, the
+/// pruner deletes the rows later.
 pub(crate) async fn finish<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, starts: &[Arc<Start<DB>>]) {
     end(starts);
     delete(guard, starts).await;
@@ -99,7 +102,8 @@ pub(super) fn end<DB: Backend>(starts: &[Arc<Start<DB>>]) {
     runs.for_each(Run::recorded);
 }
 
-/// The first start of each message, sorted so that two statements do not deadlock.
+/// Returns the first start of each message, sorted by key. Concurrent statements then lock their rows in the same
+/// order, and do not deadlock.
 fn distinct<DB: Backend>(starts: &[Arc<Start<DB>>]) -> Vec<&Start<DB>> {
     let by_key: BTreeMap<_, _> = starts
         .iter()

@@ -24,7 +24,8 @@ const LONGEST: Duration = Duration::from_hours(24);
 /// How long a run may go on after its pool was closed.
 const GRACE: Duration = Duration::from_secs(10);
 
-/// The causes under which the monitor tracks a stall: runs that keep failing, and a single wait that lasts too long.
+/// The two labels under which a stall is reported to the health monitor: `FAILING` for runs that keep failing, and
+/// `WAITING` for a single wait that lasts too long.
 const FAILING: &str = "failing";
 const WAITING: &str = "waiting";
 

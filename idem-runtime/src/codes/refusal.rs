@@ -59,7 +59,8 @@ impl Refusal {
                 1053 => Self::NotReady,
                 1146 | 1054 => Self::NoTable,
                 1044 | 1142 | 1143 | 1227 | 1370 => Self::NotAllowed,
-                // OPTION_PREVENTS_STATEMENT has other causes, too: `--skip-grant-tables`, `enforce_storage_engine`.
+                // Check the text too, because OPTION_PREVENTS_STATEMENT also has other causes than a read-only server,
+                // such as `--skip-grant-tables` and `enforce_storage_engine`.
                 1290 if says(&["read-only", "read_only"]) => Self::ReadOnly,
                 1792 | 1836 => Self::ReadOnly,
                 1205 | 1213 | 3572 => Self::Locked,
@@ -69,7 +70,7 @@ impl Refusal {
         #[cfg(feature = "sqlite")]
         if error.try_downcast_ref::<sqlx::sqlite::SqliteError>().is_some() {
             return Some(match error.code()?.parse::<i32>().ok()? & 0xff {
-                // SQLITE_ERROR has many meanings.
+                // Check the text too, because SQLITE_ERROR is a generic code with many meanings.
                 1 if says(&["no such table", "no such column", "has no column"]) => Self::NoTable,
                 // SQLITE_PERM, SQLITE_AUTH
                 3 | 23 => Self::NotAllowed,

@@ -36,8 +36,8 @@ impl<DB: Backend> DeadLetters<DB> {
         for consumer in self.consumers().await? {
             let name = DB::SYNTAX.text(&consumer);
 
-            // Select the state with a range. With `state = …`, the order would be that of the ids alone, and PostgreSQL
-            // might scan the table to get it.
+            // Write the condition as `state >= x AND state <= x`, so that PostgreSQL uses the index on the state. With
+            // `state = x`, it would reduce the ORDER BY to `id`, and might scan the whole table in that order.
             let counts = [State::Dead, State::Waiting, State::Replay].map(|state| {
                 format!(
                     "(SELECT count(*) FROM (SELECT 1 AS one FROM idem_dead_letters WHERE consumer = {name} \

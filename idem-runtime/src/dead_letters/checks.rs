@@ -26,7 +26,8 @@ pub(crate) async fn examine<DB: Backend>(
             Some(Retain::Forever) => None,
         });
 
-        // A program without any handler, such as the command line, cannot tell whether a handler is gone.
+        // Report dead letters whose consumer has no handler in this program. Skip the check in a program without any
+        // handlers, such as the command line, which cannot tell whether a handler was removed.
         if handlers().next().is_some() && handlers().all(|handler| handler.consumer != consumer) {
             findings.extend(letters.without_handler().await?);
         }
@@ -71,7 +72,8 @@ impl<DB: Backend> Letters<'_, DB> {
     }
 
     async fn without_handler(&mut self) -> sqlx::Result<Option<Finding>> {
-        // Ignore letters without a key. They may be stored under the name of a consumer loop, which no handler has.
+        // Ignore dead letters without a key, such as undecodable messages. They may be stored under the name of the
+        // `Consumer` that received them, so it is normal that no handler has their name.
         let with_key = "state <> 'archived' AND coalesce(message_id, business_key) IS NOT NULL";
         Ok(self.find(with_key).await?.map(|letters| {
             Finding::note(
@@ -111,7 +113,8 @@ impl<DB: Backend> Letters<'_, DB> {
         };
 
         let key = lacks_claim("message_id", &pinned);
-        // Accept any claim of the business key, because the replay of another letter may have completed it.
+        // For the business key, any claim will do, not only one that is marked as dead-lettered. The replay of another
+        // dead letter with the same business key may have turned it into an ordinary claim.
         let business_key = lacks_claim("business_key", "1 = 1");
         let is_passed = is_passed(DB::SYNTAX);
         let gone = format!("state <> 'archived' AND ({key} OR {business_key}) AND NOT ({is_passed})");

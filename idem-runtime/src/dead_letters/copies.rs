@@ -13,11 +13,13 @@ use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::letter::locked::claim_row;
 use crate::protocol::request::MessageRequest;
 
-/// The most copies that one letter keeps. The limit is low because each new copy is compared with all earlier ones.
+/// The most differing payloads that are kept for one dead letter, when its message arrives again. The limit is low
+/// because each new payload is compared with all earlier ones.
 const MOST_COPIES: usize = 20;
 
-/// Stores the payload in the history, unless the message's letters or the history have it already. Returns `false` if
-/// the payload is new and the history cannot take it, so that it needs a letter of its own.
+/// Keeps the payload of a message that arrived again while it has a dead letter. The payload goes into the history
+/// table, unless it is already there or in the dead letter. Returns `false` if the payload is new and the history
+/// cannot take it, so that it needs a dead letter of its own.
 pub(super) async fn keep<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
     message: &MessageRequest<'_>,

@@ -57,8 +57,8 @@ pub(crate) enum Why {
     HandedOver,
 }
 
-/// How many letters may wait behind the first letter of a key. Each adds a tombstone to the key's claim row, so further
-/// messages stay with the broker.
+/// How many dead letters may wait behind the first dead letter of a key. Each adds a marker (a tombstone) to the key's
+/// claim row, so the number is limited, and further messages stay with the broker.
 const MOST_WAITING: usize = 1000;
 
 /// A message that is about to be dead-lettered.
@@ -114,7 +114,9 @@ impl<'a> GiveUp<'a> {
                     Session::on(guard, nesting).roll_back().await;
                     return self.keep_copy(guard, decided).await;
                 }
-                // Check the time only while the claim is locked, because the process may freeze at any earlier point.
+                // Refuse to dead-letter a delivery that is so old that another one may have processed the message and
+                // had its claim pruned since. Check this only now that the claim is locked, because the process could
+                // freeze after any earlier check.
                 Ok(Ok(claims)) if !claims.is_empty() && self.is_too_late() => {
                     Err(LetterError::TooLate(Cause::too_late()).into())
                 }
@@ -167,10 +169,12 @@ impl<'a> GiveUp<'a> {
             );
             match autonomous::run(guard, &select).await {
                 Ok(result) if !result.rows.is_empty() => _ = progress.insert(action),
-                // The handlers may have their claims in another database than the letters.
+                // Ignore a missing table: the other handler may keep its claims in a different database from the dead
+                // letters.
                 Err(Error::Letter(LetterError::NoTables(_))) => {}
-                // The other handler has no claim, but may still be running. Note that the closure went on to it, but
-                // only for a letter with a key, since no other replay reads this flag.
+                // The other handler was called and has no claim, but may still be running. Record in the dead letter
+                // that the delivery went on to another handler. Only the replay of a dead letter with a key reads this
+                // flag.
                 Ok(_) => progress.went_on = !self.message.name().is_empty(),
                 Err(error) => return Err(error),
             }
@@ -191,10 +195,12 @@ impl<'a> GiveUp<'a> {
             let claim = LockedClaim::insert::<DB>(conn, message.consumer, claim_key.key, message.fingerprint).await;
             let claim = claim.map_err(Error::at_claim)?;
             if let Some(earlier) = claim.tombstones.iter().find(|earlier| earlier.version == version) {
-                // The key has a tombstone for this version. Find out whether this same message left it.
+                // A message with this key and version was already dead-lettered, and left its mark (a tombstone) on the
+                // claim. Find out whether it was this same message, which then needs no second dead letter.
                 let is_own = match (message.id(), version) {
                     (Some(id), _) => id == claim_key.key && (self.why != Why::Copy || earlier.is_discarded),
-                    // A version that was dropped stays so, whatever its payload.
+                    // An operator discarded this version, so treat every message with that version as discarded,
+                    // whatever its payload.
                     (None, Some(_)) if earlier.is_discarded => true,
                     (None, _) => self.has_letter::<DB>(conn).await.map_err(Error::at_letters)?,
                 };
@@ -224,7 +230,8 @@ impl<'a> GiveUp<'a> {
             claims.push(claim);
         }
 
-        // The letter of the other message with this business key is gone, so this message needs no letter and may run.
+        // This message was only to be dead-lettered because another message with its business key or version was. That
+        // message's claim is gone now, so store no dead letter, and let this message run.
         if self.why == Why::Follows && claims.iter().all(|claim| claim.is_new) {
             return Ok(Err((Put::Done, None)));
         }
@@ -265,9 +272,11 @@ impl<'a> GiveUp<'a> {
         self.message.version.is_none() && self.started.elapsed() >= window.unwrap_or(Duration::from_hours(1))
     }
 
-    /// Returns how long after its start this delivery may still dead-letter the message. If its body ran, it held the
-    /// claim, so any other claim is newer. Otherwise another claim may be a whole redelivery window older, and is
-    /// pruned that much sooner.
+    /// Returns how long after its start this delivery may still dead-letter the message. Any later, another delivery
+    /// could have processed the message and had its claim pruned.
+    ///
+    /// If this delivery's body ran, it held the claim, so any other claim is newer. Otherwise another claim may be
+    /// older by up to the broker's redelivery period, and is pruned that much sooner.
     fn window(&self, handler: &Handler) -> Option<Duration> {
         let redelivery = handler.redelivery?;
         Some(match handler.retain {
@@ -276,8 +285,8 @@ impl<'a> GiveUp<'a> {
         })
     }
 
-    /// Inserts the letter, adds its tombstone to the claims, and deletes the count of attempts. Returns the letter's
-    /// id, its tombstone, and whether it is the first letter of its error group.
+    /// Inserts the letter, marks the claims as dead-lettered with a tombstone, and deletes the count of attempts.
+    /// Returns the letter's id, its tombstone, and whether it is the first letter of its error group.
     async fn write<DB: Backend>(
         &self,
         conn: &mut DB::Connection,

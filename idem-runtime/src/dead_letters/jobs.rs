@@ -13,10 +13,11 @@ use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
 use crate::pruning::Context;
 
-/// The layout of the rows that this release writes.
+/// The version of the row layout in which this release stores jobs, which are operators' bulk replays and bulk drops of
+/// dead letters.
 pub(crate) const VERSION: i64 = 1;
 
-/// How long a job is kept after its last step.
+/// How long the record of a bulk replay or a bulk drop is kept after it last made progress.
 const KEPT_FOR: Duration = Duration::from_hours(30 * 24);
 
 pub(crate) async fn prune<DB: Backend>(run: &Context<'_, DB>, pruned: &Pruned) -> Result<(), Error> {

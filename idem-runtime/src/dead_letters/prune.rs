@@ -15,7 +15,8 @@ use crate::registry::retain::Retain;
 #[cfg(feature = "metrics")]
 use crate::telemetry::{catalog::PRUNER_LETTERS, series::label};
 
-/// The most letters between two pauses. Each letter takes a transaction.
+/// The most dead letters that the pruner discards between two pauses. The limit is low because each takes its own
+/// transaction.
 const LARGEST_CHUNK: u32 = 100;
 
 pub(crate) async fn prune<DB: Backend>(run: &Context<'_, DB>, pruned: &mut Pruned) -> Result<(), Error> {
@@ -39,8 +40,8 @@ async fn discard_past<DB: Backend>(
     let past = past(DB::SYNTAX, consumer, window);
     let limit = run.chunk.min(LARGEST_CHUNK);
 
-    // Keep letters whose message has an unsettled effect, such as a charge. A replay is the only way to complete that
-    // message.
+    // Do not discard a dead letter whose message has an unsettled effect: an external call, such as a charge, that may
+    // have happened although the message was never processed. A replay is the only way to complete that message.
     let due = if run.has_table(&EFFECTS).await? {
         format!("{past} AND (state = 'archived' OR {})", is_settled(DB::SYNTAX))
     } else {
@@ -70,7 +71,8 @@ async fn discard_past<DB: Backend>(
     }
 }
 
-/// Returns the SQL condition for the consumer's unmarked letters that last failed more than `window` ago.
+/// Returns the SQL condition for the consumer's dead letters that last failed more than `window` ago, and are not
+/// marked for replay.
 pub(crate) fn past(sql: &Syntax, consumer: &str, window: Duration) -> String {
     let window = i64::try_from(window.as_millis()).unwrap_or(i64::MAX);
     let consumer = sql.text(consumer);

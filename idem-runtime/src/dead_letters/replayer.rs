@@ -82,17 +82,19 @@ struct ReplayHandler<'h, DB: Backend> {
     interrupted: Mutex<Option<Pass>>,
 }
 
-/// A dead letter's own policy, if it has one, and its lane, if it has an order.
+/// The settings for replaying one dead letter: its own retry policy, if it has one, and its ordering key, if its
+/// messages must be processed in order.
 type LetterSettings = (Option<Policy>, Option<Vec<u8>>);
 
 type FindSettings<'h, DB> = Box<dyn Fn(&Replaying<DB>) -> LetterSettings + Send + Sync + 'h>;
 
-/// One pass over the marked dead letters, in which each gets one try.
+/// One pass over the dead letters that are marked for replay, in which each gets one try.
 #[derive(Default)]
 struct Pass {
     /// The dead letters that were tried, and may still be marked.
     tried: HashSet<i64>,
-    /// The lanes (ordering keys) in which a dead letter stayed marked. Their later letters have to wait.
+    /// The ordering keys for which a dead letter was not replayed successfully and is still marked for replay. Later
+    /// dead letters with these keys have to wait, to keep their order.
     held_lanes: HashSet<Vec<u8>>,
 }
 

@@ -25,7 +25,8 @@ pub(crate) fn shown(text: &str) -> Option<&str> {
     }
 }
 
-/// Counts and logs a new dead letter. If `is_detail`, a service logs the letter too, so this event is only `info`.
+/// Counts and logs a new dead letter. `is_detail` means that a `Service` logs the dead letter too, so this event only
+/// has the level `info`.
 pub(crate) fn given_up(
     message: &MessageRequest<'_>,
     letter: &FirstLetter<'_>,

@@ -16,7 +16,8 @@ pub(super) struct Comparison<'a> {
     pub(super) recorded: Vec<OldDeclaration<'a>>,
 }
 
-/// A recorded declaration. `consumer` and `index` say where its entry is in the records.
+/// A handler's declaration (its keys, effects and route) as an earlier start stored it in the database. `consumer` and
+/// `index` say where its entry is in the stored records.
 #[derive(Clone, Copy)]
 pub(super) struct OldDeclaration<'a> {
     pub(super) consumer: &'a str,
@@ -86,8 +87,9 @@ impl<'a> Comparison<'a> {
         declared.map(|new| &new.declaration)
     }
 
-    /// Returns the program's declarations that have to be checked. It skips a declaration that is not recorded yet but
-    /// that a process without a record already reported at the same address, because that is no change.
+    /// Returns the program's handler declarations that have to be checked for unsafe changes. It skips a declaration
+    /// that is not stored yet if a process that stores no declarations already runs the same handler through the same
+    /// `Consumer`, because that is no change.
     pub(super) fn to_compare(&self) -> impl Iterator<Item = &'a NewDeclaration> {
         self.declared.iter().filter(|new| {
             let Some(address) = new.declaration.address() else {
@@ -98,7 +100,7 @@ impl<'a> Comparison<'a> {
         })
     }
 
-    /// Whether a program has ever routed this consumer at this address.
+    /// Whether any program has ever routed messages to this handler through the `Consumer` with this address.
     pub(super) fn knows(&self, consumer: &str, address: &Address) -> bool {
         self.recorded_for(consumer)
             .any(|old| old.declaration.address() == Some(address))
@@ -170,7 +172,9 @@ impl<'a> Comparison<'a> {
         let is_same_function = new.function == old.declaration.function;
         match (&old.declaration.route, &new.route) {
             (Some(_), Some(_)) => is_same_function || self.share_a_type(old.declaration, new),
-            // If a service links the function without routing it, leave the comparison to the role that does route it.
+            // The function had a route, and has none in this program. A service may contain a function that only
+            // another of its roles (the same binary, started with other routes) routes. Leave the comparison to that
+            // role, and compare here only if the program is not a service.
             (Some(_), None) => is_same_function && self.program.routes.is_none(),
             (None, Some(_)) => is_same_function && !self.recorded_for(old.consumer).any(|other| other.is_routed()),
             (None, None) => is_same_function || self.is_renamed(old, new),

@@ -16,7 +16,8 @@ use crate::error::Error;
 use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
 
-/// How many milliseconds a process counts as running after it recorded its start, while it has not reported yet.
+/// For how many milliseconds after its recorded start a process counts as running, although it has not yet written its
+/// first heartbeat to `idem_processes`.
 const TIME_TO_REPORT: i64 = 15_000;
 
 /// What the tables hold for each consumer, and which processes run. This decides whether an unsafe change has anything
@@ -27,7 +28,7 @@ pub(super) struct Facts {
     /// The consumers with effect calls that happened or may have happened, and whose messages are not known to be
     /// processed.
     pub(super) with_effects: BTreeSet<String>,
-    /// The consumers with dead letters, or with copies in the inbox.
+    /// The consumers that have dead letters, or messages that wait for them in the inbox table.
     pub(super) with_waiting_work: BTreeSet<String>,
     /// The names of the `Consumer`s that have rows in the inbox.
     pub(super) with_inbox_rows: BTreeSet<String>,
@@ -36,10 +37,10 @@ pub(super) struct Facts {
     pub(super) fleet: Fleet,
 }
 
-/// The service processes on this database, according to their reports.
+/// The service processes on this database, according to the heartbeats that they write to `idem_processes`.
 #[derive(Debug, Default)]
 pub(super) struct Fleet {
-    /// Whether the tables for the reports can be used.
+    /// Whether the tables with the processes' heartbeats can be used. If not, nothing is known about running processes.
     pub(super) is_known: bool,
     processes: BTreeMap<i64, Liveness>,
     /// The consumer name and the address of each handler in processes that started without recording their
@@ -146,7 +147,8 @@ fn inbox_lookups<DB: Backend>(stored: &Snapshot) -> InboxLookups<'_> {
         let addresses = record.entries.iter().filter_map(|entry| entry.declaration.address());
         routes.extend(addresses.map(|address| (consumer.as_str(), address.name.as_str())));
     }
-    // Without an order that only the index has, the planner may scan the table in the hope of an early hit.
+    // The ORDER BY forces the planner to use the index. Without it, the planner may scan the table in the hope of
+    // finding a match early.
     let from = |queue: &str, condition: &str| {
         format!(
             "idem_inbox WHERE queue = {} {condition} ORDER BY queue, handler, due_at",

@@ -19,13 +19,13 @@ pub(super) struct Hazard<'a> {
     pub(super) old: OldDeclaration<'a>,
     /// The starting program's declaration, which conflicts with `old`, as text.
     pub(super) new: String,
-    /// Set if the change is a rollback: the earlier declaration that the program returns to. A rollback only causes a
-    /// warning.
+    /// Set if the change is a rollback: the earlier declaration that the program returns to. A rollback is allowed, and
+    /// only causes a warning.
     pub(super) earlier: Option<OldDeclaration<'a>>,
     pub(super) kind: HazardKind,
 }
 
-/// How the new declaration of a hazard relates to the recorded one.
+/// How the new handler declaration in an unsafe change relates to the recorded one.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum HazardKind {
     /// The new declaration takes the old one's place.
@@ -49,8 +49,8 @@ pub(super) enum Stake {
 }
 
 impl Hazard<'_> {
-    /// Finds out what this hazard puts at risk. Returns `None` if the old declaration has no stored state and is not
-    /// running, which makes the change harmless.
+    /// Finds out what this unsafe change puts at risk. Returns `None` if the old declaration has no stored state and is
+    /// not running, which makes the change harmless.
     pub(super) fn stake(&self, comparison: &Comparison<'_>) -> Option<Stake> {
         let facts = comparison.facts;
         let consumer = self.old.consumer;
@@ -63,8 +63,8 @@ impl Hazard<'_> {
         } else if facts.with_waiting_work.contains(consumer) {
             "waiting messages"
         } else if self.old.declaration.effects.iter().any(|effect| !effect.has_ledger) {
-            // An effect without a ledger stores nothing until its message is processed, so assume that a call is
-            // unfinished.
+            // An effect with `no_ledger` leaves no trace in the database until its message is processed. So assume the
+            // worst: that an external call was made for a message that is still unprocessed.
             "an effect with `no_ledger`, which may be unfinished"
         } else if comparison.recorded_for(consumer).any(|old| comparison.is_live(old)) {
             return Some(Stake::Running);

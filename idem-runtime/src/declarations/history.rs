@@ -14,7 +14,7 @@ use crate::declarations::table::Snapshot;
 /// ones.
 const MOST_EARLIER: usize = 20;
 
-/// What a start does to a recorded declaration that the program does not have.
+/// What happens, when a program starts, to a stored handler declaration that the program no longer has.
 #[derive(Clone, Copy)]
 pub(super) enum Fate {
     Becomes(EntryStatus),
@@ -107,7 +107,8 @@ pub(super) fn record_start(
         entry.status = EntryStatus::Current;
         entry.last_start = start;
         entry.started_at = now;
-        // List the process only if processes can report. Otherwise nobody could tell later that it ended.
+        // Add this process to the entry only if the heartbeat table can be used. Without heartbeats, nobody could tell
+        // later that the process has ended.
         if facts.fleet.is_known {
             entry.processes.extend(program.process);
         }

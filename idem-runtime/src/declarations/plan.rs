@@ -28,11 +28,11 @@ pub(super) struct StartPlan {
     /// Whether only running processes cause the refusal. It would then end if they turn out to be dead, so the start
     /// retries for a while.
     pub(super) may_pass_soon: bool,
-    /// Each pair is an address whose pauses are to be copied, and the address that gets them.
+    /// The pauses to copy after a `Consumer` was renamed, as pairs of its old and its new address.
     pub(super) carried_pauses: Vec<(Address, Address)>,
 }
 
-/// Collects the decisions about the hazards of one start.
+/// Collects what was decided about each unsafe change (hazard) that a starting program makes.
 #[derive(Default)]
 struct Decisions {
     findings: Vec<Finding>,
@@ -52,8 +52,9 @@ pub(super) fn plan(program: &Program, stored: &Snapshot, facts: &Facts) -> Start
     let mut next = stored.clone();
     let mut decisions = Decisions::default();
     owners::claim(program, &mut next, facts, &mut decisions.findings);
-    // If another namespace owns one of the handlers, refuse at once. Comparing the declarations would list this
-    // program's differences as changes for the owner to accept.
+    // If another namespace (another application on this database) owns one of the handlers, refuse the start without
+    // comparing the declarations. A comparison would wrongly list this program's differences as changes for the owner
+    // to accept.
     if decisions.is_refused() {
         decisions.has_lasting_refusal = true;
         return decisions.refuse(stored.clone());
@@ -102,8 +103,9 @@ pub(super) fn plan(program: &Program, stored: &Snapshot, facts: &Facts) -> Start
     }
 }
 
-/// Returns the program's declarations to compare. It leaves out handlers that the program only links and that another
-/// namespace owns. It also leaves out, with a warning, handlers whose record cannot be read.
+/// Returns the program's handler declarations that are to be compared with the stored ones. It leaves out handlers that
+/// are compiled into the program but not routed, if another namespace owns them. It also leaves out, with a warning,
+/// handlers whose stored record cannot be read.
 fn declarations(program: &Program, stored: &Snapshot, findings: &mut Vec<Finding>) -> Vec<NewDeclaration> {
     let ours = program.owned();
     let mut declared = program.declarations();
@@ -128,13 +130,14 @@ impl Decisions {
         self.findings.iter().any(|finding| finding.severity == Severity::Error)
     }
 
-    /// Decides about one hazard. It passes if nothing is at risk, if the change is accepted, if it is a rollback, or if
-    /// its check is waived. Otherwise the start is refused.
+    /// Decides about one unsafe change. It passes if nothing is at risk, if the change is accepted, if it is a
+    /// rollback, or if its check is waived. Otherwise the start is refused.
     fn decide(&mut self, hazard: &Hazard<'_>, comparison: &Comparison<'_>, stored: &Snapshot) {
         let program = comparison.program;
         let Some(stake) = hazard.stake(comparison) else {
-            // Nothing is at risk, so the change passes. Forget the old declarations: nobody accepted the change, so
-            // returning to them later must not pass as a rollback.
+            // The old handler has no stored data and is not running, so allow the change. Also delete its stored
+            // declarations: nobody accepted this change, so a later return to the old version must be checked, and not
+            // be allowed as a rollback.
             for old in comparison.recorded_for(hazard.old.consumer) {
                 self.set_fate(old, Fate::Forgotten);
             }

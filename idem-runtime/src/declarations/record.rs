@@ -63,10 +63,11 @@ pub(crate) struct RecordEntry {
     pub(crate) tenant: Option<String>,
     pub(crate) declaration: Declaration,
     pub(crate) status: EntryStatus,
-    /// The revision of the first start with this declaration.
+    /// The tables' revision counter at the first start with this declaration. Each start raises that counter, so it
+    /// orders the starts.
     pub(super) first_start: i64,
-    /// The revision of the last start with this declaration. Entries with the same number were started together, by one
-    /// program.
+    /// The tables' revision counter at the last start with this declaration. Entries with the same number were started
+    /// together, by one program.
     pub(super) last_start: i64,
     /// The time of the last start, in milliseconds since 1970.
     pub(super) started_at: i64,

@@ -60,8 +60,9 @@ impl Program {
                 .iter()
                 .map(|(from, to)| copy_pauses::<DB>(from, to))
                 .collect();
-            // Write even if the start is refused. The write fails if another program recorded a start in the meantime.
-            // The refusal may then rest on claims of that program, so compare again.
+            // Write the plan even if it refuses the start, because the write detects whether another program started in
+            // the meantime. The refusal could then be caused by that program's new claims, so the comparison is
+            // repeated.
             match stored.replace(pool, &plan.next, &pauses).await {
                 Ok(true) => {
                     return Ok(Started {

@@ -77,8 +77,8 @@ impl Summary {
             .filter(|entry| entry.status == EntryStatus::Current);
         let mut declarations = Vec::new();
         for entry in current.clone() {
-            // One binary can run in several roles, and a role that does not route a function records it without a
-            // route. Hide that entry if the same function also has an entry with a route.
+            // Hide an entry without a route if the same function also has an entry with one. Such pairs arise when one
+            // binary runs in several roles, because a role stores the functions that it does not route without a route.
             let function = &entry.declaration.function;
             let mut routed = current.clone().filter(|other| other.declaration.route.is_some());
             let is_repeat =

@@ -21,14 +21,16 @@ use crate::protocol::autonomous::{self, Transaction};
 use crate::protocol::connection::ConnectionGuard;
 use crate::registry::recorded::RecordedWindows;
 
-/// The version of the records' layout, and of the attribute's normal form. A release that changes either has to raise
-/// it, and to compare the rows of this version by this version's form.
+/// The version of the stored JSON's layout, and of the normalised text in which the attribute's arguments are stored. A
+/// release that changes either has to raise this number, and must still compare older rows by their own version's
+/// rules.
 const VERSION: i64 = 1;
 
 /// The contents of the tables `idem_declarations` and `idem_changes` at one revision.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Snapshot {
-    /// A counter that every write raises. It is stored in the outbox's row.
+    /// A counter that every write raises, to detect concurrent writers. It is stored in the row of `idem_declarations`
+    /// whose consumer name is empty.
     pub(crate) revision: i64,
     /// The database's clock when the tables were read, in milliseconds since 1970.
     pub(crate) now: i64,
@@ -44,8 +46,8 @@ impl Snapshot {
         const RECORDS: &str =
             "SELECT consumer, version, revision, retain, business_retain, letter_retain, record FROM idem_declarations";
         const ALL_CHANGES: &str = "SELECT name, description, seen_at, accepted_at, accepted_by FROM idem_changes";
-        // Read the records first, because they hold the revision. If anything is written before the second read, that
-        // revision is outdated, and `replace` notices.
+        // Read `idem_declarations` first, because it holds the revision counter. If someone writes between the two
+        // reads, the revision is then outdated, and `replace` notices.
         let Some(records) = autonomous::run_if_possible(guard, &DECLARATIONS, RECORDS).await? else {
             return Ok(None);
         };
@@ -140,7 +142,8 @@ impl Snapshot {
         let mut tx = Transaction::begin(pool).await?;
         let written = self.write::<DB>(tx.connection(), next, also).await;
         match tx.end(written, failed).await {
-            // On a cluster with several primaries, the second writer learns of the first only when it commits.
+            // Treat a conflict like an outdated revision: someone else wrote first. On a cluster with several
+            // primaries, that only shows at COMMIT.
             Err(Error::Database { source, .. }) if codes::classify(&source) == ErrorClass::Conflict => Ok(false),
             ended => ended,
         }

@@ -54,7 +54,8 @@ pub(super) fn explain(text: &[u8], headers: &Headers, error: &Error, path: &str)
 /// Formats the parser's error with the path of the field at fault. The path is not quoted, so that dead letters whose
 /// errors differ only in an array index are grouped together.
 fn with_path(error: &Error, path: &str) -> String {
-    // The root is written as `.`, and a key that could not be read as `?`.
+    // Trim the placeholders from the path: `serde_path_to_error` writes the root as `.`, and a key that it could not
+    // read as `?`.
     match path.trim_end_matches(['.', '?']) {
         "" => error.to_string(),
         path => format!("{error}, in the field {path}"),

@@ -45,7 +45,8 @@ use crate::protocol::trace::Trace;
 pub struct Batch<'a> {
     consumer: &'a str,
     request: Result<BatchRequest<'a>, Invalid>,
-    /// Under `attempts`, a batch of one message is delivered as that message.
+    /// Set if attempts are counted and the batch has only one message. The batch is then delivered as that single
+    /// message, so that a failure is counted against it.
     pub(crate) single: Option<MessageRequest<'a>>,
 }
 

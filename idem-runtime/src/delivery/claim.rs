@@ -83,9 +83,10 @@ pub(crate) async fn claim_on<'c, DB: Backend>(
 /// The result of beginning and claiming.
 #[allow(clippy::large_enum_variant, reason = "the large variant is the usual one")]
 pub(crate) enum ClaimResult<'c, DB: Backend> {
-    /// The claim and, for a batch, whether each message is fresh.
+    /// The body has to run. Holds the open claim and, for a batch, whether each message is new and not a duplicate.
     Fresh(Claim<'c, DB>, Vec<bool>),
-    /// There is no body to run. The caller ends the trace.
+    /// The body must not run, for example because the message is a duplicate. The caller still has to end the `Trace`,
+    /// which reports the delivery to logs and metrics.
     Ended(Decision, Trace),
 }
 
@@ -99,7 +100,8 @@ pub(crate) async fn start<'c, DB: Backend>(
     start_with(&mut driver, taken, request, trace).await
 }
 
-/// Like [`start`], after the lookup in memory. A fresh claim takes the connection away from the driver.
+/// Like [`start`], but skips the in-memory cache of processed keys, which the caller has already checked. If the
+/// message is new, the connection moves from the driver into the returned claim.
 pub(crate) async fn start_with<'c, DB: Backend>(
     driver: &mut Driver<'c, DB>,
     taken: SourceAnswer<'c, 'c, DB>,
@@ -170,7 +172,8 @@ pub struct Claim<'c, DB: Backend> {
     level: Nesting,
     pub(crate) trace: Trace,
     pub(super) consumer: String,
-    /// The claims with which a value can be stored.
+    /// The claims in whose rows the handler's result can be stored: for each, its day if the table is partitioned by
+    /// day, and its key.
     keys: Vec<(Option<Day>, String)>,
     #[cfg(feature = "outbox")]
     pub(super) events: Box<Pending>,

@@ -11,8 +11,8 @@ use crate::sqlx_internals::features::{with_macros, without_macros};
 type Row<DB> = <DB as Database>::Row;
 type Step<DB> = Either<<DB as Database>::QueryResult, Row<DB>>;
 
-/// Each database has its own implementation. A generic one needs the bound `&mut DB::Connection: Executor`, on which
-/// rustc overflows while it infers the type of an executor.
+/// Implements `Executor` for `&mut Tx` on one database. A generic implementation would need the bound
+/// `&mut DB::Connection: Executor`, on which rustc overflows while it infers the type of an executor.
 macro_rules! executor {
     ($feature:literal, $database:ty, { $($describe:tt)* }) => {
         #[cfg(feature = $feature)]

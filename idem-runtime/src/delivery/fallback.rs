@@ -97,8 +97,9 @@ where
                 Reach::There
             }
         };
-        // Stop if the database is unreachable, or if two messages in a row found a pool exhausted. One message could
-        // exhaust a pool by itself, but two in a row hardly would.
+        // Stop delivering the batch's remaining messages if the database is unreachable, or if two messages in a row
+        // timed out waiting for a pool's connection. One message could exhaust a pool by itself, but two in a row
+        // suggest an outage.
         if now == Reach::Gone || now == Reach::InDoubt && before == Reach::InDoubt {
             break;
         }
@@ -141,8 +142,9 @@ fn is_in_flight<Kind, E: AsError<Kind>>(error: &E) -> bool {
     matches!(Error::find(error.as_error()), Some(Error::InFlight(_)))
 }
 
-/// Runs the handler, and returns a panic as `Err`. If `hurries` is true, its claims do not wait for other workers.
-/// Nothing of the handler is used after a panic, which justifies `AssertUnwindSafe`.
+/// Runs the handler, and returns a panic as `Err`. If `hurries` is true, the handler does not wait for another worker
+/// that is processing the same message. Nothing of the handler is used after a panic, which justifies
+/// `AssertUnwindSafe`.
 pub(crate) fn caught<Fut: Future>(
     hurries: bool,
     handler: impl FnOnce() -> Fut,

@@ -54,8 +54,8 @@ pub enum Outcome<T> {
 }
 
 impl<T> Outcome<T> {
-    /// Builds the outcome of a delivery whose body did not run. This also ends the trace, which could not end earlier
-    /// because decoding the stored value may fail.
+    /// Builds the outcome of a delivery whose body did not run. This also reports the delivery's end to logs and
+    /// metrics through `trace`. That cannot happen earlier, because decoding the stored value may fail.
     pub(crate) fn from_decision(decision: &Decision, codec: Option<Codec<T>>, mut trace: Trace) -> Result<Self, Error> {
         let outcome = match (decision, codec) {
             (Decision::Stale, _) => Ok(Self::Stale),

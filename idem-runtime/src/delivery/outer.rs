@@ -179,6 +179,7 @@ async fn seal_and_commit<DB: Backend>(mut transaction: Transaction<'_, DB>) -> R
     result?;
     #[cfg(feature = "testing")]
     failpoints::reach::<DB>(conn, Point::Committed).await?;
-    // The transaction is over, so dropping it does nothing at depth 0.
+    // The transaction has committed and sqlx's transaction depth is 0, so dropping the `Transaction` rolls nothing
+    // back.
     Ok(())
 }

@@ -91,7 +91,8 @@ impl<'a, DB: Backend, C: Nest<DB>> Savepoint<'a, DB, C> {
         let conn = nest.connection();
         DB::settle(conn).await.map_err(Error::at_begin)?;
         let outer = nesting::depth::<DB>(conn);
-        // If SQLite has ended the transaction, a SAVEPOINT would open a new one.
+        // Fail if the transaction has already ended. On SQLite, which rolls back by itself after some errors, a
+        // SAVEPOINT would otherwise silently open a new transaction.
         if outer == 0 || !DB::is_alive(conn).await {
             return Err(Error::transaction_lost());
         }
@@ -146,10 +147,12 @@ impl<'a, DB: Backend, C: Nest<DB>> Savepoint<'a, DB, C> {
 
     /// Rolls back to the savepoint. If that fails, makes sure that the transaction can no longer commit.
     pub(super) async fn roll_back(&mut self) {
-        // An error here is ignored, because the rollback then fails too.
+        // Wait for any unfinished statement on the connection. Ignore an error, because the rollback below then fails
+        // too, and that failure is handled.
         DB::settle(self.nest.connection()).await.ok();
-        // If the closure's own nested `begin()` was cancelled, sqlx has already lowered its depth by our level, but the
-        // savepoint is still there.
+        // If the closure's own nested `begin()` was cancelled, sqlx has already lowered its transaction depth as if our
+        // savepoint had ended, although it still exists on the server. In that case, roll back to it by name with plain
+        // SQL.
         let rolled_back = if nesting::depth::<DB>(self.nest.connection()) <= self.outer {
             let back = format!("ROLLBACK TO SAVEPOINT {SQLX_SAVEPOINT}{}", self.outer);
             DB::run(self.nest.connection(), AssertSqlSafe(back)).await

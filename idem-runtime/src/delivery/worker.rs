@@ -103,8 +103,8 @@ impl<DB: Backend> Worker<DB> {
         let mut conn = checkout::acquire(&self.pool).await?;
         if DB::PIPELINES_BEGIN {
             conn.close_on_drop();
-            // Refuse a connection with a forgotten transaction. With a pipelined BEGIN, sqlx always counts one open
-            // transaction, so the forgotten one would go unnoticed.
+            // Refuse a connection on which other code has left a transaction open. This is the last chance to notice:
+            // once BEGIN is pipelined (sent together with the claim), sqlx always counts one open transaction.
             if nesting::depth::<DB>(&conn) > 0 {
                 return Err(Error::outer_transaction());
             }

@@ -22,7 +22,8 @@ use crate::protocol::source::{Connecting, EffectSource, Sharing, Source};
 use crate::protocol::watchdog::Watchdog;
 use crate::sqlx_internals::{nesting, sleep, spawn, timeout};
 
-/// How long an idle connection is kept for the next delivery, which only starts after the previous one reported back.
+/// How long an idle connection is kept for the next delivery. A short wait is needed because the next delivery only
+/// starts after the previous one has returned its result.
 const LINGER: Duration = Duration::from_millis(2);
 
 /// A busy connection goes back to its pool after this long, so that the pool can apply its hooks and its limits.
@@ -144,8 +145,9 @@ impl<DB: Backend> WorkersState<DB> {
     /// sends BEGIN separately, because setting up pipelining only pays if more deliveries follow.
     async fn check_out<'c>(self: &Arc<Self>) -> Result<ConnectionGuard<'c, DB>, Error> {
         let mut guard = Source::connect(&self.pool).await?;
-        // Do not keep a connection with a forgotten transaction. With a pipelined BEGIN, sqlx always counts one open
-        // transaction, so the forgotten one would go unnoticed.
+        // Do not keep a connection on which other code has left a transaction open. On a kept connection, BEGIN is
+        // pipelined (sent together with the claim), and sqlx always counts one open transaction. The stray transaction
+        // would then go unnoticed.
         let is_forgotten = DB::PIPELINES_BEGIN && nesting::depth::<DB>(guard.connection()) > 0;
         if let Some(place) = self.workers.try_take()
             && !is_forgotten

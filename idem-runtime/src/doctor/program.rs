@@ -85,7 +85,8 @@ pub(crate) fn renamed<'h>(
     }
     let unknown = unknown.join(", ");
     for handler in &handlers {
-        // Skip handlers with `time`, whose claims are in the table by days and so not in `with_claims`.
+        // Skip handlers that have claims. Also skip handlers with `time`: their claims are in the table that is
+        // partitioned by day, which `with_claims` does not cover.
         if handler.time.is_some() || with_claims.iter().any(|consumer| consumer == handler.consumer) {
             continue;
         }
@@ -135,7 +136,8 @@ mod tests {
         let found = |with_claims: &[&str]| {
             let mut findings = Vec::new();
             let with_claims: Vec<String> = with_claims.iter().map(|&consumer| consumer.into()).collect();
-            // Consumers with their own window are known.
+            // Give `audit` its own retention period. That makes it a known consumer, so it is not suspected of being a
+            // handler's old name.
             let windows = Windows::new().window("audit", crate::registry::retain::Retain::Forever);
             renamed(list.iter(), &with_claims, &windows, &mut findings);
             findings
@@ -145,7 +147,8 @@ mod tests {
         let what = &findings[0].what;
         assert!(what.contains("`billing-v2` of the handler `bill` (src/bill.rs:7)"));
         assert!(what.contains("handler of this program has: `billing`;"), "{what}");
-        // A new handler in this program's own table, and an old one next to others.
+        // Nothing is reported if all claims belong to this program's handlers, if there are no claims, or if the
+        // handler already has claims under its new name.
         assert_eq!(found(&["mail"]), []);
         assert_eq!(found(&[]), []);
         assert_eq!(found(&["billing-v2", "mail", "billing"]), []);

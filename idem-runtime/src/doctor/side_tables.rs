@@ -57,8 +57,8 @@ pub(crate) async fn examine<DB: Backend>(
             Err(error) => findings.push(columns::<DB>(conn, table, purpose).await.ok_or(error)?),
         }
         for mut finding in reach::hidden::<DB>(conn, &[table.name]).await? {
-            // Hidden rows are only a warning if this program does not need the table. A program that only publishes,
-            // for example, need not see any row.
+            // Rows that this user cannot see, for example because of row-level security, are only a warning if this
+            // program does not need the table. A program that only publishes events need not see any row.
             if !purpose.is_needed {
                 finding.severity = Severity::Warning;
             }

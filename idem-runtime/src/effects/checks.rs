@@ -34,7 +34,8 @@ pub(crate) async fn examine<DB: Backend>(conn: &mut DB::Connection, findings: &m
         ));
     }
 
-    // A redelivery usually completes a stranded effect in much less than an hour.
+    // Warn about stranded effects: external calls that happened although their message is still unprocessed. Only those
+    // older than an hour count, because a redelivery usually completes the message much sooner.
     let stranded = format!("{status} = 'stranded' AND ends_at < {} - 3600000", DB::SYNTAX.now);
     for group in groups::<DB>(conn, &stranded).await? {
         findings.push(Finding::warning(
@@ -46,8 +47,9 @@ pub(crate) async fn examine<DB: Backend>(conn: &mut DB::Connection, findings: &m
 
     let under_way = format!("{status} NOT IN ('applied', 'not_done') AND NOT ({REPLACED})");
     for group in groups::<DB>(conn, &under_way).await? {
-        // Warn only if this program has handlers for the consumer. A program without any, such as the command line,
-        // cannot tell whether the effect's name is still in use.
+        // Warn about unfinished calls of an effect that none of the consumer's handlers has any more, as after a
+        // rename. Skip consumers without a handler in this program, which may be the command line: it cannot tell
+        // whether the name is still in use.
         let mut own = handlers()
             .filter(|handler| handler.consumer == group.consumer)
             .peekable();
@@ -74,7 +76,8 @@ pub(crate) fn are_declared() -> bool {
     handlers().any(|handler| !handler.effects.is_empty())
 }
 
-/// Turns warnings about lost commits into errors, because a lost commit may be the record of an effect's call.
+/// Turns warnings about settings that can lose commits into errors. A lost commit may be the record that an external
+/// call was made, and the call would then be made twice.
 pub(crate) fn require_durability(findings: &mut [Finding]) {
     for finding in findings.iter_mut().filter(|finding| finding.loses_commits) {
         finding.severity = Severity::Error;
@@ -90,7 +93,8 @@ struct Tally {
     text: String,
 }
 
-/// Counts the unapplied entries that meet the SQL condition, for each consumer and effect.
+/// Counts the rows of `idem_effects` that meet the SQL condition and are not marked as applied (their message
+/// processed), for each consumer and effect.
 async fn groups<DB: Backend>(conn: &mut DB::Connection, condition: &str) -> sqlx::Result<Vec<Tally>> {
     let select = format!(
         "SELECT consumer, effect, count(*), min(effect_key) FROM idem_effects AS e \

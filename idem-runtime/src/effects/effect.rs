@@ -105,7 +105,7 @@ pub(crate) struct Calls<'a> {
     pub(crate) name: &'a str,
     pub(crate) provider: Provider,
     pub(crate) has_ledger: bool,
-    /// The names of all effects of the handler, if it has the attribute.
+    /// The names of all the handler's effects. Known only if the handler uses `#[idempotent]`.
     pub(crate) declared: Option<&'a [&'a str]>,
     pub(crate) request: Json,
     pub(crate) reread: Reread<'a>,
@@ -388,7 +388,7 @@ pub enum Found<T> {
     NotSeen,
 }
 
-/// The result of a search: `None` is [`NotSeen`](Found::NotSeen).
+/// Converts the result of a lookup at the provider. `None` becomes [`NotSeen`](Found::NotSeen).
 impl<T> From<Option<T>> for Found<T> {
     fn from(found: Option<T>) -> Self {
         found.map_or(Self::NotSeen, Self::Done)

@@ -74,7 +74,7 @@ impl EffectKey {
 
         let bytes = digest.finalize().into_iter().take(16);
         let bits = bytes.fold(0, |bits, byte| bits << 8 | u128::from(byte));
-        // Set the version and the variant of a UUID.
+        // Set the version (8) and variant bits, so that the key is a valid UUID.
         Self(bits & !(0xf << 76 | 0b11 << 62) | 8 << 76 | 0b10 << 62)
     }
 

@@ -120,7 +120,8 @@ impl Provider {
         self
     }
 
-    /// For how long after the first call a request may be sent again.
+    /// Returns for how long after the first call a request may be sent again with the same idempotency key: the time
+    /// for which the provider remembers keys, less a safety margin. `None` if the provider takes no keys.
     pub(crate) const fn usable(&self) -> Option<Duration> {
         match self.window {
             Some(window) => Some(window.saturating_sub(self.margin)),

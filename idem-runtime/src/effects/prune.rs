@@ -22,9 +22,10 @@ const LARGEST_CHUNK: u32 = 500;
 
 const ARCHIVED: &str = "consumer, message_id, effect, effect_key, state, request, result, first_at";
 
-/// Marks the ledger's rows as applied if their messages were processed. Returns `None` if there is no ledger.
+/// Marks the rows of `idem_effects` (the ledger) as applied if their messages were processed. Returns `None` if that
+/// table does not exist.
 ///
-/// Reads first, and then writes by key: on MySQL, a write that looks at claims would wait for those in flight.
+/// It reads first, and then updates by key. On MySQL, an UPDATE that joins the claims would wait for uncommitted ones.
 pub(crate) async fn mark_applied<DB: Backend>(run: &Context<'_, DB>) -> Result<Option<LedgerSql>, Error> {
     let mut guard = ConnectionGuard::acquire(run.pool).await?;
     if !autonomous::exists(&mut guard, &EFFECTS).await? {
@@ -33,7 +34,8 @@ pub(crate) async fn mark_applied<DB: Backend>(run: &Context<'_, DB>) -> Result<O
 
     let ledger = autonomous::ledger(&mut guard).await?;
     drop(guard);
-    // Never mark a result that arrived under a replaced key. No handler used it, so its row stays stranded.
+    // Do not mark a call as applied if it succeeded late, after its idempotency key had been replaced by a new one. No
+    // handler used that result, so operators must keep seeing the call as stranded.
     let is_unused = format!("({REPLACED} AND state = 'done')");
     let unmarked = format!(
         "applied = {NOT_APPLIED} AND NOT {is_unused} AND {}",
@@ -59,7 +61,8 @@ pub(crate) async fn prune<DB: Backend>(
     archive: &Archive,
     pruned: &mut Pruned,
 ) -> Result<(), PruneError> {
-    // A replaced key stays as long as the message has other rows.
+    // Keep the row of an idempotency key that was replaced by a new one for as long as the same message has a row with
+    // a current key.
     let has_successor = format!(
         "e.{REPLACED} AND EXISTS (SELECT 1 FROM idem_effects AS o \
          WHERE o.consumer = e.consumer AND o.message_id = e.message_id AND NOT (o.{REPLACED}))"

@@ -20,7 +20,8 @@ use crate::protocol::failpoints;
 use crate::protocol::request::MessageRequest;
 use crate::verdict::group;
 
-/// The row of a replaced key has `"{name} {key}"` in its column `effect`. This many bytes remain for the name.
+/// When an effect's idempotency key is replaced by a new one, the old key is kept in a row whose column `effect` is
+/// `"{name} {key}"`. This many of the column's 255 bytes remain for the name.
 const NAME_OF_REPLACED: usize = 255 - 27;
 
 /// Builds the SQL that one delivery sends for one effect. Most fields are fragments of SQL.
@@ -49,14 +50,16 @@ pub(crate) struct Statements {
     window: Option<u128>,
     /// What each change adds to the row's fencing token: 1, or [`WITH_FIND`] if the effect has a `find`.
     step: i64,
-    /// The state that `start` and `take` write: "started" for a call, and "declined" for a skip.
+    /// The state that `start` and `take` write: "started" for a call, and "declined" if the effect's `read` decided to
+    /// skip the call.
     opening_state: LedgerState,
-    /// The error that `start` and `take` write. Only a skip has one.
+    /// The error text that `start` and `take` write. It is only set to mark a skipped call.
     opening_error: Option<&'static str>,
 }
 
 impl Statements {
-    /// In a replay, `letter` has the id and the revision of the dead letter.
+    /// Prepares the SQL fragments for one message and one effect. When a dead letter is replayed, `letter` has its id
+    /// and its revision.
     pub(crate) fn new(
         sql: &'static Syntax,
         message: &MessageRequest<'_>,
@@ -69,7 +72,8 @@ impl Statements {
         let key = sql.text(message.identity().key);
         let effect = sql.text(name);
 
-        // A call that was made before the handler had a business key is stored under the message's own key.
+        // Also look for rows under the message's own key, not only under its business key. A call that was made before
+        // the handler had a business key is stored there.
         let own = sql.text(message.key.as_ref().map_or(message.identity().key, |own| own.as_str()));
         let plain = message.places().into_iter().filter(|claim| claim.day.is_none());
         let keys: Vec<String> = plain.map(|claim| sql.text(claim.key)).collect();
@@ -79,7 +83,8 @@ impl Statements {
             format!(" AND EXISTS (SELECT 1 FROM idem_dead_letters WHERE id = {id} AND revision = {revision})")
         });
 
-        // A replay ignores the claim that marks its own message as dead-lettered.
+        // A claim normally prevents the call. When a dead letter is replayed, ignore the claim that only marks its
+        // message as dead-lettered.
         let unless = if is_replay {
             " AND (result IS NULL OR result NOT LIKE '!:given_up:%')"
         } else {
@@ -117,7 +122,8 @@ impl Statements {
         }
     }
 
-    /// Makes [`start`](Self::start) and [`take`](Self::take) record a skip, which needs no lease.
+    /// Makes [`start`](Self::start) and [`take`](Self::take) record that the call is skipped, instead of started. No
+    /// lease is taken, because the provider is not called.
     pub(crate) fn skip_instead(&mut self) {
         self.opening_state = LedgerState::Declined;
         self.opening_error = Some(SKIPPED);
@@ -136,7 +142,7 @@ impl Statements {
         format!("UPDATE idem_effects SET token = token + 1 WHERE {row} AND state = 'done' AND effect_key = '{key}'")
     }
 
-    /// Whether this delivery holds the record's lease, and so may call the provider.
+    /// Whether this delivery holds the lease on the effect's row, and so may call the provider.
     pub(crate) fn holds(&self, record: &Record) -> bool {
         record.owner == self.owner && record.state == LedgerState::Started
     }
@@ -190,9 +196,12 @@ impl Statements {
         format!("UPDATE idem_effects SET {ageing} WHERE {row} AND NOT EXISTS (SELECT 1 {claims})")
     }
 
-    /// Returns SQL assignments that add the time since the last delivery to the row's `age`. The age only grows, so a
-    /// clock that steps back cannot lengthen the provider's window. They also lower `max_age` to this delivery's
-    /// window, so that the status which operators see agrees with what this delivery decides.
+    /// Returns SQL assignments that add the time since the last delivery to the row's `age`, which is compared with how
+    /// long the provider remembers idempotency keys. The age only grows, so a clock that steps back cannot make an
+    /// expired key look usable.
+    ///
+    /// The assignments also lower `max_age` to this delivery's limit, so that the status which operators see agrees
+    /// with what this delivery decides.
     fn ageing(&self) -> String {
         let now = self.sql.now;
         let limit = self.window.unwrap_or(0);
@@ -204,7 +213,8 @@ impl Statements {
     }
 
     /// Returns an UPDATE that takes the row's lease, unless the row changed since `seen` was read. If `afresh` has a
-    /// generation and a request, these replace the stored ones, and the provider's window starts again.
+    /// generation and a request, these replace the stored ones, and the age of the idempotency key starts again at
+    /// zero.
     pub(crate) fn take(&self, seen: &Record, afresh: Option<&(i64, KeyedRequest)>) -> String {
         let sql = self.sql;
         let row = &self.row;
@@ -218,8 +228,9 @@ impl Statements {
         let mut restart = String::new();
         let mut keep = String::new();
         if let Some((generation, KeyedRequest { key, request })) = afresh {
-            // Round the token down to a multiple of the step, which forgets whether earlier requests had a `find`. None
-            // of those requests can act any more.
+            // The token's remainder records whether some request was sent without a `find` (see `WITH_FIND`). Clear it
+            // by rounding down to a multiple of the step, because none of the earlier requests can take effect any
+            // more.
             token -= token % self.step;
             restart = format!(
                 ", generation = {generation}, effect_key = '{key}', request = {}, fingerprint = {}, error = {error}, \
@@ -264,7 +275,8 @@ impl Statements {
         )
     }
 
-    /// Returns an UPDATE that notes which payload was refused, so that an operator can accept the stored call for it.
+    /// Returns an UPDATE that notes in the row which corrected payload was refused because the call was made for
+    /// another payload. An operator can then declare the stored call valid for the refused payload too.
     pub(crate) fn refuse(&self, seen: &Record) -> String {
         let column = self
             .sql

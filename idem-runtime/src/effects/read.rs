@@ -70,7 +70,7 @@ async fn changes<DB: Backend>(conn: &mut DB::Connection) -> Option<i64> {
     counted.ok()?.rows.first()?.number(0).ok()
 }
 
-/// Looks for the SQLSTATE "read-only SQL transaction".
+/// Whether the error, or one of its sources, is a write that was refused in a read-only transaction (SQLSTATE 25006).
 fn is_refused_write(error: &(dyn StdError + 'static)) -> bool {
     let mut errors = links(error).filter_map(|link| link.downcast_ref::<Box<dyn DatabaseError>>());
     errors.any(|error| error.code().is_some_and(|code| code == "25006"))

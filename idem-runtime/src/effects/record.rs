@@ -11,8 +11,9 @@ use crate::effects::effect::Json;
 use crate::effects::key::EffectKey;
 use crate::protocol::failpoints;
 
-/// A delivery whose effect has a `find` adds this to the row's token at each change. Other deliveries, and earlier
-/// releases, add 1. So the token is a multiple of this only if every request under the key was sent with a `find`.
+/// The amount by which each change raises the row's fencing token if the effect has a `find`, the user's lookup of a
+/// call at the provider. Other deliveries, and earlier releases, add 1. So the token is a multiple of this only if
+/// every request under the idempotency key was sent with a `find`.
 pub(crate) const WITH_FIND: i64 = 1 << 32;
 
 /// The text in the column `error` that marks a skip: `read` returned no request, so the key was never sent.
@@ -60,13 +61,14 @@ pub(crate) struct Record {
     /// The fencing token, by which a delivery notices that another one changed the row.
     pub(crate) token: i64,
     pub(crate) request: String,
-    /// The result, or else the column `error`.
+    /// The call's result as JSON or, if there is none, the text of the column `error`.
     pub(crate) result: Json,
     pub(crate) content: Content,
-    /// How long ago the provider's window for this key started.
+    /// How long ago the idempotency key was first sent, which is when the provider began to remember it.
     pub(crate) age: Duration,
-    /// The shortest window, less its margin, that any delivery declared since the key was first sent. `None` if the
-    /// provider was declared without keys at that time.
+    /// The `age` up to which the idempotency key may be sent again. It is the shortest time, less its safety margin,
+    /// for which any delivery declared that the provider remembers keys. `None` if the provider was declared without
+    /// keys when this key was first sent.
     pub(crate) max_age: Option<Duration>,
     /// When the lease ends or ended, in milliseconds on the database's clock.
     ends_at: i64,
@@ -106,8 +108,8 @@ impl Record {
         .into_iter();
         let owner = row.number(4)?;
 
-        // If the testing kit killed the lease's owner, treat the lease as long over. A test then waits neither for the
-        // lease nor for the provider's settle time.
+        // If the testing kit simulated a crash of the delivery that holds the lease, treat the lease as long over. A
+        // test then waits neither for the lease to expire, nor for the call to become visible at the provider.
         let is_long_over = owner != 0 && failpoints::is_dead(owner);
         Ok(Self {
             state: known
@@ -120,7 +122,8 @@ impl Record {
             request: row.text(6)?,
             result: row.optional_text(7)?.ok_or(row.text(8)?),
             content: Content::read(row.optional_text(9)?.as_deref()),
-            // Add the time since `seen_at`, because a cluster may have rolled back the statement that updates `age`.
+            // Add the time since `seen_at` to the stored age. That is normally almost zero, but a cluster may have
+            // rolled back the statement that brings `age` up to date.
             age: span(row.number(10)?) + span(row.number(14)?.saturating_sub(row.number(13)?)),
             ends_at: if is_long_over { 0 } else { row.number(11)? },
             max_age: row.optional_number(12)?.map(span),
@@ -157,12 +160,13 @@ impl Record {
     }
 }
 
-/// What a call was made for: the message's fingerprint, and which payload of its dead letter.
+/// Identifies the input for which an external call was made: the message's fingerprint and, if an operator corrected
+/// its dead letter, which payload.
 ///
-/// This is the ledger's column `fingerprint`. It has up to three words: the fingerprint in hexadecimal, the payload
-/// after [`PAYLOAD`] unless it is the original one, and the payload of the last refused delivery after [`REFUSED`].
-/// The two words of an HTTP request come before these. Earlier releases take the last word that they do not know for the
-/// fingerprint, so they ignore them.
+/// It is stored in the column `fingerprint` of `idem_effects`, as up to three words: the fingerprint in hexadecimal,
+/// the payload's digest after [`PAYLOAD`] unless it is the original payload, and that of the last refused delivery
+/// after [`REFUSED`]. For an HTTP request, the two words of `origin` come first. Earlier releases ignore those two,
+/// because they take the last word that they do not know for the fingerprint.
 #[derive(Default)]
 pub(crate) struct Content {
     /// For an HTTP request, the digests of its scope after [`CLIENT`] and of its key after [`REQUEST`].

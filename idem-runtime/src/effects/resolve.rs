@@ -41,13 +41,15 @@ use crate::verdict::received::Moment;
 
 /// What a delivery has after it resolved an effect.
 pub(crate) enum Resolution {
-    /// The call with this key has this result. The handler's transaction must pass the fence, if there is one.
+    /// The call with this key has this result. If there is a [`Fence`], the handler's transaction must run it, to check
+    /// that the result is still stored.
     Done(EffectKey, Json, Option<Fence>),
     /// The message has these claims, so nothing was called.
     Claimed(Vec<StoredClaim>),
     /// A trial claim showed that the handler must not run, so nothing was called.
     Decided(Decision),
-    /// The effect's `read` skipped the call. The handler's transaction must pass the fence.
+    /// The effect's `read` skipped the call. The handler's transaction must run the [`Fence`], to check that no other
+    /// delivery has started the call since.
     Skipped(Fence),
 }
 
@@ -75,7 +77,8 @@ pub(crate) fn resolve<'a, 'e: 'a, DB: Backend>(
         let (namespace, request) = match ready {
             Ok(ready) => ready,
             Err(failed) => {
-                // Report the failure only if the message has no claim. A duplicate needs no call, so it does not fail.
+                // The call cannot be prepared. Report that only if the message has no claim yet: a message that was
+                // already processed needs no call, and should end as a duplicate.
                 let claims = statements.run(slot, Change::None).await?.claims;
                 if claims.is_empty() {
                     return Err(failed.into_error(name));
@@ -180,7 +183,8 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
             return self.call(call, record, requested, None).await;
         }
 
-        // An earlier delivery left the row without a result. Ask the provider whether that call acted.
+        // An earlier delivery left the effect's row without a result. If its call may have taken effect, keep the
+        // user's `find`, to ask the provider about it. Otherwise there is nothing to look up.
         let find = if record.state.may_have_acted() {
             find
         } else {
@@ -199,8 +203,9 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
             failpoints::stage(Stage::NotFound).await;
         }
 
-        // After a skip, another delivery may have processed the message although the row has no result. The ledger's
-        // statements do not see claims in the table by days, so check for such a claim separately.
+        // If an earlier delivery skipped the call, it may have processed the message although the effect's row has no
+        // result. The statements on `idem_effects` do not see claims in the table that is partitioned by day, so look
+        // for such a claim separately.
         if record.is_skipped() && self.message.day.is_some() {
             let decision = failpoints::spared(try_claim(self.slot.guard().await?, self.message)).await?;
             if !decision.is_fresh() {
@@ -265,8 +270,9 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         }
     }
 
-    /// Records the call as started. If another worker holds the lease, waits for as long as `in_flight` allows. The
-    /// inner `Ok` has the row, after a moment from before it was read. The inner `Err` means that no call is needed.
+    /// Records the call as started. If another worker holds the row's lease, waits for as long as `in_flight` allows.
+    /// The inner `Ok` has a time from just before the statement was sent, and the effect's row. The inner `Err` means
+    /// that no call is needed.
     async fn start(&mut self) -> Result<Result<(Moment, Record), Resolution>, Error> {
         let wait = Request::Message(self.message).in_flight().milliseconds();
         let wait = Duration::from_millis(wait.unwrap_or(10_000).unsigned_abs().into());
@@ -308,7 +314,8 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
                     has_request = true;
                     continue;
                 }
-                // Another node of a cluster inserted the row first, and it is not visible on this node yet.
+                // The row is missing because another node of a cluster inserted it first, and it is not visible on this
+                // node yet. No lease is known, so just try again.
                 None => Duration::ZERO,
             };
 
@@ -321,7 +328,8 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         }
     }
 
-    /// Returns how long another worker may still be busy with the record, or `None` if this delivery need not wait.
+    /// Returns how long another worker may still be busy with this effect's call, or `None` if this delivery need not
+    /// wait.
     fn wait_for_other(&self, record: &Record) -> Option<Duration> {
         if self.statements.holds(record) {
             return None;
@@ -346,7 +354,8 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         }
     }
 
-    /// Asks the provider about the record's key. Returns `None` if that fails, but the call can be repeated anyway.
+    /// Asks the provider, through the user's `find`, whether the call with the row's idempotency key took effect.
+    /// Returns `None` if `find` fails but the call can safely be repeated anyway.
     async fn find(&mut self, find: Find<'_>, record: &Record) -> Result<Option<Found<Json>>, Error> {
         self.slot.release();
         let started = Instant::now();
@@ -363,7 +372,8 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
             // Ignore the failure of `find`: repeating the request under the same key is safe whatever the answer.
             Err(_) if matches!(next::<()>(&self.provider, record, None), Next::Repeat(_)) => Ok(None),
             Err(failed) => Err(match next(&self.provider, record, Some(&Found::<()>::NotSeen)) {
-                // Even "not seen" would not allow a call yet, so report a wait, which costs the message no attempt.
+                // `find` failed, but even the answer "not seen" would not allow another call yet. So report a wait
+                // instead of the failure, which costs the message no attempt.
                 Next::Wait(time) => Error::effect_in_flight(self.name, pause(record, time)),
                 _ => Failed::unknown(failed.source).into_error(self.name),
             }),
@@ -390,7 +400,8 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         Ok(seen)
     }
 
-    /// Returns the current request with the key of this generation.
+    /// Returns the current request with its idempotency key. `generation` counts how often the effect has needed a new
+    /// key.
     fn new_request(&self, generation: i64) -> KeyedRequest {
         let tenant = self.slot.route.tenant.as_ref();
         let identity = self.message.identity();

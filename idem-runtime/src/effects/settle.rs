@@ -55,8 +55,9 @@ pub(crate) async fn settle<DB: Backend>(
             finish(&Ok(result), "", &condition)
         }
         Answer::Replace(result) => finish(&Ok(result), &format!(", {}", accept_refused()), &key.row()),
-        // Clear a leftover "undone" error, which earlier releases carry over to the next key. `error` is assigned
-        // before `state`, because on MySQL an assignment sees the ones before it.
+        // Record that the call did not happen. Also clear a leftover "undone" marker in `error`, which earlier releases
+        // carry over to the effect's next idempotency key. `error` is assigned before `state`, because on MySQL an
+        // assignment sees the ones before it.
         Answer::NotDone => format!(
             "UPDATE idem_effects SET error = CASE WHEN state <> 'declined' AND error = '{UNDONE}' THEN NULL ELSE error END, \
                state = 'declined', owner = 0, token = token + 1 \
@@ -81,13 +82,14 @@ pub(crate) async fn settle<DB: Backend>(
     })
 }
 
-/// Records that a stranded effect was undone. Also unmarks the message's dead letters, because their replay would call
-/// the provider again.
+/// Records that an operator undid a stranded effect, which is a call that happened although its message was never
+/// processed. Also cancels any pending replay of the message's dead letters, which would call the provider again.
 async fn undo<DB: Backend>(conn: &mut DB::Connection, key: EffectKey, status: &str) -> sqlx::Result<Settled> {
     lock::<DB>(conn, key).await?;
     let marked = lock_letters::<DB>(conn, key).await?;
 
-    // The status is read without a lock: on MySQL, a locking read of claims would wait for those in flight.
+    // Read the effect's status without a lock. The status depends on the message's claim, and on MySQL a locking read
+    // would wait for a claim that is not committed yet.
     let query = format!("SELECT {status} FROM idem_effects AS e WHERE {}", key.row());
     let Some(row) = DB::query(conn, query).await?.rows.pop() else {
         return Ok(Settled::NoSuchKey);
@@ -121,8 +123,8 @@ pub(crate) async fn lock<DB: Backend>(conn: &mut DB::Connection, key: EffectKey)
     DB::query(conn, select).await.map(drop)
 }
 
-/// Locks the letters of the effect's message, and returns the ids of those that are marked for replay. A key that was
-/// replaced has no letters.
+/// Locks the dead letters of the effect's message, and returns the ids of those that are marked for replay. Finds none
+/// for an idempotency key that was replaced by a newer one.
 pub(crate) async fn lock_letters<DB: Backend>(conn: &mut DB::Connection, key: EffectKey) -> sqlx::Result<Vec<i64>> {
     let condition = LetterFilter::all().effect(&key).condition(DB::SYNTAX);
     let found = DB::query(conn, format!("SELECT id FROM idem_dead_letters WHERE {condition}")).await?;

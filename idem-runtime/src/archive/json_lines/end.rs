@@ -65,8 +65,8 @@ pub(super) fn end_of_lines(file: &mut File, length: u64) -> io::Result<End> {
         return Ok(End::Whole);
     }
     let written = without_zeros(piece);
-    // A fragment that is shorter than the start of a line could be anyone's. Treat it as a pruner's only if a pruner's
-    // line precedes it.
+    // Accept the unfinished last line only if it starts like a line that the pruner writes. A fragment that is shorter
+    // than that prefix could come from any program, so it is accepted only after a complete line.
     let is_ours = written.starts_with(LINE) || last.is_some() && LINE.starts_with(written);
     if !is_ours {
         return Err(foreign());

@@ -39,7 +39,8 @@ pub(crate) fn compress(lines: &[u8]) -> io::Result<Vec<u8>> {
 pub(crate) fn end(file: &mut File, length: u64) -> io::Result<End> {
     let tail = tail(file, length, |tail| last(tail).is_some())?;
     let Some((start, header)) = last(&tail) else {
-        // Without a complete header, nothing shows that the file is ours.
+        // The file has no complete gzip header written by a pruner. Accept it only if it is empty, because it may
+        // belong to another program.
         return if tail.is_empty() {
             Ok(End::Whole)
         } else {

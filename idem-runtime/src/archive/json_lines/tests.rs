@@ -109,7 +109,8 @@ fn a_truncated_last_chunk_is_repaired_without_losing_a_claim() {
         assert_eq!(numbers(&whole, is_compressed), ids(33));
         for length in usize::try_from(first).unwrap()..whole.len() {
             std::fs::write(&path, &whole[..length]).unwrap();
-            // Whole lines of a chunk that was cut off stay: its claims are written twice, and none is lost.
+            // Append the chunk again, as the next pruner run would. Complete lines of the truncated chunk stay in the
+            // file, so their claims appear twice, and none is lost.
             open().keep(&claims(30, 3)).unwrap();
             let mut written = numbers(&std::fs::read(&path).unwrap(), is_compressed);
             written.dedup();
@@ -121,7 +122,8 @@ fn a_truncated_last_chunk_is_repaired_without_losing_a_claim() {
     }
 }
 
-/// The cuts start after the first few bytes, because a disk writes whole blocks.
+/// The file is cut off at each byte of its only chunk, except within the first few bytes: a disk writes whole blocks,
+/// so a crash cannot leave so short a file.
 #[test]
 fn a_truncated_first_chunk_is_repaired_without_losing_a_claim() {
     for (is_compressed, least) in [(false, LINE.len()), (true, 52)] {
@@ -170,14 +172,14 @@ fn a_file_that_is_no_archive_is_rejected_and_left_unchanged() {
 fn claims_survive_when_another_tool_has_edited_or_extended_the_archive() {
     let folder = Folder::new("appended");
     let path = folder.0.join("claims");
-    // An editor that removed the last line break.
+    // Simulate an editor that removes the last line break of an uncompressed archive.
     let plain = JsonLines::new(path.clone(), false);
     plain.keep(&claims(0, 3)).unwrap();
     let whole = std::fs::read(&path).unwrap();
     std::fs::write(&path, whole.trim_ascii_end()).unwrap();
     plain.keep(&claims(3, 1)).unwrap();
     assert_eq!(numbers(&std::fs::read(&path).unwrap(), false), ids(4));
-    // A member by another gzip tool after ours.
+    // Simulate another gzip tool that appends its own member to a compressed archive.
     let path = folder.0.join("claims.gz");
     let compressed = JsonLines::new(path.clone(), true);
     compressed.keep(&claims(0, 2)).unwrap();
@@ -224,7 +226,8 @@ fn a_damaged_archive_is_left_alone() {
             std::fs::write(&path, &damaged).unwrap();
             let appended = lines.keep(&claims(22, 1));
             let after = std::fs::read(&path).unwrap();
-            // gzip ignores some bits.
+            // The append may succeed, because gzip ignores some bits. All claims must then be readable. If the append
+            // fails, the file must be unchanged.
             if appended.is_ok() {
                 assert_eq!(numbers(&after, true), ids(23), "byte {place}");
             } else {
@@ -251,7 +254,8 @@ fn zeros_left_by_a_power_failure_are_removed_before_the_next_append() {
             std::fs::write(&path, torn).unwrap();
             lines.keep(&claims(3, 2)).unwrap();
             let mut written = numbers(&std::fs::read(&path).unwrap(), is_compressed);
-            // A whole line of a chunk that was cut off stays.
+            // Remove the repeated claim before comparing: a complete line of the damaged chunk stays in the file, so
+            // its claim appears twice.
             written.dedup();
             if written.len() == 6 {
                 written.remove(3);
@@ -261,7 +265,7 @@ fn zeros_left_by_a_power_failure_are_removed_before_the_next_append() {
     }
 }
 
-/// Log files are moved away while they are being written to.
+/// Tools for log rotation move a file away while a program is still appending to it.
 #[test]
 fn a_new_file_is_created_after_the_archive_is_moved_away() {
     let folder = Folder::new("moved");

@@ -21,7 +21,8 @@ use crate::verdict::circuit::Symptom;
 use crate::verdict::group;
 use crate::verdict::kind::Reason;
 
-/// After this many crashed replays in a row, a letter is unmarked, so that it cannot keep killing the process.
+/// After this many crashed replays in a row, a dead letter is no longer replayed automatically, so that it cannot keep
+/// killing the process.
 const MOST_CRASHES: u32 = 3;
 
 /// A letter's first replay is cancelled after this many times the replayer's `timeout`.
@@ -85,8 +86,8 @@ impl<DB: Backend> Replayer<'_, DB> {
         let has_version = letter.version.is_some();
         let received = replaying.received.clone();
 
-        // Hold the letter's lane, the queue of its ordering key. If it is held already, an earlier letter is still
-        // marked.
+        // Block later dead letters with the same ordering key (`lane`) in this pass. If the key is blocked already, an
+        // earlier dead letter is still waiting for its replay, and this one must not overtake it.
         let is_held = lane.as_ref().is_some_and(|lane| !pass.held_lanes.insert(lane.clone()));
         let mut end = if is_held {
             End::Postponed("an earlier letter of its key has to be replayed first".to_owned())
@@ -101,8 +102,8 @@ impl<DB: Backend> Replayer<'_, DB> {
             ended.unwrap_or_else(|_| End::Hung(format!("its replay has not ended within {}", write(limit))))
         };
 
-        // Check that the handler which dead-lettered the message committed during this replay. The closure can return
-        // `Ok` without calling it.
+        // Count the replay as failed unless the handler that dead-lettered the message committed during it. The user's
+        // closure can return `Ok` without calling that handler, and the dead letter would then be deleted unprocessed.
         if let End::Done = end
             && has_key
             && self.passed_in(id).await? != Some(revision)
@@ -112,15 +113,19 @@ impl<DB: Backend> Replayer<'_, DB> {
             );
         }
 
-        // Keep a corrected letter without a key if its replay was only a duplicate: the correction may have turned it
-        // into another message, which was already processed. After a crash (`crashes` counts this replay too), the
+        // Count the replay as failed, and so keep the dead letter, if it has no key, an operator corrected its payload,
+        // and the handlers only reported a duplicate. The correction may have given it the id of another message that
+        // was already processed.
+        //
+        // This only applies if no earlier replay crashed (`crashes` counts this replay too). After a crash, the
         // duplicate more likely comes from the crashed replay, and is accepted.
         if matches!(end, End::Done) && !has_key && is_corrected && crashes == 1 && received.was_only_duplicate() {
             end = End::Failed(CORRECTED_DUPLICATE.to_owned());
         }
 
-        // Keep the letter marked if it has no version, or if its own handler is done. The earlier version's letter
-        // would never wake such a letter from the state `Waiting`.
+        // A dead letter in the state `Waiting` is woken by the replay of its key's previous version. That would never
+        // happen for a dead letter that has no version, or whose own handler is done. So leave such a dead letter
+        // marked for replay instead.
         if let End::Early(state @ State::Waiting, _) = &mut end
             && (!has_version || self.passed_in(id).await?.is_some())
         {
@@ -147,8 +152,8 @@ impl<DB: Backend> Replayer<'_, DB> {
         if is_ours { Ok(Some((consumer, end))) } else { Ok(None) }
     }
 
-    /// Asks the service whether this process must leave the letter alone. If so, returns its consumer and the reason.
-    /// Nothing is written, because another version of the program may be replaying the letter.
+    /// Asks the service whether this process must not replay the dead letter now. If so, returns the dead letter's
+    /// consumer and the reason. Nothing is written, because another version of the program may be replaying it.
     pub(super) async fn held(
         &self,
         id: i64,
@@ -168,7 +173,8 @@ impl<DB: Backend> Replayer<'_, DB> {
         }))
     }
 
-    /// Sleeps for the rest of this replay's share of a second. A rate of 0 means no limit.
+    /// Limits replays to `per_second`, by sleeping until `1 / per_second` seconds have passed since this replay
+    /// `began`. A rate of 0 means no limit.
     async fn keep_rate(&self, per_second: u32, began: Instant) {
         if let Some(period) = Duration::from_secs(1).checked_div(per_second) {
             let pause = sleep(period.saturating_sub(began.elapsed()));
@@ -176,8 +182,9 @@ impl<DB: Backend> Replayer<'_, DB> {
         }
     }
 
-    /// Counts the replay as a crash in advance, in a commit of its own, and reads the letter. Returns `None` if the
-    /// letter is no longer marked, or the lease is lost.
+    /// Reads the dead letter, and commits an increment of its crash count before the replay runs, since a real crash
+    /// could not be recorded afterwards. Returns `None` if it is no longer marked for replay, or the replayer has lost
+    /// its lease.
     async fn start(&self, id: i64, lease: &Lease<'_, DB>) -> Result<Option<ReplayStart>, Error> {
         let columns = format!("{}, revision, crashes, rate", Contents::columns());
         let update = format!(
@@ -189,7 +196,8 @@ impl<DB: Backend> Replayer<'_, DB> {
         Ok(read_all(&self.query(&update).await?, ReplayStart::read)?.pop())
     }
 
-    /// Builds the letter as its handler gets it. Also returns its lane, the ordering key, if it has one.
+    /// Builds the value that the user's replay closure receives for a dead letter. Also returns the message's ordering
+    /// key, if it has one.
     fn replaying(
         &self,
         contents: Contents,
@@ -248,7 +256,8 @@ impl<DB: Backend> Replayer<'_, DB> {
         Ok(self.query(&update).await?.changed > 0)
     }
 
-    /// Makes the letter dead again, with its new error. Returns `false` if another worker changed the letter.
+    /// Sets the dead letter's state back to `dead` after a failed replay, and stores the new error. Returns `false` if
+    /// another worker changed the row.
     async fn unmark(&self, id: i64, ours: &str, error: &str) -> Result<bool, Error> {
         let update = format!(
             "UPDATE idem_dead_letters SET state = 'dead', revision = revision + 1, last_at = {}, error_group = '{}' WHERE {ours}",

@@ -41,14 +41,16 @@ impl Shutdown {
 #[derive(Default)]
 struct RunTally {
     replays: Replays,
-    /// By id, why a letter is still marked although it should have been replayed. These make the replayer unhealthy.
+    /// For each dead letter that should have been replayed and was not, the reason, by id. Any entry makes the replayer
+    /// unhealthy.
     stuck: BTreeMap<i64, String>,
     /// By id, why a letter waits on purpose, such as for an earlier version. These leave the replayer healthy.
     waiting: BTreeMap<i64, String>,
 }
 
 impl RunTally {
-    /// Counts how a replay ended and, if the letter stays marked, remembers why.
+    /// Counts how a replay ended. If the dead letter still has to be replayed, also remembers why, for the health
+    /// report.
     fn note(&mut self, consumer: &str, id: i64, end: &End) {
         let (count, outcome, error) = match end {
             End::Done => (&mut self.replays.done, "done", None),
@@ -154,8 +156,8 @@ impl<DB: Backend> Replayer<'_, DB> {
         result.map(|()| run.replays)
     }
 
-    /// Takes the handler's lease and replays its letters. Does nothing if no letter is ready, or another process holds
-    /// the lease.
+    /// Takes the handler's lease, which keeps other processes from replaying the same dead letters, and replays them.
+    /// Does nothing if no dead letter is ready, or another process holds the lease.
     async fn under_lease(
         &self,
         name: &str,
@@ -181,8 +183,8 @@ impl<DB: Backend> Replayer<'_, DB> {
         Ok(())
     }
 
-    /// Whether this process may replay any of the marked letters now. The check takes no lease, because that would lock
-    /// out another process which can replay the letters that this one must leave alone.
+    /// Whether this process may now replay any of the dead letters that are marked for replay. The check takes no
+    /// lease. Otherwise a process that may not replay them would lock out another process that can.
     async fn has_work(&self, handler: &ReplayHandler<'_, DB>, run: &mut RunTally) -> Result<bool, Error> {
         let mut after = 0;
         loop {
@@ -199,8 +201,8 @@ impl<DB: Backend> Replayer<'_, DB> {
         }
     }
 
-    /// Makes passes over the marked letters until a pass completes none. Several passes may be needed, because a letter
-    /// can wait for another one.
+    /// Makes passes over the dead letters that are marked for replay, until a pass completes none. Several passes may
+    /// be needed, because one dead letter can wait for another.
     async fn drain(
         &self,
         handler: &ReplayHandler<'_, DB>,
@@ -211,7 +213,8 @@ impl<DB: Backend> Replayer<'_, DB> {
         let interrupted = || handler.interrupted.lock().unwrap_or_else(PoisonError::into_inner);
         let resumed = interrupted().take();
 
-        // A resumed pass has no starting count, so a full pass always follows it.
+        // Remember how many replays were done before the pass, to stop after a pass that completes none. A pass that is
+        // resumed after an outage gets `None`, so that a full pass always follows it.
         let mut done_before_pass = if resumed.is_some() {
             None
         } else {
@@ -246,7 +249,8 @@ impl<DB: Backend> Replayer<'_, DB> {
                         *interrupted() = Some(pass);
                         return Ok(());
                     }
-                    // Report the blocked letter at once, because a run over many such letters can take hours.
+                    // Report the stuck dead letter to the health monitor now, not at the end of the run, which can take
+                    // hours if many are stuck.
                     (_, Some(reason)) => self.supervisor.failed(reason.clone()),
                     (_, None) => {}
                 }
@@ -254,8 +258,8 @@ impl<DB: Backend> Replayer<'_, DB> {
         }
     }
 
-    /// Returns a page of the ids of marked letters above `after`, in order. Each consumer has its own subquery, which
-    /// the index answers without sorting.
+    /// Returns a page of the ids above `after`, in order, of the dead letters that are marked for replay. Each consumer
+    /// has its own subquery, which the index answers without sorting.
     async fn marked(&self, handler: &ReplayHandler<'_, DB>, after: i64) -> Result<Vec<i64>, Error> {
         let page = format!("ORDER BY id LIMIT {PAGE}");
         let is_open = |consumer: &&String| !self.holds.as_ref().is_some_and(|holds| holds.holds_all(consumer));

@@ -7,7 +7,8 @@ use crate::error::Error;
 /// The most ids that one query returns.
 pub(super) const PAGE: usize = 200;
 
-/// Returns the lowest ids of marked letters that are not in `tried`. `marked` reads the page of ids above a given id.
+/// Returns the lowest ids of the dead letters that are marked for replay and are not in `tried`. `marked` reads the
+/// page of ids above a given id.
 ///
 /// An operator may mark several letters between the queries for two pages. The second query would then return the later
 /// letters, although the first missed the earlier ones. So a result from beyond the first page is returned only after a

@@ -81,7 +81,8 @@ fn is_newcomer(comparison: &Comparison<'_>, address: &Address, before: &Address)
 /// Describes the pause or the inbox messages that would be left behind at `before` if the `Consumer` moved to
 /// `address`.
 fn waiting_at(comparison: &Comparison<'_>, before: &Address, address: &Address) -> Option<&'static str> {
-    // The inbox's rows do not depend on the tenant's name, which is part of an address too.
+    // Compare only the name and the queue, not the whole address. An address also contains the tenant's name, which
+    // makes no difference to the rows in the inbox.
     let is_same_inbox = before.name == address.name && before.queue == address.queue;
     if is_paused(comparison, before) && !is_paused(comparison, address) {
         Some("it is paused, and that pause would stop holding")
@@ -118,7 +119,8 @@ fn left_behind(comparison: &Comparison<'_>, other: &Address, own: &Address) -> O
     Some(Finding::warning("declaration", what, remedy))
 }
 
-/// Builds the hazard for a handler whose consumer name another program in the same namespace already uses.
+/// Builds the unsafe change (hazard) for a handler whose consumer name another program in the same namespace already
+/// uses.
 fn second_program<'a>(new: &NewDeclaration, address: &Address, old: OldDeclaration<'a>) -> Hazard<'a> {
     Hazard {
         change: name("share", address),

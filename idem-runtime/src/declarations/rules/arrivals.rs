@@ -19,8 +19,8 @@ const SAFE_SPLIT: &str = "to move work out of a handler, let that handler publis
 pub(super) const SPLIT_OR_ACCEPT: &str = "to move work out of a handler, let that handler publish an event, and do the work in a handler \
     for that event; if no work has moved, accept the change";
 
-/// Returns the hazards of new handlers that replace another handler, or split work off it. For a handler that is merely
-/// added beside others, it pushes a warning to `findings`.
+/// Finds the unsafe changes (hazards) in which a new handler replaces another handler, or takes over part of its work.
+/// For a handler that is merely added beside others, it pushes a warning to `findings`.
 pub(crate) fn hazards<'a>(comparison: &Comparison<'a>, findings: &mut Vec<Finding>) -> Vec<Hazard<'a>> {
     let mut hazards = Vec::new();
     for new in comparison.to_compare() {
@@ -30,9 +30,10 @@ pub(crate) fn hazards<'a>(comparison: &Comparison<'a>, findings: &mut Vec<Findin
         let mut found = replacements(comparison, new, &neighbours);
         let predates_record = predates_record(comparison, new);
         if predates_record {
-            // The handler already has claims: either it ran before there were records, or someone moved the old
-            // handler's claims to it. So do not refuse it. Keep only the hazards that put nothing at risk. They make
-            // the record forget the old handler, which then cannot come back unchecked.
+            // The handler looks new but already has claims: either it ran before declarations were stored, or someone
+            // moved the old handler's claims to it. So do not refuse it as a replacement, and drop the hazards (unsafe
+            // changes) that would. Keep those that put nothing at risk: they pass, and delete the old handler's stored
+            // declaration, so that it cannot come back unchecked.
             found.retain(|hazard| hazard.stake(comparison).is_none());
         }
         found.extend(splits(comparison, new, &neighbours));
@@ -44,8 +45,8 @@ pub(crate) fn hazards<'a>(comparison: &Comparison<'a>, findings: &mut Vec<Findin
     hazards
 }
 
-/// Whether the consumer has claims although it was never recorded, or is routed now and was only recorded without a
-/// route.
+/// Whether the handler was in use before its declaration was stored. That is so if it has claims although no
+/// declaration of it is stored, or if it has a route now and was only stored without one.
 fn predates_record(comparison: &Comparison<'_>, new: &NewDeclaration) -> bool {
     let mut own = comparison.recorded_for(new.consumer);
     let is_recorded = own.any(|old| old.is_routed() || new.declaration.route.is_none());
@@ -68,7 +69,8 @@ fn is_new_neighbour(comparison: &Comparison<'_>, old: OldDeclaration<'_>, new: &
         && own
             .iter()
             .all(|own| own.entry.last_start < old.entry.last_start && own.declaration.body != new.declaration.body);
-    // Also treat it as new if the running replicas do not have it. Its record may come from a canary deploy only.
+    // Also treat the handler as new if a running process has the old handler without it. The new handler's stored
+    // declaration may come only from a canary deploy.
     let lacks_it = |process: &i64| !own.iter().any(|own| own.entry.processes.contains(process));
     let runs_without_it = comparison.links(old.consumer) && comparison.live_processes(old).iter().any(lacks_it);
     let has_had = |one: &str, other: &str| {
@@ -83,8 +85,8 @@ fn is_new_neighbour(comparison: &Comparison<'_>, old: OldDeclaration<'_>, new: &
     })
 }
 
-/// Returns a hazard for each neighbour that the program no longer has, because `new` may be that handler under another
-/// name.
+/// Returns an unsafe change (hazard) for each of the `neighbours`, the handlers that received the same messages as
+/// `new`, that the program no longer has. `new` may be that handler under another name.
 fn replacements<'a>(
     comparison: &Comparison<'a>,
     new: &NewDeclaration,
@@ -116,8 +118,9 @@ fn has_gone(comparison: &Comparison<'_>, old: OldDeclaration<'_>, new: &NewDecla
     if !comparison.links(old.consumer) {
         return is_our_consumer || old.declaration.crate_name() == new.declaration.crate_name();
     }
-    // All roles of a binary link the same handlers. If the new handler already has a record, another role may have
-    // started first and recorded it without a route.
+    // One binary can run in several roles, which contain the same handlers but route different ones. If the new handler
+    // already has a stored declaration, another role may have started first and stored it without a route. The old
+    // handler may then simply belong to that other role.
     let may_be_other_role = comparison.recorded_for(new.consumer).next().is_some();
     let is_routed_here = |consumer| {
         comparison
@@ -130,8 +133,9 @@ fn has_gone(comparison: &Comparison<'_>, old: OldDeclaration<'_>, new: &NewDecla
     is_our_consumer && (was_in_this_role || !may_be_other_role)
 }
 
-/// Returns a hazard for each neighbour whose body changed while `new` was added, because work may have moved from it to
-/// `new`.
+/// Returns an unsafe change (hazard) for each of the `neighbours`, the handlers that receive the same messages as
+/// `new`, whose body changed when `new` was added. Work may have moved from that body to `new`, and would be done
+/// twice.
 fn splits<'a>(comparison: &Comparison<'a>, new: &NewDeclaration, neighbours: &[OldDeclaration<'a>]) -> Vec<Hazard<'a>> {
     let consumers: BTreeSet<&str> = neighbours.iter().map(|old| old.consumer).collect();
     let mut hazards = Vec::new();
@@ -174,8 +178,9 @@ fn last_run<'a>(
         .copied()
         .filter(|old| comparison.is_live(*old))
         .collect();
-    // Another role of the new version may have started first, and recorded the new bodies. So also look at what ran
-    // before the new handler was first linked.
+    // Also compare with the version that ran before any program contained the new handler. Another role of the new
+    // version (the same binary with other routes) may have started first and stored the edited bodies, which would hide
+    // the edit.
     let own = comparison.recorded_for(new.consumer);
     if !own.clone().any(|own| own.is_routed())
         && let Some(linked_since) = own.map(|own| own.entry.first_start).min()
@@ -217,8 +222,8 @@ fn addition(comparison: &Comparison<'_>, new: &NewDeclaration, neighbours: &[Old
     Some(Finding::warning("declaration", what, SAFE_SPLIT))
 }
 
-/// Builds a hazard for the arrival of the handler `new`. The change's name depends only on `new`, so one acceptance
-/// covers all hazards of that arrival.
+/// Builds the unsafe change (hazard) that adding the handler `new` causes. The change's name depends only on `new`, so
+/// the user accepts all hazards of that addition at once.
 pub(super) fn arrival<'a>(
     new: &NewDeclaration,
     old: OldDeclaration<'a>,

@@ -23,8 +23,9 @@ pub(crate) fn hazards<'a>(comparison: &Comparison<'a>) -> Vec<Hazard<'a>> {
         let Some(route) = &new.declaration.route else { continue };
         let all = predecessors(comparison, new, route);
         let in_force = all.iter().filter(|(old, _)| !old.is_replaced());
-        // Choose the recorded route to compare with: prefer the same address, then a route with a `switch_id`, then the
-        // latest start. A switch thus stays in force even if an old replica restarts while it is being deployed.
+        // Choose the stored route to compare with: prefer the same `Consumer` address, then a route with a `switch_id`
+        // (a scheduled change of the message id), then the latest start. A `switch_id` thus stays in force even if an
+        // old replica, which lacks it, restarts during the deploy.
         let reference = in_force.clone().max_by_key(|(old, before)| {
             (
                 before.address == route.address,
@@ -35,8 +36,8 @@ pub(crate) fn hazards<'a>(comparison: &Comparison<'a>) -> Vec<Hazard<'a>> {
         if reference.is_none_or(|(_, before)| agree(before, route, new, comparison)) {
             continue;
         }
-        // Allow a rollback only to a route that an accepted change replaced. An `Id` that was ended by a `switch_id`
-        // must not come back.
+        // The route now reads message ids differently. Allow that as a rollback only if it matches an earlier route
+        // that an accepted change replaced. A return to an `Id` that a `switch_id` has ended is not allowed.
         let earlier = all
             .iter()
             .find(|(old, before)| old.is_replaced() && agree(before, route, new, comparison));
@@ -107,8 +108,8 @@ fn agree(one: &Route, other: &Route, new: &NewDeclaration, comparison: &Comparis
     let now = comparison.now;
     let passed = |route: &Route| -> Option<Switch> { route.switch.clone().filter(|switch| switch.from <= now / 1000) };
     let keys = &new.declaration.keys;
-    // The envelope matters only if a key is read through it: from the payload, which `Json` unwraps, or from an id that
-    // is inside the envelope.
+    // A change of the envelope (the wrapper around the payload) matters only if the handler's key depends on it: if the
+    // key comes from the payload, which `Json` unwraps, or from an id inside the envelope.
     let reads_only_id = keys.key == "MessageId" && keys.business_key.is_none();
     let depends_on_envelope = !reads_only_id || is_from_envelope(&one.id) || passed(one).is_some();
     one.id == other.id && passed(one) == passed(other) && (one.envelope == other.envelope || !depends_on_envelope)

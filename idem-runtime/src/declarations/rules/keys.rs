@@ -30,8 +30,8 @@ pub(crate) fn hazards<'a>(comparison: &Comparison<'a>) -> Vec<Hazard<'a>> {
             let Some(difference) = difference(old.declaration, &new.declaration) else {
                 continue;
             };
-            // Two functions of one consumer may receive the same messages with different keys. If the record already
-            // has both, and the program still has both, nothing changed.
+            // Two functions of one consumer may receive the same messages with different keys. Report no change if both
+            // are already stored and the program still has both.
             if same.clone().any(|other| other.is_current()) && lives_on(comparison, old) {
                 continue;
             }
@@ -53,8 +53,8 @@ fn is_same(old: &Declaration, new: &Declaration) -> bool {
     old.keys == new.keys && old.effects == new.effects && old.patterns() == new.patterns()
 }
 
-/// Whether the program still has a function with the old declaration's keys and effects, whether this role of the
-/// binary routes it or another role does.
+/// Whether the program still has a function with the old declaration's keys and effects, even if only another role (the
+/// same binary, started with other routes) routes messages to it.
 fn lives_on(comparison: &Comparison<'_>, old: OldDeclaration<'_>) -> bool {
     let is_of_other_role = old
         .declaration
@@ -120,8 +120,8 @@ fn difference_of_effects(old: &Declaration, new: &Declaration) -> Option<String>
                 if now.has_ledger != effect.has_ledger {
                     return Some(format!("has gained or lost `no_ledger` on the effect `{name}`"));
                 }
-                // The provider's idempotency key is derived from the business key if there is one, so adding or
-                // changing a business key changes it.
+                // Report a changed tenant or business key. The idempotency key that is sent to the provider is derived
+                // from both, so the provider would not recognise a repeated call.
                 if now.tenant != effect.tenant || old.keys.business_key != new.keys.business_key {
                     return Some(format!("derives other idempotency keys for the effect `{name}`"));
                 }
@@ -149,7 +149,8 @@ fn name(comparison: &Comparison<'_>, new: &NewDeclaration) -> String {
             effect.provider.window.unwrap_or_default().to_string(),
             effect.has_ledger.to_string(),
         ]);
-        // The tenant's name is left out, so that one line accepts the change for every tenant.
+        // Hash only the fact that there is a tenant, not its name, so that a single `.accept(…)` covers the change for
+        // every tenant.
         if effect.tenant.is_some() {
             parts.push("tenant".to_owned());
         }

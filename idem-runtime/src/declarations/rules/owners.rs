@@ -23,8 +23,8 @@ pub(crate) fn claim(program: &Program, stored: &mut Snapshot, facts: &Facts, fin
             facts.with_claims.contains(subject) || undeclared.any(|(consumer, _)| consumer == subject)
         };
         let record = stored.records.entry(subject.to_owned()).or_default();
-        // If the handler or the outbox was in use before it had a record, the first namespace to start may not be its
-        // real user. So that namespace only becomes an unconfirmed owner.
+        // If the handler or the outbox has no owner yet, make this namespace its owner. Leave that unconfirmed if it
+        // was in use before owners were stored, because the first namespace to start may not be its real user.
         let owner = record.owner.get_or_insert_with(|| Owner {
             is_confirmed: !is_in_use,
             ..Owner::confirmed(namespace)

@@ -44,7 +44,8 @@ pub(super) fn is_renamed(before: &Route, after: &Route, overlap: fn(&str, &str) 
         let is_gone = !new_names.contains(old.sender);
         for new in patterns(after).filter(|new| overlap(old.types, new.types)) {
             let is_new = !old_names.contains(new.sender);
-            // A pattern without a name may receive any sender's messages, so it counts as both gone and new.
+            // A pattern without a sender's name matches the messages of any sender. So an old one counts as a sender
+            // that may have left, and a new one as a sender that may have arrived.
             let may_have_left = is_gone || old.sender.is_empty();
             let may_have_arrived = is_new || new.sender.is_empty();
             if (is_gone || is_new) && may_have_left && may_have_arrived {

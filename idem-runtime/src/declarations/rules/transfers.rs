@@ -89,8 +89,9 @@ fn has_left(comparison: &Comparison<'_>, old: OldDeclaration<'_>, new: &Declarat
     comparison.share_a_type(old.declaration, new) && !functions.any(|function| comparison.share_a_type(function, new))
 }
 
-/// Whether `old` and `before` last started together, in one program. If another role of the binary routed `old`, it
-/// only counts once the binary no longer links that handler.
+/// Whether the stored declarations `old` and `before` last started together, in one program. If `old` was routed by
+/// another role (the same binary, started with other routes), it only counts once the binary no longer contains that
+/// handler.
 fn was_in_same_version(comparison: &Comparison<'_>, old: OldDeclaration<'_>, before: OldDeclaration<'_>) -> bool {
     let is_together = |other: OldDeclaration<'_>| other.entry.last_start == before.entry.last_start;
     is_together(old) || !comparison.links(old.consumer) && comparison.recorded_for(old.consumer).any(is_together)

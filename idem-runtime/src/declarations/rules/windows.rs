@@ -21,8 +21,8 @@ pub(crate) fn declared(program: &Program, consumer: &str) -> RecordedWindows {
     }
 }
 
-/// Withdraws an accepted shortening if the program now declares a longer window than was in force before that
-/// shortening, and returns the change's name.
+/// Withdraws the acceptance of a shorter retention period if the program now declares a longer window than was in force
+/// before that change, and returns the change's name.
 ///
 /// An old replica that restarts with exactly the earlier window leaves the acceptance in place.
 pub(crate) fn outdated_acceptance(record: &mut ConsumerRecord, declared: RecordedWindows) -> Option<String> {
@@ -39,8 +39,9 @@ pub(crate) fn outdated_acceptance(record: &mut ConsumerRecord, declared: Recorde
     outdated.map(|shortened| shortened.change)
 }
 
-/// Puts the declared windows into the record. If the consumer has something to lose, windows that would shrink are not
-/// applied. They are returned instead, with a description, as a change that needs acceptance.
+/// Stores the declared retention periods (windows) in the consumer's record. If the consumer has claims or waiting work
+/// to lose, a period that would shrink is not applied. It is returned instead, with a description, as a change that
+/// needs acceptance.
 pub(crate) fn update(
     consumer: &str,
     record: &mut ConsumerRecord,
@@ -57,8 +58,8 @@ pub(crate) fn update(
         business_retain: declared.business_retain.or(recorded.business_retain),
         letter_retain: declared.letter_retain.or(recorded.letter_retain),
     };
-    // A consumer's first record needs no acceptance for its windows, because there is no earlier declaration to compare
-    // with.
+    // A shorter retention period needs acceptance only if the consumer has data to lose and has started before. At its
+    // first start, there is no earlier declaration to compare with.
     let is_in_use = has_something_to_lose && !entries.is_empty();
     let windows = &mut record.windows;
     let mut changes = Vec::new();
@@ -78,7 +79,8 @@ pub(crate) fn update(
         ),
     ] {
         let Some(wanted) = wanted else { continue };
-        // No recorded window means that everything was kept so far, so any finite window is a shortening.
+        // If no retention period is stored, everything was kept forever so far. Any finite period then counts as
+        // shorter.
         let present = window.unwrap_or(i64::MAX);
         if is_in_use && wanted < present {
             changes.push(format!("`{name}` from {} to {}", decode(present), decode(wanted)));

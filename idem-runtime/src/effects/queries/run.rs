@@ -74,8 +74,8 @@ impl Statements {
         let others = &self.others;
         let claims = &self.claims;
 
-        // Each query selects a nonce or its negative first. That shows which query a row answers, and that the row is
-        // not left over from an earlier statement.
+        // Each query selects a nonce (a number used only once) or its negative as its first column. That shows which
+        // query a row answers, and that the row is not left over from an earlier, cancelled statement.
         let first = next_nonce();
         let second = next_nonce();
         let ledger = match (change, DB::MAY_READ_LEDGER) {

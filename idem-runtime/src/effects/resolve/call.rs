@@ -20,8 +20,9 @@ use crate::verdict::group::describe;
 use crate::verdict::received::Moment;
 
 impl<DB: Backend> Resolver<'_, '_, DB> {
-    /// Calls the provider under the lease that was requested at `requested`. `repeats_until` is set if an earlier
-    /// request with the same key may still act.
+    /// Calls the provider, while this delivery holds the lease on the effect's row. `requested` is when it asked for
+    /// that lease. `repeats_until` is set if this call repeats an earlier request that may still take effect, and says
+    /// until when the provider remembers their idempotency key.
     pub(super) async fn call(
         &mut self,
         call: Invoke<'_, Json>,
@@ -33,8 +34,9 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         let request = record.request;
         let token = record.token;
 
-        // The state to store if this request does nothing. In a repetition it stays "started", because the earlier
-        // request may still act.
+        // Choose the state to store if the provider does not act on this request. A first request is then "rejected". A
+        // repeated request stays "started", because the earlier one with the same idempotency key may still take
+        // effect.
         let unchanged = repeats_until.map_or(LedgerState::Rejected, |_| LedgerState::Started);
         if let Some((rival, error)) = self.rival() {
             let release = self.statements.release(unchanged, &error.to_string());
@@ -43,7 +45,8 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         }
         failpoints::stage(Stage::Started).await;
 
-        // The call must end at its timeout, or when the provider's window ends if that is sooner.
+        // End the call at its timeout, or sooner if the provider may forget the idempotency key before then. A request
+        // that arrived after that could take effect a second time.
         let window = repeats_until.or(self.provider.usable().map(|usable| Deadline(requested, usable)));
         let timeout = Deadline(Moment::now(), self.provider.timeout);
         let sooner = window.filter(|window| window.left() < timeout.left());
@@ -73,7 +76,8 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         let release = self.statements.release(state, &describe(&*failed.source));
         let cannot_repeat = state == LedgerState::Spoiled || state == LedgerState::Started && !self.provider.is_keyed();
 
-        // Another worker or a webhook may have stored a result meanwhile.
+        // Store the failure and release the lease. If another worker or a webhook has stored a result meanwhile, return
+        // that result instead of the failure.
         if let Some(record) = self.change(&release).await?
             && record.state == LedgerState::Done
         {
@@ -85,7 +89,8 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         }
 
         if state == LedgerState::Started {
-            // Even if this request did nothing, an earlier one may have acted.
+            // Report the outcome as unknown, whatever the provider answered. The state "started" means that this
+            // request, or an earlier one with the same idempotency key, may have taken effect.
             return Err(Failed::unknown(failed.source).into_error(self.name));
         }
         Err(failed.into_error(self.name))
@@ -112,7 +117,8 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
                     token = record.token;
                     call.set_lease(Deadline(sent, lease));
                 }
-                // The lease runs out unless a later renewal succeeds.
+                // The renewal failed or did not take effect, so leave the call's deadline unchanged. The call is
+                // dropped when the lease runs out, unless a later renewal succeeds.
                 _ => {}
             }
         }
@@ -125,8 +131,8 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
 
         loop {
             let Snapshot { record, claims, .. } = self.run(Change::Later(&finish)).await?;
-            // If another delivery dead-lettered the message meanwhile, perhaps as uncertain, mark the letter for
-            // replay.
+            // Another delivery may have dead-lettered the message meanwhile, for example because the call's outcome was
+            // unknown. Now that the result is stored, mark that dead letter for replay.
             if let Some(record) = &record
                 && record.state == LedgerState::Done
                 && claims.iter().any(|claim| !tombstones(claim).is_empty())
@@ -162,8 +168,8 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
             return Ok(Resolution::Claimed(claims));
         }
 
-        // If the ledger has rows for this message, keep using it. An earlier version of the program wrote them, and may
-        // have moved on from the first key.
+        // Despite `no_ledger`, keep using `idem_effects` (the ledger) if it has rows for this message. An earlier
+        // version of the program wrote them, and may have sent another idempotency key than the one derived below.
         if has_ledger && (self.run(Change::Look).await?.record.is_some() || self.rival().is_some()) {
             return self.with_ledger(call, None).await;
         }

@@ -38,7 +38,8 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         Ok(Resolution::Done(record.key, record.result, fence))
     }
 
-    /// Fails if the body would see another payload than the call was made for.
+    /// Fails if an operator corrected the dead letter's payload after the external call was made. The handler's body
+    /// would then get a result that belongs to a different payload.
     pub(super) async fn check_payload(&mut self, record: &Record) -> Result<(), Error> {
         if !self.is_for_other_payload(record) {
             return Ok(());

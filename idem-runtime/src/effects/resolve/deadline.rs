@@ -12,7 +12,8 @@ use crate::error::mark::Marked;
 use crate::sqlx_internals::sleep;
 use crate::verdict::received::Moment;
 
-/// A start and a duration. For a lease, the start is from before the database granted it, so the deadline errs early.
+/// A deadline, as a start and a duration. For a lease, the start is taken before the database grants it, so this
+/// deadline is never later than the real one.
 #[derive(Clone, Copy)]
 pub(crate) struct Deadline(pub(crate) Moment, pub(crate) Duration);
 
@@ -28,7 +29,7 @@ pub(crate) struct TimedCall<'a, T> {
     call: Option<BoxFuture<'a, Answer<T>>>,
     answer: Option<Answer<T>>,
     has_started: bool,
-    /// The timeout, or the end of the provider's window.
+    /// When the call must end: at its timeout, or sooner if the provider may forget the idempotency key before then.
     limit: Deadline,
     lease: Deadline,
     alarm: BoxFuture<'static, ()>,
@@ -65,7 +66,7 @@ impl<'a, T> TimedCall<'a, T> {
         .await
     }
 
-    /// Runs other work to its end, while the call goes on.
+    /// Awaits `other`, and keeps polling the call to the provider meanwhile.
     pub(crate) async fn beside<F: Future>(&mut self, other: F) -> F::Output {
         let mut other = pin!(other);
         poll_fn(|context| {

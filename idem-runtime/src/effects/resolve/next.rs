@@ -9,9 +9,10 @@ use crate::effects::record::{LedgerState, Record};
 /// What to do about an effect whose row has no result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Next {
-    /// Send the same request under the same key, within what is left of the window.
+    /// Send the same request with the same idempotency key, within this time, for which the provider still remembers
+    /// the key.
     Repeat(Duration),
-    /// Call again and restart the provider's window, because no earlier request can act any more.
+    /// Call again as if for the first time, because no earlier request can take effect any more.
     Afresh,
     /// Like `Afresh`, but the old key cannot be reused.
     NewKey,
@@ -36,9 +37,11 @@ pub(crate) fn pause(record: &Record, wait: Duration) -> Duration {
     record.quiet_for().max(FIRST_PAUSE).min(wait)
 }
 
-/// Decides what to do about a record whose lease ended. `found` is what `find` answered after the record was read.
+/// Decides whether an effect may be called again, after the lease on its row ended without a result. `found` is what
+/// the user's `find` learned from the provider after the row was read.
 pub(crate) fn next<T>(provider: &Provider, record: &Record, found: Option<&Found<T>>) -> Next {
-    // Ignore "not seen" if a request was sent without a `find`: it may lack what `find` searches for.
+    // Do not trust the answer "not seen" if an earlier request was sent before the effect had a `find`. That request
+    // may lack the reference that `find` searches for at the provider.
     let found = found.filter(|found| record.was_sent_with_find() || !matches!(found, Found::NotSeen));
     let is_spoiled = record.state == LedgerState::Spoiled;
     let usable = provider.usable().min(record.max_age);
@@ -55,8 +58,9 @@ pub(crate) fn next<T>(provider: &Provider, record: &Record, found: Option<&Found
 
     match settle.map(|settle| settle.saturating_sub(record.quiet_for())) {
         None => Next::Uncertain,
-        // Use a new key if the old one has a stored error, or is past its window: the provider could then forget it
-        // between two repetitions.
+        // No earlier request can take effect any more, so call again. Use a new idempotency key if the provider has
+        // stored an error under the old one, or if it expires keys: it could forget the old key between two repetitions
+        // of the new call.
         Some(Duration::ZERO) if is_spoiled || provider.is_keyed() || record.max_age.is_some() => Next::NewKey,
         Some(Duration::ZERO) => Next::Afresh,
         Some(wait) => Next::Wait(wait),

@@ -24,7 +24,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct HttpRequest {
     keys: RequestKeys,
     digests: RequestDigests,
-    /// The digest of the request's idempotency key, as it appears in the ledger's column `fingerprint`.
+    /// The digest of the request's idempotency key, as it is stored in the column `fingerprint` of `idem_effects`.
     word: String,
 }
 
@@ -82,7 +82,8 @@ impl HttpRequest {
             return Err(Error::transaction_lost());
         }
 
-        // Compare only the start, because a fixed-length column pads the fingerprint.
+        // Fail if the idempotency key is reserved for a request with different content. Compare only the start of the
+        // stored digest, because a fixed-length column pads it.
         let content = row.optional_bytes(1).map_err(Error::at_letters)?;
         if !content.unwrap_or_default().starts_with(&self.digests.content) {
             return Err(Error::Mismatch);
@@ -97,7 +98,8 @@ impl HttpRequest {
         Ok(())
     }
 
-    /// Fails if the call may have acted for another client. Earlier releases did not record the client.
+    /// Fails if the stored call may have taken effect for another HTTP client, which must not share its result. Rows
+    /// from earlier releases name no client, and pass.
     pub(super) fn check_client<DB: Backend>(
         &self,
         slot: &ConnectionSlot<'_, DB>,

@@ -20,8 +20,11 @@ use crate::protocol::failpoints;
 struct ReadFailed(#[source] Box<dyn StdError + Send + Sync>);
 
 impl<DB: Backend> Resolver<'_, '_, DB> {
-    /// Runs the effect's `read`, if it has one. No earlier call can have acted: `seen` is the row that shows this, if a
-    /// row exists. Returns `None` if there is a request to send, and otherwise the outcome of the skip.
+    /// Runs the effect's `read`, if it has one, to get the request. Returns `None` if there is a request to send, and
+    /// the outcome if `read` skipped the call.
+    ///
+    /// The caller must know that no earlier call can have taken effect. `seen` is the effect's row that shows this, if
+    /// a row exists.
     pub(super) async fn read_or_skip(&mut self, seen: Option<&Record>) -> Result<Option<Resolution>, Error> {
         let Some(read) = self.read else {
             return Ok(None);
@@ -40,7 +43,8 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         Err(failed.into_error(self.name))
     }
 
-    /// Records the skip. An earlier key is replaced, so that a late success under it is reported as stranded.
+    /// Records that the call was skipped. If an earlier call was made, its idempotency key is replaced by a new one. A
+    /// late success of that call is then reported to operators as stranded: done, but used by no handler.
     async fn skip(&mut self, seen: Option<&Record>) -> Result<Resolution, Error> {
         NO_REQUEST.clone_into(&mut self.request);
         self.statements.skip_instead();
