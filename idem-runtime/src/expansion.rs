@@ -97,7 +97,8 @@ databases! {
     "sqlite" Sqlite SqliteConnection compiled_for_sqlite
 }
 
-// The expansion refers to each database by these names. Without its feature, rustc itself says which one to enable.
+// The code that `#[idempotent]` generates names each database through these re-exports. If a database's feature is off,
+// rustc's own error then says which feature to enable.
 #[cfg(feature = "mysql")]
 pub use sqlx::MySql;
 #[cfg(feature = "postgres")]
@@ -177,7 +178,7 @@ impl Time for Moment {
     }
 }
 
-/// A database with the table by days.
+/// A database that supports the table of claims with one partition for each day, which handlers with `time` use.
 #[diagnostic::on_unimplemented(
     message = "`time` puts claims into daily partitions, which `{Self}` does not support",
     label = "this handler's claims are in `{Self}`",

@@ -208,7 +208,7 @@ impl Finding {
     /// Reports a claims table whose MySQL storage engine has no transactions.
     #[track_caller]
     pub(crate) fn engine(engine: &str) -> Self {
-        // Only a view has no engine.
+        // An empty engine name means that `processed_messages` is a view, so report that instead.
         if engine.is_empty() {
             return Self::view("processed_messages");
         }

@@ -81,11 +81,12 @@ impl Record {
         }
     }
 
-    /// Adds this release's format to a record that lacks it. Nothing depends on the record, so only a broken connection
-    /// is an error. If the database refuses, or another process is doing the same, the next `migrate` looks again.
+    /// Adds this release's table format to `idem_format`, unless it is already there. Nothing depends on that row, so
+    /// only a broken connection is an error. If the database refuses, or another process is doing the same, the next
+    /// `migrate` tries again.
     pub(crate) async fn raise<DB: Backend>(self, conn: &mut DB::Connection) -> sqlx::Result<()> {
-        // Record nothing inside the caller's transaction: DDL would commit it on MySQL, and a refusal would abort it on
-        // PostgreSQL.
+        // Do not write the format if the caller has a transaction open: DDL would commit that transaction on MySQL, and
+        // an error would abort it on PostgreSQL.
         if nesting::depth::<DB>(conn) > 0 {
             return Ok(());
         }

@@ -84,7 +84,7 @@ pub mod test_support;
 pub mod testing;
 mod verdict;
 
-// `idem-sqlx` re-exports these modules' items whatever its own features are.
+// Define these modules as empty when their feature is off, because `idem-sqlx` re-exports their items unconditionally.
 #[cfg(not(feature = "outbox"))]
 #[doc(hidden)]
 pub mod inbox {}

@@ -139,8 +139,8 @@ impl Commits {
     /// message if it can be cached.
     fn look_up(self: &Arc<Self>, request: Request<'_>) -> Cached {
         let message = match request {
-            // Bypass the cache for batches, for `replay`, and under the test kit, which removes claims between its
-            // steps.
+            // Use the cache only for single messages. Bypass it with `replay`, whose stored result is not cached, and
+            // under the test kit, which deletes claims between its steps.
             Request::Message(message) if !message.replays && !failpoints::is_watched() => message,
             _ => return Cached::Unknown(None),
         };

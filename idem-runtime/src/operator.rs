@@ -166,8 +166,8 @@ impl<DB: Backend> Operator<DB> {
             let last = (DB::OPERATOR_SQL.text)(names.last().map_or("", String::as_str));
             let next = format!("SELECT consumer FROM {table} WHERE consumer > {last} ORDER BY consumer LIMIT 1");
             match self.select(&next, |row| lossy(row, 0)).await?.pop().flatten() {
-                // If a name is not stored as valid text, its decoded form can sort before it, and this loop would find
-                // it forever.
+                // Fail if a name comes back twice. A name that is not stored as valid text can sort before its stored
+                // form once it is decoded, and this loop would then find it forever.
                 Some(name) if names.contains(&name) => {
                     return Err(sqlx::Error::Decode(
                         format!("the consumer {name:?} is not stored as valid text").into(),
@@ -292,8 +292,9 @@ impl<DB: Backend> Operator<DB> {
 
     /// Builds the SQL aggregates that [`consumer`] expects in the columns after the consumer's name.
     pub(crate) fn counts(table: Table) -> String {
-        // A dead-lettered claim gets a placeholder `version`, which keeps pruners from removing it. Do not count it as
-        // an aggregate. Its tombstone, which names no version, starts with `!:`.
+        // Count a claim as an aggregate (a key with versions) only if its `version` is real. A dead-lettered claim
+        // without a version gets a placeholder there, which keeps pruners from removing it. Its `result` then starts
+        // with `!:`.
         let is_aggregate = match table {
             Table::Plain => "version IS NOT NULL AND coalesce(result, '') NOT LIKE '!:%'",
             Table::ByDay => "1 = 0",

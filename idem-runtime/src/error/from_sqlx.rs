@@ -34,9 +34,10 @@ impl Error {
     /// Converts an error from opening a delivery's transaction or savepoint.
     pub(crate) fn at_begin(error: sqlx::Error) -> Error {
         match codes::classify(&error) {
-            // The statement that failed was a SAVEPOINT in the caller's aborted transaction.
+            // The delivery tried to set a SAVEPOINT in the caller's transaction, which an earlier error had aborted.
             ErrorClass::Aborted => Error::OuterTransaction(error.into()),
-            // SQLite has one writer at a time, so it waits for another worker at BEGIN instead of at the claim.
+            // Report a lock timeout as "another worker is busy". SQLite has one writer at a time, so a delivery waits
+            // for other workers at BEGIN, and not when it inserts its claim.
             ErrorClass::LockTimeout => carried(Error::InFlight, error),
             _ => Error::database(Step::Begin)(error),
         }
@@ -139,8 +140,8 @@ impl Error {
     pub(crate) fn at_store(error: sqlx::Error) -> Error {
         match codes::classify(&error) {
             ErrorClass::Aborted => carried(Error::Aborted, error),
-            // These errors come from the seal, the check before COMMIT that the transaction still holds the claim. The
-            // seal is sent in the same packet as the value.
+            // These errors mean that the transaction was lost. They come from the check that the transaction is still
+            // the one that inserted the claim, which is sent in the same round trip as the value.
             ErrorClass::NoTransaction | ErrorClass::DivisionByZero => Error::TransactionLost(error.into()),
             ErrorClass::NoTable | ErrorClass::NoTableOrTransaction => Error::Schema(error.into()),
             _ => Error::database(Step::Store)(error),
@@ -149,8 +150,8 @@ impl Error {
 
     /// Converts an error from committing the caller's transaction, which deliveries have joined.
     pub(crate) fn at_outer_commit(unfinished: CommitFailure) -> Error {
-        // The session's configuration keeps idem from determining the transaction's state. No message is at fault for
-        // that, so return a transient error.
+        // The check before COMMIT could not determine the transaction's state, because of the session's configuration.
+        // No message is at fault for that, so return a transient error.
         if let CommitFailure::Seal(error @ sqlx::Error::Configuration(_)) = unfinished {
             return Error::OuterTransaction(error.into());
         }
@@ -180,8 +181,8 @@ impl Error {
         }
     }
 
-    /// Like [`at_seal`](Self::at_seal), for a packet that also wrote events. An error that the seal cannot cause is
-    /// attributed to publishing.
+    /// Like [`at_seal`](Self::at_seal), for a round trip that also inserted events into the outbox. An error that the
+    /// check before COMMIT cannot cause is attributed to that INSERT.
     #[cfg(feature = "outbox")]
     pub(crate) fn at_seal_with_events(error: sqlx::Error) -> Error {
         match codes::classify(&error) {
@@ -197,7 +198,8 @@ impl Error {
     /// Converts an error from COMMIT, which may come from a user's deferred constraint or trigger.
     pub(crate) fn at_commit(error: sqlx::Error) -> Error {
         match codes::classify(&error) {
-            // SQLite has no deferred triggers, so no user code can have raised this.
+            // SQLite says that no transaction is open, so it was lost. The error cannot come from the user's SQL,
+            // because SQLite has no deferred triggers that would run at COMMIT.
             ErrorClass::NoTableOrTransaction => Error::TransactionLost(error.into()),
             ErrorClass::Disconnected => Error::CommitUnknown(error),
             _ => Error::database(Step::Commit)(error),

@@ -12,8 +12,8 @@ use sea_orm::{ConnAcquireErr, DbErr};
 
 use crate::codes::ErrorClass;
 
-/// How many different errors are remembered. A delivery is judged right after its rollback, so this has to exceed the
-/// number of deliveries that can fail at once.
+/// How many different errors are remembered. A failed delivery looks its error up right after its rollback, so this has
+/// to exceed the number of deliveries that can fail at once.
 const CAPACITY: usize = 1024;
 
 /// The transient errors that `idem-sea-orm` returned recently, the newest first.
@@ -52,7 +52,8 @@ pub(super) fn remember(error: &sqlx::Error, class: ErrorClass) {
 /// error's class.
 pub(super) fn class(link: &dyn StdError) -> Option<ErrorClass> {
     let printed = format!("{link} {link:?}");
-    // Check for SeaORM's own pool errors first. They do not pass through `idem-sea-orm`, so they are never remembered.
+    // First look for the text of SeaORM's own pool errors, which are transient. They do not pass through
+    // `idem-sea-orm`, so they are never in the list of recent errors.
     let of_pool = [ConnAcquireErr::Timeout, ConnAcquireErr::ConnectionClosed].map(DbErr::ConnectionAcquire);
     if of_pool.iter().any(|error| Texts::new(error).are_in(&printed)) {
         return Some(ErrorClass::Transient);

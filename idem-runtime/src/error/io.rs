@@ -49,7 +49,7 @@ pub(crate) fn is_transient_io(link: &(dyn StdError + 'static)) -> bool {
 /// Whether no connection could be made, so the other side has seen nothing of the message.
 pub(crate) fn is_unreachable(link: &(dyn StdError + 'static)) -> bool {
     downcast(link).is_some_and(|error: &io::Error| match error.kind() {
-        // The first two mean that no local port is free.
+        // `AddrInUse` and `AddrNotAvailable` count because a client gets them when no local port is free.
         ErrorKind::AddrInUse
         | ErrorKind::AddrNotAvailable
         | ErrorKind::ConnectionRefused

@@ -22,9 +22,9 @@ const fn at_acquire(source: sqlx::Error) -> Error {
 /// If the source chain ends in `PoolClosed` or `PoolTimedOut`, returns the library's error for that failure to acquire
 /// a connection.
 pub(super) fn error(error: &(dyn StdError + 'static)) -> Option<&'static Error> {
-    // Compare the text of the last error, because nothing else remains of a variant without a source behind
-    // `#[error(transparent)]`. If it went unrecognised, an outage would count as a permanent error. The expected text
-    // comes from sqlx itself, so it follows sqlx's version.
+    // Recognise the pool's error by the text of the last error in the chain. `PoolClosed` and `PoolTimedOut` have no
+    // source, so behind `#[error(transparent)]` only their text remains. If it went unrecognised, an outage would count
+    // as a permanent error. The expected text comes from sqlx itself, so it follows sqlx's version.
     let text = links(error).last()?.to_string();
     let has_same_text = |known: &&Error| known.source().is_some_and(|source| source.to_string() == text);
     ERRORS.iter().find(has_same_text)

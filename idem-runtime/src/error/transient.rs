@@ -138,8 +138,8 @@ impl Error {
                 step: Step::Acquire | Step::Begin | Step::Letters | Step::Outbox,
                 ..
             } => true,
-            // These statements are the library's own. Unless the message's values caused the error, every message would
-            // fail, so it is transient.
+            // These steps run idem's own SQL. A failure is therefore transient, since it would hit every message,
+            // unless a value from this message caused it.
             Error::Database {
                 step: Step::Claim | Step::Store | Step::Publish,
                 source,
@@ -162,8 +162,9 @@ impl Error {
 /// did not mark the error as permanent.
 pub(crate) fn is_conflict(error: &(dyn StdError + 'static)) -> bool {
     let fault = match origin(error) {
-        // With a conflict, `CommitUnknown` comes only from a cluster that reports after COMMIT that it took the
-        // transaction away. The next claim shows whether the commit had taken effect.
+        // Treat `CommitUnknown` like any other database error here. It only has a conflict's code if a cluster reports
+        // after COMMIT that it aborted the transaction. A retry is safe: its claim shows whether the commit took
+        // effect.
         Origin::Delivery(Error::Database { source, .. } | Error::CommitUnknown(source)) | Origin::Sqlx(source) => {
             codes::classify(source)
         }
@@ -201,8 +202,9 @@ impl BodyError {
     pub(crate) fn from_error(error: &(dyn StdError + 'static)) -> Self {
         Self {
             is_transient: Some(is_transient(error)),
-            // Only trust an outdated plan or outdated columns. The body's other errors may come from another server. If
-            // they come from this connection, the next claim fails in the same way, and detects the problem.
+            // Blame the connection only for an outdated prepared statement or column list. Other errors of the handler,
+            // such as a broken connection, may come from another server that it uses. If they do come from this
+            // connection, the next delivery fails on it in the same way, and detects the problem.
             stale: stale(error).filter(|stale| matches!(stale, Stale::Plan | Stale::Columns)),
         }
     }
@@ -219,7 +221,7 @@ pub(crate) fn is_aborted(error: &(dyn StdError + 'static)) -> bool {
 pub(crate) enum Reach {
     /// Another message may well succeed.
     There,
-    /// A pool has no connection, but it may be the handler's own pool for something else.
+    /// A pool ran out of connections. That may be an outage, or only concern another pool that the handler uses.
     InDoubt,
     /// The library's own steps failed before the body, so every message would fail.
     Gone,
@@ -281,13 +283,15 @@ fn origin<'e>(error: &'e (dyn StdError + 'static)) -> Origin<'e> {
         if let Some(error) = Error::from_link(link) {
             return Origin::Delivery(error);
         }
-        // A `Cause` comes before its database error in the chain, and overrides that error's classification.
+        // A `Cause` marks a transient error of idem. It comes before the underlying database error in the chain, so
+        // finding it first overrides that error's classification.
         if link.is::<Cause>() {
             return Origin::Cause;
         }
     }
-    // Ignore a `Marked` around a pool error, because the pool may be the library's own. Only a type with `Transience`
-    // can override it, since such a type can tell its own pools apart.
+    // Classify a pool's timeout or closure as sqlx's error, even if the user wrapped it in a `Marked`, because it may
+    // come from idem's own pool. Only an error type that implements `Transience` can override this, since such a type
+    // can tell its own pools apart.
     if let Some(source) = pool::source(error) {
         return links(error)
             .find_map(mark::type_verdict)
@@ -314,9 +318,9 @@ fn in_the_database<'e>(error: &'e (dyn StdError + 'static)) -> Option<Origin<'e>
     database.map(|error| Origin::Database(&**error))
 }
 
-/// Detects `tokio::time::error::Elapsed`. The library does not depend on tokio, and an optional dependency would be off
-/// exactly where nobody thought of it, so the error is recognised by its `Debug` and `Display` output. Anything else
-/// that prints both is a timeout as well.
+/// Detects `tokio::time::error::Elapsed` by its `Debug` and `Display` output. idem does not depend on tokio, and users
+/// who need an optional feature for this would not know to enable it. Any other error that prints both texts is a
+/// timeout as well.
 fn is_elapsed(link: &(dyn StdError + 'static)) -> bool {
     link.to_string() == "deadline has elapsed" && format!("{link:?}") == "Elapsed(())"
 }

@@ -42,7 +42,7 @@ impl EventId {
         Self(Uuid::now_v7())
     }
 
-    /// A UUID of version 8: <https://www.rfc-editor.org/rfc/rfc9562#section-5.8>
+    /// Hashes the parts and the tenant into a UUID of version 8: <https://www.rfc-editor.org/rfc/rfc9562#section-5.8>
     fn derive(tenant: Option<&Tenant>, parts: &[&str]) -> Self {
         let digest = digest(parts.iter().copied().chain(tenant.map(Tenant::name)));
         Self(uuid::Builder::from_custom_bytes(digest.to_be_bytes()).into_uuid())

@@ -22,7 +22,7 @@ pub(crate) struct Pending {
     pub(crate) route: Route,
     origin: Origin,
     pub(crate) rows: Vec<EventRow>,
-    /// For each row, its entry in `counts`.
+    /// For each element of `rows`, its key in `counts`, so that the count can be lowered if the event is rolled back.
     counted: Vec<(String, String)>,
     /// How many events each message's key published under each name. The count goes into the next event's id.
     counts: HashMap<(String, String), usize>,
@@ -40,7 +40,7 @@ pub(crate) enum Origin {
         /// The message's readable name.
         name: String,
     },
-    /// The keys of the fresh messages, each with its index in the batch.
+    /// The keys of the batch's messages that are not duplicates, each with its index in the batch.
     Batch(HashMap<String, usize>),
 }
 

@@ -151,8 +151,9 @@ impl<A, E: CallError> CallResult<Result<A, E>> for Result<A, Failed> {
     }
 }
 
-/// Requires that a parameter of the type `P` can take the value `V`. Neither is `Self`: with `P`, rustc would show this
-/// advice in place of [`Storable`]'s, and with `V`, it would not infer a generic call's value from the parameter.
+/// Requires that a parameter of the type `P` can take the value `V`. Both are type parameters, and neither is `Self`.
+/// If `Self` were `P`, rustc would show this advice in place of [`Storable`]'s. If it were `V`, rustc would not infer a
+/// generic call's value from the parameter.
 #[diagnostic::on_unimplemented(
     message = "the effect's parameter is declared as `{P}`, but its `call` succeeds with `{V}`",
     label = "write `{V}`",

@@ -132,8 +132,9 @@ impl<'c, DB: Backend> Runs<'c, DB> {
     }
 }
 
-/// Updates the message's count. Returns the verdict that applies if the delivery ends in an error, and an error to
-/// return in place of that one. The future is boxed, so that its size is not added to each handler's.
+/// Counts a failed attempt, or deletes the count after a success. Returns what to tell the broker if the delivery ends
+/// in an error, and an error to return in place of the delivery's own. The future is boxed, so that its size is not
+/// added to each handler's.
 fn record<'a, DB: Backend>(
     attempt: &'a mut Attempt<DB>,
     guard: Option<ConnectionGuard<'a, DB>>,

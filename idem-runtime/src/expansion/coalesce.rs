@@ -56,38 +56,44 @@ pub fn lane<L: Lane + ?Sized>(value: &L) -> u64 {
     value.number()
 }
 
-/// The state of a delivery with `coalesce` between its runs. Keep the order of the fields: the connection has to be
-/// dropped before the ticket, whose drop tells the group that the member left.
+/// The state of a delivery with `coalesce`, which may share one transaction with a group of other deliveries.
+///
+/// Keep the order of the fields: the connection (`turn`) has to be dropped before `ticket`, whose drop tells the group
+/// that this delivery has left.
 pub(super) struct Member<'c, DB: Backend> {
-    /// The group's connection, during this member's turn.
+    /// The shared transaction's connection, while it is lent to this delivery to run its body.
     turn: Option<(Box<ConnectionGuard<'static, DB>>, Nesting)>,
     ended: TurnEnd,
     ticket: Option<Ticket<DB>>,
     permit: Option<Permit<DB>>,
     consumer: &'static str,
     lane: Option<u64>,
-    /// `None` if the source cannot share a transaction.
+    /// What is needed to share a transaction with other deliveries. `None` if the connection's source does not allow
+    /// that.
     pub(super) sharing: Option<Sharing<DB>>,
-    /// The source's future that connects. It stays here until the delivery needs a connection of its own.
+    /// The future that acquires a connection. It is not polled until the delivery needs a connection of its own.
     connecting: Option<Connecting<'c, DB>>,
 }
 
-/// What a run leaves behind when its turn is over.
+/// What a delivery hands back after it has run its body in a shared transaction.
 #[derive(Default)]
 pub(super) struct TurnEnd {
-    /// The trace, which is kept until the outcome is final, even if the delivery has to run again alone.
+    /// The delivery's span and metrics. They are kept until the outcome is final, since the delivery may have to run
+    /// again in its own transaction.
     pub(super) trace: Option<Trace>,
-    /// `None` unless the body has returned.
+    /// The body's outcome and the events that it published. `None` unless the body has returned.
     pub(super) work: Option<Work>,
 }
 
-/// A member's turn, as its run sees it.
+/// What a delivery needs while it runs its body in a shared transaction: its place in the group, and where to put the
+/// outcome.
 pub(super) struct Turn<'l, DB: Backend> {
     pub(super) seat: Arc<Seat<DB>>,
     pub(super) ended: &'l mut TurnEnd,
 }
 
-/// Whether a body's result was committed by its group, was rolled back, or has an unknown fate.
+/// What became of the shared transaction in which a body ran: it was committed, it was rolled back, or its outcome is
+/// unknown.
 pub(super) enum GroupResult {
     Stands,
     Void,
@@ -108,7 +114,8 @@ impl<'c, DB: Backend> Member<'c, DB> {
         }
     }
 
-    /// Waits in the queue until the delivery gets a turn in a group's transaction, or has to run alone.
+    /// Waits in the queue until the delivery may run its body in a transaction that it shares with other deliveries, or
+    /// learns that it has to use its own.
     pub(super) async fn join(
         &mut self,
         driver: &mut Driver<'c, DB>,
@@ -123,8 +130,9 @@ impl<'c, DB: Backend> Member<'c, DB> {
             SourceAnswer::Connecting(connecting) => self.connecting = Some(connecting),
             SourceAnswer::Nothing => {}
         }
-        // Keep a redelivery out of groups if an effect already recorded its start. It may have to run alone as the
-        // suspect of a crash.
+        // Do not share a transaction if this redelivery has already recorded its start in `idem_attempts`, before
+        // calling an effect. That step may have found that the message possibly crashed a process, and it must then run
+        // alone.
         let has_started = attempt.as_ref().is_some_and(|attempt| attempt.has_started);
         let may_join = self.ticket.is_none() && !has_started && !IN_BODY.get() && !failpoints::is_watched();
         let sharing = if may_join { self.sharing.as_ref() } else { None };
@@ -226,12 +234,14 @@ impl<'c, DB: Backend> Member<'c, DB> {
         Some(Box::pin(async move { ticket.come_back().await }))
     }
 
-    /// Returns the trace of the run that its group rolled back, or starts a new one.
+    /// Returns the delivery's span and metrics. They are reused if its body already ran in a shared transaction that
+    /// was rolled back, and otherwise started now.
     pub(super) fn trace(&mut self, request: Request<'_>) -> Trace {
         self.ended.trace.take().unwrap_or_else(|| Trace::start(request))
     }
 
-    /// Lends the group's transaction to the body. If `nests`, wraps it in a savepoint to get a `sqlx::Transaction`.
+    /// Lends the shared transaction to this delivery's body. If `nests`, wraps it in a savepoint to get a
+    /// `sqlx::Transaction`.
     pub(super) async fn begin_turn(
         &mut self,
         mut trace: Trace,
@@ -271,8 +281,9 @@ impl<'c, DB: Backend> Member<'c, DB> {
         Ok((fresh, Turn { seat, ended }))
     }
 
-    /// After a turn, returns the connection to the group, and returns a future that waits for the group's end. Returns
-    /// `None` if the delivery ran alone, since that result is already final.
+    /// After the body ran in a shared transaction, gives the connection back, and returns a future that waits for that
+    /// transaction to end. Returns `None` if the delivery had its own transaction, since its result is then already
+    /// final.
     pub(super) fn confirm<'a>(
         &'a mut self,
         driver: &'a mut Driver<'c, DB>,
@@ -340,8 +351,9 @@ fn connect<'a, 'c: 'a, DB: Backend>(
     })
 }
 
-/// Gives the leader's connection to a group, if others are waiting. The leader takes the connection in its own task, so
-/// that the pool's `before_acquire` sees the caller's context.
+/// Starts a shared transaction on this delivery's connection, if other deliveries are waiting to join one. This
+/// delivery, the leader, acquires the connection in its own task, so that the pool's `before_acquire` sees the caller's
+/// context.
 async fn lead<DB: Backend>(
     driver: &mut Driver<'_, DB>,
     permit: Permit<DB>,
@@ -366,8 +378,8 @@ fn unknown(cause: &str) -> Error {
 }
 
 thread_local! {
-    /// Whether this thread is polling the body of a handler with `coalesce`. A call from there must not wait in a
-    /// queue, where it could be behind its own caller.
+    /// Whether this thread is polling the body of a handler with `coalesce`. A handler that is called from that body
+    /// must not queue for a shared transaction, where it could wait forever behind its own caller.
     static IN_BODY: Cell<bool> = const { Cell::new(false) };
 }
 

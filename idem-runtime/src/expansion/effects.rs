@@ -66,8 +66,9 @@ impl Delivery<'_> {
         S: EffectSource<'c, Database = DB>,
         DB: Backend,
     {
-        // Register the effect's name. A handler under the attribute may follow, and would otherwise take the effect's
-        // row for one of its own that was renamed.
+        // Remember that this effect runs without `#[idempotent]`. A handler with the attribute may process the message
+        // next and find the effect's row. It would otherwise take that row for one of its own effects under an old
+        // name, and fail.
         if let Ok(message) = self.request()
             && handlers().any(|handler| handler.consumer == message.consumer)
         {
@@ -181,8 +182,9 @@ fn result<'a, 'e: 'a, DB: Backend>(
         };
         let is_request = http.is_some();
         let name = calls.name;
-        // Before the first effect, try a real claim if only that can tell whether to go on: the message's day may have
-        // expired, or another worker may have taken over its dead letter.
+        // Before the first external call, insert the message's claim and roll it back, to check that the handler would
+        // run. Only a real claim reveals that the partition for the message's day has expired, or that another worker
+        // took over the dead letter being replayed.
         if is_first && (message.day.is_some() || slot.is_replay()) {
             let decision = failpoints::spared(try_claim(slot.outside_transaction().await?, message)).await?;
             if !decision.is_fresh() {
@@ -206,10 +208,12 @@ fn result<'a, 'e: 'a, DB: Backend>(
                 ..Earlier::default()
             })));
         }
-        // Claim after all, because there is something to commit: the new key of a message whose action another message
-        // did, or the progress of a replay.
+        // The message is a duplicate, but run the claim anyway, because there is something to commit: this message's
+        // own key, if another message with the same business key did the work, or the progress of a dead letter's
+        // replay.
         match try_claim(slot.guard().await?, message).await? {
-            // An earlier request was refused, and freed the business key just now. The client has to retry.
+            // The claim that was just seen is gone again: an earlier HTTP request was refused, and freed the business
+            // key. Make the client retry.
             Decision::Fresh if is_request => Err(Error::effect_in_flight(name, Duration::ZERO)),
             Decision::Fresh => Err(Error::transaction_lost()),
             decision => Ok(EffectOutcome::Decided(decision)),

@@ -11,7 +11,7 @@ pub type Failed<E> = fn(Error) -> E;
 /// The result of a run.
 pub struct Ended<T, E> {
     pub(super) result: Result<Outcome<T>, Origin<E>>,
-    /// For a batch, whether each message was fresh.
+    /// For a batch, whether each message was new, and not a duplicate.
     pub(super) fresh: Vec<bool>,
     pub(super) failed: Failed<E>,
     pub(super) may_run_again: bool,
@@ -58,7 +58,8 @@ impl<T, E> Ended<T, E> {
     pub fn outcome_of_batch(mut self) -> Result<BatchOutcome<T>, E> {
         let mut fresh = std::mem::take(&mut self.fresh);
         let outcome = self.outcome()?;
-        // A batch of one was delivered as a single message, which fills no list, so add its entry.
+        // A batch of one message is delivered as a single message, which leaves `fresh` empty. Add its entry if it was
+        // processed.
         if fresh.is_empty() && outcome.is_processed() {
             fresh.push(true);
         }

@@ -44,7 +44,8 @@ pub struct Runs<'c, DB: Backend> {
     /// Set for a handler with `coalesce`.
     member: Option<Box<Member<'c, DB>>>,
     number: u32,
-    /// Whether the handler can do without a `sqlx::Transaction`, which a pipelined BEGIN does not make.
+    /// Whether BEGIN may be sent in the same round trip as the claim. That creates no `sqlx::Transaction`, so it is
+    /// only possible if the handler needs none.
     pipelines: bool,
     is_logged_by_service: bool,
     /// The conditions to check inside the transaction: one for each effect that was skipped, or whose result another
@@ -128,7 +129,8 @@ impl<'c, DB: Backend> Runs<'c, DB> {
         })
     }
 
-    /// Connects, begins and claims, or takes a turn in a group. A run in a group does not raise the run's `number`.
+    /// Connects, begins a transaction and inserts the claim. With `coalesce`, it may instead join a transaction that
+    /// several deliveries share, which does not count as a try in `number`.
     async fn start<'l>(
         &'l mut self,
         taken: SourceAnswer<'c, 'c, DB>,
@@ -179,7 +181,8 @@ impl<'c, DB: Backend> Runs<'c, DB> {
         Trace::start(request).logged_by_service(self.is_logged_by_service)
     }
 
-    /// Looks the request up, unless an earlier run or an effect has taken the source.
+    /// Asks the source of connections about the request, which gives a cached answer or a future that connects.
+    /// `source` is `None` if an earlier try or an effect has already used it.
     pub(super) fn take<S: Source<'c, Database = DB>>(
         &mut self,
         source: Option<S>,
@@ -283,9 +286,9 @@ struct Open<'l, DB: Backend> {
     level: Nesting,
     trace: Trace,
     request: Request<'l>,
-    /// For a batch, whether each message is fresh.
+    /// For a batch, whether each message is new, and not a duplicate.
     fresh: Vec<bool>,
-    /// Set if the transaction is a group's.
+    /// Set if the transaction is shared with other deliveries (`coalesce`).
     turn: Option<Turn<'l, DB>>,
 }
 
@@ -334,7 +337,8 @@ impl<'l, DB: Backend> Open<'l, DB> {
         })
     }
 
-    /// Ends the transaction, or leaves the body's work to the group.
+    /// Commits or rolls back the transaction. If it is shared with other deliveries, only hands over the body's outcome
+    /// and events, and the group ends it later.
     fn close(mut self, body: Body) -> BoxFuture<'l, CloseResult> {
         if let Some(Turn { ended, .. }) = self.turn {
             ended.trace = Some(self.trace);
@@ -371,7 +375,7 @@ pub struct Finishing<'l, T, E> {
     ended: Ended<T, E>,
 }
 
-// The body's result is never pinned.
+// This future is `Unpin` whatever `T` and `E` are, because it only moves the body's result, and never pins it.
 impl<T, E> Unpin for Finishing<'_, T, E> {}
 
 impl<T, E> Future for Finishing<'_, T, E> {

@@ -37,15 +37,17 @@ pub(super) async fn deliver<DB: Backend>(
             )
             .await
         {
-            // A duplicate has no body to run, and neither has a claim that failed.
+            // The delivery has ended without running the body: the message is a duplicate, or the claim failed.
             Err(ended) => ended,
             Ok(mut running) => {
                 let result = running.span().within(body(running.transaction::<Tx<'_, DB>>())).await;
-                // After `Ok`, this stores the value and the events, seals and commits. Otherwise it rolls back.
+                // After `Ok`, this stores the value and the events, checks that the transaction is still the claim's,
+                // and commits. Otherwise it rolls back.
                 running.finish(result, |error| BodyError::from_error(error)).await
             }
         };
-        // With `coalesce`, wait for the group to commit. If the group was rolled back, run the delivery again.
+        // With `coalesce`, wait for the transaction that several deliveries share to commit. If it was rolled back, run
+        // this delivery again.
         let Some(ended) = runs.confirm(ended).await else {
             continue;
         };

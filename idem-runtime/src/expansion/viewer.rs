@@ -23,8 +23,9 @@ pub struct SharedViewer<E>(NoViewer<E>);
 /// For any other type.
 pub struct NoViewer<E>(PhantomData<fn(&E)>);
 
-// Method resolution ignores lifetimes, so it would pick this for a type parameter `E: Error` that lacks `'static`,
-// which would then fail to compile. Such a parameter lacks `Unpin` too, whereas concrete errors have it.
+// The `Unpin` bound keeps method resolution from picking this impl for a generic `E: Error` that lacks `'static`, which
+// would fail to compile. `'static` alone cannot do that, because method resolution ignores lifetimes. A generic
+// parameter lacks `Unpin` too, whereas concrete errors have it.
 impl<E: StdError + Unpin + 'static> PlainViewer<E> {
     #[allow(
         clippy::unused_self,

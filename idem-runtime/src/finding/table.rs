@@ -22,7 +22,7 @@ pub(crate) fn columns(selected: sqlx::Result<()>, findings: &mut Vec<Finding>) -
             ));
             Ok(())
         }
-        // Missing rights are reported elsewhere.
+        // Ignore other permanent errors, such as missing rights, which another check reports.
         ErrorClass::Permanent => Ok(()),
         _ => Err(error),
     }

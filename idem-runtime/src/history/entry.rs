@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use crate::backend::query::Row;
 use crate::message::tombstone::time_of;
 
-/// The layout of the rows that this release writes.
+/// The version of the row layout that this release writes.
 pub(crate) const VERSION: i64 = 1;
 
 /// One change to one letter, effect, event or claim.

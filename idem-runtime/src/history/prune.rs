@@ -30,8 +30,8 @@ pub(crate) async fn prune<DB: Backend>(
         DB::SYNTAX.now
     );
 
-    // Keep a payload that the producer sent again for as long as its dead letter exists, since an operator may still
-    // replay it.
+    // Keep the history's entries that hold a payload which the producer sent again, for as long as the message's dead
+    // letter exists. An operator may still replay the dead letter with that payload.
     if run.has_table(&LETTERS).await? {
         due = format!(
             "{due} AND (action <> '{}' OR NOT EXISTS (SELECT 1 FROM idem_dead_letters AS l WHERE l.id = h.letter))",

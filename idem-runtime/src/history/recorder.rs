@@ -111,7 +111,8 @@ impl<'w> Recorder<'w> {
 
     fn values(&self, sql: &Syntax, action: Action, subject: &Subject) -> String {
         let text = |text: &Option<String>| sql.text_or_null(text.as_deref());
-        // Leave out a key that is too long. A letter without a key has its id from a header, which may have any length.
+        // Leave out a key that is too long for its column. A dead letter that never got a claim takes its id from a
+        // header, which may have any length.
         let key = subject.key.as_deref().filter(|key| key.len() <= MAX_KEY_BYTES);
         let values = [
             sql.now.to_owned(),

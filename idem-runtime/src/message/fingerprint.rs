@@ -40,8 +40,8 @@ impl Digest {
     /// Compares this fingerprint with a stored one, in the encoding that the stored one has.
     pub(crate) fn compare(&self, stored: &[u8]) -> Comparison {
         let is_same = if let Ok(of_json) = OfJson::try_from(stored) {
-            // 32 bytes usually mean format 1. But a MySQL column of type `binary(32)` also pads a current fingerprint
-            // to that length.
+            // A stored fingerprint of 32 bytes is usually in the old encoding, a hash of JSON. But a MySQL column of
+            // type `binary(32)` also pads a current fingerprint to that length, so accept either.
             self.of_json == Some(of_json) || stored.starts_with(&self.bytes)
         } else if stored.len() == self.bytes.len() && stored.first() == Some(&FORM) {
             stored == self.bytes

@@ -14,7 +14,7 @@ use serde::Serialize;
 
 use crate::message::form::writer::{Rules, Writer};
 
-/// Encodes a value into its form, under these rules.
+/// Encodes a value into canonical bytes. `rules` says which differences between values show in the bytes.
 pub(crate) fn encode(value: &(impl Serialize + ?Sized), rules: Rules) -> Result<Vec<u8>, Unserializable> {
     let mut form = Vec::new();
     value.serialize(Writer { form: &mut form, rules })?;

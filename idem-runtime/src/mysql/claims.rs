@@ -32,8 +32,9 @@ impl Claims for MySql {
     const HAS_ENGINES: bool = true;
 
     async fn check_engine(conn: &mut MySqlConnection) -> sqlx::Result<Engine> {
-        // Skip the check for several primaries if there is no table yet. `migrate` must be able to create the table,
-        // because users waive that check with a comment on it.
+        // If the table of claims does not exist yet, return before the check that refuses Group Replication with
+        // several primaries. Users waive that check with a comment on this table, so `migrate` must be able to create
+        // it first.
         let Some(name) = engine(conn).await? else {
             return Ok(Engine::NoTable);
         };
@@ -115,8 +116,9 @@ impl Claims for MySql {
         } else {
             let applied = next_nonce();
             let update = update_version(options, key, version, applied);
-            // Test the row count instead of the nonce, because the server may set the nonce for a row that another
-            // condition then rejects.
+            // Decide by the row count whether the version was applied. The "last insert id", which the UPDATE's WHERE
+            // clause sets to `applied`, cannot tell: the server may set it for a row that another condition then
+            // rejects.
             let (result, nonce) = claim(conn, options, tx_state, &update, "ROW_COUNT() > 0", true).await?;
             is_fresh = affects_rows(result.statement(CLAIM)?, applied)? > 0;
             (result, nonce)
@@ -238,7 +240,8 @@ async fn insert_chunk(
     let all_are_new = format!("ROW_COUNT() = {}", rows.len());
     let (result, nonce) = claim(conn, options, tx_state, &insert, &all_are_new, false).await?;
     let done = result.statement(CLAIM)?;
-    // Check that the result belongs to this statement: its "last insert id" must be the nonce that the last row set.
+    // Check that the result belongs to this INSERT, and is not left over from a cancelled statement. Its "last insert
+    // id" must be one of the two unique numbers that the INSERT sets.
     is_first(done, inserted, met)?;
     // MySQL counts an updated row twice, so the count equals the number of rows only if all were inserted.
     let are_new = usize::try_from(done.rows_affected()).ok() == Some(rows.len());
@@ -267,8 +270,8 @@ async fn insert_chunk(
     Ok(keys.iter().map(|key| fresh.contains(key.as_bytes())).collect())
 }
 
-/// Reads these columns of each existing claim. Fails unless every key has a row with the nonce, since the result would
-/// then be that of another query.
+/// Reads these columns of each existing claim. Fails unless every key has a row with the query's nonce (a number used
+/// only once), since the result would otherwise be left over from another query.
 async fn look_up<T>(
     conn: &mut MySqlConnection,
     options: ClaimOptions<'_>,
@@ -321,14 +324,17 @@ pub(crate) fn text(bytes: Vec<u8>) -> sqlx::Result<String> {
     String::from_utf8(bytes).map_err(|error| sqlx::Error::Decode(error.into()))
 }
 
-/// The index of the claim's own statement in its packet.
+/// The index of the claim's INSERT or UPDATE among the statements that [`claim`] sends in one round trip.
 const CLAIM: usize = 2;
 
 const UNKNOWN_VARIABLE: u16 = 1193;
 
-/// Sends the statement `claim` in one packet with the statements that set the write guard. The guard stays set if the
-/// SQL condition `is_fresh` holds afterwards. `is_one` says that the delivery has only one claim to make. Returns the
-/// packet's result and its nonce.
+/// Sends the statement `claim` in one round trip with the statements that set the write guard. The guard makes the
+/// session read-only outside this transaction, so that the handler cannot write if the transaction is lost. It stays
+/// set if the SQL condition `is_fresh` holds afterwards.
+///
+/// `is_one` says that the delivery has only one claim to make. Returns the statements' result, and the nonce that
+/// identifies it.
 async fn claim(
     conn: &mut MySqlConnection,
     options: ClaimOptions<'_>,
@@ -339,7 +345,7 @@ async fn claim(
 ) -> sqlx::Result<(QueryResult, u64)> {
     let nonce = next_nonce();
     let start = tx_state.begin();
-    // How many statements begin the transaction. Their results are removed below.
+    // Count the statements that begin the transaction, so that their results can be removed below.
     let mut before = start.matches(';').count();
     let begin = |asks_for_cluster| before_claim(nonce, options.joins, options.in_flight, asks_for_cluster);
     let end = after_claim(is_fresh, nonce, options, is_one);
@@ -351,8 +357,9 @@ async fn claim(
             .error
             .as_ref()
             .is_some_and(|error| has_number(error, UNKNOWN_VARIABLE));
-        // A MariaDB that was built without Galera rejects the question about the cluster. Remember that, and retry
-        // without the question. The transaction already began, so BEGIN is not sent again.
+        // The first statement reads a Galera variable, to find out whether the server is in a cluster. A MariaDB that
+        // was built without Galera rejects that. Remember this, and retry without the variable. The transaction has
+        // already begun, so BEGIN is not sent again.
         if let Some(shortcut) = shortcut
             && lacks_galera
             && result.done.len() == before

@@ -16,14 +16,16 @@ use crate::mysql::group::GroupXid;
 use crate::mysql::query::{QueryResult, desynced, next_nonce, query};
 use crate::mysql::tx_state::{SETTINGS, Settings, TxState};
 
-/// Seals and commits, and returns the session's settings as the body left them.
+/// Checks that the transaction is still the one that inserted the claim, and commits it. Returns the session's settings
+/// as the handler left them.
 pub(super) async fn commit(conn: &mut MySqlConnection, tx_state: &TxState) -> Result<Settings, CommitFailure> {
     let nonce = next_nonce();
     let Some(captured) = &tx_state.captured else {
         return Err(CommitFailure::Seal(desynced()));
     };
     let events = tx_state.events.as_ref().map(|statement| format!("{statement}; "));
-    // Count the statements up to the seal: the SELECT of the nonce, the events if there are any, and the seal.
+    // Count the first statements: the SELECT that identifies this result by a nonce, the INSERT of the events if there
+    // are any, and the seal, which fails if the claim's transaction was lost.
     let sealing = 2 + usize::from(events.is_some());
     let events = events.unwrap_or_default();
     let seal = format!(
@@ -32,7 +34,8 @@ pub(super) async fn commit(conn: &mut MySqlConnection, tx_state: &TxState) -> Re
     );
     let autocommit = tx_state.autocommit();
 
-    // A standalone server's answer to COMMIT can be trusted, so everything goes in one packet.
+    // On a server outside any cluster, a successful COMMIT can be trusted. So send it in the same round trip as the
+    // checks, and do not verify it afterwards.
     if captured.is_standalone && tx_state.group.is_none() {
         let restore = tx_state.back("COMMIT AND NO CHAIN NO RELEASE; ");
         let result = send(conn, tx_state, format!("{seal}{restore}, {autocommit}")).await?;
@@ -47,7 +50,8 @@ pub(super) async fn commit(conn: &mut MySqlConnection, tx_state: &TxState) -> Re
     let seal = tx_state.back(&seal) + &end;
     let commit = format!("{commit}; SET {autocommit}; SELECT CAST({nonce} AS UNSIGNED)");
 
-    // Without a row that can prove the commit, send COMMIT as a separate command.
+    // In a cluster, a COMMIT that follows other statements in one round trip can report success for an aborted
+    // transaction. If no single claim can be read back to verify the commit, send COMMIT as a separate command.
     let Some(proof) = &captured.proof else {
         let sealed = send(conn, tx_state, seal).await?.whole(nonce, before);
         let now = sealed.and_then(|sealed| Settings::new(sealed.first(nonce)?));
@@ -56,7 +60,7 @@ pub(super) async fn commit(conn: &mut MySqlConnection, tx_state: &TxState) -> Re
         return committed.map(|_| now).map_err(CommitFailure::Commit);
     };
 
-    // Otherwise, read the claim back in the same packet as COMMIT.
+    // Otherwise send everything in one round trip, and verify the commit by reading the claim back after it.
     let schema = captured.session.schema();
     let text = format!("{seal}; {commit}, EXISTS (SELECT 1 FROM {schema}processed_messages WHERE {proof})");
     let (now, result) = committed(send(conn, tx_state, text).await?, nonce, before, 3)?;
@@ -67,8 +71,9 @@ pub(super) async fn commit(conn: &mut MySqlConnection, tx_state: &TxState) -> Re
     }
 }
 
-/// Stages the events' data and sends the packet with the seal. Fails if the server refused the INSERT of the events.
-/// Any other error is left in the result.
+/// Sends `text`, the statements that insert the events and check the transaction before COMMIT. The events' data is
+/// sent ahead, into user variables. Fails if the server refused the INSERT of the events. Any other error is left in
+/// the result.
 async fn send(conn: &mut MySqlConnection, tx_state: &TxState, text: String) -> Result<QueryResult, CommitFailure> {
     let mut result = data::query(conn, text).await;
     let is_at_events = tx_state.events.is_some() && result.done.len() == 1;
@@ -76,8 +81,8 @@ async fn send(conn: &mut MySqlConnection, tx_state: &TxState, text: String) -> R
     let Some(error) = result.error.take_if(is_refusal) else {
         return Ok(result);
     };
-    // Check whether the body lost the transaction, which makes the write guard refuse the events. If so, report the
-    // lost transaction instead of the refusal.
+    // The INSERT of the events also fails if the handler lost the transaction, because the session is read-only outside
+    // it. Check for that, and report the lost transaction instead of the INSERT's error.
     if !matches!(codes::classify(&error), ErrorClass::Conflict | ErrorClass::Disconnected) {
         Box::pin(tx_state.prove(conn)).await.map_err(CommitFailure::Seal)?;
     }

@@ -9,14 +9,16 @@ use crate::mysql::query::{self, QueryResult, next_nonce};
 
 const SLOTS: usize = 64;
 
-/// Sets a nonce and all slots. Always setting every slot lets one prepared statement serve for any data, and clears
-/// earlier data.
+/// The statement that stores users' data in the session's variables `@idem_data_N`, together with a number (a nonce)
+/// that identifies this call. It always sets all variables, so that one prepared statement serves for any data, and
+/// earlier data is cleared.
 static STAGE: LazyLock<String> = LazyLock::new(|| {
     let slots = (1..=SLOTS).map(|slot| format!("@idem_data_{slot} = CAST(? AS BINARY)"));
     format!("SET @idem_data = ?, {}", slots.collect::<Vec<_>>().join(", "))
 });
 
-/// Like [`query::query`], for statements that may have data.
+/// Like [`query::query`], for statements that may contain users' data. That data is first sent as parameters into user
+/// variables, so that it never appears in the SQL text.
 pub(super) async fn query(conn: &mut MySqlConnection, statements: String) -> QueryResult {
     if !data::is_in(&statements) {
         return query::query(conn, statements).await;
@@ -31,8 +33,9 @@ pub(super) async fn query(conn: &mut MySqlConnection, statements: String) -> Que
             };
         }
     };
-    // Check the staged nonce first, because on a desynchronized connection the staging may have failed unnoticed. If
-    // the nonce differs, this sum overflows, which stops the packet before it commits the wrong data.
+    // Make the server check first that the user variables hold this call's data, which `nonce` identifies. On a
+    // connection that is out of step, setting them may have failed unnoticed. If the nonce differs, this sum overflows,
+    // and that error stops the following statements before they commit the wrong data.
     let check = format!("SET @idem_data = ~0 + (IFNULL(@idem_data, 0) <> {nonce})");
     let mut result = query::query(conn, format!("{check}; {statements}")).await;
     if !result.done.is_empty() {
@@ -41,17 +44,18 @@ pub(super) async fn query(conn: &mut MySqlConnection, statements: String) -> Que
     result
 }
 
-/// Sends the data of these statements, if they have any, and returns the statements that read it.
+/// Stores the users' data of these statements in the session's user variables, and returns the statements rewritten to
+/// read it from there.
 ///
-/// The staging returns no result, so the caller must check a nonce before sending the returned statements. The caller
-/// must also check that the transaction is open only after this call, because a cluster may drop an error while the
-/// staging is prepared.
+/// Storing returns no result, so the caller must check a nonce before sending the returned statements. The caller must
+/// also check that the transaction is open only after this call, because a cluster may drop an error while the storing
+/// statement is prepared.
 pub(super) async fn stage(conn: &mut MySqlConnection, statements: String, nonce: u64) -> sqlx::Result<String> {
     if !data::is_in(&statements) {
         return Ok(statements);
     }
     let packed = data::pack(&statements, SLOTS, read)?;
-    // The statement stays prepared, because closing it would delay the next one.
+    // Leave this statement prepared, as sqlx does by default, because closing it would delay the next statement.
     let mut query = sqlx::query(STAGE.as_str()).bind(nonce);
     for index in 0..SLOTS {
         query = query.bind(packed.slots.get(index).map(Vec::as_slice));
@@ -60,9 +64,9 @@ pub(super) async fn stage(conn: &mut MySqlConnection, statements: String, nonce:
     Ok(packed.statements)
 }
 
-/// Returns the SQL expression that reads a staged value.
+/// Returns the SQL expression that reads one value from the user variable in which [`stage`] stored it.
 fn read(place: Place) -> String {
-    // With `sql_mode = ORACLE`, an empty substring is null.
+    // Write an empty value as a literal, because with `sql_mode = ORACLE` an empty substring is NULL.
     if place.length == 0 {
         return "x''".to_owned();
     }

@@ -31,7 +31,7 @@ const CLUSTER: Kind = Kind {
     remedy: "use `each` for batches",
 };
 
-/// The state of a group's XA transaction.
+/// The state of the XA transaction that a group of deliveries shares (`coalesce`).
 #[derive(Debug)]
 pub(crate) struct GroupXid {
     /// The transaction's id, as a constant.
@@ -118,7 +118,9 @@ impl GroupXid {
             self.expected = counts(conn, &self.claim, "DO 0").await?;
         }
 
-        // Without the counters, each body needs a check, and all members wait for locks, so they must share a lane.
+        // If the server does not report the session's counters, a handler that ignored a lock timeout would go
+        // unnoticed. So check the transaction after each handler, and let every handler wait for row locks. To avoid
+        // deadlocks, deliveries may then share a transaction only if they have the same `coalesce` value.
         if self.expected.is_none() {
             self.options.checks_turns = true;
             if !self.options.has_one_lane {
@@ -128,8 +130,9 @@ impl GroupXid {
         Ok(None)
     }
 
-    /// Sets the lock timeout to zero after the first body, so that later members fail instead of waiting for a row. It
-    /// does so only if the counters are available, since they reveal a body that ignored such an error.
+    /// Sets the lock timeout to zero after the first handler in a shared transaction, so that later handlers fail
+    /// instead of waiting for a row. It does so only if the session's counters are available, since they reveal a
+    /// handler that ignored such an error.
     pub(crate) async fn stop_waiting(&mut self, conn: &mut MySqlConnection) -> sqlx::Result<()> {
         if let Some(expected) = &mut self.expected
             && std::mem::take(&mut self.waits_for_locks)
@@ -146,7 +149,8 @@ impl GroupXid {
         let Some(expected) = &self.expected else {
             return Ok(None);
         };
-        // Also restore the lock timeout, because inserting the group's events may have to wait for the outbox's gate.
+        // Also restore the lock timeout. The INSERT of the events follows, and may have to wait for a row of
+        // `idem_outbox_gates`, which the relay locks briefly.
         let now = counts(conn, &self.claim, "SET SESSION innodb_lock_wait_timeout = @idem_lock").await?;
         if !self.options.checks_turns && now.as_ref().is_none_or(|now| now.changes != expected.changes) {
             return Ok(Some(Objection::NeedsChecks));
@@ -221,7 +225,8 @@ async fn tables(conn: &mut MySqlConnection) -> sqlx::Result<Vec<Hazard>> {
     Ok(hazards)
 }
 
-/// Returns the session's isolation level and the hazards, for the doctor.
+/// Returns, for the doctor, the session's isolation level and whatever makes it unsafe for deliveries to share a
+/// transaction on this database.
 pub(crate) async fn examine(conn: &mut MySqlConnection) -> sqlx::Result<(String, Vec<Hazard>)> {
     const GALERA: &str = "SHOW VARIABLES WHERE variable_name = 'wsrep_on' AND value = 'ON'";
     let (level, is_mariadb) = session(conn).await?;

@@ -11,7 +11,8 @@ const ALLOW: &str = "/*M!100102 SET STATEMENT sql_safe_updates = 0 FOR */";
 impl InboxQueries for sqlx::MySql {
     const INBOX: &InboxSql = &InboxSql {
         by_index: "",
-        // MariaDB may otherwise seek only the queue and the handler, and then read all their rows.
+        // Force the index, because MariaDB may otherwise search only by queue and handler, and then read all their
+        // rows.
         due_index: "FORCE INDEX (idem_inbox_due)",
         order_of_sleepers: "id",
         skip_locked: "FOR UPDATE SKIP LOCKED",
@@ -23,7 +24,7 @@ impl InboxQueries for sqlx::MySql {
             format!("{ALLOW} DELETE i FROM idem_inbox AS i FORCE INDEX (PRIMARY) WHERE {rows} AND i.size >= 0")
         },
         oldest_snapshot: None,
-        // Payloads are in `mediumblob` columns.
+        // A payload must fit into one packet, and into a `mediumblob` column, which holds 16,777,215 bytes.
         largest_value: Some("SELECT CAST(LEAST(@@max_allowed_packet, 16777215) AS SIGNED) LIMIT 1"),
     };
 }

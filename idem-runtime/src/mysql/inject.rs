@@ -17,7 +17,7 @@ const REFUSE: &str = "IF @idem_left IS NOT NULL THEN \
 
 const LOCK: &str = "SELECT GET_LOCK(CONCAT('idem_refuse ', LEFT(SHA2(DATABASE(), 256), 32)), 60)";
 
-/// Without the CAST, sqlx does not treat these columns as text.
+/// Lists the database's tables. The CAST is needed for sqlx to decode the names as text.
 const TABLES: &str = "SELECT CAST(table_name AS CHAR) FROM information_schema.tables \
     WHERE table_schema = DATABASE() AND table_type = 'BASE TABLE' AND table_name <> 'processed_messages' ORDER BY table_name";
 
@@ -31,15 +31,17 @@ impl Inject for MySql {
 }
 
 impl Injector for MySqlConnection {
-    /// The server either returns an error and closes the connection, or just closes it.
+    /// Kills this connection. The result is ignored, because the server either returns an error and closes the
+    /// connection, or just closes it.
     fn kill(&mut self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             MySql::run(self, "KILL CONNECTION CONNECTION_ID()").await.ok();
         })
     }
 
-    /// CREATE TRIGGER commits (<https://dev.mysql.com/doc/refman/8.4/en/implicit-commit.html>), so the triggers are created
-    /// beforehand, for all sessions, and only act if a session variable is set. MySQL only has row triggers.
+    /// Installs the triggers that make writes fail on demand. CREATE TRIGGER commits
+    /// (<https://dev.mysql.com/doc/refman/8.4/en/implicit-commit.html>), so they are created beforehand, for all
+    /// sessions, and only act if a session variable is set. MySQL only has row triggers.
     fn set_up(&mut self) -> Injection<'_> {
         Box::pin(async move {
             // Triggers affect all sessions, so take a lock that lets only one test at a time install them in this

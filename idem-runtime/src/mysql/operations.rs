@@ -80,7 +80,7 @@ async fn planned(pool: &MySqlPool, consumer: &str, index: &str, condition: &str)
         format!("EXPLAIN SELECT 1 FROM processed_messages FORCE INDEX ({index}) WHERE consumer = ? AND {condition}");
     let query = sqlx::query(AssertSqlSafe(sql)).bind(consumer.as_bytes());
     let row = query.fetch_one(pool).await?;
-    // MariaDB returns a text, MySQL a number.
+    // Try both types for the `rows` column of EXPLAIN: MariaDB returns it as text, and MySQL as a number.
     if let Ok(rows) = row.try_get::<Option<String>, _>("rows") {
         return Ok(rows.and_then(|rows| rows.parse().ok()));
     }

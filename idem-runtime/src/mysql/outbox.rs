@@ -7,8 +7,9 @@ impl OutboxQueries for sqlx::MySql {
     const OUTBOX: &OutboxSql = &OutboxSql {
         by_index: "",
         force_index: |index| format!("FORCE INDEX ({index})"),
-        // Without the hint, MySQL would rather scan a small table. Even with it, MySQL scans unless the condition names
-        // a column outside the key. Under `sql_safe_updates`, MariaDB refuses this form of DELETE for several keys.
+        // Force the primary key, because MySQL would otherwise scan a small table. It still scans unless the condition
+        // names a column outside the key, hence `key_hash IS NOT NULL`. Turn `sql_safe_updates` off, because MariaDB
+        // would refuse this form of DELETE for several keys.
         delete: |table, condition| {
             format!(
                 "/*M!100102 SET STATEMENT sql_safe_updates = 0 FOR */ \
@@ -18,8 +19,10 @@ impl OutboxQueries for sqlx::MySql {
         event_size: "octet_length(o.payload) + octet_length(o.headers)",
         resent_key_hash: || through_gate("", "o.key_hash"),
         lock_sent: |condition| format!("SELECT 1 FROM idem_outbox_sent WHERE {condition} FOR UPDATE"),
-        // A gate stands for all writers that hold it. Where several servers hand out positions, as in a Galera cluster,
-        // positions do not ascend and the locks are elsewhere, so no gate counts as free.
+        // Find out whether open transactions may still commit events. Each transaction that publishes holds a shared
+        // lock on one of two rows in `idem_outbox_gates`, so a row (a gate) that cannot be locked stands for all its
+        // writers. If several servers assign positions, as in a Galera cluster, positions do not ascend and the locks
+        // are on other nodes, so no gate counts as free.
         writers: Some(Writers {
             select: "SELECT gate FROM idem_outbox_gates WHERE @@GLOBAL.auto_increment_increment = 1 FOR UPDATE SKIP LOCKED",
             read: |row| Ok(row.number(0)?.to_string()),

@@ -48,7 +48,7 @@ pub(crate) async fn check_claim(conn: &mut MySqlConnection, row: &MySqlRow) -> s
     Ok(())
 }
 
-/// Does the work of [`check`], and returns whether the server has the plugin.
+/// Does the work of [`check`], and returns whether the server has the Group Replication plugin.
 async fn has_plugin(conn: &mut MySqlConnection) -> sqlx::Result<bool> {
     // Use SHOW, because selecting the variable would fail without the plugin.
     const MODE: &str = "SHOW GLOBAL VARIABLES LIKE 'group_replication_single_primary_mode'";

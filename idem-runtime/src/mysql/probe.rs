@@ -41,8 +41,8 @@ impl Probe for MySql {
             Some(_) if first.number(1)? == 1 => Fate::Open,
             Some(_) => Fate::Ended,
         };
-        // Treat a whole Galera cluster as one server until its membership changes, because a load balancer may route
-        // each probe to another node.
+        // Name a Galera cluster by the id of its membership, and not by the node. A load balancer may route each probe
+        // to another node, which must not look like a failover.
         let server = if is_cluster {
             status("wsrep_cluster_conf_id").to_string()
         } else {

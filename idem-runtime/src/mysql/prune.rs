@@ -105,7 +105,7 @@ impl Prune for MySql {
             let Some(next) = next.fetch_optional(&mut *conn).await? else {
                 return Ok(consumers);
             };
-            // Skip a name that is not valid UTF-8, since no window can be configured for it.
+            // Skip a consumer whose name is not valid UTF-8, since no retention period can be configured for it.
             consumers.extend(text(next.clone()));
             last = next;
         }
@@ -120,7 +120,8 @@ impl Prune for MySql {
         Ok(due)
     }
 
-    /// Windows are rounded up to whole seconds, so claims are kept slightly longer.
+    /// Lists the consumers that have claims to prune, each with its cutoff time. Retention periods are rounded up to
+    /// whole seconds, so claims are kept slightly longer.
     async fn plan_pruning(conn: &mut MySqlConnection, scope: Scope<'_>, _: u32) -> sqlx::Result<Vec<ConsumerClaims>> {
         const TYPE: &str = "SELECT CAST(data_type AS CHAR) FROM information_schema.columns \
              WHERE table_schema = DATABASE() AND table_name = 'processed_messages' AND column_name = 'processed_at'";
@@ -143,8 +144,8 @@ impl Prune for MySql {
             {
                 #[allow(clippy::cast_possible_truncation, reason = "a bound is far below")]
                 let cutoff = seconds.map(|seconds| now - seconds.ceil() as i64);
-                // Skip the consumer if even its oldest claim is within the window. A cutoff before 1970 cannot match
-                // any claim.
+                // Skip the consumer if even its oldest claim is too young to prune. Also skip a cutoff before 1970,
+                // which cannot match any claim.
                 if let Some(cutoff) = cutoff.filter(|cutoff| *cutoff > 0 && oldest_second < *cutoff) {
                     portions.push(ConsumerClaims {
                         consumer: consumer.clone(),
@@ -164,7 +165,8 @@ impl Prune for MySql {
     /// has no MD5.
     async fn lock_pruning(conn: &mut MySqlConnection) -> sqlx::Result<bool> {
         const LOCK: &str = "SELECT CAST(GET_LOCK(CONCAT('idem.prune.', LEFT(SHA2(DATABASE(), 256), 32)), 0) AS SIGNED)";
-        // The statement is not prepared: closing one costs some 40 ms, as the next command waits for a delayed ACK.
+        // Send the statement unprepared. Closing a prepared statement costs some 40 ms, because the next command waits
+        // for a delayed TCP acknowledgement.
         let row = sqlx::raw_sql(LOCK).fetch_one(&mut *conn).await?;
         let is_locked = row.try_get::<Option<i64>, _>(0)? == Some(1);
         if is_locked {
@@ -285,7 +287,8 @@ fn by_keys(statement: &'static str, consumer: &str, keys: &[Vec<u8>]) -> QueryBu
     query.push("(");
     let mut list = query.separated(" UNION ALL ");
     for key in keys {
-        // MySQL would convert a bare parameter to the connection's character set, which may lack the key's characters.
+        // Bind the key as hexadecimal. MySQL would convert a plain parameter to the connection's character set, which
+        // may lack some of the key's characters.
         list.push("SELECT UNHEX(")
             .push_bind_unseparated(hex::encode(key))
             .push_unseparated(") AS message_id");

@@ -17,7 +17,8 @@ pub(crate) struct QueryResult {
 }
 
 impl QueryResult {
-    /// The first row, which the first statement selects with the nonce. Fails if the nonce differs.
+    /// Returns the first row, and checks that it starts with `nonce`, the unique number that the first statement
+    /// selects. Otherwise the result is left over from another query, and this fails.
     pub(crate) fn first(&self, nonce: u64) -> sqlx::Result<&MySqlRow> {
         self.rows
             .first()

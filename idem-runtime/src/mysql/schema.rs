@@ -20,7 +20,7 @@ const UNBOUND: &str = "SET SESSION lock_wait_timeout = @idem_lock_wait, SESSION 
 
 impl Schema for sqlx::MySql {
     const BEFORE_CREATE: &str = "";
-    // With `autocommit` off, reading begins a transaction.
+    // Roll back after reading the tables' format, because with `autocommit` off, even a read begins a transaction.
     const AFTER_READING_FORMAT: Option<&str> = Some("ROLLBACK AND NO CHAIN NO RELEASE");
 
     async fn probe_claims(conn: &mut MySqlConnection) -> sqlx::Result<()> {

@@ -10,7 +10,8 @@ impl SideQueries for sqlx::MySql {
     };
     const FIND_CLAIMS_BY_DAY: Option<&str> = None;
     const MAY_READ_LEDGER: Option<&str> = None;
-    // A replay cannot use the ordinary claim of a delivery's own transaction. That claim sets the write guard, which
-    // would come too late for the replay's earlier writes, and it commits at once if the message is a duplicate.
+    // When a dead letter is replayed, claim as if inside a caller's transaction. The ordinary claim does not work
+    // there: it guards against writes outside the transaction, which would come too late for the replay's earlier
+    // writes, and it commits at once if the message is a duplicate.
     const REPLAY_JOINS: bool = true;
 }

@@ -74,12 +74,13 @@ impl Row for MySqlRow {
     }
 }
 
-/// Returns an expression that evaluates to `value`, and takes a shared lock on one of two gate rows until the
-/// transaction ends. A relay tests these locks to see whether an open transaction may still commit a low position.
-/// Writers switch gates every 250 ms, so each gate is free now and then.
+/// Returns an SQL expression that evaluates to `value`, and takes a shared lock on one of the two rows (gates) of
+/// `idem_outbox_gates` until the transaction ends. The relay tests these locks to see whether an open transaction may
+/// still commit an event with a low position. Writers switch rows every 250 ms, so each row is free now and then.
 #[cfg(feature = "outbox")]
 pub(crate) fn through_gate(schema: &str, value: &str) -> String {
     let gate = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() / 250 % 2;
-    // If the gate's row is missing, no lock is taken. That is safe, because a relay then never finds that gate free.
+    // COALESCE still gives the value if the row of `idem_outbox_gates` is missing. No lock is taken then, which is
+    // safe: the relay cannot lock that row either, and so keeps assuming that a writer holds it.
     format!("COALESCE((SELECT {value} FROM {schema}idem_outbox_gates WHERE gate = {gate} LOCK IN SHARE MODE), {value})")
 }

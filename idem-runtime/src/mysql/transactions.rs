@@ -95,8 +95,8 @@ impl Transactions for MySql {
         if tx_state.group.as_ref().is_none_or(|group| group.options.checks_turns) {
             tx_state.prove(conn).await?;
         } else {
-            // Read any pending results, so that the next body does not get the error of a statement that this body
-            // dropped.
+            // Read any pending results, so that the next handler in this shared transaction does not get the error of a
+            // statement that this handler cancelled.
             conn.flush().await?;
         }
         tx_state.group.as_mut().ok_or_else(desynced)?.stop_waiting(conn).await
@@ -115,7 +115,8 @@ impl Transactions for MySql {
                 Self::disconnect(conn).await;
             }
             if tx_state.pipelined.is_none() {
-                // This ROLLBACK only lowers sqlx's depth, and is sent with the connection's next use.
+                // The transaction has committed, but sqlx still counts it as open. Queue a ROLLBACK, which undoes
+                // nothing and only lowers sqlx's transaction depth. It is sent with the connection's next use.
                 nesting::start_rollback::<Self>(conn);
             } else if !tx_state.commits_by_itself() {
                 // With `autocommit` off, reading the claim back may have begun a transaction. An error in ending it is
@@ -123,8 +124,9 @@ impl Transactions for MySql {
                 Self::run(conn, "ROLLBACK").await.ok();
             }
         } else {
-            // The delivery is a duplicate whose own key is to be kept. The claim's packet already committed that key by
-            // restoring `autocommit`, but sqlx still counts an open transaction.
+            // The message is a duplicate by its business key, and only its own key had to be stored. The claim already
+            // committed that key by turning `autocommit` back on. Commit through sqlx anyway, because it still counts
+            // an open transaction.
             let ended = nesting::commit::<Self>(conn).await;
             ended.map_err(CommitFailure::Commit)?;
         }
@@ -134,7 +136,8 @@ impl Transactions for MySql {
     async fn roll_back_claim(conn: &mut MySqlConnection, tx_state: &mut TxState, outer: usize) -> sqlx::Result<()> {
         match tx_state.pipelined {
             Some(_) if tx_state.is_manual() => tx_state.restore_after(conn, &tx_state.rollback()).await,
-            // The claim's own packet has ended the transaction, by turning `autocommit` on again.
+            // There is nothing to roll back: the claim's statements have already ended the transaction, by turning
+            // `autocommit` back on.
             Some(_) if tx_state.commits_by_itself() => Ok(()),
             Some(_) => Self::run(conn, "ROLLBACK").await,
             None if outer == 0 && tx_state.is_manual() => Self::undo(conn, tx_state, 0, true).await,
@@ -142,8 +145,8 @@ impl Transactions for MySql {
         }
     }
 
-    /// Rolls back and lifts the write guard, but keeps the transaction state, which has the session's settings from
-    /// before the guard was set.
+    /// Prepares to repeat the claim: rolls back, and makes the session writable again. It keeps the session's original
+    /// settings, which the first claim saved in `tx_state`.
     async fn claim_again(
         conn: &mut MySqlConnection,
         tx_state: &mut TxState,
@@ -165,8 +168,9 @@ impl Transactions for MySql {
         tx_state.prove(conn).await
     }
 
-    /// Selects a nonce first: on a desynchronized connection, another statement's result could pass for that of COMMIT.
-    /// Outside of a transaction, a savepoint does not persist, so RELEASE fails.
+    /// Commits the caller's own transaction, after checking that it is still open. The check sets and releases a
+    /// savepoint, which fails outside a transaction. It also selects a unique number (a nonce), because on a connection
+    /// that is out of step, another statement's result could pass for that of COMMIT.
     async fn commit_foreign(conn: &mut MySqlConnection) -> Result<(), CommitFailure> {
         let nonce = next_nonce();
         let select = format!(
@@ -185,8 +189,9 @@ impl Transactions for MySql {
         committed.map_err(CommitFailure::Commit)
     }
 
-    /// Sends the seal, RELEASE and the removal of the write guard in one packet. The packet also sets the savepoint
-    /// again, so that sqlx's ROLLBACK TO, which lowers its depth, undoes nothing.
+    /// Ends a delivery inside the caller's transaction. One round trip checks that the claim was not rolled back,
+    /// releases the delivery's savepoint, and restores the session's settings. It also sets the savepoint again, so
+    /// that sqlx's ROLLBACK TO, which is needed to lower its transaction depth, undoes nothing.
     async fn seal_and_release(conn: &mut MySqlConnection, tx_state: &mut TxState) -> sqlx::Result<()> {
         let level = nesting::depth::<Self>(conn).saturating_sub(1);
         let release = format!(
@@ -198,31 +203,34 @@ impl Transactions for MySql {
         Ok(())
     }
 
-    /// In the delivery's own transaction, the rollback is followed by UNLOCK TABLES. A body's LOCK TABLES ends the
-    /// transaction, and its locks would otherwise remain.
+    /// Rolls a delivery back, and restores the session's settings. In the delivery's own transaction, it also sends
+    /// UNLOCK TABLES, because the locks of a handler's LOCK TABLES would otherwise remain.
     async fn undo(conn: &mut MySqlConnection, tx_state: &mut TxState, outer: usize, _: bool) -> sqlx::Result<()> {
         if outer == 0 {
             tx_state.restore_after(conn, &tx_state.rollback()).await?;
-            // These rollbacks undo nothing. They only lower sqlx's depth.
+            // The server has already rolled everything back. The following rollbacks only bring sqlx's transaction
+            // depth down to 0.
             while nesting::depth::<Self>(conn) > 1 {
                 Self::lower_depth(conn, 1).await?;
             }
             nesting::start_rollback::<Self>(conn);
             return Ok(());
         }
-        // The rollback also works if the body's own nested `begin()` was cancelled and sqlx has already lowered its
-        // depth by our level: the savepoint still exists.
+        // Roll back to the delivery's savepoint by name, not through sqlx. If the handler's own nested `begin()` was
+        // cancelled, sqlx's transaction depth is one too low, although the savepoint still exists.
         let back = format!("ROLLBACK TO SAVEPOINT {SQLX_SAVEPOINT}{outer}; ");
         let is_gone = |error: &sqlx::Error| codes::classify(error) == ErrorClass::NoTransaction;
         let mut undone = tx_state.restore_after(conn, &back).await;
-        // Retry once, because the error may belong to a ROLLBACK TO that sqlx queued for one of the body's savepoints.
+        // Retry once after "savepoint does not exist". That error may belong to a ROLLBACK TO that sqlx queued earlier,
+        // for one of the handler's savepoints.
         if undone.as_ref().is_err_and(is_gone) {
             undone = tx_state.restore_after(conn, &back).await;
         }
         match undone {
             Err(error) if is_gone(&error) => {
                 // The savepoint is gone, perhaps with the caller's whole transaction, so it is unknown what remains of
-                // the caller's work.
+                // the caller's work. Restore the session and roll everything back, so that the caller cannot commit a
+                // part of it.
                 tx_state.restore_after(conn, "").await?;
                 Self::lower_depth(conn, outer).await
             }
@@ -238,11 +246,12 @@ impl Transactions for MySql {
         }
     }
 
-    /// Rolls back and lifts the write guard without waiting. That works after a panic or an early return, when the
-    /// connection is idle. If a statement is still running, nothing is sent, and the session goes on refusing writes.
+    /// Starts to roll back and to make the session writable again, without waiting. That works after a panic or an
+    /// early return, when the connection is idle. If a statement is still running, nothing is sent, and the session
+    /// stays read-only.
     fn drop_delivery(conn: &mut MySqlConnection, tx_state: &mut TxState, outer: usize) {
-        // After a cancelled statement, sqlx may panic on the rest of its result. The panic must not escape from a drop,
-        // and such a connection has to be closed anyway.
+        // Catch a panic from sqlx, which can happen when it reads the rest of a cancelled statement's result. The panic
+        // must not escape from a drop, and such a connection has to be closed anyway.
         if cfg!(panic = "unwind") && tx_state.is_manual() && nesting::depth::<Self>(conn) == 1 {
             let take_down = Self::run(conn, AssertSqlSafe(tx_state.back(&tx_state.rollback())));
             catch_unwind(AssertUnwindSafe(|| start(take_down))).ok();
@@ -250,8 +259,9 @@ impl Transactions for MySql {
         Self::drop_to(conn, outer);
     }
 
-    /// Begins an empty transaction with sqlx's savepoints, and lets sqlx roll back through them. Afterwards no
-    /// transaction is open on the server, so [`commit`](crate::commit) notices that the caller's transaction was lost.
+    /// Lowers sqlx's transaction depth to `outer`, when its savepoints no longer exist on the server. It begins an
+    /// empty transaction with those savepoints, and lets sqlx roll back through them. Afterwards no transaction is open
+    /// on the server, so [`commit`](crate::commit) notices that the caller's transaction was lost.
     async fn lower_depth(conn: &mut MySqlConnection, outer: usize) -> sqlx::Result<()> {
         // Roll back first, because START TRANSACTION would commit whatever is still open.
         Self::run(conn, "ROLLBACK; START TRANSACTION").await?;
@@ -279,8 +289,8 @@ impl Transactions for MySql {
         .await;
     }
 
-    /// Closes the connection. A ROLLBACK would be unsafe: sqlx would not know of it, and the caller's next write would
-    /// be committed by autocommit.
+    /// Makes sure that the caller's transaction cannot commit, by closing the connection. A ROLLBACK would be unsafe:
+    /// sqlx would not know of it, and the caller's next write would be committed by autocommit.
     async fn doom(conn: &mut MySqlConnection, _: usize) {
         Self::disconnect(conn).await;
     }
@@ -328,8 +338,9 @@ impl Transactions for MySql {
         // Send the statement as a separate command, because Galera reports an aborted transaction only between
         // commands.
         match Self::run(conn, AssertSqlSafe(statement)).await {
-            // The transaction of `idem::begin` was lost, and another one began in its place, which the write guard made
-            // read-only.
+            // Report that the caller's transaction is gone. The transaction of `idem::begin` was lost, and the server
+            // began another one in its place. That one is read-only, because idem sets the session so to stop stray
+            // writes.
             Err(error) if is_manual && has_number(&error, READ_ONLY_TRANSACTION) => Ok(false),
             written => written.map(|()| true),
         }

@@ -31,25 +31,27 @@ use crate::mysql::query::{desynced, next_nonce, query};
 /// The state of one delivery's transaction.
 #[derive(Debug, Default)]
 pub struct TxState {
-    /// `None` before the claim.
+    /// What the claim found out about its transaction and session. `None` before the claim.
     pub(super) captured: Option<CapturedState>,
     pub(crate) pipelined: Option<PipelinedBegin>,
-    /// The statement that inserts the events of a delivery in its own transaction, to be sent in front of the seal.
+    /// The statement that inserts the delivery's events. It is kept here to be sent in the same round trip as the check
+    /// before COMMIT.
     pub(super) events: Option<String>,
     pub(super) group: Option<GroupXid>,
-    /// If set, the claim asks whether the server is in a cluster. A standalone MariaDB can commit with fewer
-    /// statements.
+    /// If set, the claim also checks whether the server is in a cluster, because a standalone MariaDB can commit with
+    /// fewer statements.
     pub(super) shortcut: Option<Shortcut>,
 }
 
 /// What the claim found out about its transaction and its session.
 #[derive(Debug)]
 pub(super) struct CapturedState {
-    /// The nonce in the name of the *mark*, a savepoint that is set after the claim. Whatever undoes the claim also
-    /// removes that savepoint, which the seal detects.
+    /// The unique number in the name of a savepoint that is set right after the claim. Whatever undoes the claim also
+    /// removes that savepoint, so releasing it before COMMIT proves that the claim is still there.
     mark: u64,
     pub(super) session: Settings,
-    /// Whether the write guard is set, or none is needed.
+    /// Whether the write guard is set, or none is needed. The guard makes the session read-only outside the claim's
+    /// transaction.
     is_guarded: bool,
     /// Whether `autocommit` is off.
     is_manual: bool,
@@ -60,7 +62,7 @@ pub(super) struct CapturedState {
     pub(super) id: Option<TransactionId>,
 }
 
-/// The result of a claim's packet.
+/// What the round trip that inserted a claim found out.
 pub(crate) struct ClaimResult {
     pub(crate) mark: u64,
     pub(crate) is_fresh: bool,
@@ -102,15 +104,17 @@ impl TxState {
             .is_some_and(|captured| captured.session.commits_by_itself)
     }
 
-    /// Lifts the write guard after a claim that failed. The delivery's own transaction is rolled back as well.
+    /// Restores the session's settings after a claim that failed, and so removes the write guard, which keeps the
+    /// session read-only outside the transaction. The delivery's own transaction is rolled back as well.
     pub(crate) async fn lift(&self, conn: &mut MySqlConnection, options: ClaimOptions<'_>) -> sqlx::Result<()> {
         let lift = lift_limit(options.in_flight);
         if options.joins {
             let text = format!("SET @idem_joins = NULL{lift}");
             return MySql::run(conn, AssertSqlSafe(text)).await;
         }
-        // Restore the captured settings if there are any. The user variables only have the original settings after the
-        // first claim; a later claim of the same delivery overwrites them with the write guard's values.
+        // Restore the settings that the delivery's first claim saved in `captured`, if there are any. The user
+        // variables hold the original settings only until a second claim of the same delivery overwrites them with
+        // idem's own temporary settings.
         let (autocommit, read_only) = match &self.captured {
             Some(CapturedState { session, .. }) => (
                 u8::from(session.commits_by_itself).to_string(),
@@ -171,7 +175,8 @@ impl TxState {
         Ok(())
     }
 
-    /// Captures the state and sets the write guard, without a claim.
+    /// Saves the session's settings and makes it read-only outside the current transaction, as a claim would, but
+    /// without inserting one.
     pub(crate) async fn fetch(&mut self, conn: &mut MySqlConnection) -> sqlx::Result<()> {
         let mark = next_nonce();
         let begin = before_claim(mark, false, InFlight::Wait, false);
@@ -189,8 +194,8 @@ impl TxState {
         Ok(())
     }
 
-    /// Whether the write guard turned `autocommit` off, so that the delivery's own transaction still needs an explicit
-    /// COMMIT or ROLLBACK.
+    /// Whether the claim turned `autocommit` off, so that the delivery's own transaction still needs an explicit COMMIT
+    /// or ROLLBACK.
     pub(crate) fn is_manual(&self) -> bool {
         self.captured.as_ref().is_some_and(|captured| captured.is_manual)
     }
@@ -213,15 +218,16 @@ impl TxState {
         format!("{rollback}; SET {}; UNLOCK TABLES; ", self.autocommit())
     }
 
-    /// Returns the seal: a statement that fails unless the claim's transaction is still open, and the claim was not
-    /// rolled back.
+    /// Returns the statement that checks the transaction before COMMIT (the seal). It releases the savepoint that was
+    /// set after the claim, and so fails if the transaction has ended or the claim was rolled back.
     pub(crate) fn seal(&self) -> String {
         let mark = self.captured.as_ref().map_or(0, |captured| captured.mark);
         format!("RELEASE SAVEPOINT idem_mark_{mark}; ")
     }
 
-    /// Checks the same as [`seal`](Self::seal), but can be repeated. It also restores the session, since the body may
-    /// have switched to another database, and the next statement must use the claim's.
+    /// Checks that the claim's transaction is still open, like [`seal`](Self::seal), but can be repeated. It also
+    /// restores the session, since the handler may have switched to another database, and the next statement must use
+    /// the claim's.
     pub(crate) async fn prove(&self, conn: &mut MySqlConnection) -> sqlx::Result<()> {
         let Some(captured) = &self.captured else {
             return Err(desynced());
@@ -240,9 +246,10 @@ impl TxState {
         restore(conn, &self.captured.as_ref().ok_or_else(desynced)?.session, now).await
     }
 
-    /// Keeps the INSERT of the events to be sent in the seal's packet. With `autocommit` off, the events are rolled
-    /// back if the seal fails. In a caller's transaction nothing would roll them back, so there they are inserted at
-    /// once, after [`prove`](Self::prove).
+    /// Inserts the events into the outbox. In the delivery's own transaction, the INSERT is only saved, to be sent
+    /// together with the check before COMMIT: `autocommit` is off, so the events are rolled back if that check fails.
+    /// In a caller's transaction nothing would roll them back, so there [`prove`](Self::prove) checks first, and they
+    /// are inserted at once.
     #[cfg(feature = "outbox")]
     pub(crate) async fn publish(&mut self, conn: &mut MySqlConnection, events: &[EventRow]) -> sqlx::Result<()> {
         let captured = self.captured.as_ref().ok_or_else(desynced)?;
@@ -256,7 +263,8 @@ impl TxState {
         MySql::run(conn, AssertSqlSafe(insert)).await
     }
 
-    /// Sets the write guard for a delivery whose claim took more than one statement.
+    /// Makes the session read-only outside the current transaction, so that the handler cannot write if the transaction
+    /// is lost. A claim that takes only one statement has already done that.
     pub(crate) async fn guard_writes(&mut self, conn: &mut MySqlConnection) -> sqlx::Result<()> {
         let Some(captured) = &mut self.captured else {
             return Err(desynced());
@@ -269,8 +277,9 @@ impl TxState {
         MySql::run(conn, AssertSqlSafe(text)).await
     }
 
-    /// Returns `statements` followed by a SET that lifts the write guard and a group's timeouts. The SET also resets
-    /// `completion_type`: if the body had changed that, COMMIT would open another transaction.
+    /// Returns `statements` followed by a SET that restores the session's read-only setting and, after a shared
+    /// transaction, its timeouts. The SET also resets `completion_type`: if the handler had changed that, COMMIT would
+    /// open another transaction.
     pub(crate) fn back(&self, statements: &str) -> String {
         let is_read_only = self
             .captured
@@ -352,7 +361,8 @@ async fn restore(conn: &mut MySqlConnection, before: &Settings, now: &Settings) 
     }
     if before.role != now.role {
         statements.push(match &before.role {
-            // Already quoted by MySQL itself; there may be several.
+            // MySQL reports the roles as a list that is already quoted, so use it as it is. MariaDB's single role still
+            // needs quotes.
             Some(role) if role.contains('`') => format!("SET ROLE {role}"),
             Some(role) if role != "NONE" => format!("SET ROLE `{role}`"),
             _ => "SET ROLE NONE".to_owned(),
@@ -376,7 +386,8 @@ const READ_ONLY: &str = "/*M!100000 tx_read_only *//*!50720 transaction_read_onl
 /// The index of the column after the nonce and [`SETTINGS`], which is 1 on a MariaDB outside any cluster.
 const STANDALONE: usize = 6;
 
-/// Names the server, and the user whose sessions a probe can see there.
+/// An SQL expression that names the server and the current user. The user is included because it determines which
+/// sessions are visible in the process list.
 pub(super) const SERVER_NAME: &str = "CONCAT_WS(' ', CURRENT_USER(), @@hostname, @@port)";
 
 /// Reads the connection's id and the server's name from the column after [`STANDALONE`].
@@ -388,12 +399,14 @@ fn session_id(row: &MySqlRow) -> Option<TransactionId> {
     })
 }
 
-/// Returns the first two statements of a claim's packet, which read the session's state and set the write guard. The
-/// guard must already cover the claim's own statement, since a cluster may abort the transaction before that runs. On
-/// MariaDB, [`GUARD_OF_CLAIM`] guards that statement instead; its setting ends with the statement, even if nobody reads
-/// the result.
+/// Returns the two statements that precede a claim in its round trip. They read the session's state and set the write
+/// guard, which makes the session read-only outside this transaction.
 ///
-/// With `asks_for_cluster`, they fail on a MariaDB that was built without Galera, and so lacks its variables.
+/// The guard must already cover the claim's own statement, since a cluster may abort the transaction before that runs.
+/// On MariaDB, [`GUARD_OF_CLAIM`] guards that statement instead; its setting ends with the statement, even if nobody
+/// reads the result.
+///
+/// With `asks_for_cluster`, the statements fail on a MariaDB that was built without Galera, and so lacks its variables.
 pub(crate) fn before_claim(nonce: u64, joins: bool, in_flight: InFlight, asks_for_cluster: bool) -> String {
     let write_guard = if joins {
         "SET @idem_joins = 1"
@@ -432,11 +445,13 @@ fn lift_limit(in_flight: InFlight) -> &'static str {
     }
 }
 
-/// The write guard on MariaDB, as a setting that applies only to the claim's own statement.
+/// On MariaDB, the setting that makes the claim's own statement fail if it would run outside its transaction. It
+/// applies only to that statement.
 pub(crate) const GUARD_OF_CLAIM: &str = "tx_read_only = 1";
 
-/// Returns the last two statements of a claim's packet. The first keeps the write guard only if the SQL condition
-/// `is_fresh` holds, and the second sets the mark.
+/// Returns the two statements that follow a claim in its round trip. The first keeps the session read-only outside the
+/// transaction (the write guard) only if the SQL condition `is_fresh` holds, and the second sets the savepoint that is
+/// checked before COMMIT.
 ///
 /// If the delivery's only claim is a duplicate, nothing is left to do, so `autocommit` is restored at once, which
 /// commits the transaction. With several claims that must not happen, since some of them may be fresh.

@@ -112,7 +112,8 @@ impl Claim {
         self.unprocessed = unprocessed.collect();
         self.state = state(tombstones.iter().all(|tombstone| tombstone.is_discarded));
         self.result = None;
-        // These two numbers are placeholders, not versions that a message had.
+        // Hide a `version` of `i64::MIN` or `PINNED`. Both are placeholders that idem stores for a dead-lettered claim,
+        // and not versions that a message had.
         self.version.take_if(|version| [i64::MIN, PINNED].contains(version));
         if self.state == State::GivenUp {
             self.next_version = self.version.take().map(|version| version + 1);

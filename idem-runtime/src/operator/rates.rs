@@ -28,7 +28,8 @@ pub(super) async fn read<DB: Backend>(
     let sql = DB::OPERATOR_SQL;
     let days = match table {
         Table::Plain => "",
-        // The table by days has no index on the time, so only the newest partitions are read.
+        // The table that is partitioned by day has no index on `processed_at`, so limit the scan to the partitions from
+        // yesterday on.
         Table::ByDay => "AND day >= current_date - 1",
     };
     let select = format!(

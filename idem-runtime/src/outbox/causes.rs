@@ -14,13 +14,14 @@ use crate::outbox::entry::{Entry, State};
 use crate::outbox::filter::Filter;
 use crate::outbox::table::Outbox;
 
-/// How many events are examined in the outbox, and as many among the copies of sent events.
+/// How many rows the search examines in the outbox, and again in the table of sent events.
 const EXAMINED: u32 = 10_000;
 
 /// The most events that are returned from each table, and the most names for which ids are derived.
 const MOST: u32 = 50;
 
-/// Positions ascend with the time only roughly, so the search starts this much earlier.
+/// The search starts this long before the message was processed, because the events' positions follow the order of
+/// their times only roughly.
 const SLACK: Duration = Duration::from_secs(1);
 
 /// The events that a message has caused.
@@ -72,7 +73,8 @@ impl<DB: Backend> Outbox<DB> {
     /// Returns the positions of the message's events among the rows of the subquery `examined`, and whether the search
     /// reached a limit.
     async fn positions_among(&self, examined: &str, identity: Identity<'_>) -> Result<(Vec<i64>, bool), Error> {
-        // Only MySQL and MariaDB run the casts in the comments, which make them compare bytes.
+        // Group the event names by their bytes. MySQL and MariaDB need a cast for that, and other databases ignore it
+        // as a comment.
         let name = "/*! CAST( */ o.type /*! AS BINARY) */";
         let names = format!("SELECT {name}, count(*) FROM {examined} GROUP BY 1 LIMIT {MOST}");
         let names = self.select(&names, |row| Ok((row.text(0)?, row.count(1)?))).await?;

@@ -43,7 +43,7 @@ impl Brief {
         })
     }
 
-    /// Returns the id and the topic, which are the same in all copies of one event.
+    /// Returns the id and the topic, which identify an event even if it was sent several times.
     pub(crate) fn identity(&self) -> (String, String) {
         (self.id.clone(), self.topic.clone())
     }
@@ -55,15 +55,16 @@ pub(crate) fn retry(sql: &Syntax, page: &str) -> String {
     format!("UPDATE idem_outbox_blocks SET due_at = {now}, retried_at = {now}, attempts = 0 WHERE {page}")
 }
 
-/// Returns statements that delete events or, if `are_sent`, the copies of sent events. `page` is a condition on
-/// `position`.
+/// Returns statements that delete events from the outbox or, if `are_sent`, from the table of sent events. `page` is a
+/// condition on `position`.
 pub(crate) fn discard<DB: Backend>(page: &str, are_sent: bool) -> String {
     let delete = DB::OUTBOX.delete;
     if are_sent {
         return delete("idem_outbox_sent", page);
     }
-    // Make the events' blocks due instead of deleting them. The relay that owns the key deletes a block, because it
-    // must then go back and read the events that waited behind it.
+    // An event that failed has a row in `idem_outbox_blocks`, which holds up the later events of its key. Make that row
+    // due instead of deleting it. The key's relay then deletes it, and so knows to go back and read the events that
+    // waited behind it.
     let now = DB::SYNTAX.now;
     format!(
         "{}; UPDATE idem_outbox_blocks SET due_at = {now} WHERE {page}",
@@ -73,8 +74,9 @@ pub(crate) fn discard<DB: Backend>(page: &str, are_sent: bool) -> String {
 
 /// Puts sent events into the outbox again, and returns the positions of those that it has put there.
 ///
-/// Each sending leaves another copy. So an event is resent once however many copies it has, and not at all if it waits
-/// in the outbox, or has been sent again after the position `newest`.
+/// `copies` are rows of `idem_outbox_sent`, which gets a new row each time an event is sent. An event is resent once
+/// however many rows it has, and not at all if it waits in the outbox, or has been sent again after the position
+/// `newest`.
 pub(crate) async fn resend<DB: Backend>(
     conn: &mut DB::Connection,
     copies: &[Brief],
@@ -86,7 +88,8 @@ pub(crate) async fn resend<DB: Backend>(
     let ids = one_of("o.id", copies.iter().map(|copy| sql.text(&copy.id)));
     let hashes = one_of("o.key_hash", copies.iter().map(|copy| copy.key_hash));
 
-    // One statement reads both tables, so it cannot miss an event that a relay is moving between them.
+    // Find the events that need no resending, because they are in the outbox or were sent again. One statement reads
+    // both tables, so it cannot miss an event that a relay is moving between them.
     let select = format!(
         "SELECT o.id, {topic} FROM outbox o WHERE {hashes} AND {ids} \
          UNION ALL SELECT o.id, {topic} FROM idem_outbox_sent o WHERE o.position > {newest} AND {ids}",

@@ -14,13 +14,14 @@ use crate::registry::handlers;
 use crate::registry::retain::Retain;
 use crate::registry::windows::Windows;
 
-/// How long an event may be due without a relay. After several default leases, another relay would have taken over.
+/// How long an event may be due while no relay holds the lease on its key, before the doctor warns. This is several
+/// times the default lease, so another relay should have taken over by then.
 const WITHOUT_OWNER: Duration = Duration::from_mins(1);
 
 const LAG: Duration = Duration::from_mins(5);
 
-/// Warns if a consumer prunes its claims while the relay may still resend an event. The consumer may process the event
-/// at once, while the relay sends its last copy at `max_age`, and the broker redelivers that copy for a while longer.
+/// Warns if a consumer prunes its claims while an event may still arrive again. The consumer may process the event at
+/// once, while the relay sends it for the last time at `max_age`, and the broker then redelivers it for a while longer.
 pub(crate) fn age(max_age: Duration, windows: &Windows) -> Option<Finding> {
     let limits = handlers().filter_map(|handler| match windows.retain_of(handler.consumer)? {
         Retain::For(retain) => Some((retain.saturating_sub(handler.redelivery?), handler.consumer)),

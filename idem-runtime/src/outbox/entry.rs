@@ -28,8 +28,8 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// Returns the columns that [`read`](Self::read) expects, for an event `o` and its block `b`. Sent events have no
-    /// block.
+    /// Returns the columns that [`read`](Self::read) expects, for an event `o` and its row `b` in `idem_outbox_blocks`.
+    /// Sent events have no such row.
     pub(super) fn columns(state: Option<State>) -> String {
         let name = State::OF_ROW;
         let event = Outgoing::COLUMNS;
@@ -72,7 +72,8 @@ impl State {
     /// Every state.
     pub const ALL: [Self; 5] = [Self::Waiting, Self::Later, Self::Refused, Self::Dead, Self::Sent];
 
-    /// The SQL expression that computes the name of an event's state, from the event `o` and its block `b`.
+    /// The SQL expression that computes the name of an event's state, from the event `o` and its row `b` in
+    /// `idem_outbox_blocks`.
     pub(super) const OF_ROW: &str = "CASE WHEN b.position IS NOT NULL AND b.due_at IS NULL THEN 'dead' \
         WHEN b.error IS NOT NULL THEN 'refused' WHEN o.not_before IS NOT NULL THEN 'later' ELSE 'waiting' END";
 

@@ -93,8 +93,8 @@ impl Filter {
     pub(super) fn clauses(&self, sql: &Syntax) -> String {
         let (tables, state) = match self.state {
             Some(State::Sent) => ("idem_outbox_sent o", "1 = 1".to_owned()),
-            // Refused and dead events always have a block. The redundant condition lets the planner start from that
-            // small table.
+            // Refused and dead-lettered events always have a row in `idem_outbox_blocks`. The redundant `IS NOT NULL`
+            // lets the planner start from that small table.
             Some(state @ (State::Refused | State::Dead)) => (
                 WITH_BLOCKS,
                 format!("b.position IS NOT NULL AND {} = '{state}'", State::OF_ROW),

@@ -7,25 +7,25 @@ use crate::error::Error;
 use crate::outbox::queries::{by_index, millis};
 use crate::outbox::session::Session;
 
-/// How many copies one statement removes.
+/// How many rows of `idem_outbox_sent` one statement deletes.
 const COPIES: usize = 2000;
 
 #[derive(Default)]
 pub(super) struct SentPruner {
     /// When the next removal is due; `None` for at once.
     next: Option<Instant>,
-    /// The time up to which copies have been removed.
+    /// The time of sending up to which the rows of sent events have been deleted.
     pruned: i64,
 }
 
 impl SentPruner {
-    /// Removes some copies of events that were sent more than `keep` ago.
+    /// Deletes one batch of the rows in `idem_outbox_sent` whose events were sent more than `keep` ago.
     pub(super) async fn prune<DB: Backend>(&mut self, session: &Session<'_, DB>, keep: Duration) -> Result<(), Error> {
         if self.next.is_some_and(|next| Instant::now() < next) {
             return Ok(());
         }
         let pruned = self.remove_copies(session, keep).await;
-        // After a full batch, more copies are probably due, so continue in the next round.
+        // Schedule the next DELETE. After a full batch, more rows are probably due, so do not wait.
         self.next = match pruned {
             Ok(COPIES) => None,
             Ok(_) => Some(Instant::now() + Duration::from_secs(1)),

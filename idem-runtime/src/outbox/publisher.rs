@@ -114,8 +114,8 @@ impl<A: Publisher, B: Publisher> Publisher for (A, B) {
     }
 }
 
-/// How the text of [`PublishError::Unavailable`] begins. Relays recognise the blocks that an outage has left by this
-/// prefix.
+/// How the text of [`PublishError::Unavailable`] begins. By this prefix, relays recognise the rows of
+/// `idem_outbox_blocks` whose events were postponed because of an outage.
 pub(super) const UNAVAILABLE: &str = "the broker is unavailable";
 
 /// Why a broker has not confirmed an event.

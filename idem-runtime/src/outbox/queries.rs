@@ -11,11 +11,12 @@ use crate::outbox::publisher::UNAVAILABLE;
 /// for the rows of open transactions: <https://mariadb.com/kb/en/conversion-of-big-in-predicates-into-subqueries/>
 pub(super) const PAGE: usize = 500;
 
-/// Joins each event `o` with its *block* `b`, if it has one. A block records that an event is not sent in its normal
-/// turn, because it backs off, is a dead letter, or is delayed.
+/// Joins each event `o` with its row `b` in `idem_outbox_blocks`, if it has one. Such a row, a *block*, records that
+/// the event is not to be sent now, because it backs off, is dead-lettered, or is delayed.
 pub(super) const WITH_BLOCKS: &str = "outbox o LEFT JOIN idem_outbox_blocks b ON b.position = o.position";
 
-/// Returns the SQL condition that the event with the block `b` was postponed because the broker was unavailable.
+/// Returns the SQL condition that the row `b` of `idem_outbox_blocks` postpones its event because the broker was
+/// unavailable.
 pub(super) fn awaits_broker() -> String {
     format!("b.due_at IS NOT NULL AND b.error LIKE '{UNAVAILABLE}%'")
 }

@@ -67,8 +67,8 @@ pub(crate) fn unrelayed(schemas: &[String]) -> Option<Finding> {
     ))
 }
 
-/// Finds leases that several outboxes share. Relays of different outboxes that share their leases divide the keys among
-/// themselves, as if they had one outbox.
+/// Reports a table of leases that several outboxes share. Their relays would divide the keys among themselves as if
+/// they had one outbox, so some events would never be sent.
 pub(crate) async fn shared_leases<DB: Backend>(conn: &mut DB::Connection) -> sqlx::Result<Option<Finding>> {
     let Some(sql) = &DB::OUTBOX.schemas else {
         return Ok(None);
@@ -89,7 +89,7 @@ pub(crate) async fn shared_leases<DB: Backend>(conn: &mut DB::Connection) -> sql
     )))
 }
 
-/// The monitor's name for events that no relay reads.
+/// The label under which the health monitor is told about events that no relay reads.
 const UNSEEN: &str = "unseen";
 
 /// Checks periodically for events that no relay reads. While there may be some, it marks the relay as stalled, and

@@ -200,7 +200,8 @@ impl<DB: Backend, P: Publisher> Relay<DB, P> {
         let grace = pin!(grace);
         let beside = Box::pin(join(notifications, unseen));
 
-        // The tasks beside the loop never end, so the right side completes only when the grace period is over.
+        // Run the relay until its loop ends, or until the shutdown's grace period is over. The background tasks in
+        // `beside` never end, so `Either::Right` always means the latter.
         match select(Box::pin(self.monitor.watch(Box::pin(run))), select(grace, beside)).await {
             Either::Left((result, _)) => result,
             Either::Right(_) => Ok(()),

@@ -143,7 +143,8 @@ fn different_contents_get_different_fingerprints() {
         Box::new(|| bytes(Currency::Eur)),
         Box::new(|| bytes(Currency::Other("Eur".into()))),
         Box::new(|| bytes(money(Currency::Eur))),
-        // Text that looks like the encoding around it.
+        // These strings contain the encoding's own tag and length bytes, and must still not collide with other
+        // contents.
         Box::new(|| bytes("a\0\u{a}\0\0\0\0\0\0\0\u{1}b")),
         Box::new(|| bytes(("a\0", "b"))),
     ];
@@ -173,7 +174,8 @@ fn pre_serialized_parts_encode_like_the_original_values() {
     assert_eq!(both(part([part(&without_json)])), both(part([&without_json])));
 }
 
-/// With `arbitrary_precision`, `serde_json` passes the text of these numbers.
+/// With its feature `arbitrary_precision`, `serde_json` serializes numbers as text. Their fingerprints must not depend
+/// on that.
 #[test]
 fn json_numbers_get_the_fingerprint_of_the_equal_integer_or_float() {
     let read = |text: &str| -> Value { serde_json::from_str(text).unwrap_or_else(|error| panic!("{text}: {error}")) };
@@ -201,7 +203,8 @@ fn json_numbers_get_the_fingerprint_of_the_equal_integer_or_float() {
     same(read("-5"), -5);
     same(read("18446744073709551615"), u64::MAX);
     same(read("-9223372036854775808"), i64::MIN);
-    // With more digits than a float has, the result depends on the feature.
+    // Numbers with more digits than a float can hold stay distinct only if `serde_json` has the feature
+    // `arbitrary_precision`.
     let is_precise = serde_json::from_str::<Value>("1e400").is_ok();
     let long = "123456789012345678.901";
     assert_eq!(bytes(read(long)) != bytes(read("123456789012345678.902")), is_precise);
@@ -245,7 +248,8 @@ fn p17_a_format_1_fingerprint_is_compared_as_the_hash_of_sorted_json() {
     assert_eq!(compare(content(Currency::Basket(1, 2)), &stored), Comparison::Different);
     // Format 1 refused content that JSON cannot express, so such content never matches a fingerprint of that format.
     assert_eq!(compare(BTreeMap::from([((1, 2), 3)]), &stored), Comparison::Different);
-    // With `arbitrary_precision`, a number kept its spelling.
+    // The old encoding (format 1) hashed a number as `serde_json` prints it, which with `arbitrary_precision` is its
+    // original spelling.
     let number: Value = serde_json::from_str("10.50").unwrap_or_default();
     assert_eq!(compare(&number, &Sha256::digest(number.to_string())), Comparison::Same);
 }

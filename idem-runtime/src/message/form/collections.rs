@@ -184,7 +184,7 @@ elements! {
 
 macro_rules! fields {
     ($($kind:ident)*) => {$(
-        /// Skipped fields are not part of the form.
+        /// Fields that serde skips are not encoded.
         impl $kind for Fields<'_> {
             type Ok = ();
             type Error = Unserializable;

@@ -12,7 +12,7 @@ pub(crate) fn write(mut writer: Writer<'_>, text: &str) {
     if let Ok(number) = text.parse::<u64>() {
         return writer.integer("u64", false, number.into());
     }
-    // `serde_json` reads `-0` as a float.
+    // Do not encode `-0` as an integer, because without `arbitrary_precision`, `serde_json` reads it as a float.
     if text != "-0"
         && let Ok(number) = text.parse::<i64>()
     {

@@ -45,7 +45,7 @@ impl Writer<'_> {
     /// Writes a value of variable length: its tag, its length and its bytes.
     pub(crate) fn long(&mut self, tag: u8, bytes: &[u8]) {
         self.form.push(tag);
-        // No platform has a `usize` of more than 64 bits.
+        // The cast loses nothing, because no platform has a `usize` of more than 64 bits.
         self.form.extend_from_slice(&(bytes.len() as u64).to_be_bytes());
         self.form.extend_from_slice(bytes);
     }

@@ -27,7 +27,7 @@ fn simple_keys_are_stored_as_readable_text() {
     assert_eq!(stored(kafka).as_deref(), Ok("orders|3|42"));
 }
 
-/// As described in the docs of `Key`.
+/// A key's type is not stored, so bytes, a number and a string with the same text are equal, as the docs of `Key` say.
 #[test]
 fn p7_values_of_different_types_with_the_same_text_are_one_key() {
     assert_eq!(stored([0x61_u8]), stored("61"));

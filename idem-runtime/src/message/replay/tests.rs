@@ -146,7 +146,7 @@ fn p2_a_set_is_accepted_although_its_order_changes_in_a_round_trip() {
     }
 }
 
-/// The limits described in the docs of `Replay`.
+/// Pins down the changes that the check before storing a value cannot detect, which the docs of `Replay` list.
 #[test]
 fn limit_skipped_fields_and_identical_untagged_variants_change_undetected() {
     #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]

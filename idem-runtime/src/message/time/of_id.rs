@@ -69,7 +69,7 @@ mod tests {
         for id in [
             "",
             "evt-1",
-            // Versions 4 and 1.
+            // UUIDs of versions 4 and 1, followed by malformed UUIDs and ULIDs.
             "919108f7-52d1-4320-9bac-f847db4148a8",
             "c232ab00-9414-11ec-b3c8-9f6bdeced846",
             "017F22E2-79B0-7CC3-98C4-DC0C0C07398G",

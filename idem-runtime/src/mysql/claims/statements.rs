@@ -11,10 +11,11 @@ use crate::mysql::tx_state::GUARD_OF_CLAIM;
 /// (<https://dev.mysql.com/doc/refman/8.4/en/optimizer-hints.html#optimizer-hints-set-var>), and `before_claim` sets
 /// the timeout for rows.
 fn bounded(keyword: &str, options: ClaimOptions<'_>, claims: usize) -> String {
-    // The time for the claims' own work must not count as a wait.
+    // Allow extra time for inserting the claims, because `max_statement_time` limits the whole statement, and not only
+    // its waits for locks.
     let work = std::time::Duration::from_millis(250 + claims as u64);
     let (table, rows) = match options.in_flight {
-        // The session's own bound for rows stays.
+        // Wait up to 10 seconds for the table's lock, and leave the session's own timeout for row locks unchanged.
         InFlight::Wait => (10, String::new()),
         InFlight::Fail => (0, ", innodb_lock_wait_timeout = 0".to_owned()),
         InFlight::Within(bound) => {
@@ -49,7 +50,8 @@ pub(super) fn insert(options: ClaimOptions<'_>, key: &str, fresh: u64, duplicate
     )
 }
 
-/// Returns the condition that the version may follow the stored one, and has no [tombstone](crate::message::tombstone).
+/// Returns the SQL condition that the version may follow the stored one, and was not dead-lettered or discarded, which
+/// leaves a [tombstone](crate::message::tombstone) in `result`.
 fn may_follow(version: ClaimedVersion) -> String {
     format!(
         "(processed_messages.version IS NULL OR processed_messages.version < {0}) \
@@ -61,7 +63,8 @@ fn may_follow(version: ClaimedVersion) -> String {
     )
 }
 
-/// The nonces that [`insert_version`] leaves as the "last insert id", one for each outcome.
+/// The unique numbers that [`insert_version`] leaves as the "last insert id" to report its outcome, one for each
+/// outcome.
 #[derive(Clone, Copy)]
 pub(super) struct VersionNonces {
     pub(super) inserted: u64,
@@ -109,7 +112,7 @@ pub(super) fn update_version(options: ClaimOptions<'_>, key: &str, version: Clai
     )
 }
 
-/// A condition that a row of the table meets once the claim is committed.
+/// Returns an SQL condition that finds this claim's row. It is used after COMMIT, to check that the commit took effect.
 pub(super) fn proof(options: ClaimOptions<'_>, key: &str, version: Option<ClaimedVersion>) -> String {
     let consumer = constant(options.consumer.as_bytes());
     let key = constant(key.as_bytes());

@@ -46,7 +46,8 @@ impl Column {
         let has_type = match self.name.as_str() {
             "version" => self.kind == "bigint" && !is_unsigned,
             "fingerprint" => match self.kind.as_str() {
-                // A column of fixed length would pad the value, so a different fingerprint would come back.
+                // Accept only types of variable length. A fixed-length column would pad the value, so a different
+                // fingerprint would come back.
                 "varbinary" | "tinyblob" | "blob" | "mediumblob" | "longblob" => self.bytes >= 32,
                 _ => false,
             },
@@ -96,7 +97,8 @@ pub(super) fn examine(columns: &[Column], findings: &mut Vec<Finding>) {
     }
 }
 
-/// The remedy sets the time zone because sqlx's sessions are in UTC, and the operator's session may not be.
+/// The remedy for a wrong `processed_at` column. It sets the time zone because sqlx's sessions are in UTC, and the
+/// operator's session may not be.
 const TIME: &str = "`SET time_zone = '+00:00'` and `ALTER TABLE processed_messages MODIFY processed_at timestamp(6) NOT NULL DEFAULT CURRENT_TIMESTAMP(6)`";
 
 /// Checks the type and the default of `processed_at`. The default matters, because claims on MySQL get their time from
@@ -122,7 +124,8 @@ fn key_column(column: &Column, limit: usize, findings: &mut Vec<Finding>) {
         name, kind, collation, ..
     } = column;
     let bytes = column.bytes;
-    // A `_bin` collation compares bytes, but ignores trailing spaces unless it is a NO PAD collation.
+    // Accept a `varchar` only with a binary NO PAD collation. Other `_bin` collations ignore trailing spaces, so two
+    // different keys could count as one.
     let is_exact = kind == "varbinary"
         || kind == "varchar"
             && collation.ends_with("_bin")

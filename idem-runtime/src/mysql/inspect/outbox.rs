@@ -12,7 +12,8 @@ pub(super) async fn examine(conn: &mut MySqlConnection, purpose: Purpose) -> sql
     const TABLE: &str = "idem_outbox_gates";
     let mut findings = Vec::from_iter(servers(conn).await?);
     findings.extend(MySql::examine_engine(conn, TABLE).await?);
-    // Check for UPDATE too, because the relay's locking read needs a right to write.
+    // Require the UPDATE right too. The relay never changes this table, but its `SELECT … FOR UPDATE` needs a right to
+    // write.
     findings.extend(rights::<MySql>(conn, (TABLE, "gate"), &["SELECT", "UPDATE"], purpose).await?);
     let is_whole = match MySql::query(conn, format!("SELECT 1 FROM {TABLE} WHERE gate IN (0, 1)")).await {
         Ok(result) => result.rows.len() == 2,

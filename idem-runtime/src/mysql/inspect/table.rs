@@ -126,7 +126,7 @@ pub(super) async fn rights(conn: &mut MySqlConnection, findings: &mut Vec<Findin
     Ok(())
 }
 
-/// Finds a group with several primaries.
+/// Reports Group Replication with several primaries, under which a message can take effect twice.
 pub(super) async fn primaries(conn: &mut MySqlConnection) -> sqlx::Result<Option<Finding>> {
     let Err(error) = check(conn).await else {
         return Ok(None);

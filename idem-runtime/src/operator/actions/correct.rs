@@ -84,8 +84,9 @@ impl CorrectionPlan {
 impl<DB: Backend> Actions<DB> {
     /// Plans to correct the letter with this id.
     pub async fn plan_correction(&self, id: i64) -> Result<CorrectionPlan, ActionError> {
-        // Read the letter's stamp before its contents. If the letter changes between the two reads, the stamp is then
-        // outdated, and applying the plan fails instead of overwriting a change that nobody saw.
+        // Read the dead letter's stamp (a digest that detects changes) before its contents. If it changes between the
+        // two reads, the stamp is then outdated, and applying the plan fails instead of overwriting a change that
+        // nobody saw.
         let query = format!(
             "SELECT {} FROM idem_dead_letters WHERE id = {id}",
             PlannedLetter::COLUMNS
@@ -158,8 +159,8 @@ impl<DB: Backend> Actions<DB> {
         let mut tx = Transaction::begin(&self.pool).await?;
         let corrected = correct::<DB>(tx.connection(), plan, payload, &recorder).await;
         tx.end(corrected, Error::at_letters).await??;
-        // Store a job, so that the operator can follow the replay. Ignore a failure, because the correction is already
-        // committed.
+        // Record the replay as a job in `idem_jobs`, so that the operator can follow its progress. Ignore a failure,
+        // because the correction is already committed.
         let replay = LetterPlan::new(LetterAction::Replay(None), Vec::new(), true);
         let job = self.store_job(&replay, &[(&plan.planned, "marked")]).await;
         Ok(Applied {

@@ -102,8 +102,8 @@ impl<DB: Backend> Actions<DB> {
                 next.accept(name, &self.who);
             }
             let history = Vec::from_iter(recorder.statement(DB::SYNTAX, Action::Accept, &subjects));
-            // This writes nothing if another process changed the records in the meantime. The loop then reads them
-            // again.
+            // `replace` writes nothing and returns `false` if another process changed the stored declarations in the
+            // meantime. The loop then reads them again.
             if stored.replace(&self.pool, &next, &history).await? {
                 return Ok(applied);
             }
@@ -154,8 +154,8 @@ impl<DB: Backend> Actions<DB> {
         Ok(stored.ok_or_else(|| ObjectionKind::Missing.because(what, remedy))?)
     }
 
-    /// Reads the process reports of the namespace that the plan takes over from, and objects if a process of either
-    /// namespace is running. Returns `None` if the plan has no `from`, or there are no tables for reports and pauses.
+    /// Reads the running processes and the pauses, and objects if a process of the old or the new namespace is running.
+    /// Returns `None` if the plan has no `from`, or the tables for processes and pauses are missing.
     async fn replicas_unless_running(&self, plan: &AdoptionPlan) -> Result<Option<Replicas>, ActionError> {
         let Some(mut replicas) = Replicas::read_if_possible(&self.pool).await? else {
             return Ok(None);
@@ -181,7 +181,7 @@ impl<DB: Backend> Actions<DB> {
     }
 
     /// Builds the statements that keep a copied database from repeating the original's work. They pause the adopted
-    /// consumers, delete the reports of the original's processes, and dead-letter its waiting events.
+    /// consumers, delete the rows of the original's processes, and dead-letter the events that wait in the outbox.
     async fn pause_copied_work(
         &self,
         plan: &AdoptionPlan,
@@ -208,8 +208,9 @@ impl<DB: Backend> Actions<DB> {
         }
         let mut guard = ConnectionGuard::acquire(&self.pool).await?;
         if plan.has_outbox && autonomous::exists(&mut guard, &BLOCKS).await? {
-            // Turn every waiting event into a dead letter, by giving it a row in `idem_outbox_blocks` without a due
-            // time. These rows block no key, so events that the copy publishes later are still sent.
+            // Dead-letter every event that waits in the outbox, by giving it a row in `idem_outbox_blocks` without a
+            // due time. These rows hold up no ordering key, so events that are published later in this copy of the
+            // database are still sent.
             statements.push(format!(
                 "DELETE FROM idem_outbox_blocks; INSERT INTO idem_outbox_blocks (position, key_hash, error) \
                  SELECT position, key_hash, {} FROM outbox",
@@ -237,8 +238,8 @@ fn plan(stored: &Snapshot, namespace: &str, from: Option<&str>) -> Result<Adopti
             let what = "no namespace has recorded a handler or a relay here";
             return Err(ObjectionKind::Missing.because(what, "start the service; the first one becomes the owner"));
         }
-        // Infer `from` only from a confirmed owner. An unconfirmed owner may be an unrelated service that happened to
-        // start first.
+        // If the operator gave no `from` and there is only one other namespace, adopt from that one, but only if it is
+        // confirmed as the owner. An unconfirmed owner may be an unrelated service that happened to start first.
         (None, [only]) if *only != namespace && is_confirmed => Some(*only),
         _ => from,
     };
@@ -268,7 +269,8 @@ fn plan(stored: &Snapshot, namespace: &str, from: Option<&str>) -> Result<Adopti
     })
 }
 
-/// Returns the namespaces that use a record: its owner, and those that started despite the warning about that owner.
+/// Returns the namespaces that use a handler or the outbox: its owner, and those that started despite the warning that
+/// it has another owner.
 fn users(record: &ConsumerRecord) -> Vec<&str> {
     let namespaces = record
         .owner

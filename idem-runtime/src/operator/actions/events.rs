@@ -18,7 +18,7 @@ use crate::outbox::filter::Filter;
 use crate::outbox::table::Outbox;
 use crate::protocol::autonomous::Transaction;
 
-/// How many events one query of a plan reads.
+/// How many events one query reads while an action is planned.
 const PAGE: usize = 5000;
 
 /// How many events one transaction changes. MariaDB scans the table for a list of a thousand positions.
@@ -173,8 +173,8 @@ impl<DB: Backend> Actions<DB> {
         let mut applied = Applied::new(recorder.is_active);
         let mut events = plan.events.clone();
         if plan.action == EventAction::Drop {
-            // Drop failed events last, and otherwise the newest first. As soon as the event that blocks a key is gone,
-            // a relay would send the later events of that key before they could be dropped.
+            // Drop the newest events first, and failed events last. A failed event holds up the later events of its
+            // key. If it were dropped first, a relay would send those before they could be dropped.
             events.sort_by_key(|(position, state)| (matches!(state, State::Refused | State::Dead), Reverse(*position)));
         }
         // Never mix sent and unsent events in one chunk: they are in different tables, each with its own positions.

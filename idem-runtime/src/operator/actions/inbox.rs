@@ -94,8 +94,8 @@ impl<DB: Backend> Actions<DB> {
     pub async fn apply_inbox(&self, plan: &InboxPlan) -> Result<Applied, ActionError> {
         let recorder = self.recorder(Step::Inbox).await?;
         let mut applied = Applied::new(recorder.is_active);
-        // Work from the last chunk to the first. As soon as the first row of a key is gone, the rows behind it would
-        // run before they could be dropped.
+        // Work from the last chunk to the first. The messages of one key run in order, so as soon as the first of them
+        // is dropped, the later ones would run before they could be dropped.
         for chunk in plan.rows.rchunks(CHUNK) {
             let mut tx = Transaction::begin(&self.pool).await?;
             let changed = change::<DB>(tx.connection(), plan.action, chunk, &recorder).await;

@@ -69,8 +69,8 @@ impl Settlement {
             (Self::Done(_) | Self::Replace(_), _)
             | (Self::NotDone, Status::Uncertain | Status::TooOld)
             | (Self::Undone, Status::Stranded) => return Ok(()),
-            // An unanswered call for an HTTP request may be settled too. Its client may never repeat the request, so
-            // only an operator can close the call.
+            // Also allow "not done" for an unanswered call that was made for an HTTP request. The client may never
+            // repeat that request, so only an operator can close the call.
             (Self::NotDone, Status::Unanswered) if entry.is_for_request => return Ok(()),
             // Refuse "not done" in any other status, because a request may still be on its way to the provider.
             (Self::NotDone, _) => (
@@ -126,7 +126,7 @@ impl Settlement {
     }
 }
 
-/// `done`, `not done` or `undone`.
+/// Writes `done`, `not done` or `undone`.
 impl fmt::Display for Settlement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {

@@ -12,7 +12,8 @@ use crate::sqlx_internals::{sleep, timeout};
 use event_listener::Event as Wakeup;
 use futures_util::lock::Mutex as Queue;
 
-/// How long a refused event waits for its turn to be sent alone, and how long one call may hold the others back.
+/// A refused event is sent again with no other call in flight, to see whether the refusal was meant for it. This is how
+/// long it waits for that chance, and how long its call may hold up the other events.
 const TURN_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
@@ -20,7 +21,8 @@ pub(super) struct Calls {
     state: Mutex<CallsState>,
     /// Notified when the last open call ends, and when calls may begin again.
     changed: Wakeup,
-    /// Refused events wait here for their turn. The lock holds the time before which the next turn must not begin.
+    /// Lets one refused event at a time be sent with no other call in flight. The lock holds the earliest time for the
+    /// next such call.
     turns: Queue<Option<Instant>>,
 }
 
@@ -36,7 +38,7 @@ struct CallsState {
     confirmed: HashMap<String, u64>,
 }
 
-/// A call's result, and the circumstances of the call.
+/// The result of one call to the publisher, and what else was going on during that call.
 pub(super) struct CallReport<T> {
     pub(super) result: T,
     pub(super) number: u64,
@@ -51,8 +53,9 @@ impl Calls {
         self.make(call).await
     }
 
-    /// Holds new calls back, waits for the open ones to end, and runs this call alone. If a wait times out, the call
-    /// runs concurrently with the others after all.
+    /// Runs this call to the publisher with no other call in flight, so that a refusal can only be meant for its event.
+    /// It holds new calls back, and waits for the running ones to end. If a wait times out, the call runs concurrently
+    /// with the others after all.
     pub(super) async fn alone<T>(&self, call: impl Future<Output = T>) -> CallReport<T> {
         let Ok(mut next_turn) = timeout(TURN_TIMEOUT, self.turns.lock()).await else {
             return self.together(call).await;
@@ -66,7 +69,8 @@ impl Calls {
         let mut call = pin!(self.make(call));
         let held = self.hold();
 
-        // Subtract the age of the oldest open call from the wait, so that a call which already hangs delays nobody.
+        // Wait for the calls in flight to end, but only until the oldest of them is `TURN_TIMEOUT` old. A call that
+        // already hangs then causes no further delay.
         let oldest = self.state().open.values().next().map(Instant::elapsed);
         let left = TURN_TIMEOUT.saturating_sub(oldest.unwrap_or_default());
         let called = match timeout(left, self.until(|state| state.open.is_empty())).await {
@@ -74,7 +78,8 @@ impl Calls {
             Err(_) => None,
         };
 
-        // Delay the next turn by as long as this one took, so that the other events get at least half of the time.
+        // This call has held up all other events. Delay the next exclusive call by as long as this one took, so that
+        // the other events get at least half of the time.
         *next_turn = Some(Instant::now() + started.elapsed());
         drop(held);
         drop(next_turn);
@@ -84,7 +89,7 @@ impl Calls {
         }
     }
 
-    /// Notes a panic, and returns the number of the latest call.
+    /// Notes that the publisher panicked on an event of this topic, and returns the number of the latest call.
     pub(super) fn panicked(&self, topic: &str) -> u64 {
         let mut state = self.state();
         state.confirmed.entry(topic.to_owned()).or_default();

@@ -18,7 +18,8 @@ use crate::verdict::received::Moment;
 pub(super) struct Size {
     pub(super) events: usize,
     pub(super) bytes: usize,
-    /// How many positions a read passes over. Blocked and deleted rows take time although they are not returned.
+    /// How many positions of the outbox one read may scan. This is limited because rows that are skipped or deleted
+    /// take time too.
     pub(super) span: i64,
 }
 
@@ -61,7 +62,7 @@ impl Size {
 }
 
 pub(super) struct EventPage {
-    /// Each event, and its fate if it is not to be sent.
+    /// Each event that was read. Its `Fate` is set if it must not be sent, because it was deleted or is not due yet.
     pub(super) events: Vec<(QueuedEvent, Option<Fate>)>,
     /// Whether the query found further events, which were left out.
     pub(super) is_cut: bool,
@@ -124,14 +125,15 @@ pub(super) async fn fetch<DB: Backend>(
     Ok(EventPage { events, is_cut })
 }
 
-/// Decodes an event. Also returns its fate if it must not be sent, because it is gone or not due yet.
+/// Decodes an event. Also returns a `Fate` if the event must not be sent, because it was deleted or is not due yet.
 fn read(row: &dyn Row) -> sqlx::Result<(QueuedEvent, Option<Fate>)> {
     let now = row.number(2)?;
     let not_before = row.optional_number(3)?;
     let retried_at = row.optional_number(6)?;
     let event = Outgoing::read(row, 10)?;
 
-    // `retried_at` is set if the row has a block. A block without an event means that the event was deleted.
+    // `retried_at` is only set if the position has a row in `idem_outbox_blocks`. If there is such a row but no event,
+    // the event was deleted.
     let is_gone = retried_at.is_some() && event.id().is_empty();
     let later = not_before.filter(|time| retried_at.is_none() && *time > now);
     let queued = QueuedEvent {
@@ -145,7 +147,8 @@ fn read(row: &dyn Row) -> sqlx::Result<(QueuedEvent, Option<Fate>)> {
         },
         attempts: row.count(4)?,
         retried_at: retried_at.unwrap_or(0),
-        // If the positions have gone back, the key's events may be anywhere.
+        // `floor` is the position from which this key's events are read again. If the event is gone, start at 0: the
+        // outbox's positions may have been reset, and the key's events could then be anywhere.
         floor: if is_gone { 0 } else { row.number(7)? },
         due_since: event.published_at.max(not_before.unwrap_or(0)),
         read: (now, Moment::now()),

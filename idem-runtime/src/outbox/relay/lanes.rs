@@ -26,7 +26,7 @@ pub(super) struct Lanes<'r> {
     settings: &'r Settings,
     pub(super) outages: Arc<Outages>,
     pub(super) share: Share,
-    /// By position, all events that were read and are not yet recorded.
+    /// By position, all events that were read into memory and whose outcome is not yet written to the database.
     pub(super) known: BTreeMap<i64, KnownEvent>,
     /// The size of the `known` events.
     bytes: usize,
@@ -34,12 +34,14 @@ pub(super) struct Lanes<'r> {
     behind: HashMap<i64, Lane>,
     /// The events that can be sent, by position, so that the oldest goes first.
     ready: BTreeMap<i64, QueuedEvent>,
-    /// For each topic with an outage, the events that wait for a permit for their first try.
+    /// For each topic for which the broker is unavailable, the events that wait for their first try. Such topics may
+    /// use only a share of the concurrent calls.
     waiting: HashMap<String, OutageQueue>,
     sending: FuturesUnordered<BoxFuture<'r, (QueuedEvent, Fate)>>,
-    /// The keys whose first event failed. Their lanes accept no events until the failure is recorded in the database.
+    /// The keys whose first event failed. No more of their events are queued until the failure is recorded in the
+    /// database.
     pub(super) stopped: HashSet<i64>,
-    /// The events whose fate is decided, but not yet recorded.
+    /// The events whose outcome is known, but not yet written to the database.
     pub(super) ended: Vec<(QueuedEvent, Fate)>,
 }
 
@@ -62,8 +64,8 @@ struct Lane {
 struct OutageQueue {
     /// Each event, with the time at which it began to wait.
     events: VecDeque<(QueuedEvent, Instant)>,
-    /// Whether an event timed out in this queue since the topic's latest confirm. Later events are then postponed
-    /// without waiting for their own timeout.
+    /// Whether an event timed out in this queue since the broker last confirmed an event of the topic. Later events are
+    /// then postponed without waiting for their own timeout.
     is_stuck: bool,
 }
 
@@ -93,13 +95,15 @@ impl<'r> Lanes<'r> {
         }
     }
 
-    /// Queues an event for sending or, if its `fate` is already known, for recording.
+    /// Queues an event for sending. If its outcome (`fate`) is already known, queues that to be written to the database
+    /// instead.
     pub(super) fn push(&mut self, queued: QueuedEvent, fate: Option<Fate>) {
         if queued.is_in_lane() && self.stopped.contains(&queued.key_hash) {
             return;
         }
 
-        // Do not list a deleted event as known, because another event may have its position by now.
+        // Remember the event's position, so that later reads skip it. Do not do so for a deleted event, because another
+        // event may have its position by now.
         if !matches!(fate, Some(Fate::Gone)) {
             let known = KnownEvent {
                 key_hash: queued.key_hash,
@@ -163,7 +167,7 @@ impl<'r> Lanes<'r> {
         wanted.map(|(position, _)| *position)
     }
 
-    /// How many bytes wait in the key's lane.
+    /// Returns how many bytes of events wait in memory behind this key's first event.
     pub(super) fn length(&self, key_hash: i64) -> usize {
         self.behind.get(&key_hash).map_or(0, |lane| lane.bytes)
     }
@@ -191,7 +195,8 @@ impl<'r> Lanes<'r> {
         .await;
     }
 
-    /// Waits for the calls in flight, until `timeout` completes. Then forgets all events that have no fate yet.
+    /// Waits for the calls to the publisher that are in flight, until `timeout` completes. Then drops all events
+    /// without an outcome from memory.
     pub(super) async fn drain(&mut self, timeout: impl Future) {
         self.behind.clear();
         self.ready.clear();
@@ -207,8 +212,8 @@ impl<'r> Lanes<'r> {
     /// Starts as many calls as the limits allow, and collects the calls that ended.
     fn advance(&mut self, context: &mut Context<'_>) {
         loop {
-            // Serve the topics with an outage both before and after the others. Otherwise a backlog of healthy topics
-            // would leave them no permit.
+            // Start the events of topics with an outage both before and after those of healthy topics. Otherwise a
+            // backlog of healthy topics would take every free slot for concurrent calls.
             self.start_waiting();
             self.start_ready();
             self.start_waiting();
@@ -238,7 +243,8 @@ impl<'r> Lanes<'r> {
                 if self.take_share(&mut queued) {
                     self.sending.push((self.send)(queued));
                 } else {
-                    // The event's block is still due, so it is read again once there is room.
+                    // No slot is free for a retry, so drop the event from memory. It is still due in
+                    // `idem_outbox_blocks`, and is read again later.
                     self.forget(position);
                 }
             } else if self.outages.has(queued.event.topic()) {
@@ -250,8 +256,8 @@ impl<'r> Lanes<'r> {
         }
     }
 
-    /// Starts calls for the events of topics with an outage, as far as there are permits. If such a topic's calls hang
-    /// and its events fill the memory, they are postponed without a call.
+    /// Starts calls for the events of topics with an outage, within their share of the concurrent calls. If such a
+    /// topic's calls hang and its events fill the memory, the events are postponed without a call.
     fn start_waiting(&mut self) {
         let mut waiting = std::mem::take(&mut self.waiting);
         waiting.retain(|topic, OutageQueue { events, is_stuck }| {
@@ -293,8 +299,8 @@ impl<'r> Lanes<'r> {
         self.ended.push((queued, fate));
     }
 
-    /// Advances a lane after its first event ended. After a confirm, the next event becomes ready. After a failure, the
-    /// key stops, and its queued events are dropped from memory, to be read again later.
+    /// Advances a key's queue after its first event ended. If the broker confirmed that event, the next one becomes
+    /// ready. After a failure, the key stops, and its queued events are dropped from memory, to be read again later.
     fn move_up(&mut self, key_hash: i64, fate: &Fate) {
         if !matches!(fate, Fate::Confirmed) {
             self.stopped.insert(key_hash);

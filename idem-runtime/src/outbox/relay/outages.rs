@@ -16,9 +16,10 @@ struct OutagesState {
     refusing: HashMap<String, (Instant, String)>,
     /// The first failure since the broker last confirmed or refused any event.
     total_since: Option<Instant>,
-    /// Whether events wait for a permit, or for room in memory.
+    /// Whether other events are waiting for a free slot among the concurrent calls, or for room in memory.
     is_crowded: bool,
-    /// How many permits are held by events that keep retrying during a long outage, although other events wait.
+    /// How many slots for concurrent calls (permits) are held by events that keep retrying during a long outage,
+    /// although other events wait.
     lingering: usize,
 }
 
@@ -33,7 +34,7 @@ struct Outage {
     is_slow: bool,
 }
 
-/// Counts permits as lingering until this guard is dropped.
+/// While this guard lives, it counts an event's slots for concurrent calls as held during a long outage.
 pub(super) struct LingerGuard<'o>(&'o Outages, usize);
 
 impl Drop for LingerGuard<'_> {
@@ -121,8 +122,8 @@ impl Outages {
         self.state().is_crowded
     }
 
-    /// Lets an event keep its permits during a long outage. Returns `None` if more than `limit` permits would then be
-    /// kept.
+    /// Lets an event keep its slots for concurrent calls (`permits`) during a long outage, and go on retrying. Returns
+    /// `None` if more than `limit` slots would then be held that way.
     pub(super) fn linger(&self, permits: usize, limit: usize) -> Option<LingerGuard<'_>> {
         let mut state = self.state();
         if state.lingering + permits > limit {

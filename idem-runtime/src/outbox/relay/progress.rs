@@ -19,7 +19,8 @@ use crate::outbox::relay::watermark::Watermark;
 use crate::outbox::session::Session;
 use crate::verdict::group;
 
-/// The monitor's names for an event that does not move, a topic that only gets refusals, and checks that fail.
+/// The labels under which stalls are reported to the health monitor: an event that is not being sent, a topic that only
+/// gets refusals, and progress checks that fail.
 const EVENT: &str = "event";
 const REFUSED: &str = "refused";
 const CHECK: &str = "check";
@@ -103,10 +104,12 @@ impl<'r, DB: Backend> Progress<'r, DB> {
             let found = self.session.select("check its progress", &select, waiting);
             let found = lanes.during(found).await?.pop();
 
-            // Stop watching an event that was refused, since it now backs off. `look_at_refusals` checks its topic.
+            // Stop watching the event if it has left the outbox, or if the broker has refused it since. A refused event
+            // backs off on purpose, and `look_at_refusals` checks its topic instead.
             match found.filter(|event| event.id == watched.id && event.attempts == watched.attempts) {
-                // Report the stall only after seeing the event still there. A timer in the monitor could fire wrongly,
-                // because the relay may not check again for a while.
+                // Report a stall only now that the event was seen to be still waiting. If the monitor ran its own
+                // timer, it could report an event that was sent long ago, because the relay may not check again for a
+                // while.
                 Some(found) if since.elapsed() >= self.tolerance => {
                     let reason = reason(&found, ranges, lanes);
                     self.monitor.obstruct(EVENT, reason, Duration::ZERO);

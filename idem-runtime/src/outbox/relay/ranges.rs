@@ -14,7 +14,7 @@ use crate::error::Error;
 use crate::outbox::session::Session;
 use crate::outbox::status::{RANGE_LEASE, RANGES, RELAY_LEASE};
 
-/// A relay that cannot reach the broker leaves its keys to the others for this many lengths of a lease.
+/// A relay that cannot reach the broker leaves its keys to other relays for this many times the length of a lease.
 const ABSENCE: u32 = 4;
 
 /// The leases that this relay holds. Keys are hashed into 16 ranges, and only a range's holder sends its events.
@@ -22,22 +22,22 @@ pub(super) struct Ranges<'r, DB: Backend> {
     session: &'r Session<'r, DB>,
     length: Duration,
     owner: i64,
-    /// The name of this relay's own row in `idem_leases`. Other relays count these rows to compute their share.
+    /// The name of this relay's own row in `idem_leases`. Relays count these rows to divide the key ranges equally.
     presence: String,
-    /// For each range, the token of its lease. Each holder gets a higher one.
+    /// For each key range that this relay holds, the fencing token of its lease. Each new holder gets a higher token.
     held: BTreeMap<i64, i64>,
-    /// How many ranges this relay should hold.
+    /// How many of the 16 key ranges this relay should hold.
     share: usize,
-    /// How many other relays want a share.
+    /// How many other relays are running and want key ranges.
     others: usize,
     /// When the leases were last listed.
     looked: Option<Instant>,
     renewed: Option<Instant>,
     /// When this relay withdrew and left its keys to the others. `None` while it takes part.
     absent: Option<Instant>,
-    /// Whether a range was lost since the relay's loop last reacted to a change.
+    /// Whether the lease on a key range was lost since the relay's loop last reacted to a change.
     pub(super) has_lost: bool,
-    /// Whether a range was gained since then.
+    /// Whether the lease on a key range was gained since the relay's loop last reacted to a change.
     pub(super) has_gained: bool,
 }
 
@@ -73,7 +73,7 @@ impl<'r, DB: Backend> Ranges<'r, DB> {
         (self.length / 4).min(Duration::from_secs(1))
     }
 
-    /// Extends the leases, and takes free ranges up to this relay's share.
+    /// Extends this relay's leases on key ranges, and takes free ranges until it has its equal share.
     pub(super) async fn keep(&mut self) -> Result<(), Error> {
         let started = Instant::now();
         if self.looked.is_some_and(|at| started - at < self.interval()) {
@@ -108,8 +108,8 @@ impl<'r, DB: Backend> Ranges<'r, DB> {
             None => (RANGES as usize).div_ceil(self.others + 1),
         };
 
-        // After losing a range, take no new ones until the loop has dropped the events that it read under the lost
-        // lease.
+        // After losing the lease on a range of keys, take no new leases until the relay's loop has dropped the events
+        // that it read under the lost one. Another relay may have sent those events since.
         if !self.has_lost {
             self.take_free(&listed).await?;
             self.looked = Some(started);
@@ -188,14 +188,14 @@ impl<'r, DB: Backend> Ranges<'r, DB> {
         self.absent.is_some()
     }
 
-    /// Gives up this relay's share, until some time has passed or no other relay is left.
+    /// Makes this relay give up all its key ranges, until some time has passed or no other relay is left.
     pub(super) fn withdraw(&mut self) {
         self.absent = Some(Instant::now());
         self.share = 0;
         self.renewed = None;
     }
 
-    /// Ends the leases beyond this relay's share, so that the next holders can start at once.
+    /// Ends the leases on key ranges beyond this relay's share, so that other relays can take them at once.
     pub(super) async fn hand_back_surplus(&mut self) -> Result<(), Error> {
         let surplus = self.held.keys().skip(self.share);
         let mut changes: Vec<String> = surplus
@@ -268,7 +268,8 @@ fn find(listed: &[LeaseRow], range: i64) -> Option<&LeaseRow> {
     listed.iter().find(|lease| lease.name == name)
 }
 
-/// Returns a key's range. The lowest ten bits of the hash are the key's slot, and a range has 64 slots.
+/// Returns which of the 16 ranges a key belongs to, which is bits 6 to 9 of its hash. Relays divide the work by leasing
+/// these ranges.
 pub(super) fn range_of(key_hash: i64) -> i64 {
     key_hash >> 6 & 15
 }

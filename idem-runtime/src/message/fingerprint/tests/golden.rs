@@ -16,6 +16,8 @@ fn hex(content: impl Serialize) -> String {
 fn digests_are_stable() {
     let price: Value = serde_json::from_str(r#"{"of": [9.99, 1e2, 18446744073709551615, -1]}"#).unwrap_or_default();
     let table = [
+        // The first digest can be checked with:
+        //
         // printf '\x0b\x05\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x64\x09\0\0\0\0\0\0\0\x03EUR\0' | sha256sum
         (
             hex((100, "EUR")),

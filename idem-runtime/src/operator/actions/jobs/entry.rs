@@ -17,8 +17,8 @@ use crate::operator::actions::outcome::{ActionError, ObjectionKind};
 use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
 
-/// A running job counts as interrupted after this long without a step. A step takes milliseconds, so the job's process
-/// has probably died.
+/// A running job (a bulk replay or drop of dead letters) counts as interrupted after this long without progress. Each
+/// of its steps takes milliseconds, so its process has probably died.
 const SILENT_FOR: Duration = Duration::from_secs(15);
 
 /// The SQL condition that a dead letter (alias `l`) is still marked for replay by a job, and has not failed since. The
@@ -157,8 +157,8 @@ impl<DB: Backend> Actions<DB> {
         if self.jobs("1 = 1").await?.is_empty() {
             return Ok(Vec::new());
         }
-        // Name the consumers in the query, so that it can find the marked letters through an index. There are few
-        // marked letters unless a job is open.
+        // Find the jobs that are running, or that still have dead letters waiting for their replay. Name the consumers
+        // in the query, so that it can find those dead letters through an index. There are usually few.
         let consumers = consumers_in(&self.pool, "idem_dead_letters").await?;
         let consumers = one_of("l.consumer", consumers.iter().map(|name| DB::SYNTAX.text(name)));
         let condition = format!(
@@ -171,8 +171,9 @@ impl<DB: Backend> Actions<DB> {
     /// Counts what became of a job's letters. This reads the rows of all of them.
     pub async fn job_progress(&self, job: &Job) -> Result<JobProgress, Error> {
         let id = job.id;
-        // This subquery finds a later job that took the letter over before it was replayed. A failed replay changes the
-        // letter's `last_at`, so an equal `last_at` shows that no replay ran between the two jobs.
+        // This subquery finds a later job (another bulk replay or drop) that took the dead letter over before it was
+        // replayed. A failed replay changes `last_at`, so an equal `last_at` shows that no replay ran between the two
+        // jobs.
         let later =
             "SELECT 1 FROM idem_job_letters AS n WHERE n.letter = j.letter AND n.job > j.job AND n.last_at = j.last_at";
         let query = format!(

@@ -23,7 +23,8 @@ const JOB: &str = "version, action, rate, names_one, vanished, actor, state, sta
 /// The columns that are set when a row of `idem_job_letters` is inserted.
 const LETTER: &str = "job, letter, version, state, last_at, stamp, outcome";
 
-/// One process's right to work on a job. It ends when the job is stopped, or another process takes the job over.
+/// One process's right to work on a job, which is a bulk replay or drop of dead letters. The right ends when the job is
+/// stopped, or another process takes it over.
 #[derive(Clone, Copy)]
 pub(crate) struct JobRun {
     job: i64,
@@ -85,16 +86,16 @@ pub(super) fn set_outcome(job: i64, letters: &[i64], outcome: &str) -> String {
     format!("UPDATE idem_job_letters SET outcome = '{outcome}' WHERE job = {job} AND {letters}")
 }
 
-/// Builds the statement that takes these letters away from the earlier jobs that marked them. Stopping an earlier job
-/// then cannot undo the newer decision.
+/// Builds the statement that takes these dead letters away from the earlier jobs (bulk replays) that marked them for
+/// replay. Stopping an earlier job then cannot undo the newer decision.
 fn supersede(letters: impl IntoIterator<Item = i64>) -> String {
     let letters = one_of("letter", letters);
     format!("UPDATE idem_job_letters SET outcome = 'superseded' WHERE {letters} AND outcome = 'marked' AND job > 0")
 }
 
 impl<DB: Backend> Actions<DB> {
-    /// Stores a job for the plan, with each letter and its initial outcome. Returns the job's id, or `None` if the job
-    /// tables cannot be used.
+    /// Stores the plan as a job, so that any process can show, stop or continue it. Each dead letter is stored with its
+    /// initial outcome. Returns the job's id, or `None` if the job tables cannot be used.
     pub(crate) async fn store_job(
         &self,
         plan: &LetterPlan,
@@ -112,7 +113,8 @@ impl<DB: Backend> Actions<DB> {
             return Ok(None);
         }
 
-        // Operators do not see the job while it is `preparing`, which lasts until its whole list of letters is stored.
+        // Insert the job in the state `preparing`, which hides it from operators until its whole list of dead letters
+        // is stored.
         let rate = match plan.action {
             LetterAction::Replay(rate) => rate.map(|rate| rate.max(1)),
             _ => None,
@@ -170,7 +172,8 @@ impl<DB: Backend> Actions<DB> {
                 .into());
         }
 
-        // Raising the run number locks out the process that ran the job before.
+        // Take the job over by raising its `run` number. The process that ran it before still uses the old number, so
+        // its updates no longer match the row.
         let take = format!(
             "UPDATE idem_jobs SET run = run + 1, error = NULL, seen_at = {} WHERE id = {id} AND state = 'running' {}",
             DB::SYNTAX.now,

@@ -17,8 +17,9 @@ use crate::operator::actions::outcome::{ActionError, Applied, Disposition};
 use crate::protocol::autonomous::{self, Transaction};
 use crate::sqlx_internals::sleep;
 
-/// How many times `stop_job` tries to unmark letters whose replay is under way, and how long it waits between tries. It
-/// has to try again, because a replay that ends in an outage leaves its letter marked.
+/// How many times `stop_job` tries to cancel the replay of dead letters that a replayer is working on, and how long it
+/// waits between tries. It has to try again, because a replay that ends in an outage leaves its dead letter marked for
+/// replay.
 const ROUNDS: u32 = 30;
 const BETWEEN_ROUNDS: Duration = Duration::from_millis(100);
 
@@ -34,8 +35,8 @@ impl<DB: Backend> Actions<DB> {
         let recorder = self.recorder(Step::Letters).await?;
         let mut applied = Applied::new(recorder.is_active);
         applied.job = Some(id);
-        // Unmark the highest ids first. The replayer works in ascending order, so if the lowest letters were unmarked
-        // first, it would replay later letters of the same keys ahead of them.
+        // Cancel the pending replays from the highest id down. The replayer works in ascending order, so if the lowest
+        // ids were cancelled first, it would replay later dead letters of the same keys out of order.
         let marked = format!("SELECT j.letter {} ORDER BY j.letter DESC", marked_by(id));
         let marked = || select(&self.pool, &marked, |row| row.number(0));
         if job.state == JobState::Applied && marked().await?.is_empty() {
@@ -81,8 +82,9 @@ async fn unmark<DB: Backend>(
     recorder: &Recorder<'_>,
 ) -> sqlx::Result<Vec<i64>> {
     let locked = lock::<DB>(conn, chunk).await?;
-    // Choose the state that each letter returns to. A letter that was waiting for an earlier version goes back to
-    // `waiting`, if an earlier version's letter is still there to wake it. All others become `dead`.
+    // Choose the state that each dead letter returns to when its replay is cancelled. One that was waiting for an
+    // earlier version of its key goes back to `waiting`, if that version's dead letter is still there to wake it. All
+    // others become `dead`.
     let idle = format!(
         "SELECT l.id, CASE WHEN j.state = 'waiting' AND EXISTS (SELECT 1 FROM idem_dead_letters AS e \
            WHERE e.consumer = l.consumer AND e.message_id = l.message_id AND e.version < l.version \

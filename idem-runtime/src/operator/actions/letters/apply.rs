@@ -92,11 +92,13 @@ impl<DB: Backend> Actions<DB> {
         } else {
             None
         };
-        // No letter has the id 0, so this query only tests whether the history can be read.
+        // Test whether the history can be read, with an id that no dead letter has. If so, each dead letter is checked
+        // before it is discarded, in case its producer has sent another payload since the plan was made.
         let sees_copies = !is_replay && self.copies_of("0").await?.is_some();
         let mut skipped = SkippedAggregates::new();
 
-        // Replays mark many letters in one transaction. Drops and archivings take one letter at a time.
+        // For a replay, mark many dead letters in one transaction. To drop or archive them, use one transaction for
+        // each.
         let chunk_size = if is_replay { CHUNK } else { 1 };
         for chunk in plan.letters.chunks(chunk_size) {
             let mut tx = Transaction::begin(&self.pool).await?;
@@ -207,8 +209,8 @@ async fn discard<DB: Backend>(
         return Ok(Disposition::Changed);
     };
     let aggregate = (subject.consumer.clone(), subject.key.clone());
-    // Discarding a version marks the next version's waiting letter for replay. If this plan caused that change of
-    // state, still treat the letter as unchanged.
+    // When a version is discarded, the next version's dead letter changes from `Waiting` to `Replay`. If this same
+    // action caused that change, still treat the dead letter as unchanged since the plan.
     let was_woken = (planned.state, now.state) == (State::Waiting, State::Replay) && skipped.contains(&aggregate);
     if now.stamp != planned.stamp || now.state != planned.state && !was_woken {
         return Ok(spared(action, &now));

@@ -196,7 +196,8 @@ impl LetterPlan {
         let words: HashSet<&str> = seen.split('.').filter(|word| !word.is_empty()).collect();
         let ids = words.iter().filter_map(|word| word.split('-').next()?.parse().ok());
         let last: i64 = ids.max().unwrap_or(0);
-        // If `seen` lists only the first letters, the letters after the last listed one count as confirmed too.
+        // `seen` may list fewer dead letters than the `count` that the operator confirmed. In that case, treat those
+        // with ids above the last listed one as confirmed too.
         let is_partial = (words.len() as u64) < count;
         let is_confirmed = |letter: &PlannedLetter| is_partial && letter.id > last || words.contains(&*letter.word());
         let (confirmed, spared): (Vec<_>, Vec<_>) =

@@ -40,7 +40,7 @@ impl PlannedLetter {
         })
     }
 
-    /// Returns a short token of the letter's id, state and stamp. Equal tokens mean that the letter has not changed.
+    /// Returns a short token of the dead letter's id, state and digest. Equal tokens mean that it has not changed.
     pub(crate) fn word(&self) -> String {
         format!("{}-{}-{}", self.id, self.state, self.full_stamp())
     }
