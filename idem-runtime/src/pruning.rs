@@ -38,7 +38,7 @@ impl<DB: Backend> Context<'_, DB> {
     /// Sleeps for the pause between two chunks, or until the pool is closed.
     pub(crate) async fn pause(&self) {
         if !self.pause.is_zero() {
-            // If the pool is closed, the next statement reports that.
+            // Ignore the error that means that the pool was closed, because the next statement reports that.
             self.pool.close_event().do_until(sleep(self.pause)).await.ok();
         }
     }
@@ -68,7 +68,7 @@ impl PruneError {
         match self {
             Self::Window(_) => false,
             Self::Database(error) => error.is_transient(),
-            // The disk may be full, or the network share offline.
+            // A failure to write the archive is transient: the disk may be full, or the network share offline.
             Self::Archive(_) => true,
         }
     }

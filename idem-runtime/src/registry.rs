@@ -66,7 +66,7 @@ pub struct Handler {
     pub(crate) coalesces_with_pool: bool,
     /// The name and the value of each part of the declaration, normalised so that harmless edits do not change them.
     pub(crate) normal_form: &'static [(&'static str, &'static str)],
-    /// Every effect, with or without the ledger.
+    /// All the handler's effects, including those with `no_ledger`.
     pub(crate) effect_facts: &'static [EffectFacts],
     /// The expression for the message's time, if declared: `time`.
     pub time: Option<&'static str>,

@@ -157,8 +157,8 @@ async fn migrate_tables<DB: Backend>(conn: &mut DB::Connection, route: &Route) -
     let failed = || Error::database(Step::Migrate);
     let recorded = Record::read_retrying::<DB>(conn).await.map_err(failed())?;
     recorded.require_known()?;
-    // A failed probe means that the table is missing or out of date, unless it only timed out waiting for another
-    // session's lock.
+    // Create or upgrade the table of claims if a test query on it fails. A lock timeout is returned instead, because it
+    // says nothing about the table.
     if let Err(error) = DB::probe_claims(conn).await {
         if codes::classify(&error) == ErrorClass::LockTimeout {
             return Err(failed()(error));
@@ -181,7 +181,8 @@ async fn migrate_tables<DB: Backend>(conn: &mut DB::Connection, route: &Route) -
 /// Sets up atomic commits on a cluster that needs it. If the server refuses, this only logs a warning, because
 /// `migrate` must work without the right to change existing tables. The doctor reports what is missing.
 async fn make_commits_atomic<DB: Backend>(conn: &mut DB::Connection) -> sqlx::Result<()> {
-    // A refusal would abort the caller's transaction.
+    // Do nothing inside the caller's transaction, because an error from the server, such as a missing right, would
+    // abort that transaction.
     if nesting::depth::<DB>(conn) > 0 {
         return Ok(());
     }
@@ -195,7 +196,7 @@ async fn make_commits_atomic<DB: Backend>(conn: &mut DB::Connection) -> sqlx::Re
     }
 }
 
-/// Creates the side tables that are missing. Each table is looked for first, so that an existing table needs no right
+/// Creates those of `tables` that are missing. Each table is looked for first, so that an existing table needs no right
 /// to create it, and is not hidden by a new one in an earlier schema. `place` is a statement that selects the schema,
 /// or is empty.
 async fn create<DB: Backend>(
@@ -254,7 +255,8 @@ async fn create_if_possible<DB: Backend>(
     groups: &[&[SideTable]],
     step: Step,
 ) -> Result<(), Error> {
-    // A refusal would abort the caller's transaction.
+    // Create nothing inside the caller's transaction, because an error from the server, such as a missing right, would
+    // abort that transaction.
     if nesting::depth::<DB>(conn) > 0 {
         return Ok(());
     }
@@ -275,13 +277,14 @@ async fn create_beside_claims<DB: Backend>(
     else {
         return Ok(());
     };
-    // Check the right first. Otherwise every start would leave a refused CREATE in the server's log.
+    // Check first that this user may create tables. Otherwise every start would leave a refused CREATE in the server's
+    // log.
     let may_create = DB::query(conn, DB::may_record_format(&neighbour, true)).await;
     if may_create.map_err(failed())?.rows.is_empty() {
         return Ok(());
     }
-    // Create the tables next to the claims. They are added to existing installations automatically, and in an earlier
-    // schema of the search path several tenants might end up sharing them.
+    // Create the tables in the schema of the claims table, not in the first schema of the search path. They are added
+    // to existing installations automatically, and several tenants might otherwise end up sharing them.
     let place = DB::create_beside(&neighbour);
     for tables in groups {
         create::<DB>(conn, tables, &place, step).await?;

@@ -31,11 +31,12 @@ pub async fn agenda<DB: Backend>(pool: &Pool<DB>, queues: &[String], reads_outbo
     let sql = DB::SYNTAX;
     let now = DB::SYNTAX.now;
 
-    // Each row has the time until it is due, and 1 if it is a retry.
+    // Each of these queries returns one row for each piece of pending work: the milliseconds until it is due, and 1 if
+    // it is a retry.
     let mut selects = vec!["SELECT 0, 0 FROM idem_dead_letters WHERE state = 'replay'".to_owned()];
     if !queues.is_empty() {
-        // Leave out rows that wait for another row: for the first row of their key, or for one whose outage paused
-        // their handler.
+        // Select the inbox's messages, except those that wait for another message: for an earlier one with the same
+        // ordering key, or for one whose outage paused their handler.
         selects.push(format!(
             "SELECT CASE WHEN owner = 0 THEN coalesce(due_at - {now}, 0) ELSE 0 END, \
                CASE WHEN state = 'delayed' THEN 0 ELSE 1 END FROM idem_inbox AS i WHERE {} \
@@ -48,7 +49,7 @@ pub async fn agenda<DB: Backend>(pool: &Pool<DB>, queues: &[String], reads_outbo
     }
 
     if reads_outbox {
-        // Dead letters are left out, and so are the events that wait behind a block of their key.
+        // Select the outbox's events, except those that are dead-lettered or wait behind a failed event of their key.
         selects.push(format!(
             "SELECT coalesce(b.due_at, o.not_before, 0) - {now}, CASE WHEN b.error IS NULL THEN 0 ELSE 1 END \
              FROM outbox o LEFT JOIN idem_outbox_blocks b ON b.position = o.position \

@@ -35,9 +35,9 @@ pub(super) struct Session<'p, DB: Backend> {
 }
 
 struct SessionState<DB: Backend> {
-    /// The connection, and until when the session keeps it between rounds.
+    /// The connection, and until when it is kept between passes of the relay's loop instead of returning to the pool.
     held: Option<(PoolConnection<DB>, Instant)>,
-    /// The current deadline for each purpose.
+    /// The current timeout for each kind of query, by its `purpose`.
     deadlines: HashMap<&'static str, Duration>,
 }
 

@@ -9,7 +9,8 @@ use crate::outbox::queries::WITH_BLOCKS;
 /// Keys fall into 1,024 slots, which relays lease in this many ranges. More relays than that add nothing.
 pub const RANGES: u32 = 16;
 
-/// The prefixes of the leases' names: one for ranges, and one by which relays show that they are running.
+/// The prefixes of the relays' names in `idem_leases`: one for the leases on ranges of keys, and one for the rows by
+/// which relays show that they are running.
 pub(super) const RANGE_LEASE: &str = "outbox range ";
 pub(super) const RELAY_LEASE: &str = "outbox relay ";
 

@@ -136,7 +136,8 @@ impl<DB: Backend> Outbox<DB> {
         if are_sent {
             return self.change(filter, statements).await;
         }
-        // Delete the events that block their keys last. Otherwise the relay would start to send the events behind them.
+        // Delete in two passes, and leave the failed events that hold up their keys for the second. If those went
+        // first, the relay would start to send the later events of their keys before these are deleted.
         let behind = self
             .change(&filter.clone().and("b.holds IS NULL".to_owned()), statements)
             .await?;
@@ -173,7 +174,7 @@ impl<DB: Backend> Outbox<DB> {
         self.pool.close_event().do_until(self.notify_others()).await.ok();
     }
 
-    /// Sends a notification after each wakeup, if the database has notifications.
+    /// Notifies the relays of other processes each time this process commits events, if the database has notifications.
     pub(super) async fn notify_others(&self) -> Infallible {
         /// One notification stands for all commits in this time.
         const SPACING: Duration = Duration::from_millis(20);

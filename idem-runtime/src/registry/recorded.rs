@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use crate::registry::retain::Retain;
 
-/// One consumer's windows in their stored form: milliseconds, with `i64::MAX` for forever. `None` if none is declared.
+/// One consumer's retention periods as they are stored: milliseconds, with `i64::MAX` for forever. `None` if none is
+/// declared.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "declarations", derive(serde::Serialize, serde::Deserialize))]
 #[allow(
@@ -18,7 +19,7 @@ pub(crate) struct RecordedWindows {
     pub(crate) letter_retain: Option<i64>,
 }
 
-/// Converts a window to its stored form.
+/// Converts a retention period to its stored form.
 #[cfg(feature = "declarations")]
 pub(crate) fn encode(window: Retain) -> i64 {
     match window {
@@ -27,8 +28,8 @@ pub(crate) fn encode(window: Retain) -> i64 {
     }
 }
 
-/// Converts a stored window back. An invalid number, zero or negative, counts as forever, so that it makes the pruner
-/// remove nothing.
+/// Converts a stored retention period back. An invalid number, zero or negative, counts as forever, so that it makes
+/// the pruner remove nothing.
 pub(crate) fn decode(milliseconds: i64) -> Retain {
     if milliseconds <= 0 || milliseconds == i64::MAX {
         return Retain::Forever;

@@ -53,7 +53,7 @@ impl Retain {
         }
     }
 
-    /// The window in seconds, unless it has no end.
+    /// Returns the retention period in seconds, or `None` for forever.
     pub(crate) fn seconds(self) -> Option<f64> {
         match self {
             Self::For(retain) => Some(retain.as_secs_f64()),

@@ -36,18 +36,19 @@ use crate::registry::retain::Retain;
 pub struct Windows {
     of_consumers: BTreeMap<String, Window>,
     default: Window,
-    /// The consumers whose claims are in the table by days, according to the handlers.
+    /// The consumers whose handlers keep their claims in the table that is partitioned by day.
     by_day: Vec<&'static str>,
-    /// The windows that were set for one consumer by name. No record raises these.
+    /// The retention periods that were set for one consumer by name. They apply even if the database has a longer
+    /// period stored for that consumer.
     set_by_name: BTreeSet<(String, WindowKind)>,
-    /// The consumers whose window was set by name, and is shorter than the recorded one.
+    /// The consumers whose retention period was set by name, and is shorter than the one stored in the database.
     pub(crate) below_record: BTreeSet<String>,
     /// Whether the database has an inbox. A claim is then kept for as long as the inbox holds a message whose id is the
     /// claim's key.
     pub(crate) has_inbox: bool,
 }
 
-/// What a window applies to.
+/// What a retention period applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum WindowKind {
     Claims,
@@ -141,12 +142,13 @@ impl Windows {
         let default = (None, &self.default);
         let named = self.of_consumers.iter();
         for (consumer, window) in named.map(|(name, window)| (Some(name), window)).chain([default]) {
-            // If no redelivery window is known, a window of zero length is still too short.
+            // Claims must be kept for longer than the broker may redeliver a message. If that time is unknown, take it
+            // as zero, which still rejects a retention period of zero.
             let redelivery = window.redelivery.or(self.default.redelivery);
             let redelivery = redelivery.unwrap_or_default();
             let retain = window.retain.or(self.default.retain);
-            // A window for dead letters only has to be longer than zero. The claim outlives its letter, and still stops
-            // redeliveries.
+            // The retention period of dead letters only has to be longer than zero. When a dead letter is removed, its
+            // claim stays, and still stops redeliveries.
             for (retain, least, is_business, is_letters) in [
                 (retain, redelivery, false, false),
                 (window.business, redelivery, true, false),
@@ -166,8 +168,8 @@ impl Windows {
         Ok(())
     }
 
-    /// Checks that daily partitions may be dropped after `retain`. It has to exceed the redelivery window of every
-    /// consumer that uses the table by days, and the default one.
+    /// Checks that daily partitions may be dropped after `retain`. It has to exceed the broker's redelivery period for
+    /// every consumer that has claims in those partitions, and the default redelivery period.
     pub(crate) fn check_days(&self, retain: Retain) -> Result<(), InvalidWindow> {
         let check_consumer = |consumer: Option<&str>| {
             let window = consumer.and_then(|consumer| self.of_consumers.get(consumer));
@@ -221,8 +223,8 @@ impl Windows {
         if self.by_day.is_empty() {
             return self.default.retain;
         }
-        // A handler without a window of its own uses the default window. Without a default, it keeps its claims
-        // forever.
+        // A daily partition is kept for the longest retention period among the consumers that use it. A consumer
+        // without its own period uses the default, and without a default it keeps its claims forever.
         let windows = self
             .by_day
             .iter()
@@ -242,8 +244,8 @@ impl Windows {
             .collect()
     }
 
-    /// Returns these windows with `time`, the age of the inbox's oldest row, added to those for claims and business
-    /// keys.
+    /// Returns these retention periods with `time`, the age of the inbox's oldest row, added to those for claims and
+    /// business keys.
     pub(crate) fn lengthened(&self, time: Duration) -> Self {
         let mut windows = self.clone();
         windows.has_inbox = true;
@@ -257,8 +259,8 @@ impl Windows {
         windows
     }
 
-    /// Raises a consumer's windows to at least those in its record. A window that was set by name stays, and is noted
-    /// in `below_record`. What has no window gets none, so it is still kept forever.
+    /// Raises a consumer's retention periods to at least those stored in the database. A period that was set by name
+    /// stays, and is noted in `below_record`. What has no period gets none, so it is still kept forever.
     pub(crate) fn raise(&mut self, consumer: &str, recorded: RecordedWindows) {
         for (kind, recorded) in [
             (WindowKind::Claims, recorded.retain),
@@ -272,8 +274,8 @@ impl Windows {
                 .get_mut(consumer)
                 .and_then(|window| *window.for_kind(kind));
             let Some(window) = own.or(default) else { continue };
-            // If the record has no window, the handler's own window was not accepted yet. The default window, or else
-            // "forever", is then the lower bound.
+            // Choose the shortest period that is allowed. If none is stored, nobody has accepted the handler's own
+            // period yet, so use the default period, or else "forever".
             let least = recorded.or(default).unwrap_or(Retain::Forever);
             if window.longer(least) == window {
                 continue;

@@ -32,13 +32,14 @@ use crate::verdict::received::Moment;
 /// For how long a process may act on what it has read. It is also the time in which a pause takes effect.
 pub const LEASE: Duration = Duration::from_secs(5);
 
-/// A report that only reads renews the lease only if the process's own row is younger than this. One second is
-/// subtracted for clocks that run at different rates.
+/// A heartbeat that skips its write lets the process keep acting on what it reads only if the process's own row is
+/// younger than this. One second is subtracted for clocks that run at different rates.
 const OLDEST_ROW: Duration = SILENT_AFTER
     .saturating_sub(LEASE)
     .saturating_sub(Duration::from_secs(1));
 
-/// The first column of the query that finds the process's own row.
+/// The tag in the first column of the query for the process's own row, which tells its result from those of other
+/// queries.
 const OWN_ROW: i64 = 3;
 
 /// Writes this process's row in `idem_processes`, and reads what it has to know about the other replicas.
@@ -49,7 +50,7 @@ pub struct Member<DB: Backend> {
     consumers: Vec<Consumer>,
     routes: String,
     has_tables: AtomicBool,
-    /// Has one permit, which a report holds while it writes.
+    /// A lock that is held while a heartbeat writes this process's row.
     writing: AsyncSemaphore,
 }
 
@@ -120,8 +121,8 @@ impl<DB: Backend> Member<DB> {
         let mut guard = ConnectionGuard::acquire(&self.pool).await?;
         let exchange = self.exchange(&mut guard, presence, report);
 
-        // Give up after one lease, since a later answer would already be expired. An embedded database gets no timeout:
-        // that would close the connection, and lose a database in memory.
+        // Time out after `LEASE`, the time for which the process may act on what it reads, since a later answer would
+        // already be outdated. SQLite gets no timeout: that would close the connection, and lose an in-memory database.
         let exchanged = if DB::SYNTAX.is_embedded {
             exchange.await
         } else {
@@ -151,8 +152,8 @@ impl<DB: Backend> Member<DB> {
         let service = sql.text(&self.service);
         let permit = self.writing.try_acquire(1);
 
-        // Skip the write while an earlier report is still writing. A start or a stop always writes, because it is
-        // reported only once.
+        // If an earlier heartbeat is still writing this process's row, skip the write and only read. A start or a stop
+        // always writes, because it is reported only once.
         let only_reads = permit.is_none() && presence == Presence::Running;
         let first = if only_reads {
             self.find_own_row()

@@ -47,7 +47,7 @@ pub struct Pause {
 }
 
 impl Pause {
-    /// The first column of [`SELECT`](Self::SELECT).
+    /// The tag in the first column of [`SELECT`](Self::SELECT), which tells its rows from those of other queries.
     pub(super) const TAG: i64 = 1;
 
     pub(super) const SELECT: &str =

@@ -12,14 +12,14 @@ use crate::message::tombstone::time_of;
 use crate::replicas::pause::Address;
 use crate::replicas::statements::VERSION;
 
-/// A process that has not reported for this long is silent.
+/// A process that has written no heartbeat for this long counts as silent.
 pub(super) const SILENT_AFTER: Duration = Duration::from_secs(15);
 
 /// After a process disappears, the other replicas keep messages for its handlers for this long, since it may be
 /// restarting.
 pub(super) const LINGER: Duration = Duration::from_mins(10);
 
-/// For how long it is shown that a broker dropped messages.
+/// For how long operators are shown that a broker dropped messages.
 const LOSS_SHOWN: Duration = Duration::from_hours(24);
 
 /// A process of a service, as it last reported itself.
@@ -220,7 +220,7 @@ pub struct Load {
 }
 
 impl Process {
-    /// The first column of [`select`](Self::select).
+    /// The tag in the first column of [`select`](Self::select), which tells its rows from those of other queries.
     pub(super) const TAG: i64 = 2;
 
     /// The address of one of its consumers.

@@ -7,7 +7,7 @@ use crate::error::Error;
 use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
 
-/// The layout of the rows that this release writes and reads.
+/// The version of the row layout that this release writes and reads.
 pub(crate) const VERSION: u32 = 1;
 
 /// Sends the statements together, after any data that they refer to. Each commits before the next begins.

@@ -202,7 +202,8 @@ impl Summary {
         let sum = |of: fn(&Load) -> u64| loads.iter().map(|load| of(load)).fold(0, u64::saturating_add);
         let is_inbox = address.queue.starts_with("idem_inbox ");
         let is_own = |group: &&Group| match &group.handler {
-            // Count a handler's copies unless a live process of another service takes them.
+            // These inbox rows are messages that wait for one handler. Count them for this consumer, unless a live
+            // process of another service runs that handler.
             Some(handler) => {
                 handlers.is_empty() || handlers.contains_key(handler) || all.lacks_process(&group.queue, Some(handler))
             }
@@ -211,8 +212,8 @@ impl Summary {
 
         let groups = inbox.iter().filter(|group| group.queue == address.consumer);
         let groups: Vec<&Group> = groups.filter(is_own).collect();
-        // Each process reports the broker's whole backlog, so take the largest. Add them up only if they cover separate
-        // partitions.
+        // Each process normally reports the broker's whole backlog, so take the largest figure. Add the figures up only
+        // if each process reports just its own partitions.
         let at_broker = loads.iter().filter_map(|load| load.backlog);
         let outside = if is_inbox {
             Some(0)

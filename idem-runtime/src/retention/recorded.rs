@@ -9,8 +9,8 @@ use crate::protocol::connection::ConnectionGuard;
 use crate::registry::recorded::RecordedWindows;
 use crate::registry::windows::Windows;
 
-/// Returns the retention windows, raised to at least the recorded ones. They stay unchanged if the table of
-/// declarations is missing, or this user may not read it.
+/// Returns the retention periods, raised to at least those that the handlers stored in `idem_declarations`. They stay
+/// unchanged if that table is missing, or this user may not read it.
 pub(crate) async fn windows<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
     windows: &Windows,

@@ -25,7 +25,8 @@ pub(crate) struct RunReporter {
 
 impl RunReporter {
     pub(crate) fn start() -> Self {
-        // Creates the series, so that an alert also notices a pruner that never completes a run.
+        // Add zero to create the metric's series now, so that an alert also notices a pruner that never completes a
+        // run.
         #[cfg(feature = "metrics")]
         PRUNER_CAUGHT_UP.series(&[]).gauge().increment(0);
         Self {

@@ -6,15 +6,16 @@ use crate::backend::claims::{ClaimKey, ClaimOptions, Claims, Engine, InsertOutco
 use crate::message::version::ClaimedVersion;
 use crate::sqlite::tx_state::TxState;
 
-/// A statement accepts 32,766 parameters: <https://www.sqlite.org/limits.html#max_variable_number>
+/// The most claims that one INSERT adds, because a statement accepts only 32,766 parameters:
+/// <https://www.sqlite.org/limits.html#max_variable_number>
 const ROWS_OF_A_STATEMENT: usize = 10_000;
 
 /// Statements with more rows than this are not kept prepared.
 const ROWS_KEPT: usize = 500;
 
 /// The condition that the new version `?3` may follow the stored one. `?4` replaces a missing stored version, and `?5`
-/// is the lowest stored version that may be followed. A version that has a [tombstone](crate::message::tombstone) is
-/// always refused.
+/// is the lowest stored version that may be followed. A version that was dead-lettered or discarded, and so has a
+/// [tombstone](crate::message::tombstone), is always refused.
 macro_rules! may_follow {
     () => {
         "(processed_messages.version IS NULL OR processed_messages.version < ?3) \
@@ -115,7 +116,8 @@ impl Claims for Sqlite {
             let mut is_first = true;
             insert.push_values(rows, |mut values, row| {
                 values.push_bind(options.consumer);
-                // Check for a journal only once in each statement.
+                // Wrap only the first row's key in the expression that fails if the journal is turned off, which would
+                // prevent a rollback. The check is slow, and once per statement is enough.
                 if std::mem::take(&mut is_first) {
                     values
                         .push(if_journaled!())

@@ -5,8 +5,8 @@ use sqlx::{AssertSqlSafe, SqliteConnection};
 
 use crate::backend::group::{Hazard, Kind};
 
-/// Returns a hazard for each table that declares a deferred foreign key, in all attached databases. It searches the
-/// tables' SQL, because no pragma lists such keys.
+/// Reports each table that declares a deferred foreign key, in all attached databases, because that makes it unsafe for
+/// deliveries to share a transaction. It searches the tables' SQL, because no pragma lists such keys.
 pub(crate) async fn deferred_keys(conn: &mut SqliteConnection) -> sqlx::Result<Vec<Hazard>> {
     let databases = sqlx::query_scalar("SELECT name FROM pragma_database_list, pragma_foreign_keys WHERE foreign_keys");
     let databases: Vec<String> = databases.fetch_all(&mut *conn).await?;
@@ -22,7 +22,8 @@ pub(crate) async fn deferred_keys(conn: &mut SqliteConnection) -> sqlx::Result<V
     Ok(hazards)
 }
 
-/// Returns a hazard if a body set `PRAGMA defer_foreign_keys`, which lasts until the end of the transaction.
+/// Reports if a handler set `PRAGMA defer_foreign_keys`. That lasts until the end of the transaction, and so affects
+/// the other deliveries that share it.
 pub(crate) async fn deferred_by_body(conn: &mut SqliteConnection) -> sqlx::Result<Option<Hazard>> {
     let select = sqlx::query_scalar("SELECT * FROM pragma_defer_foreign_keys");
     let is_deferred: bool = select.fetch_one(conn).await?;

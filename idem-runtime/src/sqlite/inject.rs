@@ -10,7 +10,7 @@ use crate::backend::transactions::Transactions as _;
 
 const CREATE: &str = "CREATE TEMP TABLE idem_writes (number INTEGER NOT NULL); INSERT INTO idem_writes VALUES (0)";
 
-/// Virtual tables and their shadow tables cannot have triggers.
+/// Lists the ordinary tables. Virtual tables and their shadow tables are left out, because they cannot have triggers.
 const TABLES: &str = "SELECT name FROM pragma_table_list WHERE schema = 'main' AND type = 'table' \
     AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' AND name <> 'processed_messages' ORDER BY name";
 
@@ -27,9 +27,9 @@ impl Injector for SqliteConnection {
         Box::pin(async {})
     }
 
-    /// Creates temporary triggers, which disappear when the transaction rolls back. SQLite only has row triggers, so the
-    /// writes of rows are counted. FAIL keeps the count, ABORT would not:
-    /// <https://www.sqlite.org/lang_createtrigger.html#the_raise_function>
+    /// Makes the handler's write with this number fail, through temporary triggers that disappear when the transaction
+    /// rolls back. SQLite only has row triggers, so each written row counts as one write. The triggers raise FAIL,
+    /// because ABORT would undo the count: <https://www.sqlite.org/lang_createtrigger.html#the_raise_function>
     fn refuse_write<'a>(&'a mut self, number: u32, _: &'a BTreeSet<String>) -> Injection<'a> {
         Box::pin(async move {
             let tables: Vec<String> = sqlx::query_scalar(TABLES).fetch_all(&mut *self).await?;

@@ -24,7 +24,8 @@ const HAS_INDEX: &str = "SELECT count(*) > 0 FROM pragma_index_list('processed_m
 
 const NOW: &str = "strftime('%Y-%m-%d %H:%M:%f', 'now')";
 
-/// The remedy for a wrong column, which SQLite cannot alter. The old times cannot be trusted, so the copies get new ones.
+/// The remedy for a wrong column: recreate the table, since SQLite cannot alter a column. The old times cannot be
+/// trusted, so the copied claims get new ones.
 static ANEW: LazyLock<String> = LazyLock::new(|| {
     let old =
         format!("(SELECT consumer, message_id, {NOW} AS processed_at, version, fingerprint, result FROM old_claims)");
@@ -88,7 +89,8 @@ impl Inspect for Sqlite {
     }
 
     async fn examine_claims(conn: &mut SqliteConnection, findings: &mut Vec<Finding>) -> sqlx::Result<bool> {
-        // The library's statements never quote column names: SQLite takes the quoted name of a missing column for a string.
+        // Read the table's columns. Here and in idem's other statements, the names of its columns are not quoted,
+        // because SQLite takes the quoted name of a missing column for a string.
         let select =
             "SELECT name, type, pk, \"notnull\", coalesce(dflt_value, '') FROM pragma_table_info('processed_messages')";
         let rows = sqlx::query(select).fetch_all(&mut *conn).await?;
@@ -168,7 +170,8 @@ async fn keys_and_columns(
         "SELECT name, origin FROM pragma_index_list('processed_messages') WHERE \"unique\" = 1 AND origin <> 'pk'";
     let unique: Vec<(String, String)> = sqlx::query_as(select).fetch_all(&mut *conn).await?;
     for (index, origin) in unique {
-        // An index that belongs to a constraint cannot be dropped.
+        // An index that belongs to a UNIQUE constraint (origin `u`) cannot be dropped, so the remedy is to recreate the
+        // table.
         let remedy = match origin.as_str() {
             "u" => ANEW.clone(),
             _ => format!("`DROP INDEX {index}`"),
@@ -193,7 +196,8 @@ async fn other_columns(
     columns: &[Column],
     findings: &mut Vec<Finding>,
 ) -> sqlx::Result<()> {
-    // A strict table refuses a value that is not of the column's type, instead of storing it as it is.
+    // Find out whether the table is STRICT. The column types matter more then, because such a table refuses a value of
+    // another type instead of storing it as it is.
     let select = "SELECT coalesce(max(strict), 0) FROM pragma_table_list('processed_messages') WHERE schema = 'main'";
     let is_strict: bool = sqlx::query_scalar(select).fetch_one(conn).await?;
     let mut others = Vec::new();

@@ -9,9 +9,10 @@ impl OutboxQueries for sqlx::Sqlite {
         delete: |table, condition| format!("DELETE FROM {table} WHERE {condition}"),
         event_size: "length(o.payload) + length(CAST(o.headers AS BLOB))",
         resent_key_hash: || "o.key_hash".to_owned(),
-        // The transaction already has the only write lock.
+        // No row lock is needed, because on SQLite the transaction already holds the only write lock.
         lock_sent: |_| "SELECT 1".to_owned(),
-        // With one writer at a time, positions are committed in order.
+        // The relay need not track open transactions: SQLite has one writer at a time, so events commit in the order of
+        // their positions.
         writers: None,
         schemas: None,
     };

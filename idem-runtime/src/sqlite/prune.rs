@@ -25,9 +25,9 @@ macro_rules! is_whole_time {
 /// The condition for claims that are never removed because their time cannot be read.
 pub(crate) const UNREADABLE: &str = concat!("julianday(processed_at) IS NULL OR NOT ", is_whole_time!());
 
-/// Selects by how many seconds every window is extended: twelve hours if the default of `processed_at` uses local time,
-/// and otherwise zero. Rows with a local time cannot be told from the others, and may seem up to twelve hours older
-/// than they are.
+/// Selects by how many seconds every retention period is extended: twelve hours if the default of `processed_at` uses
+/// local time, and otherwise zero. Rows with a local time cannot be told from the others, and may seem up to twelve
+/// hours older than they are.
 const MARGIN: &str = "SELECT count(*) * 12 * 3600.0 FROM pragma_table_info('processed_messages') \
      WHERE name = 'processed_at' COLLATE NOCASE AND dflt_value LIKE '%localtime%'";
 
@@ -50,7 +50,7 @@ const OLDEST_OF: &str = "SELECT CAST(min(processed_at) AS text) FROM processed_m
 
 const DUE: &str = concat!("SELECT count(*), min(processed_at) ", past_window!());
 
-/// The oldest claims past their window. Within one writing transaction, the query finds the same claims each time.
+/// Selects the oldest expired claims. Within one writing transaction, the query finds the same claims each time.
 macro_rules! oldest {
     ($columns:literal) => {
         concat!(
@@ -142,7 +142,8 @@ impl Prune for Sqlite {
                 let Some(seconds) = seconds else { continue };
                 let query = sqlx::query_scalar("SELECT strftime('%Y-%m-%d %H:%M:%f', 'now', ?)");
                 let query = query.bind(format!("-{:.3} seconds", seconds + margin));
-                // The cutoff is NULL if it is before the calendar begins, and all claims are later than that.
+                // The cutoff is NULL if the retention period reaches back beyond SQLite's earliest date. No claim is
+                // that old, so nothing is pruned then.
                 let cutoff: Option<String> = query.fetch_one(&mut *conn).await?;
                 let query = sqlx::query_scalar(OLDEST_OF).bind(consumer);
                 let oldest: Option<String> = query.fetch_one(&mut *conn).await?;

@@ -45,7 +45,8 @@ impl Schema for Sqlite {
                 .await?;
         }
         for statement in sql::SQLITE_UPGRADE.split_inclusive(";\n") {
-            // The column's name follows `ALTER TABLE processed_messages ADD COLUMN`. Other statements always run.
+            // For an `ALTER TABLE processed_messages ADD COLUMN`, take the column's name, to skip the statement if the
+            // column exists. Other statements always run.
             let column = if statement.starts_with("ALTER") {
                 statement.split_whitespace().nth(5)
             } else {

@@ -16,7 +16,7 @@ impl Query for Sqlite {
         fingerprint: |bytes| format!("x'{}'", hex::encode(bytes)),
         now: "CAST((julianday('now') - 2440587.5) * 86400000 AS integer)",
         timestamp: "strftime('%Y-%m-%d %H:%M:%f', 'now')",
-        // The transaction already has the only write lock.
+        // SQLite has no FOR UPDATE and needs none, because the transaction already holds the only write lock.
         for_update: "",
         headers: Self::HEADERS,
         no_table: "",

@@ -19,18 +19,21 @@ use crate::sqlx_internals::nesting;
 
 impl Transactions for Sqlite {
     const PIPELINES_BEGIN: bool = false;
-    /// The connection can stay open, because sqlx's worker thread rolls back a BEGIN whose result nobody receives.
+    /// The connection need not be closed when a delivery is cancelled, because sqlx's worker thread rolls back a BEGIN
+    /// whose result nobody receives.
     const CLOSES: bool = false;
     const HAS_LEVELS: bool = false;
-    /// sqlx tracks the depth on the connection's worker thread.
+    /// sqlx counts the transaction depth on the connection's worker thread, so the depth that is visible here may lag
+    /// behind.
     const COUNTS_HERE: bool = false;
     const MOST_WRITERS: u32 = 1;
     const END_EMPTY: &str = "ROLLBACK";
     const IN_TRANSACTION: Option<&str> = None;
 
     /// Uses IMMEDIATE, because a transaction that begins as a reader and then writes fails at once with
-    /// `SQLITE_BUSY_SNAPSHOT` if another has written in between: <https://www.sqlite.org/lang_transaction.html>. The
-    /// savepoint is the seal: some errors roll back the transaction, and the savepoint with it.
+    /// `SQLITE_BUSY_SNAPSHOT` if another has written in between: <https://www.sqlite.org/lang_transaction.html>. It
+    /// also sets a savepoint. Some errors roll back the transaction, and releasing that savepoint before COMMIT detects
+    /// this.
     fn begin_with(_: Option<Isolation>, _: Wait) -> SqlStr {
         tx_state::BEGIN.into_sql_str()
     }
@@ -53,7 +56,8 @@ impl Transactions for Sqlite {
         _: bool,
     ) -> Result<(), CommitFailure> {
         let sealed = Self::run(conn, AssertSqlSafe(tx_state.seal())).await;
-        // sqlx's depth is up to date here, because the worker thread just answered the seal.
+        // A transaction depth other than 1 means that the handler ended the transaction, or left a nested one open.
+        // sqlx's depth is up to date here, because its worker thread has just answered the statement above.
         if nesting::depth::<Self>(conn) != 1 {
             return Err(CommitFailure::Lost);
         }
@@ -88,7 +92,8 @@ impl Transactions for Sqlite {
 
     async fn roll_back_claim(conn: &mut SqliteConnection, tx_state: &mut TxState, outer: usize) -> sqlx::Result<()> {
         if outer > 0 {
-            // Block instead of awaiting: if the call were cancelled, the worker thread would ignore the next ROLLBACK.
+            // Block the thread for the rollback instead of awaiting it. If that await were cancelled, sqlx's worker
+            // thread would ignore the connection's next ROLLBACK.
             Self::settle(conn).await?;
             wait_for(transactions::roll_back_to::<Self>(conn, outer))?;
         } else {
@@ -97,10 +102,11 @@ impl Transactions for Sqlite {
         tx_state.release_base(conn)
     }
 
-    /// Inserts the events at once. If the transaction is gone, the write guard refuses the INSERT's implicit commit.
+    /// Inserts the events at once. That is safe even if the transaction is gone, because idem's commit hook then
+    /// refuses the INSERT's implicit commit.
     #[cfg(feature = "outbox")]
     async fn publish(conn: &mut SqliteConnection, _: &mut TxState, events: &[EventRow]) -> sqlx::Result<()> {
-        /// A statement accepts 32,766 parameters, and each event has two.
+        /// The most events in one INSERT. A statement accepts 32,766 parameters, and each event needs two.
         const EVENTS_OF_A_STATEMENT: usize = 1000;
         for events in events.chunks(EVENTS_OF_A_STATEMENT) {
             Self::query(conn, events::insert(Self::SYNTAX, "", events)).await?;
@@ -128,7 +134,8 @@ impl Transactions for Sqlite {
         Self::run(conn, AssertSqlSafe(tx_state.prove())).await
     }
 
-    /// Queues a statement that lifts the write guard when the worker thread reaches it.
+    /// Queues a statement that makes idem's commit hook (the write guard) allow commits again, once sqlx's worker
+    /// thread has run everything before it.
     fn start_lifting_write_guard(conn: &mut SqliteConnection, tx_state: &mut TxState) {
         if tx_state.leave_to_the_worker() {
             tell(conn, tx_state::OPEN);
@@ -139,11 +146,13 @@ impl Transactions for Sqlite {
         nesting::begin::<Self>(conn, None).await
     }
 
-    /// Queues one rollback or, inside another savepoint, waits for the worker thread and queues as many as are needed.
+    /// Rolls back a dropped savepoint. It queues one rollback or, inside another savepoint, waits for sqlx's worker
+    /// thread and queues as many as are needed.
     ///
-    /// The depth that is visible here lags behind: everything nested in the savepoint already queued its own ROLLBACK,
-    /// and a cancelled `begin()` queued one too many. If an extra rollback ends the whole transaction, the seal
-    /// notices. But the seal may not notice the loss of an enclosing savepoint, so there the exact depth is needed.
+    /// The transaction depth that is visible here lags behind: everything nested in the savepoint already queued its
+    /// own ROLLBACK, and a cancelled `begin()` queued one too many. If an extra rollback ends the whole transaction,
+    /// the check before COMMIT notices. But that check may not notice the loss of an enclosing savepoint, so there the
+    /// exact depth is needed.
     fn drop_to(conn: &mut SqliteConnection, outer: usize) {
         if outer <= 1 || wait_for(Self::settle(conn)).is_err() {
             return nesting::start_rollback::<Self>(conn);
@@ -160,8 +169,8 @@ impl Transactions for Sqlite {
     fn drop_delivery(conn: &mut SqliteConnection, tx_state: &mut TxState, outer: usize) {
         let depth = nesting::depth::<Self>(conn);
         if outer == 0 {
-            // Recreate the transaction and its savepoints, in case SQLite ended it. sqlx 0.9.0 lowers its depth only if
-            // there is something to roll back.
+            // Recreate the transaction and its savepoints before rolling back, in case SQLite has already ended it.
+            // sqlx 0.9.0 lowers its transaction depth only if there is something to roll back.
             if depth > 0 {
                 tell(conn, "BEGIN");
             }
@@ -181,9 +190,9 @@ impl Transactions for Sqlite {
         tx_state.set_base(conn).await
     }
 
-    /// Blocks instead of awaiting. If the call were cancelled, the worker thread would ignore the next ROLLBACK, of
-    /// whichever transaction. RELEASE and ROLLBACK TO do not wait for the disk, so blocking is harmless, as in
-    /// [`Transactions::nested`].
+    /// Releases a savepoint, and blocks the thread instead of awaiting. If the call were cancelled, sqlx's worker
+    /// thread would ignore the next ROLLBACK, of whichever transaction. RELEASE and ROLLBACK TO do not wait for the
+    /// disk, so blocking is harmless, as in [`Transactions::nested`].
     async fn release(conn: &mut SqliteConnection) -> sqlx::Result<()> {
         Self::settle(conn).await?;
         wait_for(nesting::commit::<Self>(conn))
@@ -194,8 +203,9 @@ impl Transactions for Sqlite {
         wait_for(nesting::rollback::<Self>(conn))
     }
 
-    /// Blocks instead of awaiting, because cancelling [`Transaction::begin`] would roll back the outer transaction.
-    /// SAVEPOINT waits for no lock and no disk, and the worker thread is idle, so this takes some microseconds.
+    /// Sets a savepoint, and blocks the thread instead of awaiting, because cancelling [`Transaction::begin`] would
+    /// roll back the outer transaction. SAVEPOINT waits for no lock and no disk, and the worker thread is idle, so this
+    /// takes some microseconds.
     async fn nested(conn: &mut SqliteConnection) -> sqlx::Result<Transaction<'_, Self>> {
         Self::settle(conn).await?;
         wait_for(Transaction::begin(conn, None))
@@ -239,7 +249,8 @@ impl Transactions for Sqlite {
             return Ok(None);
         };
         Self::settle(conn).await?;
-        // Both statements run without an await, so that the delivery cannot be dropped between them.
+        // Read the current busy timeout and set the new one without an await. If the delivery were dropped in between,
+        // nobody would restore the old timeout.
         let row = wait_for(sqlx::raw_sql("PRAGMA busy_timeout").fetch_one(&mut *conn))?;
         let session = row.try_get(0)?;
         now(conn, busy_timeout(milliseconds))?;
@@ -250,8 +261,8 @@ impl Transactions for Sqlite {
         sqlx::raw_sql(busy_timeout(session)).execute(conn).await.map(drop)
     }
 
-    /// Queues the statement with a single poll. The worker thread runs queued statements in order, whether or not
-    /// anybody waits for the result.
+    /// Queues the statement that restores the busy timeout, without waiting for it. sqlx's worker thread runs queued
+    /// statements in order, whether or not anybody waits for the result.
     fn start_lifting_limit(conn: &mut SqliteConnection, limit: Limit) {
         start(Self::lift_limit(conn, limit));
     }
@@ -268,7 +279,7 @@ impl Transactions for Sqlite {
         Self::run(conn, "ROLLBACK").await.ok();
     }
 
-    /// There is no server to close the connection.
+    /// Does nothing, because SQLite has no server that could be asked to close the connection.
     async fn disconnect(_: &mut SqliteConnection) {}
 
     async fn claim_again(conn: &mut SqliteConnection, _: &mut TxState, _: ClaimOptions<'_>) -> sqlx::Result<()> {

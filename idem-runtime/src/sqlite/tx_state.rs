@@ -14,25 +14,26 @@ use sqlx::{AssertSqlSafe, SqliteConnection};
 use crate::backend::transactions::next_nonce;
 use crate::sqlite::query::now;
 
-/// Begins a transaction and sets its *mark*, the savepoint that the seal releases, in one call to the worker thread.
-/// The name need not be unique: if a body ends the transaction and another delivery begins one, the write guard keeps
-/// that from being committed.
+/// Begins a transaction and sets a savepoint, in one call to sqlx's worker thread. Releasing that savepoint before
+/// COMMIT proves that the transaction is still open. The name need not be unique: if a handler ends the transaction and
+/// another delivery begins one, idem's commit hook keeps that from being committed.
 pub(crate) const BEGIN: &str = "BEGIN IMMEDIATE; SAVEPOINT idem_mark_0";
 
 /// The write guard and the savepoints of a delivery. Empty before a fresh claim.
 #[derive(Debug, Default)]
 pub struct TxState {
     write_guard: Option<Arc<WriteGuard>>,
-    /// The nonce in the name of the mark, a savepoint that is set with the claim. Whatever undoes the claim also
-    /// removes that savepoint, which the seal detects.
+    /// The unique number in the name of a savepoint (the *mark*) that is set with the claim. Whatever undoes the claim
+    /// also removes that savepoint, so releasing it before COMMIT proves that the claim is still there.
     mark: Option<i64>,
-    /// The nonce in the name of the *base*, a savepoint that precedes sqlx's own in a caller's transaction. The base is
-    /// needed because sqlx reuses names, so a savepoint with sqlx's name may not be this delivery's.
+    /// The unique number in the name of the *base*, a savepoint that precedes sqlx's own in a caller's transaction. The
+    /// base is needed because sqlx reuses names, so a savepoint with sqlx's name may not be this delivery's.
     base: Option<i64>,
 }
 
 impl TxState {
-    /// Sets the write guard, and sets the mark unless [`BEGIN`] has done so.
+    /// Makes the connection's commit hook refuse commits while the handler runs. Also sets the savepoint that is
+    /// checked before COMMIT, unless [`BEGIN`] has done so.
     pub(crate) async fn guard_writes(&mut self, conn: &mut SqliteConnection) -> sqlx::Result<()> {
         let write_guard = WriteGuard::for_connection(conn).await?;
         write_guard.deliveries.fetch_add(1, Ordering::AcqRel);
@@ -56,14 +57,14 @@ impl TxState {
         Ok(())
     }
 
-    /// Removes the base after the delivery, if there is one.
+    /// Releases the savepoint that was set before a delivery in a caller's transaction, if there is one.
     pub(crate) fn release_base(&mut self, conn: &mut SqliteConnection) -> sqlx::Result<()> {
         let Some(base) = self.base.take() else { return Ok(()) };
         now(conn, AssertSqlSafe(format!("RELEASE SAVEPOINT idem_base_{base}")))
     }
 
-    /// Returns statements that undo everything since the base, and that fail if the base is gone. `None` if no base was
-    /// set.
+    /// Returns statements that roll back to the savepoint which was set before a delivery in a caller's transaction.
+    /// They fail if that savepoint is gone. `None` if none was set.
     pub(crate) fn back_to_base(&self) -> Option<String> {
         let base = self.base?;
         Some(format!(
@@ -71,8 +72,9 @@ impl TxState {
         ))
     }
 
-    /// Returns the seal: a statement that fails unless the claim's transaction is still open, and the claim was not
-    /// rolled back. Without a mark no body ran, so there is nothing to check.
+    /// Returns the statement that checks the transaction before COMMIT (the seal). It releases the savepoint that was
+    /// set with the claim, and so fails if the transaction has ended or the claim was rolled back. Without that
+    /// savepoint no handler ran, so there is nothing to check.
     pub(crate) fn seal(&self) -> String {
         match self.mark {
             Some(mark) => format!("RELEASE SAVEPOINT idem_mark_{mark}"),
@@ -88,15 +90,15 @@ impl TxState {
         }
     }
 
-    /// Lifts the write guard: the delivery is over, or about to commit.
+    /// Makes the connection's commit hook allow commits again, because the delivery is over or about to commit.
     pub(crate) fn open(&mut self) {
         if let Some(write_guard) = self.write_guard.take() {
             write_guard.open();
         }
     }
 
-    /// Gives up responsibility for the write guard, and returns whether one is set. If so, the caller must queue
-    /// [`OPEN`] to lift it.
+    /// Stops tracking the write guard, which refuses commits during a delivery, and returns whether it is set. If so,
+    /// the caller must queue [`OPEN`] to lift it.
     pub(crate) fn leave_to_the_worker(&mut self) -> bool {
         self.write_guard.take().is_some()
     }
@@ -108,11 +110,12 @@ impl Drop for TxState {
     }
 }
 
-/// A statement that lifts the write guard for one delivery when the connection's worker thread runs it. The comparison
-/// calls the collation `idem_fence`, whose callback lifts the guard.
+/// A statement that ends one delivery's ban on commits (the write guard) when sqlx's worker thread runs it. The
+/// comparison calls the collation `idem_fence`, whose callback lifts the ban.
 pub(crate) const OPEN: &str = "SELECT 'a' < 'b' COLLATE idem_fence";
 
-/// The write guard of one connection.
+/// The state behind one connection's commit hook, which refuses commits while a delivery is running. Otherwise a
+/// handler whose transaction SQLite has ended would commit its later writes one by one.
 #[derive(Debug, Default)]
 struct WriteGuard {
     /// How many nested deliveries are running on the connection. Commits are refused unless this is zero.
@@ -129,7 +132,7 @@ impl WriteGuard {
     /// holds the strong reference, because SQLite drops collations when the connection is closed, whereas sqlx keeps
     /// hooks forever.
     async fn for_connection(conn: &mut SqliteConnection) -> sqlx::Result<Arc<Self>> {
-        /// Keyed by the address of the connection's handle, which a later connection may reuse.
+        /// Each connection's write guard, by the address of its handle. A later connection may reuse the address.
         static GUARDS: Mutex<BTreeMap<usize, Weak<WriteGuard>>> = Mutex::new(BTreeMap::new());
 
         let mut handle = conn.lock_handle().await?;

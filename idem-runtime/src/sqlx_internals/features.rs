@@ -53,9 +53,9 @@ mod chosen {
     pub(crate) use super::missing::{FromRow, query};
 }
 
-/// Keeps its code if sqlx's `macros` are enabled, which include offline support.
+/// A macro that expands to its input only if sqlx's feature `macros` is enabled, which includes offline support.
 pub(crate) use chosen::query as with_macros;
 
-/// Keeps its code if sqlx has neither `macros` nor `derive`, and so no offline support. With `derive` alone, that support
-/// depends on Cargo's resolver, and neither macro keeps its code.
+/// A macro that expands to its input only if sqlx has neither `macros` nor `derive`, and so no offline support. With
+/// `derive` alone, that support depends on Cargo's resolver, and both this macro and `with_macros` expand to nothing.
 pub(crate) use chosen::FromRow as without_macros;

@@ -121,7 +121,7 @@ impl<'p, DB: Backend, V> Bench<'p, DB, V> {
         let mut watched = self.watched(&watch, cancel_at);
         let ended = timeout(self.limit, &mut watched).await;
         self.most_waits = self.most_waits.max(watched.waits);
-        // A cancelled delivery is dropped here.
+        // Drop the delivery's future now. If it has not finished, this is what cancels it.
         drop(watched);
         let seen = watch.seen();
         self.claims.extend(seen.claims.iter().cloned());
@@ -280,7 +280,8 @@ async fn remove_rows<DB: Backend>(
         let key = DB::SYNTAX.text(key);
         let delete = format!("DELETE FROM {table} WHERE consumer = {consumer} AND message_id = {key}");
         match autonomous::run_on(pool, &delete).await {
-            // `no_ledger` needs no table, and any other delivery reports that it is missing.
+            // Ignore a missing table. An effect with `no_ledger` does not need it, and any other delivery reports by
+            // itself that it is missing.
             Ok(_) | Err(Error::Letter(LetterError::NoTables(_))) => {}
             Err(error) => return Err(error),
         }

@@ -44,7 +44,8 @@ impl<DB: Backend, V: PartialEq + Debug> Steps<'_, DB, V> {
             None
         };
         self.all(at_once, refuses).await;
-        // Remove the claims, so that the test can run again. Ignore a failure, because a finding may be its cause.
+        // Remove the claims, so that the test can run again. After a finding, allow less time for that and ignore a
+        // failure, because the faulty handler may still hold locks.
         if !self.report.is_ok() {
             self.bench.limit = self.bench.limit.min(FAILURE_TIMEOUT);
         }
@@ -59,8 +60,8 @@ impl<DB: Backend, V: PartialEq + Debug> Steps<'_, DB, V> {
         self.at_once(&baseline, at_once).await?;
         self.injected(&baseline).await?;
         self.cancelled(&baseline).await?;
-        // Refuse writes only if nothing was found so far. For a handler that writes outside its transaction, these
-        // steps would prove nothing, and its outside writes would have to wait.
+        // Inject failing writes only if no earlier step found a problem. For a handler that writes outside its
+        // transaction, these steps would prove nothing, and its outside writes would have to wait.
         if refuses && self.report.is_ok() {
             self.refused(&baseline).await?;
         }
@@ -75,8 +76,8 @@ impl<DB: Backend, V: PartialEq + Debug> Steps<'_, DB, V> {
         let before = self.state().await?;
         let started = Instant::now();
         let mut first = self.bench.deliver().await;
-        // An interrupted proof may have left effects or attempts behind. Now that their keys are known, remove them and
-        // deliver again.
+        // An earlier, interrupted test run may have left rows for this message in the tables of effects or attempts.
+        // Now that the first delivery has revealed the message's keys, remove those rows and deliver again.
         if !first.seen.side_tables.is_empty() && !matches!(first.result, Err(Failure::TimedOut(_))) {
             self.start_afresh().await?;
             first = self.bench.deliver().await;
@@ -177,7 +178,8 @@ impl<DB: Backend, V: PartialEq + Debug> Steps<'_, DB, V> {
             self.report.found("`find` does not find the call", advice::FIND);
         }
         if again.is_killed {
-            // The effect is uncertain, so there is no state to compare with until a person settles it.
+            // The outcome of the external call is unknown, and idem rightly does not repeat it. There is no final state
+            // to compare until a person settles the call, so skip the comparison.
             self.report.leaves_uncertain();
             return Some(());
         }

@@ -65,8 +65,8 @@ pub(crate) struct Observations {
     pub(crate) writes: Option<u32>,
     /// The library's other tables in which the message may have rows.
     pub(crate) side_tables: BTreeSet<&'static str>,
-    /// The owner ids of the effect leases that this run took. Any other owner belongs to an earlier run, and counts as
-    /// dead.
+    /// The owner ids under which this run took leases on effects' rows. Any other owner belongs to an earlier run, and
+    /// is treated as a process that crashed.
     owners: BTreeSet<i64>,
     has_met_dead_owner: bool,
     /// Set if the run is to be dropped at once.
@@ -148,8 +148,8 @@ impl Watcher for Watch {
     }
 
     fn uses(&self, table: &'static str, request: Request<'_>) {
-        // Record the message's keys here too, because a duplicate of a handler with an effect ends before it reaches
-        // its claim.
+        // Record the message's keys here too. If a handler has an effect, a duplicate ends before it inserts a claim,
+        // which is where keys are normally recorded.
         self.claimed(request, false);
         self.lock().side_tables.insert(table);
     }
@@ -172,8 +172,8 @@ impl Watcher for Watch {
     fn survives(&self, stage: Stage) -> bool {
         let injection = self.pass(Point::Effect(stage));
         let mut seen = self.lock();
-        // Drop the run if its death is injected here. Also drop it if it finds the effect uncertain after an earlier
-        // run died: that is the correct result, and going on would only write a dead letter.
+        // Simulate a crash if one is injected at this point. Also stop the delivery if an earlier simulated crash left
+        // the external call's outcome unknown: that is the correct result, and going on would only write a dead letter.
         seen.is_killed |= injection == Some(Injection::Die) || stage == Stage::Uncertain && seen.has_met_dead_owner;
         !seen.is_killed
     }
@@ -225,8 +225,8 @@ impl Watch {
             let tables = tables.map_err(Error::database(Step::Commit))?;
             self.lock().tables.extend(tables);
         }
-        // Stop refusing writes only when the handler whose write was refused ends. A nested handler, which was called
-        // with that handler's transaction, reaches this point earlier.
+        // Let writes succeed again only when the handler whose write was made to fail is about to commit. A nested
+        // handler, which was called with that handler's transaction, reaches this point earlier, and does not count.
         let is_over = |seen: &Observations| seen.refusing.is_some_and(|open| is_outermost || seen.open < open);
         if is_over(&self.seen()) {
             let writes = conn.allow_writes().await;

@@ -46,14 +46,16 @@ impl Failure {
         let mark = links(error).find_map(Mark::from_link);
         let rule = policy.rule(error);
 
-        // First look for causes that are never the message's fault. No rule overrides them.
+        // First look for causes that are never the message's fault, and so cost it no attempt. The user's rules in the
+        // policy cannot override these.
         let excuse = if cause.is_some_and(Cause::is_of_order) {
             Some(Reason::Early)
         } else if cause.is_some_and(Cause::is_of_unknown_form)
             || matches!(stale(error), Some(Stale::Plan | Stale::Unnamed))
         {
-            // A fingerprint of an unknown form has to wait for a process with a newer release, and a stale statement is
-            // prepared again by the next delivery. As outages, they would pause the consumer's other messages.
+            // Redeliver without counting an attempt. A stored fingerprint in an unknown encoding has to wait for a
+            // process with a newer release, and an outdated prepared statement is prepared again by the next delivery.
+            // `Outage` would be wrong, because it pauses the consumer's other messages.
             Some(Reason::InFlight)
         } else {
             library.and_then(excuse)
@@ -74,7 +76,8 @@ impl Failure {
         let reason = excuse.unwrap_or_else(|| match rule {
             Some(Rule::GiveUp) => Reason::Permanent,
             None if !is_transient(error) => Reason::Permanent,
-            // A decline or a panic counts as an attempt, even if a rule calls the error an outage.
+            // A provider's refusal or a panic counts as an attempt, even if one of the user's rules calls the error an
+            // outage.
             Some(Rule::Outage) | None if matches!(symptom, Symptom::Declined | Symptom::Panicked) => Reason::Failed,
             Some(Rule::Outage) => Reason::Outage,
             None if says == Some(Says::Outage) || links(error).any(is_of_a_pool) => Reason::Outage,
@@ -130,7 +133,7 @@ pub(crate) fn excuse(error: &Error) -> Option<Reason> {
     match error {
         Error::OutOfTurn { .. } => Some(Reason::Early),
         Error::InFlight(_) | Error::Suspended(_) => Some(Reason::InFlight),
-        // The message may have caused these errors.
+        // These errors are not excused, because the message or its handler may have caused them.
         Error::TransactionLost(_)
         | Error::EffectFailed { .. }
         | Error::OuterTransaction(_)

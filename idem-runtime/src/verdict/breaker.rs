@@ -62,7 +62,8 @@ impl Breaker {
         failing(&mut self.lock(), name, now).circuit.excuse(message);
     }
 
-    /// Records that the message with this hash was processed or declined, which shows that its provider is up.
+    /// Records that the message with this hash was processed, or that the external service which the handler calls
+    /// declined it. Either shows that this service is up.
     pub(crate) fn succeeded(&self, name: &str, message: u64, now: Instant) {
         if let Some(consumer) = self.lock().get_mut(name) {
             consumer.circuit.succeeded(message, now);

@@ -13,14 +13,17 @@
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
-/// How many new messages have to succeed in a row to prove that the provider is up. With fewer, a provider that fails
-/// often would pass too easily. With more, there would rarely be proof when a tenth of the messages are poison.
+/// How many new messages have to succeed in a row to prove that the external service which the consumer calls (its
+/// provider) is up. With fewer, a provider that fails often would pass too easily. With more, there would rarely be
+/// proof when a tenth of the messages always fail.
 const PROOF: u32 = 5;
 
-/// For how long the provider is distrusted after the last sign of trouble, so that a flapping outage is one outage.
+/// For how long the external service is still distrusted after the last sign of trouble, so that a service which goes
+/// up and down counts as one outage.
 const DISTRUST: Duration = Duration::from_mins(10);
 
-/// After this time without a failure, a message has probably been settled by another process.
+/// A failing message is forgotten after this long without another failure, because another process has probably
+/// finished it.
 const STALE: Duration = Duration::from_hours(1);
 
 /// The most failing messages that a circuit tracks. It is bounded because producers control how many there are.
@@ -39,12 +42,12 @@ pub(crate) enum Symptom {
     Panicked,
 }
 
-/// The policy's settings.
+/// The circuit breaker's settings, from the policy.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Limits {
     /// How many messages have to fail in a row, or recover, before an outage is suspected.
     pub(crate) threshold: u32,
-    /// How long a message may wait for proof.
+    /// For how long a message's failures may go uncounted, while there is no proof that the external service is up.
     pub(crate) proof_timeout: Duration,
 }
 
@@ -53,7 +56,8 @@ pub(crate) struct Limits {
 pub(crate) struct Charge {
     /// What to add to the message's failures. Negative if attempts are given back.
     pub(crate) attempts: i64,
-    /// For how long the message has waited for an outage to end, or for proof, if it does.
+    /// For how long the message has waited for an outage to end, or for proof that there is none. `None` if it is not
+    /// waiting.
     pub(crate) waited: Option<Duration>,
     /// How many of the message's failures counted, or `None` if all did. This corrects the broker's own count.
     pub(crate) counted: Option<u32>,
@@ -78,7 +82,8 @@ pub(crate) struct Circuit {
     streak: u32,
     /// How many messages have failed since the last success, not counting those that are believed to be poison.
     in_a_row: u32,
-    /// How many signs of trouble there have been, and when the last one was.
+    /// How many signs of an outage there have been, such as messages that failed and then succeeded, and when the last
+    /// one was.
     signs: Option<(u32, Instant)>,
 }
 
@@ -91,12 +96,13 @@ struct Message {
     failures: u32,
     /// How often the message failed since any message last succeeded, plus one if it was already failing before.
     rounds: u32,
-    /// The failures that have counted, with and without proof.
+    /// How many of the message's failures counted as attempts: `proven` with proof that the external service was up,
+    /// and `presumed` without.
     proven: u32,
     presumed: u32,
     is_in_doubt: bool,
     is_unreachable: bool,
-    /// Whether the last failure did not count.
+    /// Whether the message's last failure was not counted as an attempt, because it may be due to an outage.
     waits: bool,
 }
 
@@ -127,7 +133,8 @@ impl Circuit {
         if known.is_none() {
             self.streak = 0;
         }
-        // If several messages cannot connect, successes prove nothing: they may not need that host.
+        // If several messages cannot connect, do not take other messages' successes as proof that the external service
+        // is up. Those messages may not need the same host.
         let has_company = is_unreachable && self.has_unreachable(limits.threshold - 1, now);
         let is_proven = follows_success && self.streak >= PROOF && !has_company;
         let waited = now.saturating_duration_since(message.first);
@@ -142,7 +149,9 @@ impl Circuit {
             message.is_in_doubt = true;
         }
 
-        // Let even a single message wait for its first proof if it cannot connect, since such a call does no harm.
+        // Decide whether this failure counts only with proof that the external service is up. That is so if an outage
+        // is suspected. It is also so for a single message that cannot connect, until its first proven failure, because
+        // retrying such a call does no harm.
         let needs_proof = message.is_in_doubt || is_unreachable && message.proven == 0;
         let counts = must_count || !needs_proof;
         let given_back = if message.is_in_doubt {
@@ -208,8 +217,9 @@ impl Circuit {
         unreachable.take(messages as usize).count() == messages as usize
     }
 
-    /// Stores the message's state. If the map is full, messages that wait for proof stay, even if the new one then does
-    /// not fit. Otherwise a flood of them would evict each other, and none would reach the end of its wait.
+    /// Stores the state of a failing message. If the map is full, it keeps the messages whose failures are not being
+    /// counted because of a possible outage, even if the new one then does not fit. Otherwise a flood of such messages
+    /// would evict each other, and none would reach the end of its wait.
     fn remember(&mut self, id: u64, message: Message, now: Instant) {
         if self.failing.len() >= CAPACITY {
             self.failing.retain(|_, known| known.waits && !known.is_stale(now));
@@ -241,9 +251,9 @@ impl Message {
         }
     }
 
-    /// Whether to return the message to the broker although the circuit is open. If the consumer held all failing
-    /// messages, poison that fills the prefetch would keep out the new messages that could close the circuit. Brokers
-    /// count each return, so this is only true in the message's 2nd, 8th, 32nd, … round.
+    /// Whether to return the message to the broker although the circuit is open. If the consumer held on to all failing
+    /// messages, those that always fail could fill the broker's prefetch, and keep out the new messages whose success
+    /// would close the circuit. Brokers count each return, so this is only true when `rounds` is 2, 8, 32 and so on.
     fn makes_room(&self) -> bool {
         self.rounds.is_power_of_two() && self.rounds.trailing_zeros() % 2 == 1
     }

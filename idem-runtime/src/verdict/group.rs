@@ -31,8 +31,8 @@ pub(crate) fn pattern(error: &str) -> String {
     pattern_keeping(error, is_status)
 }
 
-/// Returns the pattern of a stored group, given one of its errors. Earlier releases replaced HTTP statuses with `?`
-/// too, so their groups may mix statuses.
+/// Returns the pattern (the error's text with `?` for its variable parts) of a stored error group, given one of its
+/// errors. Earlier releases replaced HTTP statuses with `?` too, so their groups may mix statuses.
 pub(crate) fn pattern_of(group: &str, error: &str) -> String {
     let earlier = pattern_keeping(error, |_, _| false);
     if hash(&earlier) == group {
@@ -55,7 +55,8 @@ fn is_status(before: &str, word: &str) -> bool {
         "answered",
     ];
     let is_cue = |word: &str| CUES.iter().any(|cue| cue.eq_ignore_ascii_case(word));
-    // Skips the version in `HTTP/1.1 503`, and the preposition in `responded with 503`.
+    // Look at the word before the number. Skip the version in `HTTP/1.1 503`, and the preposition in
+    // `responded with 503`.
     let mut words = before.rsplit(|c: char| !c.is_alphanumeric());
     matches!(
         word.trim_end_matches('.').as_bytes(),
@@ -73,7 +74,8 @@ fn pattern_keeping(error: &str, is_kept: fn(&str, &str) -> bool) -> String {
     while pattern.len() <= MAX_PATTERN_BYTES
         && let Some(first) = rest.chars().next()
     {
-        // An apostrophe within a word opens no quotation.
+        // Find the next token's length, and whether to replace it with `?`. Quoted text is replaced, unless it names a
+        // column, a table or the like. An apostrophe within a word opens no quotation.
         let (length, varies) = if "\"'`".contains(first)
             && !pattern.ends_with(char::is_alphanumeric)
             && let Some(end) = rest[1..].find(first)
@@ -99,8 +101,8 @@ pub(crate) fn id(error: &str) -> String {
     hash(&pattern(&stored(error)))
 }
 
-/// The result is stored, so this uses FNV-1a and not the standard hasher, which may change:
-/// <http://www.isthe.com/chongo/tech/comp/fnv/>
+/// Hashes an error's pattern into its group's id. The id is stored, so this uses FNV-1a and not the standard hasher,
+/// which may change: <http://www.isthe.com/chongo/tech/comp/fnv/>
 fn hash(pattern: &str) -> String {
     let step = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
     let hash = pattern.bytes().fold(0xcbf2_9ce4_8422_2325, step);
@@ -144,7 +146,7 @@ mod tests {
         assert_ne!(id("no account a"), id("no account b"));
         assert_ne!(id("HTTP 503"), id("HTTP 402"));
         assert_eq!(pattern_of(&id("HTTP 503"), "HTTP 503"), "HTTP 503");
-        // The id that earlier releases gave to every status.
+        // Earlier releases replaced every HTTP status with `?`. A group with their id must still show that pattern.
         assert_eq!(pattern_of(&id("HTTP 1"), "HTTP 503"), "HTTP ?");
         let long = "é".repeat(MAX_ERROR_BYTES);
         assert_eq!(id(&long), id(&stored(&long)));

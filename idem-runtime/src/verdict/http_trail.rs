@@ -8,21 +8,22 @@ pub(crate) struct HttpTrail {
     pub(crate) replayed: Option<String>,
     /// Whether the request's own key was new, and was claimed although its business key was already taken.
     pub(crate) has_new_claim: bool,
-    /// Set if the handler calls a provider and records that call in the ledger.
+    /// Set if the handler calls an external service and records that call in `idem_effects`.
     pub(crate) ledger: Option<RequestDigests>,
-    /// Whether the key is reserved for this request's content.
+    /// Whether a row in the table of claims binds the idempotency key to this request's content.
     pub(crate) has_reservation: bool,
     /// The answer that was stored when an earlier request with this key was declined.
     pub(crate) declined: Option<String>,
-    /// Whether the action has a call that was made for another client.
+    /// Whether an external call for the same business key was already made for another HTTP client.
     pub(crate) has_met_other_client: bool,
 }
 
 /// The digests that identify a request in the tables, if it calls a provider.
 #[derive(Clone)]
 pub(crate) struct RequestDigests {
-    /// The word that names the client in the ledger.
+    /// The digest that identifies the HTTP client in `idem_effects`.
     pub(crate) client: String,
-    /// The fingerprint of the reservation, which covers the request's content and its action.
+    /// A digest of the request's content and its business key. It is stored with the idempotency key, to detect a reuse
+    /// of that key for another request.
     pub(crate) content: fingerprint::Bytes,
 }

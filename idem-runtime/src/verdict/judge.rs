@@ -59,9 +59,9 @@ impl Policy {
             Reason::Failed if self.max_age.is_some_and(|age| standing.age > age) => Reason::TooOld,
             reason => reason,
         };
-        // Pause for as long as the message has waited so far, which doubles the pause each time, up to `longest`. After
-        // the first minutes, pause for a tenth of the wait. That bounds the calls for a message that is poison after
-        // all.
+        // During a possible outage, pause for as long as the message has waited so far, which doubles the pause each
+        // time, up to `longest`. After the first minutes, pause for a tenth of the wait instead. That bounds the number
+        // of calls if there is no outage, and the message itself always fails.
         let longest = if failure.is_read_only {
             LONGEST_FAILOVER_PAUSE
         } else {

@@ -82,7 +82,7 @@ impl Reason {
     }
 }
 
-/// The variant's name in snake case, as in metrics.
+/// Writes the variant's name in snake case, as in metrics.
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(self.name())

@@ -67,7 +67,8 @@ pub(crate) struct Inner {
     headers: Vec<(String, Vec<u8>)>,
     attempt: Option<u32>,
     is_redelivered: bool,
-    /// Whether the message was read from the database, which shows that a dead letter can hold it.
+    /// Whether the message was read from the database. Its size then needs no check before it is stored as a dead
+    /// letter.
     pub(crate) is_from_database: bool,
     pub(crate) age: Duration,
     pub(crate) arrived: Moment,
@@ -87,7 +88,7 @@ pub(crate) struct Inner {
 #[derive(Default)]
 #[allow(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Trail {
-    /// Each handler's consumer, the key of its action, and its fingerprint.
+    /// For each handler that was called: its consumer, its business key or else its message key, and its fingerprint.
     pub(crate) called: Vec<(String, String, Option<fingerprint::Bytes>)>,
     /// The consumer and the key of each handler that made the message a dead letter.
     pub(crate) given_up: Vec<(String, String)>,
@@ -97,7 +98,8 @@ pub(crate) struct Trail {
     is_whole_batch: bool,
     /// In a replay, whether a handler found the message to be new.
     pub(crate) was_fresh: bool,
-    /// The text of the last failure under `attempts`. The caller gets another error if that gave the message up.
+    /// The text of the handler's last failure under `attempts`. It is kept here because the caller gets a different
+    /// error if that failure dead-lettered the message.
     pub(crate) failure: Option<String>,
     /// Whether a service logs the delivery's failure, so that the runtime's own events about it are only details.
     pub(crate) is_logged_by_service: bool,
@@ -181,7 +183,8 @@ impl Received {
             return Some(member);
         }
 
-        // A single message may be passed as a batch of one, and then stands for its only member.
+        // There is no list of members, so this value describes a single message. If that message was passed as a batch
+        // of one, it is its own member 0.
         if index != 0 {
             return None;
         }

@@ -16,7 +16,8 @@ use crate::verdict::policy::Policy;
 const SEEDS: u64 = 4;
 const ATTEMPTS: u32 = 5;
 const PREFETCH: usize = 80;
-/// The most calls for a poison message that never meets proof.
+/// The most calls allowed for a poison message (one that always fails), if no other messages succeed to show that there
+/// is no outage.
 const MOST_CALLS: u32 = 400;
 
 #[derive(Clone, Copy)]
@@ -278,7 +279,8 @@ fn p16_poison_that_fills_the_prefetch_lets_new_messages_through() {
     }
 }
 
-/// The breaker cannot distinguish these messages from poison.
+/// The circuit breaker needs three failing messages to suspect an outage. Before that, it cannot tell the first two
+/// from messages that always fail.
 #[test]
 fn an_outage_dead_letters_at_most_two_messages_that_use_up_their_attempts_before_a_third_arrives() {
     let slow = IDLE.every(120_000).down(|second| during(second < 7200, 100));

@@ -14,7 +14,7 @@ pub(crate) struct UnfinishedCalls {
 
 /// How far a handler had come when a timeout cancelled its previous call.
 pub(crate) enum Cancellation {
-    /// The handler was still waiting for its turn or for the database, which is no fault of the message.
+    /// The handler was still waiting to be allowed to run, or for the database. That is no fault of the message.
     BeforeStart,
     /// The handler had started, so the timeout counts as a failure with this error.
     After(String),

@@ -22,19 +22,22 @@ use crate::outbox::session::Session;
 
 const DUE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A key whose queued events take `1 / LANES` of the memory starts to lag: the main read skips it, so that one key
-/// cannot fill the memory.
+/// If one key's queued events take `1 / LANES` of the relay's memory, the main read skips that key, so that it cannot
+/// fill the memory. The key is then called *lagging*, and is read separately with its own cursor.
 const LANES: usize = 16;
 
-/// How many lagging keys are read at once.
+/// The most keys that one query reads for, among those that have fallen behind the main cursor (lagging keys).
 const LAGGING_KEYS: usize = 64;
 
-/// How many positions behind its cursor a read looks at.
+/// How many positions behind its cursor a read also checks, to notice events that appear there because the outbox's
+/// positions were reset.
 const LOOK_BEHIND: i64 = 1024;
 
-/// Reads events into the lanes, the queues of their keys in memory. Invariant: every event of the relay's ranges that
-/// is neither in memory nor blocked lies beyond a cursor. That cursor is the key's own if the key lags and the event
-/// has no `not_before`, and otherwise the `front`.
+/// Reads events from the outbox into the in-memory queues of their keys (the lanes).
+///
+/// Invariant: every event of this relay's keys lies beyond a cursor, unless it is in memory or held up by a row of
+/// `idem_outbox_blocks`. That cursor is the key's own if the key is in `lagging` and the event has no `not_before`, and
+/// otherwise it is `front`.
 pub(super) struct Reader<'r, DB: Backend> {
     pub(super) session: &'r Session<'r, DB>,
     pub(super) settings: &'r Settings,
@@ -44,25 +47,26 @@ pub(super) struct Reader<'r, DB: Backend> {
     /// The keys that the main read skips, by their hashes, each with its own cursor.
     pub(super) lagging: HashMap<i64, Lag>,
     size: Size,
-    /// When the reader last read all blocks that were due. `None` makes the next such read start from the beginning.
+    /// When the reader last read all rows of `idem_outbox_blocks` that were due. `None` makes the next such read start
+    /// from the beginning.
     pub(super) read_due: Option<Instant>,
     has_more_due: bool,
-    /// While retries lack permits, the read of due blocks has to skip them and may be slow. It then does not run again
-    /// before this time.
+    /// The time before which due retries are not read again. While some retries can get no slot for a call, the query
+    /// has to skip them, and may be slow.
     rests_until: Instant,
-    /// An upper bound on `published_at` for the blocked events in this relay's ranges. It tells a blocked event from a
-    /// newer one at the same position. `i64::MAX` until it is read from the table.
+    /// An upper bound on `published_at` for this relay's events that have a row in `idem_outbox_blocks`. It tells such
+    /// an event from a newer one at the same position. `i64::MAX` until it is read from the table.
     pub(super) newest_blocked: i64,
     /// Whether an event appeared behind a cursor. The relay must then drop what it has in memory, and read from the
     /// start.
     pub(super) has_gone_back: bool,
 }
 
-/// How far the events of a lagging key have been read.
+/// The separate cursor of a key that has fallen behind the main read.
 #[derive(Clone, Copy)]
 pub(super) struct Lag {
     pub(super) cursor: i64,
-    /// When an operator retried the event that the key has waited for.
+    /// When an operator retried the failed event that held this key up.
     pub(super) retried_at: i64,
 }
 
@@ -83,13 +87,14 @@ impl<'r, DB: Backend> Reader<'r, DB> {
         }
     }
 
-    /// Starts from the beginning, as after a change of ranges.
+    /// Makes the next read start at the beginning of the outbox, as is needed when this relay's share of the keys
+    /// changes.
     pub(super) fn rewind(&mut self) {
         self.front = 0;
         self.read_due = None;
     }
 
-    /// Fills the lanes. Returns whether there is more to read right away.
+    /// Reads more events into the in-memory queues of their keys. Returns whether there is more to read right away.
     pub(super) async fn read(&mut self, ranges: &Ranges<'_, DB>, lanes: &mut Lanes<'_>) -> Result<bool, Error> {
         if ranges.is_empty() || !lanes.has_room() || self.has_gone_back {
             return Ok(self.has_gone_back);
@@ -125,7 +130,8 @@ impl<'r, DB: Backend> Reader<'r, DB> {
         Some(Size { bytes, ..self.size })
     }
 
-    /// Makes the main read, which advances the `front`. Returns whether there is more to read right away.
+    /// Reads the next events in the order of their positions, and advances the main cursor `front`. Returns whether
+    /// there is more to read right away.
     async fn front(&mut self, ranges: &Ranges<'_, DB>, lanes: &mut Lanes<'_>) -> Result<bool, Error> {
         let Some(size) = self.size(lanes) else { return Ok(true) };
         let after = self.front;
@@ -159,7 +165,8 @@ impl<'r, DB: Backend> Reader<'r, DB> {
         Ok(is_full || last < self.watermark.position)
     }
 
-    /// Looks for an event between this position and the front. There is none unless the positions have gone back.
+    /// Looks for an unread event between the position `after` and the main cursor. There is none unless the database
+    /// has reused old positions, for example after losing commits.
     pub(super) async fn look_behind(
         &mut self,
         purpose: &'static str,
@@ -173,11 +180,11 @@ impl<'r, DB: Backend> Reader<'r, DB> {
         Ok(())
     }
 
-    /// Returns a query for the unread events with positions above `after` and up to `last`, except those of lagging
-    /// keys.
+    /// Returns a query for the unread events with positions above `after` and up to `last`, except those of keys that
+    /// have their own cursor.
     ///
-    /// The query finds nothing once a lease is lost. The new owner may have unblocked a key whose events this relay's
-    /// cursor already skipped, and a newer event of that key would overtake them.
+    /// The query finds nothing once this relay has lost a lease on some of its keys. The new holder may have unblocked
+    /// a key whose events this relay's cursor already skipped, and a newer event of that key would overtake them.
     fn in_turn(
         &self,
         ranges: &Ranges<'_, DB>,
@@ -198,8 +205,8 @@ impl<'r, DB: Backend> Reader<'r, DB> {
         )
     }
 
-    /// Reads the blocked events that are due, except retries that would get no permit. Returns whether there is more to
-    /// read right away.
+    /// Reads the postponed events whose rows in `idem_outbox_blocks` are due, except retries that would get no slot for
+    /// a call. Returns whether there is more to read right away.
     async fn due(&mut self, ranges: &Ranges<'_, DB>, lanes: &mut Lanes<'_>) -> Result<bool, Error> {
         let Some(size) = self.size(lanes) else { return Ok(true) };
         if std::mem::take(&mut lanes.share.has_reopened) {
@@ -215,8 +222,9 @@ impl<'r, DB: Backend> Reader<'r, DB> {
             return Ok(false);
         }
 
-        // Skip the blocks that were due well before the last read, because they are deleted rows by now. If a block
-        // took over ten seconds to commit, the periodic sweep finds it.
+        // Search only the rows of `idem_outbox_blocks` that became due after the last read, less ten seconds. Older
+        // ones have been handled and deleted, and scanning deleted rows is slow. A row that took longer to commit is
+        // found by the periodic full search (`Run::sweep`).
         let since = self
             .read_due
             .map_or(Duration::MAX, |at| at.elapsed() + Duration::from_secs(10));
@@ -230,7 +238,8 @@ impl<'r, DB: Backend> Reader<'r, DB> {
             one_of("o.aggregatetype", closed)
         };
 
-        // Keep the limit low, because a retry that gets no permit is dropped from memory and read again later.
+        // Read only a few retries at a time. One that gets no slot for a call is dropped from memory, and has to be
+        // read again later.
         let limit = size.events.min(self.settings.concurrency.max(16) / 2);
         let select = format!(
             "SELECT b.position, b.key_hash, {now}, o.not_before, b.attempts, b.holds, b.retried_at, b.follows, \
@@ -255,8 +264,8 @@ impl<'r, DB: Backend> Reader<'r, DB> {
         Ok(self.has_more_due || yielding.is_some())
     }
 
-    /// Reads more events for the lagging keys whose lanes have room. A key that has caught up stops lagging. Returns
-    /// whether there is more to read right away.
+    /// Reads more events for the keys that have fallen behind the main cursor, if their queues have room. A key that
+    /// has caught up returns to the main read. Returns whether there is more to read right away.
     async fn lagging(&mut self, lanes: &mut Lanes<'_>) -> Result<bool, Error> {
         let Some(size) = self.size(lanes) else { return Ok(true) };
         let mut keys: Vec<(i64, Lag)> = self.lagging.iter().map(|(key, lag)| (*key, *lag)).collect();
@@ -270,7 +279,8 @@ impl<'r, DB: Backend> Reader<'r, DB> {
         };
 
         let unblocked = self.unblocked(&event_columns::<DB>(size), "outbox_key");
-        // With BETWEEN, PostgreSQL needs the key's index for the order, and cannot prefer the primary key.
+        // Write `key_hash BETWEEN k AND k` instead of `= k`. PostgreSQL then needs the index on the key for the ORDER
+        // BY, and cannot prefer to scan the primary key.
         let selects = keys.iter().map(|(key, lag)| {
             let after = lag.cursor - LOOK_BEHIND;
             format!(
@@ -309,12 +319,14 @@ impl<'r, DB: Backend> Reader<'r, DB> {
         Ok(has_more || is_cut)
     }
 
-    /// Advances a cursor to `reached`, but not past the watermark, beyond which events may still commit.
+    /// Advances a cursor to `reached`, but not past the watermark: the position above which an open transaction may
+    /// still commit an event, which the cursor would skip.
     fn advanced(&self, cursor: i64, reached: i64) -> i64 {
         cursor.max(self.watermark.position.min(reached))
     }
 
-    /// Runs a query for events while the lanes keep sending, and notes the positions that it returns.
+    /// Runs a query for events, and keeps sending queued events meanwhile. Also notes the positions that the query
+    /// returns.
     async fn fetch(
         &mut self,
         purpose: &'static str,
@@ -336,8 +348,8 @@ impl<'r, DB: Backend> Reader<'r, DB> {
         Ok(fetched)
     }
 
-    /// Returns the SQL condition that this block was written for the event `o`, and not for an earlier event at the
-    /// same position.
+    /// Returns the SQL condition that the row of `idem_outbox_blocks` with the alias `block` was written for the event
+    /// `o`, and not for an earlier event at the same position.
     pub(super) fn belongs(&self, block: &str) -> String {
         format!(
             "o.position = {block}.position AND o.key_hash + 0 = {block}.key_hash + 0 AND o.published_at <= {}",
@@ -345,8 +357,8 @@ impl<'r, DB: Backend> Reader<'r, DB> {
         )
     }
 
-    /// Returns the start of a query for events that have no block, and whose key is not held up by a block. The query
-    /// uses the outbox's index with the name `index`.
+    /// Returns the start of a query for the events that no row of `idem_outbox_blocks` holds up, either directly or
+    /// through their key. The query uses the outbox's index with the name `index`.
     fn unblocked(&self, columns: &str, index: &str) -> String {
         let force = DB::OUTBOX.force_index;
         format!(
@@ -361,7 +373,7 @@ impl<'r, DB: Backend> Reader<'r, DB> {
     }
 }
 
-/// Returns the columns that `fetch` expects, with `NULL` in place of those of a block.
+/// Returns the columns that `fetch` expects, with `NULL` in place of those from `idem_outbox_blocks`.
 fn event_columns<DB: Backend>(size: Size) -> String {
     let now = DB::SYNTAX.now;
     let event = size.columns::<DB>();

@@ -20,7 +20,8 @@ use crate::outbox::relay::settings::Settings;
 
 type EndedEvent = (QueuedEvent, Fate);
 
-/// Records the events that have ended, and returns how many were confirmed. The call can be repeated after an error.
+/// Writes the outcomes of the finished sends to the database, and returns how many events the broker confirmed. The
+/// call can be repeated after an error.
 pub(super) async fn record<DB: Backend>(
     ranges: &mut Ranges<'_, DB>,
     reader: &mut Reader<'_, DB>,
@@ -51,7 +52,8 @@ pub(super) async fn record<DB: Backend>(
     });
     let changes: Vec<(i64, String)> = changes.collect();
 
-    // Delete an event before its block. Otherwise the event would be read again.
+    // Delete the confirmed events first, and only then their rows in `idem_outbox_blocks`. In the other order, an event
+    // could be read and sent again in between.
     if sent > 0 {
         let removal = by_index::<DB>(&removal);
         lanes.during(session.execute("delete events", &removal)).await?;
@@ -81,7 +83,8 @@ pub(super) async fn record<DB: Backend>(
         if holds(settings, &queued, &fate) {
             reader.lagging.remove(&queued.key_hash);
         } else if has_held {
-            // The key is free again, but reads skipped its later events. Give the key its own cursor to catch up.
+            // This event no longer holds up its key, but the main read has skipped the key's later events meanwhile.
+            // Give the key its own cursor, so that it catches up.
             let cursor = queued.floor;
             let retried_at = queued.retried_at;
             reader.lagging.insert(queued.key_hash, Lag { cursor, retried_at });
@@ -90,8 +93,8 @@ pub(super) async fn record<DB: Backend>(
     Ok(sent)
 }
 
-/// Returns statements that delete confirmed events, and keep copies if `keep_sent` is set. They match both position and
-/// id, because a server that lost commits hands out the same positions again.
+/// Returns statements that delete confirmed events, and copy them to `idem_outbox_sent` if `keep_sent` is set. They
+/// match both position and id, because a server that lost commits hands out the same positions again.
 fn remove<DB: Backend>(settings: &Settings, confirmed: &[&QueuedEvent]) -> String {
     let positions = one_of("position", confirmed.iter().map(|queued| queued.position));
     let ids = confirmed.iter().map(|queued| DB::SYNTAX.text(queued.event.id()));
@@ -107,9 +110,9 @@ fn remove<DB: Backend>(settings: &Settings, confirmed: &[&QueuedEvent]) -> Strin
     )
 }
 
-/// Returns statements that replace the blocks of these events, all of one range. Their last row is 1 if this relay
-/// still holds the range's lease. The first statement locks the lease, so no other relay can take it over and read
-/// before the changes are committed.
+/// Returns statements that replace these events' rows in `idem_outbox_blocks`. All their keys are covered by the one
+/// lease that `ours` selects. The last row of the result is 1 if this relay still holds that lease. The first statement
+/// locks the lease, so no other relay can take it over and read before the changes are committed.
 fn change_blocks<DB: Backend>(settings: &Settings, ours: &str, ended: &[&EndedEvent]) -> String {
     let lease = format!("FROM idem_leases WHERE {ours}");
     let mut statements = vec![format!("SELECT 0 {lease} {}", DB::SYNTAX.for_update)];
@@ -151,7 +154,7 @@ fn change_blocks<DB: Backend>(settings: &Settings, ours: &str, ended: &[&EndedEv
     statements.join("; ")
 }
 
-/// Whether the later events of this event's key have to wait for it, given its fate.
+/// Whether the later events of this event's key have to wait for it, given the outcome of sending it.
 fn holds(settings: &Settings, queued: &QueuedEvent, fate: &Fate) -> bool {
     match fate {
         Fate::Failed { pause: Some(_), .. } => queued.holds,

@@ -27,19 +27,22 @@ use crate::outbox::status::RELAY_LEASE;
 use crate::outbox::telemetry;
 use crate::verdict::group;
 
-/// The shortest pause between two rounds that find little. Events gather meanwhile, so that each statement serves many.
+/// The shortest pause after a pass of the relay's loop that found little. Events gather meanwhile, so that each
+/// statement serves many.
 const GATHER: Duration = Duration::from_millis(10);
 
-/// How long the relay waits for confirms before it hands keys back.
+/// How long the relay waits for the broker to confirm the events in flight, before it leaves their keys to another
+/// relay.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Sweeps take at most `1 / SWEEP_SHARE` of the relay's time, because a sweep scans all rows behind the cursors, even
-/// deleted ones.
+/// The full search for overlooked events (`sweep`) takes at most `1 / SWEEP_SHARE` of the relay's time, because it
+/// scans all rows behind the cursors, even deleted ones.
 const SWEEP_SHARE: u32 = 100;
 
-/// The cause under which the monitor tracks rounds that fail or hang. The relay then cannot know whether events wait.
+/// The label under which the health monitor is told that the relay's queries fail or hang. The relay then cannot know
+/// whether events wait.
 const DATABASE: &str = "database";
 
 /// The state of a running relay.
@@ -50,8 +53,8 @@ pub(super) struct Run<'r, DB: Backend> {
     reader: Reader<'r, DB>,
     lanes: Lanes<'r>,
     next_sweep: Instant,
-    /// How long the last sweep took. The faster of the last two sets the pause, because one slow sweep may only have
-    /// waited for a connection.
+    /// How long the last full search for overlooked events took. The faster of the last two sets the pause before the
+    /// next, because one slow search may only have waited for a connection.
     sweep_took: Duration,
     pruner: SentPruner,
     sent: u64,
@@ -88,7 +91,8 @@ impl<'r, DB: Backend> Run<'r, DB> {
             let woken = select(wakeup::listen(), notified.listen());
             let started = Instant::now();
 
-            // Start the stall timer before the round, because a round that hangs could not report it.
+            // Start the health monitor's stall timer before querying the database. If a query hangs, this loop gets no
+            // chance to report that.
             let reason = failure.take();
             let reason = reason.unwrap_or_else(|| "the database is not responding to the relay".to_owned());
             monitor.obstruct(DATABASE, reason, tolerance);
@@ -110,7 +114,8 @@ impl<'r, DB: Backend> Run<'r, DB> {
                     }
                     if !has_more {
                         let every = self.settings.poll_interval(busy.elapsed());
-                        // Pause for longer after a slow round, so that an idle relay does not keep the database busy.
+                        // Wait for at least ten times as long as the last round of queries took, so that an idle relay
+                        // does not keep a slow database busy. Still wake up in time to renew the leases.
                         let poll = pin!(sleep(every.max(took * 10).min(self.ranges.interval())));
                         self.lanes.during(sleep(GATHER)).await;
                         self.wait(select(stop.clone(), select(woken, poll))).await;
@@ -122,7 +127,8 @@ impl<'r, DB: Backend> Run<'r, DB> {
                     let reason = group::describe(&error);
                     monitor.obstruct(DATABASE, reason.clone(), tolerance);
                     failure = Some(reason);
-                    // If the pool is closed meanwhile, the next round fails.
+                    // Back off after the error, and keep sending meanwhile. The pause's result is ignored: if the pool
+                    // is closed, the next round fails and ends the loop.
                     let pause = pin!(schedule.next(Err::<(), _>(error)));
                     self.lanes.during(select(pause, stop.clone())).await;
                 }
@@ -169,7 +175,8 @@ impl<'r, DB: Backend> Run<'r, DB> {
         Ok(!found.is_empty())
     }
 
-    /// Leaves this relay's keys to the others in a long outage, because another relay may be able to reach the broker.
+    /// Gives this relay's keys to the other relays if it has been unable to reach the broker for a long time, because
+    /// another relay may be able to.
     fn step_aside_in_an_outage(&mut self) {
         let is_long = |outage| outage >= self.settings.lease / 2;
         if self.lanes.outages.total().is_some_and(is_long) && self.ranges.has_others() && !self.ranges.is_empty() {
@@ -209,13 +216,15 @@ impl<'r, DB: Backend> Run<'r, DB> {
         let session = self.session;
         let lanes = &mut self.lanes;
 
-        // Only the holder of the first range prunes, since one relay is enough.
+        // Delete old rows of `idem_outbox_sent`. One relay is enough for that, so only the one that holds the lease on
+        // the first range of keys does it.
         let pruned = match self.settings.keep_sent {
             Some(keep) if self.ranges.lease_of(0).is_some() => lanes.during(self.pruner.prune(session, keep)).await,
             _ => Ok(()),
         };
 
-        // Only report these errors, so that events are still sent if sweeping or pruning keeps failing.
+        // Report errors of the two maintenance steps above without returning them, so that events are still sent if
+        // maintenance keeps failing.
         for error in [swept, pruned].into_iter().filter_map(Result::err) {
             self.settings.report(&error);
         }
@@ -236,8 +245,8 @@ impl<'r, DB: Backend> Run<'r, DB> {
         swept
     }
 
-    /// Looks for unread events anywhere behind the main cursor, and removes leftovers. There are no such events, unless
-    /// positions went back or someone changed the tables by hand.
+    /// Looks for unread events anywhere behind the main cursor, and removes leftover rows. There are no such events,
+    /// unless the database reused old positions or someone changed the tables by hand.
     async fn sweep(&mut self) -> Result<(), Error> {
         let reader = &mut self.reader;
         let lanes = &mut self.lanes;
@@ -253,7 +262,8 @@ impl<'r, DB: Backend> Run<'r, DB> {
     /// Returns statements that unblock the keys whose blocking event is gone, because another relay sent it after all
     /// or the table was emptied. They also delete the expired rows of other relays from `idem_leases`.
     fn tidy(&self) -> String {
-        // Only MySQL runs the condition in the comment. Under `sql_safe_updates`, it wants a range of one key.
+        // `position > 0` is in an SQL comment that only MySQL runs. Under `sql_safe_updates`, MySQL refuses an UPDATE
+        // without a range condition on a key.
         let statements = format!(
             "UPDATE idem_outbox_blocks SET due_at = 0 WHERE /*!80000 position > 0 AND */ \
                (due_at IS NULL OR holds IS NOT NULL) AND {} AND {} \
@@ -277,11 +287,13 @@ impl<'r, DB: Backend> Run<'r, DB> {
         Ok(())
     }
 
-    /// Empties the lanes. Whatever was in them is read again, by this relay or by another.
+    /// Waits for the calls in flight, records their outcomes, and drops all other events from memory. Those are read
+    /// again, by this relay or by another.
     async fn drain(&mut self, timeout: Duration) -> Result<(), Error> {
         self.reader.rewind();
         self.reader.lagging.clear();
-        // The publisher may need a connection of the same pool.
+        // Return the relay's connection to the pool before waiting for the calls, because the publisher may need a
+        // connection of the same pool.
         self.session.rest();
         self.lanes.drain(sleep(timeout.min(self.settings.lease / 3))).await;
         self.record().await?;

@@ -21,16 +21,16 @@ use crate::verdict::received::Moment;
 /// The pauses between an event's calls while the broker is unavailable.
 const OUTAGE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 
-/// An event in the relay's memory, with what the relay knows about its turn.
+/// An event in the relay's memory, with what the relay needs to send it in order and to retry it.
 pub(super) struct QueuedEvent {
     pub(super) event: Outgoing,
     pub(super) position: i64,
     pub(super) key_hash: i64,
     /// Whether the event has a block: a row of `idem_outbox_blocks`, which postponed it.
     pub(super) is_blocked: bool,
-    /// Whether the event's block was caused by a failure.
+    /// Whether the event was postponed because sending it failed.
     pub(super) is_retry: bool,
-    /// Whether the later events of its key wait for it.
+    /// Whether the later events of this event's key have to wait for it.
     pub(super) holds: bool,
     pub(super) attempts: u32,
     /// When an operator last retried this event or the one that it waited for, or 0. The event's age counts from then.
@@ -40,20 +40,20 @@ pub(super) struct QueuedEvent {
     pub(super) due_since: i64,
     /// When the event was read, by the database's clock and by this machine's.
     pub(super) read: (i64, Moment),
-    /// How much of the relay's memory the event counts as.
+    /// How many bytes the event counts towards the relay's memory limit.
     pub(super) bytes: usize,
-    /// How many permits of the share for failing events this event holds.
+    /// How many slots for concurrent calls this event holds, out of the limited share that failing events may use.
     pub(super) permits: usize,
 }
 
 impl QueuedEvent {
-    /// Whether the event goes through its key's lane. An event with a block or with `not_before` is sent beside the
-    /// lane.
+    /// Whether the event waits in its key's in-memory queue (its lane). An event that was postponed, or has
+    /// `not_before`, is sent independently of that queue.
     pub(super) fn is_in_lane(&self) -> bool {
         self.holds && !self.is_blocked
     }
 
-    /// Returns the fate of an event that is put off during an outage, to free its permit or its memory.
+    /// Returns the outcome for an event that is postponed during an outage, to free its memory or its slot for a call.
     pub(super) fn postponed(&self, error: String) -> Fate {
         let pause = Some(self.rest());
         Fate::Failed { error, pause }
@@ -72,10 +72,10 @@ impl QueuedEvent {
     }
 }
 
-/// The outcome of an event's turn, which the relay has to record in the database.
+/// What became of an event that the relay read, which the relay has to record in the database.
 pub(super) enum Fate {
     Confirmed,
-    /// The event is gone, and only its block is left.
+    /// The event was deleted, and only its row in `idem_outbox_blocks` is left.
     Gone,
     /// The event is not due before this time.
     Later(i64),
@@ -103,7 +103,7 @@ pub(super) struct Sender<'r, P> {
 }
 
 impl<P: Publisher> Sender<'_, P> {
-    /// Sends the event, and returns it with its fate. While the broker is unavailable, it retries for a few seconds.
+    /// Sends the event, and returns it with the outcome. While the broker is unavailable, it retries for a few seconds.
     pub(super) async fn send(self: Arc<Self>, mut queued: QueuedEvent) -> (QueuedEvent, Fate) {
         let started = Instant::now();
         let mut pauses = 0;
@@ -148,9 +148,10 @@ impl<P: Publisher> Sender<'_, P> {
                     let error = stored(&error);
                     let limit = settings.outage_timeout();
                     let outage = outages.failed(queued.event.topic(), &error, called.elapsed() >= limit / 5);
-                    // In a long outage, while other events wait, only a few events keep retrying. The rest give up
-                    // their permits: first tries at once, and retries after a moment, which limits the rate of calls to
-                    // a broker that is down.
+                    // If the outage is long and other events are waiting, let only a few events keep retrying here. The
+                    // rest are postponed, which frees their slots for concurrent calls (permits). A first try is
+                    // postponed at once, and a retry after a moment, which limits the rate of calls to a broker that is
+                    // down.
                     let is_pressed = outage >= limit && outages.is_crowded();
                     if is_pressed && lingering.is_none() {
                         lingering = outages.linger(queued.permits.max(1), settings.concurrency.min(WINDOW) / 8);

@@ -16,13 +16,13 @@ pub const DEFAULT_MAX_AGE: Duration = Duration::from_hours(72);
 /// The most events in memory. Each event counts as at least `max_bytes / WINDOW` bytes.
 pub(super) const WINDOW: usize = 4096;
 
-/// While the broker is unavailable, an event keeps its permit and retries for this long. It is then postponed, because
-/// the broker may be available for other keys.
+/// While the broker is unavailable, an event keeps its slot for a call and retries for this long. It is then postponed,
+/// because the broker may be available for other keys.
 pub(super) const STAY: Duration = Duration::from_secs(5);
 
 type Complain = Box<dyn Fn(&(dyn Error + 'static)) + Send + Sync>;
 
-/// The methods of [`Relay`](crate::outbox::Relay) describe each setting.
+/// The settings of a relay. The methods of [`Relay`](crate::outbox::Relay) describe each one.
 pub(super) struct Settings {
     pub(super) attempts: u32,
     pub(super) backoff: Backoff,
@@ -86,7 +86,8 @@ impl Settings {
         (self.complain)(error);
     }
 
-    /// Reports at most once a second, because every event in flight meets the same outage.
+    /// Reports that the broker is unavailable, but at most once a second, because every event in flight meets the same
+    /// outage.
     pub(super) fn report_outage(&self, error: &PublishError) {
         let mut reported = self.outage_reported.lock().unwrap_or_else(PoisonError::into_inner);
         if reported.is_none_or(|at| at.elapsed() >= Duration::from_secs(1)) {

@@ -9,12 +9,13 @@ use std::collections::HashMap;
 use crate::outbox::relay::send::QueuedEvent;
 use crate::outbox::relay::settings::{Settings, WINDOW};
 
-/// The permits that failing events may take.
+/// Limits how many of the concurrent calls to the publisher failing events may use, so that healthy events keep moving.
+/// A *permit* is the right to make one such call.
 pub(super) struct Share {
     free: usize,
     /// How many bytes in memory count as one permit.
     bytes_per_permit: usize,
-    /// The accounts, by topic and by whether they are for retries (`true`) or for first tries.
+    /// The permits in use, by topic and by whether they are for retries (`true`) or for first tries.
     accounts: HashMap<(String, bool), Account>,
     /// Whether there is room again for retries that were left in the table.
     pub(super) has_reopened: bool,
@@ -26,8 +27,8 @@ pub(super) struct Share {
 #[derive(Default)]
 struct Account {
     permits: usize,
-    /// Whether an event was denied a permit. Reads skip a closed account's retries until there is room for several, so
-    /// that each read is worth its cost.
+    /// Whether an event of this topic was denied a permit for a call. Reads then skip the topic's retries until there
+    /// is room for several, so that each read is worth its cost.
     is_closed: bool,
 }
 

@@ -23,10 +23,11 @@ pub(super) struct Watermark {
     pub(super) position: i64,
     /// The highest position of any committed event that was seen.
     seen: i64,
-    /// The next watermark, and the open transactions that must end before it takes effect.
+    /// The position to which the watermark rises next, and the open transactions that must end first, because they may
+    /// still commit events below it.
     next: Option<(i64, BTreeSet<String>)>,
     looked: Option<Instant>,
-    /// Since when the next watermark has waited.
+    /// Since when `next` has been waiting for its transactions to end.
     pub(super) held_since: Option<Instant>,
 }
 
@@ -35,14 +36,16 @@ impl Watermark {
         self.seen = self.seen.max(position);
     }
 
-    /// Raises the watermark if the transactions that it waited for have ended. Queries at most once per [`INTERVAL`].
+    /// Raises the watermark, the position up to which no more events can commit, if the transactions that it waited for
+    /// have ended. Queries at most once per [`INTERVAL`].
     pub(super) async fn advance<DB: Backend>(&mut self, session: &Session<'_, DB>) -> Result<(), Error> {
         if self.looked.is_some_and(|at| at.elapsed() < INTERVAL) {
             return Ok(());
         }
         self.looked = Some(Instant::now());
 
-        // Look at the whole table, because events in other relays' ranges raise the watermark too.
+        // Find the highest committed position. Include other relays' keys, because all events share one sequence of
+        // positions.
         let last = format!("SELECT max(position) FROM outbox WHERE position > {}", self.seen);
         let last = by_index::<DB>(&last);
         let last = session.select("find the last position", &last, |row| row.number(0));
@@ -51,7 +54,8 @@ impl Watermark {
             return Ok(());
         }
 
-        // On a database with one writer at a time, positions commit in order.
+        // On a database with one writer at a time, positions commit in order. No event can then appear below the
+        // highest one seen, so advance to it at once.
         let Some(sql) = &DB::OUTBOX.writers else {
             self.position = self.seen;
             return Ok(());

@@ -40,7 +40,7 @@ fn a_window_is_valid_only_if_it_exceeds_the_redelivery_window() {
             assert_eq!(windows.check().is_ok(), is_right, "{windows:?}");
         }
     }
-    // The consumer's own redelivery window overrides the longer default.
+    // A retention of 5 days is valid, because the consumer's own redelivery period overrides the longer default.
     let windows = windows.default_redelivery(9 * DAY).window("billing", 5 * DAY);
     assert_eq!(windows.check(), Ok(()));
 }
@@ -89,7 +89,7 @@ fn days_are_kept_for_the_window_of_their_handlers_or_else_the_default() {
     assert_eq!(windows.retain_of_days(), Some(Retain::Forever), "nobody says");
 }
 
-/// A day is dropped with the claims of every consumer that has some in it.
+/// Dropping a daily partition removes the claims of every consumer that has some in it.
 #[cfg(feature = "postgres")]
 #[test]
 fn a_day_is_kept_for_longer_than_any_of_its_brokers_redelivers() {

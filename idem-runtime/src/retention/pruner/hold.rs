@@ -34,11 +34,11 @@ pub(super) async fn windows<DB: Backend>(
     Ok(windows.lengthened(span(age)))
 }
 
-/// Builds a query for the age of the oldest row in each of four index ranges.
+/// Builds a query for the age of the inbox's oldest row, with one lookup in each of four index ranges.
 ///
-/// Together, the ranges cover the whole inbox except for delayed messages that are not due yet: those have no lane,
-/// were never taken, and do not count as waiting. All four are read by one statement, because a row may move from one
-/// range to another.
+/// Together, the ranges cover the whole inbox except for delayed messages that are not due yet. Those have no ordering
+/// key, were never delivered, and do not count as waiting. All four ranges are read by one statement, because a row may
+/// move from one to another.
 fn select_ages<DB: Backend>(queues: &[String]) -> String {
     let sql = DB::SYNTAX;
     let due_index = DB::INBOX.due_index;

@@ -45,7 +45,8 @@ impl ResumePoints {
         }
     }
 
-    /// Records that everything past its window in this portion has been removed.
+    /// Records that all expired claims in this portion (one consumer's claims of one kind) have been removed, so that
+    /// the next run can start after them.
     pub(crate) fn record(&self, portion: &ConsumerClaims) {
         let mut ends = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let ends = ends.get_or_insert_with(|| SearchEnds {

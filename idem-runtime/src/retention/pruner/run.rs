@@ -39,8 +39,8 @@ impl<DB: Backend> Pruner<DB> {
             on_progress: &on_progress,
         };
         let bounds = Bounds::new(&windows);
-        // Stop if row-level security may hide effects. The run could not mark those as applied, so they would look
-        // stranded once their claims are gone.
+        // Stop if row-level security may hide rows of `idem_effects`. The pruner could not mark those external calls as
+        // completed. Once their claims were deleted, they would look like calls whose messages were never processed.
         let ledger = reach::check(&mut guard, &[EFFECTS.name], Step::Prune).await;
         ledger.map_err(PruneError::Database)?;
         let portions = self.plan(&mut guard, &bounds, pruned).await;
@@ -68,7 +68,8 @@ impl<DB: Backend> Pruner<DB> {
         {
             Box::pin(effects::prune::prune(run, ledger, &self.archive, pruned)).await?;
         }
-        // Report these errors only now, so that they did not keep the claims from being pruned.
+        // Return the errors from creating partitions and from pruning attempts and dead letters only now, so that they
+        // do not keep the claims from being pruned.
         created.and(attempts.and(letters).map_err(PruneError::Database))?;
         if !pruned.is_busy {
             let records = Box::pin(history::prune::prune(run, self.history_window, pruned)).await;
@@ -102,8 +103,8 @@ impl<DB: Backend> Pruner<DB> {
         Ok(backlog.due)
     }
 
-    /// Checks that the tables are safe to prune, and returns the retention windows for this run: the configured ones,
-    /// raised to the recorded ones, and lengthened for messages that wait in the inbox.
+    /// Checks that the tables are safe to prune, and returns the retention periods for this run: the configured ones,
+    /// raised to those that the handlers stored in the database, and lengthened for messages that wait in the inbox.
     async fn check_tables(&self, guard: &mut ConnectionGuard<'_, DB>) -> Result<Windows, PruneError> {
         format::check_on(guard, Step::Prune)
             .await
@@ -150,7 +151,7 @@ impl<DB: Backend> Pruner<DB> {
         let mut guard = self.connect().await?;
         let tidied = guard.run(|conn| async {
             if pruned.claims > 0 {
-                // The claims are gone either way, so a failure does not fail the run.
+                // Ignore a failure to maintain the index, because the claims have already been deleted.
                 DB::maintain_index(conn, portions).await.ok();
             }
             if pruned.is_busy {
@@ -173,7 +174,7 @@ async fn ensure_archive<DB: Backend>(conn: &mut DB::Connection) -> sqlx::Result<
     }
 }
 
-/// What the plain table of claims holds for a pruner to remove.
+/// What a pruner would find to remove in `processed_messages`.
 pub(crate) struct PruneBacklog {
     /// Every consumer that has claims, of any age.
     pub(crate) consumers: Vec<String>,

@@ -47,8 +47,8 @@ impl<DB: Backend> Pruner<DB> {
             if result.is_ok() {
                 break;
             }
-            // The server may still be working on the chunk of the run that timed out, so wait until that session
-            // releases the lock.
+            // The previous run timed out, but the server may still be running its DELETE. Before trying again, wait
+            // until that session releases the lock that lets only one pruner work at a time.
             self.await_release().await.ok();
             result = self.try_run(&mut pruned).await;
         }
@@ -80,8 +80,8 @@ impl<DB: Backend> Pruner<DB> {
         PruneError::Database(closed)
     }
 
-    /// Makes one run. If another pruner is at work, waits until it releases the lock, which shows that it is making
-    /// progress.
+    /// Prunes once. If another pruner is at work, waits instead until that one releases the pruners' lock, which shows
+    /// that it is making progress.
     async fn run_or_stand_by(&self) -> Result<(), PruneError> {
         let mut pruned = Pruned::default();
         let run = telemetry::RunReporter::start();
@@ -118,8 +118,8 @@ impl<DB: Backend> Pruner<DB> {
         let Some(holder) = self.holder().await? else {
             return Ok(());
         };
-        // With the default timeout, the server ends a frozen pruner's session, and so frees the lock, before this limit
-        // is reached.
+        // Wait for twice the timeout. By default, that is long enough for the server to end the session of a frozen
+        // pruner, which frees the lock.
         let limit = self.supervisor.timeout() * 2;
         let since = Instant::now();
         while self.holder().await?.as_ref() == Some(&holder) {

@@ -28,7 +28,8 @@ impl<DB: Backend> Pruner<DB> {
         let mut waiting: Vec<_> = portions.iter().rev().cloned().collect();
         while let Some(mut portion) = waiting.pop() {
             let mut chunk = full;
-            // Stays true unless a claim of this portion is left behind, because it is locked or its DELETE is refused.
+            // Track whether every expired claim in this part of the table (`portion`) gets deleted. A claim is left
+            // behind if it is locked, or if its DELETE is refused.
             let mut is_whole = true;
             loop {
                 let before = portion.clone();
@@ -73,7 +74,8 @@ impl<DB: Backend> Pruner<DB> {
                     }
                     break;
                 }
-                // If a bisection shrank the chunk, let it grow back to its full size.
+                // Let the chunk grow back to its full size. It may have been halved to find a claim whose DELETE the
+                // database refuses.
                 chunk.claims = chunk.claims.saturating_mul(2).min(full.claims);
             }
         }

@@ -70,7 +70,7 @@ pub(crate) async fn writing(conn: &mut SqliteConnection, findings: &mut Vec<Find
     }
 }
 
-/// `SQLITE_READONLY` is in the lower byte: <https://www.sqlite.org/rescode.html>
+/// Whether the error is `SQLITE_READONLY`, which is the low byte of the code: <https://www.sqlite.org/rescode.html>
 fn is_read_only(error: &sqlx::Error) -> bool {
     let code = error.as_database_error().and_then(DatabaseError::code);
     let number = code.and_then(|code| code.parse::<i32>().ok());
