@@ -190,7 +190,7 @@ async fn examine<DB: Backend>(
     Ok(sorted(findings, &record))
 }
 
-/// Checks the recorded declarations and windows, and returns the names of the consumers that have a record.
+/// Checks the recorded declarations and retention periods, and returns the names of the consumers that have a record.
 #[cfg_attr(
     not(feature = "declarations"),
     allow(unused_variables, clippy::unused_async, reason = "that feature reads it")
@@ -224,7 +224,7 @@ fn sorted(mut findings: Vec<Finding>, record: &Record) -> Report {
     Report { findings, format }
 }
 
-/// Checks the side tables, and runs the checks of each feature whose tables can be read.
+/// Checks idem's tables other than those of claims, and runs the checks of each feature whose tables can be read.
 async fn examine_features<DB: Backend>(
     conn: &mut DB::Connection,
     pool: &Pool<DB>,

@@ -239,7 +239,8 @@ async fn create_with_history<DB: Backend>(
     create_if_possible::<DB>(conn, optional, step).await
 }
 
-/// Creates the tables of declarations for [`declare`](crate::declare()), which needs no other side table.
+/// Creates the tables of declarations for [`declare`](crate::declare()), which needs none of idem's other optional
+/// tables.
 #[cfg(feature = "declarations")]
 pub(crate) async fn create_declaration_tables<DB: Backend>(pool: &sqlx::Pool<DB>) -> Result<(), Error> {
     let mut guard = ConnectionGuard::acquire(pool).await?;

@@ -309,7 +309,8 @@ impl<DB: Backend> Attempt<DB> {
         (verdict, replacement)
     }
 
-    /// Adds the failure to the message's count and returns the verdict. Returns `Err(GivenUp)` if it stored a letter.
+    /// Adds the failure to the message's count and returns the verdict. Returns `Err(GivenUp)` if it stored a dead
+    /// letter.
     async fn record_failure(
         &mut self,
         guard: Option<ConnectionGuard<'_, DB>>,

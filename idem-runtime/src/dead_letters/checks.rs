@@ -37,7 +37,7 @@ pub(crate) async fn examine<DB: Backend>(
     Ok(())
 }
 
-/// Runs the checks on the letters of one consumer.
+/// Runs the checks on the dead letters of one consumer.
 struct Letters<'a, DB: Backend> {
     conn: &'a mut DB::Connection,
     consumer: &'a str,

@@ -14,7 +14,7 @@ use crate::dead_letters::entry::State;
 pub struct Filter {
     conditions: Conditions,
     pub(crate) state: Option<State>,
-    /// Whether the filter names one letter by its id.
+    /// Whether the filter names one dead letter by its id.
     pub(crate) names_one: bool,
     keys: Vec<String>,
     pub(crate) effects: Vec<String>,

@@ -49,7 +49,7 @@ pub(crate) enum Why {
     Waits,
     /// Another message with its business key or its version was dead-lettered.
     Follows,
-    /// The message already has a letter with another payload, and the history table cannot store the new payload.
+    /// The message already has a dead letter with another payload, and the history table cannot store the new payload.
     Copy,
     /// The program called `DeadLetters::put` or `put_without_key`.
     Put,
@@ -63,7 +63,7 @@ const MOST_WAITING: usize = 1000;
 
 /// A message that is about to be dead-lettered.
 pub(crate) struct GiveUp<'a> {
-    /// The message's consumer and keys. If it has no key at all, only the letter is written, and no claim.
+    /// The message's consumer and keys. If it has no key at all, only the dead letter is written, and no claim.
     message: &'a MessageRequest<'a>,
     received: &'a Received,
     why: Why,
@@ -77,7 +77,8 @@ pub(crate) struct GiveUp<'a> {
     pub(crate) first_at: Option<i64>,
 }
 
-/// What became of the message and, if it is dead-lettered, its tombstone: the mark on its claim that stops late copies.
+/// What became of the message and, if it is dead-lettered, its tombstone: the mark on its claim that keeps later
+/// redeliveries from running.
 type GiveUpOutcome = (Put, Option<Tombstone>);
 
 impl<'a> GiveUp<'a> {
@@ -95,7 +96,8 @@ impl<'a> GiveUp<'a> {
         }
     }
 
-    /// Locks the message's claims and stores its letter in one transaction, unless a claim shows that it needs none.
+    /// Locks the message's claims and stores its dead letter in one transaction, unless a claim shows that it needs
+    /// none.
     pub(crate) fn run<DB: Backend>(
         self,
         guard: &'a mut ConnectionGuard<'_, DB>,
@@ -133,7 +135,7 @@ impl<'a> GiveUp<'a> {
         })
     }
 
-    /// Handles a message that needs no new letter. If it already has a letter with another payload, stores the new
+    /// Handles a message that needs no new dead letter. If it already has a letter with another payload, stores the new
     /// payload in the history or, failing that, as a second letter.
     async fn keep_copy<DB: Backend>(
         mut self,
@@ -199,8 +201,8 @@ impl<'a> GiveUp<'a> {
                 // claim. Find out whether it was this same message, which then needs no second dead letter.
                 let is_own = match (message.id(), version) {
                     (Some(id), _) => id == claim_key.key && (self.why != Why::Copy || earlier.is_discarded),
-                    // An operator discarded this version, so treat every message with that version as discarded,
-                    // whatever its payload.
+                    // This version's dead letter was discarded, so treat every message with that version as discarded
+                    // too, whatever its payload.
                     (None, Some(_)) if earlier.is_discarded => true,
                     (None, _) => self.has_letter::<DB>(conn).await.map_err(Error::at_letters)?,
                 };
@@ -238,8 +240,8 @@ impl<'a> GiveUp<'a> {
         Ok(Ok(claims))
     }
 
-    /// Whether a letter with the same business key or version has this payload. Only the payload can identify a message
-    /// that has no id.
+    /// Whether a dead letter with the same business key or version has this payload. Only the payload can identify a
+    /// message that has no id.
     async fn has_letter<DB: Backend>(&self, conn: &mut DB::Connection) -> sqlx::Result<bool> {
         let sql = DB::SYNTAX;
         let action = self.message.identity();
@@ -264,7 +266,7 @@ impl<'a> GiveUp<'a> {
     }
 
     /// Whether this delivery is so old that another delivery could have processed the message, and its claim been
-    /// pruned, in the meantime. A letter would then let a replay apply the message twice.
+    /// pruned, in the meantime. A dead letter would then let a replay apply the message twice.
     fn is_too_late(&self) -> bool {
         let own = handlers().filter(|handler| handler.consumer == self.message.consumer);
         let windows = own.filter_map(|handler| self.window(handler));
@@ -314,8 +316,8 @@ impl<'a> GiveUp<'a> {
         Ok((id, tombstone, others.is_empty()))
     }
 
-    /// Returns two statements. The first selects a row if the error group already has a letter. The second inserts this
-    /// letter, and returns its row.
+    /// Returns two statements. The first selects a row if the error group already has a dead letter. The second inserts
+    /// this letter, and returns its row.
     fn insert(&self, sql: &Syntax, headers: &[u8]) -> String {
         let message = self.message;
         let consumer = sql.text(message.consumer);
@@ -346,7 +348,7 @@ impl<'a> GiveUp<'a> {
         )
     }
 
-    /// Logs and counts the new letter. If it is the first of its error group, also calls the policy's hook.
+    /// Logs and counts the new dead letter. If it is the first of its error group, also calls the policy's hook.
     fn report(&self, id: i64, attempts: u32, is_first: bool) {
         let consumer = self.message.consumer;
         let group = &group::id(self.error);

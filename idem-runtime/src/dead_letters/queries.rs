@@ -12,7 +12,7 @@ use crate::protocol::autonomous;
 use crate::protocol::letter::locked::{claim_row, fill};
 use crate::verdict::group;
 
-/// Fails if a letter of this size is too large to store. The error includes `reason`, why the message failed.
+/// Fails if a dead letter of this size is too large to store. The error includes `reason`, why the message failed.
 pub(crate) fn check_size(bytes: usize, reason: &str) -> Result<(), LetterError> {
     if bytes > MAX_LETTER_BYTES {
         return Err(LetterError::TooLarge {
@@ -23,8 +23,8 @@ pub(crate) fn check_size(bytes: usize, reason: &str) -> Result<(), LetterError> 
     Ok(())
 }
 
-/// Runs an UPDATE of one letter and, if it matches, sets `column` to `value` in the same transaction. Returns whether
-/// the UPDATE matched.
+/// Runs an UPDATE of one dead letter and, if it matches, sets `column` to `value` in the same transaction. Returns
+/// whether the UPDATE matched.
 pub(crate) async fn change<DB: Backend>(
     pool: &Pool<DB>,
     id: i64,

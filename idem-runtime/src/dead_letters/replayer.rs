@@ -71,14 +71,14 @@ pub trait Holds<DB: Backend>: Send + Sync {
     fn holds(&self, letter: &Replaying<DB>) -> Option<String>;
 }
 
-/// A closure that replays letters, as [`Replayer::on`] registered it.
+/// A closure that replays dead letters, as [`Replayer::on`] registered it.
 struct ReplayHandler<'h, DB: Backend> {
     /// The consumers whose dead letters the closure replays, in the order of the letters' ids.
     consumers: Vec<String>,
     deliver: Deliver<'h, DB>,
     settings: FindSettings<'h, DB>,
     /// The pass that an outage interrupted. The next run continues it instead of starting over, so that one failing
-    /// letter cannot block the letters after it.
+    /// dead letter cannot block the letters after it.
     interrupted: Mutex<Option<Pass>>,
 }
 

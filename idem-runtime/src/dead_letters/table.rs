@@ -156,7 +156,7 @@ impl<DB: Backend> DeadLetters<DB> {
         self.groups_of(&newest).await
     }
 
-    /// Groups letters by consumer and error. `letters` is the SQL after `FROM` that selects them.
+    /// Groups dead letters by consumer and error. `letters` is the SQL after `FROM` that selects them.
     async fn groups_of(&self, letters: &str) -> Result<Vec<Group>, Error> {
         let query = format!(
             "SELECT error_group, consumer, error, letters, earliest, latest, sample, highest FROM idem_dead_letters JOIN (\

@@ -83,7 +83,7 @@ pub(crate) fn replayer_failed(error: &Error) {
     }
 }
 
-/// Counts each consumer's letters by state, in one round trip.
+/// Counts each consumer's dead letters by state, in one round trip.
 #[cfg(feature = "metrics")]
 pub(crate) async fn measure<DB: crate::backend::Backend>(
     pool: &sqlx::Pool<DB>,

@@ -46,8 +46,8 @@ pub(super) struct Effect {
     pub(super) name: String,
     pub(super) provider: Provider,
     pub(super) has_ledger: bool,
-    /// The tenant, recorded only if the effect has no ledger. Such an effect derives its idempotency keys anew for each
-    /// call, from the tenant among others, so a new tenant changes them.
+    /// The tenant, recorded only if the effect has `no_ledger`. Such an effect derives its idempotency keys anew for
+    /// each call, from the tenant among others, so a new tenant changes them.
     pub(super) tenant: Option<String>,
 }
 
@@ -159,8 +159,8 @@ impl Declaration {
 }
 
 impl Provider {
-    /// Whether both name the same provider with the same window. Only the common end of the two paths is compared,
-    /// because an import may shorten `stripe::PROVIDER` to `PROVIDER`.
+    /// Whether both name the same provider, which remembers idempotency keys for the same time. Only the common end of
+    /// the two paths is compared, because an import may shorten `stripe::PROVIDER` to `PROVIDER`.
     pub(super) fn is_same(&self, other: &Self) -> bool {
         let mut segments = self.name.rsplit("::").zip(other.name.rsplit("::"));
         self.window == other.window && segments.all(|(own, other)| own == other)

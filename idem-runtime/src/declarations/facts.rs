@@ -134,7 +134,7 @@ struct Lookup<'n> {
 
 /// The lookups that find waiting work in the inbox.
 struct InboxLookups<'n> {
-    /// Finds the message copies that wait for each recorded handler.
+    /// Finds the messages that wait in the inbox for each recorded handler.
     copies: Vec<Lookup<'n>>,
     /// Finds any row in the queue of each recorded `Consumer`.
     rows: Vec<Lookup<'n>>,

@@ -243,7 +243,7 @@ fn rollback(what: &str) -> Finding {
     )
 }
 
-/// Records the consumer's retention windows in `next`. Returns a warning if shorter windows have to wait for
+/// Records the consumer's retention periods in `next`. Returns a warning if shorter periods have to wait for
 /// acceptance.
 fn update_windows(program: &Program, consumer: &str, next: &mut Snapshot, facts: &Facts) -> Option<Finding> {
     let has_something_to_lose = facts.with_claims.contains(consumer) || facts.with_waiting_work.contains(consumer);

@@ -15,19 +15,19 @@ use crate::registry::recorded::RecordedWindows;
 pub(crate) const OUTBOX: &str = "";
 
 /// Everything that is recorded about one consumer: its owner, its current and earlier declarations, and its retention
-/// windows.
+/// periods.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct ConsumerRecord {
     /// The namespace that owns the handler. `None` until a program routes messages to it.
     pub(crate) owner: Option<Owner>,
     pub(crate) entries: Vec<RecordEntry>,
-    /// The retention windows that are in force. They are stored in columns of their own, not in the JSON.
+    /// The retention periods that are in force. They are stored in columns of their own, not in the JSON.
     #[serde(skip)]
     pub(crate) windows: RecordedWindows,
-    /// Shorter windows that a program has declared, and that nobody has accepted yet.
+    /// Shorter retention periods that a program has declared, and that nobody has accepted yet.
     pub(crate) shortening: Option<Shortening>,
-    /// The last accepted shortening, with the windows that were in force before it.
+    /// The last accepted shortening of the retention periods, with the periods that were in force before it.
     pub(crate) shortened: Option<Shortening>,
 }
 
@@ -87,7 +87,7 @@ pub(crate) enum EntryStatus {
     Replaced,
 }
 
-/// A change that shortens retention windows. Until it is accepted, `windows` holds the new, shorter windows.
+/// A change that shortens retention periods. Until it is accepted, `windows` holds the new, shorter periods.
 /// Afterwards, it holds the old ones.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

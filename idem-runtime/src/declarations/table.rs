@@ -116,7 +116,7 @@ impl Snapshot {
         })
     }
 
-    /// Marks a change as accepted, unless it already is, and applies any shorter retention windows that waited for
+    /// Marks a change as accepted, unless it already is, and applies any shorter retention periods that waited for
     /// that.
     pub(crate) fn accept(&mut self, name: &str, who: &str) {
         let now = time_of(self.now);

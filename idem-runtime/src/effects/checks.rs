@@ -6,7 +6,7 @@ use crate::backend::ledger::{LedgerSql, NOT_APPLIED, REPLACED, name_of};
 use crate::finding::{Finding, Severity, counted};
 use crate::registry::handlers;
 
-/// Checks the ledger's entries, and returns whether the ledger has any rows.
+/// Checks the recorded external calls in `idem_effects`, and returns whether that table has any rows.
 pub(crate) async fn examine<DB: Backend>(conn: &mut DB::Connection, findings: &mut Vec<Finding>) -> sqlx::Result<bool> {
     let any = "SELECT 1 FROM idem_effects LIMIT 1";
     if DB::query(conn, any.to_owned()).await?.rows.is_empty() {
@@ -71,7 +71,7 @@ pub(crate) async fn examine<DB: Backend>(conn: &mut DB::Connection, findings: &m
     Ok(true)
 }
 
-/// Whether this program has a handler that writes to the ledger.
+/// Whether this program has a handler that writes to `idem_effects`.
 pub(crate) fn are_declared() -> bool {
     handlers().any(|handler| !handler.effects.is_empty())
 }
@@ -85,7 +85,7 @@ pub(crate) fn require_durability(findings: &mut [Finding]) {
     }
 }
 
-/// A summary of the ledger's entries for one effect of one consumer.
+/// A summary of the rows in `idem_effects` for one effect of one consumer.
 struct Tally {
     consumer: String,
     effect: String,

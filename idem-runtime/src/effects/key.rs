@@ -83,13 +83,13 @@ impl EffectKey {
         key.map_err(|error| sqlx::Error::Decode(Box::new(error)))
     }
 
-    /// Returns the text under which the ledger keeps this key after a newer key replaced it. The text is in lower case,
-    /// so statements about a running call, including those of earlier releases, never match the replaced row.
+    /// Returns the text under which `idem_effects` keeps this key after a newer key replaced it. The text is in lower
+    /// case, so statements about a running call, including those of earlier releases, never match the replaced row.
     pub(crate) fn replaced(self) -> String {
         self.to_string().to_lowercase()
     }
 
-    /// Returns the SQL condition for this key's row in the ledger, whether or not a newer key replaced it.
+    /// Returns the SQL condition for this key's row in `idem_effects`, whether or not a newer key replaced it.
     pub(crate) fn row(self) -> String {
         format!("effect_key IN ('{self}', '{}')", self.replaced())
     }

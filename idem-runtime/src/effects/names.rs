@@ -6,7 +6,8 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use crate::sqlx_internals::AsyncSemaphore;
 
 /// The consumer and name of each effect that this process ran through `Delivery::effect`. A handler that runs
-/// afterwards finds such an effect's row in the ledger, and uses this set to tell it from an effect that was renamed.
+/// afterwards finds such an effect's row in `idem_effects`, and uses this set to tell it from an effect that was
+/// renamed.
 static WITHOUT_ATTRIBUTE: Mutex<BTreeSet<(String, String)>> = Mutex::new(BTreeSet::new());
 
 pub(crate) fn note(consumer: &str, effect: &str) {

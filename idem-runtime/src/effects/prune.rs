@@ -54,7 +54,7 @@ pub(crate) async fn mark_applied<DB: Backend>(run: &Context<'_, DB>) -> Result<O
     Ok(Some(ledger))
 }
 
-/// Removes and archives the rows that are past their retention window and have no claim, one consumer at a time.
+/// Removes and archives the rows that are past their retention period and have no claim, one consumer at a time.
 pub(crate) async fn prune<DB: Backend>(
     run: &Context<'_, DB>,
     ledger: LedgerSql,
@@ -86,7 +86,7 @@ pub(crate) async fn prune<DB: Backend>(
     Ok(())
 }
 
-/// Returns SQL conditions for the consumer's rows that are older than their claims' retention window, and either were
+/// Returns SQL conditions for the consumer's rows that are older than their claims' retention period, and either were
 /// applied or belong to a call that did nothing.
 fn past_effects<DB: Backend>(run: &Context<'_, DB>, consumer: &str, now: i64) -> Vec<String> {
     let mut conditions = Vec::new();
@@ -105,7 +105,7 @@ fn past_effects<DB: Backend>(run: &Context<'_, DB>, consumer: &str, now: i64) ->
     conditions
 }
 
-/// Returns the next consumer that has rows in the ledger, with one index lookup, and the database's current time.
+/// Returns the next consumer that has rows in `idem_effects`, with one index lookup, and the database's current time.
 async fn consumer_after<DB: Backend>(run: &Context<'_, DB>, consumer: &str) -> Result<Option<(String, i64)>, Error> {
     let now = DB::SYNTAX.now;
     let consumer = DB::SYNTAX.text(consumer);

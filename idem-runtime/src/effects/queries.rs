@@ -29,7 +29,7 @@ pub(crate) struct Statements {
     sql: &'static Syntax,
     /// The SQL values for the columns `consumer`, `message_id`, `effect` and `day`.
     values: String,
-    /// The condition for all of the message's rows in the ledger.
+    /// The condition for all of the message's rows in `idem_effects`.
     rows: String,
     /// The condition for this effect's row.
     row: String,

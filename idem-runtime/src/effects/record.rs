@@ -19,7 +19,7 @@ pub(crate) const WITH_FIND: i64 = 1 << 32;
 /// The text in the column `error` that marks a skip: `read` returned no request, so the key was never sent.
 pub(crate) const SKIPPED: &str = "it was skipped";
 
-/// What the ledger knows about the requests that were sent under one key.
+/// What `idem_effects` knows about the requests that were sent under one key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LedgerState {
     /// A request may have acted, or may still.
@@ -50,7 +50,7 @@ impl LedgerState {
     }
 }
 
-/// An effect's row in the ledger, as a delivery reads it.
+/// An effect's row in `idem_effects`, as a delivery reads it.
 pub(crate) struct Record {
     pub(crate) state: LedgerState,
     pub(crate) key: EffectKey,

@@ -165,7 +165,7 @@ struct Resolver<'a, 'c, DB: Backend> {
     read: Option<&'a dyn Reads<DB>>,
     reread: Reread<'a>,
     statements: Statements,
-    /// The message's other rows in the ledger, as the last statement read them.
+    /// The message's other rows in `idem_effects`, as the last statement read them.
     others: Vec<OtherRow>,
     can_find: bool,
     http: Option<HttpRequest>,

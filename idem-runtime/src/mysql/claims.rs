@@ -190,7 +190,8 @@ fn rows_of_a_statement(rows: &[Row<'_>]) -> usize {
 }
 
 /// Inserts the claims of one message, and returns whether each is new. The statement reports this through its "last
-/// insert id", which is a nonce followed by one bit for each claim. The bit is set if the claim already existed.
+/// insert id", which is a unique number (a nonce) followed by one bit for each claim. The bit is set if the claim
+/// already existed.
 async fn insert_few(
     conn: &mut MySqlConnection,
     options: ClaimOptions<'_>,
@@ -297,9 +298,9 @@ async fn look_up<T>(
     Ok(found)
 }
 
-/// Builds a query for these claims. It returns a row with the nonce for every key, even one without a claim. The keys
-/// are looked up one by one, because a search for a list may scan a small table and lock every claim that it passes,
-/// which deadlocks with other batches.
+/// Builds a query for these claims. It returns a row for every key, even one without a claim. Each row starts with
+/// `nonce`, a unique number that identifies this query. The keys are looked up one by one, because a search for a list
+/// may scan a small table and lock every claim that it passes, which deadlocks with other batches.
 fn select(columns: &str, nonce: u64, options: ClaimOptions<'_>, keys: &[&str]) -> QueryBuilder<MySql> {
     let mut select = QueryBuilder::new("SELECT CAST(");
     select

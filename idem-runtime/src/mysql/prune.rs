@@ -25,8 +25,8 @@ macro_rules! utc {
     };
 }
 
-/// The FROM and WHERE clauses for one consumer's claims that are past their window. Claims that hold a version are
-/// never removed. Business keys are recognised by their leading `|`.
+/// The FROM and WHERE clauses for one consumer's claims that are past their retention period. Claims that hold a
+/// version are never removed. Business keys are recognised by their leading `|`.
 ///
 /// `FROM_UNIXTIME` returns a time in the session's time zone, where one hour may occur twice a year. That condition
 /// only serves the index; the next one, which does not depend on time zones, decides.
@@ -229,7 +229,7 @@ fn bind(sql: &str, bounds: &Bounds, portion: &ConsumerClaims) -> sqlx::query::Qu
         .bind(portion.are_business_keys)
 }
 
-/// Locks the claims that are still past the window and not locked by anybody else, and removes them.
+/// Locks the claims that are still past the retention period and not locked by anybody else, and removes them.
 async fn take_keys(
     conn: &mut MySqlConnection,
     portion: &ConsumerClaims,

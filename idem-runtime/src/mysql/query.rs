@@ -26,7 +26,8 @@ impl QueryResult {
             .ok_or_else(desynced)
     }
 
-    /// Fails unless this many statements completed and the first row has the nonce.
+    /// Fails unless this many statements completed and the first row starts with `nonce`, the unique number that
+    /// identifies this query.
     pub(crate) fn whole(self, nonce: u64, statements: usize) -> sqlx::Result<Self> {
         if let Some(error) = self.error {
             return Err(error);
@@ -60,8 +61,8 @@ pub(crate) async fn query(conn: &mut MySqlConnection, text: String) -> QueryResu
     result
 }
 
-/// Whether the "last insert id" is the nonce `first`, rather than `second`. Fails if it is neither, since the result
-/// then belongs to another statement.
+/// Whether the "last insert id" is the unique number `first`, rather than `second`. Fails if it is neither, since the
+/// result then belongs to another statement.
 pub(crate) fn is_first(done: &MySqlQueryResult, first: u64, second: u64) -> sqlx::Result<bool> {
     match done.last_insert_id() {
         id if id == first => Ok(true),
@@ -70,8 +71,8 @@ pub(crate) fn is_first(done: &MySqlQueryResult, first: u64, second: u64) -> sqlx
     }
 }
 
-/// Returns how many rows were affected, and fails unless the "last insert id" is the nonce. If no row was affected, the
-/// server returns no id, so the nonce is not checked.
+/// Returns how many rows were affected, and fails unless the "last insert id" is `nonce`, the unique number that the
+/// statement sets. If no row was affected, the server returns no id, so `nonce` is not checked.
 pub(crate) fn affects_rows(done: &MySqlQueryResult, nonce: u64) -> sqlx::Result<u64> {
     match done.rows_affected() {
         0 => Ok(0),

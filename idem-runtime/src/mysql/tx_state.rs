@@ -308,7 +308,8 @@ impl TxState {
     }
 }
 
-/// The columns that read the session's settings. They follow the nonce.
+/// The columns that read the session's settings. They follow a first column with a unique number (a nonce) that
+/// identifies the query.
 pub(crate) const SETTINGS: &str = "CAST(/*M!100000 @@SESSION.tx_read_only *//*!50720 @@SESSION.transaction_read_only */ AS UNSIGNED), \
      DATABASE(), CURRENT_ROLE(), CAST(@@SESSION.autocommit AS UNSIGNED), \
      CAST(ABS(TIMESTAMPDIFF(MICROSECOND, NOW(6), SYSDATE(6))) > 1000000 AS UNSIGNED)";

@@ -232,7 +232,7 @@ impl Windows {
         windows.fold(None, longest)
     }
 
-    /// Returns those of these consumers that have no retention window. It leaves out this program's handlers with
+    /// Returns those of these consumers that have no retention period. It leaves out this program's handlers with
     /// `version`, whose claims are never pruned.
     pub(crate) fn without_window(&self, consumers: &[String]) -> Vec<String> {
         let has_versions =
@@ -294,7 +294,7 @@ impl Windows {
         self
     }
 
-    /// Returns the consumers that have windows of their own.
+    /// Returns the consumers that have retention or redelivery periods of their own.
     pub(crate) fn named(&self) -> impl Iterator<Item = &str> {
         self.of_consumers.keys().map(String::as_str)
     }
@@ -308,7 +308,7 @@ impl Windows {
     }
 }
 
-/// Returns the longer of two windows, or the only one that is set.
+/// Returns the longer of two retention periods, or the only one that is set.
 fn longest(one: Option<Retain>, other: Option<Retain>) -> Option<Retain> {
     match (one, other) {
         (Some(one), Some(other)) => Some(one.longer(other)),

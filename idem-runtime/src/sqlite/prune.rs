@@ -31,10 +31,10 @@ pub(crate) const UNREADABLE: &str = concat!("julianday(processed_at) IS NULL OR 
 const MARGIN: &str = "SELECT count(*) * 12 * 3600.0 FROM pragma_table_info('processed_messages') \
      WHERE name = 'processed_at' COLLATE NOCASE AND dflt_value LIKE '%localtime%'";
 
-/// The FROM and WHERE clauses for one consumer's claims that are past their window. Claims that hold a version are
-/// never removed. Business keys are recognised by their leading `|`. A claim is also kept if another program stored its
-/// time in a format that cannot be compared, such as a date without a time. `julianday` takes an offset such as
-/// `-08:00` into account.
+/// The FROM and WHERE clauses for one consumer's claims that are past their retention period. Claims that hold a
+/// version are never removed. Business keys are recognised by their leading `|`. A claim is also kept if another
+/// program stored its time in a format that cannot be compared, such as a date without a time. `julianday` takes an
+/// offset such as `-08:00` into account.
 macro_rules! past_window {
     () => {
         concat!(

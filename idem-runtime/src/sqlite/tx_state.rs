@@ -82,7 +82,8 @@ impl TxState {
         }
     }
 
-    /// Like [`seal`](Self::seal), but it can be repeated.
+    /// Returns statements that check that the claim's transaction is still open, like [`seal`](Self::seal), but can be
+    /// repeated.
     pub(crate) fn prove(&self) -> String {
         match self.mark {
             Some(mark) => format!("RELEASE SAVEPOINT idem_mark_{mark}; SAVEPOINT idem_mark_{mark}"),
@@ -128,9 +129,9 @@ impl WriteGuard {
         let _ = self.deliveries.fetch_update(Ordering::AcqRel, Ordering::Acquire, less);
     }
 
-    /// Returns the connection's write guard, and installs the commit hook and the collation on first use. The collation
-    /// holds the strong reference, because SQLite drops collations when the connection is closed, whereas sqlx keeps
-    /// hooks forever.
+    /// Returns the connection's write guard, which refuses commits during a delivery, and installs the commit hook and
+    /// the collation on first use. The collation holds the strong reference, because SQLite drops collations when the
+    /// connection is closed, whereas sqlx keeps hooks forever.
     async fn for_connection(conn: &mut SqliteConnection) -> sqlx::Result<Arc<Self>> {
         /// Each connection's write guard, by the address of its handle. A later connection may reuse the address.
         static GUARDS: Mutex<BTreeMap<usize, Weak<WriteGuard>>> = Mutex::new(BTreeMap::new());

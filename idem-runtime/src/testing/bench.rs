@@ -269,7 +269,7 @@ fn chain(error: &(dyn std::error::Error + 'static)) -> String {
     text
 }
 
-/// Removes the rows of these consumers and keys from a side table.
+/// Removes the rows of these consumers and keys from one of idem's tables for attempts or effects.
 async fn remove_rows<DB: Backend>(
     pool: &Pool<DB>,
     table: &str,

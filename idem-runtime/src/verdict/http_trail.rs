@@ -14,7 +14,7 @@ pub(crate) struct HttpTrail {
     pub(crate) has_reservation: bool,
     /// The answer that was stored when an earlier request with this key was declined.
     pub(crate) declined: Option<String>,
-    /// Whether an external call for the same business key was already made for another HTTP client.
+    /// Whether an external call under the same key was already made for another HTTP client.
     pub(crate) has_met_other_client: bool,
 }
 
@@ -23,7 +23,7 @@ pub(crate) struct HttpTrail {
 pub(crate) struct RequestDigests {
     /// The digest that identifies the HTTP client in `idem_effects`.
     pub(crate) client: String,
-    /// A digest of the request's content and its business key. It is stored with the idempotency key, to detect a reuse
-    /// of that key for another request.
+    /// A digest of the request's content and of its business key, or its own key if it has none. It is stored with the
+    /// idempotency key, to detect a reuse of that key for another request.
     pub(crate) content: fingerprint::Bytes,
 }

@@ -73,7 +73,7 @@ pub(crate) struct Inner {
     pub(crate) age: Duration,
     pub(crate) arrived: Moment,
     pub(crate) policy: Policy,
-    /// In a replay, the letter's id and revision.
+    /// In a replay, the dead letter's id and revision.
     pub(crate) letter: Option<(i64, i64)>,
     /// In a replay, returns how long after a message's first failure a consumer keeps its claim, if it declares that.
     pub(crate) claims_last: fn(&str) -> Option<Duration>,

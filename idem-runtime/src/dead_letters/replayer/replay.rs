@@ -25,7 +25,7 @@ use crate::verdict::kind::Reason;
 /// killing the process.
 const MOST_CRASHES: u32 = 3;
 
-/// A letter's first replay is cancelled after this many times the replayer's `timeout`.
+/// A dead letter's first replay is cancelled after this many times the replayer's `timeout`.
 const TIMEOUTS_OF_A_REPLAY: u32 = 10;
 
 const CORRECTED_DUPLICATE: &str = "the corrected payload is a duplicate of a message that was already processed, so \
@@ -35,10 +35,10 @@ const CORRECTED_DUPLICATE: &str = "the corrected payload is a duplicate of a mes
 pub(super) enum End {
     Done,
     Failed(String),
-    /// The letter has to wait for an earlier version of its key, and gets this state. That version may be in a letter
-    /// with a higher id.
+    /// The dead letter has to wait for an earlier version of its key, and gets this state. That version may be in a
+    /// letter with a higher id.
     Early(State, String),
-    /// The letter has to wait for an effect, or for an earlier letter with the same ordering key.
+    /// The dead letter has to wait for an effect, or for an earlier letter with the same ordering key.
     Postponed(String),
     /// The replay conflicted with another transaction, such as a concurrent delivery of the message.
     Blocked(String),
@@ -52,8 +52,8 @@ impl<DB: Backend> Replayer<'_, DB> {
         self.bounded(autonomous::run_on(&self.pool, statement)).await
     }
 
-    /// Replays one letter, and deletes or updates it. Returns the letter's consumer and how the replay ended, or `None`
-    /// if another worker took over the letter or the lease.
+    /// Replays one dead letter, and deletes or updates it. Returns the letter's consumer and how the replay ended, or
+    /// `None` if another worker took over the letter or the lease.
     pub(super) async fn replay(
         &self,
         id: i64,
@@ -247,8 +247,8 @@ impl<DB: Backend> Replayer<'_, DB> {
         Ok(Progress::decode(&stored).1.passed_in)
     }
 
-    /// Gives the letter this state, and takes back the attempt and the crash that `start` counted. Returns `false` if
-    /// another worker changed the letter.
+    /// Gives the dead letter this state, and takes back the attempt and the crash that `start` counted. Returns `false`
+    /// if another worker changed the letter.
     async fn postpone(&self, ours: &str, state: State) -> Result<bool, Error> {
         let update = format!(
             "UPDATE idem_dead_letters SET state = '{state}', attempts = attempts - 1, crashes = 0 WHERE {ours}"
@@ -271,7 +271,8 @@ impl<DB: Backend> Replayer<'_, DB> {
 }
 
 /// Returns how long after a message's first failure this consumer's claim is certain to exist: the shortest `retain`
-/// less `redelivery` among its handlers. The claim may be a whole redelivery window older than that failure.
+/// less `redelivery` among its handlers. The claim may be older than that failure by as long as the broker may
+/// redeliver.
 fn claims_last(consumer: &str) -> Option<Duration> {
     let own = handlers().filter(|handler| handler.consumer == consumer);
     let windows = own.filter_map(|handler| {
@@ -283,7 +284,7 @@ fn claims_last(consumer: &str) -> Option<Duration> {
     windows.min()
 }
 
-/// A letter as it is read at the start of its replay.
+/// A dead letter as it is read at the start of its replay.
 struct ReplayStart {
     contents: Contents,
     revision: i64,

@@ -44,7 +44,7 @@ struct RunTally {
     /// For each dead letter that should have been replayed and was not, the reason, by id. Any entry makes the replayer
     /// unhealthy.
     stuck: BTreeMap<i64, String>,
-    /// By id, why a letter waits on purpose, such as for an earlier version. These leave the replayer healthy.
+    /// By id, why a dead letter waits on purpose, such as for an earlier version. These leave the replayer healthy.
     waiting: BTreeMap<i64, String>,
 }
 

@@ -46,7 +46,8 @@ mod tests {
 
     use super::*;
 
-    /// Searches a table in which the `tried` letters stay marked, and the `new` ones are marked after this many queries.
+    /// Searches a table in which the `tried` dead letters stay marked for replay, and the `new` ones are marked after
+    /// this many queries.
     fn search(tried: &[i64], new: &[i64], queries_before: usize) -> Vec<i64> {
         let queries = Cell::new(0);
         let marked = |after| {

@@ -8,7 +8,7 @@ use crate::registry::Handler;
 use crate::registry::recorded::{RecordedWindows, decode, encode};
 use crate::registry::retain::Retain;
 
-/// Returns the longest window of each kind that the program's functions declare for this consumer.
+/// Returns the longest retention period of each kind that the program's functions declare for this consumer.
 pub(crate) fn declared(program: &Program, consumer: &str) -> RecordedWindows {
     let longest = |window: fn(&Handler) -> Option<Retain>| {
         let handlers = program.handlers.iter().filter(|handler| handler.consumer == consumer);

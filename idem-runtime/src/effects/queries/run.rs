@@ -19,9 +19,9 @@ const DESYNCED: &str = "the connection returned the answer to another statement"
 /// What to commit before the rows are read.
 #[derive(Clone, Copy)]
 pub(crate) enum Change<'a> {
-    /// Commit nothing. Read only the message's claims, and whether the ledger exists.
+    /// Commit nothing. Read only the message's claims, and whether `idem_effects` exists.
     None,
-    /// Commit nothing. Read the message's claims and its rows in the ledger.
+    /// Commit nothing. Read the message's claims and its rows in `idem_effects`.
     Look,
     /// Commit the delivery's first statement. No call was made yet, so a lock timeout is returned instead of retried.
     First(&'a str),
@@ -29,7 +29,7 @@ pub(crate) enum Change<'a> {
     Later(&'a str),
 }
 
-/// The message's rows in the ledger and its claims, as they were read after a change.
+/// The message's rows in `idem_effects` and its claims, as they were read after a change.
 #[derive(Default)]
 pub(crate) struct Snapshot {
     pub(crate) record: Option<Record>,

@@ -152,8 +152,8 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         }
     }
 
-    /// Calls the provider without writing to the ledger (`no_ledger`). The provider recognises a repeated call, because
-    /// it remembers keys for longer than the broker redelivers.
+    /// Calls the provider without writing to `idem_effects` (`no_ledger`). The provider recognises a repeated call,
+    /// because it remembers keys for longer than the broker redelivers.
     pub(super) async fn without_ledger(&mut self, call: Invoke<'_, Json>) -> Result<Resolution, Error> {
         if self.slot.is_replay() {
             return Err(Error::Combination(

@@ -30,7 +30,7 @@ pub(crate) struct HttpRequest {
 
 impl HttpRequest {
     /// Returns the HTTP request of this delivery, or `None` if the handler is not an endpoint. Also tells the code that
-    /// builds the response that the handler uses the ledger.
+    /// builds the response that the handler uses `idem_effects`.
     pub(crate) fn find<DB: Backend>(slot: &ConnectionSlot<'_, DB>, message: &MessageRequest<'_>) -> Option<Self> {
         slot.with_http(|trail| {
             let keys = RequestKeys::new(DB::SYNTAX, message)?;
@@ -49,7 +49,8 @@ impl HttpRequest {
         })?
     }
 
-    /// Returns the digests of the client and of the idempotency key, with which the ledger's `fingerprint` starts.
+    /// Returns the digests of the client and of the idempotency key, with which the column `fingerprint` of
+    /// `idem_effects` starts.
     pub(super) fn origin(&self) -> Vec<String> {
         vec![self.digests.client.clone(), self.word.clone()]
     }

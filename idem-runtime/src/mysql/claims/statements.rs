@@ -34,9 +34,9 @@ fn bounded(keyword: &str, options: ClaimOptions<'_>, claims: usize) -> String {
     )
 }
 
-/// Returns the statement that inserts one claim. The "last insert id" becomes the nonce `fresh` if the claim is new,
-/// and `duplicate` if it already existed. The row count cannot distinguish these, because sqlx makes the server count
-/// the rows found instead of the rows changed.
+/// Returns the statement that inserts one claim. The "last insert id" becomes the unique number `fresh` if the claim is
+/// new, and `duplicate` if it already existed. The row count cannot distinguish these, because sqlx makes the server
+/// count the rows found instead of the rows changed.
 ///
 /// When a transaction with the claim rolls back, all but one of its waiters deadlock, as with a plain INSERT, and try
 /// again.
@@ -99,7 +99,7 @@ pub(super) fn insert_version(
     )
 }
 
-/// Returns the statement that raises a key's stored version. The nonce `applied` becomes the "last insert id".
+/// Returns the statement that raises a key's stored version. The unique number `applied` becomes the "last insert id".
 pub(super) fn update_version(options: ClaimOptions<'_>, key: &str, version: ClaimedVersion, applied: u64) -> String {
     let update = bounded("UPDATE", options, 1);
     let consumer = constant(options.consumer.as_bytes());

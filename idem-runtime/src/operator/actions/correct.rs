@@ -73,7 +73,7 @@ impl CorrectionPlan {
         }
     }
 
-    /// Returns the original payload and the current one. They are the same unless the letter was corrected before.
+    /// Returns the original payload and the current one. They are the same unless the dead letter was corrected before.
     fn payloads(&self) -> [&[u8]; 2] {
         let current = self.contents.received.payload();
         [self.contents.original.as_deref().unwrap_or(current), current]
@@ -182,7 +182,7 @@ impl<DB: Backend> Actions<DB> {
         );
         let read = |row: &dyn Row| Ok((row.number(0)?, row.optional_bytes(1)?, row.optional_bytes(2)?));
         let mut corrections = select(&self.pool, &query, read).await?;
-        // Also search the history, which keeps the corrections of letters that no longer exist.
+        // Also search the history, which keeps the corrections of dead letters that no longer exist.
         let condition = format!(
             "action = '{}' AND letter <> {id} AND length(replacement) = {length}",
             Action::Correct.name()
@@ -202,8 +202,8 @@ impl<DB: Backend> Actions<DB> {
     }
 }
 
-/// Locks the letter, stores the corrected payload and marks the letter for replay, unless it changed after the plan was
-/// made.
+/// Locks the dead letter, stores the corrected payload and marks the letter for replay, unless it changed after the
+/// plan was made.
 async fn correct<DB: Backend>(
     conn: &mut DB::Connection,
     plan: &CorrectionPlan,

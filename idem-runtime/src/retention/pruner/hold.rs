@@ -12,7 +12,7 @@ use crate::protocol::connection::ConnectionGuard;
 use crate::reach;
 use crate::registry::windows::Windows;
 
-/// Returns the retention windows, lengthened by the age of the inbox's oldest row. That row may be a duplicate of any
+/// Returns the retention periods, lengthened by the age of the inbox's oldest row. That row may be a duplicate of any
 /// claim that existed when it arrived, so all those claims have to stay. Fails if the inbox exists but cannot be read.
 pub(super) async fn windows<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,

@@ -146,7 +146,7 @@ impl<DB: Backend> Pruner<DB> {
     }
 
     /// Maintains the pruner's index after claims were removed, and drops the daily partitions that are past their
-    /// window.
+    /// retention period.
     async fn tidy(&self, windows: &Windows, portions: &[DB::Portion], pruned: &mut Pruned) -> Result<(), PruneError> {
         let mut guard = self.connect().await?;
         let tidied = guard.run(|conn| async {
@@ -178,11 +178,11 @@ async fn ensure_archive<DB: Backend>(conn: &mut DB::Connection) -> sqlx::Result<
 pub(crate) struct PruneBacklog {
     /// Every consumer that has claims, of any age.
     pub(crate) consumers: Vec<String>,
-    /// The claims that are past their window, counted by consumer.
+    /// The claims that are past their retention period, counted by consumer.
     pub(crate) due: Vec<Due>,
 }
 
-/// Counts the claims that are past their windows, and removes nothing.
+/// Counts the claims that are past their retention period, and removes nothing.
 pub(crate) async fn due<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
     bounds: &Bounds,

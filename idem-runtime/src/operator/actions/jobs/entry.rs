@@ -45,7 +45,7 @@ pub struct Job {
     pub stopped_by: Option<String>,
     /// The database error that interrupted the job, if any.
     pub error: Option<String>,
-    /// How many letters the operator confirmed that no longer matched the filter when the job started.
+    /// How many dead letters the operator confirmed that no longer matched the filter when the job started.
     vanished: u64,
 }
 
@@ -211,7 +211,8 @@ impl<DB: Backend> Actions<DB> {
         Ok(progress)
     }
 
-    /// Reads the newest 100 jobs that match an SQL condition, or none if the job tables cannot be used.
+    /// Reads the newest 100 jobs (bulk replays or drops of dead letters) that match an SQL condition, or none if the
+    /// job tables cannot be used.
     async fn jobs(&self, condition: &str) -> Result<Vec<Job>, Error> {
         let query = format!(
             "SELECT id, action, rate, actor, started_at, {} - seen_at, state, stopped_by, error, vanished FROM idem_jobs \

@@ -41,7 +41,7 @@ impl JobRun {
         Ok(DB::query(conn, update).await?.changed > 0)
     }
 
-    /// Stores the outcome of each letter of a step in the job's list.
+    /// Stores the outcome of each dead letter of a step in the job's list.
     pub(crate) async fn note<DB: Backend>(
         self,
         conn: &mut DB::Connection,
@@ -80,7 +80,7 @@ impl JobRun {
     }
 }
 
-/// Builds the statement that sets the outcome of these letters in a job's list.
+/// Builds the statement that sets the outcome of these dead letters in a job's list.
 pub(super) fn set_outcome(job: i64, letters: &[i64], outcome: &str) -> String {
     let letters = one_of("letter", letters);
     format!("UPDATE idem_job_letters SET outcome = '{outcome}' WHERE job = {job} AND {letters}")
@@ -161,8 +161,8 @@ impl<DB: Backend> Actions<DB> {
         Ok(Some(id))
     }
 
-    /// Takes a job over from whichever process runs it, and returns the new run with a plan of the pending letters. If
-    /// the job is no longer running, the run is `None` and the plan is empty.
+    /// Takes a job over from whichever process runs it, and returns the new run with a plan of the pending dead
+    /// letters. If the job is no longer running, the run is `None` and the plan is empty.
     pub(crate) async fn take_job(&self, id: i64) -> Result<(Option<JobRun>, LetterPlan), ActionError> {
         let job = self.job(id).await?;
         if job.stopped_by.is_some() {

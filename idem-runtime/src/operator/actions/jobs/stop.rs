@@ -66,7 +66,7 @@ impl<DB: Backend> Actions<DB> {
     }
 }
 
-/// Builds the FROM and WHERE clauses that select the letters (alias `l`) that this job marked and that are still
+/// Builds the FROM and WHERE clauses that select the dead letters (alias `l`) that this job marked and that are still
 /// marked.
 fn marked_by(job: i64) -> String {
     format!(
@@ -74,7 +74,8 @@ fn marked_by(job: i64) -> String {
     )
 }
 
-/// Removes the job's replay mark from those letters of `chunk` that no replayer is working on, and returns their ids.
+/// Removes the job's replay mark from those dead letters of `chunk` that no replayer is working on, and returns their
+/// ids.
 async fn unmark<DB: Backend>(
     conn: &mut DB::Connection,
     job: i64,

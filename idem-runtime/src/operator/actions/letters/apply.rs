@@ -76,8 +76,8 @@ impl<DB: Backend> Actions<DB> {
         Ok(applied.and_then(|applied| ended.map(|()| Applied { job, ..applied }))?)
     }
 
-    /// Changes the plan's letters, with one transaction for each step. With a `run`, each step also updates the job,
-    /// and the loop ends early if the job was stopped or taken over.
+    /// Changes the plan's dead letters, with one transaction for each step. With a `run`, each step also updates the
+    /// job, and the loop ends early if the job was stopped or taken over.
     async fn apply_steps(
         &self,
         plan: &LetterPlan,
@@ -136,8 +136,8 @@ impl<DB: Backend> Actions<DB> {
     }
 }
 
-/// Decides how to report a letter that changed after the plan: as `Already` if it is in the action's target state, and
-/// otherwise as `Changed`.
+/// Decides how to report a dead letter that changed after the plan: as `Already` if it is in the action's target state,
+/// and otherwise as `Changed`.
 fn spared(action: LetterAction, now: &PlannedLetter) -> Disposition {
     match (action, now.state) {
         (LetterAction::Replay(_), State::Replay) | (LetterAction::Archive, State::Archived) => Disposition::Already,
@@ -145,7 +145,7 @@ fn spared(action: LetterAction, now: &PlannedLetter) -> Disposition {
     }
 }
 
-/// Marks the unchanged letters of `chunk` for replay, and returns what became of each letter.
+/// Marks the unchanged dead letters of `chunk` for replay, and returns what became of each letter.
 ///
 /// `has_undone` is the SQL condition for letters to skip because an effect was undone. It is evaluated while the
 /// letters are locked. Undoing an effect takes the same locks, so it cannot slip in between.
@@ -190,14 +190,14 @@ async fn mark_chunk<DB: Backend>(
     Ok(items)
 }
 
-/// Whether the letter's producer sent another payload after the plan was made, so that the operator was not warned of
-/// it.
+/// Whether the dead letter's producer sent another payload after the plan was made, so that the operator was not warned
+/// of it.
 async fn has_new_copy<DB: Backend>(conn: &mut DB::Connection, planned: &PlannedLetter) -> sqlx::Result<bool> {
     let counted = DB::query(conn, count_copies(&planned.id.to_string())).await?.rows.pop();
     Ok(counted.map_or(Ok(0), |row| row.count(1))? > planned.copies)
 }
 
-/// Drops or archives one letter, unless it changed after the plan was made.
+/// Drops or archives one dead letter, unless it changed after the plan was made.
 async fn discard<DB: Backend>(
     conn: &mut DB::Connection,
     planned: &PlannedLetter,

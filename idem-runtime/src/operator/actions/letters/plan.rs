@@ -18,7 +18,7 @@ use crate::operator::actions::outcome::{ActionError, Objection, ObjectionKind, l
 use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
 
-/// How many letters one query of a plan reads.
+/// How many dead letters one query of a plan reads.
 const PAGE: usize = 5000;
 
 /// What to do with dead letters.
@@ -74,16 +74,16 @@ pub struct LetterPlan {
     /// For a drop, the ids of the letters whose producer has [sent another payload](Actions::copies). These are found
     /// among all letters that the filter selects, whatever the plan's limit.
     pub resent: Vec<i64>,
-    /// The error, if the ledger of effects could not be read. That only causes a warning, because dropping letters
-    /// needs no right to the ledger.
+    /// The error, if `idem_effects` could not be read. That only causes a warning, because dropping dead letters needs
+    /// no right to that table.
     unread: Option<String>,
-    /// The selected letters, sorted by version, because `gapless` only lets the next version be discarded.
+    /// The selected dead letters, sorted by version, because `gapless` only lets the next version be discarded.
     pub(super) letters: Vec<PlannedLetter>,
-    /// The letters that changed after the operator saw the plan. The action leaves them alone.
+    /// The dead letters that changed after the operator saw the plan. The action leaves them alone.
     pub(super) spared: Vec<PlannedLetter>,
-    /// How many of the confirmed letters no longer match the filter.
+    /// How many of the confirmed dead letters no longer match the filter.
     pub(crate) vanished: u64,
-    /// Whether the filter names a single letter. That letter is replayed even if one of its effects was undone.
+    /// Whether the filter names a single dead letter. That letter is replayed even if one of its effects was undone.
     pub(crate) names_one: bool,
 }
 
@@ -214,7 +214,7 @@ impl LetterPlan {
     }
 }
 
-/// Builds the warning for a letter that is replayed although one of its effects was undone.
+/// Builds the warning for a dead letter that is replayed although one of its effects was undone.
 pub(crate) fn repeats_undone(id: &str) -> String {
     format!(
         "An effect of dead letter {id} was undone, and the replay calls it again with a new key. A refunded customer \
@@ -284,7 +284,7 @@ impl<DB: Backend> Actions<DB> {
         Ok(Some(copies.into_iter().collect()))
     }
 
-    /// Returns the ids of the letters that the filter selects, and that have an undone effect.
+    /// Returns the ids of the dead letters that the filter selects, and that have an undone effect.
     pub(crate) async fn undone_among(&self, filter: &Filter) -> Result<Vec<i64>, ActionError> {
         let has_undone = undone_condition(&self.pool).await?;
         let letters = filter.condition(DB::SYNTAX);

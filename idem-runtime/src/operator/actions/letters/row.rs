@@ -8,20 +8,20 @@ use crate::history::entry::Action;
 use crate::history::recorder::Subject;
 use crate::operator::actions::outcome::stamp;
 
-/// The most letter ids in one statement. For a list of a thousand ids, MariaDB would scan the whole table.
+/// The most dead letter ids in one statement. For a list of a thousand ids, MariaDB would scan the whole table.
 pub(crate) const CHUNK: usize = 500;
 
-/// A letter as it was when the plan was made.
+/// A dead letter as it was when the plan was made.
 #[derive(Debug, Clone)]
 pub(crate) struct PlannedLetter {
     pub(crate) id: i64,
     pub(crate) version: Option<i64>,
     pub(crate) state: State,
     pub(crate) last_at: i64,
-    /// A digest that changes when the letter fails again, or is corrected. The `revision` column cannot serve for this,
-    /// because it also rises each time that a replay is postponed.
+    /// A digest that changes when the dead letter fails again, or is corrected. The `revision` column cannot serve for
+    /// this, because it also rises each time that a replay is postponed.
     pub(crate) stamp: String,
-    /// How many other payloads the producer sent for this message. Only a plan that discards letters counts them.
+    /// How many other payloads the producer sent for this message. Only a plan that discards dead letters counts them.
     pub(crate) copies: u32,
 }
 
@@ -54,8 +54,8 @@ impl PlannedLetter {
     }
 }
 
-/// Builds a query that counts the other payloads that producers sent for each letter. `letters` is an SQL list of ids,
-/// or a subquery. Letters without another payload get no row.
+/// Builds a query that counts the other payloads that producers sent for each dead letter. `letters` is an SQL list of
+/// ids, or a subquery. Letters without another payload get no row.
 pub(crate) fn count_copies(letters: &str) -> String {
     format!(
         "SELECT letter, count(*) FROM idem_history WHERE letter IN ({letters}) AND action = '{}' \
@@ -64,8 +64,8 @@ pub(crate) fn count_copies(letters: &str) -> String {
     )
 }
 
-/// Locks those of these letters that still exist. For each, returns its current state, and the subject under which a
-/// change to it is recorded in the history.
+/// Locks those of these dead letters that still exist. For each, returns its current state, and the subject under which
+/// a change to it is recorded in the history.
 pub(crate) async fn lock<DB: Backend>(
     conn: &mut DB::Connection,
     ids: &[i64],
