@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_handler_without_a_window_is_reported_before_it_has_claims() {
+    fn a_handler_without_a_retention_period_is_reported_before_it_has_claims() {
         let mut findings = Vec::new();
         let list = [
             Handler::new("mail", "send", "id").at("m", "src/mail.rs", 7),

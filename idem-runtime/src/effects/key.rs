@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn p13_the_key_never_changes_and_parses_in_each_form() {
+    fn p13_a_derived_key_matches_its_pinned_value_in_every_text_format() {
         let key = key(["shop", "billing", "42", "charge"], None, 0);
         assert_eq!(
             (&*key.to_string(), &*key.uuid()),

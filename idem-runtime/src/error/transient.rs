@@ -331,7 +331,7 @@ mod tests {
     use crate::message::key::InvalidKey;
 
     #[test]
-    fn p4_is_transient_looks_through_wrappers() {
+    fn p4_a_transient_error_is_recognised_inside_a_wrapper() {
         #[derive(Debug, thiserror::Error)]
         enum Mine {
             #[error("delivery")]

@@ -334,7 +334,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn p19_five_patient_attempts_span_ten_minutes_whatever_the_jitter() {
+    fn p19_the_patient_policy_spreads_five_attempts_over_at_least_ten_minutes_despite_jitter() {
         let policy = Policy::patient();
         let delays = [1, 2, 3, 4].map(|failures| policy.delay(failures).as_secs());
         assert_eq!(delays, [2, 16, 128, 600]);

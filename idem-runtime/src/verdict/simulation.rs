@@ -229,7 +229,7 @@ fn p15_no_outage_dead_letters_a_healthy_message() {
 }
 
 #[test]
-fn p15_poison_gets_a_bounded_number_of_calls() {
+fn p15_a_poison_message_is_tried_a_bounded_number_of_times() {
     let run = BUSY.poison(|number| during((100..180).contains(&number), 100));
     let some = BUSY.poison(|_| 5);
     let refused = |_: &mut Random| Marked::transient(io::Error::from(ErrorKind::ConnectionRefused));
@@ -269,7 +269,7 @@ fn p15_poison_gets_a_bounded_number_of_calls() {
 }
 
 #[test]
-fn p16_poison_that_fills_the_prefetch_lets_new_messages_through() {
+fn p16_healthy_messages_are_processed_when_poison_messages_fill_the_prefetch() {
     for (name, scenario) in [
         ("a long run", BUSY.every(10).poison(|number| during(number < 150, 100))),
         ("half", SHORT.poison(|_| 50)),
@@ -288,7 +288,7 @@ fn an_outage_dead_letters_at_most_two_messages_that_use_up_their_attempts_before
 }
 
 #[test]
-fn a_flood_of_failing_messages_takes_bounded_memory_and_displaces_none_that_waits() {
+fn a_full_circuit_breaker_keeps_the_failing_messages_that_it_already_tracks() {
     let mut circuit = Circuit::default();
     let limits = Policy::new().limits;
     let start = Instant::now();

@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn letters_that_are_marked_between_two_queries_are_found_from_the_first_on() {
+    fn dead_letters_marked_for_replay_between_two_queries_are_returned_lowest_id_first() {
         for last_tried in [2, 201, 500] {
             let tried: Vec<i64> = (2..=last_tried).collect();
             for queries_before in 0..4 {
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn a_letter_behind_several_pages_of_tried_ones_is_found() {
+    fn an_untried_dead_letter_is_found_after_several_pages_of_tried_ones() {
         let tried: Vec<i64> = (1..=500).collect();
         assert_eq!(search(&tried, &[1000], 0), [1000]);
     }

@@ -5,7 +5,7 @@ use super::*;
 const DAY: Duration = Duration::from_hours(24);
 
 #[test]
-fn a_consumer_without_a_window_has_the_default() {
+fn a_consumer_without_its_own_retention_period_uses_the_default() {
     let windows = Windows::new().window("billing", 7 * DAY);
     assert_eq!(windows.retain_of("billing"), Some(Retain::For(7 * DAY)));
     assert_eq!(windows.retain_of("mail"), None);
@@ -14,7 +14,7 @@ fn a_consumer_without_a_window_has_the_default() {
 }
 
 #[test]
-fn business_keys_are_kept_forever_unless_told_otherwise() {
+fn business_keys_without_a_retention_period_are_kept_forever() {
     let windows = Windows::new().default_window(DAY).window("billing", DAY);
     assert_eq!(windows.business_retain_of("billing"), Retain::Forever);
     let windows = windows.business_window("billing", 9 * DAY);
@@ -22,7 +22,7 @@ fn business_keys_are_kept_forever_unless_told_otherwise() {
 }
 
 #[test]
-fn a_window_is_valid_only_if_it_exceeds_the_redelivery_window() {
+fn a_retention_period_is_valid_only_if_it_exceeds_the_redelivery_period() {
     let windows = Windows::new().redelivery("billing", 4 * DAY);
     for (retain, is_right) in [
         (Retain::For(3 * DAY), false),
@@ -46,7 +46,7 @@ fn a_window_is_valid_only_if_it_exceeds_the_redelivery_window() {
 }
 
 #[test]
-fn a_window_of_zero_length_is_rejected() {
+fn a_retention_period_of_zero_is_rejected() {
     for windows in [
         Windows::new().default_window(Duration::ZERO),
         Windows::new().window("billing", Duration::ZERO),
@@ -58,7 +58,7 @@ fn a_window_of_zero_length_is_rejected() {
 }
 
 #[test]
-fn error_for_a_short_window_names_the_consumer_and_both_windows() {
+fn the_error_for_a_short_retention_period_names_the_consumer_and_both_periods() {
     let windows = Windows::new().window("billing", 2 * DAY).redelivery("billing", 4 * DAY);
     let fault = windows.check().map_err(|fault| fault.to_string());
     assert_eq!(
@@ -68,7 +68,7 @@ fn error_for_a_short_window_names_the_consumer_and_both_windows() {
 }
 
 #[test]
-fn days_are_kept_for_the_window_of_their_handlers_or_else_the_default() {
+fn daily_partitions_are_kept_for_their_handlers_retention_period_or_else_the_default() {
     let windows = Windows::new();
     assert_eq!(windows.retain_of_days(), None);
     let windows = windows.window("billing", 7 * DAY).default_window(3 * DAY);
@@ -92,7 +92,7 @@ fn days_are_kept_for_the_window_of_their_handlers_or_else_the_default() {
 /// Dropping a daily partition removes the claims of every consumer that has some in it.
 #[cfg(feature = "postgres")]
 #[test]
-fn a_day_is_kept_for_longer_than_any_of_its_brokers_redelivers() {
+fn partition_retention_is_rejected_unless_it_exceeds_each_consumers_redelivery_period() {
     let windows = Windows::new().redelivery("billing", 4 * DAY);
     let windows = windows.redelivery("mail", 9 * DAY);
     let by_day = Windows {

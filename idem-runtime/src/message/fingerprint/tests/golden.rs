@@ -13,7 +13,7 @@ fn hex(content: impl Serialize) -> String {
 }
 
 #[test]
-fn digests_are_stable() {
+fn fingerprints_of_fixed_contents_match_their_pinned_values() {
     let price: Value = serde_json::from_str(r#"{"of": [9.99, 1e2, 18446744073709551615, -1]}"#).unwrap_or_default();
     let table = [
         // The first digest can be checked with:
