@@ -12,7 +12,8 @@ use crate::endpoint::invites_retry;
 use crate::problem::Problem;
 use crate::reply::Refusal;
 
-/// A response that must pass [`conclude`](Self::conclude) before it is sent, because it may belong to another client.
+/// A response that is not ready to be sent. It may be a stored response that belongs to another client, so it must go
+/// through [`conclude`](Self::conclude) first.
 pub struct Draft {
     response: Response,
     ending: Ending,
@@ -66,8 +67,8 @@ impl Draft {
                     ending: Ending::Declined(refusal.encode()),
                 };
             }
-            // Ignore a refusal if the effect's outcome is unknown. It would tell the client that nothing happened,
-            // although an earlier call may have acted.
+            // Ignore the handler's `Refusal` if an effect (a call to an external API) has an unknown outcome. The
+            // refusal would tell the client that nothing happened, although the API may have acted.
             (Some(Error::EffectFailed { is_unknown: true, .. }), _) | (_, None) => failed(error),
             (_, Some(refusal)) => Problem::Refused(refusal.clone()),
         };
@@ -84,8 +85,8 @@ impl Draft {
         Self { response, ending }
     }
 
-    /// Ends the request's exchange with the runtime, and returns the response to send. The runtime may replace the
-    /// draft, for example with a stored refusal, or with a 409 if the stored response is another client's.
+    /// Tells the runtime how the request ended, and returns the response to send. The runtime may replace this draft,
+    /// for example with a refusal that it stored earlier, or with a 409 if the stored response is another client's.
     pub(crate) async fn conclude<DB: Backend>(self, exchange: &Exchange<DB>) -> Result<Response, Problem> {
         match exchange.conclude(self.ending).await {
             Ok(Conclusion::Unchanged) => Ok(self.response),

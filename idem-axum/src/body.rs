@@ -11,7 +11,8 @@ use crate::response::MAX_RESPONSE_BYTES;
 pub(crate) async fn read_request(body: Body, limit: usize) -> Result<Bytes, Problem> {
     let read = read(body, limit).await.map_err(|error| {
         let mut chain = std::iter::successors(Some(&*error as &dyn Error), |&error| error.source());
-        // An outer layer has a lower limit.
+        // A `LengthLimitError` comes from an outer layer that has a lower limit than ours. Report the body as too
+        // large, without naming our own limit.
         if chain.any(<dyn Error>::is::<LengthLimitError>) {
             return Problem::LargeRequest { limit: None };
         }

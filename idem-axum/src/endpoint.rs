@@ -21,7 +21,8 @@ use crate::transaction::{Intent, OpenTransaction, Slot};
 /// Calls the service that the layer wraps, which ends in the application's axum handler.
 pub(crate) type InnerCall = Box<dyn FnOnce(Request) -> BoxFuture<'static, Result<Response, Infallible>> + Send>;
 
-/// Runs the endpoint, and ends its transaction. A request without a key has no `meaning`, and nothing is stored for it.
+/// Runs the endpoint, and commits or rolls back its transaction. `meaning` holds the request's digests, which are
+/// stored with the response. It is `None` for a request without an `Idempotency-Key`, whose response is not stored.
 pub(crate) async fn run<DB: Backend>(
     layer: &IdempotencyLayer<DB>,
     open: OpenTransaction<DB>,
@@ -63,7 +64,8 @@ pub(crate) async fn run<DB: Backend>(
             }
         }
         other => {
-            // Wait for the rollback, or an immediate retry would find the claim in flight.
+            // Finish the rollback before responding. Otherwise an immediate retry could find the key still locked by
+            // this transaction, and be refused as a concurrent request.
             loan.open.roll_back().await;
             explain_starvation(layer, started, other.map(|(response, _)| response))
         }
@@ -72,8 +74,9 @@ pub(crate) async fn run<DB: Backend>(
 
 /// Decides from the response's status and the endpoint's intent whether the transaction is committed.
 fn commits<DB: Backend>(layer: &IdempotencyLayer<DB>, status: StatusCode, intent: Intent) -> bool {
-    // After a 307 or 308, the client sends the same key to another path. So the key has to stay unused, unless the
-    // endpoint took the transaction.
+    // Treat a 307 or 308 like a 4xx, which rolls back by default. The client will send the same key to another path, so
+    // the key has to stay unused. This does not apply if the endpoint extracted the transaction, and so may have
+    // written to it.
     let is_forwarded = matches!(status, StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT);
     let is_refused = status.is_client_error() || is_forwarded && intent == Intent::NotTaken;
     let is_wanted = match intent {

@@ -17,7 +17,8 @@ use sha2::{Digest as _, Sha256};
 /// JSON below this depth is compared as text. Each level is parsed again, so this bounds the work and the stack.
 const MAX_JSON_DEPTH: u8 = 16;
 
-/// Returns what the claim's fingerprint covers: the method, the path with its query, and a hash of the body.
+/// Returns the parts of a request that must be the same when its key is used again: the method, the path with its
+/// query, and a hash of the body.
 pub(crate) fn exact(head: &Parts, body: &[u8]) -> impl Serialize {
     let target = uri(head).path_and_query().map_or("", PathAndQuery::as_str);
     (head.method.as_str(), target, Sha256::digest(body).to_vec())
@@ -28,7 +29,8 @@ fn uri(head: &Parts) -> &Uri {
     head.extensions.get().map_or(&head.uri, |OriginalUri(uri)| uri)
 }
 
-/// Digests that stay the same when a client encodes its request again.
+/// Digests of a request's content. They stay the same when a client encodes the same request differently, for example
+/// with its JSON keys in another order.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Meaning {
     /// `None` if the request has nothing to normalize.
@@ -52,7 +54,8 @@ impl Meaning {
         });
 
         let normalized = digest.clone().with_typed_body(head, body).or_else(|| {
-            // The body has no known format, so only a query is left to normalize.
+            // The body is in no format that we can normalize, so hash its raw bytes. If there is no query either,
+            // return `None`: nothing was normalized, so comparing the exact request is enough.
             uri(head).query()?;
             digest.add("bytes");
             digest.add(body);

@@ -140,7 +140,7 @@ pub struct Endpoint<S>(Arc<dyn Fn(Request, S) -> BoxFuture<'static, Response> + 
     note = "it can have none of `attempts`, `pool` and `each`"
 )]
 pub trait EndpointFn<DB: Backend, P, Kind>: Send + Sync + 'static {
-    /// Runs one delivery.
+    /// Calls the `#[idempotent]` function for one request, and converts its result into a response.
     #[doc(hidden)]
     fn answer(&self, source: HttpSource<DB>, parameters: P) -> BoxFuture<'static, Draft>;
 }
@@ -157,7 +157,7 @@ where
     }
 }
 
-/// The shape of an [`EndpointFn`].
+/// The signature that an [`EndpointFn`] must have: it takes the transaction, and then the extractors `P`.
 pub trait Function<DB: Backend, P> {
     type Future: Future;
 

@@ -47,7 +47,8 @@ pub(crate) fn from_headers(headers: &HeaderMap) -> Result<Option<String>, Proble
     key.map(Some).ok_or(Problem::MalformedKey)
 }
 
-/// Accepts a string of RFC 8941, as the draft asks, and a key without quotes, as most clients send it.
+/// Parses the header's value. Accepts a quoted string (RFC 8941), as the IETF draft on `Idempotency-Key` asks, and a
+/// key without quotes, as most clients send it.
 fn parse(text: &str) -> Option<String> {
     let Some(quoted) = text.strip_prefix('"') else {
         // Reject a comma, because a proxy may have joined two headers with one.
@@ -67,7 +68,8 @@ fn parse(text: &str) -> Option<String> {
         }
     }
 
-    // The draft defines no parameters, so any that follow the string are ignored.
+    // Ignore any `;name=value` parameters after the closing quote, because the IETF draft on this header defines none.
+    // Anything else after the quote makes the header invalid.
     let rest = rest.as_str();
     let is_only_value = rest.is_empty() || rest.starts_with(';') && !rest.contains(',');
     if is_only_value { Some(key) } else { None }

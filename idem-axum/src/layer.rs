@@ -73,7 +73,8 @@ pub struct IdempotencyLayer<DB: Backend> {
     pub(crate) pool: Pool<DB>,
     pub(crate) consumer: &'static str,
     pub(crate) scope: Arc<Scope>,
-    /// False for the deprecated constructor.
+    /// Whether a 4xx rolls the request back, and a request runs on after its client hangs up. Only the deprecated
+    /// constructor sets this to `false`.
     pub(crate) is_atomic: bool,
     pub(crate) fingerprint: Option<Arc<Content>>,
     pub(crate) finish_within: Duration,

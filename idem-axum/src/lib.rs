@@ -1,6 +1,6 @@
 #![doc = include_str!("../README.md")]
 
-// The code names the runtime's items by the paths that users know.
+// Import the runtime as `idem`, so that this crate uses the same paths as users do.
 extern crate idem_runtime as idem;
 
 mod answer;
@@ -48,7 +48,8 @@ macro_rules! consumer {
     ($name:tt, retain = $retain:tt $(, redelivery = $redelivery:tt)? $(,)?) => {{
         use $crate::__idem;
 
-        // The attribute checks and registers the windows. The function is never called.
+        // Declare a dummy handler, which is never called. Its attribute validates `retain` and `redelivery`, and
+        // registers them so that the pruner knows how long to keep this consumer's keys.
         #[allow(dead_code)]
         #[__idem::idempotent(
             crate = "__idem", key = "key", consumer = $name, retain = $retain $(, redelivery = $redelivery)?

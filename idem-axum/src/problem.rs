@@ -34,11 +34,12 @@ pub(crate) enum Problem {
         is_transient: bool,
     },
     Refused(Refusal),
-    /// The business key is taken, and not by this client.
+    /// Another client's request has already used the same `business_key`.
     OtherClient,
-    /// The handler did not run, because an earlier request that was refused still held the business key.
+    /// The handler did not run, because its `business_key` was still in use by an earlier request that was being
+    /// refused.
     NotRun,
-    /// An effect may have happened, and a retry cannot find out whether it did.
+    /// An effect (a call to an external API) may have happened, and a retry cannot find out whether it did.
     NeedsOperator,
 }
 
@@ -100,7 +101,8 @@ impl Problem {
             Self::OnlyConnection => {
                 "The endpoint failed, and nothing was applied. It probably waited for the pool's only connection, which its own transaction holds. Run its queries on the Transaction, or give the pool more connections."
             }
-            // The error's own text is not for clients, and after a lost COMMIT it is unknown what was applied.
+            // Send a generic text, because the error's own text is not meant for clients. Do not say "nothing was
+            // applied": if the connection broke during COMMIT, the writes may have been committed.
             Self::Delivery(_) | Self::Handler { is_transient: true } => {
                 "The request could not be completed. Repeat it later with the same Idempotency-Key."
             }

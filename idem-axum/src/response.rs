@@ -37,7 +37,8 @@ pub(crate) struct StoredResponse {
     headers: Vec<(String, String)>,
     /// In Base64.
     body: String,
-    /// The digests of the request. Empty if an earlier release stored the response.
+    /// The digests of the request, to compare with a later request that has the same key. Empty if an earlier release
+    /// of idem stored the response.
     #[serde(default, skip_serializing_if = "Meaning::is_empty")]
     request: Meaning,
 }

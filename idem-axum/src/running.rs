@@ -10,12 +10,12 @@ use futures_util::future::BoxFuture;
 use sqlx::{Database, Pool};
 use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
 
-/// A consumer, a scope and a key. Requests from `endpoint` have their scope inside the key, and leave the scope empty.
-/// A layer rejects an empty scope, so the two cannot collide.
+/// A consumer, a scope and a key. Requests to an `endpoint` route have their scope inside the key, and leave the scope
+/// empty. An `IdempotencyLayer` rejects an empty scope, so its keys cannot collide with theirs.
 type FullKey = (String, String, String);
 
-/// The lock that requests with the same key hold while they claim it. Its `Weak` is alive while the request that won
-/// the claim is running.
+/// The in-memory lock that a request holds while it tries to claim its key, that is, to insert the key in the database.
+/// The `Weak` inside is alive while the request that succeeded is still running.
 type KeyLock = Arc<tokio::sync::Mutex<Weak<()>>>;
 
 /// Limits the requests on one pool: one at a time for each key, and a bounded number of transactions.
@@ -31,7 +31,8 @@ pub(crate) fn has_one_writer<DB: Database>() -> bool {
 }
 
 impl Running {
-    /// Returns the pool's list, and creates it on first use. It leaves a quarter of the pool's connections free.
+    /// Returns the `Running` that all requests on this pool share, and creates it on first use. Its limit on
+    /// transactions leaves a quarter of the pool's connections free, or is one on SQLite.
     pub(crate) fn on<DB: Database>(pool: &Pool<DB>) -> Arc<Self> {
         let size = pool.options().get_max_connections() as usize;
         let transactions = if has_one_writer::<DB>() {
@@ -68,7 +69,7 @@ impl Running {
     }
 }
 
-/// A request's registration under its key. Dropping the key's last registration removes the key from the list.
+/// Counts a request as a user of its key's lock. Dropping a key's last registration removes that lock from `Running`.
 pub(crate) struct Registration {
     running: Arc<Running>,
     key: FullKey,
@@ -108,10 +109,11 @@ impl Drop for Registration {
     }
 }
 
-/// Applies the list's key locks and transaction limit to the requests of `endpoint`, which the runtime drives.
+/// Lets the runtime apply the key locks and the transaction limit of `Running` to requests for an `endpoint` route.
 pub(crate) struct EndpointGate {
     pub(crate) running: Arc<Running>,
-    /// False behind a layer, because the request could wait for the permit that it already holds.
+    /// Whether the request has to wait for a transaction permit. This is `false` behind an `IdempotencyLayer`, where
+    /// the request could end up waiting for the permit that it already holds.
     pub(crate) needs_permit: bool,
 }
 

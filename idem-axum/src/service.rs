@@ -98,7 +98,8 @@ async fn answer<DB: Backend>(
         return answer_once(layer, nesting, scope, key, head, body, endpoint).await;
     }
 
-    // Without a key a retry runs again, so this transaction is rolled back if the client hangs up.
+    // The request has no key, so run it in a plain transaction, which is rolled back if the client hangs up. Finishing
+    // it anyway would be unsafe, because the client's retry would apply the writes a second time.
     let _permit = in_time(layer, permit(layer, nesting)).await?;
     let open = OpenTransaction::Plain(Box::new(idem::begin(&layer.pool).await?));
     run(layer, open, None, Request::from_parts(head, body.into()), endpoint).await
@@ -125,7 +126,8 @@ async fn answer_once<DB: Backend>(
         InFlight::Fail
     };
 
-    // The key is stored, so its form must never change.
+    // `(scope, key)` is stored in users' databases. Never change its form, or repeats of earlier requests would no
+    // longer be recognized.
     let delivery = Delivery::of(layer.consumer, (&scope, &key))
         .fingerprint(fingerprint::exact(&head, &body))
         .comparing(&meaning)
@@ -146,12 +148,14 @@ async fn answer_once<DB: Backend>(
 
     entry.run(turn);
     if layer.is_atomic {
-        // Disable compression inside the layer, which would store an encoding that the retry may not accept.
+        // Remove `Accept-Encoding`, so that middleware inside this layer does not compress the response. The response
+        // is stored and replayed, and a retry may not accept the same encoding.
         head.headers.remove(header::ACCEPT_ENCODING);
     }
 
     let owned = layer.clone();
-    // Keep this extension until the work ends: a stopping service waits for the requests that hold it.
+    // Hold on to the `Deadline` extension until the work ends. A `Service` that is shutting down waits until every
+    // request has dropped it.
     let deadline = head.extensions.get::<Arc<dyn Deadline>>().cloned();
     let work = async move {
         let _held = (entry, permit, deadline);
@@ -182,7 +186,7 @@ async fn in_time<DB: Backend, T>(
     layer: &IdempotencyLayer<DB>,
     wait: impl Future<Output = T>,
 ) -> Result<T, idem::Error> {
-    // axum also runs without Tokio, whose timer would then panic.
+    // Wait without a timeout if there is no Tokio runtime. axum can run without one, and Tokio's timer would panic.
     if tokio::runtime::Handle::try_current().is_err() {
         return Ok(wait.await);
     }

@@ -293,7 +293,7 @@ pub(crate) enum Command {
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ClaimArgs {
     /// The handler's name, as in `consumer = "billing"`
-    // clap fills positional arguments in order, so with `--handler` this field holds the key.
+    // With `--handler NAME KEY`, this field holds the key instead, because clap fills positional arguments in order.
     #[arg(value_name = "HANDLER")]
     first: String,
 

@@ -17,7 +17,7 @@ use crate::url::Target;
 /// The right that every command on claims needs.
 pub(crate) const READ_CLAIMS: &str = "SELECT on processed_messages";
 
-/// A command uses one connection, and the pruner one more, for its lock.
+/// The size of the pool. A command uses one connection, and `prune` another for its lock.
 const CONNECTIONS: u32 = 3;
 
 /// A pool for a database that accepted a first connection.

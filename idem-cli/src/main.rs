@@ -35,7 +35,8 @@ fn main() -> ExitCode {
     let code = match runtime {
         Ok(runtime) => {
             let answer = runtime.block_on(commands::run(cli));
-            // An unanswered prompt still blocks its thread, and must not delay the exit.
+            // Do not wait for blocking threads: one may still be reading stdin for an unanswered prompt, which would
+            // delay the exit.
             runtime.shutdown_background();
             answer.and_then(|report| report.print(is_json))
         }

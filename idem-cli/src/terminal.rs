@@ -44,7 +44,7 @@ fn has_colours(stream: &impl RawStream) -> bool {
 
 /// Prints to stderr why the command failed.
 pub(crate) fn complain(failure: &Failure) {
-    // Answering no is not an error.
+    // If the user answered no at a prompt, print the message without the `error:` label.
     if failure.code == Code::Declined {
         return note(failure);
     }
@@ -95,7 +95,7 @@ fn without_passwords(text: &str) -> String {
         out.push_str(before);
         // Split at the last `@`, because a password may contain an unescaped one.
         match (url.find(':'), url.rfind('@')) {
-            // The help shows URLs with the placeholder `PASSWORD`.
+            // Mask the password, unless it is the placeholder `PASSWORD` from the example URLs in the help.
             (Some(colon), Some(host)) if colon < host && &url[colon + 1..host] != "PASSWORD" => {
                 out.push_str(&url[..=colon]);
                 out.push_str("***");

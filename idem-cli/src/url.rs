@@ -54,7 +54,8 @@ pub(crate) fn kind(url: Option<&str>) -> Result<Kind, Failure> {
         return Err(Failure::usage(what).remedy(format!("{FORMS}; for a SQLite file, put `sqlite:` before the path")));
     };
 
-    // Other ecosystems write jdbc:postgresql:, postgresql+asyncpg: or mysql2:.
+    // Split off a driver suffix, as in SQLAlchemy's `postgresql+asyncpg:`, so that the database can be recognized in a
+    // URL that was written for another ecosystem.
     let (scheme, is_foreign) = match scheme.split_once('+') {
         Some((scheme, _)) => (scheme, true),
         None => (scheme, false),
@@ -132,7 +133,8 @@ pub(crate) fn parse(url: Option<&str>) -> Result<(Target, Options), Failure> {
         Ok((target, Options::Postgres(options)))
     } else {
         let options = MySqlConnectOptions::from_str(url).map_err(|fault| malformed(&fault))?;
-        // Times are shown in UTC, whatever time zone the URL sets for another program.
+        // Force the connection's time zone to UTC, in which all times are shown. The URL may set another zone for the
+        // application that shares it.
         let options = options.timezone(Some("+00:00".to_owned()));
         let options = match in_brackets(options.get_host()) {
             Some(address) => options.clone().host(address),

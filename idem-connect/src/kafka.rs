@@ -20,7 +20,8 @@ type Fetching = Pin<Box<dyn Future<Output = Result<(String, SystemTime), BoxErro
 #[derive(Clone)]
 pub struct TokenSource(Arc<dyn Fn() -> Fetching + Send + Sync>);
 
-// The user's function runs in its own task, so no caller can observe its state in the middle of a panic.
+// A `TokenSource` is unwind-safe: the user's function runs in its own task, so no caller can observe its state in the
+// middle of a panic.
 impl UnwindSafe for TokenSource {}
 impl RefUnwindSafe for TokenSource {}
 
@@ -98,9 +99,9 @@ impl ClientContext for Tokens {
         let (token, expiry) = fetched?;
         Ok(OAuthToken {
             token,
-            // The broker takes the principal from the token.
+            // Any name will do here, because the broker takes the principal from the token.
             principal_name: "idem".to_owned(),
-            // The client converts this to microseconds, which must not overflow.
+            // Cap the expiry time, because librdkafka converts it to microseconds, which must not overflow.
             lifetime_ms: expiry.duration_since(UNIX_EPOCH)?.as_millis().min(1 << 50).try_into()?,
         })
     }

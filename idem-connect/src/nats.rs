@@ -28,7 +28,8 @@ pub async fn connect(urls: &str, options: &ConnectOptions) -> Result<Client, Box
         Some((token, None)) => options.clone().token(decode(token)?),
         None => options.clone(),
     };
-    // Without a limit, a client that has been dropped keeps reconnecting, and then sends what it had buffered.
+    // Limit the reconnects. Otherwise a client that has been dropped would keep reconnecting, and then send what it had
+    // buffered.
     let options = options.max_reconnects(servers.len() + SPARE_ATTEMPTS);
     Ok(Box::pin(options.connect(servers)).await?)
 }

@@ -25,8 +25,8 @@ use self::socket::{Cut, Cutter, Socket, Timers};
 const PER_SERVER: Duration = Duration::from_secs(8);
 /// How long lapin gets to close a dropped connection politely.
 const LINGER: Duration = Duration::from_secs(1);
-/// How long an unconfirmed message waits for a resource alarm to end. If the publisher gives up, it later sends a
-/// duplicate.
+/// How long a publish waits for the end of a RabbitMQ resource alarm (low memory or disk) before it fails. Waiting
+/// helps because an event whose publish fails is sent again, possibly as a duplicate.
 const BRIEF_ALARM: Duration = Duration::from_secs(2);
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -156,7 +156,8 @@ impl Connection {
                 let event = tokio::select! {
                     () = sender.closed() => break,
                     Some(event) = events.next() => Some(event),
-                    // Poll during an alarm, because a connection can end without an event.
+                    // During a resource alarm, wake up regularly to check the connection, because it can end without an
+                    // event.
                     () = sleep(LINGER), if guard.is_some() => None,
                 };
                 if let Some(Event::ConnectionBlocked(why)) = event {

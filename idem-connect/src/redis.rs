@@ -31,7 +31,7 @@ pub enum Server {
     Sentinels(Arc<Mutex<SentinelClient>>),
 }
 
-// The client of the Sentinels only caches connections, and replaces one that is broken.
+// A `Server` is unwind-safe: the `SentinelClient` in it only caches connections, and replaces one that is broken.
 impl UnwindSafe for Server {}
 impl RefUnwindSafe for Server {}
 
@@ -122,7 +122,8 @@ async fn connect_to_primary(
     config: &AsyncConnectionConfig,
 ) -> Result<MultiplexedConnection, BoxError> {
     let mut connection = client.get_multiplexed_async_connection_with_config(config).await?;
-    // Every user may send `HELLO`, unlike `ROLE` and `INFO`, but a proxy may not know it.
+    // Ask for the server's role with `HELLO`, which needs no permission, unlike `ROLE` and `INFO`. If the server
+    // answers with an error, skip the check: it may be a proxy that does not know the command.
     let hello: HashMap<String, Value> = match cmd("HELLO").query_async(&mut connection).await {
         Err(error) if error.code().is_none() => return Err(error.into()),
         answer => answer.unwrap_or_default(),
@@ -234,7 +235,7 @@ impl<'u> Sentinels<'u> {
             ip if ip.contains(':') => format!("[{ip}]:{}", field("port")),
             host => format!("{host}:{}", field("port")),
         };
-        // The client decodes the credentials and the database.
+        // Pass the credentials and the database on as they were written. `Client::open` decodes them.
         Ok(Client::open(format!("{scheme}://{credentials}@{address}/{database}"))?)
     }
 }

@@ -30,7 +30,8 @@ const CONCERNS: Pace = Pace {
     timeout: Duration::from_secs(20),
 };
 
-/// The replicas are read again for every page, so that it shows a pause that was made through another replica.
+/// How often the processes' status rows are read: for every page, so that a pause which was made through another
+/// process shows at once.
 const REPLICAS: Pace = Pace {
     factor: 0,
     shortest: Duration::ZERO,
@@ -124,7 +125,7 @@ impl<DB: Backend> App<DB> {
         )
     }
 
-    /// Logs a change, and expires the overview's cached concerns.
+    /// Logs a change, and expires the overview's cached list of problems.
     pub(crate) fn changed(&self, visit: &Visit, what: String) {
         self.log.write(visit.who.as_deref().unwrap_or_default(), what);
         self.concerns.expire();

@@ -8,16 +8,16 @@ use tokio::time::timeout;
 
 use crate::problem::Problem;
 
-/// How long a page waits for a new reading before it shows the previous one.
+/// How long a page waits for a query's new result before it shows the cached one.
 const PATIENCE: Duration = Duration::from_millis(250);
 
-/// A reading is hidden once its refresh is overdue by this long, because it might wrongly say that all is well.
+/// A cached result is hidden once its refresh is overdue by this long, because it might wrongly say that all is well.
 const STALE: Duration = Duration::from_secs(15);
 
-/// How often a reading is repeated, while someone looks at it.
+/// How often a cached query is run again, as long as visitors request its result.
 #[derive(Clone, Copy)]
 pub(crate) struct Pace {
-    /// The pause after a reading is this many times its duration, within the two bounds.
+    /// The pause after a query is this many times the query's duration, but between `shortest` and `longest`.
     pub(crate) factor: u32,
     pub(crate) shortest: Duration,
     pub(crate) longest: Duration,
@@ -29,7 +29,7 @@ pub(crate) struct Reading<T> {
     pub(crate) at: SystemTime,
 }
 
-/// The last reading, or `None` while there is no recent one.
+/// The query's last result, or `None` while there is no recent one.
 pub(crate) type Latest<T> = Option<Arc<Reading<T>>>;
 
 pub(crate) struct Cache<T> {
@@ -53,7 +53,7 @@ impl<T: Send + Sync + 'static> Cache<T> {
         Self { pace, slot }
     }
 
-    /// Runs `read` in the background if a reading is due, and returns the latest one.
+    /// Starts the query `read` in the background if a refresh is due, and returns the latest result.
     pub(crate) async fn get(&self, read: impl Future<Output = Result<T, Problem>> + Send + 'static) -> Latest<T> {
         let is_due = self.slot.send_if_modified(|slot| {
             let is_due = !slot.is_reading && slot.due <= Instant::now();
@@ -75,7 +75,7 @@ impl<T: Send + Sync + 'static> Cache<T> {
         }
     }
 
-    /// Makes the next visitor start a new reading.
+    /// Marks the cached result as due, so that the next request runs the query again.
     pub(crate) fn expire(&self) {
         self.slot.send_modify(|slot| slot.due = slot.due.min(Instant::now()));
     }

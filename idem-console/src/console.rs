@@ -117,7 +117,8 @@ impl<DB: Backend> Console<DB> {
         self
     }
 
-    /// Returns the console's routes, to mount with `nest_service` under any path.
+    /// Returns the console's routes, to mount with `nest_service` under any path. The [example on
+    /// `Console`](Console#example) shows how to build a console and its [`Access`].
     pub fn router(self, access: Access) -> Router {
         let app = Arc::new(self.0);
         let access = Arc::new(access);
@@ -132,7 +133,8 @@ impl<DB: Backend> Console<DB> {
     /// [`Error::Exposed`] if the address is not on loopback, unless you have set a [token](Access::token).
     /// [`Error::Listen`] if the address is in use.
     pub async fn bind(self, address: SocketAddr, access: Access) -> Result<Server, Error> {
-        // An exposed address is refused before anything listens there.
+        // Call `link` only for its check. It refuses an address that other machines can reach if no token was set,
+        // before anything listens there.
         access.link(address, "")?;
         let failed = |error| Error::Listen(address, error);
         let listener = TcpListener::bind(address).await.map_err(failed)?;
@@ -165,7 +167,7 @@ impl Server {
 
     /// Accepts connections for as long as the future is polled.
     pub async fn run(self) {
-        // axum retries after every error of the listener, so this never returns one.
+        // Ignore the result: axum retries after every error of the listener, so `serve` never returns one.
         axum::serve(self.listener, self.router).await.ok();
     }
 }

@@ -80,7 +80,8 @@ pub(crate) fn locate(request: &Parts, visit: &mut Visit) -> Result<(), Problem> 
     let whole = request.extensions.get().map_or(own, |OriginalUri(whole)| whole.path());
     let mount = whole.strip_suffix(own).unwrap_or(whole).trim_end_matches('/');
     let base = if let Some(base) = &visit.mode.base_path {
-        // Some proxies remove their prefix, and others do not.
+        // Strip the base path from the request's path if it is there. Some reverse proxies remove it before they
+        // forward a request, and others do not.
         if let Some(rest) = own
             .strip_prefix(base)
             .filter(|rest| rest.is_empty() || rest.starts_with('/'))
@@ -185,7 +186,8 @@ fn sign_in(token: &Token, request: &Parts, visit: &Visit) -> Option<Response> {
         return None;
     }
 
-    // The form goes to the page that was asked for, with its query, so that a shared link still leads there.
+    // Build the URL of the requested page, with its query but without the token. The sign-in form posts to it and the
+    // redirect leads to it, so that a shared link still opens the right page.
     let query = Params::parse(request.uri.query().unwrap_or_default().as_bytes());
     let path = format!("/{}", visit.path.trim_start_matches(['/', '\\']));
     let wanted = visit.url_with(path, &query.without("token"));

@@ -18,7 +18,7 @@
 //! }
 //! ```
 
-// The code names the runtime's items by the paths that users know.
+// Import the runtime as `idem`, so that this crate uses the same paths as users do.
 extern crate idem_runtime as idem;
 
 mod access;

@@ -14,7 +14,7 @@ pub(crate) struct Params(Vec<(String, String)>);
 
 impl Params {
     pub(crate) fn parse(encoded: &[u8]) -> Self {
-        // Parsing cannot fail, because invalid UTF-8 is replaced.
+        // `unwrap_or_default` hides no error: parsing cannot fail, because invalid UTF-8 is replaced.
         Self(serde_urlencoded::from_bytes(encoded).unwrap_or_default())
     }
 

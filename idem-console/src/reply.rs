@@ -63,7 +63,8 @@ pub(crate) fn secured(mut response: Response) -> Response {
     for (name, value) in [
         (header::CONTENT_SECURITY_POLICY, POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
-        // With `no-referrer`, browsers would send `Origin: null` with the console's own forms.
+        // Use `same-origin` and not `no-referrer`, with which browsers would send `Origin: null` for the console's own
+        // forms, and fail the CSRF check.
         (header::REFERRER_POLICY, "same-origin"),
         (header::CACHE_CONTROL, "no-store"),
         (HeaderName::from_static("cross-origin-opener-policy"), "same-origin"),

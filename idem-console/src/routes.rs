@@ -58,8 +58,8 @@ async fn guarded<DB: Backend>(
         visit.require_changes()?;
     }
 
-    // A notice follows a change, so expire the cache. Another process may have made the change, and expired only its
-    // own.
+    // A `notice` parameter means that the visitor was redirected here after a change, so expire the cached list of
+    // problems. Another process may have handled the change, and expired only its own cache.
     if visit.params.get("notice").is_some() {
         app.concerns.expire();
     }
@@ -85,7 +85,8 @@ async fn guarded<DB: Backend>(
 
 async fn answer<DB: Backend>(app: Arc<App<DB>>, visit: Visit, is_change: bool) -> Answer {
     let path: Vec<&str> = visit.path.split('/').filter(|part| !part.is_empty()).collect();
-    // The overview and the pause of a local loop skip the semaphore, so that they work while the database hangs.
+    // Serve the overview, and requests to pause this process's loops, before taking a permit of `app.turns` below. They
+    // then still work while other pages hang on the database and hold all permits.
     match (is_change, &path[..]) {
         (false, []) => return overview::show(&app, &visit).await,
         (true, ["loops"]) => return overview::pause::switch_loop(&app, &visit).await,

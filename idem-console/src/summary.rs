@@ -83,7 +83,7 @@ impl Tables {
         Ok(())
     }
 
-    /// Combines the tables' concerns with those from the processes' reports, which come first.
+    /// Combines the problems found in the tables with those from the processes' status rows, which come first.
     pub(crate) fn concerns(&self, replicas: &Result<Replicas, Problem>) -> Vec<Concern> {
         let none = Replicas::default();
         let is_unreadable = self.concerns.iter().any(|concern| concern.kind == "unreadable");
@@ -187,7 +187,8 @@ async fn letter_concerns<DB: Backend>(
 
     if marked > 0 {
         let what = format!("{} marked for replay", at_least(marked, more_are_marked, "dead letter"));
-        // Report marked letters even if a replayer is active: it may serve another consumer, or be stuck on one letter.
+        // Warn of dead letters that are marked for replay even if a replay worker is active. That worker may serve
+        // another consumer, or be stuck on one dead letter.
         let (kind, what) = if letters.has_active_worker().await? {
             ("marked_letters", what)
         } else {

@@ -14,7 +14,7 @@ pub(crate) struct Mode {
     pub(crate) base_path: Option<String>,
 }
 
-/// One request.
+/// The context of one request to the console: its path, its parameters and its visitor.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Visit {
     pub(crate) mode: Mode,

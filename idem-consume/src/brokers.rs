@@ -65,13 +65,13 @@ pub struct Capabilities {
     pub(crate) order: bool,
 }
 
-/// What the loop gives a broker for a new session.
+/// What the consumer loop gives a broker for a new session.
 pub struct SessionOptions {
-    /// How many messages the loop can work on at once. A session must limit its unsettled messages, but should allow at
-    /// least this many.
+    /// How many messages the consumer can work on at once. A session (one connection to the broker) must limit its
+    /// unacknowledged messages, but should allow at least this many.
     pub(crate) capacity: usize,
-    /// Whether the consumer has an order. If so, the session must not deliver a message while an earlier one is
-    /// unsettled elsewhere.
+    /// Whether the consumer processes messages in order. If so, the session must not deliver a message while an earlier
+    /// one is still unacknowledged elsewhere.
     pub(crate) is_ordered: bool,
     /// Cancelled when the session is about to close, or has failed.
     pub(crate) cancelled: CancellationToken,
@@ -86,15 +86,15 @@ pub struct SessionOptions {
 
 impl SessionOptions {
     /// Returns how many unsettled messages a session may have: the user's `chosen` number, or by default eight times
-    /// the loop's capacity, up to 2,000.
+    /// the consumer loop's capacity, up to 2,000.
     pub(crate) fn prefetch(&self, chosen: Option<u16>) -> u16 {
         let default = u16::try_from(self.capacity.saturating_mul(8)).unwrap_or(u16::MAX);
         chosen.unwrap_or(default.min(2000)).max(1)
     }
 }
 
-/// One connection to the broker. A session keeps its unsettled messages alive, and they return to the broker when it
-/// ends.
+/// One connection to the broker. A session keeps the broker from redelivering the messages that it has received and not
+/// yet settled (acknowledged or given back). When it ends, those messages return to the broker.
 pub trait Session: Send {
     /// Returns the next message. An error ends the session. The future must be safe to cancel.
     fn next(&mut self) -> BoxFuture<'_, Result<Incoming, Error>>;
@@ -102,8 +102,8 @@ pub trait Session: Send {
     /// Asks the broker how many messages are ready for this session, not counting those that are delayed or meant for
     /// another consumer. A broker without an exact count may return any positive number for "some".
     ///
-    /// The loop calls this, with a timeout, when nothing has arrived for a while. An error ends the session, so the
-    /// call also detects a dead connection and a missing queue.
+    /// The consumer loop calls this, with a timeout, when nothing has arrived for a while. An error ends the session,
+    /// so the call also detects a dead connection and a missing queue.
     fn backlog(&self) -> BoxFuture<'static, Result<u64, Error>>;
 
     /// Returns how many messages the broker has but may not deliver yet, such as Kafka records behind an open
@@ -117,7 +117,7 @@ pub trait Session: Send {
     fn close(self: Box<Self>) -> BoxFuture<'static, Result<(), Error>>;
 }
 
-/// A message as a session hands it to the loop.
+/// A message as a session hands it to the consumer loop.
 pub struct Incoming {
     pub(crate) payload: Vec<u8>,
     pub(crate) headers: Vec<(String, Vec<u8>)>,
@@ -148,8 +148,8 @@ pub(crate) struct Origin {
     pub(crate) is_tombstone: bool,
     /// The name of the payload's field, if a Redis entry lacks that field.
     pub(crate) missing_field: Option<String>,
-    /// Set if the message is a copy that waited in the inbox for one handler, to that handler's consumer name. A copy's
-    /// headers already contain its origin and its id.
+    /// If the message was stored in the inbox to wait for a single handler, that handler's `consumer` name. The headers
+    /// of such a stored copy already contain the original's origin and id.
     pub(crate) copy_for: Option<String>,
 }
 
@@ -179,12 +179,12 @@ pub(crate) trait Settle: Send + Sync {
         Box::pin(async { Ok(false) })
     }
 
-    /// Returns a handler's copy of a message to the inbox, to wait there again. Only the inbox delivers such copies, so
-    /// other brokers keep this default.
+    /// Puts a message that was stored in the inbox for a single handler back there, to wait again. Only the inbox
+    /// delivers such messages, so other brokers keep this default.
     fn wait_again(&self, _wait: Wait, _error: Option<&str>) {}
 
-    /// Copies a dead letter to the broker's dead-letter queue, if the letter is not in the table or the user asked for
-    /// copies. `Ok` means that the letter is stored somewhere, so the message may be acknowledged.
+    /// Copies a dead letter to the broker's dead-letter queue, if it is not in idem's table of dead letters or the user
+    /// asked for copies. `Ok` means that it is stored somewhere, so the message may be acknowledged.
     fn forward<'a>(&'a self, letter: Letter<'a>) -> BoxFuture<'a, Result<(), Error>>;
 }
 
@@ -193,7 +193,7 @@ pub(crate) trait Settle: Send + Sync {
 pub(crate) struct Letter<'a> {
     pub(crate) received: &'a Received,
     pub(crate) reason: &'a str,
-    /// Whether the table of dead letters has the letter.
+    /// Whether the dead letter is already stored in the database.
     pub(crate) is_stored: bool,
 }
 
@@ -201,15 +201,15 @@ impl Letter<'_> {
     /// The name of the header that says why the message was dead-lettered.
     pub(crate) const REASON: &'static str = "idem-reason";
 
-    /// Implements `forward` for a broker with no dead-letter queue configured: succeeds only if the table has the
-    /// letter. The error suggests `call`, the builder method that configures such a queue.
+    /// Implements `forward` for a broker with no dead-letter queue configured: succeeds only if the dead letter is
+    /// stored in the database. The error suggests `call`, the builder method that configures such a queue.
     pub(crate) fn without_route(self, call: &str) -> Result<(), Error> {
         self.require_stored(&format!(
             "a dead letter is too large for the table, and is held; call `{call}`"
         ))
     }
 
-    /// Returns `error` as a settings error, unless the letter is stored in the table.
+    /// Returns `error` as a settings error, unless the dead letter is stored in the database.
     pub(crate) fn require_stored(self, error: &str) -> Result<(), Error> {
         if self.is_stored {
             Ok(())

@@ -35,8 +35,8 @@ pub enum Error {
     Database(#[source] idem::Error),
 }
 
-/// The error with which a session asks to be replaced, for example to change its prefetch. The loop reconnects at once,
-/// and counts no failure.
+/// The error with which a connection to the broker asks to be replaced, for example to change its prefetch. The
+/// consumer reconnects at once, and counts no failure.
 #[derive(Debug, thiserror::Error)]
 #[error("that needs a new session")]
 pub(crate) struct Resubscribe;

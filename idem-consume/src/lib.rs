@@ -13,7 +13,7 @@
     allow(dead_code, reason = "each feature uses some of it")
 )]
 
-// The code names the runtime's items by the paths that users know.
+// Import the runtime as `idem`, so that this crate uses the same paths as users do.
 extern crate idem_runtime as idem;
 
 mod brokers;

@@ -18,7 +18,8 @@ macro_rules! announce {
         #[cfg(not(feature = "tracing"))]
         let is_heard = false;
         if !is_heard {
-            // The debug form escapes control characters, which a message could otherwise send to a terminal.
+            // Format the fields with `{:?}`, which escapes control characters. A field may quote a message, whose
+            // sender could otherwise control the terminal.
             $crate::log::to_stderr(&format_args!(concat!($message $(, " ", stringify!($field), "={:?}")*) $(, $field)*));
         }
     }};
@@ -27,7 +28,7 @@ macro_rules! announce {
 pub(crate) use announce;
 
 pub(crate) fn to_stderr(text: &dyn std::fmt::Display) {
-    // `eprintln!` would panic if stderr is closed.
+    // Use `writeln!` and ignore its error, because `eprintln!` would panic if stderr is closed.
     writeln!(std::io::stderr(), "idem: {text}").ok();
 }
 

@@ -13,10 +13,12 @@ use crate::delivery::state::Standing;
 use crate::message::origin;
 use crate::message::pattern::Pattern;
 
-/// Finds a message's types as this process reads them, unless it cannot be read.
+/// A function that returns a message's types, which this process matches against its routes. It returns `None` if the
+/// message cannot be read.
 pub(crate) type Types = Box<dyn Fn(&Received) -> Option<Vec<String>> + Send + Sync>;
 
-/// One consumer's own routes, and its latest view of its replicas. The service's reporter keeps the view up to date.
+/// One consumer's own routes, and what it last learned of its replicas, the other processes that run the same consumer.
+/// The service refreshes that view from the database every two seconds.
 pub(crate) struct Peers {
     pub(crate) address: Address,
     pub(crate) own: Table,
@@ -31,20 +33,20 @@ pub(crate) struct Table {
     patterns: Vec<Vec<Pattern>>,
 }
 
-/// What the last report read from the database about this consumer's replicas and pauses.
+/// What this process last read from the database about a consumer's replicas and pauses.
 #[derive(Default)]
 pub(crate) struct View {
-    /// What the report read, which is valid for [`LEASE`]. `None` if the service cannot use the tables of replicas, in
-    /// which case the view never expires.
+    /// The rows that were read, which the process may act on for [`LEASE`]. `None` if the service cannot use the tables
+    /// of replicas, in which case the view never expires.
     knowledge: Option<Arc<Knowledge>>,
-    /// The versions whose routes differ from this one's.
+    /// The routes of the other versions of the program, as far as they differ from this process's routes.
     pub(crate) others: Vec<Arc<Table>>,
     /// How often `others` has gained a version.
     generation: u64,
     pub(crate) is_paused: bool,
     /// The `consumer` names of the handlers that are paused.
     pub(crate) paused_handlers: BTreeSet<String>,
-    /// Why the last report failed, if it did.
+    /// Why the last refresh from the database failed, if it did.
     pub(crate) error: Option<String>,
 }
 
@@ -93,8 +95,9 @@ impl View {
         self.is_paused || self.paused_handlers.contains(handler)
     }
 
-    /// Returns whether a handler of this version is lagging, paused or running. Functions that share a `consumer` share
-    /// their copies in the inbox, so the handler is lagging only if all of them are.
+    /// Returns whether a handler of this version is running, paused, or lagging (routed with `on_lagging`, so that no
+    /// other handler waits for it). Functions that share a `consumer` share their waiting messages in the inbox, so the
+    /// handler is lagging only if all of them are.
     fn standing(&self, version: &Consumer, handler: &str) -> Standing {
         let mut functions = version.handlers.iter().filter(|function| function.consumer == handler);
         if functions.all(|function| function.is_lagging) {
@@ -113,8 +116,8 @@ impl View {
         consumers.any(|other| other.name == consumer)
     }
 
-    /// Returns the view after a report that read nothing. If the report failed with `error`, the old knowledge is kept
-    /// until it expires. Without an error, the tables are gone, and the replicas are forgotten.
+    /// Returns the view after a refresh that read nothing. If the refresh failed with `error`, the old rows are kept
+    /// until they expire. Without an error, the tables are gone, and the replicas are forgotten.
     pub(crate) fn unrefreshed(&self, error: Option<String>) -> Self {
         Self {
             knowledge: error.as_ref().and(self.knowledge.clone()),
@@ -152,7 +155,7 @@ impl Peers {
         })
     }
 
-    /// Builds this consumer's view from what a report read about all processes.
+    /// Builds this consumer's view from the status rows of all processes.
     pub(crate) fn view_of(&self, knowledge: &Arc<Knowledge>) -> View {
         let mut others: Vec<Arc<Table>> = Vec::new();
         for process in &knowledge.others {
@@ -185,7 +188,8 @@ impl Peers {
         own.function == theirs.function && !other.has(&own.consumer) && !self.own.has(&theirs.consumer)
     }
 
-    /// Returns the handlers to which another version routes this message, and this version does not.
+    /// Returns the handlers to which another version of the program routes this message, and this version does not. The
+    /// message has to be stored for them before it is acknowledged, or they would never get it.
     pub(crate) fn owed(&self, view: &View, message: &Received) -> Vec<Recipient> {
         if view.others.is_empty() {
             return Vec::new();
@@ -199,9 +203,9 @@ impl Peers {
                 let is_same = |own: &&Handler| own.consumer == theirs.consumer;
                 let here = self.own.matching(&types);
                 let here = here.filter(|own| is_same(own) || self.is_renamed(own, other, theirs));
-                // Compare the numbers of matching functions, because several may share one `consumer`. If the other
-                // version finds types differently, its routes cannot be evaluated here, so assume that one function
-                // matches.
+                // The other version needs the message if it routes it to more functions with this `consumer` name than
+                // we do. If that version reads a message's type in another way, we cannot evaluate its routes, so
+                // assume that one function matches.
                 let there = other.matching(&types).filter(is_same);
                 let expected = if is_alike { there.count() } else { 1 };
                 if here.count() < expected {
@@ -214,21 +218,23 @@ impl Peers {
             }
         }
         let mut owed = Vec::from_iter(owed);
-        // If two versions differ only in whether they have an inbox, keep the recipient without one. It gets a dead
-        // letter that is marked for replay, which both versions can deliver.
+        // A handler is listed twice if one version runs it with an inbox and another without. Keep the entry without an
+        // inbox, which sorts first. The message is then stored as a dead letter that is marked for replay, which both
+        // versions can deliver.
         owed.dedup_by(|later, first| (&later.handler, &later.offered_to) == (&first.handler, &first.offered_to));
         owed
     }
 
-    /// Whether a route of this process leads the message to this handler, or to any. `None` if it cannot be read.
+    /// Whether this process routes the message to `handler`, or to any handler if that is `None`. Returns `None` if the
+    /// message's type cannot be read.
     pub(crate) fn leads_to(&self, message: &Received, handler: Option<&str>) -> Option<bool> {
         let types = (self.types)(message)?;
         let mut matching = self.own.matching(&types);
         Some(matching.any(|own| handler.is_none_or(|name| own.consumer == name)))
     }
 
-    /// Decides which version delivers a stored message. `handler` is the handler that the message was stored for, or
-    /// `None` if it is for all handlers of its type.
+    /// Decides whether this version of the program or another one delivers a message from the inbox or a dead letter.
+    /// `handler` is the handler that the message was stored for, or `None` if it is for all handlers of its type.
     pub(crate) fn turn(
         &self,
         view: &View,
@@ -276,7 +282,8 @@ impl Replicas for Peers {
             versions.extend(process.consumers.iter().filter(is_replica));
         }
         let mut handlers = BTreeMap::new();
-        // This version comes first, so its routes decide about each handler that it has.
+        // Take each handler's state from the first version of the program that has that handler. This process's own
+        // version is first in the list, so it wins.
         for version in versions {
             for handler in &version.handlers {
                 if !handlers.contains_key(&handler.consumer) {
@@ -332,10 +339,12 @@ mod tests {
         for (other, expected) in [
             ("bill:bill:paid mail:mail:*", "mail"),
             ("bill:bill:paid mail:mail:sent", ""),
-            // A renamed function, and then a renamed consumer, which would apply the message twice.
+            // The other version has only renamed the function, or the `consumer`. It must not get the message too,
+            // which would apply it twice.
             ("bill:book:paid", ""),
             ("book:bill:paid", ""),
-            // The old consumer lives on in another function, so the new one is really new.
+            // The other version still has the `consumer` "bill", on another function. So "book" is a new handler and
+            // not a rename, and needs the message.
             ("book:bill:paid bill:old:paid", "book"),
             ("bill:bill:paid bill:audit:paid", "bill"),
         ] {

@@ -139,7 +139,7 @@ pub(crate) struct Args {
     pub(crate) attempts: Option<Literal>,
     pub(crate) letter_retain: Option<Window>,
     pub(crate) each: Option<Each>,
-    /// The value of `coalesce`. Calls with the same value share a *lane*, and so stay on one connection.
+    /// The value of `coalesce`. Calls with the same value are queued for the same connection.
     pub(crate) lane: Option<Expr>,
     pub(crate) retain: Option<Window>,
     pub(crate) redelivery: Option<Window>,
@@ -270,7 +270,8 @@ impl Args {
         let lacks_consumer = !self.has("consumer");
 
         if let Some(value) = &self.positional {
-            // A value without a name is probably meant for the missing argument.
+            // The user gave a value without a name. If exactly one of `key` and `consumer` is missing, suggest the
+            // value for that one.
             let form = if lacks_key && !lacks_consumer {
                 format!("`key = {value}`")
             } else if lacks_consumer && !lacks_key {

@@ -28,12 +28,13 @@ pub(crate) fn check(args: &Args, handler: &Handler, errors: &mut Errors) -> Opti
     let batch = each.and_then(|each| Batch::find(each, handler, errors));
     let scope = Scope::for_message(handler, batch.as_ref());
     args.check_present(&scope.example("id"), handler.item.sig.fn_token.span, errors);
-    // Skip the expressions if `each` is invalid, because the variables that they may use are then unknown.
+    // Check `key` and the other expressions, unless `each` is invalid. In that case we do not know which variables they
+    // may use.
     if batch.is_some() || !args.has("each") {
         expression::check(args, &scope, errors);
     }
-    // `coalesce` and `retries` may run the body again, so it must not change its parameters. `coalesce` with `each` is
-    // skipped here, because `combinations::check` refuses that pair.
+    // Refuse mutable parameters if `coalesce` or `retries` may run the body again, because the second run would see the
+    // first run's changes. Skip `coalesce` with `each`, since `combinations::check` refuses that pair.
     if args.has("coalesce") && !args.has("each") {
         handler.refuse_mutable("coalesce", errors);
         handler.refuse_mutable_references(errors);

@@ -30,7 +30,8 @@ pub(crate) fn idempotent(args: TokenStream, item: &TokenStream) -> TokenStream {
 
     let mut quiet = TokenStream::new();
     if !errors.is_empty() {
-        // Expand without the arguments. A parameter that only they use then seems unused, so silence that warning.
+        // After an error, expand with only the arguments that shape the signature. A parameter that only `key` or
+        // another dropped argument uses would then seem unused, so silence that warning.
         args = args.keep_signature_only();
         quiet = quote!(#[allow(unused_variables)]);
         handler.stub_effects();
@@ -41,8 +42,8 @@ pub(crate) fn idempotent(args: TokenStream, item: &TokenStream) -> TokenStream {
     }
     let errors = errors.into_compile_error();
 
-    // Even if the arguments are wrong, callers of a valid handler see its final signature, which avoids follow-up
-    // errors.
+    // If the function itself is valid, rewrite its signature even if the attribute's arguments are wrong. Its callers
+    // then still compile, and the user sees no follow-up errors.
     let function = if handler.is_sound
         && let Some(transaction) = &handler.transaction
     {

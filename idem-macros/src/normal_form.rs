@@ -28,7 +28,8 @@ const CONVERSIONS: [&str; 9] = [
     "to_vec",
 ];
 
-/// Returns the handler's normal form, as pairs of a name and a value. They cover the arguments that decide which
+/// Returns the handler's normal form, a description that harmless edits do not change, and that startup compares with
+/// the previous deploy's. It consists of pairs of a name and a value. They cover the arguments that decide which
 /// messages are duplicates, the message's type if the key shows it, and a hash of the body.
 pub(crate) fn parts(handler: &Handler, args: &Args) -> Vec<(&'static str, String)> {
     let scope = Variables::new(handler, args.each.as_ref());

@@ -33,8 +33,8 @@ struct DeliveryPrinter<'a> {
     runtime: RuntimePath,
 }
 
-/// Prints the expanded handler. `async fn f(tx: &mut C, ..) -> Result<T, E> { body }` becomes `async fn f(tx: impl
-/// Source<..>, ..) -> Result<Outcome<T>, E>` around the body, as `expansion.md` shows.
+/// Generates the expanded handler. `async fn f(tx: &mut C, ..) -> Result<T, E> { body }` becomes
+/// `async fn f(tx: impl Source<..>, ..) -> Result<Outcome<T>, E>` around the body, as `expansion.md` shows.
 pub(crate) fn handler(handler: &Handler, transaction: &Transaction, args: &Args, batch: Option<&Batch>) -> TokenStream {
     let item = &lifetimes::remove_for_parameter(&handler.item, transaction.index);
     let attrs = item.attrs.iter().map(|attribute| {
@@ -97,7 +97,7 @@ pub(crate) fn handler(handler: &Handler, transaction: &Transaction, args: &Args,
     }
 }
 
-/// Prints the statements that encode the message's key, run the delivery, and return the outcome.
+/// Generates the statements that encode the message's key, run the delivery, and return the outcome.
 fn steps(delivery: &DeliveryPrinter<'_>) -> TokenStream {
     let args = delivery.args;
     let runtime = &delivery.runtime;
@@ -128,7 +128,7 @@ fn steps(delivery: &DeliveryPrinter<'_>) -> TokenStream {
     }
 }
 
-/// Prints the codec with which `replay` stores the handler's value. Its spans make rustc report a missing feature on
+/// Generates the codec with which `replay` stores the handler's value. Its spans make rustc report a missing feature on
 /// `replay`, and a type that cannot be serialized on that type.
 fn codec(span: Span, result: &Type, runtime: &RuntimePath) -> TokenStream {
     let codec = own("codec");
@@ -138,8 +138,8 @@ fn codec(span: Span, result: &Type, runtime: &RuntimePath) -> TokenStream {
     quote!(let #codec = #private::Some(#call);)
 }
 
-/// Prints a compile-time check that the database supports `time`, whose daily partitions need PostgreSQL. rustc reports
-/// a failure on `time`. Returns `None` if the transaction's type already names PostgreSQL.
+/// Generates a compile-time check that the database supports `time`, whose daily partitions need PostgreSQL. rustc
+/// reports a failure on `time`. Returns `None` if the transaction's type already names PostgreSQL.
 fn by_day(span: Span, transaction: &Type, runtime: &RuntimePath) -> Option<TokenStream> {
     if types::database(transaction) == Some("Postgres") {
         return None;
@@ -176,7 +176,7 @@ impl DeliveryPrinter<'_> {
             && !body::error_borrows(self.result)
     }
 
-    /// Prints the statement that records how the attempt ended. Returns `None` if this handler's attempts are never
+    /// Generates the statement that records how the attempt ended. Returns `None` if this handler's attempts are never
     /// counted.
     fn count(&self) -> Option<TokenStream> {
         let runs = own("runs");
@@ -199,7 +199,7 @@ impl DeliveryPrinter<'_> {
         })
     }
 
-    /// Prints a delivery that has no effects, and runs the body at most once.
+    /// Generates a delivery that has no effects, and runs the body at most once.
     fn once(&self) -> TokenStream {
         let private = self.runtime.path();
         let ended = own("ended");
@@ -211,8 +211,8 @@ impl DeliveryPrinter<'_> {
         }
     }
 
-    /// Prints a delivery that resolves its effects, and then runs the body, in a loop if it may run again. The caller's
-    /// source of connections is kept in an `Option`, from which the first step takes it.
+    /// Generates a delivery that resolves its effects, and then runs the body, in a loop if it may run again. The
+    /// caller's source of connections is kept in an `Option`, from which the first step takes it.
     fn in_steps(&self) -> TokenStream {
         let private = self.runtime.path();
         let source = own("source");
@@ -230,8 +230,8 @@ impl DeliveryPrinter<'_> {
         let all = &self.handler.effects;
         if let Some(spans) = self.runs_again() {
             steps = self.again(&steps, spans);
-            // Check that the body consumes no parameter. A batch needs no check, because its body gets the new messages
-            // in a fresh variable with the parameter's name.
+            // The body may run again, so add a compile-time check that it moves no parameter. Leave the check out for a
+            // batch: its body gets the messages in a new variable with the parameter's name, which it may move.
             let probes = pools::reusable(self.handler, all, &self.item.block, &self.runtime);
             if self.batch.is_none()
                 && let Some(probes) = probes
@@ -240,7 +240,8 @@ impl DeliveryPrinter<'_> {
             }
         }
 
-        // Each effect wraps the code that follows it, so start with the last one.
+        // The code for each `#[effect]` wraps the code that runs after it, so build it from the last effect to the
+        // first.
         for effect in all.iter().rev() {
             steps = effects::before(&steps, effect, all, self.transaction, &self.codec(), &self.runtime);
             if let Some(read) = &effect.args.read {
@@ -266,7 +267,8 @@ impl DeliveryPrinter<'_> {
         let retries = own("retries");
         let ended = own("ended");
 
-        // `check` returns `Some` if the result is final. Otherwise `next` is skipped, and the loop repeats.
+        // Generates code that runs `next` only if `check` returns `Some`, which means that the result is final.
+        // Otherwise the generated loop runs the body again.
         let unless_again = |next: TokenStream, check: TokenStream| quote!(if let #private::Some(#ended) = #check(#ended).await { #next });
         let mut last = quote!(break #ended;);
         if self.args.retries.is_some() {
@@ -286,7 +288,7 @@ impl DeliveryPrinter<'_> {
         own(if self.args.has("each") { "messages" } else { "message" })
     }
 
-    /// Prints the codec for the handler's value: the variable `codec` with `replay`, and otherwise `None`.
+    /// Generates the codec for the handler's value: the variable `codec` with `replay`, and otherwise `None`.
     fn codec(&self) -> TokenStream {
         let private = self.runtime.path();
         if self.args.has("replay") {
@@ -340,7 +342,7 @@ impl DeliveryPrinter<'_> {
         (statements, source)
     }
 
-    /// Prints the call that takes a connection, begins a transaction, and claims the message.
+    /// Generates the call that takes a connection, begins a transaction, and claims the message.
     fn begin(&self, source: &TokenStream) -> TokenStream {
         let private = self.runtime.path();
         let runs = own("runs");
@@ -350,7 +352,7 @@ impl DeliveryPrinter<'_> {
         quote!(#runs.begin(#source, #private::#message(&#message), #failed, #codec).await)
     }
 
-    /// Prints one run as an expression: claim the message, run the body unless it is a duplicate, and commit or roll
+    /// Generates one run as an expression: claim the message, run the body unless it is a duplicate, and commit or roll
     /// back.
     fn run(&self, source: &TokenStream) -> TokenStream {
         let private = self.runtime.path();
@@ -367,7 +369,8 @@ impl DeliveryPrinter<'_> {
         });
         let pattern = &self.transaction.pattern;
         let ty = lifetimes::replaced(&self.transaction.ty, "'_");
-        // Bind `tx` inside the body. rustc suggests `&mut *tx` after a move only for a variable of the body itself.
+        // Bind the user's `tx` inside the body's async block. If the user moves `tx` and uses it again, rustc suggests
+        // `&mut *tx` only for a variable that is declared in that block.
         let transaction = own("transaction");
         let body = body::body(
             &quote!(let #pattern = #transaction;),
@@ -410,7 +413,7 @@ impl DeliveryPrinter<'_> {
         }
     }
 
-    /// Prints the source of the delivery's connection: the caller's argument or, with the argument `pool`, that
+    /// Generates the source of the delivery's connection: the caller's argument or, with the argument `pool`, that
     /// borrowed pool.
     fn source(&self, pool: &impl ToTokens) -> TokenStream {
         if !self.args.has("pool") {
@@ -423,7 +426,8 @@ impl DeliveryPrinter<'_> {
         quote_spanned!(span=> #private::pool::<#database>(#pool))
     }
 
-    /// Prints a borrow of the argument `pool`. If that was invalid, prints a placeholder that only has to type-check.
+    /// Generates a borrow of the argument `pool`. If that was invalid, generates a placeholder that only has to
+    /// type-check.
     fn pool(&self) -> TokenStream {
         let private = self.runtime.path();
         let pool = self.args.pool.as_ref();

@@ -82,7 +82,8 @@ pub(crate) fn is_pool(ty: &Type) -> bool {
     let Some(segment) = last_segment(ty) else {
         return false;
     };
-    // A `Pool` without a database belongs to another crate.
+    // Do not count a `Pool` without type arguments. sqlx's `Pool` always names its database, so this one belongs to
+    // another crate.
     let is_bare = segment.ident == "Pool" && segment.arguments.is_none();
     is_one_of(segment, &POOLS) && !is_bare || generic_types(segment).any(is_pool)
 }

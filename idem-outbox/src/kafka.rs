@@ -15,19 +15,22 @@ use crate::headers;
 use crate::reconnecting::{Failure, Reconnecting};
 
 const DEFAULTS: [(&str, &str); 8] = [
-    // The relay has only one event of each key in flight, so a long linger would limit a key's rate.
+    // Send batches almost at once. The outbox relay has only one event of each key in flight, so a long linger would
+    // limit that key's rate.
     ("linger.ms", "1"),
-    // Use Java's default size, at which a large event gets its own batch. The broker refuses a batch as a whole.
+    // Use the Java client's small default, so that a large event gets a batch of its own. The broker refuses a batch as
+    // a whole, so an oversized event would otherwise fail its neighbours.
     ("batch.size", "16384"),
     // Raise the client's limit, so that the broker decides what is too large.
     ("message.max.bytes", "2000000"),
     // Partition as Java's producers do, so that a key keeps its partition if Debezium takes over.
     ("partitioner", "murmur2_random"),
     ("allow.auto.create.topics", "false"),
-    // An unknown topic must be reported before the event times out, which must precede the relay's own timeout.
+    // Keep these two timeouts in this order, and both below the relay's own timeout. An event for an unknown topic then
+    // fails with that error, instead of timing out.
     ("topic.metadata.propagation.max.ms", "2000"),
     ("message.timeout.ms", "20000"),
-    // How soon an unknown topic is noticed once it exists.
+    // Refresh the metadata every ten seconds, so that a missing topic is noticed soon after it is created.
     ("topic.metadata.refresh.interval.ms", "10000"),
 ];
 
@@ -77,7 +80,8 @@ pub struct Kafka {
     config: ClientConfig,
     oauth: Option<TokenSource>,
     batching: Reconnecting<Producer>,
-    /// The producer that puts each record into a batch of its own. It connects at the first refusal.
+    /// The producer that puts each record into a batch of its own. It connects only when the broker first refuses a
+    /// record.
     single: Reconnecting<Producer>,
 }
 
@@ -164,7 +168,8 @@ impl Publisher for Kafka {
         }
     }
 
-    /// A record whose batch is refused is sent again in a batch of its own.
+    /// No event is refused because of another one: if the broker refuses a batch, each record is sent again in a batch
+    /// of its own.
     fn isolates_refusals(&self) -> bool {
         true
     }

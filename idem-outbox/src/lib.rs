@@ -1,7 +1,7 @@
 #![doc = include_str!("../README.md")]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
-// The code names the runtime's items by the paths that users know.
+// Import the runtime as `idem`, so that this crate uses the same paths as users do.
 extern crate idem_runtime as idem;
 
 #[cfg(any(

@@ -112,7 +112,8 @@ impl Publisher for Nats {
         .await
     }
 
-    /// Each event has its own answer, and a lost connection is an outage.
+    /// No event is refused because of another one: the server answers each separately, and a lost connection counts as
+    /// an outage and not as a refusal.
     fn isolates_refusals(&self) -> bool {
         true
     }
@@ -131,7 +132,8 @@ async fn send(context: &Context, event: &Outgoing) -> Result<(), PublishError> {
     let payload = event.payload().to_vec();
     let stored = async { context.publish_with_headers(subject, all, payload.into()).await?.await };
     match stored.await {
-        // An older cluster answers like this for an id whose first copy it has not stored yet, and may never store.
+        // Treat a confirmation with sequence 0 as a failure, so that the event is sent again. An older NATS cluster
+        // answers like this for a duplicate id whose first message it has not stored yet, and may never store.
         Ok(confirm) if confirm.sequence == 0 => Err(PublishError::unavailable("the stream has not stored it yet")),
         Ok(_) => Ok(()),
         Err(error) => Err(Box::pin(classify(context, event.topic(), error)).await),

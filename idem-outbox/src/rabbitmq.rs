@@ -180,7 +180,8 @@ impl Publisher for RabbitMq {
         }
 
         let confirmation = tokio::select! {
-            // A nack leaves the connection in use, because other topics share it.
+            // `watch` replaces the connection if `send` fails. A nack is returned as `Ok` and handled below, so the
+            // connection, which other topics share, stays in use.
             answer = open.watch(self.send(&open, event)) => answer?,
             alarm = open.connection.lasting_alarm() => return Err(PublishError::unavailable(alarm)),
         };
@@ -192,7 +193,8 @@ impl Publisher for RabbitMq {
         self.judge(&confirmation, event)
     }
 
-    /// Each event has its own channel, and a lost connection is an outage.
+    /// No event is refused because of another one: each has its own channel, and a lost connection counts as an outage
+    /// and not as a refusal.
     fn isolates_refusals(&self) -> bool {
         true
     }
@@ -247,7 +249,7 @@ fn properties(event: &Outgoing, frame_max: usize) -> Result<BasicProperties, Pub
         (event.content_type(), BasicProperties::with_content_type),
     ];
     for (text, set) in texts {
-        // A value that is too long for a property still travels as a header.
+        // Skip a value that is too long for an AMQP property. Receivers still get it as a header.
         if let Some(Ok(text)) = text.map(ShortString::try_new) {
             properties = set(properties, text);
         }

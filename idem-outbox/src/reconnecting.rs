@@ -28,7 +28,7 @@ struct Attempt<C> {
     result: Result<Arc<SharedConnection<C>>, Arc<dyn std::error::Error + Send + Sync>>,
 }
 
-/// An established connection. Once it is *retired*, the next call replaces it.
+/// An established connection. After a failure it is marked as *retired*, and the next call replaces it.
 pub(crate) struct SharedConnection<C> {
     connection: C,
     is_retired: AtomicBool,

@@ -86,12 +86,14 @@ impl Redis {
 
 impl Publisher for Redis {
     async fn publish(&self, event: &Outgoing) -> Result<(), PublishError> {
-        // The link needs no timeout, because `Reconnecting` and the relay have their own.
+        // Open the connection without a timeout of its own: `Reconnecting` limits the time to connect, and the outbox
+        // relay limits each publish.
         let open = self.connection.open(|| Link::open(&self.server, None)).await?;
         open.watch(send(&open, event)).await
     }
 
-    /// Each command has its own answer, and a lost connection is an outage.
+    /// No event is refused because of another one: Redis answers each command separately, and a lost connection counts
+    /// as an outage and not as a refusal.
     fn isolates_refusals(&self) -> bool {
         true
     }

@@ -129,7 +129,8 @@ impl Publisher for Sqs {
         match self.batches.send(&self.client, &url, &entry).await {
             Ok(true) => return Ok(()),
             Err(error) if !is_refusal(&*error) => return Err(PublishError::unavailable(error)),
-            // Send the event in its own request, so that it is not blamed for another event of the batch.
+            // The batch did not deliver the event, or had no other event. Send it in a request of its own, so that a
+            // refusal is certainly about this event.
             Ok(false) | Err(_) => {}
         }
 
@@ -144,7 +145,7 @@ impl Publisher for Sqs {
             .ok_or_else(|| PublishError::unavailable("its answer lacks the message's id"))
     }
 
-    /// An event is only refused in a request of its own.
+    /// No event is refused because of another one: if it fails in a batch, it is sent again in a request of its own.
     fn isolates_refusals(&self) -> bool {
         true
     }

@@ -43,7 +43,7 @@ pub(crate) struct Turn<'t> {
 }
 
 impl Throttle {
-    /// Waits until an event of this topic may be sent. Returns `None` while the topic rests.
+    /// Waits until an event of this topic may be sent. Returns `None` during the pause that follows a nack.
     pub(crate) async fn admit<'t>(&'t self, topic: &'t str) -> Option<Turn<'t>> {
         let window = match self.limits().get(topic) {
             Some(limit) if limit.rejected_at.elapsed() < limit.rest => return None,
@@ -67,7 +67,8 @@ impl Throttle {
 }
 
 impl Turn<'_> {
-    /// Records that the broker confirmed the event, which widens the topic's window or lifts its limit.
+    /// Records that the broker confirmed the event. If the topic is limited, that allows one more event in flight, or
+    /// lifts the limit.
     pub(crate) fn confirm(self) {
         let mut limits = self.throttle.limits();
         let Some(limit) = limits.get_mut(self.topic).filter(|limit| self.is_under(limit)) else {
@@ -83,12 +84,13 @@ impl Turn<'_> {
         }
     }
 
-    /// Records that the broker nacked the event, and starts a rest. The rest doubles if nothing was confirmed since the
-    /// last one.
+    /// Records that the broker nacked the event, and pauses its topic. The pause doubles if nothing was confirmed since
+    /// the last one.
     pub(crate) fn reject(self) {
         let mut limits = self.throttle.limits();
         let rest = match limits.get(self.topic) {
-            // This event was sent before the current rest began, so its nack is not a new failure.
+            // Ignore this nack. The event was sent before the topic's latest pause began, so it belongs to the failure
+            // that caused that pause.
             Some(limit) if !self.is_under(limit) => return,
             Some(limit) if limit.confirms == 0 => (limit.rest * 2).min(LONGEST_REST),
             _ => SHORTEST_REST,

@@ -119,7 +119,7 @@ macro_rules! drivers {
             const BACKEND: DbBackend = DbBackend::$database;
 
             fn pool(db: &DatabaseConnection) -> Option<&Pool<Self>> {
-                // SeaORM's getter panics on any other connection.
+                // Check the kind of connection first, because SeaORM's getter panics on any other kind.
                 if matches!(db.inner, sea_orm::DatabaseConnectionType::$variant(_)) {
                     Some(db.$pool())
                 } else {

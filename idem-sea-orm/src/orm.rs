@@ -144,7 +144,8 @@ impl<'c, DB: Driver> Orm<'c, DB> {
 
     /// Waits until no transaction is open inside this one.
     async fn take_turn(&self) -> Result<OwnedMutexGuard<()>, DbErr> {
-        // Reads the progress counter. Returns `None` while a statement runs, which also counts as progress.
+        // `uses` reads how often the connection has been used, to tell whether the inner transaction is making
+        // progress. It returns `None` while a statement runs, which also counts as progress.
         let uses = || self.savepoints.try_lock().map(|savepoints| savepoints.uses);
         if let Some(turn) = self.turn.try_lock_owned() {
             return Ok(turn);
@@ -163,8 +164,8 @@ impl<'c, DB: Driver> Orm<'c, DB> {
         }
     }
 
-    /// Locks the connection for one statement. `turn` is released on return, because its next holder still has to wait
-    /// for the connection.
+    /// Waits until no inner transaction is open, and locks the connection for one statement. The lock `turn` is
+    /// released on return, which is safe because its next holder still has to wait for the connection.
     async fn enter(&self) -> Result<MutexGuard<'_, Savepoints<'c, DB>>, DbErr> {
         let _turn = self.take_turn().await?;
         self.enter_now().await

@@ -69,9 +69,9 @@ impl<'c, DB: Driver> Savepoints<'c, DB> {
 
     /// Wraps a statement's error for SeaORM.
     pub(crate) fn failed(&mut self, error: sqlx::Error) -> RuntimeErr {
-        // Forget the savepoints after a deadlock, because MySQL ended the whole transaction. A rollback to a savepoint
-        // would fail and cost the connection that `retries` needs. sqlx's transaction depth stays raised, so the
-        // delivery cannot commit.
+        // On a deadlock, MySQL rolls back the whole transaction, so forget its savepoints. Rolling back to one would
+        // fail and lose the connection, which a handler with `retries` needs for its next run. sqlx still counts the
+        // savepoints as open, so idem cannot commit this transaction by mistake.
         let code = error.as_database_error().and_then(sqlx::error::DatabaseError::code);
         if DB::BACKEND == DbBackend::MySql && code.as_deref() == Some("40001") {
             self.open.clear();

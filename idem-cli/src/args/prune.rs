@@ -77,12 +77,14 @@ pub(crate) struct WindowArgs {
 }
 
 impl WindowArgs {
-    /// Whether no option sets a window for claims. Windows for dead letters do not count.
+    /// Whether no option says how long to keep claims, the rows that mark messages as processed. The options for dead
+    /// letters do not count.
     pub(crate) fn is_empty(&self) -> bool {
         self.retain.is_none() && self.window.is_empty() && self.business_window.is_empty()
     }
 
-    /// Builds the windows. Fails unless each is longer than its redelivery window.
+    /// Builds the retention periods from the options. Fails unless each is longer than the time for which the broker
+    /// may redeliver.
     pub(crate) fn windows(&self) -> Result<Windows, Failure> {
         self.every_window_has_its_redelivery()?;
         let mut windows = Windows::new();
@@ -116,7 +118,8 @@ impl WindowArgs {
         windows.map(|(name, _)| name.as_str()).chain(redelivery)
     }
 
-    /// Fails if a finite window for claims has no `--redelivery` to be compared with.
+    /// Fails if claims have a finite retention period, but no `--redelivery` applies to them. Without it, we cannot
+    /// check that they are kept long enough.
     fn every_window_has_its_redelivery(&self) -> Result<(), Failure> {
         let has_default = self.redelivery.iter().any(|(name, _)| name.is_none());
         let is_covered = |consumer: &str| {

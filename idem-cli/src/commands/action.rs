@@ -16,7 +16,8 @@ pub(super) fn actions<DB: Backend>(database: &Database<DB>) -> Actions<DB> {
     Actions::new(&database.pool, &who)
 }
 
-/// Hints that name commands and options, by kind of objection. A hint is appended to the library's remedy.
+/// Hints that name commands and options, one for each reason why the library may refuse an action. A hint is appended
+/// to the library's own advice.
 pub(super) type Hints<'h> = &'h [(ObjectionKind, &'h str)];
 
 /// Converts the library's refusal of an action into a failure, with the matching hint.
@@ -61,14 +62,14 @@ pub(super) struct Outcome {
     recorded: bool,
     /// The items that were not changed.
     skipped: Vec<SkippedItem>,
-    /// The id of the job that tracks a replay or a drop of dead letters.
+    /// The id of the job, the database row that tracks the progress of a replay or a drop of dead letters.
     #[serde(skip_serializing_if = "Option::is_none")]
     job: Option<i64>,
 }
 
 #[derive(Serialize)]
 struct SkippedItem {
-    /// A letter's id, or an event's position.
+    /// A dead letter's id, or an event's position.
     id: i64,
     reason: &'static str,
 }

@@ -20,10 +20,10 @@ pub(super) struct Lookup {
     pub(super) consumer: String,
     /// The key, as it is stored.
     pub(super) key: String,
-    /// Claims from the plain table and the table by days.
+    /// The key's claims, from `processed_messages` and from the partitioned table `processed_messages_by_day`.
     #[serde(serialize_with = "claims")]
     pub(super) claims: Vec<Claim>,
-    /// Suggestions if there is no claim, and letters that have the key as their id.
+    /// Suggestions if there is no claim, and dead letters that have the key as their id.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) hints: Vec<String>,
 }
@@ -157,7 +157,7 @@ async fn hints<DB: Backend>(operator: &Operator<DB>, shape: &Shape, wanted: &Loo
         hints.push(hint);
     }
 
-    // Hints about this consumer come first.
+    // Sort the requested consumer to the front, so that the hints about it are shown first.
     consumers.sort_by_key(|consumer| *consumer != wanted.consumer);
     let variants = variants(&wanted.key);
     for consumer in &consumers {
@@ -304,7 +304,7 @@ fn shell_word(word: &str) -> String {
     }
 }
 
-/// The stored key in a sentence.
+/// Formats a stored key for use in a sentence. A leading `|` marks a business key.
 pub(super) fn named_key(key: &str) -> String {
     match key.strip_prefix('|') {
         Some(key) => format!("business key `{}`", text::shown(key)),

@@ -70,7 +70,7 @@ pub(super) async fn run<DB: Backend>(
     Report::new(text, &document)
 }
 
-/// Creates days, and returns how many.
+/// Creates daily partitions of the claims table, and returns how many.
 pub(super) async fn create<DB: Backend>(
     database: &Database<DB>,
     retain: Option<Retain>,
@@ -99,7 +99,7 @@ pub(super) fn created(number: u32) -> String {
     }
 }
 
-/// Returns how long days are kept. Fails unless that is longer than the broker may redeliver.
+/// Returns how long daily partitions are kept. Fails unless that is longer than the broker may redeliver.
 fn window(retain: Option<Retain>, redelivery: Option<Duration>) -> Result<Retain, Failure> {
     let Some(retain) = retain else {
         let what = "no retention window is set, so no day can expire";
@@ -174,17 +174,18 @@ async fn drop_expired<DB: Backend>(
 struct Document {
     #[serde(flatten)]
     listed: DayList,
-    /// Days that were dropped or detached out of order.
+    /// The days whose partitions were dropped or detached out of order.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     removed: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     created: Option<u32>,
-    /// The days that were dropped.
+    /// The days whose partitions were dropped.
     #[serde(skip_serializing_if = "Option::is_none")]
     dropped: Option<Vec<String>>,
 }
 
-/// Serializes the days twice: as `days`, and under the earlier name `partitions`, which scripts may still read.
+/// Serializes the daily partitions twice: as `days`, and under the earlier name `partitions`, which scripts may still
+/// read.
 struct DayList(Vec<DayTable>);
 
 impl Serialize for DayList {
@@ -204,7 +205,7 @@ struct DayTable {
     awaits_archive: bool,
 }
 
-/// A note about days that were dropped or detached out of order.
+/// Returns a note about the daily partitions that were dropped or detached out of order, or "" if there are none.
 fn gone(removed: &[String]) -> String {
     let Some(first) = removed.first() else {
         return String::new();

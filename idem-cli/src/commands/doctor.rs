@@ -18,7 +18,8 @@ struct Document<'f> {
     /// Whether no finding is an error.
     is_healthy: bool,
     findings: Vec<Finding<'f>>,
-    /// The format that `migrate` has recorded; null if there is no record that the user may read.
+    /// The version of the tables' format that `migrate` has stored. Null if none is stored, or the user may not read
+    /// it.
     format: Option<u32>,
     /// The newest format that this program knows.
     known_format: u32,
@@ -49,7 +50,8 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, windows: &WindowAr
     let mut findings: Vec<Finding<'_>> = report
         .findings
         .iter()
-        // Without window options, drop the findings about missing windows, because only the program knows its windows.
+        // Drop the findings about missing retention periods unless the user passed such periods as options. They are
+        // normally declared in the application's code, which the command line cannot see.
         .filter(|finding| !windows.is_empty() || finding.check != "growth")
         .filter(|finding| !windows.letter_window.is_empty() || finding.check != "letter-window")
         .map(|finding| Finding {

@@ -61,7 +61,7 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &ClaimArgs, 
         });
     let mut text = lines.collect::<Vec<_>>().join("\n");
 
-    // Without a prompt, the consequences have not been shown yet.
+    // With `--yes`, print the consequences now, because the confirmation prompt that normally shows them was skipped.
     if yes && removed > 0 {
         text = format!("{text}\n{consequences}");
     }

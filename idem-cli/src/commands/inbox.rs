@@ -44,7 +44,8 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, action: InboxActio
     }
 }
 
-/// Reads the processes' reports. Ignores a failure, so that a user who may not read them still sees the messages.
+/// Reads the status rows that running processes write. Ignores a failure, so that a user who may not read that table
+/// still sees the messages.
 async fn replicas<DB: Backend>(database: &Database<DB>) -> Replicas {
     Replicas::read(&database.pool).await.unwrap_or_default()
 }

@@ -29,7 +29,7 @@ pub(super) fn run(directory: Option<&Path>) -> Result<Report, Failure> {
     let failed = |error: std::io::Error| Failure::new(Code::Failed, error.to_string());
     let mut command = Cli::command();
 
-    // Gives the subcommands their full names and the global options.
+    // Call `build`, which gives the subcommands their full names and the global options.
     command.build();
     let mut pages = vec![page(&command, "idem").map_err(failed)?];
     let Some(directory) = directory else {
@@ -69,7 +69,7 @@ fn add_subcommands(command: &clap::Command, name: &str, pages: &mut Vec<Page>) -
 
 fn page(command: &clap::Command, name: &str) -> std::io::Result<Page> {
     let mut text = Vec::new();
-    // The name as in `man idem-status`.
+    // Title the page with the name that users pass to `man`, such as `idem-status`.
     let man = Man::new(command.clone().display_name(name.to_owned())).title(name);
     man.render(&mut text)?;
     Ok(Page {

@@ -195,7 +195,8 @@ struct Totals<'p> {
     is_busy: bool,
     is_interrupted: bool,
     without_window: &'p [String],
-    /// The consumers whose --window is shorter than the one that their handler has recorded.
+    /// The consumers whose `--window` is shorter than the retention period that their handler has stored in the
+    /// database.
     below_record: &'p [String],
 }
 

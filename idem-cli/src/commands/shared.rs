@@ -13,7 +13,7 @@ use crate::failure::{Code, Failure};
 use crate::terminal;
 use crate::text::{self, Align};
 
-/// One command's access to the table of letters or of events.
+/// One command's access to the table of dead letters or of events.
 pub(super) struct Session<'d, DB: Backend, T> {
     pub(super) table: T,
     pub(super) database: &'d Database<DB>,
@@ -48,7 +48,8 @@ impl<'d, DB: Backend, T> Session<'d, DB, T> {
             ));
             let failure = self.explain()(error);
             match failure.code {
-                // Replace the usual remedy, which says that nothing was changed.
+                // Replace the usual advice for a busy database. It says that nothing was changed, but here an earlier
+                // transaction may have committed.
                 Code::Busy => failure.remedy("try again in a moment"),
                 _ => failure,
             }
@@ -73,7 +74,7 @@ impl<'d, DB: Backend, T> Session<'d, DB, T> {
     }
 }
 
-/// A page's place in a list of letters or events.
+/// A page's place in a list of dead letters or events.
 #[derive(Serialize)]
 pub(super) struct Page {
     /// How many rows match, on all pages together.

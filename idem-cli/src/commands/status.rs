@@ -144,7 +144,7 @@ fn text(head: &str, document: &Document) -> String {
 fn write_table(out: &mut String, status: &Status, document: &Document) -> std::fmt::Result {
     let about = if status.is_estimate { "~" } else { "" };
     let number = |number: Option<u64>| match number {
-        // Zero is exact even in an estimate.
+        // Print zero without the `~` that marks an estimate.
         Some(0) => "0".to_owned(),
         Some(number) => format!("{about}{}", text::number(number)),
         None => "?".to_owned(),
@@ -180,7 +180,8 @@ fn write_table(out: &mut String, status: &Status, document: &Document) -> std::f
         ("since", Align::Left),
     ]);
 
-    // In an estimate, these are the oldest and newest claims of the sample.
+    // Mark the ages with `~` too if the status is an estimate, because the oldest and newest rows then come from a
+    // sample.
     let age = |time: &Timestamp| format!("{about}{}", text::age(time.age_seconds));
     let unknown = || "?".to_owned();
     for consumer in &status.consumers {

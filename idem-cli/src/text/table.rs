@@ -42,7 +42,8 @@ impl Table {
         }
     }
 
-    /// On a terminal, continues the cells of the last column in rows that are otherwise empty.
+    /// On a terminal, wraps the cells of the last column. Each further line gets a row of its own, whose other cells
+    /// are empty.
     pub(crate) fn wrap_last_column(&mut self) {
         let Some(room) = self.room_for_last_column() else {
             return;

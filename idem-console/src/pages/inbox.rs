@@ -35,8 +35,8 @@ fn filter(params: &Params) -> Result<Filter, Problem> {
     let state = State::ALL.iter().copied().find(|known| Some(known.name()) == state);
     let position = params.parsed("position")?.map(|position: i64| [position]);
 
-    // Limit how many rows a filtered search reads, because it could scan the whole table. A position and the unfiltered
-    // list need no limit, since they use the primary key.
+    // Limit how many rows a filtered search reads, because it could scan the whole table. A lookup by position and the
+    // unfiltered list need no limit, since they use the primary key.
     let is_search = position.is_none() && !params.only(&FIELDS).fields().is_empty();
     let mut filter = if is_search { first_rows() } else { Filter::all() };
     if let Some(state) = state {

@@ -36,7 +36,8 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     }
 
     let replicas = Replicas::read(&app.pool).await.unwrap_or_default();
-    // Erase by the stored key, because the search also finds other spellings of the id.
+    // Put the key as it is stored into the "Erase data" link. The search also accepts other spellings of an id, but
+    // erasing needs the exact one.
     let erase = visit.url_with(
         "/message/erase",
         &Params::single("id", story.stored_key().unwrap_or(id)),
@@ -59,8 +60,8 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     Ok(Reply::page("Message", body))
 }
 
-/// Tries the spellings of the pasted text. Returns the first under which anything is stored, or else the first that a
-/// row mentions, with its story and its mentions.
+/// Tries the spellings of the pasted text. Returns the first under which anything is stored, or else the first that
+/// occurs inside some row. Also returns what is stored under that id, and the rows that mention it.
 async fn find<DB: Backend>(app: &App<DB>, visit: &Visit, pasted: &str) -> Result<(String, Story, Matches), Problem> {
     let spellings = spellings::candidates(pasted);
     let mut story = Story::default();
@@ -72,7 +73,8 @@ async fn find<DB: Backend>(app: &App<DB>, visit: &Visit, pasted: &str) -> Result
         }
     }
 
-    // Try fewer spellings for mentions, because each search for them reads many rows.
+    // Nothing is stored under any spelling, so search for rows that merely mention the id. Try only the likeliest
+    // spellings, because each such search reads many rows.
     let core = spellings::core(pasted);
     let mut likely = vec![pasted.trim().to_owned(), core.clone(), core.to_lowercase()];
     likely.dedup();

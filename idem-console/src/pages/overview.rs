@@ -36,8 +36,8 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     let inbox = tables.and_then(|tables| Some(&tables.inbox.as_ref()?.groups[..]));
     let has_reports = known.is_some_and(|known| known.live().next().is_some());
 
-    // Read this process's loops, which needs no database. They are listed only if one is paused or missing from the
-    // reports.
+    // Get the state of this process's own loops (consumers, relay and so on) from memory. List them only if one is
+    // paused, or is missing from the status rows in the database, which the page shows anyway.
     let loops = app.loops.as_ref().map(|loops| loops.loops()).unwrap_or_default();
     let is_reported = |state: &Loop| {
         let processes = known.iter().flat_map(|replicas| replicas.live());
@@ -99,7 +99,8 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
 
 /// Renders the card "Needs attention". `seen` says whether any process is known to run, and is `None` while loading.
 fn attention(visit: &Visit, mut all: Vec<Concern>, report: Option<&Reading<Report>>, seen: Option<bool>) -> Markup {
-    // If the database is unreadable, leave out the doctor's report, which would only say the same.
+    // If the database is unreadable, leave out the findings of the doctor's checks, which would only repeat that
+    // problem.
     let is_unreadable = all.iter().any(|concern| concern.kind == "unreadable");
     if !is_unreadable {
         match report.map(|report| &report.result) {
@@ -219,7 +220,7 @@ fn one_loop(visit: &Visit, state: &Loop) -> Markup {
         _ => (Tone::Good, "healthy"),
     };
 
-    // Treat the reason as data that may be hidden, because it may quote a handler's error.
+    // Render the reason with `data`, which hides it if the console hides personal data. It may quote a handler's error.
     let reason = |condition: &Condition| {
         html! { p.faint.small { (data(visit, &condition.reason, 500)) " · " (time(condition.since)) } }
     };

@@ -58,7 +58,7 @@ pub(super) fn state(state: StateLabel) -> Markup {
     badge(state.tone, state.label)
 }
 
-/// The key under which a letter's message is known.
+/// The key under which a dead letter's message is known.
 pub(super) fn key_of(letter: &Letter) -> Option<&str> {
     let keys = [&letter.key, &letter.message_id, &letter.business_key];
     keys.into_iter().find_map(Option::as_deref)

@@ -7,8 +7,8 @@ use idem::declarations::Records;
 
 use crate::summary::concern::Concern;
 
-/// How long a refused change needs attention. A refused program keeps restarting, so a change that no program tried for
-/// this long was abandoned.
+/// For how long the overview warns after a service refused to start because of an unsafe change. Such a program keeps
+/// restarting, so if it has not tried for this long, the change was abandoned.
 const RECENT: Duration = Duration::from_hours(1);
 
 pub(super) fn concerns(records: &Records) -> Vec<Concern> {

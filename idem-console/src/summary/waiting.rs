@@ -80,7 +80,7 @@ impl Waiting {
             .collect()
     }
 
-    /// Whether one of the [concerns](Self::concerns) is the outage that has stalled this part of a service.
+    /// Whether this part of a service is stalled by an outage that [`concerns`](Self::concerns) already reports.
     pub(super) fn explains_stall(&self, replicas: &Replicas, part: &str, reason: &str) -> bool {
         self.groups.iter().any(|group| {
             let handler = group.handler.as_deref().unwrap_or_default();

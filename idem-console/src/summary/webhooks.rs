@@ -8,7 +8,7 @@ use idem::replicas::Replicas;
 use crate::summary::concern::Concern;
 use crate::text::{count, duration};
 
-/// For how long a refusal needs attention.
+/// For how long the overview warns after a webhook request was refused.
 const SHOWN_FOR: Duration = Duration::from_hours(1);
 const ACCEPTED: &str = "accepted";
 const MALFORMED: &str = "malformed";
@@ -40,7 +40,7 @@ pub(crate) struct RouteSummary<'a> {
 
 pub(crate) struct Tally {
     pub(crate) requests: u64,
-    /// How long ago the last of them came.
+    /// How long ago the last of these requests came.
     pub(crate) age: Duration,
 }
 

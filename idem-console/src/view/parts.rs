@@ -116,7 +116,7 @@ pub(crate) fn data(visit: &Visit, text: &str, bytes: usize) -> Markup {
     }
 }
 
-/// A message's key, as a link to its story.
+/// Renders a message's key as a link to the page with that message's timeline.
 pub(crate) fn message_link(visit: &Visit, key: &str) -> Markup {
     if !visit.shows_data() {
         return hidden();

@@ -25,7 +25,7 @@ struct Account {
     /// The size of the largest recent message. Zero before the first one.
     largest: AtomicUsize,
     /// The current size of fetches, in units of `1 / WHOLE` of the full size. It is stored here because a failed fetch
-    /// ends its session, and the next session must fetch less.
+    /// ends the connection to the broker, and the next connection must fetch less.
     fetch_share: AtomicUsize,
 }
 

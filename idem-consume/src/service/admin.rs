@@ -210,7 +210,8 @@ type Consoles = Arc<Mutex<BTreeMap<String, (Monitor, axum::Router)>>>;
 async fn to_console(consoles: axum::extract::State<Consoles>, request: axum::extract::Request) -> Response {
     let path = format!("/{}", request.uri().path().split('/').nth(1).unwrap_or_default());
     let console = lock(&consoles).get(&path).map(|(_, router)| router.clone());
-    // A router needs no `poll_ready`. If no console has this path, the empty default router answers 404.
+    // Skip `poll_ready`, because an axum `Router` is always ready. If no console has this path, the empty default
+    // router answers 404.
     let Ok(response) = tower::Service::call(&mut console.unwrap_or_default(), request).await;
     response
 }

@@ -161,7 +161,8 @@ impl<DB: Backend, S: Send + Sync + 'static> Assembly<DB, S> {
 struct ConsumerLoops<DB: Backend, S> {
     /// The loop that reads each consumer's broker.
     loops: Vec<CheckedLoop<DB>>,
-    /// The loop that delivers the copies of each consumer that has an inbox.
+    /// For each consumer that has an inbox, the loop that delivers the messages that were stored there to wait for a
+    /// retry.
     waiting: Vec<WaitingLoop<DB>>,
     routes: Vec<Arc<Routes<DB, S>>>,
     reported: Vec<ReportedConsumer>,
@@ -198,8 +199,8 @@ fn build<DB: Backend, S: Send + Sync + 'static>(
             )));
         }
 
-        // Register the metrics now, because the admin server installed its recorder only after the consumer was
-        // created.
+        // Register the consumer's metrics now. When the consumer was created, the admin server had not yet installed
+        // the metrics recorder.
         consumer.status.meters.register(&routes.name);
         consumer.status.failures.get_or_init(FailureLog::default);
         consumer.status.meters.stalled.set(true);
@@ -258,7 +259,7 @@ fn without_inbox(consumer: &str) -> Finding {
     Finding::warning("wait-in-inbox", what, remedy)
 }
 
-/// Warns of each handler whose call to a provider may take longer than a stop waits for it.
+/// Warns of each handler whose call to an external API may take longer than a shutdown waits for it.
 pub(super) fn warn_of_long_calls(
     handlers: impl Iterator<Item = &'static idem::retention::Handler>,
     grace: Duration,

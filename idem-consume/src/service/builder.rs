@@ -77,24 +77,25 @@ pub(super) struct Settings<DB: Backend> {
     pub(super) namespace: String,
     pub(super) tenant: Option<Tenant>,
     pub(super) events: Events,
-    /// The inbox of `Service::on`.
+    /// The service's own inbox, whose messages go to the routes of `Service::on`.
     pub(super) own_inbox: Option<Inbox<DB>>,
-    /// The name of that inbox, if the relay sends events to it only because the program named no publisher.
+    /// The name of the service's own inbox, if events are sent there only because the program named no publisher.
     pub(super) default_publisher: Option<String>,
     /// The webhooks that are not yet among the server's routes, with their paths.
     #[cfg(feature = "webhooks")]
     pub(super) webhooks: Vec<(String, crate::inbox::Webhook)>,
-    /// The names of those webhooks' senders.
+    /// The sender names of the service's webhooks, such as `stripe`.
     #[cfg(feature = "webhooks")]
     pub(super) sender_names: std::collections::BTreeSet<String>,
     pub(super) pruner: Option<Pruner<DB>>,
     pub(super) workers: u32,
     pub(super) reserve: Option<u32>,
     pub(super) migrates: bool,
-    /// Whether a test runs the service until it has settled.
+    /// Whether a test runs the service, and stops it once no work is due.
     pub(super) settles: bool,
     pub(super) waived: Vec<String>,
-    /// Whether the handlers are compared with their records, and recorded. A harness does neither.
+    /// Whether startup compares the handlers' keys and routes with those stored in the database, and then stores them.
+    /// The test harness does neither.
     pub(super) declares: bool,
     /// The names that were passed to `Service::accept`.
     pub(super) accepted: Vec<String>,

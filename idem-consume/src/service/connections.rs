@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 /// How long a request's headers may take, and how long its body may stall.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// The same timeout, for after the port has closed.
+/// Replaces `PATIENCE` once the service is shutting down and its port has closed.
 const PATIENCE_AT_STOP: Duration = Duration::from_secs(1);
 
 /// Each byte of a body extends its timeout by this much, so a body has to arrive at 1 kB a second.

@@ -92,8 +92,8 @@ impl RouteBy {
         let place = match self {
             Self::AnyName => {
                 let mut types = opened.map(|opened| opened.types.clone()).unwrap_or_default();
-                // If the opened CloudEvent has its own type, ignore the type headers that a producer may have set at
-                // the broker.
+                // If the message was a CloudEvent in an envelope and has its own type, use only that type. Ignore the
+                // CloudEvents type headers of the outer broker message, which a producer may also have set.
                 let own = opened.and_then(|opened| exact_header(&opened.headers, "ce-type"));
                 let copies: &[&str] = if own.is_none() { &CLOUD_EVENTS_TYPES } else { &[] };
                 let named = std::iter::once(&"event-name")

@@ -14,7 +14,7 @@ use crate::service::envelope::Envelope;
 use crate::service::router::Router;
 use crate::service::routes::queue;
 
-/// What a start has found in the record of declarations.
+/// What startup found in the tables in which services record their handlers' keys and routes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum RecordState {
     /// The tables cannot be used.
@@ -87,7 +87,8 @@ pub(super) fn program<DB: Backend, S>(routers: &[Router<DB, S>], settings: &Sett
     Ok(program)
 }
 
-/// Records the program, and shows its findings in the health. Returns whether the tables could be used.
+/// Compares the program's handlers with those recorded in the database, records them, and adds any warnings to the
+/// service's health. Returns whether the tables could be used.
 pub(super) async fn record<DB: Backend>(program: &Program, settings: &Settings<DB>) -> Result<bool, Error> {
     let started = program.start(&settings.pool).await;
     let Started { findings, is_recorded } = started.map_err(|error| explain(error, "the service failed to start"))?;
@@ -131,7 +132,8 @@ fn routes_of<DB: Backend, S>(
     senders: &BTreeSet<String>,
 ) -> Vec<(&'static Declared, Route)> {
     let Router { routes, consumer, .. } = source;
-    // Use the replicas' `Address`, so that long names are truncated as they are in the tables of reports and pauses.
+    // Build the address with `replicas::Address`, which truncates long names. It then equals the address in the tables
+    // of running processes and of pauses.
     let address = replicas::Address::new(service, &routes.name, &queue(consumer));
     let common = Route {
         address: Address {
@@ -151,8 +153,9 @@ fn routes_of<DB: Backend, S>(
     for entry in &routes.entries {
         let mut own = common.clone();
         own.patterns = entry.patterns.iter().map(|pattern| pattern.text.clone()).collect();
-        // A pattern that begins with a wildcard also matches the types of named senders. The record has to show that,
-        // because a sender's name changes the ids of its messages.
+        // A pattern that begins with a wildcard also matches webhook types such as `stripe:invoice.paid`, so record it
+        // once more for each sender, as `stripe:#`. A sender's name is part of its messages' ids, so a later start has
+        // to be able to see that it changed.
         for pattern in entry
             .patterns
             .iter()
@@ -166,7 +169,7 @@ fn routes_of<DB: Backend, S>(
     all
 }
 
-/// The name under which an envelope is stored in the record of declarations. It must never change.
+/// The name under which an envelope is recorded in the database, with the handler's route. It must never change.
 fn stored_name(envelope: Envelope) -> &'static str {
     match envelope {
         Envelope::Sns => "SNS",

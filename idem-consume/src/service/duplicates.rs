@@ -80,7 +80,8 @@ impl Tally {
             self.messages /= 2;
             self.duplicates /= 2;
         }
-        // Count each message only once. An exact copy is a resend by the producer, which is no sign of a wrong key.
+        // Count each combination of id and payload only once. An exact repeat is a resend by the producer. It is no
+        // sign that the handler's `key` wrongly treats different messages as duplicates.
         if self.recent.insert(message) {
             self.messages += 1;
             self.duplicates += u32::from(!has_run);

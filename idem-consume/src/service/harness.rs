@@ -30,7 +30,7 @@ use crate::service::schedule::Schedule;
 use crate::service::settled::{PAUSE, Workload, open_for_test};
 use crate::testing::InMemory;
 
-/// How much real time the service may take to settle.
+/// How much real time the service may take to finish all work that is due.
 const PATIENCE: Duration = Duration::from_mins(2);
 /// The most time in one call of `advance`, which keeps the stored times after 1970.
 const LONGEST: Duration = Duration::from_hours(24 * 365 * 30);
@@ -100,11 +100,11 @@ pub struct Harness<DB: Backend, S = ()> {
     schedules: Vec<Schedule<DB>>,
     /// The time of the schedules, which only `advance` moves.
     now: SystemTime,
-    /// What earlier runs have reported, so that the next does not repeat it.
+    /// The warnings that earlier runs of the service have logged, so that the next run does not repeat them.
     findings: Vec<String>,
     allowed_letters: usize,
-    /// The dead letters that were already counted. A message's letter is listed by its id, and an event's by its
-    /// negated position, so that the two cannot collide.
+    /// The dead letters that were already counted. Those of messages are listed by their id, and those of outbox events
+    /// by their negated position, so that the two cannot collide.
     seen_letters: BTreeSet<i64>,
     /// An extra connection, which keeps an in-memory database alive.
     _keeper: Option<DB::Connection>,
@@ -121,7 +121,8 @@ impl<DB: Backend> Harness<DB> {
 impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
     /// Prepares the database, and checks that the service starts. The closure is called again for each run.
     pub fn new(service: impl Fn() -> Service<DB, S> + Send + Sync + 'static) -> BoxFuture<'static, Self> {
-        // This is not an `async fn`, for which rustc would report a wrong argument three times.
+        // Return a boxed future instead of making `new` an `async fn`, for which rustc would report a wrong argument
+        // three times.
         Box::pin(Self::prepare(service))
     }
 
@@ -208,7 +209,7 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
         let mut request = request.map(Into::<Body>::into);
         let client = ConnectInfo(SocketAddr::from(([127, 0, 0, 1], 0)));
         request.extensions_mut().get_or_insert(client);
-        // A router needs no `poll_ready`.
+        // Skip `poll_ready`, because an axum `Router` is always ready.
         let Ok(response) = tower::Service::call(router, request).await;
         let (head, body) = response.into_parts();
         let body = require("answer", axum::body::to_bytes(body, usize::MAX).await);
@@ -236,20 +237,22 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
     pub async fn advance(&mut self, time: Duration) {
         assert!(time <= LONGEST, "the harness advances by at most 30 years");
         let end = self.now + time;
-        // The last time at which the clock stopped for something other than a retry.
+        // The simulated clock moves in steps. This is the last step that ended at a cron tick or a delayed message, and
+        // not at a retry.
         let mut last_on_time = self.now;
         self.settle().await;
         while self.now < end {
             let agenda = require("be observed", self.workload.agenda().await);
             let after = |time: Duration| self.now + time.clamp(Duration::from_millis(1), LONGEST);
 
-            // Ticks and delayed messages run exactly on time.
+            // Never step past the next cron tick or delayed message, so that those run exactly on time.
             let ticks = self.schedules.iter().map(|schedule| schedule.next(self.now));
             let ticks: Vec<Option<SystemTime>> = ticks.collect();
             let on_time = ticks.iter().copied().chain([agenda.next_delayed.map(after)]);
             let on_time = on_time.flatten().fold(end, SystemTime::min);
 
-            // Retries may run late, in ever longer strides, so that a failing message does not cost many steps.
+            // Let retries run late: step by at least half of the time since `last_on_time`. The steps then keep
+            // growing, so a message that keeps failing does not cost many of them.
             let stride = self.now.duration_since(last_on_time).unwrap_or_default() / 2;
             let next = match agenda.next_retry {
                 Some(retry) => on_time.min(after(retry.max(stride))),
@@ -306,8 +309,8 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
                 let agenda = workload.agenda().await;
                 let has_started = monitor.has_started();
                 let health = monitor.health();
-                // Give up at once if the service's own part of the health stalls after the start, because waiting
-                // cannot fix that.
+                // Give up at once if the service as a whole (the first part of its health) is unhealthy after it has
+                // started, because waiting cannot fix that.
                 let is_stuck = has_started && monitor.has_started() && health.parts[0].stall.is_some();
                 if is_stuck || Instant::now() > end {
                     failure = Some(format!("{health}{agenda:?}"));
@@ -329,7 +332,7 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
     /// leaves off.
     fn next_service(&self) -> Service<DB, S> {
         let service = require("start", (self.make)().connect_own_inbox());
-        // Waive `inbox-lag`, because moving the time makes messages look overdue.
+        // Turn off the check `inbox-lag`, because skipping ahead in time makes the inbox's messages look overdue.
         let mut service = service.pruner(None).without_migrations().waive("inbox-lag");
         service.state = self.state.clone();
         for (router, (_, broker)) in service.routers.iter_mut().zip(&self.consumers) {

@@ -52,7 +52,8 @@ struct MonitorState {
     idle: Option<Condition>,
     lacks_relay: Option<Condition>,
     findings: Vec<String>,
-    /// The finding about effects that need attention, which ends when they no longer do.
+    /// The current warning about effects (calls to external APIs) that need an operator. It is removed when none does
+    /// any more.
     effects_finding: Option<String>,
     parts: Vec<WatchedPart>,
     #[cfg(feature = "admin")]

@@ -17,12 +17,13 @@ use crate::message::reader::Reader;
 
 const NEVER: i64 = i64::MAX;
 
-/// States that, from a certain time on, one handler's messages are identified by their envelope's id, or by the id of
-/// `switch_id`.
+/// States that one handler's messages get another id from a certain time on: their envelope's id, or the id of
+/// `switch_id`. The change is stored as a special row among the handler's claims, with the time as its version, so that
+/// later starts can check it.
 pub(super) struct IdChange {
     pub(super) consumer: &'static str,
     key: String,
-    /// Seconds since 1970, or [`NEVER`].
+    /// When the new id takes effect, in seconds since 1970, or [`NEVER`].
     from: i64,
 }
 
@@ -33,8 +34,9 @@ impl IdChange {
         let (id, from) = match &reader.switch {
             Some(switch) => (&switch.id, switch.from),
             None if reader.id.needs_envelope() => (&reader.id, 0),
-            // Any other id needs no record, since it may have been in use before these records existed. But check that
-            // it does not replace the envelope's id again.
+            // The consumer uses an id other than the envelope's. Store nothing for it, since it may have been in use
+            // before idem stored these changes. `NEVER` still makes `examine` notice a consumer that goes back from the
+            // envelope's id to this one.
             None => (&Id::Envelope, NEVER),
         };
         #[allow(clippy::question_mark, reason = "`?` would hide that this is a condition")]
@@ -43,7 +45,8 @@ impl IdChange {
         }
         Some(Self {
             consumer,
-            // Replace the two characters that keys escape, so that the key is stored as it is written.
+            // idem escapes `|` and `\` in the keys that it stores. Replace both, so that `stored` can look the row up
+            // by this exact text.
             key: format!("idem-id:{name}:{}", id.stored_name()).replace(['|', '\\'], "_"),
             from,
         })
@@ -51,8 +54,9 @@ impl IdChange {
 
     /// Returns a finding if existing messages may have been processed under another id, and so could take effect twice.
     pub(super) async fn examine<DB: Backend>(&self, pool: &Pool<DB>) -> Result<Option<Finding>, Error> {
-        // Read the claims before the record. Another replica of this program writes the record before its first claim,
-        // so its claims are never seen without their record.
+        // Check for processed messages first, and read the stored id change second. Another replica that is starting
+        // stores the change before it processes a message. In this order, we never see its messages without the change,
+        // which would look unsafe.
         let has_claims = self.has_claims(&Operator::new(pool)).await.map_err(Error::at_check)?;
         let recorded = self.stored(pool).await?.and_then(|claim| claim.version);
         let first_affected = recorded.map_or(self.from, |recorded| recorded.min(self.from));
@@ -74,10 +78,11 @@ impl IdChange {
     /// Stores the change, so that later starts accept it.
     pub(super) async fn record<DB: Backend>(&self, pool: &Pool<DB>) -> Result<(), Error> {
         let is_outdated = |claim: &Claim| match self.from {
-            // Remove only a switch whose time has passed. A future one belongs to the newer replicas of a rolling
-            // deploy.
+            // This program does not switch ids. Remove a stored switch only if its time has passed: a future one was
+            // stored by the newer replicas of a rolling deploy.
             NEVER => claim.version <= Some(now()),
-            // Remove a record with a later time, because claiming again can only raise the stored version.
+            // Remove a stored switch with a later time than ours. The time is stored as the row's version, which the
+            // write below can raise but not lower.
             from => claim.version > Some(from),
         };
         if let Some(outdated) = self.stored(pool).await?.filter(is_outdated) {

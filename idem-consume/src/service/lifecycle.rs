@@ -44,9 +44,10 @@ pub(super) trait Loop: Send + Sync + 'static {
 /// When a loop is stopped. A stage is stopped once all loops of the one before have ended.
 #[derive(Clone, Copy)]
 pub(super) enum Stage {
-    /// The loop may still publish events, or needs no orderly end.
+    /// The loop is stopped first, because it may still publish events, or needs no orderly end.
     Intake,
-    /// The loop serves the others until they have ended, as the relay does by sending their events.
+    /// The loop is stopped last, because the `Intake` loops need it until they have ended. The relay, for example,
+    /// sends their events.
     Outflow,
 }
 

@@ -46,7 +46,7 @@ pub(super) fn routes<DB: Backend, S>(routes: &Routes<DB, S>) -> String {
 
 /// Logs each part of the service that becomes unhealthy, or healthy again. Runs until it is dropped.
 pub(super) async fn health(monitor: &Monitor) -> Infallible {
-    // For each stalled part, how often in a row it was seen to be so.
+    // For each unhealthy part of the service, how many checks in a row have found it unhealthy.
     let mut stalled: BTreeMap<String, u32> = BTreeMap::new();
     loop {
         tokio::time::sleep(INTERVAL).await;

@@ -144,8 +144,8 @@ impl<DB: Backend> Replays<DB> {
     }
 }
 
-/// Postpones the replay of a dead letter whose handler is paused, or that another version has to replay. The letter
-/// stays marked.
+/// Postpones the replay of a dead letter whose handler is paused, or that only another version of the program can
+/// replay. The dead letter stays marked for replay.
 struct ReplayHolds<DB: Backend, S> {
     consumers: Vec<RoutesAndPeers<DB, S>>,
 }
@@ -196,15 +196,16 @@ pub(super) async fn measure<DB: Backend>(pool: sqlx::Pool<DB>, monitor: super::h
     use std::time::Duration;
     use tokio::time::{Instant, sleep, timeout};
     const MINUTE: Duration = Duration::from_mins(1);
-    // Wait before the first query. A stop drops this loop, even in the middle of a query, and a service that runs only
-    // briefly need not risk that for a gauge.
+    // Wait before the first query. A shutdown cancels this task even in the middle of a query, which can cost the pool
+    // a connection. A service that runs only briefly should not risk that for a gauge.
     sleep(Duration::from_secs(3)).await;
     loop {
         let began = Instant::now();
         // Ignore errors, because the other loops report a failing database.
         timeout(MINUTE, Box::pin(idem::operator::measure(&pool))).await.ok();
         let next = Instant::now() + (began.elapsed() * 200).clamp(MINUTE, 10 * MINUTE);
-        // This query is cheap, so it runs every minute even if the gauges are refreshed less often.
+        // Until the gauges are due again, count the effects that need an operator every minute. Unlike the gauges'
+        // queries, that one is cheap.
         while Instant::now() < next {
             let ledger = idem::effects::Ledger::new(&pool);
             if let Ok(Ok(counts)) = timeout(MINUTE, Box::pin(ledger.needing_attention())).await {
@@ -262,7 +263,8 @@ impl<DB: Backend> Loop for Replays<DB> {
             let ended = tokio::select! {
                 biased;
                 ended = &mut replays => ended,
-                // Drop a replay that outlasts the deadline, so that the relay still has time for its last flush.
+                // At shutdown, cancel a replay that is still running at the deadline, so that the outbox relay, which
+                // stops after us, still has time to send the last events.
                 Some(deadline) = stop.requested() => timeout_at(deadline, replays).await.unwrap_or(Ok(())),
             };
             ended.map_err(|error| LoopError::Failed(describe(&error)))

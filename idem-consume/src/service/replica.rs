@@ -23,17 +23,17 @@ use crate::service::declarations::RecordState;
 use crate::service::health::{Monitor, Probe};
 use crate::service::lifecycle::{Loop, LoopError, Stage, Stop};
 
-/// How often a process writes its row, and reads those of its replicas. What it read stays valid long enough for one
-/// report to fail.
+/// How often a process writes its status row, and reads those of its replicas. What it read stays valid long enough for
+/// one such report to fail.
 const EVERY: Duration = Duration::from_secs(2);
 
-/// How long a report may wait for its connection.
+/// How long one report (writing this process's status row, and reading the others) may take.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// After this long without a successful report, the service is unhealthy, even if no message waits.
+/// If the process cannot update its status row for this long, the service is unhealthy, even if no message waits.
 const STALL_AFTER: Duration = Duration::from_mins(1);
 
-/// How long a stop waits for each of its last two reports.
+/// How long a shutdown waits for each of the last two updates of the process's status row.
 const FAREWELL: Duration = Duration::from_secs(1);
 
 impl<DB: Backend, S> Service<DB, S> {
@@ -45,7 +45,8 @@ impl<DB: Backend, S> Service<DB, S> {
     }
 }
 
-/// A consumer, with the statuses of its loops: the one that reads its broker, and then any for waiting copies.
+/// A consumer, with the statuses of its loops: first the one that reads its broker, and then, if there is one, the one
+/// that delivers its retries from the inbox.
 pub(super) struct ReportedConsumer {
     pub(super) peers: Arc<Peers>,
     pub(super) statuses: Vec<Arc<Status>>,
@@ -58,17 +59,18 @@ pub(super) struct Reporter<DB: Backend> {
     pool: sqlx::Pool<DB>,
     consumers: Vec<ReportedConsumer>,
     monitor: Monitor,
-    /// The fields of the report that never change.
+    /// The fields of this process's status row that never change.
     identity: Report,
     contact: Arc<Mutex<Contact>>,
-    /// Set before the first report.
+    /// Whether startup could compare the handlers with those recorded in the database. Set before the status row is
+    /// first written.
     record: OnceLock<RecordState>,
 }
 
-/// When a report last succeeded, and why the latest failed one did not.
+/// When the status row was last written, and the error of the latest attempt that failed.
 struct Contact {
     at: SystemTime,
-    /// The same moment, on a clock that cannot be set back.
+    /// The same moment as `at`, on a clock that cannot be set back.
     instant: Instant,
     error: String,
 }
@@ -111,8 +113,8 @@ impl<DB: Backend> Reporter<DB> {
         self.identity.version.clone()
     }
 
-    /// Announces the process to its replicas. If a live replica has other routes, waits for one lease, after which that
-    /// replica can no longer act without knowing this process's routes.
+    /// Announces the process to its replicas. If a live replica has other routes, waits for `LEASE`, the time for which
+    /// a process may act on what it has read. After that, every replica that still acts knows this process's routes.
     pub(super) async fn join(&self, record: RecordState) {
         self.record.get_or_init(|| record);
         let Some(knowledge) = self.report_until_answered(Presence::Starting).await else {
@@ -125,7 +127,8 @@ impl<DB: Backend> Reporter<DB> {
         {
             let reason = "the service is waiting until the other replicas know its routes";
             self.monitor.set_idle(Some(reason));
-            // Add 5% to the lease, because the clocks of two machines run at slightly different rates.
+            // Wait until what the other replicas read before we announced ourselves has expired. Add 5%, because the
+            // clocks of two machines run at slightly different rates.
             sleep(LEASE + LEASE / 20).await;
         }
         timeout(LEASE, self.member.remove_predecessors()).await.ok();
@@ -175,8 +178,9 @@ impl<DB: Backend> Reporter<DB> {
             };
             if let Ok(Some(knowledge)) = &answer {
                 let mut findings = hazards::check_replicas(&consumer.peers, &view, knowledge);
-                // Guess at renamed handlers only if startup could not compare the handlers with their records. That
-                // comparison has already refused or accepted any rename.
+                // Warn of handlers that look renamed between the replicas' versions, which is only a guess. Skip that
+                // if startup compared the handlers with those recorded in the database, because that check has already
+                // refused or accepted any rename.
                 if self.record.get() != Some(&RecordState::Compared) {
                     findings.extend(
                         view.others
@@ -193,7 +197,7 @@ impl<DB: Backend> Reporter<DB> {
         answer
     }
 
-    /// Builds this process's report from its current health and load.
+    /// Builds this process's status row from its current health and load.
     fn compose(&self, presence: Presence) -> Report {
         let note = |condition: Option<Condition>| {
             let Condition { reason, since, .. } = condition?;
@@ -206,7 +210,8 @@ impl<DB: Backend> Reporter<DB> {
         let parts = self.monitor.health().parts.into_iter().map(|state| {
             let mut part = Part::default();
             part.name = state.name;
-            // Report no stall while the process starts or stops, because it is then unhealthy by design.
+            // Leave stalls out of the status row while the process starts or stops. It is unhealthy by design then, and
+            // operators need no warning.
             part.stall = if has_started { note(state.stall) } else { None };
             part.wait = note(state.wait);
             part.loss = note(state.last_loss);
@@ -226,7 +231,7 @@ impl<DB: Backend> Reporter<DB> {
 
 impl ReportedConsumer {
     /// Makes this the consumer's current view, and applies its pause. Ignores a view that is older than the current
-    /// one: reports overlap, so their answers may arrive out of order.
+    /// one: several refreshes may run at once, so their answers may arrive out of order.
     fn adopt(&self, view: View) {
         self.peers.view.send_if_modified(|present| {
             if view.is_older_than(present) {
@@ -281,19 +286,21 @@ impl<DB: Backend> Loop for Reporter<DB> {
         }))
     }
 
-    /// The reporter stops after the consumers, because their last deliveries still need a recent report.
+    /// Stops this loop after the consumers, because their last deliveries still need recent knowledge of the replicas
+    /// and pauses.
     fn stage(&self) -> Stage {
         Stage::Outflow
     }
 
-    /// Starts a report at each tick, without waiting for the previous one. Otherwise each dead connection in the pool
-    /// would stop all deliveries for a whole timeout.
+    /// Updates the status row and reads the others at each tick, without waiting for the previous update. Deliveries
+    /// wait while that knowledge is stale, so otherwise each dead connection in the pool would stop them for a whole
+    /// timeout.
     fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), LoopError>> {
         Box::pin(async move {
             let mut reports = FuturesUnordered::new();
             let mut ticks = interval(EVERY);
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-            // Delay the first report a little, so that it finds the other loops running.
+            // Delay the first update of the status row a little, so that it shows the service's other loops as running.
             ticks.reset_after(EVERY / 4);
             loop {
                 tokio::select! {

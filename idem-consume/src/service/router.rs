@@ -146,7 +146,9 @@ impl<DB: Backend, S> Router<DB, S> {
             entry.patterns.push(pattern);
             return Ok(());
         }
-        // A handler whose `each` goes through the parts of one message has no attempts to count.
+        // For routes of `Service::on`, count failed attempts even if the handler has no `attempts`. Exclude a handler
+        // whose `each` iterates over the parts of one message and not over a batch: attempts belong to messages, not to
+        // their parts.
         let counts_attempts = self.is_own && declared.can_count_attempts() && declared.is_batch == takes_batches;
         entries.push(RouteEntry {
             patterns: vec![pattern],
@@ -183,7 +185,8 @@ impl<DB: Backend, S> Router<DB, S> {
         P: Parameters<S>,
     {
         let mut router = self.on(pattern, handler);
-        // If the function is no handler, `on` has recorded the fault.
+        // Ignore an error here. It means that the function is not an `#[idempotent]` handler, and `on` has already
+        // saved that error for startup to report.
         if let Ok(declared) = declared::<H>() {
             for entry in &mut router.routes.entries {
                 entry.is_lagging |= std::ptr::eq(entry.declared, declared);

@@ -128,8 +128,9 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
         #[cfg(feature = "serve")]
         if let Some(server) = &server {
             running.start(server.requests.clone(), &settings.monitor);
-            // Check every handler without `attempts`: an axum router does not reveal which handlers it calls, but the
-            // handlers of endpoints never have `attempts`.
+            // Warn of HTTP endpoints whose external calls may outlast the grace period of a shutdown. An axum router
+            // does not reveal which handlers it calls, so check every handler that could be an endpoint, that is, every
+            // one without `attempts`.
             let endpoints = idem::retention::handlers().filter(|handler| handler.attempts.is_none());
             let grace = super::lifecycle::time_for_work(settings.grace);
             super::assembly::warn_of_long_calls(endpoints, grace, &settings.monitor);
@@ -198,7 +199,8 @@ fn signal() -> std::io::Result<impl Future<Output = StopCause>> {
 
 /// Sets the process's namespace and the pool's tenant, which go into the keys of effects and the ids of events.
 pub(super) fn name_the_store<DB: Backend>(settings: &Settings<DB>) -> Result<(), Error> {
-    // Allow a second namespace in tests, which share one process, but call no provider in common.
+    // A process can have only one namespace, so refuse a second one. Tests (`settles`) are exempt: they share one
+    // process, but do not call the same external APIs, so their idempotency keys cannot collide.
     if !idem::effects::set_namespace(&settings.namespace) && !settings.settles {
         return Err(Error::Settings(format!(
             "this process already uses a namespace other than `{}`; give all its services the same namespace, and \

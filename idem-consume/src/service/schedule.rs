@@ -90,11 +90,12 @@ pub(super) struct Schedule<DB: Backend> {
     kind: String,
     /// The expression, as it is stored.
     cron: String,
-    /// All expressions that this service has for the type.
+    /// All cron expressions that this service has for the message type `kind`.
     current: Vec<String>,
     times: Times,
     skips_if_busy: bool,
-    /// Set while a tick is unfinished although a later one has come.
+    /// Set while the handlers are behind the schedule: a tick's message is still in the inbox although the next tick is
+    /// due.
     delay: watch::Sender<Option<Condition>>,
 }
 

@@ -183,7 +183,8 @@ async fn admit(State(requests): State<Requests>, mut request: Request, next: Nex
     response
 }
 
-/// Keeps the relay running until the last request has ended.
+/// Makes a shutdown wait for the running requests. The outbox relay stops only after this loop, so it still sends their
+/// events.
 impl Loop for Requests {
     fn name(&self) -> String {
         PART.to_owned()

@@ -52,7 +52,7 @@ const ABOUT_THE_PAST: [&str; 16] = [
     "prune-lag",
 ];
 
-/// Decides which findings keep a service from starting.
+/// Decides which findings of the startup checks keep a service from starting.
 #[derive(Clone)]
 pub(super) struct Judge {
     waived: Vec<String>,
@@ -174,8 +174,9 @@ async fn try_database<DB: Backend>(settings: &Settings<DB>) -> Result<Option<Str
         }
     }
 
-    // Try a write first. During a failover the server is read-only for a while, which should make the start wait, but
-    // which the doctor would report as a wrong setting. No dead letter has the id 0, so the statement changes nothing.
+    // Try a write before the doctor's checks. During a failover the server is read-only for a while. Startup should
+    // then wait and retry, but the doctor would report a wrong setting. No dead letter has the id 0, so this statement
+    // changes nothing.
     if let Err(error) = letters.replay(&idem::failures::Filter::all().ids([0])).await
         && is_away(&error)
     {
@@ -187,11 +188,11 @@ async fn try_database<DB: Backend>(settings: &Settings<DB>) -> Result<Option<Str
         Events::Nobody | Events::Elsewhere => idem::doctor(pool).await,
     };
     let mut findings = report.map_err(Error::Database)?.findings;
-    // Drop the findings that are about all programs on the database. The changes that concern this program are found
-    // later, when it is compared with the records.
+    // Drop the doctor's findings about changed handlers and their owners, which cover every program on this database. A
+    // later step of startup checks this program's own handlers.
     findings.retain(|finding| !["changes", "owner"].contains(&finding.check));
-    // Refuse an unsafe connection pooler even if the check is waived, because the service's own claims use prepared
-    // statements too.
+    // Refuse a connection pooler that mishandles prepared statements, even if the user waived that check, because
+    // idem's own statements are prepared too.
     if let Some(pooler) = findings
         .iter()
         .find(|finding| finding.check == "pooler" && finding.severity != Severity::Note)
@@ -207,7 +208,8 @@ async fn try_database<DB: Backend>(settings: &Settings<DB>) -> Result<Option<Str
         )));
     }
     let severity = |finding: &idem::doctor::Finding| match finding.check {
-        // Letters that wait for a replay are only a note, because the service is about to start its replayer.
+        // Downgrade the finding about dead letters that wait for a replay to a note, because this service is about to
+        // replay them.
         "letter-replay" => Severity::Note,
         check => at_start(finding.severity, ABOUT_THE_PAST.contains(&check)),
     };
@@ -253,7 +255,8 @@ async fn check_default_relay<DB: Backend>(settings: &Settings<DB>) -> Result<(),
     if settings.settles {
         return Ok(());
     }
-    // If the reports cannot be read, the reporter warns of that.
+    // If the table of running processes cannot be read, assume that there are none. The loop that writes to that table
+    // warns of the failure.
     let replicas = Replicas::read(&settings.pool).await.unwrap_or_default();
     let queue = format!("{INBOX} {inbox}");
     let other = replicas.live().find(|process| {
@@ -297,8 +300,9 @@ async fn check_memory<DB: Backend>(settings: &Settings<DB>, loops: &[CheckedLoop
     Ok(())
 }
 
-/// Refuses changes that could repeat or lose a message, and records the declarations. This comes after the other checks of
-/// the database, so that a program which they refuse leaves no record.
+/// Refuses changes to the handlers that could repeat or lose a message, and records the handlers' keys and routes in
+/// the database. This comes after the other checks of the database, so that a program which fails those records
+/// nothing.
 async fn declare<DB: Backend>(
     settings: &Settings<DB>,
     loops: &[CheckedLoop<DB>],
@@ -313,8 +317,9 @@ async fn declare<DB: Backend>(
     for change in &id_changes {
         findings.extend(change.examine(pool).await?.map(|finding| (change.consumer, finding)));
     }
-    // Read the records after the claims. Another replica of this program writes its records before its first claim, so
-    // its claims are never seen without their records.
+    // Drop the findings for consumers whose handlers are recorded in the database, because `declarations::record`
+    // checks those below. Read that list only now, after `examine` has looked for processed messages. A replica that is
+    // starting records its handlers before it processes any, so we never see its messages without its handlers.
     let recorded = program.recorded_consumers(pool).await.map_err(Error::Database)?;
     findings.retain(|(consumer, _)| !recorded.contains(*consumer));
     Judge::new(settings).judge(
@@ -394,8 +399,9 @@ impl<DB: Backend> CheckedLoop<DB> {
         let order = &reader.order;
         let mut info = examine(&**broker, order).await;
         if !info.as_ref().is_ok_and(|info| !info.is_undeclared) {
-            // The queue may be missing. Declare it only once, because each connection that is closed again counts as a
-            // delivery of the messages that it had fetched.
+            // The queue may not exist yet, so declare it and examine it again. Declare it only once, even if this check
+            // is retried: declaring opens and closes a connection, and the broker counts a delivery for each message
+            // that it had prefetched.
             self.declared.get_or_try_init(|| self.runner.declare()).await?;
             info = examine(&**broker, order).await;
         }

@@ -21,8 +21,8 @@ use crate::replicas::Peers;
 use crate::service::health::Probe;
 use crate::service::lifecycle::{Loop, LoopError, Stop};
 
-/// Connects a consumer to its service, so that its deliveries know their replicas, and can store messages for handlers.
-/// `waits` is `None` for a consumer without an inbox.
+/// Connects a consumer to its service. Its deliveries then know the consumer's replicas, and can store a message in the
+/// database for a handler that cannot run it now. `waits` is `None` for a consumer without an inbox.
 pub(super) fn attach<DB: Backend>(runner: &Runner<DB>, peers: &Arc<Peers>, waits: Option<Arc<Waits<DB>>>) {
     let shared = &runner.shared;
     let inbox = waits.as_ref().map(|waits| InboxParts {
@@ -42,13 +42,14 @@ pub(super) fn attach<DB: Backend>(runner: &Runner<DB>, peers: &Arc<Peers>, waits
     });
 }
 
-/// A consumer's second loop, which delivers the copies that wait in the inbox. It has its own prefetch, so that copies
-/// never keep new messages out. It shares the first loop's concurrency limit, rate and pause.
+/// A consumer's second loop. A message that has to wait for one handler is copied to the inbox, and this loop delivers
+/// those copies. It has its own prefetch, so that they never keep new messages out. It shares the first loop's
+/// concurrency limit, rate and pause.
 pub(super) struct WaitingLoop<DB: Backend>(Runner<DB>);
 
 impl<DB: Backend> WaitingLoop<DB> {
-    /// Lets `first`, the loop that reads the broker, store copies for these handlers, and returns the loop that
-    /// delivers those copies.
+    /// Lets `first`, the loop that reads the broker, move messages that have to wait for these handlers to the inbox.
+    /// Returns the loop that delivers them from there.
     pub(super) fn beside(
         first: &Runner<DB>,
         settings: Waiting,

@@ -29,7 +29,8 @@ use crate::service::routes::Routes;
 use crate::service::start::Judge;
 
 const EVERY: Duration = Duration::from_secs(2);
-/// How long a message may be due before its inbox counts as unread, if the processes cannot report.
+/// If the table of running processes cannot be used, an inbox counts as unread once a message in it has been due for
+/// this long.
 const OVERDUE: Duration = Duration::from_mins(1);
 
 /// The [tenant](crate::inbox::Verified::tenant) that a webhook was verified for. A message without one becomes a dead
@@ -210,8 +211,8 @@ impl<DB: Backend> Watcher<DB> {
             let replicas = Replicas::read(&self.pool).await.unwrap_or_default();
             let queue = format!("{INBOX} {inbox}");
             let mut consumers = replicas.live().flat_map(|process| &process.consumers);
-            // An empty list means that the table of processes cannot be used, since this process would be in it. In
-            // that case, judge by how long the messages have been due.
+            // The inbox is unread if no live process consumes it. If the list of processes is empty, its table cannot
+            // be used, since this process would be in it. In that case, judge by how long the messages have been due.
             let is_unread = if replicas.processes.is_empty() {
                 overdue > OVERDUE
             } else {
@@ -252,7 +253,8 @@ impl<DB: Backend> Loop for Watcher<DB> {
             while !stop.token.is_cancelled() {
                 let routes = Traffic::all(&self.pool);
                 self.adopt_findings(&routes);
-                // If the query fails, keep the last result. The reporter's health already shows a failing database.
+                // If the query fails, keep the last result. Another part of the service's health already shows a
+                // failing database.
                 if let Ok(inbox) = bounded(self.find_unread(&routes)).await {
                     self.note_unread(inbox);
                 }

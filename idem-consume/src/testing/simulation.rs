@@ -57,7 +57,8 @@ fn p16_everything_settles_in_order_and_health_is_false_while_nothing_moves() {
 #[test]
 fn p19_p20_each_handler_of_a_service_gets_its_messages_in_order() {
     let traces = assert_holds(Program::Service);
-    // Check that the seeds reach each of these paths. Otherwise the invariants could hold without being tested.
+    // Check that each of these events occurs in the trace of some seed. Otherwise the invariants could hold only
+    // because the simulation never reached that code.
     for event in [
         "commits: true",
         "commits: false",
@@ -219,8 +220,8 @@ fn run(program: Program, seed: u64, safeguards: Safeguards) -> Run {
 
 /// Runs the consumer, and restarts it whenever it ends, until the observer finds a violation or finishes its checks.
 async fn simulate(world: &World, statuses: &[Arc<Status>], safeguards: Safeguards) -> Result<(), String> {
-    // The handlers are scripted, so the pool never connects. Disable the two timeouts below, because the queue of a
-    // batch measures them by the real clock.
+    // The handlers are scripted, so the pool never connects. Set the acquire timeout and the time limit of shared
+    // transactions as high as possible, because batching measures both by the real clock, which would make runs differ.
     let pool = PgPoolOptions::new()
         .acquire_timeout(NEVER)
         .connect_lazy_with(PgConnectOptions::new());
@@ -239,7 +240,8 @@ async fn simulate(world: &World, statuses: &[Arc<Status>], safeguards: Safeguard
             };
             tokio::select! {
                 biased;
-                // A process whose first connection fails is started again.
+                // The consumer has stopped, or its first connection has failed. Start it again after a second, as a
+                // supervisor would.
                 _ = running => sleep(Duration::from_secs(1)).await,
                 () = overdue => return Err("`stop` is not obeyed".to_owned()),
             }
@@ -261,7 +263,7 @@ async fn simulate(world: &World, statuses: &[Arc<Status>], safeguards: Safeguard
 }
 
 /// Builds the loops of one process, one for each status. The first loop reads the broker, and the second, if any, reads
-/// the copies in the inbox.
+/// the messages that wait in the inbox.
 fn process(world: &World, statuses: &[Arc<Status>], pool: &PgPool, safeguards: Safeguards) -> Vec<Runner<Postgres>> {
     let inbox = Inbox::new(world, Outages::new(Arc::clone(&statuses[0])), safeguards);
     let service = world.state().service.as_ref().map(|ledger| ServiceParts {

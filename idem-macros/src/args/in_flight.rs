@@ -36,7 +36,7 @@ pub(super) fn read(reader: &mut Reader<'_, '_>) -> Option<InFlight> {
             Ok(_) => "a delivery waits for at most one hour, because brokers redeliver long before that; write `in_flight = \"1h\"` or less, or leave it out".to_owned(),
             Err(fault) => fault.advise("in_flight", "5s"),
         },
-        // SQL and other libraries use these words for what we call `fail`.
+        // Suggest `fail` for the words that SQL and other libraries use for the same behaviour.
         "nowait" | "no_wait" | "no wait" | "skip" | "error" | "reject" => {
             format!("there is no `in_flight = {written:?}`; to fail at once, write `in_flight = \"fail\"`")
         }

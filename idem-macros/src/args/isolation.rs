@@ -23,7 +23,7 @@ pub(super) fn read(reader: &mut Reader<'_, '_>) -> Option<Ident> {
         meant.unwrap_or("serializable").to_owned()
     })?;
     let written = level.value();
-    // SQL keywords are often in capitals.
+    // Accept any case, and `_` for a space, because SQL keywords are often written as in `READ_COMMITTED`.
     let name = written.to_lowercase().replace('_', " ");
     if let Some((_, variant)) = LEVELS.iter().find(|(sql, _)| name == *sql) {
         return Some(Ident::new(variant, Span::call_site()));

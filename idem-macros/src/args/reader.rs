@@ -60,7 +60,8 @@ impl Reader<'_, '_> {
     ) -> Option<(T, Option<LitStr>)> {
         self.equals()?;
 
-        // A string counts as quotes around the value only if the argument ends after it, which `"a".len()` does not.
+        // Treat a string literal as a quoted value, as in `key = "event.id"`, only if the argument ends after it. In
+        // `"a".len()`, the literal is just the start of an unquoted expression.
         let ahead = self.input.fork();
         let string = ahead.parse::<LitStr>().ok();
         let is_whole_value = ahead.is_empty() || ahead.peek(Token![,]) || ahead.peek(Ident::peek_any);

@@ -17,7 +17,8 @@ pub(crate) struct Window {
     pub(crate) value: LitStr,
 }
 
-/// The longest finite window. A longer one is as good as `forever`, and could exceed the range of dates in a database.
+/// The longest finite value of `retain` and similar arguments. A longer one is as good as `forever`, and could exceed
+/// the range of dates in a database.
 pub(crate) const CENTURY: Duration = Duration::from_hours(100 * 365 * 24);
 
 const FOREVER: &str = "forever";
@@ -69,7 +70,8 @@ pub(super) fn redelivery(reader: &mut Reader<'_, '_>) -> Option<Window> {
     bounded(reader, value, example, zero, endless)
 }
 
-/// Parses a finite window. `zero` is the error message for a window of zero, and `endless` for one over a century.
+/// Parses a finite duration for `retain` or a similar argument. `zero` is the error message for a duration of zero, and
+/// `endless` for one over a century.
 fn bounded(reader: &mut Reader<'_, '_>, value: LitStr, example: &str, zero: String, endless: String) -> Option<Window> {
     let written = value.value();
     let fault = match duration::parse(&written) {

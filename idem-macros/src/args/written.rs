@@ -53,7 +53,8 @@ impl Printer {
             Delimiter::Parenthesis => ("(", ")"),
             Delimiter::Bracket => ("[", "]"),
             Delimiter::Brace => ("{", "}"),
-            // rustc adds this invisible group around an expression that the user's `macro_rules!` passes on.
+            // Print the contents of an invisible group without delimiters. rustc adds such a group around an expression
+            // that the user's `macro_rules!` passes on.
             Delimiter::None => return self.print(group.stream()),
         };
         self.print_token(open, group.span_open());

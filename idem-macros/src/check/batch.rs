@@ -45,8 +45,8 @@ impl Batch {
             report_missing(each, handler, errors);
             return None;
         };
-        // Check the type only if the name is the whole parameter. In `Json(events): Json<..>`, `events` has another
-        // type.
+        // Check that the parameter is a `Vec` only if its pattern is a plain name. In `Json(events): Json<..>`, the
+        // declared type is the wrapper's, and not that of `events`.
         let is_whole = matches!(&**pat, Pat::Ident(_));
         if is_whole && is_no_vec(ty) {
             let name = &messages.ident;

@@ -57,7 +57,7 @@ pub(super) fn check(args: &Args, handler: &Handler, errors: &mut Errors) {
         };
         checker.check_expressions(effect, errors);
 
-        // Later effects may use the result of this one.
+        // Add this effect's parameter to the scope, because later effects may use its result.
         scope.message.extend(
             bindings(&effect.parameter.pat)
                 .iter()
@@ -174,7 +174,8 @@ impl Checker<'_> {
             message: self.scope.message.clone(),
             others: given.iter().map(ToString::to_string).collect(),
             batch: None,
-            // Only `read` may use the transaction parameter, which there is a read-only connection.
+            // Only `read` may use the transaction's name, which there stands for a read-only connection. For the other
+            // arguments, tell the scope that name, so that using it is reported.
             transaction: if argument == "read" {
                 None
             } else {

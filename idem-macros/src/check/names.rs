@@ -90,7 +90,7 @@ impl<'a> Visit<'a> for Names<'a> {
     }
 
     fn visit_expr_call(&mut self, call: &'a ExprCall) {
-        // A name that is called is a function, not a parameter.
+        // Do not check the name in `name(..)` against the parameters, because it is a function.
         match &*call.func {
             Expr::Path(path) => self.all.extend(path.path.get_ident()),
             other => self.visit_expr(other),

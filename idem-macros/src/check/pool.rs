@@ -15,8 +15,8 @@ use crate::types::{bindings, is_pool, text};
 pub(super) fn check(args: &Args, handler: &Handler, errors: &mut Errors) {
     let scope = Scope::for_handler(handler);
     let source = args.pool.as_ref().map(|pool| Names::collect(pool, &scope));
-    // `pool` need not name a parameter, since it may be a static or a function call. So only report an unknown
-    // variable, or the transaction.
+    // Check the expression in `pool = ".."`. It need not use a parameter, since it may be a static or a function call.
+    // So report only an unknown variable, or a use of the transaction.
     match source.as_ref().and_then(Names::worst) {
         Some((Misuse::Transaction, path)) => {
             return errors.at(
@@ -32,8 +32,9 @@ pub(super) fn check(args: &Args, handler: &Handler, errors: &mut Errors) {
         }
         _ => {}
     }
-    // Skip the search after an earlier error. If `pool` is invalid, we do not know which pool to look for. If there is
-    // no transaction, a pool in its place was already reported.
+    // Do not look for uses of a pool if the user allowed them, or after an earlier error. If `pool` is invalid, we do
+    // not know which pool to look for. If the handler has no transaction parameter, a pool in its place was already
+    // reported.
     let is_pool_invalid = args.has("pool") && source.is_none();
     if args.has("allow_pool") || is_pool_invalid || handler.transaction.is_none() {
         return;
@@ -44,7 +45,8 @@ pub(super) fn check(args: &Args, handler: &Handler, errors: &mut Errors) {
         PoolUseReporter { pool, errors }.visit_block(&handler.item.block);
     }
 
-    // Refuse each parameter that is a pool, except those from which `pool` takes the transaction.
+    // Refuse each parameter that is a pool, because writes through it would bypass the transaction. Allow only the
+    // parameters that the argument `pool` names as the transaction's source.
     let sources = source.map(|names| names.all).unwrap_or_default();
     for input in &handler.item.sig.inputs {
         if let FnArg::Typed(PatType { pat, ty, .. }) = input

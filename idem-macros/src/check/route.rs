@@ -10,7 +10,7 @@ use crate::errors::Errors;
 use crate::handler::Handler;
 
 pub(super) fn check(args: &Args, handler: &Handler, errors: &mut Errors) {
-    // With `pool`, callers pass no transaction, so the function may well be a route.
+    // Allow `#[debug_handler]` on a handler with `pool`. Its callers pass no transaction, so axum can call it directly.
     if args.has("pool") {
         return;
     }

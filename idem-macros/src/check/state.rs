@@ -30,9 +30,10 @@ const GAUGES: [&str; 4] = ["get_database_backend", "is_closed", "num_idle", "siz
 
 /// An expression in the body that is, or may be, a pool.
 pub(crate) enum Suspect {
-    /// The tokens show that it is a pool.
+    /// The syntax alone shows that the expression is a pool.
     Evident(Span),
-    /// A parameter or one of its fields, which the type checker has to look at.
+    /// A parameter or one of its fields. Only its type can show whether it is a pool, so the expansion leaves that to
+    /// the type checker.
     Place(TokenStream, Span),
 }
 
@@ -121,9 +122,9 @@ impl Finder {
     fn takes_pool(&self, call: &ExprMethodCall, argument: &Expr) -> bool {
         let is_of = |methods: &[&str]| methods.iter().any(|method| call.method == method);
         match argument {
-            // `&tx` is a mistake that rustc explains by itself.
+            // Do not take `&tx` for a pool. It is a mistake for `&mut *tx`, which rustc explains by itself.
             Expr::Reference(reference) if self.transaction == Some(text(&reference.expr)) => false,
-            // Of sqlx's executors, only a pool is passed by shared reference.
+            // In `query.execute(&x)`, `x` must be a pool, because sqlx's other executors are passed as `&mut`.
             Expr::Reference(reference) => {
                 reference.mutability.is_none()
                     && self.place(&reference.expr).is_none()
@@ -213,7 +214,8 @@ impl Visit<'_> for Finder {
     }
 
     fn visit_expr_method_call(&mut self, call: &ExprMethodCall) {
-        // Skip the argument of `bind`. It is a value for a query, and checking each one would bloat the expansion.
+        // Do not visit the argument of `.bind(..)`. It is a value for a query and not a pool, and a type check for each
+        // one would bloat the expansion.
         if call.method == "bind" && call.attrs.is_empty() {
             return self.visit_expr(&call.receiver);
         }
@@ -270,7 +272,8 @@ impl Visit<'_> for Finder {
                 self.visit_expr(future);
             }
         } else {
-            // Any other macro may rebind the names that are passed to it.
+            // We cannot see what any other macro does, and it may rebind the names that are passed to it. So stop
+            // treating those names as parameters.
             self.forget(call.tokens.clone());
         }
     }

@@ -8,10 +8,11 @@ use crate::errors::Errors;
 
 const FOUR_DAYS: Duration = Duration::from_hours(4 * 24);
 
-/// Refuses windows that let a message run twice: its claim would be gone while the broker may still redeliver it.
+/// Refuses a `retain` or `business_retain` that would let a message run twice, because the row that marks it as
+/// processed would be pruned while the broker may still redeliver it.
 pub(crate) fn check(args: &Args, errors: &mut Errors) {
-    // A handler with `version` cannot have windows, and `business_retain` needs a business key. Skip both cases,
-    // because `combinations::check` has reported them.
+    // Skip a handler with `version`, which cannot have `retain`, and skip `business_retain` without a `business_key`.
+    // `combinations::check` has already reported both mistakes.
     if args.has("version") {
         return;
     }
@@ -29,7 +30,7 @@ pub(crate) fn check(args: &Args, errors: &mut Errors) {
             continue;
         };
         if !args.has("redelivery") {
-            // Stop here, so that a second window does not report the missing `redelivery` again.
+            // Return at once, so that the missing `redelivery` is not reported for both `retain` and `business_retain`.
             return errors.at(value, missing_redelivery(noun, *retain));
         }
         if let Some(redelivery) = redelivery.filter(|redelivery| retain <= redelivery) {
@@ -49,7 +50,7 @@ fn missing_redelivery(noun: &str, retain: Duration) -> String {
     )
 }
 
-/// Returns the error message for a window that does not exceed `redelivery`.
+/// Returns the error message for a `retain` or `business_retain` that does not exceed `redelivery`.
 fn too_short(argument: &str, noun: &str, retain: Duration, redelivery: Duration) -> String {
     let twice = redelivery.saturating_mul(2);
     let longer = if twice <= CENTURY {

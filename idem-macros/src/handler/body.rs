@@ -23,7 +23,8 @@ pub(super) fn refuse_wrong_calls(body: &mut Block, transaction: &Transaction) {
         is_possible: false,
     };
     shadowing.visit_block(body);
-    // If the body may rebind the name, refuse nothing: it could be a nested transaction, which the body has to commit.
+    // Report nothing if the body may rebind the transaction's name. The new variable could be a nested transaction,
+    // which the body does have to commit.
     if shadowing.is_possible {
         return;
     }
@@ -124,7 +125,8 @@ impl VisitMut for WrongCallReplacer<'_> {
         let error = error.into_compile_error();
         // Wrap the error in parentheses, so that it still parses as an expression at the start of a statement.
         let replacement = if let Expr::Await(ExprAwait { base, .. }) = expression {
-            // The call of `publish` stays, so that the names in it are still used.
+            // Keep the call of `publish` without its `.await`, so that rustc does not warn that the variables in it are
+            // unused.
             quote!(({ let _ = #base; #error }))
         } else {
             quote!((#error))

@@ -22,7 +22,8 @@ pub(super) fn take(handler: &mut ItemFn, errors: &mut Errors) {
     if !transaction::is_among(&handler.sig) {
         for mark in handler.attrs.extract_if(.., |attribute| is_mark(attribute)) {
             errors.at(mark.path(), MARK);
-            // Move the mark to the first `&mut` parameter, to avoid a second error about a missing transaction.
+            // Move `#[tx]` to the first `&mut` parameter, where the user probably meant it. That avoids a second error
+            // about a missing transaction.
             let alias = handler.sig.inputs.iter_mut().find_map(|input| match input {
                 FnArg::Typed(input) if mutable_reference(&input.ty).is_some() => Some(input),
                 _ => None,

@@ -27,9 +27,9 @@ impl Transaction {
 
 /// Finds the transaction parameter, and removes its `#[tx]`.
 pub(super) fn find(signature: &mut Signature, errors: &mut Errors) -> Option<Transaction> {
-    // If no parameter is clearly a transaction, treat the first `Tx<T>` as ours, because `T` may be an alias of a
-    // database or a type parameter. Next to a clear transaction, a `Tx<Event>` may be anything, such as the sender of a
-    // channel.
+    // If no parameter is clearly a transaction, assume that the first `Tx<T>` is idem's `Tx`, and add its elided
+    // lifetime: `T` may be a type parameter, or an alias of a database. If another parameter is clearly the
+    // transaction, leave a `Tx<Event>` alone, since it may be anything, such as the sender of a channel.
     if !is_among(signature) {
         add_lifetime(signature, |_| true);
     }

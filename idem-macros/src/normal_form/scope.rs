@@ -53,7 +53,8 @@ impl<'h> Value<'h> {
         match self {
             Self::Whole { name, ty } => match (tuple_element(ty, &field), field.as_str()) {
                 (Some(element), _) => Self::whole(element),
-                // `order.0.id` on a `Json<Order>` reads the same as `order.id` after the pattern `Json(order)`.
+                // Treat `.0` on a wrapper as unwrapping it. `order.0.id` on a `Json<Order>` then gets the same normal
+                // form as `order.id` after the pattern `Json(order)`.
                 (None, "0") if !matches!(ty, Type::Tuple(_)) => Self::Inner { path: name, ty },
                 (None, _) => Self::Inner {
                     path: format!("{name}.{field}"),
@@ -106,7 +107,8 @@ impl<'h> Variables<'h> {
             let FnArg::Typed(parameter) = input else { continue };
             let ty = content(&parameter.ty);
             let mut name = name(ty);
-            // Parameters of one type are told apart by their order.
+            // The normal form names a parameter by its type, so number further parameters of the same type: `Order`,
+            // `Order#2`. Extractors get no number, because two of the same type hold the same data.
             let count = counts.entry(name.clone()).or_default();
             *count += 1;
             if *count > 1 && !EXTRACTORS.contains(&name.as_str()) {

@@ -8,7 +8,7 @@ use syn::{Block, Stmt, Type};
 use crate::render::runtime_path::RuntimePath;
 use crate::types;
 
-/// Prints the body as an async block, with `first` before the user's statements.
+/// Generates the body as an async block, with `first` before the user's statements.
 ///
 /// The block starts with an unreachable `return`, which tells the type checker its result type. An async closure could
 /// declare that type in its signature, but rustc would then report a wrong `Ok(..)` as a mismatch of two async blocks.
@@ -41,15 +41,16 @@ pub(super) fn body(
     );
     body.set_span(block.brace_token.span.join());
     if runs_again {
-        // Put `async` on the body's opening brace, where rustc then reports a value that a second run would lack.
+        // Leave out `move`, so that the body only borrows the parameters and can run again. Give `async` the span of
+        // the body's opening brace, so that rustc points there if the body moves a value that the next run needs.
         let start = block.brace_token.span.open();
         return quote_spanned!(start=> async #body);
     }
     quote!(async move #body)
 }
 
-/// Prints a call of a runtime function that is generic over the handler's error type, such as `failed::<E>()`. `others`
-/// holds further generic arguments. The call has the span of `E`, so rustc shows an unmet bound there.
+/// Generates a call of a runtime function that is generic over the handler's error type, such as `failed::<E>()`.
+/// `others` holds further generic arguments. The call has the span of `E`, so rustc shows an unmet bound there.
 pub(super) fn about_error(function: &str, others: &TokenStream, result: &Type, runtime: &RuntimePath) -> TokenStream {
     let error = types::error_of_result(result).map_or_else(
         || {
@@ -83,7 +84,7 @@ pub(super) fn error_borrows(result: &Type) -> bool {
     text.replace("'static", "").contains('\'')
 }
 
-/// Prints the `T` of the handler's `Result<T, E>`. For an alias, it prints a type that resolves to `T`.
+/// Generates the `T` of the handler's `Result<T, E>`. For an alias, it generates a type that resolves to `T`.
 pub(super) fn value_type(result: &Type, runtime: &RuntimePath) -> TokenStream {
     let mut named = result.clone();
     if let Some(value) = types::value_of_result(&mut named) {
@@ -94,7 +95,7 @@ pub(super) fn value_type(result: &Type, runtime: &RuntimePath) -> TokenStream {
     quote_spanned!(span=> #private::ValueOf<#result>)
 }
 
-/// Prints the variable `value` as a plain `Result`. If the return type is an alias, a trait converts it.
+/// Generates the variable `value` as a plain `Result`. If the return type is an alias, a trait converts it.
 pub(super) fn as_result(value: &Ident, result: &Type, runtime: &RuntimePath) -> TokenStream {
     if types::error_of_result(result).is_some() {
         return value.to_token_stream();

@@ -14,7 +14,7 @@ use crate::render::runtime_path::{RuntimePath, own, own_at};
 use crate::render::signature;
 use crate::types::bindings;
 
-/// Prints the code that resolves one effect and then runs `rest`, in the shape `match runs.effect(..).await {
+/// Generates the code that resolves one effect and then runs `rest`, in the shape `match runs.effect(..).await {
 /// Ok(charge) => rest, Err(ended) => ended }`.
 pub(super) fn before(
     rest: &TokenStream,
@@ -55,8 +55,9 @@ pub(super) fn before(
     };
     let arguments = quote!(#source.take(), &#message, #failed, #codec, #built);
 
-    // `receive` converts to the parameter's declared type. Without `read`, it is applied to the effect before the call.
-    // With `read`, it is applied to the optional result after the call.
+    // The generated function `receive` converts the effect's value to the parameter's declared type. Without `read`,
+    // apply it to the effect before the call. With `read`, which may skip the call, apply it to the optional result
+    // afterwards.
     let (bound, value, run) = if args.read.is_some() {
         let both = quote!((#receive, #built));
         (
@@ -103,7 +104,7 @@ struct RequestCode {
     statements: TokenStream,
 }
 
-/// Prints the code for the argument `request`. An effect without one has the request `()`.
+/// Generates the code for the argument `request`. An effect without one has the request `()`.
 fn request(expression: Option<&Expr>, runtime: &RuntimePath) -> RequestCode {
     let (span, request) = match expression {
         Some(expression) => (expression.span(), borrow(expression)),
@@ -153,8 +154,9 @@ fn read(expression: &Expr, transaction: &Transaction, runtime: &RuntimePath) -> 
     }
 }
 
-/// Prints the closure for `call` or `find`, in the shape `|call| async { let key = &call.key; expression.await }`. Its
-/// future owns `call`, and borrows the handler's parameters. `method` is `called` for `call`, and `found` for `find`.
+/// Generates the closure for `call` or `find`, in the shape `|call| async { let key = &call.key; expression.await }`.
+/// Its future owns `call`, and borrows the handler's parameters. `method` is `called` for `call`, and `found` for
+/// `find`.
 fn closure(method: &str, expression: &Expr, args: &EffectArgs, runtime: &RuntimePath) -> TokenStream {
     let span = expression.span();
     let call = own("call");
@@ -178,7 +180,8 @@ fn closure(method: &str, expression: &Expr, args: &EffectArgs, runtime: &Runtime
     let private = runtime.at(span);
     let method = Ident::new(method, span);
     let answer = quote_spanned!(span=> #private::answers::returned(&#inferred, #awaited.await).#method());
-    // The `match` keeps temporaries such as `&key.uuid()` alive during the call, and the `let` drops them before `call`.
+    // In the generated code, the `match` keeps temporaries such as `&key.uuid()` alive while the future is awaited.
+    // Binding the result with `let` drops them before `call`, from which they borrow.
     let answered = own("answered");
     quote! {
         |#call| async {
@@ -190,7 +193,7 @@ fn closure(method: &str, expression: &Expr, args: &EffectArgs, runtime: &Runtime
     }
 }
 
-/// Prints the effect's provider as a constant, with compile-time assertions that the effect cannot act twice. Each
+/// Generates the effect's provider as a constant, with compile-time assertions that the effect cannot act twice. Each
 /// assertion has the span of the argument that the user would have to change.
 pub(super) fn proof(effect: &Effect, args: &Args, runtime: &RuntimePath) -> TokenStream {
     let (Some(via), Some(call)) = (&effect.args.via, &effect.args.call) else {

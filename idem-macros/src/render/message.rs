@@ -9,7 +9,8 @@ use crate::args::{Args, InFlight};
 use crate::check::batch::Batch;
 use crate::render::runtime_path::{RuntimePath, own};
 
-/// Prints the statement that encodes one message's keys and the other arguments. It runs before a connection is taken.
+/// Generates the statement that encodes one message's keys and the other arguments. It runs before a connection is
+/// taken.
 pub(super) fn one(args: &Args, key: &Expr, runtime: &RuntimePath) -> TokenStream {
     let private = runtime.path();
     let message = own("message");
@@ -44,7 +45,7 @@ pub(super) fn one(args: &Args, key: &Expr, runtime: &RuntimePath) -> TokenStream
     quote!(let #message = #delivery #calls;)
 }
 
-/// Prints the statements that encode the key and the other arguments of each message in a batch.
+/// Generates the statements that encode the key and the other arguments of each message in a batch.
 pub(super) fn batch(args: &Args, key: &Expr, batch: &Batch, runtime: &RuntimePath) -> TokenStream {
     let private = runtime.path();
     let message = own("messages");
@@ -73,14 +74,15 @@ pub(super) fn batch(args: &Args, key: &Expr, batch: &Batch, runtime: &RuntimePat
     }
 }
 
-/// Prints the message's lane, which is the hash of `coalesce`'s value, as an `Option`.
+/// Generates the hash of `coalesce`'s value, as an `Option`. Calls with the same hash are queued for the same
+/// connection.
 pub(super) fn lane(args: &Args, runtime: &RuntimePath) -> TokenStream {
     let private = runtime.path();
     let lane = args.lane.as_ref().map(|lane| encoded("lane", "lane", lane, runtime));
     lane.map_or_else(|| quote!(#private::None), |lane| quote!(#private::Some(#lane)))
 }
 
-/// Prints a placeholder for the message after an error in the arguments. The code never runs, and only has to
+/// Generates a placeholder for the message after an error in the arguments. The code never runs, and only has to
 /// type-check.
 pub(super) fn unknown(is_batch: bool, runtime: &RuntimePath) -> TokenStream {
     let private = runtime.path();
@@ -111,7 +113,7 @@ fn time(args: &Args, runtime: &RuntimePath) -> Option<TokenStream> {
     Some(quote!(.time(#time)))
 }
 
-/// Prints the builder calls that a single message and a batch have in common.
+/// Generates the builder calls that a single message and a batch have in common.
 fn options(args: &Args, runtime: &RuntimePath) -> TokenStream {
     let private = runtime.path();
     let in_flight = args.in_flight.as_ref().and_then(|in_flight| match in_flight {
@@ -130,8 +132,8 @@ fn options(args: &Args, runtime: &RuntimePath) -> TokenStream {
     calls
 }
 
-/// Prints the call that encodes an expression: `key(&event.id)`, or `key(&(part(&event.source), part(&event.id)))` for
-/// a tuple. `function` and `part` name those two runtime functions. The spans make rustc show type errors on the
+/// Generates the call that encodes an expression: `key(&event.id)`, or `key(&(part(&event.source), part(&event.id)))`
+/// for a tuple. `function` and `part` name those two runtime functions. The spans make rustc show type errors on the
 /// expression.
 fn encoded(function: &str, part: &str, expression: &Expr, runtime: &RuntimePath) -> TokenStream {
     match bare(expression) {
@@ -171,7 +173,7 @@ fn bare(expression: &Expr) -> &Expr {
     }
 }
 
-/// Prints `&expression`, with parentheses only where precedence may need them.
+/// Generates `&expression`, with parentheses only where precedence may need them.
 pub(super) fn borrow(expression: &Expr) -> TokenStream {
     let expression = bare(expression);
     match expression {

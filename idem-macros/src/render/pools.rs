@@ -10,12 +10,13 @@ use crate::check::state::{Suspect, consumed, suspects};
 use crate::handler::{Effect, Handler};
 use crate::render::runtime_path::RuntimePath;
 
-/// Prints a block that makes rustc warn about each pool that the body reaches through a parameter.
+/// Generates a block that makes rustc warn about each pool that the body reaches through a parameter.
 ///
 /// The block never runs. It ends in `return`, so that its raw pointers do not keep the parameters in the handler's
 /// future.
 pub(super) fn warnings(handler: &Handler, args: &Args, runtime: &RuntimePath) -> Option<TokenStream> {
-    // A missing key means that an error was reported. Add no warning then, because it might be about the same pool.
+    // Add no warning if the user allowed pools, or after an error, which `args.key` being `None` indicates. That error
+    // might be about the same pool.
     if args.has("allow_pool") || args.key.is_none() {
         return None;
     }
@@ -36,7 +37,7 @@ pub(super) fn warnings(handler: &Handler, args: &Args, runtime: &RuntimePath) ->
     Some(quote!(if false { #(#probes)* return #private::returns(); }))
 }
 
-/// Prints a block that fails to compile if `code`, which may run again, consumes a parameter or the result of one of
+/// Generates a block that fails to compile if `code`, which may run again, consumes a parameter or the result of one of
 /// `effects`. rustc's own error would speak of a loop or a closure that the user cannot see.
 pub(super) fn reusable(
     handler: &Handler,

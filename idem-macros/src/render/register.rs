@@ -10,8 +10,8 @@ use crate::normal_form;
 use crate::render::effects::constant;
 use crate::render::runtime_path::RuntimePath;
 
-/// Prints the call that adds a handler to the registry. The pruner, the doctor and the check for unsafe changes
-/// read its arguments from there.
+/// Generates the call that adds a handler to the registry. The pruner, the doctor and the check for unsafe changes read
+/// its arguments from there.
 pub(super) fn call(handler: &Handler, args: &Args, key: &ExprWithText, runtime: &RuntimePath) -> TokenStream {
     let private = runtime.path();
     let consumer = &args.consumer;
@@ -82,8 +82,8 @@ pub(super) fn call(handler: &Handler, args: &Args, key: &ExprWithText, runtime: 
     quote!(#private::register!(#builder);)
 }
 
-/// Prints the builder calls that add the handler's normal form and its effects' providers, which startup compares with
-/// the database's record.
+/// Generates the builder calls that add the handler's normal form and its effects' providers, which startup compares
+/// with the database's record.
 fn declaration(handler: &Handler, args: &Args, runtime: &RuntimePath) -> TokenStream {
     let private = runtime.path();
     let (names, values): (Vec<_>, Vec<_>) = normal_form::parts(handler, args).into_iter().unzip();
@@ -101,7 +101,7 @@ fn declaration(handler: &Handler, args: &Args, runtime: &RuntimePath) -> TokenSt
     calls
 }
 
-/// Prints a window as the runtime's `Retain`.
+/// Generates the value of `retain` or a similar argument as the runtime's `Retain`.
 fn kept(window: &Window, runtime: &RuntimePath) -> TokenStream {
     let private = runtime.path();
     milliseconds(window).map_or_else(

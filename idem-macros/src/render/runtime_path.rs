@@ -15,7 +15,7 @@ impl RuntimePath {
         Self { root }
     }
 
-    /// Prints the path for a call whose errors rustc should show at `span`. The path's tokens get that span too,
+    /// Generates the path for a call whose errors rustc should show at `span`. The path's tokens get that span too,
     /// because rustc underlines a whole path.
     ///
     /// The value of `crate` keeps its own span, so a wrong value is reported where the user wrote it. It is reported at

@@ -53,8 +53,8 @@ pub(super) fn outer(
     }
 
     if let Some(batch) = batch {
-        // Remove `mut` from the batch's parameter. The body gets the new messages in a second binding, which has the
-        // `mut`.
+        // Remove `mut` from the parameter that holds the batch, where it would be unused. The body gets the messages
+        // that are not duplicates in a second binding, which has the `mut`.
         let inputs = outer.inputs.iter_mut();
         inputs.for_each(|input| MutRemover(&batch.messages.ident).visit_fn_arg_mut(input));
     }
@@ -76,9 +76,9 @@ pub(super) fn outer(
     outer
 }
 
-/// Prints the database of a transaction's type, with errors shown at `span`. If the type names its database, this
-/// prints that name, so that a missing feature causes one error that names the feature. For an alias, it prints a type
-/// that resolves to the database.
+/// Generates the database of a transaction's type, with errors shown at `span`. If the type names its database, this
+/// generates that name, so that a missing feature causes one error that names the feature. For an alias, it generates a
+/// type that resolves to the database.
 pub(super) fn database(ty: &Type, span: Span, runtime: &RuntimePath) -> TokenStream {
     let private = runtime.at(span);
     if let Some(name) = types::database(ty) {

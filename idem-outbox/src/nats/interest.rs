@@ -58,7 +58,8 @@ impl Interest {
             Ok(Some(answer)) => answer,
             Ok(None) => return Ok(()),
             Err(_) => {
-                // The user probably may not ask, so let every subject pass for a while.
+                // The lookup timed out, probably because the NATS user lacks the permission for it. Cache an entry that
+                // lets every subject pass for a while, so that later events do not wait for the same timeout.
                 let all = StreamInterest {
                     subjects: vec![">".to_owned()],
                     filters: None,
@@ -104,8 +105,8 @@ async fn ask(context: &Context, subject: &str) -> Option<(String, StreamInterest
             for consumer in page["consumers"].as_array().filter(|all| !all.is_empty())? {
                 let mut own = texts(&consumer["config"]["filter_subjects"]);
                 own.extend(consumer["config"]["filter_subject"].as_str().map(str::to_owned));
-                // If the stream rewrites subjects, filters match the rewritten ones, so assume that they take
-                // everything.
+                // Assume that this consumer takes every subject if it has no filter, or if the stream rewrites
+                // subjects. Filters then apply to the rewritten subject, which we do not know.
                 if own.is_empty() || is_transformed {
                     own.push(">".to_owned());
                 }

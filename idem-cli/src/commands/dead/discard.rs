@@ -23,16 +23,17 @@ use crate::{terminal, text};
 struct Document<'g> {
     dry_run: bool,
     selected: u64,
-    /// How many were dropped or archived.
+    /// How many dead letters were dropped or archived.
     discarded: u64,
-    /// How many stay because an earlier version has to go first.
+    /// How many dead letters were kept because their handler is `gapless`, and an earlier version of their key has to
+    /// be dealt with first.
     out_of_turn: u64,
-    /// How many someone else changed or removed after they were selected.
+    /// How many dead letters someone else changed or removed after they were selected.
     changed: u64,
     groups: Vec<GroupJson<'g>>,
-    /// The effects of these messages that have happened, or may have.
+    /// The effects (calls to external APIs) of these messages that have happened, or may have.
     effects: Vec<EntryJson<'g>>,
-    /// The selected letters whose producer has sent another payload.
+    /// The ids of the selected dead letters whose producer has since sent the message again with another payload.
     resent: &'g [i64],
     #[serde(flatten)]
     outcome: Outcome,
@@ -103,7 +104,8 @@ pub(super) async fn run<DB: Backend>(
     Ok(Report::new(text, &document)?.yes_if(is_complete))
 }
 
-/// Lists the effects of the discarded messages, which happened or may have, so that the operator can settle them.
+/// Lists the effects of the discarded messages, which happened or may have, so that the operator can check them with
+/// their providers.
 fn left_behind(effects: &[Entry]) -> String {
     const FEW: usize = 10;
     let mut out = String::new();

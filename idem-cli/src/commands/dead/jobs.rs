@@ -40,7 +40,8 @@ pub(super) async fn resume<DB: Backend>(letters: &Letters<'_, DB>, id: i64) -> R
     Ok(report.yes_if(is_complete))
 }
 
-/// Returns a note, starting with a line break, if the job ended before it reached all selected letters.
+/// Returns a note, starting with a line break, if the bulk replay or drop ended before it reached all selected dead
+/// letters.
 pub(super) fn cut_short(applied: &Applied, selected: u64) -> String {
     match (applied.job, selected.saturating_sub(applied.items.len() as u64)) {
         (Some(id), left @ 1..) => action::note(format_args!(
@@ -58,7 +59,8 @@ async fn find<DB: Backend>(letters: &Letters<'_, DB>, id: i64) -> Result<Job, Fa
         .map_err(explain(letters.explain(), HINTS))
 }
 
-/// Builds the report on these jobs. Also returns how many of their letters are still marked for replay.
+/// Builds the output for these jobs, each a bulk replay or drop. Also returns how many of their dead letters are still
+/// marked for replay.
 async fn report<DB: Backend>(letters: &Letters<'_, DB>, jobs: &[Job], notes: &str) -> Result<(Report, u64), Failure> {
     let mut blocks = Vec::new();
     let mut documents = Vec::new();

@@ -91,7 +91,7 @@ pub(super) fn count(letters: u64) -> String {
     text::count(letters, "dead letter", "dead letters")
 }
 
-/// Counts the letters that are past their window, for `prune --dry-run`.
+/// Counts the dead letters that are older than their retention period, for `prune --dry-run`.
 pub(crate) async fn expired<DB: Backend>(database: &Database<DB>, windows: &WindowArgs) -> Result<u64, Failure> {
     let letters = Letters::open(
         DeadLetters::new(&database.pool),
@@ -100,7 +100,7 @@ pub(crate) async fn expired<DB: Backend>(database: &Database<DB>, windows: &Wind
     )
     .await?;
 
-    // If a consumer is named twice, its last window wins.
+    // Collect the retention periods into a map, so that the last one wins if the options name a consumer twice.
     let windows: BTreeMap<_, _> = windows.letter_window.iter().cloned().collect();
     let mut expired = 0;
     for (consumer, retain) in windows {

@@ -121,7 +121,7 @@ pub(super) fn total(groups: &[Group]) -> u64 {
     groups.iter().map(|group| group.letters).sum()
 }
 
-/// Summarizes the letters that a change will affect, in few enough lines to stay on the screen.
+/// Summarizes the dead letters that a change will affect, in few enough lines to stay on the screen.
 pub(super) fn summary(groups: &[Group]) -> String {
     const FEW: usize = 10;
     let (first, rest) = groups.split_at(groups.len().min(FEW));
@@ -145,7 +145,7 @@ pub(super) struct LetterJson<'l> {
     id: i64,
     consumer: &'l str,
     key: Option<&'l str>,
-    /// For a letter without a key.
+    /// The message's id, which identifies a dead letter that has no key.
     message_id: Option<&'l str>,
     business_key: Option<&'l str>,
     version: Option<i64>,

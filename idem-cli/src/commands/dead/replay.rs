@@ -25,7 +25,8 @@ struct Document<'g> {
     marked: u64,
     rate: Option<u32>,
     groups: Vec<GroupJson<'g>>,
-    /// The selected letters that have an undone effect.
+    /// The ids of the selected dead letters whose message has an effect (a call to an external API) that was since
+    /// undone.
     undone: &'g [i64],
     #[serde(flatten)]
     outcome: Outcome,
@@ -104,7 +105,8 @@ pub(super) async fn run<DB: Backend>(letters: &Letters<'_, DB>, args: &ReplayArg
     Ok(Report::new(text, &document)?.yes_if(is_complete))
 }
 
-/// Replaces a letter's payload, and marks it for replay. Returns `None` after a dry run, which only checks the payload.
+/// Replaces a dead letter's payload, and marks it for replay. Returns `None` after a dry run, which only checks the
+/// payload.
 async fn correct<DB: Backend>(
     letters: &Letters<'_, DB>,
     args: &ReplayArgs,

@@ -30,7 +30,7 @@ struct Document<'c> {
     /// The consumers that a replay does not run again.
     done_by: &'c [String],
     effects: Vec<EntryJson<'c>>,
-    /// The other payloads with which the message has arrived since.
+    /// The other payloads with which the producer has sent this message again since it became a dead letter.
     copies: Vec<RecordJson<'c>>,
 }
 

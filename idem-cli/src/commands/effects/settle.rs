@@ -56,7 +56,8 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &SettleArgs)
     if settlement != Settlement::Undone && plan.entry.is_for_request {
         text = format!("{text}\n{}", plan.consequences(&settlement).join("\n"));
     } else if settlement != Settlement::Undone {
-        // The effect is settled by now, so a failure to read the letters must not fail the command.
+        // List the effect's dead letters, to tell the user whether they will be replayed. The change is already
+        // committed, so if this read fails, print a hint instead of failing the command.
         let letters = DeadLetters::new(&database.pool)
             .list(&Filter::all().effect(&key), 10)
             .await;
@@ -72,8 +73,8 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &SettleArgs)
     Report::new(text, &document)
 }
 
-/// Says for each dead letter whether it will be replayed. Settling marks only letters with the effect's consumer and
-/// key, because any other may belong to another message.
+/// Says for each dead letter whether it will be replayed. When an operator records an effect's outcome, only the dead
+/// letters with the effect's consumer and key are marked for replay, because any other may belong to another message.
 fn goes_on(letters: &[Letter]) -> String {
     if letters.is_empty() {
         return "The message's next delivery continues from there; no dead letter with its key is waiting for a replay. \

@@ -8,8 +8,8 @@ use crate::database::{Database, READ_CLAIMS};
 use crate::failure::Failure;
 use crate::{terminal, text};
 
-/// Rejects a probable typo in a consumer's name. The intended consumer would otherwise get the default window, which
-/// may be shorter.
+/// Rejects a probable typo in a consumer's name. The intended consumer would otherwise get the default retention
+/// period, which may be shorter.
 pub(super) async fn check<DB: Backend>(
     shape: &Shape,
     database: &Database<DB>,

@@ -12,7 +12,8 @@ struct Preview<'d> {
     dry_run: bool,
     claims: u64,
     business_keys: u64,
-    /// Under `gapless`, some letters may stay, or be replayed once their predecessor is gone.
+    /// How many dead letters have expired. For a `gapless` handler, a real run may keep some of them, or replay them
+    /// once the previous version's dead letter is gone.
     letters: u64,
     consumers: Vec<DueDocument<'d>>,
 }

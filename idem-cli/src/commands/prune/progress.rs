@@ -57,7 +57,7 @@ impl Progress {
 
     pub(super) fn show(&self, pruned: &Pruned) {
         if let Some(bar) = &self.0 {
-            // More claims may have expired since they were counted.
+            // Raise the bar's total if it was exceeded, because more rows may have expired since they were counted.
             if bar.length().is_some_and(|length| length < pruned.claims) {
                 bar.set_length(pruned.claims);
             }

@@ -28,7 +28,8 @@ struct ConcernJson {
 }
 
 impl Attention {
-    /// Collects the concerns. Skips the doctor if the tables are large, because it reads every dead letter.
+    /// Collects the problems that need an operator's attention. Skips the doctor's checks if the tables are large,
+    /// because those read every dead letter.
     pub(super) async fn read<DB: Backend>(database: &Database<DB>, is_estimate: bool) -> Self {
         let mut concerns = idem_console::concerns(&database.pool).await;
         let mut report = None;

@@ -16,7 +16,8 @@ const NEWEST_CHANGES: usize = 5;
 pub(super) struct DeclarationSection(Records);
 
 impl DeclarationSection {
-    /// Reads the declarations. Ignores a failure, which the section "needs attention" reports.
+    /// Reads the handlers' declarations (their keys, effects and routes) as services have stored them. Ignores a
+    /// failure, which the section "needs attention" reports.
     pub(super) async fn read<DB: Backend>(database: &Database<DB>) -> Self {
         Self(Records::read(&database.pool).await.unwrap_or_default())
     }

@@ -20,7 +20,8 @@ pub(super) struct ReplicaSection {
 }
 
 impl ReplicaSection {
-    /// Reads the processes' reports. Ignores a failure, which the section "needs attention" reports.
+    /// Reads the status rows that running processes write. Ignores a failure, which the section "needs attention"
+    /// reports.
     pub(super) async fn read<DB: Backend>(database: &Database<DB>) -> Self {
         let replicas = Replicas::read(&database.pool).await.unwrap_or_default();
         let mut consumers = Vec::new();
@@ -52,7 +53,8 @@ impl ReplicaSection {
             write!(out, "\n{}", self.consumers_table())?;
         }
 
-        // List only the latest silent processes, because one that keeps crashing leaves a row with each restart.
+        // List only the latest of the processes that stopped updating their status row, because a program that keeps
+        // crashing leaves such a row with each restart.
         let mut silent: Vec<&Process> = self
             .replicas
             .processes

@@ -21,7 +21,8 @@ async fn find<DB: Backend>(app: &App<DB>, key: EffectKey) -> Result<Entry, Probl
     app.ledger.show(&key).await?.ok_or_else(missing)
 }
 
-/// Lists the dead letters with the effect's consumer and message. Settling the effect marks these for replay.
+/// Lists the dead letters with the effect's consumer and message. They are marked for replay when an operator records
+/// the effect's outcome.
 async fn letters<DB: Backend>(app: &App<DB>, entry: &Entry) -> Result<Vec<Letter>, Problem> {
     let filter = Filter::all().consumer(&entry.consumer);
     let filter = match entry.message.strip_prefix('|') {
@@ -107,7 +108,7 @@ fn meaning(entry: &Entry) -> &'static str {
     }
 }
 
-/// Renders a button for each settlement that the effect's status allows.
+/// Renders a button for each outcome that an operator may record for the effect, given its status.
 fn choices(visit: &Visit, entry: &Entry) -> Markup {
     let mut possible = Vec::from(outcome::all(entry));
     possible.retain(|settlement| settlement.check(entry).is_ok());

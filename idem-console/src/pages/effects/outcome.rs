@@ -4,7 +4,8 @@ use idem::effects::Entry;
 use idem::operator::Settlement;
 use serde_json::Value;
 
-/// Lists the possible settlements. The first has `null` as a placeholder for the result that the visitor enters later.
+/// Lists the outcomes that an operator can record for an effect. The first has `null` as a placeholder for the result
+/// that the visitor enters later.
 pub(super) fn all(entry: &Entry) -> [Settlement; 3] {
     [
         Settlement::done_after_seeing(entry, Value::Null),
@@ -13,7 +14,7 @@ pub(super) fn all(entry: &Entry) -> [Settlement; 3] {
     ]
 }
 
-/// Words a settlement as the answer to "What does the provider say?".
+/// Words an effect's outcome as the answer to "What does the provider say?".
 pub(super) fn finding(settlement: &Settlement) -> &'static str {
     match settlement {
         Settlement::Done(_) => "It happened",

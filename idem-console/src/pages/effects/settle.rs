@@ -44,7 +44,8 @@ pub(crate) async fn submit<DB: Backend>(app: &App<DB>, visit: &Visit, key: Effec
     Ok(Reply::Redirect(visit.url_with(format!("/effects/{key}"), &notice)))
 }
 
-/// Returns the settlement that the form's field `as` names. Fails if the plan does not allow it.
+/// Returns the effect's outcome that the visitor chose in the form's field `as`. Fails if that outcome is not allowed
+/// for this effect.
 fn chosen(visit: &Visit, plan: &SettlementPlan) -> Result<Settlement, Problem> {
     let all = outcome::all(&plan.entry);
     let settlement = visit.params.choice("as", &all.each_ref())?;

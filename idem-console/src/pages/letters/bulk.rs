@@ -20,14 +20,15 @@ use crate::text::{self, count};
 use crate::view::parts::{consequences, heading, hidden_fields};
 use crate::visit::Visit;
 
-/// How many letters and effects the confirmation page lists.
+/// How many dead letters and effects the confirmation page lists.
 const FEW: u32 = 5;
 
-/// How many letters the confirmation page examines one by one. The rest are only counted until the visitor confirms.
+/// How many dead letters the confirmation page examines one by one. The rest are only counted until the visitor
+/// confirms.
 const MOST_PLANNED: usize = 1000;
 
-/// Builds the filter for the letters that a form selects. A drop leaves out letters that are marked for replay, unless
-/// the form asks for that state.
+/// Builds the filter for the dead letters that a form selects. A drop leaves out letters that are marked for replay,
+/// unless the form asks for that state.
 fn selection(params: &Params, as_of: SystemTime, is_drop: bool) -> Result<Filter, Problem> {
     let mut filter = filter::read(params, as_of)?;
     if let Some(ids) = params.ticked("id")? {
@@ -40,7 +41,8 @@ fn selection(params: &Params, as_of: SystemTime, is_drop: bool) -> Result<Filter
     })
 }
 
-/// Shows the confirmation page. Its form carries the time and the count, so that letters which fail later are left out.
+/// Shows the confirmation page. Its form carries the time and the count, so that dead letters which fail later are left
+/// out.
 pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, is_drop: bool) -> Answer {
     visit.require_changes()?;
     let as_of = text::from_rfc3339(&app.claims.now().await?);
@@ -86,8 +88,8 @@ pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, is_drop: bool
     Ok(Reply::page(label, body))
 }
 
-/// Counts the matching letters. Also returns the filter, narrowed where possible so that a list starts at the first
-/// match.
+/// Counts the matching dead letters. Also returns the filter, narrowed where possible so that a query for the list can
+/// start at the first match.
 async fn count_from_first<DB: Backend>(
     app: &App<DB>,
     visit: &Visit,
@@ -96,13 +98,14 @@ async fn count_from_first<DB: Backend>(
     if visit.params.get("group").is_none() {
         return Ok((app.letters.count(&filter).await?, filter));
     }
-    // An index finds the group's first id. Without that id, a list would read all older letters on its way there.
+    // Find the lowest id in the group of dead letters, which an index makes cheap, and start the filter there.
+    // Otherwise the query for the list would scan all older dead letters first.
     let groups = app.letters.groups(&filter).await?;
     let before = groups.iter().map(|group| group.first_id - 1).min().unwrap_or(i64::MAX);
     Ok((groups.iter().map(|group| group.letters).sum(), filter.after(before)))
 }
 
-/// Returns the keys under which the effects of a letter's message may be recorded.
+/// Returns the keys under which the effects of a dead letter's message may be recorded.
 pub(super) fn keys(letter: &Letter) -> impl Iterator<Item = String> {
     let business_key = letter.business_key.as_ref().map(|key| format!("|{key}"));
     [letter.key.clone(), letter.message_id.clone(), business_key]
@@ -147,7 +150,7 @@ pub(crate) async fn start<DB: Backend>(app: &Arc<App<DB>>, visit: &Visit, is_dro
 }
 
 /// Plans the action again, because another process may have served the confirmation page, and applies what the visitor
-/// confirmed. If the job tables are missing, applies it without a job.
+/// confirmed. Progress is tracked as a job in the database, unless the tables for jobs are missing.
 async fn apply<DB: Backend>(
     app: Arc<App<DB>>,
     visit: Visit,

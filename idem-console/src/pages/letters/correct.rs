@@ -54,7 +54,7 @@ pub(crate) async fn submit<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -
     let own = Encoding::detect(plan.contents.received.payload()).0;
     let form = visit.params.get("form").map_or(own, Encoding::named);
 
-    // Browsers send each line break as CR LF.
+    // Convert the line breaks back to LF, because browsers submit each one as CR LF.
     let text = visit.params.get("payload").unwrap_or_default().replace("\r\n", "\n");
     let step = visit.params.choice("step", &["edit", "review", "replay"])?;
     let actions = app.actions(visit);
@@ -138,7 +138,8 @@ fn editor(visit: &Visit, plan: &CorrectionPlan, form: Encoding, text: &str, faul
         div.head { h2 { label for="payload" { "Payload" } } span.faint { (form.label()) } }
         div.pad {
             @if let Some(fault) = fault { (banner(Tone::Bad, &fault.text)) }
-            // Browsers drop the first line break of a text area, so the payload's own must not be the first.
+            // Start the text area with an extra line break. Browsers drop the first one, which could otherwise be the
+            // payload's own.
             textarea id="payload" name="payload" rows="14" spellcheck="false" autocapitalize="off" autofocus { "\n" (text) }
             @if fault.is_some_and(|fault| fault.is_doubt) {
                 label { input type="checkbox" name="insist"; " Use this payload anyway" }

@@ -17,13 +17,15 @@ use crate::text::{self, count, number};
 use crate::view::parts::{Tone, banner, data, heading, name, post_button, time};
 use crate::visit::Visit;
 
-/// By default, a replayer looks for marked letters every five seconds.
+/// How long a bulk replay may make no progress before its page warns that it is stuck. This is a little more than the
+/// five seconds after which, by default, a service looks again for dead letters to replay.
 const PICKED_UP_WITHIN: Duration = Duration::from_secs(8);
 
-/// How long a visitor waits for a change to many letters.
+/// How long a visitor waits for a change to many dead letters.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Redirects to the page of the action's job. If there is no job, redirects to the list, with a notice of the result.
+/// Redirects to the progress page of the bulk replay or drop. If its progress is not tracked as a job, redirects to the
+/// list of dead letters, with a notice of the result.
 pub(super) fn redirect(visit: &Visit, action: LetterAction, applied: &Applied) -> Reply {
     let fields = Params::after(&format!("letters-{}", action.name()), applied);
     let changed = applied.count(Disposition::Done);
@@ -73,7 +75,8 @@ impl Tally {
     }
 }
 
-/// Runs a job in this process. The database has its progress, so the visitor's next request may go to any other.
+/// Runs a job (a bulk replay or drop of dead letters) in this process. Its progress is stored in the database, so any
+/// other process can serve the visitor's next request.
 pub(super) async fn run<DB: Backend>(app: Arc<App<DB>>, visit: Visit, id: i64, action: LetterAction) {
     let mut tally = Tally::default();
     let applied = app.actions(&visit).run_job(id, |items| tally.add(items)).await;
@@ -87,8 +90,8 @@ pub(crate) async fn resume<DB: Backend>(app: &Arc<App<DB>>, visit: &Visit, id: i
     let job = app.actions(visit).job(id).await?;
     if job.state == JobState::Interrupted {
         app.changed(visit, format!("continued job {id}"));
-        // Wait up to a second, in which most jobs finish. Otherwise the next page could still show the job as
-        // interrupted.
+        // Resume the bulk replay or drop in a task, and wait up to a second, in which most finish. Otherwise the next
+        // page could still show it as interrupted.
         let running = tokio::spawn(run(Arc::clone(app), visit.clone(), id, job.action));
         drop(timeout(Duration::from_secs(1), running).await);
     }
@@ -134,7 +137,7 @@ fn words(action: LetterAction) -> ActionWords {
     }
 }
 
-/// Renders a banner for each unfinished job, for the list of dead letters.
+/// Renders a banner for each unfinished bulk replay or drop, for the list of dead letters.
 pub(super) fn banners(visit: &Visit, jobs: &[Job]) -> Markup {
     html! {
         @for job in jobs.iter().take(10) {
@@ -232,7 +235,7 @@ fn warnings(visit: &Visit, job: &Job, progress: &JobProgress, lacks_replayer: bo
     }
 }
 
-/// Lists the letters that a replay skipped because it would repeat an effect that was undone.
+/// Lists the dead letters that a replay skipped because it would repeat an effect that was undone.
 fn undone(visit: &Visit, ids: &[i64]) -> Markup {
     const MOST: usize = 200;
     html! {

@@ -17,7 +17,7 @@ use crate::text::{at_least, count, number};
 use crate::view::parts::{Tone, banner, empty, heading, hidden_fields, name, pager, select, split_page, time};
 use crate::visit::Visit;
 
-/// How many of the newest letters are grouped, unless the visitor asks for all.
+/// How many of the newest dead letters are grouped, unless the visitor asks for all.
 const NEWEST: u32 = 20_000;
 const MOST_GROUPS: usize = 30;
 
@@ -129,7 +129,8 @@ fn by_error(visit: &Visit, fields: &Params, groups: &[Group], is_partial: bool) 
                         span.figure { (number(group.letters)) @if is_partial { "+" } }
                         div.main {
                             a.title href=(visit.url_with("/letters", &fields)) {
-                                // Hide the group's error with the data, because only its quoted values are masked.
+                                // If the console hides data, show the group's id instead of its error text. Only quoted
+                                // values are masked in that text, so it may still contain personal data.
                                 @if visit.shows_data() { (name(&group.error)) } @else { "Group " (group.id) }
                             }
                             div.meta {

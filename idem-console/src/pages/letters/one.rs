@@ -31,7 +31,8 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> 
     let letter = &contents.letter;
     let current = contents.received.payload();
 
-    // Look for the effects of all consumers, because one letter may stand for several handlers.
+    // Look for the effects (calls to external APIs) of all consumers, because one dead letter may stand for several
+    // handlers of the message.
     let messages = effects::Filter::all().messages(bulk::keys(letter));
     let effects = app.ledger.list(&messages, 20).await?;
     let actions = app.actions(visit);
@@ -82,7 +83,8 @@ pub(crate) async fn download<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64)
     Ok(Reply::Download(format!("letter-{id}.bin"), payload))
 }
 
-/// Renders a letter's buttons. "Replay" acts at once, unless its plan has a warning that needs a confirmation page.
+/// Renders a dead letter's buttons. "Replay" acts at once, unless its plan has a warning that needs a confirmation
+/// page.
 fn buttons(visit: &Visit, letter: &Letter, replay: &LetterPlan) -> Markup {
     let only = Params::single("id", letter.id).with("state", letter.state);
     let as_it_is = only
@@ -102,7 +104,7 @@ fn buttons(visit: &Visit, letter: &Letter, replay: &LetterPlan) -> Markup {
     }
 }
 
-/// Shows how a payload that the producer sent later differs from the letter's.
+/// Shows how a payload that the producer sent later differs from the dead letter's.
 fn copy_card(visit: &Visit, contents: &Contents, copy: &Record) -> Markup {
     let current = contents.received.payload();
     let sent = copy.replacement.as_deref().unwrap_or_default();

@@ -23,7 +23,8 @@ pub(super) struct Matches {
 }
 
 impl Matches {
-    /// Searches for rows that mention the id, and leaves out those that the story already has.
+    /// Searches for rows that mention the id. Leaves out those in `story`, which holds the rows that are stored under
+    /// that id.
     pub(super) async fn read<DB: Backend>(
         app: &App<DB>,
         visit: &Visit,

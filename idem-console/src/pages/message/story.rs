@@ -26,11 +26,11 @@ pub(super) struct Story {
     pub(super) attempts: Vec<Attempts>,
     pub(super) effects: Vec<effects::Entry>,
     pub(super) letters: Vec<Letter>,
-    /// The message, and its handlers' copies, in the inbox.
+    /// The inbox's rows for the message: the message itself, and the copies that wait there for a single handler.
     pub(super) waiting: Vec<inbox::Entry>,
     /// The event that has the message's id.
     pub(super) origin: Option<outbox::Entry>,
-    /// The events that the message has caused, and the claims that have their ids.
+    /// The events that the message's handlers have published.
     pub(super) events: Vec<outbox::Entry>,
     pub(super) received: Vec<Claim>,
     /// What operators have done, the newest first.
@@ -41,7 +41,8 @@ pub(super) struct Story {
 
 impl Story {
     pub(super) async fn read<DB: Backend>(app: &App<DB>, visit: &Visit, id: &str) -> Result<Self, Problem> {
-        // The id may be a stored key, a business key, or text in which the library has escaped the separators.
+        // List the keys under which the id may be stored: as it was typed, with `\` and `|` escaped as idem does in
+        // keys, and each of those with the leading `|` of a business key.
         let mut keys = vec![id.to_owned(), id.replace('\\', "\\\\").replace('|', "\\|")];
         keys.extend(keys.clone().iter().map(|key| format!("|{key}")));
         keys.sort();
@@ -58,7 +59,8 @@ impl Story {
                 .push("This database has no tables for attempts, dead letters and effects.");
         }
 
-        // A handler may be retrying the message under another key, such as an order's number.
+        // Add the pending retries that have this message id but another key. A handler's `key` need not be the message
+        // id: it may be an order's number, for example.
         for key in app
             .letters
             .retried_keys(id)
@@ -111,8 +113,8 @@ impl Story {
             }
         }
 
-        // Search by business key and among archived letters only if a claim shows that such a letter exists, because
-        // these searches are slow.
+        // Searches by business key and among archived dead letters are slow. Add them only if a claim (a handler's row
+        // for this message) says that the message was dead-lettered or discarded.
         for claim in &self.claims {
             let filter = failures::Filter::all().consumer(&claim.consumer);
             match (claim.state, claim.key.strip_prefix('|')) {

@@ -34,7 +34,8 @@ pub(super) fn render(visit: &Visit, story: &Story, replicas: &Replicas) -> Marku
             .map(|counter| attempts(visit, counter, story)),
     );
 
-    // Skip a dead-lettered claim if its letter is shown, because the letter has more detail.
+    // Leave out the step for a claim in the state "dead-lettered" if the dead letter itself is in the timeline, because
+    // that step has more detail.
     let has_letter = |claim: &Claim| story.letters.iter().any(|letter| letter.consumer == claim.consumer);
     let claims = story
         .claims
@@ -91,7 +92,8 @@ fn effect(visit: &Visit, entry: &effects::Entry) -> Step {
     }
 }
 
-/// Whether the retries ended with a claim. The attempt counter outlives them, until the pruner removes it.
+/// Whether the retries are over, because the handler has since stored a claim for the message. The attempt counter
+/// alone does not tell: it stays until the pruner removes it.
 fn is_over(attempts: &Attempts, story: &Story) -> bool {
     let mut claims = story.claims.iter();
     attempts.retry.is_none()
@@ -100,7 +102,8 @@ fn is_over(attempts: &Attempts, story: &Story) -> bool {
 
 fn attempts(visit: &Visit, attempts: &Attempts, story: &Story) -> Step {
     let consumer = &attempts.consumer;
-    // If the message waits in the inbox, its own step shows the same error with a more accurate due time.
+    // Check whether the message waits in the inbox for this handler's retry. The timeline's step for that inbox row
+    // shows the same error with a more accurate due time, so this step need not repeat it.
     let has_copy = story
         .waiting
         .iter()

@@ -19,8 +19,8 @@ use crate::view::parts::{Tone, empty, loading, name, time};
 const MINUTES: u16 = 30;
 const MOST_CONSUMERS: usize = 100;
 
-/// Reads each consumer's claims per minute. Adds up the plain table and the table by days, because a consumer may be
-/// moving from one to the other.
+/// Reads how many messages each consumer has processed per minute. Adds up the unpartitioned table and the one with
+/// daily partitions, because a consumer may be moving from one to the other.
 pub(super) async fn read_rates<DB: Backend>(pool: Pool<DB>) -> Result<Vec<Rate>, Problem> {
     let operator = Operator::new(&pool);
     let mut all = Vec::<Rate>::new();
@@ -57,7 +57,8 @@ pub(super) fn card(rates: Option<&Reading<Vec<Rate>>>, replicas: Option<&Replica
 }
 
 fn list(rates: &[Rate], replicas: Option<&Replicas>, inbox: &[Group]) -> Markup {
-    // A handler that has never succeeded has no claims, and is known only from the reports and the inbox.
+    // `rates` only has the handlers that have finished a message. Add those that live processes run, and those that
+    // have messages in the inbox, so that a handler which never succeeded is listed too.
     let mut handlers: BTreeSet<&String> = rates.iter().map(|rate| &rate.consumer).collect();
     let consumers = replicas
         .into_iter()

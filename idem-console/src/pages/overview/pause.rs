@@ -87,8 +87,8 @@ pub(crate) async fn resume<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer 
     ))
 }
 
-/// Pauses or resumes a loop of this process. If the loop is found in the replicas' reports, the change is stored for
-/// all replicas. Otherwise it applies only to this process.
+/// Pauses or resumes a loop of this process. If the loop is listed in the process's status row, the change is stored in
+/// the database and applies to all replicas. Otherwise it applies only to this process.
 pub(crate) async fn switch_loop<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     let name: String = visit.params.required("name")?;
     let is_paused: bool = visit.params.required("paused")?;
@@ -129,7 +129,8 @@ pub(crate) async fn switch_loop<DB: Backend>(app: &App<DB>, visit: &Visit) -> An
     Ok(done(app, visit, verb, &name, &applied))
 }
 
-/// The addresses under which this process may have reported the loop with this name.
+/// Returns the addresses (service, consumer and queue) under which this process's status row may list the loop with
+/// this name.
 fn addresses_of(replicas: &Replicas, name: &str) -> Vec<Address> {
     let own = replicas
         .live()

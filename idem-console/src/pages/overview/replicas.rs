@@ -142,7 +142,7 @@ fn process(visit: &Visit, process: &Process) -> Markup {
     };
 
     let loops: Vec<&str> = report.parts.iter().map(|part| part.name.as_str()).collect();
-    // Treat the reason as data that may be hidden, because it may quote a handler's error.
+    // Render the reason with `data`, which hides it if the console hides personal data. It may quote a handler's error.
     let note = |part: &str, note: &Note| {
         html! { p.faint.small { (name(part)) ": " (data(visit, &note.reason, 300)) " · " (duration(process.age(note))) } }
     };

@@ -37,7 +37,8 @@ fn require_intact(calls: &[ClosureCall]) -> CheckResult {
 
 pub(super) async fn intact<DB: Backend>(trial: &Trial<'_, impl Fixture, DB>) -> CheckResult {
     trial.publish((0..20).map(sample)).await?;
-    // A limit of 2 gives a prefetch of 16, which is fewer than the messages that wait.
+    // Use a concurrency limit of 2, which gives a prefetch of 16. More messages than that are waiting, so the broker
+    // has to deliver more as the first ones are acknowledged.
     let mut running = trial.start(Order::Any, 2, SUCCEED);
     trial.publish((20..40).map(sample)).await?;
     trial

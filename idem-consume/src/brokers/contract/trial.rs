@@ -97,8 +97,8 @@ impl<'a, F: Fixture, DB: Backend> Trial<'a, F, DB> {
             .immediate(0)
             .backoff(delay, delay)
             .without_breaker();
-        // Use a short grace if calls hang, so that a stop does not wait for them. Otherwise use a long one, so that
-        // every acknowledgement is sent.
+        // If the script makes handlers hang, use a short grace period, so that a shutdown does not wait for them.
+        // Otherwise use a long one, so that every acknowledgement is sent.
         let hangs = script(0, 0) == Act::Hang;
         let consumer = Consumer::new(&self.queue, self.fixture.broker(&self.queue), self.fixture.id())
             .order(order)
@@ -147,7 +147,7 @@ impl<'a, F: Fixture, DB: Backend> Trial<'a, F, DB> {
     /// Stops the consumer, and returns its calls.
     pub(super) async fn stop(&self, mut running: RunningConsumer) -> CheckResult<Vec<ClosureCall>> {
         running.stop.cancel();
-        // This wait needs no timeout, because the consumer's grace bounds its stop.
+        // This wait needs no timeout, because the consumer's grace period limits how long it takes to stop.
         if let Some(ended) = running.task.join_next().await {
             ended??;
         }

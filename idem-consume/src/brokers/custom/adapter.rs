@@ -197,8 +197,8 @@ impl<S: Session> Settle for AckHandle<S> {
             let call = |session: Arc<S>| async move { session.acknowledge(&self.receipt).await };
             match self.session_ref.call(call).await {
                 Some(Ok(())) => true,
-                // End the session, because the broker redelivers the message only to a new one. Until then, the message
-                // would occupy a prefetch slot.
+                // The acknowledgement failed, so send the error to the consumer, which then reconnects. The broker
+                // redelivers the message only on a new connection, and until then it would occupy a prefetch slot.
                 Some(Err(error)) => {
                     let error = Error::cannot("acknowledge a message")(error);
                     self.session_ref.arrivals.send(Err(error)).ok();

@@ -56,7 +56,7 @@ pub(super) struct Assignment {
     pub(super) window: Mutex<Window>,
     pub(super) is_revoked: AtomicBool,
     pub(super) is_paused: AtomicBool,
-    /// The total size of the records that were handed to the loop and are not settled.
+    /// The total size of the records that were handed to the consumer loop and are not settled.
     pub(super) started_bytes: AtomicUsize,
 }
 
@@ -65,14 +65,15 @@ impl Assignment {
         self.window.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether this many finished records justify a commit before the regular one. The threshold is half of the window,
-    /// so the other half keeps the handlers busy during the commit.
+    /// Whether this many finished records justify a commit before the regular one. The threshold is half of `ahead`,
+    /// the limit on a partition's uncommitted records, so the other half keeps the handlers busy during the commit.
     pub(super) fn is_worth_a_commit(&self, records: usize) -> bool {
         records >= self.common.ahead.div_ceil(2)
     }
 }
 
-/// Settles one record, by marking it as done in its partition's window. The next commit tells the broker.
+/// Acknowledges one Kafka record, by marking it as done in its partition's list of uncommitted records. The next offset
+/// commit tells the broker.
 pub(super) struct AckHandle {
     pub(super) assignment: Arc<Assignment>,
     pub(super) number: u64,
@@ -137,8 +138,8 @@ async fn produce(common: &Common, key: Option<&[u8]>, letter: Letter<'_>) -> Res
     if !(is_too_large && letter.is_stored) {
         return Err(error);
     }
-    // The copy is too large for the broker, but the table has the letter. Report that and go on, since retrying would
-    // stop the partition forever.
+    // The dead letter is too large for the dead-letter topic, but it is stored in the database. Report the error and
+    // succeed, because retrying would block the partition forever.
     common.status.report(&error);
     Ok(())
 }

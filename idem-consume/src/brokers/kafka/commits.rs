@@ -19,7 +19,8 @@ const EVERY: Duration = Duration::from_secs(1);
 const AFTER_FAILURE: Duration = Duration::from_millis(500);
 const ACTION: &str = "commit an offset";
 
-/// Commits once a second, and sooner if half of a partition's window is done, until the member stops.
+/// Commits offsets once a second, until the consumer stops. Commits sooner if a partition has finished half of the
+/// records that it may leave uncommitted.
 pub(super) fn run(client: &BaseConsumer<impl ConsumerContext>, state: &MemberState) {
     let faults = &state.faults;
     let mut last_commit = Instant::now();
@@ -74,7 +75,8 @@ pub(super) fn commit(
     }
     client.commit(&list, CommitMode::Sync).map_err(Error::cannot(ACTION))?;
 
-    // A commit of several partitions succeeds if any of them does, so the offsets are read back.
+    // Read the offsets back to see which were stored, because a commit of several partitions reports success if any one
+    // of them succeeds.
     if due.len() > 1 {
         let asked = state.list(due.iter().map(|&(number, _)| (number, Offset::Invalid)));
         let stored = asked.and_then(|asked| client.committed_offsets(asked, REQUEST_TIMEOUT));

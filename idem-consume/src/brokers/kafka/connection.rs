@@ -39,20 +39,23 @@ impl Settings {
         let queue = (client_queue_bytes(max_bytes) / 1024).clamp(1, 65_536).to_string();
         let session = self.session_timeout().as_millis().to_string();
         let mut defaults = vec![
-            // A new group that started at the end would skip whatever was sent before it.
+            // Start a new consumer group at the oldest record. Starting at the end would skip whatever was sent before
+            // the group existed.
             ("auto.offset.reset", "earliest"),
             ("queued.max.messages.kbytes", queue.as_str()),
-            // By default the client stops fetching for a second whenever its queue is full, but we empty the queue at
-            // once.
+            // Resume fetching soon after the client's queue was full. The default is to wait a second, but we empty the
+            // queue at once.
             ("fetch.queue.backoff.ms", "10"),
-            // The statistics show which records an open transaction withholds.
+            // Enable the client's statistics, from which we learn whether a producer's open transaction is holding
+            // records back.
             ("statistics.interval.ms", "3000"),
         ];
         if self.is_classic() {
             defaults.push(("session.timeout.ms", session.as_str()));
         }
-        // The group only notices new partitions at a refresh, by default every five minutes. The cache keeps its usual
-        // lifetime, which would otherwise shrink with the interval.
+        // Refresh the metadata every five seconds instead of every five minutes, because the group notices new
+        // partitions only at a refresh. Also set the cache's lifetime to its usual value, or it would shrink with the
+        // interval.
         if config.get("topic.metadata.refresh.interval.ms").is_none() {
             defaults.push(("topic.metadata.refresh.interval.ms", "5000"));
             defaults.push(("metadata.max.age.ms", "900000"));
@@ -67,8 +70,9 @@ impl Settings {
             }
         }
 
-        // Replace `latest` with `earliest`. A new group commits the end offsets itself (see `start.rs`), so a partition
-        // without an offset was added later, and must be read from its beginning.
+        // The user wants a new group to start at the end, but tell the client `earliest` anyway. We commit the end
+        // offsets ourselves when the group is new (see `start.rs`). So a partition without an offset was added later,
+        // and must be read from its beginning.
         if self.starts_at_end() {
             config.set("auto.offset.reset", "earliest");
         }
@@ -76,7 +80,8 @@ impl Settings {
         if (config.log_level as i32) < (RDKafkaLogLevel::Warning as i32) {
             config.set_log_level(RDKafkaLogLevel::Warning);
         }
-        // With automatic commits, the client would commit what it has handed out, done or not.
+        // Turn automatic commits off. They would commit every record that the client has handed to us, even if its
+        // handler has not finished.
         config
             .set("group.id", &self.group)
             .set("enable.partition.eof", "true")
@@ -95,8 +100,8 @@ impl Settings {
     /// How long the group waits for a member that has died, in the classic protocol.
     pub(super) fn session_timeout(&self) -> Duration {
         const CLIENTS_DEFAULT: Duration = Duration::from_secs(45);
-        // A static member keeps the long default, because it has to restart within its session. Other members only need
-        // time for a few heartbeats.
+        // A static member (one with a `group.instance.id`) keeps the client's long default, because it has to restart
+        // within this timeout to avoid a rebalance. Other members only need time for a few heartbeats.
         let default = match self.instance_id() {
             Some(_) => CLIENTS_DEFAULT,
             None => (3 * self.heartbeat()).clamp(Duration::from_secs(15), CLIENTS_DEFAULT),

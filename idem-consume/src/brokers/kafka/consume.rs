@@ -54,7 +54,8 @@ pub(super) fn open(settings: &Settings, ends: &Ends, options: &SessionOptions) -
         let poller = thread::current();
         client.set_nonempty_callback(move || poller.unpark());
         let result = client.context().run(&client, sender);
-        // Dropping the client leaves the group, which blocks.
+        // Drop the client here, before reporting the result. The drop leaves the consumer group, and blocks until that
+        // is done.
         drop(client);
         result_tx.send(result).ok();
     });
@@ -64,7 +65,8 @@ pub(super) fn open(settings: &Settings, ends: &Ends, options: &SessionOptions) -
 }
 
 struct Subscription {
-    /// The channel needs no bound of its own, because each partition hands out at most `ahead` records.
+    /// The records from the polling thread. The channel needs no bound of its own, because each partition hands out a
+    /// limited number of uncommitted records.
     incoming: mpsc::UnboundedReceiver<Result<Incoming, Error>>,
     /// Receives the result of the polling thread when it ends.
     ended: oneshot::Receiver<Result<(), Error>>,
@@ -97,8 +99,8 @@ impl Session for Subscription {
         })
     }
 
-    /// Computes the backlog from the end offsets that the probe thread last fetched. This never fails, because a new
-    /// session would not fix a broker's fault. The probe reports such faults itself.
+    /// Computes the backlog from the end offsets that the probe thread last fetched. This never fails, because an error
+    /// would make the consumer reconnect, which does not fix a broker's fault. The probe reports such faults itself.
     fn backlog(&self) -> BoxFuture<'static, Result<u64, Error>> {
         let partitions = self.state.partitions();
         let backlog = partitions.values().map(Partition::backlog).fold(0, u64::saturating_add);

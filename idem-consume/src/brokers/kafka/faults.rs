@@ -10,7 +10,8 @@ use crate::consumer::control::{Impairment, Status};
 /// How long an operation may fail or hang before the consumer is unhealthy. This leaves time for a leader election.
 pub(super) const TOLERANCE: Duration = Duration::from_secs(10);
 
-/// Something that the member has to do. Each operation has at most one fault at a time.
+/// Something that the Kafka consumer has to do, and whose failure makes it unhealthy. Each operation has at most one
+/// fault at a time.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Operation {
     /// Joining the consumer group.
@@ -22,8 +23,8 @@ pub(super) enum Operation {
     Probe,
     /// Committing offsets.
     Commit,
-    /// Getting past a slow record. This is tracked here because the loop cannot see that one partition is stuck while
-    /// others move.
+    /// Getting past a slow record. This is tracked here because the consumer loop cannot see that one partition is
+    /// stuck while others move.
     Advance,
     /// Getting past a producer's open transaction. To the client, the partition just seems to end where that
     /// transaction begins.
@@ -43,7 +44,8 @@ struct Fault {
 
 pub(super) struct Faults {
     status: Arc<Status>,
-    /// `None` once the session has ended, since threads that outlive it must not change the next session's health.
+    /// `None` once this connection to Kafka has ended. Threads that outlive it must not change the health of the next
+    /// connection.
     state: Mutex<Option<FaultState>>,
 }
 

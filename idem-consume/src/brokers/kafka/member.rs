@@ -57,7 +57,7 @@ struct PollRound {
     is_idle: bool,
     /// Whether the broker denied access to the topic.
     is_forbidden: bool,
-    /// Whether a partition has used up its share of the budget.
+    /// Whether a partition has used up its share of the consumer's memory budget.
     is_full: bool,
     /// The partitions that received records.
     received: BTreeSet<i32>,
@@ -65,8 +65,9 @@ struct PollRound {
 
 impl Member {
     pub(super) fn new(settings: Settings, state: Arc<MemberState>, options: &SessionOptions) -> Self {
-        // If the group starts at the topic's end, report unhealthy until that position is committed, because a crash
-        // before then would move it. So a record that is produced once the consumer is healthy is never skipped.
+        // If a new group starts at the topic's end, report unhealthy until that position is committed. After a crash
+        // before the commit, the group would start at a later end. This way, a record that is produced once the
+        // consumer is healthy is never skipped.
         if settings.is_classic() && state.start.is_some() {
             state.faults.set_deadline(Operation::Join, Duration::ZERO, NOT_JOINED);
             state.faults.review();
@@ -91,7 +92,8 @@ impl Member {
             .map_err(Error::cannot("subscribe to the topic"))?;
         self.start_joining();
         thread::scope(|scope| {
-            // Stop the other threads on an early return or a panic too, because the scope waits for them.
+            // This guard stops the commit and probe threads on an early return or a panic too. Otherwise
+            // `thread::scope` would wait for them forever.
             let _stop = state.stop.clone().drop_guard();
             let named = |name: &str| thread::Builder::new().name(name.to_owned());
             let committer = named("idem-commit").spawn_scoped(scope, || commits::run(client, state));
@@ -117,13 +119,15 @@ impl Member {
             if prober.is_finished() {
                 served = served.and(prober.join().unwrap_or(Ok(())));
             }
-            // Send the error to the loop now, since the other threads may be blocked on a silent broker for a while.
+            // Send the error to the consumer now instead of returning it. Returning waits for the other threads, which
+            // may be blocked on an unresponsive broker for a while.
             if let Err(error) = served {
                 incoming.send(Err(error)).ok();
             }
             drop(incoming);
 
-            // Make a last commit only after a regular stop, and only if a broker is reachable.
+            // Commit the finished records one last time, but only after a regular stop, and only if a broker is
+            // reachable.
             let _commits = state.lock_commits();
             let result = commits::commit(client, state, |_| is_stopped && !state.faults.is_down());
             state.partitions().clear();
@@ -131,8 +135,8 @@ impl Member {
         })
     }
 
-    /// Polls once, sends the records that may start to the loop, and pauses or resumes partitions. Usually it visits
-    /// only the partitions that received records, so that the cost of a record does not grow with the number of
+    /// Polls once, sends the records that may start to the consumer loop, and pauses or resumes partitions. Usually it
+    /// visits only the partitions that received records, so that the cost of a record does not grow with the number of
     /// partitions.
     fn serve(
         &self,
@@ -173,8 +177,8 @@ impl Member {
             match (partition.is_paused(), partition.decide_pause(shares)) {
                 (false, true) => pausing.push(number),
                 (true, false) => resuming.push(number),
-                // Pause and resume the partition, so that the client reports the error again if the topic is still
-                // forbidden. Otherwise it reports that only once.
+                // The broker has denied access to the topic. Pause and resume the partition, so that the client reports
+                // the error again if access is still denied. Otherwise it would report it only once.
                 (false, false) if round.is_forbidden => {
                     pausing.push(number);
                     resuming.push(number);
@@ -262,7 +266,8 @@ impl Member {
                 behind_record
                     .get_or_insert_with(|| format!("partition {number} waits behind a record that is not settled"));
             }
-            // Skip a paused partition: it is not fetched, so its watermarks are out of date.
+            // Report a partition that is stuck behind a producer's open transaction. Skip a paused partition: it is not
+            // fetched, so what we know of its offsets is out of date.
             if let Some(offset) = partition.lag.blocking_transaction(self.stall_after / 2)
                 && !partition.is_paused()
             {

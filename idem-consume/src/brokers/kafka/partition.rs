@@ -18,17 +18,17 @@ use crate::brokers::budget::Reservation;
 use crate::brokers::{Incoming, Origin};
 
 /// A partition is paused with this many bytes waiting, and resumed with half of that. A pause discards what the client
-/// has prefetched, so it must not happen each time that the window is full.
+/// has prefetched, so it must not happen each time that the partition reaches its limit of uncommitted records.
 const MOST_WAITING: usize = 4 << 20;
 
-/// For this long after a pause, a partition resumes only if the budget has extra room. After that the margin is
-/// dropped, because stuck partitions may never free more.
+/// For this long after a pause, a partition resumes only if the memory budget has room to spare, so that it is not
+/// paused again at once. After that the margin is dropped, because stuck partitions may never free more.
 const MARGIN_FOR: Duration = Duration::from_secs(1);
 
 pub(super) struct Partition {
     assignment: Arc<Assignment>,
     cancelled: CancellationToken,
-    /// The records that were received, and wait for room in the window.
+    /// The records that were received, but cannot start yet because the partition has too many uncommitted records.
     waiting: VecDeque<(Record, Reservation)>,
     waiting_bytes: usize,
     paused_since: Option<Instant>,
@@ -36,8 +36,8 @@ pub(super) struct Partition {
     /// The offset after the transaction markers that follow the last record. `None` once it is committed, or if there
     /// are no such markers.
     passed: Option<i64>,
-    /// The window's number of the first record of the current log. Earlier records come from a log that was replaced,
-    /// so their offsets are never committed.
+    /// The sequence number of the first record that was received since the topic was last recreated or truncated. The
+    /// offsets of earlier records belong to the old log, so they are never committed.
     first_of_log: u64,
     /// The records from this offset on were produced after the assignment, so no earlier owner can have started them.
     first_fresh: Option<i64>,
@@ -75,7 +75,7 @@ impl Partition {
         self.next
     }
 
-    /// Queues a received record until the window has room for it, and returns its size in bytes.
+    /// Queues a received record until it may start, and returns its size in bytes.
     pub(super) fn push(&mut self, message: &BorrowedMessage<'_>) -> usize {
         let record = Record::from_message(message);
         let size = record.size();
@@ -122,8 +122,8 @@ impl Partition {
         }
     }
 
-    /// Handles a log that has been replaced. The records that were received still run, but their offsets are never
-    /// committed, since that would skip records of the new log.
+    /// Call this when the topic was recreated or its log truncated. The records that were already received still run,
+    /// but their offsets are never committed, since that would skip records of the new log.
     pub(super) fn forget_offsets(&mut self) {
         self.first_of_log = self.assignment.window().next_number() + self.waiting.len() as u64;
         self.passed = None;
@@ -131,8 +131,8 @@ impl Partition {
         self.lag.forget_position();
     }
 
-    /// Moves the next waiting record into the window, and returns it for the loop. Returns `None` if no record waits,
-    /// or the window is full.
+    /// Marks the next waiting record as started, and returns it for delivery. Returns `None` if no record waits, or the
+    /// partition has reached its limit of uncommitted records.
     pub(super) fn start(&mut self) -> Option<Incoming> {
         let mut window = self.assignment.window();
         let ahead = self.assignment.common.ahead;
@@ -155,8 +155,9 @@ impl Partition {
             key: record.key.clone(),
             origin: record.origin,
             attempt: 1,
-            // Kafka has no redelivery flag. Flag the first `ahead` records, which are all that the previous owner can
-            // have started.
+            // Kafka has no redelivery flag, so guess. The partition's previous owner can have started at most `ahead`
+            // records beyond the committed offset. Flag that many, except those that were produced after we got the
+            // partition.
             is_redelivered: number < ahead as u64 && !is_fresh,
             sent: record.sent,
             cancelled: self.cancelled.clone(),
@@ -174,7 +175,7 @@ impl Partition {
         self.waiting_bytes + self.assignment.started_bytes.load(Relaxed)
     }
 
-    /// How many records have not reached the loop. Holes count as records, unless only holes are left.
+    /// How many records have not reached the consumer loop. Holes count as records, unless only holes are left.
     pub(super) fn backlog(&self) -> u64 {
         self.lag.offsets().saturating_add(self.waiting.len() as u64)
     }
@@ -231,7 +232,8 @@ impl Partition {
         }
     }
 
-    /// Frees the window's room for these records, after the broker confirmed the commit of `offset`.
+    /// Removes these records from the list of uncommitted ones, after the broker confirmed the commit of `offset`. That
+    /// lets more records start.
     pub(super) fn committed(&mut self, records: usize, offset: i64) {
         self.assignment.window().committed(records);
         self.passed.take_if(|passed| *passed == offset);

@@ -29,8 +29,8 @@ pub(super) fn run(
     let topic = &state.topic;
     let faults = &state.faults;
     let common = &state.common;
-    // Each partition's last known end offset, to detect offsets that go back. The map outlives assignments, since a
-    // member loses its partitions while their topic is recreated.
+    // Each partition's last known end offset, to detect an end that moves back. Entries stay when a partition is
+    // revoked, because that also happens while its topic is recreated.
     let mut ends = BTreeMap::new();
     let action = format!("ask Kafka for the topic `{topic}`");
     let silence = format!("cannot {action}: a broker is not responding");
@@ -76,7 +76,8 @@ fn ask(
     settings: &Settings,
     ends: &mut BTreeMap<i32, i64>,
 ) -> KafkaResult<bool> {
-    // Add the fetch wait, because a request queues behind the pending fetch on its connection.
+    // Extend the timeout by the time for which the broker may hold a fetch, because our request queues behind the
+    // pending fetch on the same connection.
     let timeout = REQUEST_TIMEOUT + settings.fetch_wait();
     let metadata = client.fetch_metadata(Some(&state.topic), timeout);
     state.faults.set_down(metadata.is_err());
@@ -96,8 +97,8 @@ fn ask(
             }
         }
     }
-    // Check that the group's coordinator answers. The classic protocol skips this: its join already shows that, and
-    // this request would queue behind the join.
+    // Request a committed offset, only to check that the group's coordinator answers. Skip this under the classic
+    // rebalance protocol, where joining the group already shows that, and this request would queue behind the join.
     if !settings.is_classic() {
         client.committed_offsets(state.list([(0, Offset::Invalid)])?, timeout)?;
     }

@@ -17,7 +17,8 @@ use rdkafka::{Offset, TopicPartitionList};
 use super::connection::REQUEST_TIMEOUT;
 use crate::error::Error;
 
-/// In an offset's metadata, this precedes the number of partitions at the group's start.
+/// The prefix of the metadata that we commit with each offset. It is followed by the number of partitions that the
+/// topic had when the group started.
 const LABEL: &str = "idem-initial-partitions=";
 
 /// The end offset of each partition when the consumer first connected. It is kept across failed sessions, until the
@@ -33,7 +34,7 @@ pub(super) struct Start {
     initial_partitions: OnceLock<i32>,
 }
 
-/// What the group's offsets say about its start.
+/// What the committed offsets say about the partitions that existed when the consumer group started.
 struct Offsets {
     initial_partitions: i32,
     /// The initial partitions that have no offset.
@@ -90,8 +91,9 @@ impl Start {
         if offsets.missing.is_empty() {
             return Ok(offsets);
         }
-        // Read the offsets again after fetching the ends. If two members start together and one overwrites the other's
-        // commit, its ends are then older than that commit, so it skips no record.
+        // Fetch the end offsets first, and then read the committed offsets again. Two members may start together, and
+        // this one may overwrite the other's commit. In this order, our end offsets were fetched before that commit, so
+        // overwriting it skips no record.
         self.note_ends(client)?;
         let ends = self.ends().clone().unwrap_or_default();
         let partitions = i32::try_from(ends.len()).unwrap_or(i32::MAX);

@@ -19,7 +19,7 @@ pub(super) struct MemberState {
     pub(super) topic: String,
     pub(super) common: Arc<Common>,
     pub(super) faults: Faults,
-    /// Only set if a new group starts at the end of the topic.
+    /// Commits the group's starting offsets. Only set if a new group is to start at the end of the topic.
     pub(super) start: Option<Start>,
     /// Ends the member's threads.
     pub(super) stop: CancellationToken,
@@ -53,8 +53,9 @@ impl MemberState {
     /// Divides the byte budget among these partitions, given the bytes that are now in use.
     pub(super) fn shares(&self, partitions: &Partitions) -> Shares {
         let budget = &self.common.budget;
-        // Use the larger of two counts: the budget includes deliveries from earlier sessions, and `held_bytes` includes
-        // each record's overhead.
+        // Use the larger of two counts of the bytes in use, because each misses something. Only the budget's count
+        // includes messages from earlier connections that are still running, and only `held_bytes` includes each
+        // record's overhead.
         let held = self.common.held_bytes.load(Relaxed);
         let used = held.max(budget.limit() - budget.room());
         Shares::new(budget.limit(), partitions.len(), used)

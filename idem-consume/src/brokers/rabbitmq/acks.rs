@@ -21,7 +21,7 @@ use crate::error::Error;
 /// The longest delay. The broker closes a channel that asks for much more.
 const LONGEST_WAIT: Duration = Duration::from_hours(30 * 24);
 
-/// A delivery from the broker, before it is converted for the loop.
+/// A delivery from the broker, before it is converted for the consumer loop.
 pub(super) struct RawDelivery {
     payload: Vec<u8>,
     is_redelivered: bool,
@@ -72,8 +72,8 @@ impl RawDelivery {
     pub(super) fn incoming(self, options: &SessionOptions) -> Incoming {
         let properties = &self.handle.metadata.properties;
         let key = &self.handle.key;
-        // The attempt is not taken from `x-delivery-count`, which also counts restarts, and the crashes of other
-        // messages.
+        // Take the attempt number from the header that we set when we republish a failed message. RabbitMQ's
+        // `x-delivery-count` would be too high: it also counts restarts, and crashes that other messages caused.
         let attempt = headers::number(properties, ATTEMPT);
 
         let mut headers = headers::flatten(properties);
@@ -166,11 +166,12 @@ impl Settle for AckHandle {
 
             let mut copy = self.copy(vec![(Letter::REASON, text(letter.reason))]);
             if publisher.check_size(&copy).is_err() {
-                // Our extra headers do not fit into a frame, so try without them.
+                // The header with the dead letter's reason makes the properties too large for one AMQP frame, so leave
+                // out the headers that we add.
                 copy = headers::copy(&self.metadata.properties, Vec::new());
             }
-            // If the copy is still too large but the table has the letter, report that and go on. Retrying would hold
-            // the message forever.
+            // If the properties are still too large but the dead letter is stored in the database, report the error and
+            // succeed. Retrying would hold the message forever.
             if let Err(error) = publisher.check_size(&copy)
                 && letter.is_stored
             {

@@ -30,7 +30,7 @@ const LONGEST_FULL: Duration = Duration::from_secs(5);
 /// How long closing waits for messages that are being published again.
 const LAST_RENEWALS: Duration = Duration::from_secs(3);
 
-/// The state that a consumer keeps across its sessions.
+/// The state that a consumer keeps across reconnects.
 #[derive(Default)]
 pub(super) struct History {
     has_seen_queue: AtomicBool,
@@ -63,8 +63,9 @@ pub(super) async fn open(
     let connection = connection.await.map_err(Error::cannot("connect to RabbitMQ"))?;
     prepare(&topology, &history, &connection, &options).await?;
 
-    // With an order, the prefetch never changes. A quorum queue puts returned messages behind those that were returned
-    // earlier, so a smaller prefetch and another lost connection would invert them.
+    // Lower the prefetch to fit the size of recent messages, unless the consumer is ordered. A quorum queue puts
+    // requeued messages behind those that were requeued earlier. So if we reconnected with a smaller prefetch and lost
+    // that connection too, the messages would change their order.
     let adapts = !options.is_ordered && history.has_received.load(Relaxed);
     let prefetch = if adapts {
         wanted.min(fitting_prefetch(&options))
@@ -77,7 +78,8 @@ pub(super) async fn open(
     // Make all other requests before subscribing. Afterwards, deliveries could fill the buffer, and a reply would be
     // stuck behind them.
     if !topology.declares && find(&channel, topology.queue("")?).await?.consumer_count() == 0 {
-        // The queue may be a stream, since a stream always reports zero consumers.
+        // Check that the queue is not a RabbitMQ stream, which is not supported. Only a queue without consumers needs
+        // this check, because a stream always reports zero.
         topology.refuse_stream(&connection).await?;
     }
 
@@ -105,7 +107,7 @@ pub(super) async fn open(
     }))
 }
 
-/// Declares or finds the queues, and reports a queue that has disappeared since the last session.
+/// Declares or finds the queues, and reports a queue that has disappeared since the last connection.
 async fn prepare(
     topology: &Topology,
     history: &History,
@@ -115,8 +117,9 @@ async fn prepare(
     let name = &topology.name;
     let channel = channel(connection).await?;
     if topology.declares {
-        // Declare `NAME.dead` first, to keep the main queue's lookup close to its declaration. A deletion between those
-        // two would go unnoticed.
+        // Declare the dead-letter queue now, and not between the main queue's lookup and its declaration below. That
+        // gap must be short: if the main queue is deleted in it, we recreate the queue without reporting the lost
+        // messages.
         topology.declare_dead(connection).await?;
     }
     let found = find(&channel, topology.queue("")?).await;
@@ -182,8 +185,8 @@ impl Session for Subscription {
     fn next(&mut self) -> BoxFuture<'_, Result<Incoming, Error>> {
         Box::pin(async {
             loop {
-                // If messages have become much smaller, end the session to raise the prefetch. RabbitMQ cannot change
-                // it for a running subscription.
+                // If messages have become much smaller, more of them fit into memory, so reconnect with a higher
+                // prefetch. RabbitMQ cannot change the prefetch of a running subscription.
                 if self.prefetch < self.wanted && fitting_prefetch(&self.options) / 4 >= self.prefetch {
                     return Err(Error::cannot("change the prefetch")(Resubscribe));
                 }
@@ -205,14 +208,15 @@ impl Session for Subscription {
     fn backlog(&self) -> BoxFuture<'static, Result<u64, Error>> {
         let topology = Arc::clone(&self.topology);
         let history = Arc::clone(&self.history);
-        // Report no backlog if this consumer may be a standby behind a single active consumer. The broker does not say
-        // so, and any queue that we did not declare may have that setting.
+        // On a queue with a single active consumer, the others get no messages, and must not look stalled. So report no
+        // backlog if this consumer has received nothing and may be such a standby. The broker does not tell us, and any
+        // queue that we did not declare may have that setting.
         let may_stand_by = (topology.is_single || !topology.declares) && !self.has_received;
         let channel = self.channel.clone();
         let is_full = self.buffer.is_full();
         Box::pin(async move {
-            // Reading has stopped at a delivery, so there is a backlog. Do not ask, since the reply would be stuck
-            // behind that delivery.
+            // If the receive buffer is full, we have stopped reading the socket at a delivery, so at least one message
+            // is waiting. Do not ask the broker, because its reply would be stuck behind that delivery.
             if is_full {
                 return Ok(1);
             }
@@ -230,7 +234,8 @@ impl Session for Subscription {
         Box::pin(async move {
             self.buffer.close();
             timeout(LAST_RENEWALS, self.renewals.by_ref().count()).await.ok();
-            // The broker confirms the closing of the channel only after the acknowledgements before it.
+            // Close the channel before the connection. The broker confirms that only after it has processed our earlier
+            // acknowledgements, so none is lost.
             let closed = self.channel.close(200, "stopped".into()).await;
             let disconnected = self.connection.close(200, "stopped".into()).await;
             closed.and(disconnected).map_err(Error::cannot("close the connection"))
@@ -260,9 +265,10 @@ impl Subscription {
         }
         let raw = RawDelivery::new(delivery, metadata, Arc::clone(&self.publisher));
 
-        // Republish a message that has used up half of the delivery limit, because a queue that we did not declare may
-        // drop it at the limit. The other half is for sessions that end before they publish the copy. A queue from
-        // `declare()` dead-letters such messages instead, and under an order the copy would be overtaken.
+        // RabbitMQ may drop a message that reaches the queue's delivery limit. So once a message has used up half of
+        // the limit, republish it, which resets its count. The other half is a margin for connections that end before
+        // they republish. Skip this for a queue from `declare()`, which dead-letters such messages, and for an ordered
+        // consumer, because republishing moves the message to the back.
         let halfway = (self.topology.delivery_limit().min(BROKERS_LIMIT) / 2).max(1);
         if self.topology.declares || self.options.is_ordered || raw.returns() < halfway {
             return Ok(Some(raw));
@@ -290,8 +296,8 @@ impl Subscription {
     }
 }
 
-/// Cuts the connection, because the broker has to take this session's messages back before it gives later ones to the
-/// next session.
+/// Cuts the connection at once. The broker has to requeue its unacknowledged messages before it delivers later ones on
+/// the next connection.
 impl Drop for Subscription {
     fn drop(&mut self) {
         if self.connection.status().connected() {

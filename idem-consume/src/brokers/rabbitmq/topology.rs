@@ -66,11 +66,11 @@ impl Topology {
     }
 
     /// Declares `NAME.dead` with a delivery limit that is never reached. Returns `false` if the queue exists from an
-    /// earlier release, with the broker's default limit. That is a risk: each look at a letter counts as a delivery,
-    /// and at the limit the letter is deleted.
+    /// earlier release, with the broker's default limit. That is a risk: each time that someone views a dead letter
+    /// counts as a delivery, and at the limit the dead letter is deleted.
     pub(super) async fn declare_dead(&self, connection: &Connection) -> Result<bool, Error> {
         let mut arguments = quorum();
-        // The limit is not -1, which means no limit only since RabbitMQ 4.
+        // Use `i32::MAX` instead of -1, which means "no limit" only since RabbitMQ 4.
         arguments.insert("x-delivery-limit".into(), i32::MAX.into());
         match declare(connection, self.dead()?, arguments).await {
             Err(error) if is_reply(&error, &AMQPSoftError::PRECONDITIONFAILED) => {

@@ -15,10 +15,10 @@ use crate::brokers::ack_deadline::{self, Acker, Intake, REQUEST_TIMEOUT, Source}
 use crate::brokers::{Incoming, Letter, Origin, Session, SessionOptions};
 use crate::error::Error;
 
-/// The beginning of every session's name.
+/// The prefix of the names under which our connections join the consumer group.
 const PREFIX: &str = "idem-consume-";
-/// The group member that owns the entries which sessions gave back, until they have been idle long enough to be
-/// claimed.
+/// A dummy member of the consumer group. It owns the entries that consumers gave back, until they have been idle long
+/// enough for `XCLAIM`.
 const RETURNED: &str = "idem-consume-returned";
 /// The field that `Order::Key` looks at.
 const KEY: &str = "key";
@@ -73,7 +73,8 @@ pub(super) async fn open(
         group.was_seen.store(true, Relaxed);
     }
 
-    // Take back the entries of this consumer's earlier sessions, and remove members that have no entries.
+    // Take back the entries that were pending on this consumer's earlier connections, and remove the group's
+    // members that idem created and that have no pending entries.
     let mut tidy = member.script(include_str!("tidy.lua"));
     tidy.arg((PREFIX, family, millis(group.idle), member.depth));
     member.send::<()>("run a script on Redis", &tidy).await?;
@@ -84,8 +85,8 @@ pub(super) async fn open(
             link: Arc::new(group.connect().await?),
             ..member.clone()
         },
-        // For a new group, mark the start as already reported: entries that were trimmed before the group existed are
-        // no loss.
+        // If we just created the group, pretend that a loss at the stream's start was already reported. Entries that
+        // were trimmed before the group existed are not lost messages.
         reported: if is_new && group.declares {
             Some("0-0".to_owned())
         } else {
@@ -117,8 +118,8 @@ struct StreamReader {
     /// The group's position at the last reported loss, so that the loss is reported only once. If the user may not
     /// correct the group's counter, every read shows it again.
     reported: Option<String>,
-    /// How many bytes the next read may bring. Nothing renews the claims of entries that are still on their way, so a
-    /// read has to take far less time than `claim_after`.
+    /// How many bytes the next read may bring. Entries count as idle while the reply is on its way, so a read has to
+    /// take far less time than `claim_after`, or other consumers would claim them.
     pace: usize,
 }
 
@@ -137,15 +138,16 @@ impl Source for StreamReader {
         let (entries, gone, last, unread, read_to): (Vec<StreamEntry>, Vec<String>, String, u64, String) =
             member.send(ACTION, &take).await?;
 
-        // Size the next read by the speed of this one.
+        // Measure this read's throughput, and limit the next read to the bytes that would arrive within `allowed`.
+        // Entries count as idle while they are on their way, and could be claimed again if a read took too long.
         let took = asked.elapsed();
         let allowed = member.group.idle.min(REQUEST_TIMEOUT) / 6;
         let brought: usize = entries.iter().flat_map(|entry| &entry.1).map(Vec::len).sum();
         if brought > 0 {
             let pace = brought as u128 * allowed.as_micros() / took.as_micros().max(1);
             self.pace = usize::try_from(pace).unwrap_or(usize::MAX).max(LEAST_READ);
-            // After a slow read, renew the claims at once. Otherwise the next read could claim these entries again
-            // before the heartbeat renews them.
+            // After a slow read, reset the entries' idle time at once. Otherwise the next read could take them for
+            // abandoned and deliver them again, before the heartbeat resets it.
             if took > 2 * allowed {
                 let ids = entries.iter().map(|entry| entry.0.as_str()).collect();
                 member.set_idle(ids, &member.name, Duration::ZERO).await?;
@@ -176,7 +178,7 @@ impl Source for StreamReader {
 }
 
 impl GroupMember {
-    /// Converts an entry for the loop. One field becomes the payload, and the others become headers.
+    /// Converts an entry for the consumer loop. One field becomes the payload, and the others become headers.
     fn incoming(&self, entry: StreamEntry, intake: &Intake<Self>) -> Incoming {
         let (id, fields, deliveries, digest) = entry;
         let mut fields = fields.into_iter();

@@ -21,7 +21,7 @@ pub(super) const REMEDY: &str = "publish them again; then raise the producers' `
 pub(super) async fn examine(group: &ConsumerGroup, trimmed_after: Option<Duration>) -> Result<RedeliveryInfo, Error> {
     const ACTION: &str = "ask Redis about the stream";
     let mut connection = connection(&group.connect().await?).await?;
-    // A group that is yet to be declared has lost nothing.
+    // If `declare()` has yet to create the group, skip the queries: the group cannot have lost any entry.
     let (stream, unread): (Fields, u64) = if group.declares && !group.exists(&mut connection).await? {
         (Fields::new(), 0)
     } else {
@@ -47,7 +47,8 @@ pub(super) async fn examine(group: &ConsumerGroup, trimmed_after: Option<Duratio
         losses.extend(check_server(&server));
     }
 
-    // If entries were removed, the oldest one's age shows how long the stream keeps them.
+    // If the stream has been trimmed, use the age of its oldest remaining entry as an estimate of how long it keeps
+    // entries.
     let seen = if removed > 0 { oldest } else { None };
     Ok(RedeliveryInfo {
         holds_early_versions: true,

@@ -27,8 +27,8 @@ pub(super) struct ConsumerGroup {
     pub(super) idle: Duration,
     /// Whether an earlier session has found or created the group.
     pub(super) was_seen: Arc<AtomicBool>,
-    /// A random number in the member names of all sessions of this consumer. A new session finds its predecessors'
-    /// entries by it.
+    /// A random number that this consumer puts into its member name on every connection. After a reconnect, it finds
+    /// its earlier pending entries by that number.
     pub(super) family: u64,
 }
 

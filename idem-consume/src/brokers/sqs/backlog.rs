@@ -5,11 +5,11 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How long an empty poll overrides the queue's count. If the session is still polling, the next poll ends within this
-/// time.
+/// For how long after an empty poll we report no backlog, whatever the queue's approximate count says. If the consumer
+/// is still polling, the next poll ends within this time.
 const PROOF: Duration = Duration::from_secs(15);
 
-/// What a session knows from its own polls and messages.
+/// What one connection to SQS knows from its own polls and messages.
 #[derive(Default)]
 pub(super) struct Activity {
     /// When the last poll ended, if it was empty.
@@ -43,8 +43,8 @@ impl Activity {
     pub(super) fn backlog(&self, is_fifo: bool, visible: u64, in_flight: u64) -> u64 {
         let own = self.own();
         let is_ours = if is_fifo {
-            // A visible message may be blocked by an in-flight message of its group. Count it only if all in-flight
-            // messages are this session's.
+            // In a FIFO queue, a visible message may be blocked by an in-flight message of its group. So count the
+            // visible messages as our backlog only if all in-flight messages are ours, and none is another consumer's.
             own > 0 && in_flight <= own
         } else {
             let found_nothing = *self.found_nothing.lock().unwrap_or_else(PoisonError::into_inner);

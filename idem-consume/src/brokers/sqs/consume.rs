@@ -77,8 +77,8 @@ impl Source for QueueClient {
     type Acker = Self;
 
     async fn fetch(&mut self, room: usize, intake: &Intake<Self>) -> Result<Vec<Incoming>, Error> {
-        // The poll is shorter than the 20 seconds that SQS allows: a shutdown waits for the answer before it gives
-        // messages back, and may have only two seconds for both.
+        // Keep the long poll well below the 20 seconds that SQS allows, and shorter still while we hold messages. A
+        // shutdown waits for the poll's answer before it gives messages back, and may have only two seconds for both.
         let longest = if self.activity.own() > 0 { 1 } else { 5 };
         let request = self.topology.client.receive_message().queue_url(&self.url);
         let request = request
@@ -98,7 +98,7 @@ impl Source for QueueClient {
     }
 }
 
-/// Converts a message for the loop, and registers it with the heartbeat.
+/// Converts a message for the consumer loop, and registers it with the heartbeat.
 fn incoming(
     message: Message,
     url: &str,
@@ -188,8 +188,8 @@ impl Acker for QueueClient {
         self.nack(receipts, self.visibility).await.map(drop)
     }
 
-    /// Refuses on a message's last receive, because the redrive policy would then move the message, and the table would
-    /// get no dead letter.
+    /// Returns `false` on the last receive that the redrive policy allows. If we gave the message back then, SQS would
+    /// move it to its own dead-letter queue, and idem would store no dead letter.
     fn can_postpone(&self, receipt: &Receipt, _: Duration) -> bool {
         receipt.receives < self.receives
     }
@@ -197,7 +197,8 @@ impl Acker for QueueClient {
     async fn nack(&self, receipts: &[Arc<Receipt>], after: Duration) -> Result<bool, Error> {
         const ACTION: &str = "change the visibility of messages";
         let entries = receipts.iter().enumerate().filter_map(|(number, receipt)| {
-            // Skip a message that SQS can no longer hide.
+            // Skip a message that was received about 12 hours ago, because SQS cannot keep a message invisible for
+            // longer.
             let left = CEILING.checked_sub(receipt.asked.elapsed())?;
             let entry = ChangeMessageVisibilityBatchRequestEntry::builder().id(number.to_string());
             let entry = entry.set_receipt_handle(receipt.handle.clone());
@@ -236,8 +237,8 @@ impl Acker for QueueClient {
         let reason = reason.string_value(letter.reason).build();
         let reason = reason.map_err(Error::cannot(ACTION))?;
 
-        // Try with the reason first, and then without it. The reason may give the copy too many attributes, too many
-        // bytes, or characters that SQS refuses.
+        // Send the dead letter with its reason as an attribute and, if that fails, without. The reason may give the
+        // message too many attributes, too many bytes, or characters that SQS refuses.
         let explained = copy.clone().message_attributes(Letter::REASON, reason);
         if Box::pin(explained.send()).await.is_err() {
             Box::pin(copy.send()).await.map_err(Error::cannot(ACTION))?;

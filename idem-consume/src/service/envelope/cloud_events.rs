@@ -27,16 +27,20 @@ pub(super) fn open(payload: &[u8], headers: &Headers, system: &str) -> Result<Op
         .iter()
         .find(|prefix| has(&format!("{prefix}type")))
     {
-        // Only the bindings for NATS and HTTP encode values. Producers use the same prefix on SQS and Redis.
+        // The headers hold an event in binary mode. Percent-decode their values only on NATS and HTTP, whose
+        // CloudEvents bindings require that encoding. Producers use the same `ce-` prefix on SQS and Redis, but do not
+        // encode.
         return Ok(binary(
             headers,
             prefix,
             *prefix == "ce-" && matches!(system, "nats" | "http"),
         ));
     }
-    // Many protocols have no content type, so a structured event may come without one.
+    // Try to parse the payload as a structured event, although no content type says that it is one. Many protocols have
+    // no content type.
     match parse(payload, headers, structured) {
-        // Fall back to binary mode as MQTT's binding has it, whose headers have no prefix.
+        // The payload is no structured event. Fall back to binary mode with unprefixed headers, as the MQTT binding
+        // defines it.
         Err(_) if has("specversion") && has("type") => Ok(binary(headers, "", false)),
         opened => opened,
     }
@@ -93,8 +97,8 @@ fn event(attributes: Attributes, payload: Option<Vec<u8>>) -> OpenEnvelope {
         types: Vec::new(),
         id: source.and_then(|source| Ok(format!("{source} {}", get("id")?))),
         id_field: "/id",
-        // Also accept a number of seconds, which is how an AMQP timestamp arrives. Parsing it as 32 bits rejects
-        // milliseconds.
+        // Parse `time` as RFC 3339, or else as seconds since 1970, which is how an AMQP timestamp arrives. Parsing that
+        // number as a `u32` rejects a timestamp in milliseconds.
         time: get("time")
             .ok()
             .and_then(|time| seconds(time).or_else(|| time.parse::<u32>().ok().map(i64::from))),

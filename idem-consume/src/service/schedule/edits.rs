@@ -12,18 +12,20 @@ use crate::service::schedule::times::Times;
 /// are late after a machine was suspended.
 pub(super) const LONGEST_SLEEP: Duration = Duration::from_mins(1);
 
-/// How long a deploy is assumed to have taken, if the release before it did not record when it last ran.
+/// How long a deploy is assumed to have taken, if the previous release did not store when it last ran the schedule.
 const DEPLOY: Duration = Duration::from_mins(5);
 
-/// How long a replica that still has another expression gets to send that expression's tick.
+/// During a rolling deploy that changes a cron expression, how long an old replica gets to send a tick of the old
+/// expression, before a new replica marks that tick as skipped.
 const HEAD_START: Duration = Duration::from_secs(10);
 
-/// Returns the time after which the ticks of `cron` still have to be sent. That is its own last tick or, for an
-/// expression that is new or returns, the time up to which the previous expression ran. `current` has all expressions
-/// that this service has for the type.
+/// Returns the time after which the ticks of `cron` still have to be sent. Normally that is its own last tick. If a
+/// deploy has just added or restored the expression, it is the time up to which the previous expression ran. `current`
+/// has all cron expressions that this service has for the same message type.
 pub(super) fn last_tick(ticks: &Ticks, cron: &str, current: &[String]) -> SystemTime {
     let own = ticks.expressions.iter().find(|stored| stored.cron == cron);
-    // Find the expression that ran last. Ignore rows from the future, which were written under a wrong clock.
+    // Find the stored cron expression that was active most recently. Ignore rows with a time in the future, which were
+    // written under a wrong clock.
     let latest = parsed(ticks)
         .filter(|(stored, _)| active_at(stored) <= ticks.now + LONGEST_SLEEP)
         .max_by_key(|(stored, _)| active_at(stored));
@@ -41,8 +43,9 @@ pub(super) fn last_tick(ticks: &Ticks, cron: &str, current: &[String]) -> System
     }
 }
 
-/// Returns the type's former expressions, each with its latest tick that nobody sent. The caller marks these ticks as
-/// skipped. Otherwise, after a rollback, the earlier release would send them as missed ticks.
+/// Returns the cron expressions that this message type no longer has, each with its latest tick that nobody sent. The
+/// caller marks these ticks as skipped. Otherwise, if the deploy is rolled back, the earlier release would send them as
+/// missed ticks.
 pub(super) fn obsolete_ticks<'t>(ticks: &'t Ticks, current: &[String]) -> Vec<(&'t str, SystemTime)> {
     let mut obsolete = Vec::new();
     for (stored, times) in parsed(ticks).filter(|(stored, _)| !current.contains(&stored.cron)) {

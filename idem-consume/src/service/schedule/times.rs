@@ -19,7 +19,8 @@ impl Times {
         let text = text.trim();
         let zoned = text.strip_prefix("CRON_TZ=").or_else(|| text.strip_prefix("TZ="));
         let (zone, cron) = zoned.and_then(|rest| rest.split_once(' ')).unwrap_or(("UTC", text));
-        // When the clocks change, a list of times such as `0 2,14 * * *` behaves like each of those times alone.
+        // Treat every expression without a wildcard in its time, such as `0 2,14 * * *`, as fixed times of day. Each of
+        // those times then fires exactly once on a day when daylight saving time starts or ends.
         let parser = CronParser::builder().fixed_time_rule(FixedTimeRule::NoWildcard).build();
         let times = Self {
             cron: parser.parse(cron.trim())?,
@@ -74,10 +75,10 @@ mod tests {
     #[test]
     fn a_daily_tick_comes_once_on_the_days_that_the_clocks_change() -> Result<(), BoxedError> {
         const CRON: &str = "CRON_TZ=Europe/Berlin 30 2 * * *";
-        // In spring, 02:30 does not exist.
+        // In spring, the clocks skip 02:30, so the tick comes at 03:00 local time.
         let tick = due(CRON, "2030-03-30T01:30:00Z", "2030-03-31T12:00:00Z")?;
         assert_eq!(tick.as_deref(), Some("2030-03-31T01:00:00Z"));
-        // In autumn, it exists twice.
+        // In autumn, 02:30 occurs twice, and only the first one is a tick.
         let tick = due(CRON, "2030-10-26T00:30:00Z", "2030-10-27T00:30:00Z")?;
         assert_eq!(tick.as_deref(), Some("2030-10-27T00:30:00Z"));
         assert_eq!(due(CRON, "2030-10-27T00:30:00Z", "2030-10-27T12:00:00Z")?, None);
@@ -94,7 +95,7 @@ mod tests {
             let tick = due(cron, "2030-03-31T00:00:00Z", "2030-03-31T11:00:00Z")?;
             assert_eq!(tick.as_deref(), Some("2030-03-31T01:00:00Z"));
         }
-        // An interval keeps its pace through the repeated hour.
+        // An hourly schedule is not a list of fixed times, so it also ticks in the hour that is repeated in autumn.
         let hourly = "CRON_TZ=Europe/Berlin 0 * * * *";
         let tick = due(hourly, "2030-10-27T00:00:00Z", "2030-10-27T01:30:00Z")?;
         assert_eq!(tick.as_deref(), Some("2030-10-27T01:00:00Z"));

@@ -43,7 +43,8 @@ impl Inbox {
         }
     }
 
-    /// Stores copies that this version has no route for, as an earlier version of the service may have left them.
+    /// Puts messages into the inbox for a handler to which this version does not route them, as an earlier version of
+    /// the service may have left them.
     pub(super) fn add_strays(world: &World) {
         let mut state = world.state();
         let ledger = state.ledger();
@@ -104,7 +105,8 @@ impl Store for Inbox {
                 Purpose::Wait { .. } if self.world.state().has(Fault::InboxFull) => {
                     return Err("the inbox is full".to_owned());
                 }
-                // Hang forever, so that only the loop's own deadline can end the wait.
+                // While the database is unresponsive, storing a message for another version hangs forever. That tests
+                // that the consumer's own deadline ends the wait.
                 Purpose::HandOver { .. } if self.world.state().has(Fault::DatabaseSilent) => pending().await,
                 _ => self.round_trip().await?,
             }
@@ -167,8 +169,8 @@ impl Store for Inbox {
         })
     }
 
-    /// Does nothing. Waking blocked copies only saves time, and the simulation shows that every copy gets through
-    /// without it.
+    /// Does nothing. The real inbox wakes a blocked message early, but that only saves time, and the simulation shows
+    /// that every message gets through without it.
     fn watch(&self, _: i64, _: Watch) {}
 
     fn leave_to_others(&self, handler: &str) {
@@ -212,7 +214,7 @@ struct Subscription {
 }
 
 impl Subscription {
-    /// Leases a row that is due, and is the first of its lane.
+    /// Leases a row that is due, and has no earlier row with the same key and handler.
     fn take(&self) -> Option<Incoming> {
         let mut handlers = vec![BILL, MAIL, STATS];
         handlers.retain(|handler| self.inbox.takes_copies_of(handler));
@@ -330,8 +332,8 @@ impl Settle for Lease {
             copy.key = None;
         }
         let mut state = self.world.state();
-        // A copy for `mail` must never block `bill`, because every message for `mail` is for `bill` too. If `mail` is
-        // lagging, it must block no handler.
+        // Check that a message waiting for `mail` never blocks `bill`, because every message for `mail` is for `bill`
+        // too. If `mail` is routed with `on_lagging`, it must block no handler at all.
         let is_independent = copy.handler == BILL || state.ledger().is_mail_lagging;
         state.require(!is_independent || error != Some(&held_up_by(MAIL)), || {
             format!("`mail` holds up message {} for `{}`", copy.number, copy.handler)

@@ -11,11 +11,11 @@ use idem::inbox::FirstCopy;
 use tokio::time::Instant;
 
 pub(super) const BILL: &str = "bill";
-/// Calls a provider, which has outages of its own.
+/// The handler that calls an external API, which has outages of its own.
 pub(super) const MAIL: &str = "mail";
-/// Takes batches, and so has followers.
+/// The handler that takes batches. A message may join a batch before the previous message of its key is acknowledged.
 pub(super) const STATS: &str = "stats";
-/// Only the other version has this handler.
+/// The handler that only the other version of the program has, during a simulated deploy.
 pub(super) const AUDIT: &str = "audit";
 
 /// A message's type.
@@ -56,18 +56,20 @@ pub(super) struct Ledger {
     /// The inbox, by the positions of its rows.
     pub(super) copies: BTreeMap<i64, CopyRow>,
     last_position: i64,
-    /// When a lookup has last found that a key's first copy for a handler waits for a missing row.
+    /// For each key and handler, when a lookup last found that the first waiting message had failed because its query
+    /// found no row.
     row_missing_at: BTreeMap<(u8, &'static str), Instant>,
-    /// What is stored for a replayer or for the other version, neither of which is simulated.
+    /// The messages, each with a handler, that were stored for a replay or for the other version of the program.
+    /// Neither is simulated, so they stay here.
     pub(super) handed_over: Vec<(usize, String)>,
-    /// The messages that no route leads anywhere, and that are dead letters.
+    /// The messages that became dead letters because they match no route.
     unrouted: Vec<usize>,
 }
 
 pub(super) struct CopyRow {
     pub(super) number: usize,
     pub(super) handler: &'static str,
-    /// `None` if the copy does not hold its key.
+    /// The ordering key. `None` if later messages with that key may overtake this one.
     pub(super) key: Option<u8>,
     pub(super) headers: Vec<(String, Vec<u8>)>,
     pub(super) due: Instant,
@@ -183,8 +185,9 @@ impl Ledger {
     fn holds_key(&self, number: usize, handler: &'static str) -> bool {
         let call_of = |handler| self.calls.get(&(number, handler));
         let Some(call) = call_of(handler) else { return false };
-        // A dead letter is stored only once all calls of its message have ended. If another handler has released the
-        // key meanwhile, later messages may legitimately get there first.
+        // A handler that has failed for good gets its dead letter only once the message's other handlers have ended
+        // too. If one of those lets later messages go first meanwhile, they may reach this handler before the dead
+        // letter is stored, which is no violation.
         let mut siblings = self.topics[number].handlers().iter().filter_map(|other| call_of(other));
         let is_letter_late = call.has_failed_for_good && siblings.any(|other| other.may_be_overtaken);
         !call.is_finished && !call.may_be_overtaken && !is_letter_late
@@ -194,8 +197,8 @@ impl Ledger {
         self.handed_over.contains(&(number, handler.to_owned()))
     }
 
-    /// Whether the message may be acknowledged: each of its handlers has finished it, has a copy, or was handed the
-    /// message.
+    /// Whether the message may be acknowledged: for each of its handlers, it is finished, waits in the inbox, or was
+    /// stored for a replay or for the other version.
     pub(super) fn has_kept(&self, number: usize, has_met_other_version: bool) -> bool {
         let topic = self.topics[number];
         let is_kept_for = |handler: &&'static str| {

@@ -14,11 +14,11 @@ pub(super) struct Safeguards {
     pub(super) long_wait: Duration,
     pub(super) budget: usize,
     pub(super) stall_after: Duration,
-    /// Whether the database keeps what is stored for a handler.
+    /// Whether the database keeps a message that is stored for a handler to process later.
     pub(super) stores_messages: bool,
-    /// Whether a message learns that the inbox has an earlier copy of its key.
+    /// Whether a delivery finds out that an earlier message with its key is waiting in the inbox.
     pub(super) finds_copies: bool,
-    /// Whether a message also learns of the earlier copies that wait for other handlers.
+    /// Whether a delivery also finds the earlier messages with its key that wait for other handlers.
     pub(super) searches_lanes: bool,
 }
 

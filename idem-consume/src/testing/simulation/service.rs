@@ -71,7 +71,8 @@ impl World {
             self.work().await;
             return self.state().run_call(number, handler, message.delivery_count());
         }
-        // The queue is the runtime's own, so followers join and leave it as they do in a real service.
+        // `STATS` takes batches. Use the runtime's real queue for them, so that messages join and leave a batch as they
+        // do in a real service.
         let start = |batch| drop(tokio::spawn(self.clone().run_batch(batch)));
         let mut call = WithdrawalGuard(Some((self.clone(), number)));
         let joined = queue.join((&message, message.workers.pool()), number, start).await;
@@ -108,8 +109,8 @@ impl World {
             }
             batch.committed((0..numbers.len()).collect());
         } else {
-            // Dissolve the batch instead of reporting a failure, which would adjust the size of later batches by the
-            // real clock.
+            // End the batch as if it had not been tried, so that each message runs alone. Reporting a failure would
+            // adjust the size of later batches by the real clock, which would make runs differ.
             batch.dissolve();
         }
     }
@@ -134,7 +135,8 @@ impl Drop for WithdrawalGuard {
 }
 
 impl Replicas for World {
-    /// Ignores the need, because the simulation pauses the whole consumer through its status instead.
+    /// Ignores which knowledge the caller needs, because the simulation pauses the whole consumer through its status
+    /// instead.
     fn is_known(&self, _: Need) -> bool {
         !self.state().has(Fault::ReportsFail)
     }
@@ -176,7 +178,7 @@ impl Replicas for World {
         self.topic(message).handlers().contains(&handler)
     }
 
-    /// All deploys bring the same version, so one generation stands for them.
+    /// Returns 1 during a deploy and 0 otherwise, because every simulated deploy brings the same other version.
     fn generation(&self) -> u64 {
         u64::from(self.state().has(Fault::Deploy))
     }
@@ -200,7 +202,8 @@ impl Replicas for World {
         self.topic(message).handlers().is_empty()
     }
 
-    /// The other version has a second function for `mail`, so only it can deliver those copies.
+    /// Decides which version delivers a message from the inbox. During a deploy, the other version has a second
+    /// function for `mail`, so only that version can deliver `mail`'s messages.
     fn turn_of_copy(&self, message: &Received, handler: &str) -> Turn {
         if self.topic(message) == Topic::Ignored {
             Turn::Nobodys

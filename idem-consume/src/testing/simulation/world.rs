@@ -39,17 +39,17 @@ pub(super) enum Fault {
     DatabaseSilent,
     Pause,
     Restart,
-    // The rest only happen to a service.
-    /// The provider that the handler `mail` calls is away.
+    // The faults below are only injected if the consumer is part of a service.
+    /// The external API that the handler `mail` calls is down.
     MailDown,
     InboxFull,
-    /// What is stored for a handler is committed, but reported as an error.
+    /// Storing a message for a handler commits, but returns an error.
     AnswersLost,
     /// An operator has paused one handler.
     HandlerPaused,
     /// Another version runs, which has other handlers.
     Deploy,
-    /// The process does not know what its replicas do.
+    /// The process cannot read its replicas' status rows.
     ReportsFail,
 }
 
@@ -307,7 +307,7 @@ impl WorldState {
         }
     }
 
-    /// Whether the broker may forget the message.
+    /// Whether the message may be acknowledged without being lost.
     pub(super) fn may_forget(&self, number: usize) -> bool {
         let message = &self.messages[number];
         let Some(ledger) = &self.service else {

@@ -170,7 +170,7 @@ fn each_claims_all_messages_in_one_batch() {
             quote!(runs.end().await; ended.outcome_of_batch()),
         ],
     );
-    // The parameter's `mut` belongs to the body.
+    // `mut events` must appear only once: on the body's binding, and no longer in the signature.
     assert_eq!(expanded.matches("mutevents").count(), 1, "{expanded}");
     let expanded = expansion(
         "key = id, consumer = \"billing\", each = Event { id, amount, .. } in events, fingerprint = amount, in_flight = \"fail\"",
@@ -208,7 +208,7 @@ fn pool_removes_the_transaction_parameter_from_the_signature() {
             quote!(let transaction: &mut PgConnection = delivery.transaction();),
         ],
     );
-    // The pool that the transaction comes from is allowed; another one is not.
+    // A parameter that is a pool is allowed if `pool` names it. Any other pool parameter is refused.
     let handler = "async fn add<'t>(#[tx] tx: &'t mut Alias<'t>, State(pool): State<PgPool>, event: Event) -> Result<i64, Error> { Ok(1) }";
     let attribute = "key = event.id, consumer = \"billing\", pool = pool";
     let expanded = expansion(attribute, handler);

@@ -79,12 +79,12 @@ fn an_argument_is_refused_without_the_one_that_it_requires() {
         "business_retain = \"365\", redelivery = \"4d\", business_key = event.order",
         "has no unit",
     );
-    // `redelivery` is not also reported as missing either.
+    // The only error is the missing business key. The missing `redelivery` is not reported as well.
     fail("business_retain = \"365d\"", "there is no business key");
     fail("from_plain", "add `time = \"event.time\"`");
     fail("from_plain, time = 3", "mentions no parameter");
     fail("from_plain, timestamp = event.time", "did you mean `time`?");
-    // The error must not advise an argument that would cause the next error.
+    // The error must not advise adding `business_key` or `time` where that would conflict with `each` or `version`.
     fails_as(
         &faults_of(
             BATCH,

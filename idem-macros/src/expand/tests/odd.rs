@@ -139,7 +139,7 @@ fn malformed_arguments_give_an_error_and_no_panic() {
     ];
     for text in odd {
         let Ok(tokens) = text.parse::<TokenStream>() else {
-            // Unbalanced delimiters never reach a macro.
+            // Skip a text with unbalanced delimiters, which rustc rejects before any macro sees it.
             continue;
         };
         let expanded = idempotent(tokens, &HANDLER.parse().unwrap());

@@ -139,7 +139,7 @@ fn a_finite_retain_without_redelivery_is_refused() {
         "retain = \"7d\", business_retain = \"365d\", business_key = event.order",
         part,
     );
-    // The example in the message is valid.
+    // The suggested `redelivery` must be shorter than `retain`, or following the advice would cause another error.
     fail("retain = \"4d\"", "as in `redelivery = \"2d\"`");
     fail("retain = \"7d\", redelvery = \"4d\"", "did you mean `redelivery`?");
 }

@@ -31,8 +31,9 @@ impl WorldState {
             let topic = [
                 Paid, Paid, Paid, Refunded, Viewed, Viewed, Viewed, Viewed, Ignored, Audited,
             ][random.usize(..10)];
-            // Views are small and have keys of their own, so that several of one key are in the process together.
-            // Some share a key with payments instead, so that handlers have to wait for each other.
+            // Make most `Viewed` messages small, and give them one of two keys of their own, so that several with the
+            // same key are in the process together. The rest keep a key that they share with payments, so that handlers
+            // have to wait for each other.
             if topic == Viewed && number % 4 != 0 {
                 message.key = 8 + message.key % 2;
                 message.size = 10;
@@ -111,7 +112,8 @@ impl WorldState {
         (verdict, culprit)
     }
 
-    /// Commits a handler's claim or its dead letter. A letter of any other consumer is that of an unrouted message.
+    /// Commits a handler's success or its dead letter. If `consumer` is none of the handlers, this is the dead letter
+    /// of a message that matches no route.
     pub(in crate::testing::simulation) fn finish_call(&mut self, number: usize, consumer: &str) {
         let Some(handler) = [BILL, MAIL, STATS].into_iter().find(|handler| *handler == consumer) else {
             self.ledger().unrouted.push(number);
@@ -139,8 +141,8 @@ impl WorldState {
     fn overtaken_handler(&self, number: usize, handler: &'static str) -> Option<(usize, &'static str)> {
         let ledger = self.service.as_ref()?;
         let message = &self.messages[number];
-        // Nobody has to wait for a handler that is lagging, or that was paused or missed a row at any time since the
-        // message was published.
+        // With an inbox, a message may overtake a handler that is routed with `on_lagging`. It may also overtake one
+        // that was paused, or failed because its query found no row, at any time since the message was published.
         let is_excused = |other: &'static str| {
             let was_paused = other == ledger.paused && self.has_had(Fault::HandlerPaused, message.published);
             let missed_row_at = ledger.row_missing_at.get(&(message.key, other));
