@@ -412,7 +412,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_arguments_do_not_contradict_each_other() {
+    fn the_argument_definitions_pass_claps_consistency_check() {
         Cli::command().debug_assert();
     }
 }

@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn passwords_are_hidden() {
+    fn a_password_in_a_url_is_replaced_with_asterisks() {
         for (text, hidden) in [
             ("no URL: a@b", "no URL: a@b"),
             ("'postgres://u:pw@h/db' found", "'postgres://u:***@h/db' found"),

@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn urls_of_each_database_are_read() {
+    fn a_valid_url_gives_its_kind_of_database_and_its_location() {
         for (url, kind, place) in [
             ("postgres://u:p%2Fw@h:1/db", Kind::Postgres, "h:1"),
             ("postgresql:///db?host=/run/pg", Kind::Postgres, "/run/pg"),

@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn batches_keep_the_order_and_the_bounds_and_leave_out_withdrawn_requests() {
+    async fn queued_requests_run_in_order_in_bounded_batches_without_the_cancelled_ones() {
         let gatherer = echo();
         let mut answers = Vec::from([1, 9, 2, 3, 4, 7, 11].map(|size| gatherer.submit(size)));
         drop(answers.remove(1));

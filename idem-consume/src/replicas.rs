@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_owed_to_the_handlers_that_it_does_not_reach_here() {
+    fn handlers_that_only_another_version_routes_a_message_to_are_listed_as_recipients() {
         for (other, expected) in [
             ("bill:bill:paid mail:mail:*", "mail"),
             ("bill:bill:paid mail:mail:sent", ""),

@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn inflating_stops_at_what_a_page_shows() {
+    fn decompressing_a_large_payload_stops_at_the_display_limit() {
         let bomb = Encoding::named("text.gz")
             .encode(&"é".repeat(MOST_FORMATTED))
             .unwrap_or_default();

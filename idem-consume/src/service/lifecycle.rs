@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_relay_stops_last_and_all_share_one_deadline() {
+    async fn at_shutdown_the_relay_stops_after_the_consumer_within_one_grace_period() {
         let stops = vec![("consumer", 0, 119), ("relay", 110, 120)];
         assert_eq!(stop_within_two_minutes(110).await, (true, 111, stops));
     }

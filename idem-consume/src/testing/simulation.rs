@@ -50,7 +50,7 @@ enum Program {
 }
 
 #[test]
-fn p16_everything_settles_in_order_and_health_is_false_while_nothing_moves() {
+fn p16_under_faults_a_consumer_finishes_all_messages_in_order_and_reports_stalls() {
     assert_holds(Program::Consumer);
 }
 
@@ -99,19 +99,19 @@ fn a_seed_gives_the_same_trace_each_time() {
 }
 
 #[test]
-fn without_deadlines_messages_stay_unsettled() {
+fn without_request_timeouts_messages_stay_unacknowledged() {
     let deadline = NEVER;
     assert_violates(Program::Consumer, Safeguards { deadline, ..SHIPPED }, "is unsettled");
 }
 
 #[test]
-fn without_fairness_messages_stay_unsettled() {
+fn if_long_waits_stay_in_the_process_messages_stay_unacknowledged() {
     let long_wait = NEVER;
     assert_violates(Program::Consumer, Safeguards { long_wait, ..SHIPPED }, "is unsettled");
 }
 
 #[test]
-fn without_the_budget_too_many_bytes_are_held() {
+fn without_the_memory_limit_the_process_holds_too_many_bytes() {
     let budget = usize::MAX;
     assert_violates(
         Program::Consumer,
@@ -121,7 +121,7 @@ fn without_the_budget_too_many_bytes_are_held() {
 }
 
 #[test]
-fn without_the_watch_on_progress_the_health_lies() {
+fn without_stall_detection_a_stuck_consumer_reports_itself_healthy() {
     let stall_after = NEVER;
     for program in [Program::Consumer, Program::Service] {
         assert_violates(program, Safeguards { stall_after, ..SHIPPED }, "healthy, although");
@@ -129,7 +129,7 @@ fn without_the_watch_on_progress_the_health_lies() {
 }
 
 #[test]
-fn without_stored_copies_messages_are_lost() {
+fn if_the_database_drops_waiting_messages_they_are_reported_as_lost() {
     let safeguards = Safeguards {
         stores_messages: false,
         ..SHIPPED
@@ -138,7 +138,7 @@ fn without_stored_copies_messages_are_lost() {
 }
 
 #[test]
-fn without_the_lookup_of_copies_messages_overtake_them() {
+fn without_the_inbox_lookup_messages_overtake_those_that_wait_there() {
     let safeguards = Safeguards {
         finds_copies: false,
         ..SHIPPED
@@ -147,7 +147,7 @@ fn without_the_lookup_of_copies_messages_overtake_them() {
 }
 
 #[test]
-fn without_the_search_of_other_lanes_one_handler_overtakes_another() {
+fn without_the_lookup_of_other_handlers_waiting_messages_one_handler_overtakes_another() {
     let safeguards = Safeguards {
         searches_lanes: false,
         ..SHIPPED

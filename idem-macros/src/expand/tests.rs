@@ -46,7 +46,7 @@ fn the_expansion_has_the_steps_of_the_runtimes_sequence() {
 
 /// The docs show an input and an output. Comments in the output are whole lines, so the rest can be compared exactly.
 #[test]
-fn the_documented_expansion_is_the_real_one() {
+fn the_expansion_in_the_docs_equals_the_macros_output() {
     let blocks: Vec<&str> = SNAPSHOT
         .split("```rust,ignore\n")
         .skip(1)

@@ -107,7 +107,7 @@ const GOLDEN_KEYS: &[(&str, &[Spelling])] = &[
 ];
 
 #[test]
-fn p21_each_spelling_of_a_key_has_its_golden_form() {
+fn p21_equivalent_spellings_of_a_key_normalize_to_the_same_fixed_text() {
     for &(golden, spellings) in GOLDEN_KEYS {
         for (arguments, parameters) in spellings {
             assert_eq!(part("key", arguments, parameters, "").unwrap(), golden, "{arguments}");
@@ -116,7 +116,7 @@ fn p21_each_spelling_of_a_key_has_its_golden_form() {
 }
 
 #[test]
-fn p21_the_bodys_hash_ignores_layout_and_comments_but_no_token() {
+fn p21_the_bodys_hash_changes_with_its_code_but_not_with_layout_or_comments() {
     let hash = |body| part("body", "key = id", "id: &str", body).unwrap();
     let golden = hash("book(tx, id).await?; Ok(())");
     assert_eq!(golden, "f720e4159c63164a");
@@ -125,7 +125,7 @@ fn p21_the_bodys_hash_ignores_layout_and_comments_but_no_token() {
 }
 
 #[test]
-fn p21_the_call_of_an_effect_counts_as_a_part_of_the_body() {
+fn p21_adding_an_effect_changes_the_bodys_hash() {
     let hash = |parameters| part("body", "key = id", parameters, "Ok(())");
     assert_ne!(
         hash("id: &str, #[effect(via = STRIPE, call = charge(key))] _charge: ()"),
@@ -145,7 +145,7 @@ fn the_messages_type_is_known_if_the_key_reads_one_of_its_fields() {
 }
 
 #[test]
-fn p21_each_spelling_of_a_provider_has_its_golden_form() {
+fn p21_each_spelling_of_a_provider_normalizes_to_a_fixed_name() {
     for (via, golden) in [
         ("STRIPE", "STRIPE"),
         ("crate::stripe::PROVIDER.timeout(LONG)", "stripe::PROVIDER"),

@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_is_found_in_what_people_paste() {
+    fn an_id_is_extracted_from_pasted_text() {
         const UUID: &str = "0193b6a2-beef-7000-8000-00000000abcd";
         for (pasted, id) in [
             ("\u{feff}order-901\r\n", "order-901"),

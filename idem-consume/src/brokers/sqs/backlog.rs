@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fifo_backlog_counts_only_while_all_messages_in_flight_are_this_sessions() {
+    fn a_fifo_queue_has_a_backlog_only_while_this_consumer_holds_all_messages_in_flight() {
         let activity = Activity::default();
         assert_eq!([0, 1].map(|in_flight| activity.backlog(true, 7, in_flight)), [0, 0]);
         let _own = activity.count();

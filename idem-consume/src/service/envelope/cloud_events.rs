@@ -130,7 +130,7 @@ fn decode(value: &[u8]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn only_nats_and_http_encode_their_attributes() {
+    fn attributes_are_percent_decoded_only_on_nats_and_http() {
         for (system, sent, id) in [
             ("nats", "caf%c3%A9%2520", Some("/shop café%20")),
             ("http", r#""a \"b\" \\%41""#, Some(r#"/shop a "b" \A"#)),

@@ -83,7 +83,7 @@ fn the_error_for_a_missing_key_suggests_one_of_the_handlers_parameters() {
 }
 
 #[test]
-fn every_fault_is_reported_at_once() {
+fn several_mistakes_in_one_handler_are_all_reported() {
     let found = faults(
         "kye = event.id, consumer = \"\", allow_pol, retian = 3",
         "tx: PgTransaction<'_>, pool: PgPool",

@@ -9,7 +9,7 @@ fn retain(value: &str) -> Vec<String> {
 }
 
 #[test]
-fn valid_durations_and_forever_are_accepted_as_windows() {
+fn valid_durations_and_forever_are_accepted_as_retention_periods() {
     for good in ["7d", "4d1ms", "97h", "4d1h", "5760m1s", "36500d", "forever"] {
         assert_eq!(retain(&format!("{good:?}")), [""; 0], "{good}");
         let business = format!("business_retain = {good:?}, business_key = event.order, {LIMIT}");
@@ -27,7 +27,7 @@ fn valid_durations_and_forever_are_accepted_as_windows() {
 }
 
 #[test]
-fn an_invalid_window_is_refused_with_a_suggestion() {
+fn an_invalid_retention_or_redelivery_period_is_refused_with_a_suggestion() {
     for (bad, part) in [
         ("\"7\"", "`7` has no unit; write `retain = \"7d\"`"),
         ("\"604800\"", "`604800` has no unit; write `retain = \"7d\"`"),
