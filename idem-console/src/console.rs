@@ -117,8 +117,9 @@ impl<DB: Backend> Console<DB> {
         self
     }
 
-    /// Returns the console's routes, to mount with `nest_service` under any path. The [example on
-    /// `Console`](Console#example) shows how to build a console and its [`Access`].
+    /// Returns the console's routes, to mount with `nest_service` under any path.
+    ///
+    /// The [example on `Console`](Console#example) shows how to build a console and its [`Access`].
     pub fn router(self, access: Access) -> Router {
         let app = Arc::new(self.0);
         let access = Arc::new(access);

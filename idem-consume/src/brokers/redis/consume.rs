@@ -147,7 +147,7 @@ impl Source for StreamReader {
             let pace = brought as u128 * allowed.as_micros() / took.as_micros().max(1);
             self.pace = usize::try_from(pace).unwrap_or(usize::MAX).max(LEAST_READ);
             // After a slow read, reset the entries' idle time at once. Otherwise the next read could take them for
-            // abandoned and deliver them again, before the heartbeat resets it.
+            // abandoned and claim them again, before the heartbeat resets it.
             if took > 2 * allowed {
                 let ids = entries.iter().map(|entry| entry.0.as_str()).collect();
                 member.set_idle(ids, &member.name, Duration::ZERO).await?;
