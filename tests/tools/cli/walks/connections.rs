@@ -44,6 +44,11 @@ pub(super) async fn addresses(operator: &mut Operator) {
             "scheme and port",
         ),
         (
+            other_service(b"SSH-2.0-OpenSSH_9.2\r\n"),
+            "does not respond like PostgreSQL:",
+            "scheme and port",
+        ),
+        (
             format!("{}?sslmode=disable", other_service(b"")),
             "or closed the connection",
             "scheme and port",
