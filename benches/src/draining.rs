@@ -41,6 +41,7 @@ pub(crate) async fn serve<T>(
     let service = Service::new(pool, "bench")
         .waive("growth")
         .waive("tenants")
+        .waive("wait-in-inbox")
         .waive("shared-consumer")
         .consume(router);
     let stop = async { measured = Some(measure.await) };

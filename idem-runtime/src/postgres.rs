@@ -5,6 +5,7 @@ mod citus;
 pub(crate) mod claims;
 mod data;
 pub(crate) mod deprecated;
+mod events;
 pub(crate) mod found;
 pub(crate) mod group;
 pub(crate) mod hazards;
@@ -12,6 +13,7 @@ mod inbox;
 #[cfg(feature = "testing")]
 pub(crate) mod inject;
 mod inspect;
+mod kept_session;
 pub(crate) mod operations;
 #[cfg(feature = "outbox")]
 pub(crate) mod outbox;

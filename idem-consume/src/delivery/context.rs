@@ -106,20 +106,14 @@ pub(super) struct DeliveryCount {
 }
 
 impl DeliveryCount {
-    fn received<DB: Backend>(
-        &self,
-        shared: &ConsumerParts<DB>,
-        payload: Vec<u8>,
-        headers: Vec<(String, Vec<u8>)>,
-    ) -> Received {
-        let received = Received::new(payload)
+    /// Adds the count and the consumer's policy to what was received.
+    fn describe<DB: Backend>(&self, shared: &ConsumerParts<DB>, received: Received) -> Received {
+        received
             .read_from_database(shared.system == INBOX)
             .policy(&shared.policy)
             .attempt(self.attempt)
             .redelivered(self.is_redelivered)
-            .age(self.sent.elapsed().unwrap_or_default());
-        let add = |received: Received, (name, value)| received.header(name, value);
-        headers.into_iter().fold(received, add)
+            .age(self.sent.elapsed().unwrap_or_default())
     }
 }
 
@@ -139,10 +133,11 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
             is_redelivered: incoming.is_redelivered,
             sent: incoming.sent,
         };
+        let received = Received::new(incoming.payload).with_headers(incoming.headers);
         let mut delivery = Self {
             shared,
             id: Arc::default(),
-            received: count.received(shared, incoming.payload, incoming.headers),
+            received: count.describe(shared, received),
             opened: None,
             count,
             copy_for: incoming.origin.copy_for,
@@ -227,9 +222,11 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
     /// Returns a new `Received` for the message. Each attempt needs its own, because a `Received` remembers its
     /// verdict.
     pub(super) fn received_anew(&self) -> Received {
-        let payload = self.received.payload().to_vec();
-        let headers = self.received.headers().to_vec();
-        self.count.received(self.shared, payload, headers)
+        // Leave room for the two headers that name a routed handler.
+        let mut headers = Vec::with_capacity(self.received.headers().len() + 2);
+        headers.extend_from_slice(self.received.headers());
+        let received = self.received.with_same_payload().with_headers(headers);
+        self.count.describe(self.shared, received)
     }
 
     /// Logs a failure of the message. `next` says what happens to the message now, such as [`DEAD_LETTER`].

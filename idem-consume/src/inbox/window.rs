@@ -10,6 +10,11 @@ use tokio::time::Instant;
 
 const SOON: Duration = Duration::from_secs(1);
 
+/// A session may exceed its prefetch by leasing as many rows as it has settled within this time, up to [`MOST_RUSHED`].
+/// The inbox's statements cost far more for each round than for each row, so a fast consumer needs large rounds.
+const RUSH: Duration = Duration::from_millis(250);
+const MOST_RUSHED: usize = 256;
+
 /// Sizes a session's prefetch. A row is *quick* if it is settled within a second of being leased. Beyond the loop's
 /// concurrency, the session may lease one extra row for each quick row of the last second. So quick messages double the
 /// window in each round, and slow ones leave it at the concurrency.
@@ -41,7 +46,7 @@ impl Window {
         if taken_at.is_some_and(|time| time.elapsed() < SOON) {
             self.quick.push_back(Instant::now());
         }
-        if self.quick.len() > self.largest {
+        if self.quick.len() > self.largest.max(MOST_RUSHED) {
             self.quick.pop_front();
         }
     }
@@ -49,10 +54,16 @@ impl Window {
     /// How many more rows may be leased. `resting` is the number of leased rows that need no concurrency permit at the
     /// moment, and so do not count.
     pub(super) fn room(&self, resting: usize) -> usize {
-        let now = Instant::now();
-        let reserve = self.quick.iter().filter(|settled_at| now - **settled_at < SOON).count();
+        let reserve = self.quick_within(SOON);
         let size = self.capacity.saturating_add(reserve + resting).min(self.largest);
-        size.saturating_sub(self.unsettled.len())
+        let rushed = self.quick_within(RUSH).min(MOST_RUSHED);
+        size.max(rushed).saturating_sub(self.unsettled.len())
+    }
+
+    /// Counts the quick rows that were settled within this time before now.
+    fn quick_within(&self, time: Duration) -> usize {
+        let now = Instant::now();
+        self.quick.len() - self.quick.partition_point(|settled_at| now - *settled_at >= time)
     }
 }
 

@@ -58,6 +58,7 @@ pub(crate) fn stamp(message: &mut Incoming) {
     ];
 
     message.headers.retain(|(name, _)| !is_reserved(name));
+    message.headers.reserve(values.len());
     for (name, value) in values {
         if let Some(value) = value.filter(|value| !value.is_empty()) {
             message.headers.push((name.to_owned(), value.to_vec()));

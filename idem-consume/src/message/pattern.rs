@@ -48,6 +48,9 @@ impl Pattern {
     /// Whether the message type `kind` matches. This uses dynamic programming instead of backtracking, so the time is
     /// at worst proportional to the product of the two lengths, whatever a producer sends.
     pub(crate) fn matches(&self, kind: &str) -> bool {
+        if self.text == "#" {
+            return true;
+        }
         if !self.text.contains(['*', '#', '>']) {
             return self.text == kind;
         }

@@ -252,6 +252,11 @@ impl<DB: Backend> Attempt<DB> {
         Ok(guard)
     }
 
+    /// Whether the database has this delivery recorded as started, and not yet as ended.
+    pub(crate) fn is_recorded(&self) -> bool {
+        self.run.is_some()
+    }
+
     /// Deletes the message's row in `idem_attempts`, which is no longer needed once the message has a claim. If that
     /// fails, the pruner deletes the row later.
     pub(crate) async fn settled(&mut self, guard: Option<ConnectionGuard<'_, DB>>, message: &MessageRequest<'_>) {

@@ -19,6 +19,8 @@ pub struct InboxSql {
     pub(crate) due_index: &'static str,
     /// The ORDER BY columns that sort one handler's rows without a due time by id, in a form that the index can serve.
     pub(crate) order_of_sleepers: &'static str,
+    /// Builds the condition that a row has one of these ids.
+    pub(crate) has_id: fn(ids: &[i64]) -> String,
     /// Makes a SELECT pass over locked rows.
     pub(crate) skip_locked: &'static str,
     /// Updates those of the rows that are not locked. It touches no other row.

@@ -3,7 +3,6 @@
 use std::future::ready;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures_util::future::BoxFuture;
 use sqlx::{SqlSafeStr, SqlStr, Transaction};
@@ -59,13 +58,24 @@ pub trait Transactions: Claims + Query {
     /// depth.
     const END_EMPTY: &str;
 
-    /// Creates the initial transaction state of a delivery that sends BEGIN with its claim.
-    fn pipelined(pipelined: PipelinedBegin) -> Self::TxState;
+    /// What a worker remembers about its connection between deliveries. Clones share it.
+    type KeptSession: Clone + Send + Sync + 'static;
 
-    /// Removes the statements that a pipelined connection has prepared. Returns `false` if the server lacks one.
-    fn deallocate(_conn: &mut Self::Connection, _names: &[&str]) -> impl Future<Output = sqlx::Result<bool>> + Send {
+    /// Creates that state for a connection that a worker has just taken. `may_prepare` says whether deliveries may
+    /// prepare statements and change settings in its session.
+    fn keep_session(may_prepare: bool) -> Self::KeptSession;
+
+    /// Undoes what deliveries have left in a kept session. Returns `false` if the server's session is not the one that
+    /// they used, as happens behind a pooler.
+    fn restore_session(
+        _conn: &mut Self::Connection,
+        _session: &Self::KeptSession,
+    ) -> impl Future<Output = sqlx::Result<bool>> + Send {
         ready(Ok(true))
     }
+
+    /// Creates the initial transaction state of a delivery that sends BEGIN with its claim.
+    fn pipelined(pipelined: PipelinedBegin<Self::KeptSession>) -> Self::TxState;
 
     /// Captures the transaction state and sets the write guard without making a claim, in a transaction that
     /// [`Transactions::begin_outer`] opened.
@@ -345,31 +355,11 @@ pub enum CommitFailure {
 /// connection, sqlx goes on counting one transaction between deliveries, while the server has none. A delivery sends
 /// BEGIN with its claim, and leaves the count alone at its end. No other code may get hold of such a connection.
 #[derive(Debug, Clone)]
-pub struct PipelinedBegin {
+pub struct PipelinedBegin<Session = ()> {
     /// The BEGIN statement, which is sent in front of the first claim.
     pub(crate) begin: SqlStr,
-    pub(crate) prepared: PreparedNames,
-}
-
-/// The names of the statements that were prepared on one connection with SQL's PREPARE. The list becomes `None` once
-/// the server's statements turn out to differ from it, as happens behind a pooler. Nothing is prepared after that.
-#[derive(Debug, Clone)]
-pub(crate) struct PreparedNames(Arc<Mutex<Option<Vec<&'static str>>>>);
-
-impl PreparedNames {
-    /// Creates an empty list, for a connection on which statements may be prepared.
-    pub(crate) fn nothing_yet() -> Self {
-        Self(Arc::new(Mutex::new(Some(Vec::new()))))
-    }
-
-    /// Creates the value for a connection on which nothing may be prepared.
-    pub(crate) fn never() -> Self {
-        Self(Arc::default())
-    }
-
-    pub(crate) fn names(&self) -> MutexGuard<'_, Option<Vec<&'static str>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+    /// The connection's [`Transactions::KeptSession`].
+    pub(crate) session: Session,
 }
 
 /// Returns a nonce: a number that no earlier result on any connection of this process contains.

@@ -8,7 +8,6 @@ use sqlx::{Connection as _, Pool};
 
 use crate::backend::Backend;
 use crate::backend::pool::PoolState;
-use crate::backend::transactions::PreparedNames;
 use crate::error::Error;
 use crate::protocol::autonomous::{start_pipelining, stop_pipelining};
 use crate::protocol::checkout;
@@ -62,7 +61,7 @@ pub struct Worker<DB: Backend> {
     home: Home<DB>,
     /// When the connection was taken from the pool.
     acquired: Instant,
-    prepared: PreparedNames,
+    session: DB::KeptSession,
     pub(crate) look_up: Option<LookUp>,
 }
 
@@ -80,7 +79,7 @@ impl<DB: Backend> Worker<DB> {
             pool: pool.clone(),
             home: None,
             acquired: Instant::now(),
-            prepared: PreparedNames::nothing_yet(),
+            session: DB::keep_session(true),
             look_up: None,
         }
     }
@@ -110,7 +109,7 @@ impl<DB: Backend> Worker<DB> {
             }
         }
         self.acquired = Instant::now();
-        self.prepared = PreparedNames::nothing_yet();
+        self.session = DB::keep_session(true);
         if DB::HAS_ENGINES {
             let pool = PoolState::for_pool(&self.pool);
             first_use::check(&mut ConnectionGuard::held_of_pool(&mut conn), &pool).await?;
@@ -118,8 +117,8 @@ impl<DB: Backend> Worker<DB> {
         Ok(conn)
     }
 
-    /// Returns the connection for a delivery and, if BEGIN will be sent with the claim, its prepared statements.
-    async fn connection(&mut self, pipelines: bool) -> Result<(PoolConnection<DB>, Option<PreparedNames>), Error> {
+    /// Returns the connection for a delivery and, if BEGIN will be sent with the claim, what is known about its session.
+    async fn connection(&mut self, pipelines: bool) -> Result<(PoolConnection<DB>, Option<DB::KeptSession>), Error> {
         let mut conn = match self.kept().await {
             Some(conn) => conn,
             None => Box::pin(self.acquire()).await?,
@@ -129,14 +128,14 @@ impl<DB: Backend> Worker<DB> {
             return Ok((conn, None));
         }
         start_pipelining::<DB>(&mut conn).await?;
-        Ok((conn, Some(self.prepared.clone())))
+        Ok((conn, Some(self.session.clone())))
     }
 
     fn lend(&mut self, pipelines: bool) -> Connecting<'_, DB> {
         Box::pin(async move {
-            let (conn, prepared) = self.connection(pipelines).await?;
+            let (conn, session) = self.connection(pipelines).await?;
             let mut guard = ConnectionGuard::lent(conn, &mut self.home, &self.pool);
-            guard.pipelined = prepared;
+            guard.pipelined = session;
             Ok(guard)
         })
     }

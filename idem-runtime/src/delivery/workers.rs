@@ -10,11 +10,10 @@ use sqlx::pool::PoolConnection;
 
 use crate::backend::Backend;
 use crate::backend::pool::Purpose;
-use crate::backend::transactions::PreparedNames;
 use crate::error::Error;
 use crate::error::step::Step;
 use crate::protocol::autonomous::{start_pipelining, stop_pipelining};
-use crate::protocol::checkout::SILENCE;
+use crate::protocol::checkout::{SILENCE, has_room};
 use crate::protocol::connection::{ConnectionGuard, GiveBack, Lender};
 use crate::protocol::quota::{Place, Quota};
 use crate::protocol::received::PoolSource;
@@ -26,6 +25,10 @@ use crate::sqlx_internals::{nesting, sleep, spawn, timeout};
 /// starts after the previous one has returned its result.
 const LINGER: Duration = Duration::from_millis(2);
 
+/// How long an idle connection is kept while the pool has others to give out. Messages often arrive in bursts, and
+/// returning a connection and setting it up again takes seven round trips.
+const LONG_LINGER: Duration = Duration::from_millis(50);
+
 /// A busy connection goes back to its pool after this long, so that the pool can apply its hooks and its limits.
 const TENURE: Duration = Duration::from_secs(1);
 
@@ -34,9 +37,10 @@ const TENURE: Duration = Duration::from_secs(1);
 ///
 /// It suits callers that have a task for each message: pass a clone in place of `&pool`.
 ///
-/// A connection goes back to the pool, open and as it was found, as soon as no delivery needs it, after a failed
-/// delivery, and otherwise once a second. The pool's `before_acquire`, `after_release`, `test_before_acquire` and
-/// `max_lifetime` apply at those times. If the hooks have to run for each delivery, use the pool itself.
+/// A connection goes back to the pool, open and as it was found, once no delivery has needed it for 50 ms, or for 2 ms
+/// if the pool has no other. It also goes back after a failed delivery, and otherwise once a second. The pool's
+/// `before_acquire`, `after_release`, `test_before_acquire` and `max_lifetime` apply at those times. If the hooks have
+/// to run for each delivery, use the pool itself.
 pub struct Workers<DB: Backend>(Arc<WorkersState<DB>>);
 
 struct WorkersState<DB: Backend> {
@@ -60,13 +64,13 @@ struct Idle<DB: Backend> {
 /// A connection between two deliveries. Dropping it closes it, because it may be set up for a pipelined BEGIN.
 struct IdleConnection<DB: Backend> {
     guard: ConnectionGuard<'static, DB>,
-    tenure: Tenure,
+    tenure: Tenure<DB>,
 }
 
 /// The state that is kept for a connection from its checkout until it returns to the pool.
-struct Tenure {
+struct Tenure<DB: Backend> {
     since: Instant,
-    prepared: PreparedNames,
+    session: DB::KeptSession,
     _place: Place,
 }
 
@@ -117,7 +121,8 @@ impl<DB: Backend> Lender<DB> for WorkersState<DB> {
             let kept = self.idle().workers.pop();
             let mut guard = match kept {
                 Some((kept, _)) => self.pass_on(kept, pipelines).await?,
-                None => self.check_out().await?,
+                // The future is boxed, because it is large and a busy consumer rarely needs it.
+                None => Box::pin(self.check_out()).await?,
             };
             guard.place = place;
             guard.lender = Some((self, pipelines));
@@ -152,14 +157,9 @@ impl<DB: Backend> WorkersState<DB> {
         if let Some(place) = self.workers.try_take()
             && !is_forgotten
         {
-            let prepared = if self.may_prepare.load(Relaxed) {
-                PreparedNames::nothing_yet()
-            } else {
-                PreparedNames::never()
-            };
             guard.borrow_from(self.give_back(Tenure {
                 since: Instant::now(),
-                prepared,
+                session: DB::keep_session(self.may_prepare.load(Relaxed)),
                 _place: place,
             }));
         }
@@ -173,12 +173,12 @@ impl<DB: Backend> WorkersState<DB> {
     ) -> Result<ConnectionGuard<'c, DB>, Error> {
         let IdleConnection { mut guard, tenure } = kept;
         let pipelines = pipelines && DB::PIPELINES_BEGIN;
-        let prepared = tenure.prepared.clone();
+        let session = tenure.session.clone();
         guard.borrow_from(self.give_back(tenure));
         let _watch = guard.watch_statement();
         if pipelines {
             guard.run(|conn| start_pipelining::<DB>(conn)).await?;
-            guard.pipelined = Some(prepared);
+            guard.pipelined = Some(session);
         } else {
             guard.run(|conn| stop_pipelining::<DB>(conn)).await?;
         }
@@ -186,7 +186,7 @@ impl<DB: Backend> WorkersState<DB> {
     }
 
     /// Builds the callback that takes the connection after a delivery, and keeps it idle or returns it to the pool.
-    fn give_back(self: &Arc<Self>, tenure: Tenure) -> GiveBack<DB> {
+    fn give_back(self: &Arc<Self>, tenure: Tenure<DB>) -> GiveBack<DB> {
         let shared = Arc::clone(self);
         Box::new(move |connection: PoolConnection<DB>, has_failed| {
             let mut guard = ConnectionGuard::pooled(connection, &shared.pool);
@@ -210,8 +210,10 @@ impl<DB: Backend> WorkersState<DB> {
     async fn sweep(self: Arc<Self>) {
         loop {
             sleep(LINGER).await;
+            let is_needed = self.pool.is_closed() || !has_room(&self.pool);
+            let linger = if is_needed { LINGER } else { LONG_LINGER };
             let mut idle = self.idle();
-            let due = idle.workers.partition_point(|(_, used)| used.elapsed() >= LINGER);
+            let due = idle.workers.partition_point(|(_, used)| used.elapsed() >= linger);
             let unused: Vec<_> = idle.workers.drain(..due).collect();
             let is_swept = !idle.workers.is_empty();
             idle.is_swept = is_swept;
@@ -226,19 +228,17 @@ impl<DB: Backend> WorkersState<DB> {
     }
 
     /// Returns a connection to the pool as it was found, and closes it if that fails.
-    fn release(self: &Arc<Self>, IdleConnection { mut guard, tenure }: IdleConnection<DB>) {
-        let names = tenure.prepared.names().take();
+    fn release(self: &Arc<Self>, kept: IdleConnection<DB>) {
+        let IdleConnection { mut guard, tenure } = kept;
+        let session = tenure.session;
         let shared = Arc::clone(self);
         drop(spawn(timeout(2 * SILENCE, async move {
-            let mut is_in_agreement = names.is_some();
-            let restoring = guard.run(|conn| async {
-                if let Some(names) = names.filter(|names| !names.is_empty()) {
-                    is_in_agreement = DB::deallocate(conn, &names).await.map_err(Error::at_begin)?;
-                }
+            let restoring = guard.run(|conn| async move {
+                let is_same_session = DB::restore_session(conn, &session).await.map_err(Error::at_begin)?;
+                shared.may_prepare.fetch_and(is_same_session, Relaxed);
                 stop_pipelining::<DB>(conn).await
             });
             restoring.await.ok();
-            shared.may_prepare.fetch_and(is_in_agreement, Relaxed);
         })));
     }
 }

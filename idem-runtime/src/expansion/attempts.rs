@@ -141,18 +141,20 @@ fn record<'a, DB: Backend>(
     message: &'a MessageRequest<'_>,
     failure: Option<Failure>,
 ) -> BoxFuture<'a, (Verdict, Option<Error>)> {
-    match failure {
-        Some(failure) => Box::pin(attempt.failed(guard, message, failure)),
-        None => Box::pin(async move {
-            attempt.settled(guard, message).await;
-            (
-                Verdict::Acknowledge {
-                    reason: Reason::GivenUp,
-                },
-                None,
-            )
-        }),
+    const SETTLED: Verdict = Verdict::Acknowledge {
+        reason: Reason::GivenUp,
+    };
+    if let Some(failure) = failure {
+        return Box::pin(attempt.failed(guard, message, failure));
     }
+    // A first delivery has no row to delete, so spare it the large future that would delete one.
+    if !attempt.is_recorded() {
+        return Box::pin(std::future::ready((SETTLED, None)));
+    }
+    Box::pin(async move {
+        attempt.settled(guard, message).await;
+        (SETTLED, None)
+    })
 }
 
 fn end_batch<'a, DB: Backend>(

@@ -61,7 +61,7 @@ async fn select<DB: Backend>(transaction: &mut DB::Connection, query: String) ->
 /// Deletes those of the rows that meet the condition, and counts them.
 async fn delete<DB: Backend>(transaction: &mut DB::Connection, ids: &[i64], condition: &str) -> Result<u64, Error> {
     let statement = |ids: String| (DB::INBOX.delete)(&format!("{ids} AND {condition}"));
-    let statements: Vec<String> = id_lists(ids.iter().copied()).map(statement).collect();
+    let statements: Vec<String> = id_lists::<DB>(ids.iter().copied()).map(statement).collect();
     if statements.is_empty() {
         return Ok(0);
     }

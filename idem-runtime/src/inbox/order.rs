@@ -118,7 +118,7 @@ impl<DB: Backend> Queue<DB> {
             );
             (DB::INBOX.update_unlocked)(&format!("due_at = {now}"), &rows)
         };
-        let statements: Vec<String> = id_lists(positions).map(update).collect();
+        let statements: Vec<String> = id_lists::<DB>(positions).map(update).collect();
         run_by_index(&self.pool, &statements).await.map(drop)
     }
 }

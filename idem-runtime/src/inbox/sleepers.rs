@@ -41,7 +41,7 @@ impl Sleepers {
             let update = (DB::INBOX.update_unlocked)("due_at = waits_from", &format!("{ids} AND due_at IS NULL"));
             format!("{update}; SELECT id, due_at FROM idem_inbox WHERE {ids} ORDER BY id")
         };
-        let statements: Vec<String> = id_lists(self.found.keys().copied()).map(wake).collect();
+        let statements: Vec<String> = id_lists::<DB>(self.found.keys().copied()).map(wake).collect();
         let rows = run_by_index(pool, &statements).await?.rows;
         let due_times = read(&rows, |row| Ok((row.number(0)?, row.optional_number(1)?)))?;
         let due_times = BTreeMap::from_iter(due_times);

@@ -6,7 +6,6 @@ use sqlx::Pool;
 
 use crate::backend::Backend;
 use crate::backend::query::{QueryResult, Row};
-use crate::backend::syntax::one_of;
 use crate::error::Error;
 use crate::error::transient::is_conflict;
 use crate::protocol::autonomous;
@@ -41,16 +40,11 @@ pub(super) async fn run_by_index<DB: Backend>(pool: &Pool<DB>, statements: &[Str
     run(pool, &statements).await
 }
 
-/// Returns the SQL condition for the rows with these ids. A query should add `ORDER BY id`, which makes PostgreSQL use
-/// the primary key. PostgreSQL would drop that order for a single value, so the first id is repeated.
-pub(super) fn id_list(ids: &[i64]) -> String {
-    one_of("id", ids.iter().chain(ids.first()))
-}
-
-/// Conditions that together name these rows, each short enough for one statement.
-pub(super) fn id_lists(ids: impl IntoIterator<Item = i64>) -> std::vec::IntoIter<String> {
+/// Returns conditions that together name these rows, each short enough for one statement. A query should add
+/// `ORDER BY id`, which makes PostgreSQL use the primary key.
+pub(super) fn id_lists<DB: Backend>(ids: impl IntoIterator<Item = i64>) -> std::vec::IntoIter<String> {
     let ids = Vec::from_iter(ids);
-    let lists: Vec<String> = ids.chunks(MOST_IDS).map(id_list).collect();
+    let lists: Vec<String> = ids.chunks(MOST_IDS).map(DB::INBOX.has_id).collect();
     lists.into_iter()
 }
 

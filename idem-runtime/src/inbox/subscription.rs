@@ -19,7 +19,7 @@ use crate::inbox::queue::Queue;
 use crate::inbox::row::Taken;
 use crate::inbox::search::{DueRow, Obstacle, Search};
 use crate::inbox::sleepers::Sleepers;
-use crate::inbox::statements::{MOST_IDS, SLEEPER, firsts, id_list, id_lists, numbers, read, run_by_index};
+use crate::inbox::statements::{MOST_IDS, SLEEPER, firsts, id_lists, numbers, read, run_by_index};
 use crate::inbox::wait::Wait;
 
 /// Leases and settles the rows of one queue for one process. After an error, call [`release`](Self::release) before
@@ -131,7 +131,7 @@ impl<DB: Backend> Subscription<DB> {
     /// Leases the chosen rows, and puts the followers to sleep. Also returns whether a first row has to be woken.
     async fn lease_rows(&mut self, chosen: &[DueRow], followers: &[DueRow]) -> Result<(Vec<Taken>, bool), Error> {
         let update = DB::INBOX.update_unlocked;
-        let ids = |rows: &[DueRow]| id_list(&rows.iter().map(|row| row.id).collect::<Vec<_>>());
+        let ids = |rows: &[DueRow]| (DB::INBOX.has_id)(&rows.iter().map(|row| row.id).collect::<Vec<_>>());
         let still_due = |rows: &[DueRow]| format!("{} AND due_at <= {}", ids(rows), DB::SYNTAX.now);
         let lanes = Vec::from_iter(followers.iter().filter_map(|row| row.lane).collect::<BTreeSet<_>>());
         let mut statements = Vec::new();
@@ -205,11 +205,11 @@ impl<DB: Backend> Subscription<DB> {
                 None => done.push(row.id),
             }
         }
-        changes.extend(id_lists(done).map(|ids| (DB::INBOX.delete_unlocked)(&self.ours(&ids))));
+        changes.extend(id_lists::<DB>(done).map(|ids| (DB::INBOX.delete_unlocked)(&self.ours(&ids))));
 
         // Find the rows that we still own after these changes. They were locked, so the changes skipped them.
         let find_locked = |ids: String| format!("SELECT id FROM idem_inbox WHERE {} ORDER BY id", self.ours(&ids));
-        changes.extend(id_lists(self.settlements.keys().copied()).map(find_locked));
+        changes.extend(id_lists::<DB>(self.settlements.keys().copied()).map(find_locked));
         let mut statements = vec![changes.join("; ")];
         statements.extend(firsts(&lanes, SLEEPER));
         let rows = run_by_index(&self.queue.pool, &statements).await?.rows;
@@ -249,7 +249,7 @@ impl<DB: Backend> Subscription<DB> {
             wait.error(),
             if wait.holds_key { "lane" } else { "NULL" },
         );
-        (DB::INBOX.update_unlocked)(&assignments, &self.ours(&id_list(&[row.id])))
+        (DB::INBOX.update_unlocked)(&assignments, &self.ours(&(DB::INBOX.has_id)(&[row.id])))
     }
 
     /// Wakes the rows that became the first of their lanes. When it is time, also extends the leases, and looks for
@@ -279,7 +279,7 @@ impl<DB: Backend> Subscription<DB> {
 
     async fn update_held(&self, assignments: &str) -> Result<(), Error> {
         let update = |ids: String| (DB::INBOX.update_unlocked)(assignments, &self.ours(&ids));
-        let statements: Vec<String> = id_lists(self.held.keys().copied()).map(update).collect();
+        let statements: Vec<String> = id_lists::<DB>(self.held.keys().copied()).map(update).collect();
         run_by_index(&self.queue.pool, &statements).await.map(drop)
     }
 

@@ -109,6 +109,7 @@ impl KeyWriter {
         if self.parts > 1 {
             self.push('|');
         }
+        self.text.reserve(part.len().min(MAX_KEY_BYTES));
         for c in part.chars() {
             if c == '|' || c == '\\' {
                 self.push('\\');

@@ -4,6 +4,7 @@
 //! small table unless the primary key is forced, and the condition also names a column outside of any index.
 
 use crate::backend::inbox::{InboxQueries, InboxSql};
+use crate::backend::syntax::one_of;
 
 /// Turns `sql_safe_updates` off for one statement, because MariaDB would refuse these forms of UPDATE and DELETE.
 const ALLOW: &str = "/*M!100102 SET STATEMENT sql_safe_updates = 0 FOR */";
@@ -15,6 +16,7 @@ impl InboxQueries for sqlx::MySql {
         // rows.
         due_index: "FORCE INDEX (idem_inbox_due)",
         order_of_sleepers: "id",
+        has_id: |ids| one_of("id", ids),
         skip_locked: "FOR UPDATE SKIP LOCKED",
         update_unlocked: |assignments, rows| {
             format!("{ALLOW} UPDATE {} SET {assignments} WHERE i.size >= 0", unlocked(rows))

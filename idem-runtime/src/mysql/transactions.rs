@@ -49,6 +49,10 @@ impl Transactions for MySql {
         None
     }
 
+    type KeptSession = ();
+
+    fn keep_session(_: bool) {}
+
     fn pipelined(pipelined: PipelinedBegin) -> TxState {
         TxState::pipelined(pipelined)
     }

@@ -1,7 +1,9 @@
 //! Stages [users' data](crate::backend::data) in settings that last until the transaction ends. A pooler keeps the
 //! session for that long.
 
-use sqlx::{Connection as _, PgConnection};
+use sqlx::postgres::PgArguments;
+use sqlx::query::Query;
+use sqlx::{Connection as _, PgConnection, Postgres};
 
 use crate::backend::data::{self, Place};
 use crate::backend::transactions::next_nonce;
@@ -17,6 +19,11 @@ const STAGE: &str = "SELECT $1, pg_catalog.count(pg_catalog.set_config(\
     pg_catalog.concat('idem.data_', slot), pg_catalog.encode(bytes, 'hex'), true)) \
     FROM pg_catalog.unnest($2) WITH ORDINALITY AS slots (bytes, slot)";
 
+/// Like [`STAGE`] for exactly two values, $2 and $3. The server runs it faster, because it has no array to unpack.
+const STAGE_PAIR: &str = "SELECT $1 \
+    WHERE pg_catalog.set_config('idem.data_1', pg_catalog.encode($2, 'hex'), true) IS NOT NULL \
+    AND pg_catalog.set_config('idem.data_2', pg_catalog.encode($3, 'hex'), true) IS NOT NULL";
+
 /// Fails outside a transaction, and in one that is aborted.
 pub(super) const IS_OPEN: &str = "SAVEPOINT idem_open; RELEASE SAVEPOINT idem_open";
 
@@ -28,12 +35,28 @@ pub(super) async fn stage(conn: &mut PgConnection, statements: String) -> sqlx::
     }
     let packed = data::pack(&statements, MOST_SLOTS, read)?;
     let nonce = next_nonce();
+    send(conn, sqlx::query(STAGE).bind(nonce).bind(packed.slots), nonce).await?;
+    Ok(packed.statements)
+}
+
+/// Sends two values into the settings `idem.data_1` and `idem.data_2`, for a prepared statement that reads them.
+pub(super) async fn stage_pair(conn: &mut PgConnection, first: &[u8], second: &[u8]) -> sqlx::Result<()> {
+    let nonce = next_nonce();
+    send(
+        conn,
+        sqlx::query(STAGE_PAIR).bind(nonce).bind(first).bind(second),
+        nonce,
+    )
+    .await
+}
+
+/// Runs a staging query, and checks that it returns its nonce.
+async fn send(conn: &mut PgConnection, query: Query<'_, Postgres, PgArguments>, nonce: i64) -> sqlx::Result<()> {
     // Keep the statement prepared only if the connection already has prepared statements. That saves a round trip, but
     // some poolers lose prepared statements, and a program behind such a pooler keeps none.
     let persistent = conn.cached_statements_size() > 0;
-    let query = sqlx::query(STAGE).persistent(persistent).bind(nonce).bind(packed.slots);
-    match query.fetch_optional(conn).await? {
-        Some(row) => check(&row, nonce).map(|()| packed.statements),
+    match query.persistent(persistent).fetch_optional(conn).await? {
+        Some(row) => check(&row, nonce),
         None => Err(desynced()),
     }
 }

@@ -23,6 +23,7 @@ impl InboxQueries for sqlx::Postgres {
         by_index: BY_INDEX,
         due_index: "",
         order_of_sleepers: "due_at, id",
+        has_id,
         skip_locked: "FOR UPDATE SKIP LOCKED",
         update_unlocked: |assignments, rows| change_unlocked(&format!("UPDATE idem_inbox SET {assignments}"), rows),
         delete_unlocked: |rows| change_unlocked("DELETE FROM idem_inbox", rows),
@@ -30,6 +31,12 @@ impl InboxQueries for sqlx::Postgres {
         oldest_snapshot: Some(OLDEST_SNAPSHOT),
         largest_value: None,
     };
+}
+
+/// Lists the ids in one array constant, which the server parses much faster than a list of constants.
+fn has_id(ids: &[i64]) -> String {
+    let ids: Vec<String> = ids.iter().map(i64::to_string).collect();
+    format!("id = ANY ('{{{}}}'::int8[])", ids.join(","))
 }
 
 /// Builds an UPDATE or DELETE of those rows that are not locked.

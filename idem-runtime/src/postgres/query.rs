@@ -6,7 +6,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use futures_util::StreamExt as _;
 use sqlx::{AssertSqlSafe, Either, Executor as _, FromRow, PgConnection, Row as _, postgres::PgRow};
 
-use crate::backend::transactions::PreparedNames;
+use crate::postgres::kept_session::KeptSession;
 
 /// The result of a packet of statements.
 #[derive(Default)]
@@ -77,7 +77,8 @@ pub(crate) fn desynced() -> sqlx::Error {
 /// function is not used, since its result would have its own collation.
 /// <https://www.postgresql.org/docs/current/sql-syntax-lexical.html#SQL-SYNTAX-STRINGS-ESCAPE>
 pub(crate) fn quote(text: &str) -> String {
-    let mut quoted = "E'".to_owned();
+    let mut quoted = String::with_capacity(text.len() + 3);
+    quoted.push_str("E'");
     for character in text.chars() {
         match character {
             '\\' => quoted.push_str("\\\\"),
@@ -102,6 +103,7 @@ pub(crate) fn text(text: &str) -> String {
 }
 
 /// A statement with fewer than ten parameters, whose types the server can infer.
+#[derive(Debug)]
 pub(crate) struct Template {
     pub(crate) sql: String,
     /// The name for PREPARE. It is a hash of the text, because behind a pooler the session may contain statements that
@@ -186,18 +188,19 @@ where
 
 /// Statements for one round trip. The server parses and plans each template only once:
 /// <https://www.postgresql.org/docs/current/sql-prepare.html>
-pub(crate) struct Packet<'p> {
-    prepared: &'p PreparedNames,
+pub(crate) struct Packet<'s> {
+    /// `None` unless a worker keeps the connection. Without it, templates are sent as plain text.
+    session: Option<&'s KeptSession>,
     text: String,
     statements: usize,
     /// The position and the name of each PREPARE.
-    new: Vec<(usize, &'static str)>,
+    new: Vec<(usize, String)>,
 }
 
-impl<'p> Packet<'p> {
-    pub(crate) fn new(prepared: &'p PreparedNames) -> Self {
+impl<'s> Packet<'s> {
+    pub(crate) fn new(session: Option<&'s KeptSession>) -> Self {
         Self {
-            prepared,
+            session,
             text: String::with_capacity(256),
             statements: 0,
             new: Vec::new(),
@@ -209,43 +212,56 @@ impl<'p> Packet<'p> {
     }
 
     pub(crate) fn push(&mut self, statement: impl std::fmt::Display) {
-        let separator = if self.statements == 0 { "" } else { "; " };
-        let _ = write!(self.text, "{separator}{statement}");
+        if self.statements > 0 {
+            self.text.push_str("; ");
+        }
+        let _ = write!(self.text, "{statement}");
         self.statements += 1;
     }
 
     /// Adds a PREPARE for the template, unless it is already prepared. Returns `false` if this connection does not use
     /// prepared statements.
-    pub(crate) fn prepare(&mut self, template: &'static Template) -> bool {
-        let Some(names) = &*self.prepared.names() else {
+    pub(crate) fn prepare(&mut self, template: &Template) -> bool {
+        let Some(is_prepared) = self.session.and_then(|session| session.has_prepared(&template.name)) else {
             return false;
         };
-        if !names.contains(&template.name.as_str()) {
-            self.new.push((self.statements, &template.name));
+        if !is_prepared {
+            self.new.push((self.statements, template.name.clone()));
             self.push(format_args!("PREPARE {} AS {}", template.name, template.sql));
         }
         true
     }
 
     /// Adds the template as an EXECUTE, or as plain text if this connection does not use prepared statements.
-    pub(crate) fn execute(&mut self, template: &'static Template, constants: &[String]) {
-        if self.prepare(template) {
-            self.push(format_args!("EXECUTE {}({})", template.name, constants.join(", ")));
-        } else {
-            self.push(template.with(constants));
+    pub(crate) fn execute(&mut self, template: &Template, constants: &[String]) {
+        if !self.prepare(template) {
+            return self.push(template.with(constants));
         }
+        self.push("EXECUTE ");
+        self.text.push_str(&template.name);
+        let mut separator = "(";
+        for constant in constants {
+            self.text.push_str(separator);
+            self.text.push_str(constant);
+            separator = ", ";
+        }
+        self.text.push(')');
     }
 
     /// Sends the packet, and updates the list of the connection's prepared statements.
     pub(crate) async fn send(self, conn: &mut PgConnection) -> QueryResult {
         let result = query(conn, self.text).await;
-        let mut names = self.prepared.names();
+        let Some(session) = self.session else {
+            return result;
+        };
         if disagrees(&result) {
-            *names = None;
-        } else if let Some(names) = &mut *names {
-            // Record each PREPARE that ran, even if a later statement failed: a rollback does not undo PREPARE.
-            let made = self.new.iter().filter(|(position, _)| *position < result.done.len());
-            names.extend(made.map(|(_, name)| name));
+            session.abandon();
+        }
+        // Record each PREPARE that ran, even if a later statement failed: a rollback does not undo PREPARE.
+        for (position, name) in self.new {
+            if position < result.done.len() {
+                session.add_prepared(name);
+            }
         }
         result
     }

@@ -3,10 +3,13 @@
 //!
 //! The full checks send an extra statement that sets timeouts for the claim. With the shortcut, BEGIN instead locks the
 //! table without waiting, and the claim itself sets a short timeout for its row. If either fails, the delivery starts
-//! again with the full checks. The claim also reports whether this session has prepared the seal.
+//! again with the full checks. The claim also reports the session's settings, which the seal has to restore.
+//!
+//! A worker asks for that report only until one of its deliveries has committed. From then on it
+//! [knows its session](KnownSession), and sends a claim that leaves out the report.
 
 use std::io;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use sqlx::postgres::PgRow;
@@ -15,9 +18,10 @@ use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Postgres, Row as _};
 use crate::backend::options::{InFlight, Isolation};
 use crate::backend::shortcut::Shortcut;
 use crate::backend::transactions::{PipelinedBegin, Transactions as _, Wait, next_nonce};
+use crate::postgres::kept_session::{KeptSession, KnownSession};
 use crate::postgres::query::{Packet, Template, check, code, desynced, is_disagreement, quote};
-use crate::postgres::tx_state::{SEAL, TxState};
-use crate::postgres::wait;
+use crate::postgres::tx_state::{SEAL, Sealing, Settings, TxState};
+use crate::postgres::wait::{self, Keepalives};
 use crate::sqlx_internals::timeout;
 
 /// Is sent right after BEGIN, and fails instead of waiting. The claim would otherwise wait for this table lock before
@@ -34,23 +38,42 @@ static POOLED_SEAL: LazyLock<Template> = LazyLock::new(|| Template::new(format!(
 
 static POOLED_CLAIM: LazyLock<Template> = LazyLock::new(|| claim_template(&has_seal()));
 
-/// The claim for a worker's connection. It does not ask the server about the seal, because a worker tracks what it has
-/// prepared.
-static WORKERS_CLAIM: LazyLock<Template> = LazyLock::new(|| claim_template("false"));
+/// The claim with which a worker examines its session. It does not ask about the seal, because a worker tracks what it
+/// has prepared. Instead it reports the server's process and the keepalives.
+static EXAMINING_CLAIM: LazyLock<Template> = LazyLock::new(|| {
+    claim_template(
+        "concat_ws(' ', pg_backend_pid(), current_setting('tcp_keepalives_idle'), \
+         current_setting('tcp_keepalives_interval'))",
+    )
+});
 
-/// Builds the claim, which selects the nonce and a [`ClaimReport`]. Each column and each function costs the server time, so
-/// the report is a single text that the client parses and checks.
-fn claim_template(has_seal: &str) -> Template {
+/// The claim in a session that the worker knows. It selects the nonce, the number of inserted rows, the transaction's
+/// id and the server's process.
+static BARE_CLAIM: LazyLock<Template> = LazyLock::new(|| {
     Template::new(format!(
-        "WITH claimed AS (\
-           INSERT INTO processed_messages (consumer, message_id, processed_at) SELECT $2::text, $3::text, clock_timestamp() \
-           WHERE set_config('lock_timeout', \
-             CASE WHEN set_config('idem.waits', current_setting('lock_timeout'), true) IS NOT NULL THEN '20ms' END, true) IS NOT NULL \
-           ON CONFLICT (consumer, message_id) DO NOTHING RETURNING 1) \
-         SELECT $1::int8, concat_ws(E'\\n', count(*), coalesce(txid_current_if_assigned(), '0'), \
-           getdatabaseencoding(), current_setting('client_encoding'), {has_seal}, \
+        "{INSERT} SELECT $1::int8, count(*), txid_current_if_assigned(), pg_backend_pid() FROM claimed \
+         HAVING {RESTORE_TIMEOUT} IS NOT NULL"
+    ))
+});
+
+/// The start of each claim. It saves the session's lock timeout, sets a short one, and inserts the row.
+const INSERT: &str = "WITH claimed AS (\
+    INSERT INTO processed_messages (consumer, message_id, processed_at) SELECT $2::text, $3::text, clock_timestamp() \
+    WHERE set_config('lock_timeout', \
+      CASE WHEN set_config('idem.waits', current_setting('lock_timeout'), true) IS NOT NULL THEN '20ms' END, true) IS NOT NULL \
+    ON CONFLICT (consumer, message_id) DO NOTHING RETURNING 1)";
+
+/// An expression that gives the body the session's own lock timeout back.
+const RESTORE_TIMEOUT: &str = "set_config('lock_timeout', current_setting('idem.waits'), true)";
+
+/// Builds a claim that selects the nonce and a [`ClaimReport`], with this expression as its `detail`. Each column and
+/// each function costs the server time, so the report is a single text that the client parses and checks.
+fn claim_template(detail: &str) -> Template {
+    Template::new(format!(
+        "{INSERT} SELECT $1::int8, concat_ws(E'\\n', count(*), coalesce(txid_current_if_assigned(), '0'), \
+           getdatabaseencoding(), current_setting('client_encoding'), {detail}, \
            current_setting('session_authorization'), current_setting('role'), current_setting('search_path'), \
-           concat(set_config('lock_timeout', current_setting('idem.waits'), true), {probes})) FROM claimed",
+           concat({RESTORE_TIMEOUT}, {probes})) FROM claimed",
         probes = wait::PROBES,
     ))
 }
@@ -78,10 +101,9 @@ fn has_seal() -> String {
 struct ClaimReport<'r> {
     is_fresh: bool,
     xid: Option<i64>,
-    has_seal: bool,
-    user: &'r str,
-    role: &'r str,
-    search_path: &'r str,
+    /// The part in which [`POOLED_CLAIM`] and [`EXAMINING_CLAIM`] differ.
+    detail: &'r str,
+    settings: Arc<Settings>,
 }
 
 impl<'r> ClaimReport<'r> {
@@ -89,7 +111,7 @@ impl<'r> ClaimReport<'r> {
     /// may change keys, a line break in a name, or a claim that Citus wrote on another node.
     fn read(row: &'r PgRow) -> Option<Self> {
         let lines: Vec<&str> = row.try_get::<&str, _>(1).ok()?.split('\n').collect();
-        let [count, xid, "UTF8" | "SQL_ASCII", "UTF8", seal, user, role, path, _] = lines[..] else {
+        let [count, xid, "UTF8" | "SQL_ASCII", "UTF8", detail, user, role, path, _] = lines[..] else {
             return None;
         };
         let is_fresh = count == "1";
@@ -104,10 +126,46 @@ impl<'r> ClaimReport<'r> {
         Some(Self {
             is_fresh,
             xid,
-            has_seal: seal == "t",
-            user,
-            role,
-            search_path: path,
+            detail,
+            settings: Arc::new(Settings {
+                user: user.to_owned(),
+                role: role.to_owned(),
+                search_path: path.to_owned(),
+            }),
+        })
+    }
+
+    /// Reads the result of [`BARE_CLAIM`]. Returns `None` if Citus wrote the claim on another node, or if a pooler ran
+    /// it in another session than the known one. In that case the worker stops relying on its session.
+    fn read_bare(row: &PgRow, session: &KeptSession, known: &KnownSession) -> Option<Self> {
+        if row.try_get::<i32, _>(3).ok()? != known.pid {
+            session.abandon();
+            return None;
+        }
+        let is_fresh = row.try_get::<i64, _>(1).ok()? == 1;
+        let xid: Option<i64> = row.try_get(2).ok()?;
+        if is_fresh && xid.is_none() {
+            return None;
+        }
+        Some(Self {
+            is_fresh,
+            xid,
+            detail: "",
+            settings: Arc::clone(&known.settings),
+        })
+    }
+
+    /// Returns what [`EXAMINING_CLAIM`] has found out about its session.
+    fn examined_session(&self) -> Option<KnownSession> {
+        let mut numbers = self.detail.split(' ');
+        Some(KnownSession {
+            pid: numbers.next()?.parse().ok()?,
+            keepalives: Keepalives {
+                idle: numbers.next()?.parse().ok()?,
+                interval: numbers.next()?.parse().ok()?,
+            },
+            seal: self.settings.seal(),
+            settings: Arc::clone(&self.settings),
         })
     }
 }
@@ -139,9 +197,12 @@ pub(crate) async fn claim(
         return Ok(None);
     };
     let nonce = next_nonce();
+    let session = tx_state.pipelined.as_ref().map(|pipelined| &pipelined.session);
+    let known = session.and_then(KeptSession::known);
     let claiming = async {
         if let Some(pipelined) = &tx_state.pipelined {
-            return begin_and_claim(conn, pipelined, nonce, consumer, key).await;
+            let constants = [format!("'{nonce}'"), quote(consumer), quote(key)];
+            return begin_and_claim(conn, pipelined, known.as_deref(), &constants).await;
         }
         let claim = sqlx::query(POOLED_CLAIM.sql.as_str()).bind(nonce).bind(consumer);
         claim.bind(key).fetch_optional(&mut *conn).await
@@ -154,28 +215,43 @@ pub(crate) async fn claim(
     let row = match claimed {
         // A worker also retries if its prepared statements are gone. It is then behind a pooler, and has just stopped
         // preparing.
-        Err(error) if objects(&shortcut, &error) || tx_state.pipelined.is_some() && is_disagreement(&error) => {
+        Err(error) if objects(&shortcut, &error) || session.is_some() && is_disagreement(&error) => {
             return start_again(conn, tx_state, isolation).await.map(|()| None);
         }
         claimed => claimed?.ok_or_else(desynced)?,
     };
     check(&row, nonce)?;
-    let Some(report) = ClaimReport::read(&row) else {
+    let report = match session.zip(known.as_deref()) {
+        Some((session, known)) => ClaimReport::read_bare(&row, session, known),
+        None => ClaimReport::read(&row),
+    };
+    let Some(report) = report else {
         return start_again(conn, tx_state, isolation).await.map(|()| None);
     };
 
-    tx_state.set_alone(nonce, report.xid, report.user, report.role, report.search_path);
-    if tx_state.pipelined.is_none() && !tx_state.holds_nothing() && conn.cached_statements_size() > 0 {
-        tx_state.sealing = Some((shortcut, report.has_seal));
+    // Choose the seal. A duplicate needs none, and a connection that keeps no prepared statements uses the general one.
+    if let Some(known) = known {
+        tx_state.sealing = Sealing::Known(known);
+    } else if let Some(session) = session {
+        if report.is_fresh
+            && !session.is_abandoned()
+            && let Some(examined) = report.examined_session()
+        {
+            tx_state.sealing = Sealing::Examined(Box::new(examined));
+        }
+    } else if report.xid.is_some() && conn.cached_statements_size() > 0 {
+        let is_prepared = report.detail == "t";
+        tx_state.sealing = Sealing::Pooled { shortcut, is_prepared };
     }
+    tx_state.set_alone(nonce, report.xid, report.settings);
     Ok(Some(report.is_fresh))
 }
 
 /// Adds the seal to a packet on a pooled connection, after preparing it if the session lacks it.
-pub(crate) fn seal(packet: &mut Packet<'_>, has_seal: bool, constants: &[String]) {
+pub(crate) fn seal(packet: &mut Packet<'_>, is_prepared: bool, constants: &[String]) {
     let name = POOLED_SEAL.name();
     let sql = &POOLED_SEAL.sql;
-    if !has_seal {
+    if !is_prepared {
         packet.push(format_args!("PREPARE {name} AS {sql}"));
     }
     packet.push(format_args!("EXECUTE {name}({})", constants.join(", ")));
@@ -184,19 +260,22 @@ pub(crate) fn seal(packet: &mut Packet<'_>, has_seal: bool, constants: &[String]
 /// Sends BEGIN, the table lock and the claim in one round trip, on a worker's pipelined connection.
 async fn begin_and_claim(
     conn: &mut PgConnection,
-    pipelined: &PipelinedBegin,
-    nonce: i64,
-    consumer: &str,
-    key: &str,
+    pipelined: &PipelinedBegin<KeptSession>,
+    known: Option<&KnownSession>,
+    constants: &[String],
 ) -> sqlx::Result<Option<PgRow>> {
-    let mut packet = Packet::new(&pipelined.prepared);
+    let mut packet = Packet::new(Some(&pipelined.session));
     packet.push(pipelined.begin.as_str());
     packet.push(LOCK);
     // Prepare the seal together with the claim. A session that has one then has both, so a pooler is detected at the
     // claim, before the body runs.
-    packet.prepare(&SEAL);
-    let constants = [format!("'{nonce}'"), quote(consumer), quote(key)];
-    packet.execute(&WORKERS_CLAIM, &constants);
+    if let Some(known) = known {
+        packet.prepare(&known.seal);
+        packet.execute(&BARE_CLAIM, constants);
+    } else {
+        packet.prepare(&SEAL);
+        packet.execute(&EXAMINING_CLAIM, constants);
+    }
     let result = packet.send(conn).await;
     result.error.map_or(Ok(result.rows.into_iter().next()), Err)
 }

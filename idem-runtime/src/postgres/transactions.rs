@@ -5,23 +5,22 @@ use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Postgres, SqlSafeStr, S
 
 use crate::backend::claims::ClaimOptions;
 #[cfg(feature = "outbox")]
-use crate::backend::events::{self, EventRow};
+use crate::backend::events::EventRow;
 use crate::backend::group::{Objection, Opening, Survey};
 use crate::backend::options::{GroupOptions, Isolation};
-#[cfg(feature = "outbox")]
-use crate::backend::query::Query as _;
 use crate::backend::shortcut::Shortcut;
-use crate::backend::transactions::{
-    self, CommitFailure, PipelinedBegin, PreparedNames, Transactions, Wait, next_nonce,
-};
+use crate::backend::transactions::{self, CommitFailure, PipelinedBegin, Transactions, Wait, next_nonce};
 use crate::codes;
 use crate::codes::ErrorClass;
 #[cfg(feature = "outbox")]
-use crate::postgres::data::IS_OPEN;
-use crate::postgres::data::stage;
+use crate::postgres::data::{IS_OPEN, stage};
+#[cfg(feature = "outbox")]
+use crate::postgres::events::EventInsert;
 use crate::postgres::group;
+use crate::postgres::kept_session::KeptSession;
 use crate::postgres::query::{Packet, QueryResult, check, code, desynced, is_disagreement, query};
-use crate::postgres::tx_state::{GroupState, SEAL, TxState, has_restored};
+use crate::postgres::tx_state::{GroupState, SEAL, Sealing, TxState, has_restored};
+use crate::postgres::wait::Keepalives;
 use crate::postgres::{aborted, hazards, shortcut, wait};
 use crate::sqlx_internals::detached::{LeakOnDrop, start};
 use crate::sqlx_internals::{SQLX_SAVEPOINT, nesting};
@@ -60,16 +59,22 @@ impl Transactions for Postgres {
         (tx_state.shortcut.take()).is_some_and(|(shortcut, _)| shortcut::objects(&shortcut, error))
     }
 
-    fn pipelined(pipelined: PipelinedBegin) -> TxState {
-        TxState::pipelined(pipelined)
+    type KeptSession = KeptSession;
+
+    fn keep_session(may_prepare: bool) -> KeptSession {
+        if may_prepare {
+            KeptSession::new()
+        } else {
+            KeptSession::abandoned()
+        }
     }
 
-    async fn deallocate(conn: &mut PgConnection, names: &[&str]) -> sqlx::Result<bool> {
-        let statements: Vec<_> = names.iter().rev().map(|name| format!("DEALLOCATE {name}")).collect();
-        match query(conn, statements.join("; ")).await.error {
-            Some(error) if !is_disagreement(&error) => Err(error),
-            error => Ok(error.is_none()),
-        }
+    async fn restore_session(conn: &mut PgConnection, session: &KeptSession) -> sqlx::Result<bool> {
+        session.restore(conn).await
+    }
+
+    fn pipelined(pipelined: PipelinedBegin<KeptSession>) -> TxState {
+        TxState::pipelined(pipelined)
     }
 
     async fn capture_state(conn: &mut PgConnection, tx_state: &mut TxState) -> sqlx::Result<()> {
@@ -90,43 +95,38 @@ impl Transactions for Postgres {
         tx_state: &mut TxState,
         returns_to_pool: bool,
     ) -> Result<(), CommitFailure> {
-        let events = match stage_events(conn, tx_state).await {
-            Ok(events) => events,
-            Err(error) if is_disagreement(&error) => return Err(CommitFailure::Unprepared(error)),
-            Err(error) => return Err(CommitFailure::Seal(error)),
-        };
         let nonce = next_nonce();
-        let (prepared, commit) = match &tx_state.pipelined {
-            Some(pipelined) => (&pipelined.prepared, "COMMIT"),
-            None => (&PreparedNames::never(), "COMMIT AND CHAIN"),
-        };
-
-        let mut packet = Packet::new(prepared);
-        if tx_state.group.is_some() {
-            group::lift_guard(&mut packet, nonce);
-        } else if let Some((_, has_seal)) = tx_state.sealing {
-            shortcut::seal(&mut packet, has_seal, &tx_state.seal(nonce));
-        } else {
-            packet.execute(&SEAL, &tx_state.seal(nonce));
-        }
-        let seal_statements = packet.len();
-        if let Some(statement) = &events {
-            packet.push(statement);
+        let session = tx_state.pipelined.as_ref().map(|pipelined| &pipelined.session);
+        let mut packet = Packet::new(session);
+        add_seal(&mut packet, tx_state, nonce);
+        if let Some(events) = tx_state.after_seal.take() {
+            match Box::pin(events.stage(conn, &mut packet)).await {
+                Ok(()) => {}
+                Err(error) if is_disagreement(&error) => return Err(CommitFailure::Unprepared(error)),
+                Err(error) => return Err(CommitFailure::Seal(error)),
+            }
         }
         let before_commit = packet.len();
-        packet.push(commit);
+        packet.push(if session.is_some() {
+            "COMMIT"
+        } else {
+            "COMMIT AND CHAIN"
+        });
 
         let mut result = packet.send(conn).await;
-        let is_at_seal = result.done.len() < seal_statements;
-        if let Some(error) = result.error.take_if(|error| is_at_seal && is_disagreement(error)) {
-            if let Some((shortcut, _)) = &tx_state.sealing {
+        let is_before_commit = result.done.len() < before_commit;
+        if let Some(error) = result.error.take_if(|error| is_before_commit && is_disagreement(error)) {
+            if let Sealing::Pooled { shortcut, .. } = &tx_state.sealing {
                 shortcut.refuse();
             }
             return Err(CommitFailure::Unprepared(error));
         }
         committed(result, nonce, before_commit)?;
 
-        if tx_state.pipelined.is_some() {
+        if let Some(session) = session {
+            if let Sealing::Examined(known) = std::mem::take(&mut tx_state.sealing) {
+                session.remember(*known);
+            }
             return Ok(());
         }
         if returns_to_pool {
@@ -142,7 +142,8 @@ impl Transactions for Postgres {
     /// transaction is gone, and restores `search_path` first.
     #[cfg(feature = "outbox")]
     async fn publish(_: &mut PgConnection, tx_state: &mut TxState, events: &[EventRow]) -> sqlx::Result<()> {
-        tx_state.after_seal = Some(events::insert(Self::SYNTAX, "", events));
+        let is_own_session = matches!(tx_state.sealing, Sealing::Known(_));
+        tx_state.after_seal = Some(Box::new(EventInsert::new(events, is_own_session)));
         Ok(())
     }
 
@@ -173,14 +174,23 @@ impl Transactions for Postgres {
     }
 
     async fn release(conn: &mut PgConnection) -> sqlx::Result<()> {
-        release(conn, String::new()).await
+        let mut packet = Packet::new(None);
+        let nonce = next_nonce();
+        packet.push(format_args!("SELECT {nonce}::pg_catalog.int8"));
+        release(conn, packet, nonce).await
     }
 
     async fn seal_and_release(conn: &mut PgConnection, tx_state: &mut TxState) -> sqlx::Result<()> {
-        let events = stage_events(conn, tx_state).await?;
-        let after = events.map(|statement| format!("; {statement}"));
-        let seal = format!(", {}{}", tx_state.seal_released(), after.unwrap_or_default());
-        release(conn, seal).await
+        let mut packet = Packet::new(None);
+        let nonce = next_nonce();
+        packet.push(format_args!(
+            "SELECT {nonce}::pg_catalog.int8, {}",
+            tx_state.seal_released()
+        ));
+        if let Some(events) = tx_state.after_seal.take() {
+            Box::pin(events.stage(conn, &mut packet)).await?;
+        }
+        release(conn, packet, nonce).await
     }
 
     async fn undo(
@@ -351,11 +361,25 @@ fn begin(isolation: Option<Isolation>) -> &'static str {
     }
 }
 
-/// Stages the data of the delivery's events, and returns the statement that inserts them.
-async fn stage_events(conn: &mut PgConnection, tx_state: &mut TxState) -> sqlx::Result<Option<String>> {
-    match tx_state.after_seal.take() {
-        Some(insert) => Box::pin(stage(conn, insert)).await.map(Some),
-        None => Ok(None),
+/// Adds the check that has to pass before COMMIT. Its first statement selects the nonce.
+fn add_seal(packet: &mut Packet<'_>, tx_state: &TxState, nonce: i64) {
+    if tx_state.group.is_some() {
+        return group::lift_guard(packet, nonce);
+    }
+    match &tx_state.sealing {
+        Sealing::General => packet.execute(&SEAL, &tx_state.seal(nonce)),
+        Sealing::Pooled { is_prepared, .. } => shortcut::seal(packet, *is_prepared, &tx_state.seal(nonce)),
+        Sealing::Examined(_) => {
+            packet.execute(&SEAL, &tx_state.seal(nonce));
+            // Shorten the keepalives for the whole session, so that the worker's later claims need not set them.
+            for statement in Keepalives::SHORT.set() {
+                packet.push(statement);
+            }
+        }
+        Sealing::Known(known) => {
+            let xid = tx_state.xid().unwrap_or(-1);
+            packet.execute(&known.seal, &[format!("'{nonce}'"), format!("'{xid}'")]);
+        }
     }
 }
 
@@ -395,21 +419,18 @@ async fn send_rollback(conn: &mut PgConnection) {
     }
 }
 
-/// Releases the innermost savepoint. `columns` is appended to a SELECT that runs first, and may end with further
-/// statements. If any of that fails, the savepoint is not released.
+/// Releases the innermost savepoint after the packet's statements, the first of which selects the nonce. If any of them
+/// fails, the savepoint is not released.
 ///
 /// The packet ends by setting a new, empty savepoint with the same name. sqlx's ROLLBACK TO follows the packet, either
 /// to lower sqlx's depth or because the future was dropped, and the new savepoint makes that rollback do nothing.
 /// Without it, ROLLBACK TO could find an older savepoint with that name, left by any earlier nested rollback, and undo
 /// other work done since.
-async fn release(conn: &mut PgConnection, columns: String) -> sqlx::Result<()> {
-    let nonce = next_nonce();
+async fn release(conn: &mut PgConnection, mut packet: Packet<'_>, nonce: i64) -> sqlx::Result<()> {
     let level = nesting::depth::<Postgres>(conn).saturating_sub(1);
-    let text = format!(
-        "SELECT {nonce}::pg_catalog.int8{columns}; \
-         RELEASE SAVEPOINT {SQLX_SAVEPOINT}{level}; SAVEPOINT {SQLX_SAVEPOINT}{level}"
-    );
-    query(conn, text).await.whole(nonce)?;
+    packet.push(format_args!("RELEASE SAVEPOINT {SQLX_SAVEPOINT}{level}"));
+    packet.push(format_args!("SAVEPOINT {SQLX_SAVEPOINT}{level}"));
+    packet.send(conn).await.whole(nonce)?;
     nesting::start_rollback::<Postgres>(conn);
     Ok(())
 }

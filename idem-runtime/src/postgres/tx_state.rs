@@ -1,13 +1,15 @@
 //! What a claim learns about its transaction and its session, so that statements after the body can prove that they run
 //! in the same ones.
 
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 use sqlx::{PgConnection, Row as _, ValueRef as _, postgres::PgRow};
 
 use crate::backend::options::{GroupOptions, Isolation};
 use crate::backend::shortcut::Shortcut;
 use crate::backend::transactions::{PipelinedBegin, next_nonce};
+use crate::postgres::events::EventInsert;
+use crate::postgres::kept_session::{KeptSession, KnownSession};
 use crate::postgres::query::{Template, check, desynced, query, quote};
 
 /// How many columns of a claim's result hold the transaction state.
@@ -36,28 +38,45 @@ pub(crate) const KEEPS_KEYS: &str = "CASE WHEN getdatabaseencoding() NOT IN ('UT
 /// Without the restore, a body's `SET` would remain in the session after COMMIT, and the next claim could use another
 /// table or another key. The result has only one column, since each further column costs the server and the client
 /// time.
-pub(crate) static SEAL: LazyLock<Template> = LazyLock::new(|| {
+pub(crate) static SEAL: LazyLock<Template> = LazyLock::new(|| seal_template("$3", "$4", "$5"));
+
+/// Builds [`SEAL`] with these SQL expressions for the settings.
+fn seal_template(user: &str, role: &str, search_path: &str) -> Template {
     Template::new(format!(
         "SELECT CASE WHEN pg_catalog.concat({}) IS NOT NULL THEN $1::pg_catalog.int8 OPERATOR(pg_catalog./) \
            (coalesce(pg_catalog.txid_current_if_assigned(), '0') OPERATOR(pg_catalog.=) $2)::pg_catalog.int4 END",
-        restore("$3", "$4", "$5", never_local),
+        restore(user, role, search_path, never_local),
     ))
-});
+}
 
 /// The state of one delivery's transaction.
 #[derive(Debug, Default)]
 pub struct TxState {
     /// `None` before the claim.
     captured: Option<CapturedState>,
-    pub(crate) pipelined: Option<PipelinedBegin>,
+    pub(crate) pipelined: Option<PipelinedBegin<KeptSession>>,
     /// The shortcut and the isolation level, if BEGIN set no timeouts and left that to the shortcut's claim. The first
     /// claim takes this value.
     pub(crate) shortcut: Option<(Shortcut, Option<Isolation>)>,
-    /// Is set after a shortcut's claim on a pooled connection. The flag says whether the session has prepared the seal.
-    pub(crate) sealing: Option<(Shortcut, bool)>,
+    pub(crate) sealing: Sealing,
     /// The INSERT of the delivery's events, which is sent between the seal and COMMIT or RELEASE.
-    pub(crate) after_seal: Option<String>,
+    pub(crate) after_seal: Option<Box<EventInsert>>,
     pub(crate) group: Option<GroupState>,
+}
+
+/// Which form of the seal precedes the delivery's COMMIT. The claim decides that.
+#[derive(Debug, Default)]
+pub(crate) enum Sealing {
+    /// [`SEAL`] itself.
+    #[default]
+    General,
+    /// A copy of [`SEAL`] that stays prepared on a pool's connection.
+    Pooled { shortcut: Shortcut, is_prepared: bool },
+    /// [`SEAL`], in a worker's session that the claim has just examined. The worker remembers the session if the
+    /// transaction commits.
+    Examined(Box<KnownSession>),
+    /// The seal of a session that the worker already knows.
+    Known(Arc<KnownSession>),
 }
 
 #[derive(Debug)]
@@ -79,15 +98,22 @@ struct CapturedState {
     nonce: i64,
     /// The transaction's id.
     xid: Option<i64>,
-    search_path: String,
-    role: String,
-    session_authorization: String,
+    settings: Arc<Settings>,
     /// The mark of the delivery whose handler called this one, if any.
     mark_outside: String,
 }
 
+/// The settings that decide which tables a session uses, and with which rights.
+#[derive(Debug)]
+pub(crate) struct Settings {
+    /// The setting `session_authorization`.
+    pub(crate) user: String,
+    pub(crate) role: String,
+    pub(crate) search_path: String,
+}
+
 impl TxState {
-    pub(crate) fn pipelined(pipelined: PipelinedBegin) -> Self {
+    pub(crate) fn pipelined(pipelined: PipelinedBegin<KeptSession>) -> Self {
         Self {
             pipelined: Some(pipelined),
             ..Self::default()
@@ -107,9 +133,11 @@ impl TxState {
         self.captured = Some(CapturedState {
             nonce,
             xid: row.try_get(1).map_err(wrong)?,
-            search_path: row.try_get(2).map_err(wrong)?,
-            role: row.try_get(3).map_err(wrong)?,
-            session_authorization: row.try_get(4).map_err(wrong)?,
+            settings: Arc::new(Settings {
+                search_path: row.try_get(2).map_err(wrong)?,
+                role: row.try_get(3).map_err(wrong)?,
+                user: row.try_get(4).map_err(wrong)?,
+            }),
             mark_outside,
         });
         Ok(())
@@ -117,13 +145,11 @@ impl TxState {
 
     /// Captures the state from a shortcut's claim. Such a delivery never runs inside another one, so there is no outer
     /// mark.
-    pub(crate) fn set_alone(&mut self, nonce: i64, xid: Option<i64>, user: &str, role: &str, search_path: &str) {
+    pub(crate) fn set_alone(&mut self, nonce: i64, xid: Option<i64>, settings: Arc<Settings>) {
         self.captured = Some(CapturedState {
             nonce,
             xid,
-            search_path: search_path.to_owned(),
-            role: role.to_owned(),
-            session_authorization: user.to_owned(),
+            settings,
             mark_outside: String::new(),
         });
     }
@@ -145,26 +171,27 @@ impl TxState {
     }
 
     pub(crate) fn search_path(&self) -> &str {
-        self.captured.as_ref().map_or("", |captured| &captured.search_path)
+        self.captured
+            .as_ref()
+            .map_or("", |captured| &captured.settings.search_path)
     }
 
     /// Whether these are the encoding, user, role and `search_path` of the claim, separated by spaces.
     pub(crate) fn is_session(&self, settings: &str) -> bool {
         self.captured.as_ref().is_some_and(|captured| {
-            let CapturedState {
-                session_authorization,
+            let Settings {
+                user,
                 role,
                 search_path,
-                ..
-            } = captured;
-            settings == format!("UTF8 {session_authorization} {role} {search_path}")
+            } = &*captured.settings;
+            settings == format!("UTF8 {user} {role} {search_path}")
         })
     }
 
     /// A query that returns a row, and restores the session, if the claim's transaction has been committed.
     pub(crate) fn commit_probe(&self) -> Option<String> {
         let captured = self.captured.as_ref()?;
-        let restore = captured.restore_columns(never_local);
+        let restore = captured.settings.restore_columns(never_local);
         let status = format!("pg_catalog.txid_status({})", captured.xid?);
         Some(format!(
             "SELECT {restore} WHERE {status} OPERATOR(pg_catalog.=) 'committed'"
@@ -177,7 +204,7 @@ impl TxState {
         let Some(captured) = &self.captured else {
             return String::new();
         };
-        let columns = captured.restore_columns(never_local);
+        let columns = captured.settings.restore_columns(never_local);
         format!(", {columns}")
     }
 
@@ -205,9 +232,9 @@ impl TxState {
         [
             nonce,
             format!("'{}'", captured.xid.unwrap_or(-1)),
-            quote(&captured.session_authorization),
-            quote(&captured.role),
-            quote(&captured.search_path),
+            quote(&captured.settings.user),
+            quote(&captured.settings.role),
+            quote(&captured.settings.search_path),
         ]
     }
 
@@ -220,7 +247,7 @@ impl TxState {
         format!(
             "1 OPERATOR(pg_catalog./) (coalesce(pg_catalog.current_setting('idem.mark', true), '') OPERATOR(pg_catalog.=) '{}')::pg_catalog.int4, {}",
             captured.nonce,
-            captured.restore_columns(is_the_callers),
+            captured.settings.restore_columns(is_the_callers),
         )
     }
 
@@ -242,10 +269,21 @@ pub(crate) fn savepoint(nonce: i64) -> String {
     format!("idem_claim_{nonce}")
 }
 
-impl CapturedState {
-    /// Returns the columns of [`restore`] for the settings that the claim found.
+impl Settings {
+    /// Builds a [`SEAL`] that has these settings as constants, and so takes only the first two parameters.
+    pub(crate) fn seal(&self) -> Template {
+        // Escape each `$`, which a template would take for the start of a parameter.
+        let constant = |value: &str| quote(value).replace('$', "\\x24");
+        seal_template(
+            &constant(&self.user),
+            &constant(&self.role),
+            &constant(&self.search_path),
+        )
+    }
+
+    /// Returns the columns of [`restore`] for these settings.
     fn restore_columns(&self, is_local: impl Fn(&str, &str) -> String) -> String {
-        let user = quote(&self.session_authorization);
+        let user = quote(&self.user);
         let role = quote(&self.role);
         let search_path = quote(&self.search_path);
         restore(&user, &role, &search_path, is_local)

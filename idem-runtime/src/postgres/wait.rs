@@ -14,6 +14,26 @@ use crate::postgres::query::Template;
 pub(crate) const PROBES: &str = "CASE WHEN txid_current_if_assigned() IS NOT NULL THEN \
     set_config('tcp_keepalives_idle', '30', true) || set_config('tcp_keepalives_interval', '10', true) END";
 
+/// The values of the two settings that [`PROBES`] changes, in seconds.
+#[derive(Debug)]
+pub(crate) struct Keepalives {
+    pub(crate) idle: u32,
+    pub(crate) interval: u32,
+}
+
+impl Keepalives {
+    /// The values that [`PROBES`] sets.
+    pub(crate) const SHORT: Self = Self { idle: 30, interval: 10 };
+
+    /// Returns the statements that set these values for the whole session.
+    pub(crate) fn set(&self) -> [String; 2] {
+        [
+            format!("SET tcp_keepalives_idle = {}", self.idle),
+            format!("SET tcp_keepalives_interval = {}", self.interval),
+        ]
+    }
+}
+
 /// Bounds each wait for a lock, on a row or on the table, with `lock_timeout`, and all of them together with
 /// `statement_timeout`: a message may meet one delivery after another, each of which rolls back. The session's own
 /// values are kept in a custom setting until the claim is made. If the session's `statement_timeout` is shorter, that

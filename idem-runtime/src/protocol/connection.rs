@@ -19,7 +19,7 @@ use sqlx::{Pool, Transaction};
 use crate::backend::Backend;
 use crate::backend::pool::address;
 use crate::backend::route::Route;
-use crate::backend::transactions::{self, Limit, PreparedNames};
+use crate::backend::transactions::{self, Limit};
 use crate::codes::Stale;
 use crate::error::Error;
 use crate::error::transient::stale;
@@ -38,7 +38,7 @@ pub struct ConnectionGuard<'c, DB: Backend> {
     /// Whether the library's statements are kept prepared.
     pub(crate) persistent: bool,
     /// Set if the connection was taken for a pipelined BEGIN.
-    pub(crate) pipelined: Option<PreparedNames>,
+    pub(crate) pipelined: Option<DB::KeptSession>,
     pub(crate) received: Option<Received>,
     pub(crate) route: Route,
     pub(crate) lender: Option<Lending<DB>>,

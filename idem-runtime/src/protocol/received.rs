@@ -1,6 +1,6 @@
 //! Wraps a source of connections so that it also passes the broker's message, a `Received`, to the delivery.
 
-use std::sync::{Arc, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use sqlx::Pool;
 
@@ -13,7 +13,7 @@ use crate::protocol::decide::Decision;
 use crate::protocol::request::{MessageRequest, Request};
 use crate::protocol::source::{Cached, Connecting, EffectSource, Sharing, Source, Unprepared};
 use crate::verdict::admission::{Admission, Deadline};
-use crate::verdict::received::{Received, Trail, hash};
+use crate::verdict::received::{Received, hash};
 
 impl Received {
     /// Attaches this message to a source. Pass the result to a handler in place of `&pool`, `&mut worker` or `&memory`.
@@ -24,10 +24,6 @@ impl Received {
             source,
             counts_attempts: false,
         }
-    }
-
-    pub(crate) fn trail(&self) -> MutexGuard<'_, Trail> {
-        self.0.trail.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether a handler has published an event during this delivery, committed or not.

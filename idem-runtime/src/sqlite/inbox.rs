@@ -1,12 +1,14 @@
 //! The statements on the inbox on SQLite, which has one writer at a time, and no locks on rows.
 
 use crate::backend::inbox::{InboxQueries, InboxSql};
+use crate::backend::syntax::one_of;
 
 impl InboxQueries for sqlx::Sqlite {
     const INBOX: &InboxSql = &InboxSql {
         by_index: "",
         due_index: "",
         order_of_sleepers: "due_at, id",
+        has_id: |ids| one_of("id", ids),
         skip_locked: "",
         update_unlocked: |assignments, rows| format!("UPDATE idem_inbox SET {assignments} WHERE {rows}"),
         delete_unlocked: delete,

@@ -267,6 +267,10 @@ impl Transactions for Sqlite {
         start(Self::lift_limit(conn, limit));
     }
 
+    type KeptSession = ();
+
+    fn keep_session(_: bool) {}
+
     fn pipelined(_: PipelinedBegin) -> TxState {
         TxState::default()
     }

@@ -63,7 +63,7 @@ pub struct Received(
 
 #[derive(Clone)]
 pub(crate) struct Inner {
-    payload: Vec<u8>,
+    payload: Arc<Vec<u8>>,
     headers: Vec<(String, Vec<u8>)>,
     attempt: Option<u32>,
     is_redelivered: bool,
@@ -79,9 +79,15 @@ pub(crate) struct Inner {
     pub(crate) claims_last: fn(&str) -> Option<Duration>,
     /// For a service's batch, what was received for each of its messages.
     pub(crate) members: Vec<Received>,
-    pub(crate) trail: Arc<Mutex<Trail>>,
-    unfinished: Arc<Mutex<UnfinishedCalls>>,
-    notes: Arc<Mutex<Vec<Note>>>,
+    records: Arc<Records>,
+}
+
+/// What handlers record during a delivery. It stays shared when a builder method copies the rest of a `Received`.
+#[derive(Default)]
+struct Records {
+    trail: Mutex<Trail>,
+    unfinished: Mutex<UnfinishedCalls>,
+    notes: Mutex<Vec<Note>>,
 }
 
 /// A record of what the handlers did during one delivery. A dead letter and a service read it afterwards.
@@ -130,9 +136,19 @@ const CORRELATION: &str = "correlation-id";
 impl Received {
     /// Describes the first delivery of this payload, under a default [`Policy`] that the whole process shares.
     pub fn new(payload: impl Into<Vec<u8>>) -> Self {
+        Self::with_payload(Arc::new(payload.into()))
+    }
+
+    /// For a consumer's loop: like [`new`](Self::new) with this message's payload, which is not copied.
+    #[doc(hidden)]
+    pub fn with_same_payload(&self) -> Self {
+        Self::with_payload(Arc::clone(&self.0.payload))
+    }
+
+    fn with_payload(payload: Arc<Vec<u8>>) -> Self {
         static DEFAULT: LazyLock<Policy> = LazyLock::new(Policy::new);
         let inner = Arc::new(Inner {
-            payload: payload.into(),
+            payload,
             headers: Vec::new(),
             attempt: None,
             is_redelivered: false,
@@ -143,9 +159,7 @@ impl Received {
             letter: None,
             claims_last: |_| None,
             members: Vec::new(),
-            trail: Arc::default(),
-            unfinished: Arc::default(),
-            notes: Arc::default(),
+            records: Arc::default(),
         });
         Self(
             inner,
@@ -170,11 +184,7 @@ impl Received {
     /// Says that a handler with `each` gets a batch of just this message.
     #[doc(hidden)]
     pub fn mark_as_whole_batch(&self) {
-        self.0
-            .trail
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .is_whole_batch = true;
+        self.trail().is_whole_batch = true;
     }
 
     /// Returns what was received for the message at this index of a batch, if a service provided that.
@@ -188,7 +198,7 @@ impl Received {
         if index != 0 {
             return None;
         }
-        let trail = self.0.trail.lock().unwrap_or_else(PoisonError::into_inner);
+        let trail = self.trail();
         if trail.is_whole_batch { Some(self) } else { None }
     }
 
@@ -225,6 +235,12 @@ impl Received {
     /// Adds a header, which a dead letter keeps. Names may repeat.
     pub fn header(self, name: impl Into<String>, value: impl Into<Vec<u8>>) -> Self {
         self.with(|inner| inner.headers.push((name.into(), value.into())))
+    }
+
+    /// For a consumer's loop: replaces all headers.
+    #[doc(hidden)]
+    pub fn with_headers(self, headers: Vec<(String, Vec<u8>)>) -> Self {
+        self.with(|inner| inner.headers = headers)
     }
 
     /// Adds the header `correlation-id`.
@@ -353,7 +369,7 @@ impl Received {
 
     /// In a replay, whether handlers were called, and none of them found the message to be new.
     pub(crate) fn was_only_duplicate(&self) -> bool {
-        let was_fresh = self.0.trail.lock().unwrap_or_else(PoisonError::into_inner).was_fresh;
+        let was_fresh = self.trail().was_fresh;
         !was_fresh && !self.notes().is_empty()
     }
 
@@ -389,12 +405,16 @@ impl Received {
         self.unfinished().time_out(error)
     }
 
+    pub(crate) fn trail(&self) -> MutexGuard<'_, Trail> {
+        self.0.records.trail.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(crate) fn unfinished(&self) -> MutexGuard<'_, UnfinishedCalls> {
-        self.0.unfinished.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.records.unfinished.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn notes(&self) -> MutexGuard<'_, Vec<Note>> {
-        self.0.notes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.records.notes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn with(mut self, change: impl FnOnce(&mut Inner)) -> Self {

@@ -12,6 +12,7 @@ use crate::backend::options::GroupOptions;
 use crate::backend::syntax::or_null;
 use crate::backend::transactions::{PipelinedBegin, Wait, next_nonce};
 use crate::codes::Unfit;
+use crate::postgres::kept_session::KeptSession;
 use crate::postgres::query::{Packet, QueryResult, Template, desynced, disagrees, query, quote};
 use crate::postgres::tx_state::{self, COLUMNS, KEEPS_KEYS, SESSION_COLUMNS, TxState};
 use crate::postgres::{group, wait};
@@ -125,13 +126,13 @@ impl Claiming {
     pub(super) async fn begin_and_claim(
         &'static self,
         conn: &mut PgConnection,
-        pipelined: &PipelinedBegin,
+        pipelined: &PipelinedBegin<KeptSession>,
         wait: Wait,
         group: Option<GroupOptions>,
         constants: &[String],
     ) -> QueryResult {
         let packet = |first: Option<&str>| {
-            let mut packet = Packet::new(&pipelined.prepared);
+            let mut packet = Packet::new(Some(&pipelined.session));
             if let Some(statement) = first {
                 packet.push(statement);
             }

@@ -7,7 +7,7 @@ use sqlx::{SqlStr, Transaction};
 use crate::backend::Backend;
 use crate::backend::options::{GroupOptions, InFlight, Isolation};
 use crate::backend::shortcut::Shortcut;
-use crate::backend::transactions::{PipelinedBegin, PreparedNames};
+use crate::backend::transactions::PipelinedBegin;
 use crate::protocol::connection::{Cleanup, ConnectionGuard, TransactionHandle};
 use crate::protocol::request::Request;
 use crate::sqlx_internals::nesting;
@@ -22,10 +22,10 @@ impl<DB: Backend> ConnectionGuard<'_, DB> {
 
     /// Makes the next claim send BEGIN in its own round trip.
     pub(crate) fn pipeline_begin(&mut self, isolation: Option<Isolation>) {
-        let prepared = if self.persistent { self.pipelined.clone() } else { None };
+        let session = if self.persistent { self.pipelined.clone() } else { None };
         self.cleanup.tx_state = DB::pipelined(PipelinedBegin {
             begin: DB::begin_outer(isolation),
-            prepared: prepared.unwrap_or_else(PreparedNames::never),
+            session: session.unwrap_or_else(|| DB::keep_session(false)),
         });
     }
 

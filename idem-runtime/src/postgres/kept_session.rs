@@ -1,0 +1,105 @@
+//! What a worker remembers about its connection's session, from one delivery to the next.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use sqlx::PgConnection;
+
+use crate::postgres::query::{Template, is_disagreement, query};
+use crate::postgres::tx_state::Settings;
+use crate::postgres::wait::Keepalives;
+
+/// The state of a session that a worker keeps. Clones share it.
+///
+/// Behind a pooler in transaction mode, the next transaction may run in another session. That shows when the server's
+/// prepared statements or its process id differ from those recorded here. The state is then [abandoned](Self::abandon),
+/// and the worker neither prepares nor remembers anything more.
+#[derive(Debug, Clone)]
+pub struct KeptSession(Arc<Mutex<Option<SessionState>>>);
+
+#[derive(Debug, Default)]
+struct SessionState {
+    /// The names of the statements that were prepared with SQL's PREPARE, in that order.
+    prepared: Vec<String>,
+    known: Option<Arc<KnownSession>>,
+}
+
+/// A session in which a plain delivery has committed. Later claims need not ask for its settings again, because the
+/// check before each COMMIT restores them.
+#[derive(Debug)]
+pub(crate) struct KnownSession {
+    /// The id of the server's process.
+    pub(crate) pid: i32,
+    pub(crate) settings: Arc<Settings>,
+    /// The check before COMMIT, with the settings as constants, which saves the server from parsing them each time.
+    pub(crate) seal: Template,
+    /// The session's keepalives from before the worker shortened them.
+    pub(crate) keepalives: Keepalives,
+}
+
+impl KeptSession {
+    /// Creates the state of a session in which nothing is prepared yet.
+    pub(crate) fn new() -> Self {
+        Self(Arc::new(Mutex::new(Some(SessionState::default()))))
+    }
+
+    /// Creates the state of a session in which nothing may be prepared.
+    pub(crate) fn abandoned() -> Self {
+        Self(Arc::default())
+    }
+
+    pub(crate) fn abandon(&self) {
+        *self.state() = None;
+    }
+
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.state().is_none()
+    }
+
+    /// Whether the statement with this name is prepared. Returns `None` if the state was abandoned.
+    pub(crate) fn has_prepared(&self, name: &str) -> Option<bool> {
+        let state = self.state();
+        Some(state.as_ref()?.prepared.iter().any(|prepared| prepared == name))
+    }
+
+    pub(crate) fn add_prepared(&self, name: String) {
+        if let Some(state) = &mut *self.state() {
+            state.prepared.push(name);
+        }
+    }
+
+    pub(crate) fn known(&self) -> Option<Arc<KnownSession>> {
+        self.state().as_ref()?.known.clone()
+    }
+
+    pub(crate) fn remember(&self, known: KnownSession) {
+        if let Some(state) = &mut *self.state() {
+            state.known = Some(Arc::new(known));
+        }
+    }
+
+    /// Removes the prepared statements and restores the keepalives, before the connection returns to its pool. Returns
+    /// `false` if the session is not the one that was recorded.
+    pub(crate) async fn restore(&self, conn: &mut PgConnection) -> sqlx::Result<bool> {
+        let Some(state) = self.state().take() else {
+            return Ok(false);
+        };
+        if state.prepared.is_empty() {
+            return Ok(true);
+        }
+        let deallocate = |name: &String| format!("DEALLOCATE {name}");
+        let mut statements: Vec<String> = state.prepared.iter().rev().map(deallocate).collect();
+        // Restore the keepalives last. In another session of a pooler, a DEALLOCATE then fails first.
+        if let Some(known) = state.known {
+            statements.extend(known.keepalives.set());
+        }
+        match query(conn, statements.join("; ")).await.error {
+            None => Ok(true),
+            Some(error) if is_disagreement(&error) => Ok(false),
+            Some(error) => Err(error),
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, Option<SessionState>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
