@@ -79,7 +79,6 @@ pub(crate) mod abandoned;
 #[doc(hidden)]
 pub mod batches;
 pub(crate) mod group;
-mod mailbox;
 pub(crate) mod members;
 pub(crate) mod queue;
 pub(crate) mod queues;

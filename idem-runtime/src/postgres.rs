@@ -1,8 +1,10 @@
 //! Everything that is particular to PostgreSQL: its side of each trait in `backend`, and its SQL.
 
 pub(crate) mod aborted;
+mod bare_claim;
 mod citus;
 pub(crate) mod claims;
+mod commit;
 mod data;
 pub(crate) mod deprecated;
 mod events;

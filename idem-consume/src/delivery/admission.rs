@@ -20,6 +20,8 @@ pub struct Limit {
     /// Set if deliveries may share transactions. A delivery gives up its permit while it waits for its group, so this
     /// second, larger semaphore bounds the running and the waiting deliveries together.
     under_way: Option<Arc<Semaphore>>,
+    /// Whether the limit only stands for the connections that deliveries may hold, and was not chosen by the program.
+    pub(crate) is_default: bool,
 }
 
 impl Limit {
@@ -31,12 +33,16 @@ impl Limit {
             permits: Arc::new(Semaphore::new(size)),
             size,
             under_way: None,
+            is_default: false,
         }
     }
 
     /// Creates the default limit: one delivery for each connection that deliveries may hold.
     pub(crate) fn for_connections(connections: u32) -> Self {
-        Self::new(connections as usize)
+        Self {
+            is_default: true,
+            ..Self::new(connections as usize)
+        }
     }
 
     /// Returns a limit with the same permits, which also lets a full group of deliveries wait for each permit.
@@ -77,9 +83,14 @@ impl Pass {
     /// start. Does nothing unless the limit was made by [`Limit::with_groups`].
     pub(crate) fn step_aside(&mut self) {
         if self.under_way.is_some() {
-            self.permit = None;
-            self.front = None;
+            self.release();
         }
+    }
+
+    /// Releases the concurrency permit, so that another delivery can start.
+    pub(crate) fn release(&mut self) {
+        self.permit = None;
+        self.front = None;
     }
 }
 

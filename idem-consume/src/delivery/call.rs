@@ -95,6 +95,9 @@ impl<DB: Backend> Delivery<'_, DB> {
 
     async fn call_one(&mut self, index: usize, place: &Arc<Place>) {
         let target = Arc::clone(&self.calls[index].target);
+        if target.ends_with_commit && index + 1 == self.calls.len() {
+            place.end_with_commit();
+        }
         let message = Message {
             id: Arc::clone(&self.id),
             received: self.received_by(&target),

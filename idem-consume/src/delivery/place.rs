@@ -2,6 +2,9 @@
 //!
 //! Every message starts with a permit. A delivery with `coalesce` then reports when it waits for a shared transaction.
 //! During that wait, its permit is released for the next message, and its timeout does not run.
+//!
+//! Under the default limit, a message that has nothing left to do but commit releases its permit too. The next message
+//! then waits for a connection inside the runtime, which can send its claim behind a COMMIT.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -31,6 +34,8 @@ struct PlaceState {
     /// How many of the deliveries that the call started are not waiting for a group. The permit is kept while there are
     /// any, because one of them may be calling a provider.
     ungrouped: usize,
+    /// Whether the running handler's commit is the last work that the permit covers.
+    ends_with_commit: bool,
     position: Option<Position>,
     invitation: Option<Invitation>,
 }
@@ -47,6 +52,7 @@ impl Place {
                 pass,
                 may_step_aside: false,
                 ungrouped: 0,
+                ends_with_commit: false,
                 position,
                 invitation: invitation.flatten(),
             }),
@@ -55,6 +61,11 @@ impl Place {
 
     fn state(&self) -> MutexGuard<'_, PlaceState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Says that no code of the program runs after the next handler's commit.
+    pub(crate) fn end_with_commit(&self) {
+        self.state().ends_with_commit = true;
     }
 
     /// Runs one call, and releases the permit once all of its deliveries wait for a group. This is checked only between
@@ -94,6 +105,13 @@ impl Place {
 impl Admission for Place {
     fn delivery_starts(&self) {
         self.state().ungrouped += 1;
+    }
+
+    fn commit_starts(&self) {
+        let mut state = self.state();
+        if state.ends_with_commit && self.limit.is_default {
+            state.pass.release();
+        }
     }
 
     fn step_aside(&self) {

@@ -19,6 +19,8 @@ pub(crate) struct Target<DB: Backend> {
     pub(crate) declared: Option<&'static idem::retention::Handler>,
     /// Whether several messages of one key may wait in the handler's queue together, to share a transaction.
     pub(crate) takes_followers: bool,
+    /// Whether the call does nothing after the handler's commit. A closure or a hook may do more.
+    pub(crate) ends_with_commit: bool,
 }
 
 impl<DB: Backend> Target<DB> {
@@ -33,6 +35,7 @@ pub(crate) fn always<DB: Backend>(handler: HandlerFn<DB>) -> Route<DB> {
         handler,
         declared: None,
         takes_followers: false,
+        ends_with_commit: false,
     });
     Box::new(move |_, _| Ok(vec![Arc::clone(&target)]))
 }

@@ -11,7 +11,7 @@ const REMEMBERED: Duration = Duration::from_mins(10);
 
 /// The permission to try the cheaper checks. It affects only speed: if the server rejects them, the delivery continues
 /// with the full checks.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Shortcut(Arc<PoolState>);
 
 impl Shortcut {

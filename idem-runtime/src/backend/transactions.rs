@@ -116,6 +116,24 @@ pub trait Transactions: Claims + Query {
         returns_to_pool: bool,
     ) -> impl Future<Output = Result<(), CommitFailure>> + Send;
 
+    /// Whether the open transaction can end with [`Transactions::commit_and_chain`].
+    fn can_chain(_tx_state: &Self::TxState) -> bool {
+        false
+    }
+
+    /// Like [`Transactions::seal_and_commit`] on a pipelined connection. If `next_claim` returns a claim, also begins a
+    /// new transaction and makes that claim, in the round trip of the COMMIT.
+    ///
+    /// Returns the state of the new transaction if its claim is fresh. Otherwise that transaction is rolled back. An
+    /// error is always about the first transaction.
+    fn commit_and_chain(
+        conn: &mut Self::Connection,
+        tx_state: &mut Self::TxState,
+        _next_claim: &mut (dyn FnMut() -> Option<NextClaim> + Send),
+    ) -> impl Future<Output = Result<Option<Self::TxState>, CommitFailure>> + Send {
+        async move { Self::seal_and_commit(conn, tx_state, false).await.map(|()| None) }
+    }
+
     /// Returns the session's setting that determined which claims table was used: the `search_path` on PostgreSQL, or
     /// the current database on MySQL. It is empty on SQLite.
     fn path(tx_state: &Self::TxState) -> &str;
@@ -360,6 +378,14 @@ pub struct PipelinedBegin<Session = ()> {
     pub(crate) begin: SqlStr,
     /// The connection's [`Transactions::KeptSession`].
     pub(crate) session: Session,
+}
+
+/// The claim of a delivery that waits for a connection. It has one key, in the plain table.
+#[derive(Debug)]
+pub struct NextClaim {
+    pub(crate) consumer: String,
+    pub(crate) key: String,
+    pub(crate) isolation: Option<Isolation>,
 }
 
 /// Returns a nonce: a number that no earlier result on any connection of this process contains.

@@ -7,10 +7,10 @@ use std::time::Instant;
 
 use crate::attempts::starts::Start;
 use crate::backend::Backend;
-use crate::coalescing::mailbox::Mailbox;
 #[cfg(feature = "outbox")]
 use crate::event::pending::Pending;
 use crate::protocol::connection::ConnectionGuard;
+use crate::protocol::mailbox::Mailbox;
 use crate::protocol::request::BatchEntry;
 use crate::protocol::session::{Body, Nesting};
 use crate::verdict::admission::{Admission, Link, Position, Stage};

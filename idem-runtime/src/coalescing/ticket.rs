@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 use sqlx::Pool;
 
 use crate::backend::Backend;
-use crate::coalescing::mailbox::Mailbox;
 use crate::coalescing::queue::{Call, Queue, Seat};
 use crate::coalescing::seat::{Claim, Report};
 use crate::error::Error;
 use crate::error::cause::Cause;
 use crate::error::step::Step;
 use crate::protocol::checkout::has_room;
+use crate::protocol::mailbox::Mailbox;
 use crate::protocol::trace::Trace;
 use crate::sqlx_internals::{sleep, timeout};
 use crate::verdict::admission::{Admission, Link, Position, Stage};

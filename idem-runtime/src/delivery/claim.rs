@@ -14,7 +14,7 @@ use crate::message::time::day::Day;
 use crate::message::value::InvalidValue;
 use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::decide::{Decision, Earlier};
-use crate::protocol::driver::{Driver, EarlyExit, Hold, SourceAnswer};
+use crate::protocol::driver::{Begin, Driver, EarlyExit, Hold, SourceAnswer};
 use crate::protocol::request::{MessageRequest, Request};
 use crate::protocol::session::{Body, Nesting, Session};
 use crate::protocol::source::Source;
@@ -96,7 +96,7 @@ pub(crate) async fn start<'c, DB: Backend>(
 ) -> Result<ClaimResult<'c, DB>, Error> {
     let trace = Trace::start(request);
     let mut driver = Driver::new();
-    let taken = driver.look_up(source, request, true);
+    let taken = driver.look_up(source, request, Begin::Pipelined);
     start_with(&mut driver, taken, request, trace).await
 }
 

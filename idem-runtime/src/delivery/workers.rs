@@ -1,23 +1,30 @@
 //! `Workers`: a source that passes a connection from one delivery straight to the next, for callers that have a task
 //! per message.
 
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use futures_util::future::{Either, select};
 use sqlx::Pool;
 use sqlx::pool::PoolConnection;
 
 use crate::backend::Backend;
 use crate::backend::pool::Purpose;
+use crate::backend::transactions::NextClaim;
 use crate::error::Error;
 use crate::error::step::Step;
 use crate::protocol::autonomous::{start_pipelining, stop_pipelining};
 use crate::protocol::checkout::{SILENCE, has_room};
 use crate::protocol::connection::{ConnectionGuard, GiveBack, Lender};
+use crate::protocol::driver::Begin;
+use crate::protocol::failpoints;
 use crate::protocol::quota::{Place, Quota};
 use crate::protocol::received::PoolSource;
+use crate::protocol::request::Request;
 use crate::protocol::source::{Connecting, EffectSource, Sharing, Source};
+use crate::protocol::waitlist::Waitlist;
 use crate::protocol::watchdog::Watchdog;
 use crate::sqlx_internals::{nesting, sleep, spawn, timeout};
 
@@ -48,6 +55,8 @@ struct WorkersState<DB: Backend> {
     workers: Quota,
     /// Set if deliveries have to leave some of the pool's connections to its other users.
     deliveries: Option<Quota>,
+    /// The deliveries that wait for that quota, and whose claims can be sent behind another delivery's COMMIT.
+    waitlist: Arc<Waitlist<ConnectionGuard<'static, DB>>>,
     watchdog: Watchdog,
     /// Set to false once a server lost a statement that was prepared with SQL's PREPARE, as happens behind a pooler.
     may_prepare: AtomicBool,
@@ -69,9 +78,19 @@ struct IdleConnection<DB: Backend> {
 
 /// The state that is kept for a connection from its checkout until it returns to the pool.
 struct Tenure<DB: Backend> {
-    since: Instant,
+    /// When the connection has to return.
+    end: Instant,
     session: DB::KeptSession,
     _place: Place,
+}
+
+/// How a delivery's wait for a connection has ended.
+#[allow(clippy::large_enum_variant, reason = "the large variant is the usual one")]
+enum Turn<DB: Backend> {
+    /// The delivery may take a connection.
+    Place(Place),
+    /// Another delivery has made the claim on this connection.
+    Chained(ConnectionGuard<'static, DB>),
 }
 
 impl<DB: Backend> Workers<DB> {
@@ -91,6 +110,7 @@ impl<DB: Backend> Workers<DB> {
             pool: pool.clone(),
             workers: Quota::new(pool, Purpose::Workers, most),
             deliveries: connections.map(|size| Quota::new(pool, Purpose::Deliveries, size)),
+            waitlist: Arc::new(Waitlist::new()),
             watchdog: Watchdog::new(pool),
             may_prepare: AtomicBool::new(true),
             idle: Mutex::new(Idle {
@@ -117,16 +137,12 @@ impl<DB: Backend> Workers<DB> {
 impl<DB: Backend> Lender<DB> for WorkersState<DB> {
     fn lend<'c>(self: Arc<Self>, pipelines: bool) -> Connecting<'c, DB> {
         Box::pin(async move {
-            let place = self.enter().await?;
-            let kept = self.idle().workers.pop();
-            let mut guard = match kept {
-                Some((kept, _)) => self.pass_on(kept, pipelines).await?,
-                // The future is boxed, because it is large and a busy consumer rarely needs it.
-                None => Box::pin(self.check_out()).await?,
+            let place = match &self.deliveries {
+                Some(quota) => Some(self.in_time(quota.take()).await?),
+                None => None,
             };
-            guard.place = place;
-            guard.lender = Some((self, pipelines));
-            Ok(guard)
+            let begin = if pipelines { Begin::Pipelined } else { Begin::Separate };
+            self.take(place, begin).await
         })
     }
 }
@@ -136,14 +152,57 @@ impl<DB: Backend> WorkersState<DB> {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits until deliveries may hold one more connection, for as long as the pool would wait.
-    async fn enter(&self) -> Result<Option<Place>, Error> {
+    /// Waits for as long as the pool would wait for a connection.
+    async fn in_time<T>(&self, wait: impl Future<Output = T>) -> Result<T, Error> {
+        let waited = timeout(self.pool.options().get_acquire_timeout(), wait).await;
+        waited.map_err(|_| Error::database(Step::Acquire)(sqlx::Error::PoolTimedOut))
+    }
+
+    /// Like [`Lender::lend`], for a delivery whose claim can be chained.
+    async fn lend_chained<'c>(self: Arc<Self>, claim: NextClaim) -> Result<ConnectionGuard<'c, DB>, Error> {
         let Some(quota) = &self.deliveries else {
-            return Ok(None);
+            return self.lend(true).await;
         };
-        let place = timeout(self.pool.options().get_acquire_timeout(), quota.take()).await;
-        let late = |_| Error::database(Step::Acquire)(sqlx::Error::PoolTimedOut);
-        place.map(Some).map_err(late)
+        let turn = match quota.try_take() {
+            Some(place) => Turn::Place(place),
+            None => self.in_time(self.wait_for_turn(quota, claim)).await?,
+        };
+        match turn {
+            // The future is boxed, because a busy consumer rarely needs it.
+            Turn::Place(place) => Box::pin(self.take(Some(place), Begin::Chained)).await,
+            Turn::Chained(guard) => ConnectionGuard::take_owned(&mut Some(guard)).ok_or_else(Error::transaction_lost),
+        }
+    }
+
+    /// Waits until the quota has room, or until another delivery has made the claim, whichever comes first.
+    async fn wait_for_turn(&self, quota: &Quota, claim: NextClaim) -> Turn<DB> {
+        let ticket = self.waitlist.join(claim);
+        let chained = match select(pin!(ticket.connection()), pin!(quota.take())).await {
+            Either::Left((chained, _)) => chained,
+            Either::Right((place, _)) if ticket.leave() => return Turn::Place(place),
+            // The claim is already on its way on another connection, and a second claim would wait for that one.
+            Either::Right((place, chained)) => {
+                drop(place);
+                chained.await
+            }
+        };
+        match chained {
+            Some(guard) => Turn::Chained(guard),
+            None => Turn::Place(quota.take().await),
+        }
+    }
+
+    /// Takes an idle connection, or else one from the pool.
+    async fn take<'c>(self: &Arc<Self>, place: Option<Place>, begin: Begin) -> Result<ConnectionGuard<'c, DB>, Error> {
+        let kept = self.idle().workers.pop();
+        let mut guard = match kept {
+            Some((kept, _)) => self.pass_on(kept, begin).await?,
+            // The future is boxed, because it is large and a busy consumer rarely needs it.
+            None => Box::pin(self.check_out()).await?,
+        };
+        guard.place = place;
+        guard.lender = Some((Arc::clone(self) as _, begin != Begin::Separate));
+        Ok(guard)
     }
 
     /// Takes a connection from the pool, and keeps it for later deliveries if the quota allows. Its first delivery
@@ -157,8 +216,9 @@ impl<DB: Backend> WorkersState<DB> {
         if let Some(place) = self.workers.try_take()
             && !is_forgotten
         {
+            let lifetime = self.pool.options().get_max_lifetime().unwrap_or(TENURE);
             guard.borrow_from(self.give_back(Tenure {
-                since: Instant::now(),
+                end: Instant::now() + lifetime.min(TENURE),
                 session: DB::keep_session(self.may_prepare.load(Relaxed)),
                 _place: place,
             }));
@@ -169,10 +229,13 @@ impl<DB: Backend> WorkersState<DB> {
     async fn pass_on<'c>(
         self: &Arc<Self>,
         kept: IdleConnection<DB>,
-        pipelines: bool,
+        begin: Begin,
     ) -> Result<ConnectionGuard<'c, DB>, Error> {
         let IdleConnection { mut guard, tenure } = kept;
-        let pipelines = pipelines && DB::PIPELINES_BEGIN;
+        let pipelines = begin != Begin::Separate && DB::PIPELINES_BEGIN;
+        if begin == Begin::Chained {
+            guard.chain_from(Arc::clone(&self.waitlist), tenure.end);
+        }
         let session = tenure.session.clone();
         guard.borrow_from(self.give_back(tenure));
         let _watch = guard.watch_statement();
@@ -191,8 +254,7 @@ impl<DB: Backend> WorkersState<DB> {
         Box::new(move |connection: PoolConnection<DB>, has_failed| {
             let mut guard = ConnectionGuard::pooled(connection, &shared.pool);
             guard.close_unless_run();
-            let lifetime = shared.pool.options().get_max_lifetime().unwrap_or(TENURE);
-            let is_due = has_failed || shared.pool.is_closed() || tenure.since.elapsed() >= lifetime.min(TENURE);
+            let is_due = has_failed || shared.pool.is_closed() || Instant::now() >= tenure.end;
             let kept = IdleConnection { guard, tenure };
             if is_due {
                 return shared.release(kept);
@@ -261,6 +323,14 @@ impl<'c, DB: Backend> Source<'c> for Workers<DB> {
 
     fn connect_pipelined(self) -> Connecting<'c, DB> {
         self.0.lend(true)
+    }
+
+    fn connect_chained(self, request: Request<'_>) -> Connecting<'c, DB> {
+        match request.next_claim() {
+            // The testing kit injects faults on the connection after COMMIT, so it must not find a claim there.
+            Some(claim) if !failpoints::is_watched() => Box::pin(self.0.lend_chained(claim)),
+            _ => self.0.lend(true),
+        }
     }
 }
 

@@ -24,6 +24,7 @@ use crate::expansion::run::Runs;
 use crate::message::consumer;
 use crate::message::replay::{Codec, Replay};
 use crate::protocol::decide::{Decision, Earlier, earlier_value};
+use crate::protocol::driver::Begin;
 use crate::protocol::failpoints;
 use crate::protocol::request::{MessageRequest, Request};
 use crate::protocol::slot::ConnectionSlot;
@@ -119,7 +120,7 @@ impl<'c, DB: Backend> Runs<'c, DB> {
         if let Some(source) = &source {
             self.driver.slot.pool = source.shared_pool().cloned();
         }
-        let taken = self.take(source, request);
+        let taken = self.take(source, request, Begin::Pipelined);
         let taken = Attempt::counted(self.attempt.as_deref_mut(), taken, request);
         let result = match self.driver.connect(taken).await {
             Ok(None) => result(&mut self.driver.slot, message, calls, read.as_deref(), is_first).await,

@@ -26,11 +26,12 @@ use crate::expansion::coalesce::{GroupResult, Member, Placement, Turn, Watch};
 use crate::expansion::ended::{Ended, Failed, Origin};
 use crate::message::replay::Codec;
 use crate::protocol::connection::{Cleanup, TransactionHandle};
-use crate::protocol::driver::{Driver, EarlyExit, Fresh, Hold, SourceAnswer};
+use crate::protocol::driver::{Begin, Driver, EarlyExit, Fresh, Hold, SourceAnswer};
 use crate::protocol::request::Request;
 use crate::protocol::session::{Body, Nesting, Session};
 use crate::protocol::source::Source;
 use crate::protocol::trace::{SharedSpan, Trace};
+use crate::verdict::received::Received;
 
 /// Looks into a body's error, as far as its type allows.
 pub(super) type Classify<E> = fn(&E) -> BodyError;
@@ -106,7 +107,13 @@ impl<'c, DB: Backend> Runs<'c, DB> {
                 Ok(_) => return Err(Ended::new(failed)),
                 Err(error) => return Err(Ended::new(failed).with(Err(error))),
             };
-            let taken = self.take(source, request);
+            // A member of a group does not make its own claim, so it cannot be chained.
+            let begin = if self.member.is_none() {
+                Begin::Chained
+            } else {
+                Begin::Pipelined
+            };
+            let taken = self.take(source, request, begin);
             #[cfg(feature = "effects")]
             let fences = self.fences.clone();
             let started = self.start(taken, request).await;
@@ -187,13 +194,15 @@ impl<'c, DB: Backend> Runs<'c, DB> {
         &mut self,
         source: Option<S>,
         request: Request<'_>,
+        begin: Begin,
     ) -> SourceAnswer<'c, 'c, DB> {
+        let begin = if self.pipelines { begin } else { Begin::Separate };
         source.map_or(SourceAnswer::Nothing, |source| {
             self.is_logged_by_service = source.is_logged_by_service();
             if let Some(member) = &mut self.member {
                 member.sharing = source.sharing();
             }
-            self.driver.look_up(source, request, self.pipelines)
+            self.driver.look_up(source, request, begin)
         })
     }
 
@@ -348,6 +357,13 @@ impl<'l, DB: Backend> Open<'l, DB> {
                 events: self.tx.events,
             });
             return Box::pin(poll_fn(|_| Poll::Ready(CloseResult::default())));
+        }
+        // Let the consumer start its next message now, so that a claim is waiting when the next COMMIT is sent.
+        if matches!(body, Body::Succeeded(_))
+            && self.cleanup.may_chain()
+            && let Some(admission) = self.tx.received.as_ref().and_then(Received::admission)
+        {
+            admission.commit_starts();
         }
         Box::pin(async move {
             let keys = match body {

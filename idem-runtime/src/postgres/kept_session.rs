@@ -32,6 +32,8 @@ pub(crate) struct KnownSession {
     pub(crate) settings: Arc<Settings>,
     /// The check before COMMIT, with the settings as constants, which saves the server from parsing them each time.
     pub(crate) seal: Template,
+    /// The statement that gives a body the session's own lock timeout, after the claim's short one.
+    pub(crate) restore_lock_timeout: String,
     /// The session's keepalives from before the worker shortened them.
     pub(crate) keepalives: Keepalives,
 }

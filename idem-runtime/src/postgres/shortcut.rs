@@ -6,7 +6,7 @@
 //! again with the full checks. The claim also reports the session's settings, which the seal has to restore.
 //!
 //! A worker asks for that report only until one of its deliveries has committed. From then on it
-//! [knows its session](KnownSession), and sends a claim that leaves out the report.
+//! [knows its session](KnownSession), and sends a [bare claim](bare_claim).
 
 use std::io;
 use std::sync::{Arc, LazyLock};
@@ -18,6 +18,7 @@ use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Postgres, Row as _};
 use crate::backend::options::{InFlight, Isolation};
 use crate::backend::shortcut::Shortcut;
 use crate::backend::transactions::{PipelinedBegin, Transactions as _, Wait, next_nonce};
+use crate::postgres::bare_claim::{self, BareClaim};
 use crate::postgres::kept_session::{KeptSession, KnownSession};
 use crate::postgres::query::{Packet, Template, check, code, desynced, is_disagreement, quote};
 use crate::postgres::tx_state::{SEAL, Sealing, Settings, TxState};
@@ -39,41 +40,27 @@ static POOLED_SEAL: LazyLock<Template> = LazyLock::new(|| Template::new(format!(
 static POOLED_CLAIM: LazyLock<Template> = LazyLock::new(|| claim_template(&has_seal()));
 
 /// The claim with which a worker examines its session. It does not ask about the seal, because a worker tracks what it
-/// has prepared. Instead it reports the server's process and the keepalives.
+/// has prepared. Instead it reports the server's process, the keepalives and the session's own lock timeout.
 static EXAMINING_CLAIM: LazyLock<Template> = LazyLock::new(|| {
     claim_template(
         "concat_ws(' ', pg_backend_pid(), current_setting('tcp_keepalives_idle'), \
-         current_setting('tcp_keepalives_interval'))",
+         current_setting('tcp_keepalives_interval'), current_setting('idem.waits'))",
     )
 });
-
-/// The claim in a session that the worker knows. It selects the nonce, the number of inserted rows, the transaction's
-/// id and the server's process.
-static BARE_CLAIM: LazyLock<Template> = LazyLock::new(|| {
-    Template::new(format!(
-        "{INSERT} SELECT $1::int8, count(*), txid_current_if_assigned(), pg_backend_pid() FROM claimed \
-         HAVING {RESTORE_TIMEOUT} IS NOT NULL"
-    ))
-});
-
-/// The start of each claim. It saves the session's lock timeout, sets a short one, and inserts the row.
-const INSERT: &str = "WITH claimed AS (\
-    INSERT INTO processed_messages (consumer, message_id, processed_at) SELECT $2::text, $3::text, clock_timestamp() \
-    WHERE set_config('lock_timeout', \
-      CASE WHEN set_config('idem.waits', current_setting('lock_timeout'), true) IS NOT NULL THEN '20ms' END, true) IS NOT NULL \
-    ON CONFLICT (consumer, message_id) DO NOTHING RETURNING 1)";
-
-/// An expression that gives the body the session's own lock timeout back.
-const RESTORE_TIMEOUT: &str = "set_config('lock_timeout', current_setting('idem.waits'), true)";
 
 /// Builds a claim that selects the nonce and a [`ClaimReport`], with this expression as its `detail`. Each column and
 /// each function costs the server time, so the report is a single text that the client parses and checks.
 fn claim_template(detail: &str) -> Template {
     Template::new(format!(
-        "{INSERT} SELECT $1::int8, concat_ws(E'\\n', count(*), coalesce(txid_current_if_assigned(), '0'), \
+        "WITH claimed AS (\
+           INSERT INTO processed_messages (consumer, message_id, processed_at) SELECT $2::text, $3::text, clock_timestamp() \
+           WHERE set_config('lock_timeout', \
+             CASE WHEN set_config('idem.waits', current_setting('lock_timeout'), true) IS NOT NULL THEN '20ms' END, true) IS NOT NULL \
+           ON CONFLICT (consumer, message_id) DO NOTHING RETURNING 1) \
+         SELECT $1::int8, concat_ws(E'\\n', count(*), coalesce(txid_current_if_assigned(), '0'), \
            getdatabaseencoding(), current_setting('client_encoding'), {detail}, \
            current_setting('session_authorization'), current_setting('role'), current_setting('search_path'), \
-           concat({RESTORE_TIMEOUT}, {probes})) FROM claimed",
+           concat(set_config('lock_timeout', current_setting('idem.waits'), true), {probes})) FROM claimed",
         probes = wait::PROBES,
     ))
 }
@@ -135,35 +122,16 @@ impl<'r> ClaimReport<'r> {
         })
     }
 
-    /// Reads the result of [`BARE_CLAIM`]. Returns `None` if Citus wrote the claim on another node, or if a pooler ran
-    /// it in another session than the known one. In that case the worker stops relying on its session.
-    fn read_bare(row: &PgRow, session: &KeptSession, known: &KnownSession) -> Option<Self> {
-        if row.try_get::<i32, _>(3).ok()? != known.pid {
-            session.abandon();
-            return None;
-        }
-        let is_fresh = row.try_get::<i64, _>(1).ok()? == 1;
-        let xid: Option<i64> = row.try_get(2).ok()?;
-        if is_fresh && xid.is_none() {
-            return None;
-        }
-        Some(Self {
-            is_fresh,
-            xid,
-            detail: "",
-            settings: Arc::clone(&known.settings),
-        })
-    }
-
     /// Returns what [`EXAMINING_CLAIM`] has found out about its session.
     fn examined_session(&self) -> Option<KnownSession> {
-        let mut numbers = self.detail.split(' ');
+        let mut fields = self.detail.split(' ');
         Some(KnownSession {
-            pid: numbers.next()?.parse().ok()?,
+            pid: fields.next()?.parse().ok()?,
             keepalives: Keepalives {
-                idle: numbers.next()?.parse().ok()?,
-                interval: numbers.next()?.parse().ok()?,
+                idle: fields.next()?.parse().ok()?,
+                interval: fields.next()?.parse().ok()?,
             },
+            restore_lock_timeout: format!("SET LOCAL lock_timeout = {}", quote(fields.next()?)),
             seal: self.settings.seal(),
             settings: Arc::clone(&self.settings),
         })
@@ -193,55 +161,105 @@ pub(crate) async fn claim(
     consumer: &str,
     key: &str,
 ) -> sqlx::Result<Option<bool>> {
+    if let Some(chained) = tx_state.chained.take() {
+        let is_own = chained.consumer == consumer && chained.key == key;
+        return if is_own { Ok(Some(true)) } else { Err(desynced()) };
+    }
     let Some((shortcut, isolation)) = tx_state.shortcut.take() else {
         return Ok(None);
     };
-    let nonce = next_nonce();
-    let session = tx_state.pipelined.as_ref().map(|pipelined| &pipelined.session);
-    let known = session.and_then(KeptSession::known);
+    let is_pipelined = tx_state.pipelined.is_some();
+    let known = tx_state
+        .pipelined
+        .as_ref()
+        .and_then(|pipelined| pipelined.session.known());
     let claiming = async {
-        if let Some(pipelined) = &tx_state.pipelined {
-            let constants = [format!("'{nonce}'"), quote(consumer), quote(key)];
-            return begin_and_claim(conn, pipelined, known.as_deref(), &constants).await;
+        match known {
+            Some(known) => claim_in_known_session(conn, tx_state, known, consumer, key).await,
+            None => claim_with_report(conn, tx_state, &shortcut, consumer, key).await,
         }
-        let claim = sqlx::query(POOLED_CLAIM.sql.as_str()).bind(nonce).bind(consumer);
-        claim.bind(key).fetch_optional(&mut *conn).await
     };
-    let Ok(claimed) = timeout(DEADLINE, claiming).await else {
+    // The future is boxed, so that a chained claim does not pay for its size.
+    let Ok(claimed) = Box::pin(timeout(DEADLINE, claiming)).await else {
         shortcut.refuse();
         return Err(io::Error::new(io::ErrorKind::TimedOut, "the claim has had no answer for ten seconds").into());
     };
 
-    let row = match claimed {
+    match claimed {
+        Ok(Some(is_fresh)) => return Ok(Some(is_fresh)),
+        Ok(None) => {}
         // A worker also retries if its prepared statements are gone. It is then behind a pooler, and has just stopped
         // preparing.
-        Err(error) if objects(&shortcut, &error) || session.is_some() && is_disagreement(&error) => {
-            return start_again(conn, tx_state, isolation).await.map(|()| None);
-        }
-        claimed => claimed?.ok_or_else(desynced)?,
+        Err(error) if objects(&shortcut, &error) || is_pipelined && is_disagreement(&error) => {}
+        Err(error) => return Err(error),
+    }
+    start_again(conn, tx_state, isolation).await?;
+    Ok(None)
+}
+
+/// Sends BEGIN and a bare claim, and returns whether the claim is fresh. Returns `None` if the full checks are needed.
+async fn claim_in_known_session(
+    conn: &mut PgConnection,
+    tx_state: &mut TxState,
+    known: Arc<KnownSession>,
+    consumer: &str,
+    key: &str,
+) -> sqlx::Result<Option<bool>> {
+    let Some(pipelined) = &tx_state.pipelined else {
+        return Ok(None);
     };
+    let mut packet = Packet::new(Some(&pipelined.session));
+    let claim = BareClaim::add(&mut packet, pipelined.clone(), known, consumer, key);
+    let result = packet.send(conn).await;
+    if let Some(error) = result.error {
+        return Err(error);
+    }
+    let Some(row) = result.rows.first() else {
+        bare_claim::roll_back_duplicate(conn, tx_state).await?;
+        return Ok(Some(false));
+    };
+    let Some(claimed) = claim.read(row)? else {
+        return Ok(None);
+    };
+    *tx_state = claimed;
+    Ok(Some(true))
+}
+
+/// Sends a claim that reports on its session, and returns whether the claim is fresh. Returns `None` if the full checks
+/// are needed.
+async fn claim_with_report(
+    conn: &mut PgConnection,
+    tx_state: &mut TxState,
+    shortcut: &Shortcut,
+    consumer: &str,
+    key: &str,
+) -> sqlx::Result<Option<bool>> {
+    let nonce = next_nonce();
+    let row = if let Some(pipelined) = &tx_state.pipelined {
+        begin_and_claim(conn, pipelined, nonce, consumer, key).await?
+    } else {
+        let claim = sqlx::query(POOLED_CLAIM.sql.as_str()).bind(nonce).bind(consumer);
+        claim.bind(key).fetch_optional(&mut *conn).await?
+    };
+    let row = row.ok_or_else(desynced)?;
     check(&row, nonce)?;
-    let report = match session.zip(known.as_deref()) {
-        Some((session, known)) => ClaimReport::read_bare(&row, session, known),
-        None => ClaimReport::read(&row),
-    };
-    let Some(report) = report else {
-        return start_again(conn, tx_state, isolation).await.map(|()| None);
+    let Some(report) = ClaimReport::read(&row) else {
+        return Ok(None);
     };
 
     // Choose the seal. A duplicate needs none, and a connection that keeps no prepared statements uses the general one.
-    if let Some(known) = known {
-        tx_state.sealing = Sealing::Known(known);
-    } else if let Some(session) = session {
+    if let Some(pipelined) = &tx_state.pipelined {
         if report.is_fresh
-            && !session.is_abandoned()
+            && !pipelined.session.is_abandoned()
             && let Some(examined) = report.examined_session()
         {
             tx_state.sealing = Sealing::Examined(Box::new(examined));
         }
     } else if report.xid.is_some() && conn.cached_statements_size() > 0 {
-        let is_prepared = report.detail == "t";
-        tx_state.sealing = Sealing::Pooled { shortcut, is_prepared };
+        tx_state.sealing = Sealing::Pooled {
+            shortcut: shortcut.clone(),
+            is_prepared: report.detail == "t",
+        };
     }
     tx_state.set_alone(nonce, report.xid, report.settings);
     Ok(Some(report.is_fresh))
@@ -261,21 +279,17 @@ pub(crate) fn seal(packet: &mut Packet<'_>, is_prepared: bool, constants: &[Stri
 async fn begin_and_claim(
     conn: &mut PgConnection,
     pipelined: &PipelinedBegin<KeptSession>,
-    known: Option<&KnownSession>,
-    constants: &[String],
+    nonce: i64,
+    consumer: &str,
+    key: &str,
 ) -> sqlx::Result<Option<PgRow>> {
     let mut packet = Packet::new(Some(&pipelined.session));
     packet.push(pipelined.begin.as_str());
     packet.push(LOCK);
     // Prepare the seal together with the claim. A session that has one then has both, so a pooler is detected at the
     // claim, before the body runs.
-    if let Some(known) = known {
-        packet.prepare(&known.seal);
-        packet.execute(&BARE_CLAIM, constants);
-    } else {
-        packet.prepare(&SEAL);
-        packet.execute(&EXAMINING_CLAIM, constants);
-    }
+    packet.prepare(&SEAL);
+    packet.execute(&EXAMINING_CLAIM, &[format!("'{nonce}'"), quote(consumer), quote(key)]);
     let result = packet.send(conn).await;
     result.error.map_or(Ok(result.rows.into_iter().next()), Err)
 }

@@ -17,7 +17,7 @@ use crate::error::transient::BodyError;
 use crate::postgres::query::{check, desynced};
 use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::decide::{Decision, Earlier};
-use crate::protocol::driver::{Driver, SourceAnswer};
+use crate::protocol::driver::{Begin, Driver, SourceAnswer};
 use crate::protocol::failpoints;
 use crate::protocol::request::{MessageRequest, Request};
 use crate::protocol::source::Source;
@@ -76,7 +76,7 @@ impl Delivery<'_> {
         let effect = Effect::new(effect).inspect_err(|error| Trace::refused(message.consumer, error))?;
         let mut trace = Trace::start(request);
         let mut driver = Driver::new();
-        let taken = driver.look_up(source, request, false);
+        let taken = driver.look_up(source, request, Begin::Separate);
         if let SourceAnswer::Known(decision) = taken {
             return Ok(Outcome::from_decision(&decision, None, trace)?);
         }

@@ -9,18 +9,18 @@ use crate::backend::events::EventRow;
 use crate::backend::group::{Objection, Opening, Survey};
 use crate::backend::options::{GroupOptions, Isolation};
 use crate::backend::shortcut::Shortcut;
-use crate::backend::transactions::{self, CommitFailure, PipelinedBegin, Transactions, Wait, next_nonce};
+use crate::backend::transactions::{self, CommitFailure, NextClaim, PipelinedBegin, Transactions, Wait, next_nonce};
 use crate::codes;
 use crate::codes::ErrorClass;
+use crate::postgres::commit::{self, begin, send_rollback};
 #[cfg(feature = "outbox")]
 use crate::postgres::data::{IS_OPEN, stage};
 #[cfg(feature = "outbox")]
 use crate::postgres::events::EventInsert;
 use crate::postgres::group;
 use crate::postgres::kept_session::KeptSession;
-use crate::postgres::query::{Packet, QueryResult, check, code, desynced, is_disagreement, query};
-use crate::postgres::tx_state::{GroupState, SEAL, Sealing, TxState, has_restored};
-use crate::postgres::wait::Keepalives;
+use crate::postgres::query::{Packet, code, desynced, query};
+use crate::postgres::tx_state::{GroupState, Sealing, TxState, has_restored};
 use crate::postgres::{aborted, hazards, shortcut, wait};
 use crate::sqlx_internals::detached::{LeakOnDrop, start};
 use crate::sqlx_internals::{SQLX_SAVEPOINT, nesting};
@@ -85,48 +85,15 @@ impl Transactions for Postgres {
         tx_state.search_path()
     }
 
-    /// PostgreSQL answers the COMMIT of an aborted transaction with ROLLBACK, which sqlx takes for success, so the seal
-    /// has to fail first: <https://www.postgresql.org/docs/current/sql-commit.html>
-    ///
-    /// sqlx does not see this COMMIT, so a ROLLBACK is sent through sqlx to reset its depth. AND CHAIN opens an empty
-    /// transaction for that ROLLBACK to end. A pipelined connection keeps its depth, so a plain COMMIT is enough there.
     async fn seal_and_commit(
         conn: &mut PgConnection,
         tx_state: &mut TxState,
         returns_to_pool: bool,
     ) -> Result<(), CommitFailure> {
-        let nonce = next_nonce();
-        let session = tx_state.pipelined.as_ref().map(|pipelined| &pipelined.session);
-        let mut packet = Packet::new(session);
-        add_seal(&mut packet, tx_state, nonce);
-        if let Some(events) = tx_state.after_seal.take() {
-            match Box::pin(events.stage(conn, &mut packet)).await {
-                Ok(()) => {}
-                Err(error) if is_disagreement(&error) => return Err(CommitFailure::Unprepared(error)),
-                Err(error) => return Err(CommitFailure::Seal(error)),
-            }
-        }
-        let before_commit = packet.len();
-        packet.push(if session.is_some() {
-            "COMMIT"
-        } else {
-            "COMMIT AND CHAIN"
-        });
-
-        let mut result = packet.send(conn).await;
-        let is_before_commit = result.done.len() < before_commit;
-        if let Some(error) = result.error.take_if(|error| is_before_commit && is_disagreement(error)) {
-            if let Sealing::Pooled { shortcut, .. } = &tx_state.sealing {
-                shortcut.refuse();
-            }
-            return Err(CommitFailure::Unprepared(error));
-        }
-        committed(result, nonce, before_commit)?;
-
-        if let Some(session) = session {
-            if let Sealing::Examined(known) = std::mem::take(&mut tx_state.sealing) {
-                session.remember(*known);
-            }
+        commit::seal_and_commit(conn, tx_state, &mut || None).await?;
+        // sqlx has not seen the COMMIT, so send a ROLLBACK through sqlx to reset its depth. A pipelined connection
+        // keeps its depth.
+        if tx_state.pipelined.is_some() {
             return Ok(());
         }
         if returns_to_pool {
@@ -136,6 +103,18 @@ impl Transactions for Postgres {
             send_rollback(conn).await;
         }
         Ok(())
+    }
+
+    fn can_chain(tx_state: &TxState) -> bool {
+        matches!(tx_state.sealing, Sealing::Known(_))
+    }
+
+    fn commit_and_chain(
+        conn: &mut PgConnection,
+        tx_state: &mut TxState,
+        next_claim: &mut (dyn FnMut() -> Option<NextClaim> + Send),
+    ) -> impl Future<Output = Result<Option<TxState>, CommitFailure>> + Send {
+        commit::seal_and_commit(conn, tx_state, next_claim)
     }
 
     /// Keeps the INSERT to be sent right after the seal, in the same round trip. The seal stops the INSERT if the
@@ -148,11 +127,13 @@ impl Transactions for Postgres {
     }
 
     async fn commit_foreign(conn: &mut PgConnection) -> Result<(), CommitFailure> {
-        Box::pin(commit_foreign(conn)).await
+        Box::pin(commit::commit_foreign(conn)).await
     }
 
     async fn roll_back_claim(conn: &mut PgConnection, tx_state: &mut TxState, outer: usize) -> sqlx::Result<()> {
-        if tx_state.pipelined.is_some() {
+        if tx_state.has_ended {
+            Ok(())
+        } else if tx_state.pipelined.is_some() {
             Self::run(conn, "ROLLBACK").await
         } else if outer == 0 && tx_state.holds_nothing() {
             send_rollback(conn).await;
@@ -348,74 +329,6 @@ impl Transactions for Postgres {
 
     fn run<'a>(conn: &'a mut PgConnection, sql: impl SqlSafeStr + Send + 'a) -> BoxFuture<'a, sqlx::Result<()>> {
         Box::pin(async move { sqlx::raw_sql(sql).execute(conn).await.map(drop) })
-    }
-}
-
-fn begin(isolation: Option<Isolation>) -> &'static str {
-    match isolation {
-        None => "BEGIN",
-        Some(Isolation::ReadUncommitted) => "BEGIN ISOLATION LEVEL READ UNCOMMITTED",
-        Some(Isolation::ReadCommitted) => "BEGIN ISOLATION LEVEL READ COMMITTED",
-        Some(Isolation::RepeatableRead) => "BEGIN ISOLATION LEVEL REPEATABLE READ",
-        Some(Isolation::Serializable) => "BEGIN ISOLATION LEVEL SERIALIZABLE",
-    }
-}
-
-/// Adds the check that has to pass before COMMIT. Its first statement selects the nonce.
-fn add_seal(packet: &mut Packet<'_>, tx_state: &TxState, nonce: i64) {
-    if tx_state.group.is_some() {
-        return group::lift_guard(packet, nonce);
-    }
-    match &tx_state.sealing {
-        Sealing::General => packet.execute(&SEAL, &tx_state.seal(nonce)),
-        Sealing::Pooled { is_prepared, .. } => shortcut::seal(packet, *is_prepared, &tx_state.seal(nonce)),
-        Sealing::Examined(_) => {
-            packet.execute(&SEAL, &tx_state.seal(nonce));
-            // Shorten the keepalives for the whole session, so that the worker's later claims need not set them.
-            for statement in Keepalives::SHORT.set() {
-                packet.push(statement);
-            }
-        }
-        Sealing::Known(known) => {
-            let xid = tx_state.xid().unwrap_or(-1);
-            packet.execute(&known.seal, &[format!("'{nonce}'"), format!("'{xid}'")]);
-        }
-    }
-}
-
-/// Commits a transaction whose state was not captured. SAVEPOINT fails if no transaction is open.
-async fn commit_foreign(conn: &mut PgConnection) -> Result<(), CommitFailure> {
-    let nonce = next_nonce();
-    let text = format!(
-        "SELECT {nonce}::pg_catalog.int8; SAVEPOINT idem_commit; RELEASE SAVEPOINT idem_commit; COMMIT AND CHAIN"
-    );
-    committed(query(conn, text).await, nonce, 3)?;
-    // This ROLLBACK only lowers sqlx's depth. Its error is ignored, because the work is already committed.
-    nesting::rollback::<Postgres>(conn).await.ok();
-    Ok(())
-}
-
-/// Interprets the result of a packet that has `before` statements in front of its COMMIT. An error in those counts as
-/// the seal's, whatever its code. A later error is COMMIT's own.
-fn committed(QueryResult { rows, done, error }: QueryResult, nonce: i64, before: usize) -> Result<(), CommitFailure> {
-    let is_in_sync = rows.first().is_some_and(|row| check(row, nonce).is_ok());
-    match error {
-        Some(error) if done.len() < before => Err(CommitFailure::Seal(error)),
-        Some(error) if is_in_sync => Err(CommitFailure::Commit(error)),
-        None if is_in_sync && done.len() == before + 1 => Ok(()),
-        _ => Err(CommitFailure::Commit(desynced())),
-    }
-}
-
-/// Sends the ROLLBACK of a transaction on which no outcome depends. It does not wait for the result, which the
-/// connection's next use reads.
-async fn send_rollback(conn: &mut PgConnection) {
-    nesting::start_rollback::<Postgres>(conn);
-    start(conn.flush());
-    // If the ROLLBACK was not sent at once, wait for it: the session must not stay "idle in transaction" until its next
-    // use.
-    if conn.should_flush() {
-        conn.flush().await.ok();
     }
 }
 

@@ -7,7 +7,7 @@ use sqlx::{PgConnection, Row as _, ValueRef as _, postgres::PgRow};
 
 use crate::backend::options::{GroupOptions, Isolation};
 use crate::backend::shortcut::Shortcut;
-use crate::backend::transactions::{PipelinedBegin, next_nonce};
+use crate::backend::transactions::{NextClaim, PipelinedBegin, next_nonce};
 use crate::postgres::events::EventInsert;
 use crate::postgres::kept_session::{KeptSession, KnownSession};
 use crate::postgres::query::{Template, check, desynced, query, quote};
@@ -59,6 +59,10 @@ pub struct TxState {
     /// claim takes this value.
     pub(crate) shortcut: Option<(Shortcut, Option<Isolation>)>,
     pub(crate) sealing: Sealing,
+    /// The fresh claim that another delivery has made for this one, until this delivery asks for it.
+    pub(crate) chained: Option<NextClaim>,
+    /// Whether the claim has already rolled the transaction back.
+    pub(crate) has_ended: bool,
     /// The INSERT of the delivery's events, which is sent between the seal and COMMIT or RELEASE.
     pub(crate) after_seal: Option<Box<EventInsert>>,
     pub(crate) group: Option<GroupState>,

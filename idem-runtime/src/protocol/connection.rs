@@ -6,6 +6,7 @@
 
 pub(super) mod armed;
 mod begin;
+mod chain;
 
 use std::error::Error as StdError;
 use std::mem::ManuallyDrop;
@@ -25,7 +26,9 @@ use crate::error::Error;
 use crate::error::transient::stale;
 use crate::protocol::checkout::{self, SILENCE};
 use crate::protocol::quota::Place;
+use crate::protocol::waitlist::{Successor, Waitlist};
 use crate::protocol::watchdog::Watch;
+use crate::sqlx_internals::nesting;
 use crate::verdict::received::Received;
 
 /// The connection of one delivery. Dropped at any point, it restores the connection's state or closes the connection.
@@ -85,6 +88,9 @@ enum Connection<'c, DB: Backend> {
 
 impl<DB: Backend> Drop for ConnectionGuard<'_, DB> {
     fn drop(&mut self) {
+        if self.pass_to_successor() {
+            return;
+        }
         if !self.is_usable() {
             return self.clean_up();
         }
@@ -179,24 +185,31 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
 
     /// Moves the guard out of `slot`, with a new lifetime. Returns `None` if the guard only borrows its connection.
     pub(crate) fn take_owned<'o>(slot: &mut Option<Self>) -> Option<ConnectionGuard<'o, DB>> {
-        let mut guard = slot.take_if(|guard| guard.owns_connection())?;
-        let connection = match std::mem::replace(&mut guard.connection, Connection::GivenBack) {
+        slot.take_if(|guard| guard.owns_connection())?.move_out()
+    }
+
+    /// Moves everything to a new guard, and leaves this one empty. Returns `None` if it only borrows its connection.
+    fn move_out<'o>(&mut self) -> Option<ConnectionGuard<'o, DB>> {
+        let connection = match std::mem::replace(&mut self.connection, Connection::GivenBack) {
             Connection::Pooled(connection) => Connection::Pooled(connection),
             Connection::Borrowed(connection, give_back) => Connection::Borrowed(connection, give_back),
-            _ => unreachable!("the guard owns its connection"),
+            other => {
+                self.connection = other;
+                return None;
+            }
         };
         Some(ConnectionGuard {
             connection,
-            cleanup: std::mem::replace(&mut guard.cleanup, Cleanup::nothing()),
-            joins: guard.joins,
-            persistent: guard.persistent,
-            pipelined: guard.pipelined.take(),
-            received: guard.received.take(),
-            route: std::mem::take(&mut guard.route),
-            lender: guard.lender.take(),
-            origin: guard.origin.take(),
-            place: guard.place.take(),
-            permit: guard.permit.take(),
+            cleanup: std::mem::replace(&mut self.cleanup, Cleanup::nothing()),
+            joins: self.joins,
+            persistent: self.persistent,
+            pipelined: self.pipelined.take(),
+            received: self.received.take(),
+            route: std::mem::take(&mut self.route),
+            lender: self.lender.take(),
+            origin: self.origin.take(),
+            place: self.place.take(),
+            permit: self.permit.take(),
         })
     }
 
@@ -235,6 +248,7 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
         }
     }
 
+    /// Returns the connection and its cleanup. This is the only way to send anything on the connection.
     pub(crate) fn split(&mut self) -> (&mut DB::Connection, &mut Cleanup<DB>) {
         let connection = match &mut self.connection {
             Connection::Pooled(connection) | Connection::Lent(connection, _) | Connection::Borrowed(connection, _) => {
@@ -244,6 +258,11 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
             Connection::Held(connection) => connection,
             Connection::GivenBack => unreachable!("the guard has been dropped"),
         };
+        // Roll back a chained claim that was not adopted. The caller's COMMIT would otherwise commit that claim
+        // without its body, and lose the message.
+        if self.cleanup.chained.take().is_some() {
+            nesting::start_rollback::<DB>(connection);
+        }
         (connection, &mut self.cleanup)
     }
 
@@ -363,9 +382,25 @@ pub(crate) struct Cleanup<DB: Backend> {
     on_commit: Option<OnCommit>,
     /// Lets a watchdog look for the open transaction.
     watch: Watch,
-    /// Whether anything failed on the connection. This field and `stale` are kept when a transaction ends.
+    /// Whether anything failed on the connection. This field and the following ones are kept when a transaction ends.
     has_failed: bool,
     stale: Option<Stale>,
+    chain: Option<Chain<DB>>,
+    chained: Option<Box<ChainedClaim<DB>>>,
+}
+
+/// The permission to send waiting deliveries' claims behind a COMMIT: see [`chain`].
+struct Chain<DB: Backend> {
+    waitlist: Arc<Waitlist<ConnectionGuard<'static, DB>>>,
+    /// When the connection has to return to its pool.
+    until: Instant,
+}
+
+/// An open transaction that holds only the fresh claim of a waiting delivery.
+struct ChainedClaim<DB: Backend> {
+    tx_state: DB::TxState,
+    /// The waiting delivery. `None` once the guard has been passed to it.
+    successor: Option<Successor<ConnectionGuard<'static, DB>>>,
 }
 
 impl<DB: Backend> Cleanup<DB> {
@@ -380,14 +415,18 @@ impl<DB: Backend> Cleanup<DB> {
             watch: Watch::default(),
             has_failed: false,
             stale: None,
+            chain: None,
+            chained: None,
         }
     }
 
-    /// Clears all pending cleanup and the state of the transaction, but remembers earlier failures.
+    /// Clears all pending cleanup and the state of the transaction, but remembers earlier failures and the chain.
     fn reset(&mut self) {
         *self = Self {
             has_failed: self.has_failed,
             stale: self.stale,
+            chain: self.chain.take(),
+            chained: self.chained.take(),
             ..Self::nothing()
         };
     }
@@ -407,7 +446,7 @@ impl<DB: Backend> Cleanup<DB> {
     }
 
     fn is_nothing(&self) -> bool {
-        !self.close && self.outer.is_none() && self.limit.is_none()
+        !self.close && self.outer.is_none() && self.limit.is_none() && self.chained.is_none()
     }
 
     pub(crate) fn closes(&self) -> bool {

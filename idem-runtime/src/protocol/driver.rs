@@ -42,6 +42,17 @@ pub(crate) enum SourceAnswer<'a, 'c, DB: Backend> {
     Connecting(BoxFuture<'a, Result<ConnectionGuard<'c, DB>, Error>>),
 }
 
+/// The fastest way of sending BEGIN that a delivery can use. Its source may choose a slower one.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Begin {
+    /// In a round trip of its own, as a `sqlx::Transaction` needs.
+    Separate,
+    /// Together with the claim.
+    Pipelined,
+    /// Together with the claim, behind another delivery's COMMIT. The delivery must send nothing before its claim.
+    Chained,
+}
+
 /// How the caller wants to hold the transaction.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Hold {
@@ -81,9 +92,8 @@ impl<'c, DB: Backend> Driver<'c, DB> {
         }
     }
 
-    /// Asks the source for a connection, unless its in-memory cache already knows the message. If `pipelines` is true,
-    /// the caller needs no `sqlx::Transaction`, so BEGIN may be sent together with the claim.
-    pub(crate) fn look_up<S>(&mut self, source: S, request: Request<'_>, pipelines: bool) -> SourceAnswer<'c, 'c, DB>
+    /// Asks the source for a connection, unless its in-memory cache already knows the message.
+    pub(crate) fn look_up<S>(&mut self, source: S, request: Request<'_>, begin: Begin) -> SourceAnswer<'c, 'c, DB>
     where
         S: Source<'c, Database = DB>,
     {
@@ -92,10 +102,10 @@ impl<'c, DB: Backend> Driver<'c, DB> {
             Cached::Stale => return SourceAnswer::Known(Decision::Stale),
             Cached::Unknown(on_commit) => on_commit,
         };
-        SourceAnswer::Connecting(if pipelines {
-            source.connect_pipelined()
-        } else {
-            source.connect()
+        SourceAnswer::Connecting(match begin {
+            Begin::Separate => source.connect(),
+            Begin::Pipelined => source.connect_pipelined(),
+            Begin::Chained => source.connect_chained(request),
         })
     }
 
@@ -209,6 +219,9 @@ async fn begin_with<DB: Backend>(
     request: Request<'_>,
     statement: Option<SqlStr>,
 ) -> Result<Nesting, Error> {
+    if guard.adopt_chained_claim() {
+        return Ok(Nesting::on(guard, 0));
+    }
     if guard.can_pipeline() {
         guard.pipeline_begin(request.isolation());
         guard.take_shortcut(request);

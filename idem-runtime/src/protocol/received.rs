@@ -224,6 +224,16 @@ impl<'c, S: Source<'c>> Source<'c> for On<S> {
         }
     }
 
+    /// Only a first delivery is chained. A redelivery may be a duplicate, and may run statements before its claim, as
+    /// does a handler that follows one with a dead letter.
+    fn connect_chained(self, request: Request<'_>) -> Connecting<'c, S::Database> {
+        let received = &self.received;
+        if received.is_redelivered() || received.is_replay() || !received.trail().given_up.is_empty() {
+            return self.connect_pipelined();
+        }
+        carrying(self.source.connect_chained(request), self.received)
+    }
+
     fn look_up(&self, request: Request<'_>) -> Cached {
         if let Some(admission) = self.received.admission() {
             admission.delivery_starts();

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use crate::backend::claims::{ClaimKey, ClaimOptions};
 use crate::backend::options::{self, InFlight, Isolation};
-use crate::backend::transactions::Wait;
+use crate::backend::transactions::{NextClaim, Wait};
 use crate::error::Error;
 #[cfg(feature = "outbox")]
 use crate::event::pending::{Origin, Pending};
@@ -65,6 +65,23 @@ impl<'a> Request<'a> {
         self.in_flight() == InFlight::Wait
             && matches!(self, Self::Message(request) if request.key.is_some() != request.business_key.is_some()
             && request.day.is_none() && request.version.is_none() && request.fingerprint.is_none())
+    }
+
+    /// Returns the claim in a form that another delivery can send, if the request [is plain](Self::is_plain).
+    pub(crate) fn next_claim(self) -> Option<NextClaim> {
+        match self {
+            Self::Message(request) if self.is_plain() => Some(NextClaim {
+                consumer: request.consumer.to_owned(),
+                key: request
+                    .key
+                    .as_ref()
+                    .or(request.business_key.as_ref())?
+                    .as_str()
+                    .to_owned(),
+                isolation: request.isolation,
+            }),
+            _ => None,
+        }
     }
 
     /// A readable name for the message or the batch.

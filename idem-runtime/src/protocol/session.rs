@@ -357,11 +357,11 @@ impl<'s, DB: Backend> Session<'s, DB> {
                 .map(|()| Error::at_seal_with_events)?,
             None => at_seal,
         };
-        let (conn, tx_state) = self.armed.parts();
         if !is_outermost {
+            let (conn, tx_state) = self.armed.parts();
             return DB::seal_and_release(conn, tx_state).await.map_err(at_seal);
         }
-        let committed = DB::seal_and_commit(conn, tx_state, self.level.returns_to_pool).await;
+        let committed = self.armed.seal_and_commit().await;
         committed.map_err(|unfinished| match unfinished {
             CommitFailure::Seal(error) => at_seal(error),
             unfinished => unfinished.into(),

@@ -71,6 +71,15 @@ pub trait Source<'c>: Send {
         self.connect()
     }
 
+    /// Like `connect_pipelined`, but the connection may come with this request's claim already made.
+    #[doc(hidden)]
+    fn connect_chained(self, _request: Request<'_>) -> Connecting<'c, Self::Database>
+    where
+        Self: Sized,
+    {
+        self.connect_pipelined()
+    }
+
     /// The pool from which a replacement for the connection can be taken.
     #[doc(hidden)]
     fn shared_pool(&self) -> Option<&Pool<Self::Database>> {

@@ -20,6 +20,9 @@ pub trait Admission: Send + Sync {
     /// Reports that the closure started a delivery, with or without `coalesce`.
     fn delivery_starts(&self);
 
+    /// Reports that the delivery's body has succeeded, and that its connection can serve the next delivery's claim.
+    fn commit_starts(&self) {}
+
     /// Frees the call's slot in the loop's limit. The delivery entered a queue that bounds its transactions itself.
     fn step_aside(&self);
 

@@ -3,6 +3,7 @@
 use std::error::Error as StdError;
 
 use crate::backend::Backend;
+use crate::backend::transactions::CommitFailure;
 use crate::codes::Stale;
 use crate::error::Error;
 use crate::error::transient::stale;
@@ -70,6 +71,15 @@ impl<'s, DB: Backend> Armed<'s, DB> {
     /// If `is_unfit`, makes the guard's drop close the connection, even if its transaction ended properly.
     pub(crate) fn close_if(&mut self, is_unfit: bool) {
         self.cleanup.close |= is_unfit;
+    }
+
+    /// Seals and commits the delivery's own transaction. If it may, it also makes a waiting delivery's claim.
+    pub(crate) async fn seal_and_commit(&mut self) -> Result<(), CommitFailure> {
+        if self.cleanup.may_chain() {
+            self.cleanup.commit_and_chain(self.conn).await
+        } else {
+            DB::seal_and_commit(self.conn, &mut self.cleanup.tx_state, self.returns_to_pool).await
+        }
     }
 
     /// After a successful commit, disarms the cleanup and calls the [`OnCommit`]. Otherwise records the error.

@@ -4,7 +4,7 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
-pub(super) struct Mailbox<T>(Mutex<MailboxState<T>>);
+pub(crate) struct Mailbox<T>(Mutex<MailboxState<T>>);
 
 struct MailboxState<T> {
     value: Option<T>,
@@ -14,7 +14,7 @@ struct MailboxState<T> {
 
 /// Values are dropped outside the lock, because dropping one may send another.
 impl<T> Mailbox<T> {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self(Mutex::new(MailboxState {
             value: None,
             receiver: None,
@@ -27,7 +27,7 @@ impl<T> Mailbox<T> {
     }
 
     /// Stores the value. Returns the value that it replaces, or returns this one if the mailbox is closed.
-    pub(super) fn send(&self, value: T) -> Option<T> {
+    pub(crate) fn send(&self, value: T) -> Option<T> {
         let mut state = self.state();
         if state.is_closed {
             return Some(value);
@@ -42,7 +42,7 @@ impl<T> Mailbox<T> {
     }
 
     /// Refuses all further values, and returns the one that was not received.
-    pub(super) fn close(&self) -> Option<T> {
+    pub(crate) fn close(&self) -> Option<T> {
         let mut state = self.state();
         state.is_closed = true;
         let value = state.value.take();
@@ -54,12 +54,12 @@ impl<T> Mailbox<T> {
         value
     }
 
-    pub(super) fn is_closed(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         self.state().is_closed
     }
 
     /// Ready once there is a value, which stays in the mailbox, or once the mailbox is closed.
-    pub(super) fn poll_ready(&self, context: &Context<'_>) -> Poll<()> {
+    pub(crate) fn poll_ready(&self, context: &Context<'_>) -> Poll<()> {
         let mut state = self.state();
         if state.value.is_some() || state.is_closed {
             return Poll::Ready(());
@@ -72,7 +72,7 @@ impl<T> Mailbox<T> {
     }
 
     /// The next value, or `None` if the mailbox is closed.
-    pub(super) async fn receive(&self) -> Option<T> {
+    pub(crate) async fn receive(&self) -> Option<T> {
         std::future::poll_fn(|context| self.poll_ready(context)).await;
         self.state().value.take()
     }

@@ -1,0 +1,160 @@
+//! Seals and commits a transaction on PostgreSQL in one round trip, which may also begin the next transaction.
+
+use sqlx::{Connection as _, PgConnection, Postgres, SqlSafeStr as _};
+
+use crate::backend::options::Isolation;
+use crate::backend::transactions::{CommitFailure, NextClaim, PipelinedBegin, next_nonce};
+use crate::postgres::bare_claim::BareClaim;
+use crate::postgres::query::{Packet, QueryResult, check, desynced, is_disagreement, query};
+use crate::postgres::tx_state::{SEAL, Sealing, TxState};
+use crate::postgres::wait::Keepalives;
+use crate::postgres::{group, shortcut};
+use crate::sqlx_internals::detached::start;
+use crate::sqlx_internals::nesting;
+
+/// Sends the seal, the delivery's events and COMMIT. PostgreSQL answers the COMMIT of an aborted transaction with
+/// ROLLBACK, which sqlx takes for success, so the seal has to fail first:
+/// <https://www.postgresql.org/docs/current/sql-commit.html>
+///
+/// In a session that a worker knows, the packet ends with the claim from `next_claim`, if there is one. The result is
+/// then the state of that claim's transaction, provided that the claim is fresh.
+pub(crate) async fn seal_and_commit(
+    conn: &mut PgConnection,
+    tx_state: &mut TxState,
+    next_claim: &mut (dyn FnMut() -> Option<NextClaim> + Send),
+) -> Result<Option<TxState>, CommitFailure> {
+    let nonce = next_nonce();
+    let session = tx_state.pipelined.as_ref().map(|pipelined| &pipelined.session);
+    let mut packet = Packet::new(session);
+    add_seal(&mut packet, tx_state, nonce);
+    if let Some(events) = tx_state.after_seal.take() {
+        match Box::pin(events.stage(conn, &mut packet)).await {
+            Ok(()) => {}
+            Err(error) if is_disagreement(&error) => return Err(CommitFailure::Unprepared(error)),
+            Err(error) => return Err(CommitFailure::Seal(error)),
+        }
+    }
+    let before_commit = packet.len();
+    // Unless the connection is pipelined, the caller has to send a ROLLBACK through sqlx. AND CHAIN opens an empty
+    // transaction for that ROLLBACK to end.
+    packet.push(if session.is_some() {
+        "COMMIT"
+    } else {
+        "COMMIT AND CHAIN"
+    });
+
+    let mut chained = None;
+    if let (Some(session), Sealing::Known(known)) = (session, &tx_state.sealing)
+        && let Some(next) = next_claim()
+    {
+        let pipelined = PipelinedBegin {
+            begin: begin(next.isolation).into_sql_str(),
+            session: session.clone(),
+        };
+        let claim = BareClaim::add(&mut packet, pipelined, known.clone(), &next.consumer, &next.key);
+        chained = Some((next, claim));
+    }
+
+    let mut result = packet.send(conn).await;
+    let is_before_commit = result.done.len() < before_commit;
+    if let Some(error) = result.error.take_if(|error| is_before_commit && is_disagreement(error)) {
+        if let Sealing::Pooled { shortcut, .. } = &tx_state.sealing {
+            shortcut.refuse();
+        }
+        return Err(CommitFailure::Unprepared(error));
+    }
+
+    // If COMMIT has completed, whatever follows it in the result belongs to the chained claim.
+    let mut has_claim_failed = false;
+    if chained.is_some() && result.done.len() > before_commit {
+        result.done.truncate(before_commit + 1);
+        has_claim_failed = result.error.take().is_some();
+    }
+    committed(&mut result, nonce, before_commit)?;
+
+    if let (Some(session), Sealing::Examined(known)) = (session, std::mem::take(&mut tx_state.sealing)) {
+        session.remember(*known);
+    }
+    let Some((next, claim)) = chained else {
+        return Ok(None);
+    };
+    // The first row is the seal's. A second row comes from the chained claim, if that is fresh.
+    if !has_claim_failed
+        && let Some(row) = result.rows.get(1)
+        && let Ok(Some(mut claimed)) = claim.read(row)
+    {
+        claimed.chained = Some(next);
+        return Ok(Some(claimed));
+    }
+    send_rollback(conn).await;
+    Ok(None)
+}
+
+/// Returns the statement that begins a transaction at this level, or at the session's default.
+pub(crate) fn begin(isolation: Option<Isolation>) -> &'static str {
+    match isolation {
+        None => "BEGIN",
+        Some(Isolation::ReadUncommitted) => "BEGIN ISOLATION LEVEL READ UNCOMMITTED",
+        Some(Isolation::ReadCommitted) => "BEGIN ISOLATION LEVEL READ COMMITTED",
+        Some(Isolation::RepeatableRead) => "BEGIN ISOLATION LEVEL REPEATABLE READ",
+        Some(Isolation::Serializable) => "BEGIN ISOLATION LEVEL SERIALIZABLE",
+    }
+}
+
+/// Adds the check that has to pass before COMMIT. Its first statement selects the nonce.
+fn add_seal(packet: &mut Packet<'_>, tx_state: &TxState, nonce: i64) {
+    if tx_state.group.is_some() {
+        return group::lift_guard(packet, nonce);
+    }
+    match &tx_state.sealing {
+        Sealing::General => packet.execute(&SEAL, &tx_state.seal(nonce)),
+        Sealing::Pooled { is_prepared, .. } => shortcut::seal(packet, *is_prepared, &tx_state.seal(nonce)),
+        Sealing::Examined(_) => {
+            packet.execute(&SEAL, &tx_state.seal(nonce));
+            // Shorten the keepalives for the whole session, so that the worker's later claims need not set them.
+            for statement in Keepalives::SHORT.set() {
+                packet.push(statement);
+            }
+        }
+        Sealing::Known(known) => {
+            let xid = tx_state.xid().unwrap_or(-1);
+            packet.execute(&known.seal, &[format!("'{nonce}'"), format!("'{xid}'")]);
+        }
+    }
+}
+
+/// Commits a transaction whose state was not captured. SAVEPOINT fails if no transaction is open.
+pub(crate) async fn commit_foreign(conn: &mut PgConnection) -> Result<(), CommitFailure> {
+    let nonce = next_nonce();
+    let text = format!(
+        "SELECT {nonce}::pg_catalog.int8; SAVEPOINT idem_commit; RELEASE SAVEPOINT idem_commit; COMMIT AND CHAIN"
+    );
+    committed(&mut query(conn, text).await, nonce, 3)?;
+    // This ROLLBACK only lowers sqlx's depth. Its error is ignored, because the work is already committed.
+    nesting::rollback::<Postgres>(conn).await.ok();
+    Ok(())
+}
+
+/// Interprets the result of a packet that has `before` statements in front of its COMMIT. An error in those counts as
+/// the seal's, whatever its code. A later error is COMMIT's own.
+fn committed(result: &mut QueryResult, nonce: i64, before: usize) -> Result<(), CommitFailure> {
+    let is_in_sync = result.rows.first().is_some_and(|row| check(row, nonce).is_ok());
+    match result.error.take() {
+        Some(error) if result.done.len() < before => Err(CommitFailure::Seal(error)),
+        Some(error) if is_in_sync => Err(CommitFailure::Commit(error)),
+        None if is_in_sync && result.done.len() == before + 1 => Ok(()),
+        _ => Err(CommitFailure::Commit(desynced())),
+    }
+}
+
+/// Sends the ROLLBACK of a transaction on which no outcome depends. It does not wait for the result, which the
+/// connection's next use reads.
+pub(crate) async fn send_rollback(conn: &mut PgConnection) {
+    nesting::start_rollback::<Postgres>(conn);
+    start(conn.flush());
+    // If the ROLLBACK was not sent at once, wait for it: the session must not stay "idle in transaction" until its next
+    // use.
+    if conn.should_flush() {
+        conn.flush().await.ok();
+    }
+}

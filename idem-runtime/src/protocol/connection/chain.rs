@@ -1,0 +1,81 @@
+//! Sends a waiting delivery's BEGIN and claim behind another delivery's COMMIT, which saves one round trip of three.
+//!
+//! 1. A delivery that finds no free connection joins a [`Waitlist`] with its claim.
+//! 2. A delivery that commits takes the oldest claim from the list, and sends it in the same packet. Its own outcome
+//!    depends only on the results up to its COMMIT.
+//! 3. If the *chained* claim is fresh, the guard's drop passes the connection to the waiting delivery, which adopts the
+//!    open transaction and runs its body. After any other result, the claim is rolled back, and that delivery waits for
+//!    a connection as usual. So only its own claim can find it to be a duplicate, or make it fail.
+//!
+//! Until it is adopted, a chained claim has no body, and nothing may commit it. So any access to the connection rolls it
+//! back first, and a guard that is dropped without a successor closes the connection.
+//! `tests/stress/model/src/chain.rs` checks this protocol.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use crate::backend::Backend;
+use crate::backend::transactions::CommitFailure;
+use crate::protocol::connection::{Chain, ChainedClaim, Cleanup, ConnectionGuard};
+use crate::protocol::waitlist::Waitlist;
+
+impl<DB: Backend> ConnectionGuard<'_, DB> {
+    /// Lets the deliveries on this connection chain the claims of that list, until the connection has to return to its
+    /// pool.
+    pub(crate) fn chain_from(&mut self, waitlist: Arc<Waitlist<ConnectionGuard<'static, DB>>>, until: Instant) {
+        self.cleanup.chain = Some(Chain { waitlist, until });
+    }
+
+    /// Takes over the transaction in which another delivery has made this delivery's claim. Returns `false` if there is
+    /// none.
+    pub(crate) fn adopt_chained_claim(&mut self) -> bool {
+        let Some(chained) = self.cleanup.chained.take_if(|chained| chained.successor.is_none()) else {
+            return false;
+        };
+        self.cleanup.tx_state = chained.tx_state;
+        self.cleanup.arm(0);
+        true
+    }
+
+    /// Moves the connection to the delivery whose claim was chained on it. Returns `false` if there is none.
+    pub(super) fn pass_to_successor(&mut self) -> bool {
+        let chained = self.cleanup.chained.as_mut();
+        let Some(successor) = chained.and_then(|chained| chained.successor.take()) else {
+            return false;
+        };
+        if self.cleanup.close {
+            return false;
+        }
+        let Some(mut guard) = self.move_out() else {
+            return false;
+        };
+        guard.received = None;
+        if let Some((_, since)) = &mut guard.origin {
+            *since = Instant::now();
+        }
+        successor.send(guard);
+        true
+    }
+}
+
+impl<DB: Backend> Cleanup<DB> {
+    /// Whether the open transaction's COMMIT may take a waiting claim along.
+    pub(crate) fn may_chain(&self) -> bool {
+        let is_kept = self.chain.as_ref().is_some_and(|chain| Instant::now() < chain.until);
+        is_kept && DB::can_chain(&self.tx_state)
+    }
+
+    /// Seals and commits the open transaction, and chains the next waiting claim, if there is one.
+    pub(super) async fn commit_and_chain(&mut self, conn: &mut DB::Connection) -> Result<(), CommitFailure> {
+        let mut successor = None;
+        let mut next_claim = || {
+            let (claim, waiting) = self.chain.as_ref()?.waitlist.next()?;
+            successor = Some(waiting);
+            Some(claim)
+        };
+        if let Some(tx_state) = DB::commit_and_chain(conn, &mut self.tx_state, &mut next_claim).await? {
+            self.chained = Some(Box::new(ChainedClaim { tx_state, successor }));
+        }
+        Ok(())
+    }
+}
