@@ -2,7 +2,7 @@
 
 pub(crate) mod features;
 
-pub(crate) use sqlx_core::rt::{sleep, spawn, timeout};
+pub(crate) use sqlx_core::rt::{sleep, spawn, timeout, yield_now};
 pub(crate) use sqlx_core::sync::AsyncSemaphore;
 
 /// Returns the future that sqlx would spawn when the connection is dropped: it tests the connection, and returns it to

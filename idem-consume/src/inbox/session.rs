@@ -27,9 +27,9 @@ const SHORTEST_PAUSE: Duration = Duration::from_millis(2);
 /// How long an acknowledgement waits to be batched with others. The batch is sent sooner once half of the leased rows
 /// are in it.
 const LINGER: Duration = Duration::from_millis(20);
-/// The same while more rows are due than the session has room for. Fewer and larger rounds then leave the database more
-/// time for the handlers.
-const LINGER_IN_BACKLOG: Duration = Duration::from_millis(50);
+/// The same while the window [is rushed](Window::is_rushed). The handlers then have plenty of rows left, and larger rounds
+/// leave the database more time for them.
+const RUSHED_LINGER: Duration = Duration::from_millis(100);
 /// How long one round of statements may take.
 const DEADLINE: Duration = Duration::from_secs(30);
 const READ: &str = "read the inbox";
@@ -203,12 +203,11 @@ impl<DB: Backend> Pump<DB> {
 
             // Collect results until half of the leased rows are settled, a new row is announced, or the pause ends.
             let has_room = self.room() > 0;
-            let has_backlog = self.has_backlog.load(Relaxed);
-            let linger = if has_backlog { LINGER_IN_BACKLOG } else { LINGER };
+            let linger = if self.window.is_rushed() { RUSHED_LINGER } else { LINGER };
             let mut end = Instant::now();
             if !has_room {
                 end += pause.max(linger);
-            } else if !has_backlog {
+            } else if !self.has_backlog.load(Relaxed) {
                 end += pause;
             }
             while settled.is_empty() || 2 * settled.len() < subscription.held() || !commands.is_empty() {

@@ -13,7 +13,7 @@ const SOON: Duration = Duration::from_secs(1);
 /// A session may exceed its prefetch by leasing as many rows as it has settled within this time, up to [`MOST_RUSHED`].
 /// The inbox's statements cost far more for each round than for each row, so a fast consumer needs large rounds.
 const RUSH: Duration = Duration::from_millis(250);
-const MOST_RUSHED: usize = 256;
+const MOST_RUSHED: usize = 400;
 
 /// Sizes a session's prefetch. A row is *quick* if it is settled within a second of being leased. Beyond the loop's
 /// concurrency, the session may lease one extra row for each quick row of the last second. So quick messages double the
@@ -60,6 +60,11 @@ impl Window {
         size.max(rushed).saturating_sub(self.unsettled.len())
     }
 
+    /// Whether the session holds more rows than its prefetch, because they are settled very quickly.
+    pub(super) fn is_rushed(&self) -> bool {
+        self.unsettled.len() > self.largest
+    }
+
     /// Counts the quick rows that were settled within this time before now.
     fn quick_within(&self, time: Duration) -> usize {
         let now = Instant::now();
@@ -78,7 +83,9 @@ mod tests {
         let room = window.room(0);
         let positions = (0..).take(room);
         positions.clone().for_each(|position| window.note_taken(position));
-        assert_eq!([window.room(0), window.room(1)], [0, usize::from(room < 32)]);
+        assert_eq!(window.room(0), 0);
+        assert_eq!(window.room(1), usize::from(room < 32));
+        assert_eq!(window.is_rushed(), room > 32);
         advance(time).await;
         positions.for_each(|position| window.note_settled(position));
         room
@@ -88,9 +95,19 @@ mod tests {
     async fn quick_messages_open_the_window_and_slow_ones_close_it() {
         let mut window = Window::new(4, 32);
         let mut sizes = Vec::new();
-        for milliseconds in [10, 10, 10, 10, 5000, 5000, 10, 10] {
+        for milliseconds in [300, 300, 300, 300, 5000, 5000, 300, 300] {
             sizes.push(round(&mut window, Duration::from_millis(milliseconds)).await);
         }
         assert_eq!(sizes, [4, 8, 16, 32, 32, 4, 4, 8]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn very_quick_messages_open_the_window_beyond_the_prefetch_until_they_slow_down() {
+        let mut window = Window::new(4, 32);
+        let mut sizes = Vec::new();
+        for milliseconds in [10, 10, 10, 10, 10, 10, 10, 10, 10, 5000, 10] {
+            sizes.push(round(&mut window, Duration::from_millis(milliseconds)).await);
+        }
+        assert_eq!(sizes, [4, 8, 16, 32, 60, 120, 240, 400, 400, 400, 4]);
     }
 }

@@ -7,7 +7,7 @@
 use std::any::{Any, TypeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, Weak};
 use std::time::{Duration, Instant};
 
@@ -34,7 +34,7 @@ struct PoolEntry {
 pub(crate) struct PoolState {
     pub(crate) settings: PoolSettings,
     /// The semaphore of each quota, keyed by the quota's purpose and number of permits.
-    pub(crate) quotas: Mutex<BTreeMap<(Purpose, u32), Weak<AsyncSemaphore>>>,
+    pub(crate) quotas: Mutex<BTreeMap<(Purpose, u32), Weak<QuotaState>>>,
     /// The values that other modules and crates keep for this pool, one of each type.
     shared: RwLock<BTreeMap<TypeId, Arc<dyn Any + Send + Sync>>>,
     /// How often the connection options have changed. New ones may lead to another server, so the fields below are
@@ -53,6 +53,12 @@ pub(crate) struct PoolState {
 pub(crate) struct PoolSettings {
     pub(crate) tenant: OnceLock<Tenant>,
     pub(crate) turn_limit: Mutex<Option<Duration>>,
+}
+
+/// The permits of one quota, and how many tasks wait for one.
+pub(crate) struct QuotaState {
+    pub(crate) places: AsyncSemaphore,
+    pub(crate) waiters: AtomicUsize,
 }
 
 /// What a quota counts.

@@ -1,12 +1,10 @@
 //! `Workers`: a source that passes a connection from one delivery straight to the next, for callers that have a task
 //! per message.
 
-use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use futures_util::future::{Either, select};
 use sqlx::Pool;
 use sqlx::pool::PoolConnection;
 
@@ -24,7 +22,7 @@ use crate::protocol::quota::{Place, Quota};
 use crate::protocol::received::PoolSource;
 use crate::protocol::request::Request;
 use crate::protocol::source::{Connecting, EffectSource, Sharing, Source};
-use crate::protocol::waitlist::Waitlist;
+use crate::protocol::waitlist::{Turn, Waitlist};
 use crate::protocol::watchdog::Watchdog;
 use crate::sqlx_internals::{nesting, sleep, spawn, timeout};
 
@@ -54,9 +52,7 @@ struct WorkersState<DB: Backend> {
     pool: Pool<DB>,
     workers: Quota,
     /// Set if deliveries have to leave some of the pool's connections to its other users.
-    deliveries: Option<Quota>,
-    /// The deliveries that wait for that quota, and whose claims can be sent behind another delivery's COMMIT.
-    waitlist: Arc<Waitlist<ConnectionGuard<'static, DB>>>,
+    deliveries: Option<Arc<Waitlist<ConnectionGuard<'static, DB>>>>,
     watchdog: Watchdog,
     /// Set to false once a server lost a statement that was prepared with SQL's PREPARE, as happens behind a pooler.
     may_prepare: AtomicBool,
@@ -84,15 +80,6 @@ struct Tenure<DB: Backend> {
     _place: Place,
 }
 
-/// How a delivery's wait for a connection has ended.
-#[allow(clippy::large_enum_variant, reason = "the large variant is the usual one")]
-enum Turn<DB: Backend> {
-    /// The delivery may take a connection.
-    Place(Place),
-    /// Another delivery has made the claim on this connection.
-    Chained(ConnectionGuard<'static, DB>),
-}
-
 impl<DB: Backend> Workers<DB> {
     /// Passes on at most this many connections at a time, counting those of other `Workers` with the same pool and
     /// number. One connection is always left to the pool. Further deliveries use the pool itself.
@@ -106,11 +93,11 @@ impl<DB: Backend> Workers<DB> {
     #[must_use]
     pub fn with_quota(pool: &Pool<DB>, most: u32, connections: Option<u32>) -> Self {
         let most = most.min(pool.options().get_max_connections().saturating_sub(1));
+        let quota = connections.map(|size| Quota::new(pool, Purpose::Deliveries, size));
         Self(Arc::new(WorkersState {
             pool: pool.clone(),
             workers: Quota::new(pool, Purpose::Workers, most),
-            deliveries: connections.map(|size| Quota::new(pool, Purpose::Deliveries, size)),
-            waitlist: Arc::new(Waitlist::new()),
+            deliveries: quota.map(|quota| Arc::new(Waitlist::new(quota))),
             watchdog: Watchdog::new(pool),
             may_prepare: AtomicBool::new(true),
             idle: Mutex::new(Idle {
@@ -138,7 +125,7 @@ impl<DB: Backend> Lender<DB> for WorkersState<DB> {
     fn lend<'c>(self: Arc<Self>, pipelines: bool) -> Connecting<'c, DB> {
         Box::pin(async move {
             let place = match &self.deliveries {
-                Some(quota) => Some(self.in_time(quota.take()).await?),
+                Some(waitlist) => Some(self.in_time(waitlist.quota.take()).await?),
                 None => None,
             };
             let begin = if pipelines { Begin::Pipelined } else { Begin::Separate };
@@ -160,35 +147,13 @@ impl<DB: Backend> WorkersState<DB> {
 
     /// Like [`Lender::lend`], for a delivery whose claim can be chained.
     async fn lend_chained<'c>(self: Arc<Self>, claim: NextClaim) -> Result<ConnectionGuard<'c, DB>, Error> {
-        let Some(quota) = &self.deliveries else {
+        let Some(waitlist) = &self.deliveries else {
             return self.lend(true).await;
         };
-        let turn = match quota.try_take() {
-            Some(place) => Turn::Place(place),
-            None => self.in_time(self.wait_for_turn(quota, claim)).await?,
-        };
-        match turn {
+        match self.in_time(waitlist.wait(claim)).await? {
             // The future is boxed, because a busy consumer rarely needs it.
             Turn::Place(place) => Box::pin(self.take(Some(place), Begin::Chained)).await,
             Turn::Chained(guard) => ConnectionGuard::take_owned(&mut Some(guard)).ok_or_else(Error::transaction_lost),
-        }
-    }
-
-    /// Waits until the quota has room, or until another delivery has made the claim, whichever comes first.
-    async fn wait_for_turn(&self, quota: &Quota, claim: NextClaim) -> Turn<DB> {
-        let ticket = self.waitlist.join(claim);
-        let chained = match select(pin!(ticket.connection()), pin!(quota.take())).await {
-            Either::Left((chained, _)) => chained,
-            Either::Right((place, _)) if ticket.leave() => return Turn::Place(place),
-            // The claim is already on its way on another connection, and a second claim would wait for that one.
-            Either::Right((place, chained)) => {
-                drop(place);
-                chained.await
-            }
-        };
-        match chained {
-            Some(guard) => Turn::Chained(guard),
-            None => Turn::Place(quota.take().await),
         }
     }
 
@@ -233,8 +198,10 @@ impl<DB: Backend> WorkersState<DB> {
     ) -> Result<ConnectionGuard<'c, DB>, Error> {
         let IdleConnection { mut guard, tenure } = kept;
         let pipelines = begin != Begin::Separate && DB::PIPELINES_BEGIN;
-        if begin == Begin::Chained {
-            guard.chain_from(Arc::clone(&self.waitlist), tenure.end);
+        if begin == Begin::Chained
+            && let Some(waitlist) = &self.deliveries
+        {
+            guard.chain_from(Arc::clone(waitlist), tenure.end);
         }
         let session = tenure.session.clone();
         guard.borrow_from(self.give_back(tenure));

@@ -58,7 +58,9 @@ pub(crate) fn key_hash(key: &str) -> i64 {
 fn digest<'a>(parts: impl IntoIterator<Item = &'a str>) -> u128 {
     let mut digest = Sha256::new();
     for part in parts {
-        digest.update(format!("{}:{part}", part.len()));
+        digest.update(part.len().to_string());
+        digest.update(":");
+        digest.update(part);
     }
     let bytes = digest.finalize().into_iter().take(16);
     bytes.fold(0, |bits, byte| bits << 8 | u128::from(byte))

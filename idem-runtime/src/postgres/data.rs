@@ -19,10 +19,10 @@ const STAGE: &str = "SELECT $1, pg_catalog.count(pg_catalog.set_config(\
     pg_catalog.concat('idem.data_', slot), pg_catalog.encode(bytes, 'hex'), true)) \
     FROM pg_catalog.unnest($2) WITH ORDINALITY AS slots (bytes, slot)";
 
-/// Like [`STAGE`] for exactly two values, $2 and $3. The server runs it faster, because it has no array to unpack.
+/// Like [`STAGE`] for exactly two values: the bytes $2, and the text $3. The server runs it faster, because it has no array to unpack.
 const STAGE_PAIR: &str = "SELECT $1 \
     WHERE pg_catalog.set_config('idem.data_1', pg_catalog.encode($2, 'hex'), true) IS NOT NULL \
-    AND pg_catalog.set_config('idem.data_2', pg_catalog.encode($3, 'hex'), true) IS NOT NULL";
+    AND pg_catalog.set_config('idem.data_2', $3, true) IS NOT NULL";
 
 /// Fails outside a transaction, and in one that is aborted.
 pub(super) const IS_OPEN: &str = "SAVEPOINT idem_open; RELEASE SAVEPOINT idem_open";
@@ -39,15 +39,11 @@ pub(super) async fn stage(conn: &mut PgConnection, statements: String) -> sqlx::
     Ok(packed.statements)
 }
 
-/// Sends two values into the settings `idem.data_1` and `idem.data_2`, for a prepared statement that reads them.
-pub(super) async fn stage_pair(conn: &mut PgConnection, first: &[u8], second: &[u8]) -> sqlx::Result<()> {
+/// Sends bytes into the setting `idem.data_1`, in hex, and a text into `idem.data_2`. The text has to be ASCII, because a
+/// body may have changed the client's encoding.
+pub(super) async fn stage_pair(conn: &mut PgConnection, bytes: &[u8], text: &str) -> sqlx::Result<()> {
     let nonce = next_nonce();
-    send(
-        conn,
-        sqlx::query(STAGE_PAIR).bind(nonce).bind(first).bind(second),
-        nonce,
-    )
-    .await
+    send(conn, sqlx::query(STAGE_PAIR).bind(nonce).bind(bytes).bind(text), nonce).await
 }
 
 /// Runs a staging query, and checks that it returns its nonce.

@@ -14,7 +14,7 @@ static INSERT_ONE: LazyLock<Template> = LazyLock::new(|| {
     Template::new(format!(
         "INSERT INTO outbox (key_hash, id, aggregatetype, aggregateid, type, not_before, payload, headers, published_at) \
          VALUES ($1, $2, $3, $4, $5, $6, decode(current_setting('idem.data_1'), 'hex'), \
-           convert_from(decode(current_setting('idem.data_2'), 'hex'), 'UTF8'), {})",
+           current_setting('idem.data_2'), {})",
         Postgres::SYNTAX.now
     ))
 });
@@ -41,7 +41,7 @@ impl EventInsert {
 
         let sql = Postgres::SYNTAX;
         match events {
-            [event] if may_prepare => Self::Prepared {
+            [event] if may_prepare && event.headers.is_ascii() => Self::Prepared {
                 constants: vec![
                     format!("'{}'", event.key_hash),
                     sql.text(&event.id),
@@ -66,7 +66,7 @@ impl EventInsert {
                 payload,
                 headers,
             } => {
-                stage_pair(conn, &payload, headers.as_bytes()).await?;
+                stage_pair(conn, &payload, &headers).await?;
                 packet.execute(&INSERT_ONE, &constants);
             }
         }

@@ -1,5 +1,7 @@
 //! The statements on the inbox on PostgreSQL.
 
+use std::fmt::Write as _;
+
 use crate::backend::inbox::{InboxQueries, InboxSql};
 
 /// Forces the planner to use indexes. The statistics of a queue are always out of date, so the planner would otherwise
@@ -35,8 +37,12 @@ impl InboxQueries for sqlx::Postgres {
 
 /// Lists the ids in one array constant, which the server parses much faster than a list of constants.
 fn has_id(ids: &[i64]) -> String {
-    let ids: Vec<String> = ids.iter().map(i64::to_string).collect();
-    format!("id = ANY ('{{{}}}'::int8[])", ids.join(","))
+    let mut list = String::new();
+    for id in ids {
+        let separator = if list.is_empty() { "" } else { "," };
+        let _ = write!(list, "{separator}{id}");
+    }
+    format!("id = ANY ('{{{list}}}'::int8[])")
 }
 
 /// Builds an UPDATE or DELETE of those rows that are not locked.

@@ -62,7 +62,7 @@ const OTHER_ENGINES: OtherEngines = OtherEngines {
         OtherEngine {
             name: "Aurora DSQL",
             sign: " DSQL",
-            obstacle: "it lacks the plain CREATE INDEX that `migrate` runs, and the savepoints that deliveries use",
+            obstacle: "it lacks the plain CREATE INDEX that `migrate` runs",
         },
     ],
     instead: "PostgreSQL; to distribute your tables, add Citus",

@@ -1,8 +1,8 @@
 //! How portable statements are spelled and run on PostgreSQL.
 
 use futures_util::future::BoxFuture;
-use sqlx::postgres::PgRow;
-use sqlx::{PgConnection, Postgres, Row as _, SqlStr};
+use sqlx::postgres::{PgRow, PgValueFormat};
+use sqlx::{PgConnection, Postgres, Row as _, SqlStr, ValueRef as _};
 
 use crate::backend::data;
 use crate::backend::query::{Query, QueryResult, Row};
@@ -119,16 +119,26 @@ impl Row for PgRow {
     }
 
     fn optional_bytes(&self, column: usize) -> sqlx::Result<Option<Vec<u8>>> {
-        self.try_get_unchecked(column)
-            .or_else(|_| self.optional_text(column)?.as_deref().map(unescape).transpose())
+        let value = self.try_get_raw(column)?;
+        if value.is_null() || value.format() == PgValueFormat::Binary {
+            return self.try_get_unchecked(column);
+        }
+        // Decode the text here. sqlx's own decoding is several times as slow, and knows only the hex format.
+        let text = value.as_bytes().map_err(sqlx::Error::Decode)?;
+        let Some(digits) = text.strip_prefix(b"\\x") else {
+            return unescape(text).map(Some);
+        };
+        let mut bytes = vec![0; digits.len() / 2];
+        hex::decode_to_slice(digits, &mut bytes).map_err(|error| sqlx::Error::Decode(error.into()))?;
+        Ok(Some(bytes))
     }
 }
 
-/// Decodes what PostgreSQL sends with `bytea_output = escape`, which sqlx cannot read:
+/// Decodes what PostgreSQL sends with `bytea_output = escape`:
 /// <https://www.postgresql.org/docs/current/datatype-binary.html#DATATYPE-BINARY-BYTEA-ESCAPE-FORMAT>
-fn unescape(text: &str) -> sqlx::Result<Vec<u8>> {
+fn unescape(text: &[u8]) -> sqlx::Result<Vec<u8>> {
     let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
+    let mut rest = text;
     loop {
         let (byte, after) = match rest {
             [] => return Ok(bytes),

@@ -2,61 +2,121 @@
 //! delivery's COMMIT. `connection/chain.rs` describes that protocol. Here, `T` is the connection that is passed on.
 
 use std::collections::VecDeque;
+use std::pin::pin;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
+
+use futures_util::future::{Either, select};
 
 use crate::backend::pool::lock;
 use crate::backend::transactions::NextClaim;
 use crate::protocol::mailbox::Mailbox;
+use crate::protocol::quota::{Place, Quota, Waiter};
 
-/// The waiting deliveries' claims, oldest first, each with the mailbox for its connection.
-pub(crate) struct Waitlist<T>(Mutex<VecDeque<(NextClaim, Arc<Mailbox<T>>)>>);
+/// Lets deliveries wait both for a place in a quota of connections and for another delivery to chain their claims.
+pub(crate) struct Waitlist<T> {
+    pub(crate) quota: Quota,
+    /// The claims that were not taken yet, oldest first.
+    entries: Mutex<VecDeque<Entry<T>>>,
+    /// How many of those who wait for the quota are doing so through this list.
+    waiters: AtomicUsize,
+}
 
-/// A delivery's entry in a [`Waitlist`]. Dropping it removes the entry, and drops a connection that was not received.
-pub(crate) struct Ticket<'w, T> {
-    waitlist: &'w Waitlist<T>,
+struct Entry<T> {
+    claim: NextClaim,
     mailbox: Arc<Mailbox<T>>,
+}
+
+/// How a delivery's wait has ended.
+pub(crate) enum Turn<T> {
+    /// The delivery may take a connection.
+    Place(Place),
+    /// Another delivery has made the claim on this connection.
+    Chained(T),
 }
 
 /// A delivery that was taken from the list, and now waits for one particular connection. Dropping this value tells the
 /// delivery that the connection will not come.
 pub(crate) struct Successor<T>(Option<Arc<Mailbox<T>>>);
 
-impl<T> Waitlist<T> {
-    pub(crate) fn new() -> Self {
-        Self(Mutex::default())
-    }
+/// Removes a delivery's entry when it is dropped, and drops a connection that the delivery has not received.
+struct Ticket<'w, T> {
+    waitlist: &'w Waitlist<T>,
+    mailbox: Arc<Mailbox<T>>,
+}
 
-    pub(crate) fn join(&self, claim: NextClaim) -> Ticket<'_, T> {
-        let mailbox = Arc::new(Mailbox::new());
-        lock(&self.0).push_back((claim, Arc::clone(&mailbox)));
-        Ticket {
-            waitlist: self,
-            mailbox,
+impl<T> Waitlist<T> {
+    pub(crate) fn new(quota: Quota) -> Self {
+        Self {
+            quota,
+            entries: Mutex::default(),
+            waiters: AtomicUsize::new(0),
         }
     }
 
-    /// Takes the delivery that has waited longest off the list.
+    /// Waits until the quota has room, or until another delivery has made the claim, whichever comes first.
+    pub(crate) async fn wait(&self, claim: NextClaim) -> Turn<T> {
+        if let Some(place) = self.quota.try_take() {
+            return Turn::Place(place);
+        }
+        let ticket = Ticket::new(self, claim);
+        let waiter = Waiter::count_in(&self.waiters);
+        let chained = match select(pin!(ticket.mailbox.receive()), pin!(self.quota.take())).await {
+            Either::Left((chained, _)) => {
+                drop(waiter);
+                chained
+            }
+            Either::Right((place, chained)) => {
+                drop(waiter);
+                if ticket.leave() {
+                    return Turn::Place(place);
+                }
+                // The claim is already on its way on another connection, and a second claim would wait for that one.
+                drop(place);
+                chained.await
+            }
+        };
+        match chained {
+            Some(connection) => Turn::Chained(connection),
+            None => Turn::Place(self.quota.take().await),
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        lock(&self.entries).is_empty()
+    }
+
+    /// Takes the delivery that has waited longest off the list. Returns `None` while anybody else waits for the quota,
+    /// because a chained connection keeps its place, and so would overtake them again and again.
     pub(crate) fn next(&self) -> Option<(NextClaim, Successor<T>)> {
-        let (claim, mailbox) = lock(&self.0).pop_front()?;
+        if self.quota.waiters() > self.waiters.load(Relaxed) {
+            return None;
+        }
+        let Entry { claim, mailbox } = lock(&self.entries).pop_front()?;
         Some((claim, Successor(Some(mailbox))))
     }
 }
 
-impl<T> Ticket<'_, T> {
+impl<'w, T> Ticket<'w, T> {
+    fn new(waitlist: &'w Waitlist<T>, claim: NextClaim) -> Self {
+        let mailbox = Arc::new(Mailbox::new());
+        let entry = Entry {
+            claim,
+            mailbox: Arc::clone(&mailbox),
+        };
+        lock(&waitlist.entries).push_back(entry);
+        Self { waitlist, mailbox }
+    }
+
     /// Removes the entry from the list. Returns `false` if it is too late, because the claim was already taken.
-    pub(crate) fn leave(&self) -> bool {
-        let mut entries = lock(&self.waitlist.0);
-        let is_own = |(_, mailbox): &(_, _)| Arc::ptr_eq(mailbox, &self.mailbox);
+    fn leave(&self) -> bool {
+        let mut entries = lock(&self.waitlist.entries);
+        let is_own = |entry: &Entry<T>| Arc::ptr_eq(&entry.mailbox, &self.mailbox);
         let Some(position) = entries.iter().position(is_own) else {
             return false;
         };
         entries.remove(position);
         true
-    }
-
-    /// Waits for the connection on which the claim was made. Returns `None` if the claim was taken but not made.
-    pub(crate) async fn connection(&self) -> Option<T> {
-        self.mailbox.receive().await
     }
 }
 

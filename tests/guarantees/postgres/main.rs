@@ -81,6 +81,7 @@ mod db {
     pub(crate) const STORES_BOTH: usize = 2;
 }
 
+mod chained;
 mod particular;
 mod particular_aborted;
 mod particular_arguments;

@@ -35,6 +35,12 @@ async fn process<'c>(source: impl idem::Source<'c, Database = Db>, message: &str
     assert_eq!(outcome.unwrap(), Outcome::Processed(7), "{message}");
 }
 
+/// Lets a worker examine its session, and then prepare its statements for that session.
+async fn warm_up(worker: &mut Worker<Db>) {
+    process(&mut *worker, "examines").await;
+    process(&mut *worker, "prepares").await;
+}
+
 #[tokio::test]
 async fn a_plain_delivery_sends_no_statement_that_needs_query_planning() {
     let (test, proxy) = watched("SELECT").await;
@@ -45,10 +51,10 @@ async fn a_plain_delivery_sends_no_statement_that_needs_query_planning() {
 
     let (test, proxy) = watched("SELECT").await;
     let mut worker = Worker::new(&test.pool);
-    process(&mut worker, "warm").await;
+    warm_up(&mut worker).await;
     let _ = proxy.take();
     process(&mut worker, "on a worker").await;
-    assert_eq!(keywords(&proxy), "BEGIN LOCK EXECUTE EXECUTE");
+    assert_eq!(keywords(&proxy), "BEGIN SET EXECUTE SET EXECUTE");
 }
 
 /// The server plans a prepared statement five times, and goes on doing so if its parameters make those plans cheaper.
@@ -74,10 +80,10 @@ async fn a_worker_reuses_the_pre_commit_check_already_prepared_on_its_connection
     let (test, proxy) = watched("SELECT").await;
     process(&test.pool, "on the pool").await;
     let mut worker = Worker::new(&test.pool);
-    process(&mut worker, "warm").await;
+    warm_up(&mut worker).await;
     let _ = proxy.take();
     process(&mut worker, "on a worker").await;
-    assert_eq!(keywords(&proxy), "BEGIN LOCK EXECUTE EXECUTE");
+    assert_eq!(keywords(&proxy), "BEGIN SET EXECUTE SET EXECUTE");
 }
 
 #[tokio::test]
@@ -113,6 +119,37 @@ async fn a_search_path_containing_a_line_break_is_preserved() {
     assert_eq!((test.claims().await, test.effects_of("evt-1").await), (1, 1));
 }
 
+#[idempotent(key = "message", consumer = "billing")]
+async fn changes_path(#[tx] tx: &mut Conn, message: u32) -> Result<String, Fail> {
+    let path = sqlx::query_scalar("SHOW search_path").fetch_one(&mut *tx).await?;
+    run(tx, "SET search_path = pg_catalog").await?;
+    Ok(path)
+}
+
+#[tokio::test]
+async fn a_worker_restores_a_search_path_that_looks_like_sql_after_each_handler() {
+    let (test, _proxy) = watched(r#"SET search_path = NAME, "$1 ' \ é""#).await;
+    let expected = format!(r#"{}, "$1 ' \ é""#, test.fixture.name());
+    let mut worker = Worker::new(&test.pool);
+    for message in 0..4 {
+        let path = changes_path(&mut worker, message).await.unwrap();
+        assert_eq!(path, Outcome::Processed(expected.clone()), "{message}");
+    }
+}
+
+/// The proxy makes the server report another process, as a pooler does that has switched sessions.
+#[tokio::test]
+async fn a_worker_stops_relying_on_its_session_when_a_claim_reaches_another_one() {
+    let (test, proxy) = watched("SELECT").await;
+    proxy.replace("assigned(), pg_backend_pid()", "assigned(), 0               ");
+    let mut worker = Worker::new(&test.pool);
+    warm_up(&mut worker).await;
+    let _ = proxy.take();
+    process(&mut worker, "evt-1").await;
+    assert_eq!(keywords(&proxy), "BEGIN LOCK WITH SELECT");
+    assert_eq!((test.claims().await, test.effects_of("prepares").await), (3, 1));
+}
+
 #[idempotent(key = "message", consumer = "billing", isolation = "repeatable_read")]
 async fn settings(#[tx] tx: &mut Conn, message: &str) -> Result<String, Fail> {
     effect(tx, message).await?;
@@ -124,10 +161,13 @@ async fn settings(#[tx] tx: &mut Conn, message: &str) -> Result<String, Fail> {
 #[tokio::test]
 async fn the_handler_sees_the_same_session_settings_when_the_claim_uses_its_slow_path() {
     let claim = "BEGIN; INSERT INTO processed_messages (consumer, message_id) VALUES ('billing', 'evt-1')";
-    for on_worker in [false, true] {
+    for (on_worker, is_warm) in [(false, false), (true, false), (true, true)] {
         for obstacle in [None, Some(claim), Some(db::LOCK_TABLE)] {
             let (test, proxy) = watched("SET lock_timeout = '5min'; SET statement_timeout = '7min'").await;
             let (mut holder, mut worker) = (Conn::connect(&test.fixture.url).await.unwrap(), Worker::new(&test.pool));
+            if is_warm {
+                warm_up(&mut worker).await;
+            }
             run(&mut holder, obstacle.unwrap_or("BEGIN")).await.unwrap();
             let delivery = async {
                 if on_worker {
@@ -147,7 +187,7 @@ async fn the_handler_sees_the_same_session_settings_when_the_claim_uses_its_slow
             let both = tokio::time::timeout(Duration::from_mins(1), async { tokio::join!(delivery, release) });
             let (seen, ()) = Box::pin(both).await.unwrap();
             let expected = Outcome::Processed("repeatable read, 5min, 7min, 30".to_owned());
-            assert_eq!(seen.unwrap(), expected, "{on_worker} {obstacle:?}");
+            assert_eq!(seen.unwrap(), expected, "{on_worker} {is_warm} {obstacle:?}");
             assert_eq!(test.effects_of("evt-1").await, 1);
         }
     }

@@ -18,6 +18,7 @@ use crate::backend::Backend;
 use crate::backend::transactions::CommitFailure;
 use crate::protocol::connection::{Chain, ChainedClaim, Cleanup, ConnectionGuard};
 use crate::protocol::waitlist::Waitlist;
+use crate::sqlx_internals::yield_now;
 
 impl<DB: Backend> ConnectionGuard<'_, DB> {
     /// Lets the deliveries on this connection chain the claims of that list, until the connection has to return to its
@@ -67,6 +68,10 @@ impl<DB: Backend> Cleanup<DB> {
 
     /// Seals and commits the open transaction, and chains the next waiting claim, if there is one.
     pub(super) async fn commit_and_chain(&mut self, conn: &mut DB::Connection) -> Result<(), CommitFailure> {
+        // The consumer has just admitted its next message, so give that message's task a chance to join the list.
+        if self.chain.as_ref().is_some_and(|chain| chain.waitlist.is_empty()) {
+            yield_now().await;
+        }
         let mut successor = None;
         let mut next_claim = || {
             let (claim, waiting) = self.chain.as_ref()?.waitlist.next()?;

@@ -26,9 +26,10 @@
 //!
 //! Two separate models cover messages that keep failing: [`letters`] and [`crashes`].
 //! Others cover [`effects`] outside the database, the [`outbox`], the [`inbox`], [`groups`] that share a transaction, the
-//! [`followers`] of one key in them, and deploys beside old [`replicas`].
+//! [`followers`] of one key in them, a [`chain`] of claims behind commits, and deploys beside old [`replicas`].
 
 mod actions;
+pub mod chain;
 pub mod crashes;
 mod database;
 pub mod effects;

@@ -1,6 +1,7 @@
 //! Every interleaving of the worlds with dead letters, crashes, effects, groups and the outbox.
 #![allow(clippy::panic, reason = "a test that cannot go on fails")]
 
+mod chain;
 mod crashes;
 mod effects;
 mod followers;

@@ -1,0 +1,277 @@
+//! A claim that is sent behind another delivery's COMMIT: neither delivery's fate may change the other's.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use futures_util::poll;
+use idem::Error;
+use idem::delivery::Workers;
+use idem_tests::Proxy;
+use sqlx::Connection as _;
+
+use crate::contract::*;
+
+/// Text that occurs only in a packet with a chained claim.
+const CHAINED: &str = "; COMMIT; BEGIN";
+
+/// Deliveries that share one connection, as in a consumer.
+struct Chain {
+    test: Test,
+    proxy: Proxy,
+    workers: Workers<Db>,
+}
+
+impl Chain {
+    async fn new() -> Self {
+        let mut test = Test::new(1).await;
+        let url = test.fixture.url.clone();
+        let proxy = Proxy::start(db::WIRE.unwrap(), &url, Duration::ZERO).await;
+        let options = test.fixture.options(3);
+        let options = options.after_connect(|conn, _| Box::pin(run(conn, "SET lock_timeout = '5min'")));
+        test.pool = options.connect(&proxy.url(&url)).await.unwrap();
+        let workers = Workers::with_quota(&test.pool, 1, Some(1));
+        Self { test, proxy, workers }
+    }
+
+    /// Runs a scenario with the keys of a first and a second message, and returns the packets of a run that has chained
+    /// a claim. A connection returns to its pool once a second, and chains nothing at that moment, so the scenario is
+    /// repeated with new keys if necessary. Its assertions have to hold in every run.
+    async fn until_chained(&self, scenario: impl AsyncFn(&str, &str)) -> Vec<String> {
+        for round in 0..50 {
+            self.warm_up(round).await;
+            scenario(&format!("first {round}"), &format!("second {round}")).await;
+            let (_, packets) = self.proxy.take();
+            if packets.iter().any(|packet| packet.contains(CHAINED)) {
+                self.test.assert_pool_is_clean("after a chained claim").await;
+                return packets;
+            }
+        }
+        panic!("no claim was chained");
+    }
+
+    /// Delivers enough messages for the workers to know their session.
+    async fn warm_up(&self, round: u32) {
+        for number in 0..3 {
+            let outcome = self.process(&format!("warm {round} {number}")).await;
+            assert_eq!(outcome.unwrap(), Outcome::Processed(7));
+        }
+        let _ = self.proxy.take();
+    }
+
+    async fn process(&self, message: &str) -> Result<Outcome<u64>, Fail> {
+        on_connection(self.workers.clone(), message, Body::Succeeds).await
+    }
+
+    /// Opens a connection that does not go through the proxy, and runs these statements on it.
+    async fn aside(&self, statements: &str) -> Conn {
+        let mut conn = Conn::connect(&self.test.fixture.url).await.unwrap();
+        run(&mut conn, statements).await.unwrap();
+        conn
+    }
+
+    /// Asserts that the message has neither a claim nor an effect, and that its redelivery is processed.
+    async fn assert_is_still_to_do(&self, message: &str) {
+        assert_eq!(self.test.effects_of(message).await, 0, "{message}");
+        self.test.assert_all_or_nothing(message).await;
+        assert_eq!(self.process(message).await.unwrap(), Outcome::Processed(7), "{message}");
+    }
+
+    async fn assert_is_done(&self, message: &str) {
+        assert_eq!(self.test.effects_of(message).await, 1, "{message}");
+        self.test.assert_all_or_nothing(message).await;
+    }
+}
+
+#[tokio::test]
+async fn p1_both_messages_take_effect_once_when_a_claim_follows_a_commit() {
+    let chain = Chain::new().await;
+    let scenario = async |first: &str, second: &str| {
+        let outcomes = tokio::join!(chain.process(first), chain.process(second));
+        assert_eq!(outcomes.0.unwrap(), Outcome::Processed(7));
+        assert_eq!(outcomes.1.unwrap(), Outcome::Processed(7));
+        chain.assert_is_done(first).await;
+        chain.assert_is_done(second).await;
+    };
+    let packets = chain.until_chained(scenario).await;
+    let claims: Vec<_> = packets.iter().filter(|packet| packet.contains("'second ")).collect();
+    assert_eq!(claims.len(), 1, "the second message is claimed only once: {packets:?}");
+}
+
+#[tokio::test]
+async fn p2_a_second_delivery_of_the_committing_message_is_a_duplicate() {
+    let chain = Chain::new().await;
+    let scenario = async |first: &str, _: &str| {
+        let again = on_connection(chain.workers.clone(), first, Body::Panics);
+        let outcomes = tokio::join!(chain.process(first), again);
+        assert_eq!(outcomes.0.unwrap(), Outcome::Processed(7));
+        assert_eq!(outcomes.1.unwrap(), Outcome::Duplicate);
+        chain.assert_is_done(first).await;
+    };
+    chain.until_chained(scenario).await;
+}
+
+#[tokio::test]
+async fn p9_a_commit_is_reported_while_the_next_message_waits_for_another_process() {
+    let chain = Chain::new().await;
+    let scenario = async |first: &str, second: &str| {
+        let claim = format!("INSERT INTO processed_messages (consumer, message_id) VALUES ('billing', '{second}')");
+        let mut rival = chain.aside(&format!("BEGIN; {claim}")).await;
+        let commit_and_release = async {
+            let outcome = chain.process(first).await;
+            run(&mut rival, "ROLLBACK").await.unwrap();
+            outcome
+        };
+        let outcomes = tokio::join!(commit_and_release, chain.process(second));
+        assert_eq!(outcomes.0.unwrap(), Outcome::Processed(7));
+        assert_eq!(outcomes.1.unwrap(), Outcome::Processed(7));
+        chain.assert_is_done(second).await;
+    };
+    chain.until_chained(scenario).await;
+}
+
+#[tokio::test]
+async fn p3_a_commit_is_reported_although_the_next_claim_fails() {
+    let chain = Chain::new().await;
+    let refuse = "ALTER TABLE processed_messages ADD CHECK (message_id NOT LIKE 'second%')";
+    chain.aside(refuse).await;
+    let scenario = async |first: &str, second: &str| {
+        let outcomes = tokio::join!(chain.process(first), chain.process(second));
+        assert_eq!(outcomes.0.unwrap(), Outcome::Processed(7));
+        let error = outcomes.1.unwrap_err();
+        assert!(matches!(error, Fail::Delivery(Error::Database { .. })), "{error:?}");
+        chain.assert_is_done(first).await;
+        assert_eq!(chain.test.effects_of(second).await, 0);
+    };
+    chain.until_chained(scenario).await;
+}
+
+/// Has an effect, and then runs statements whose errors it ignores.
+#[idempotent(key = "message", consumer = "billing")]
+async fn misbehaves(#[tx] tx: &mut Conn, message: &str, statements: &str) -> Result<(), Fail> {
+    effect(tx, message).await?;
+    run(tx, statements).await.ok();
+    Ok(())
+}
+
+#[tokio::test]
+async fn p4_the_next_message_is_processed_although_the_commit_before_it_fails() {
+    let chain = Chain::new().await;
+    chain
+        .aside("CREATE TABLE late (n int UNIQUE DEFERRABLE INITIALLY DEFERRED)")
+        .await;
+    for statements in ["SELECT 1 / 0", "ROLLBACK", "INSERT INTO late VALUES (1), (1)"] {
+        chain.aside("TRUNCATE processed_messages, effects").await;
+        let scenario = async |first: &str, second: &str| {
+            let failing = misbehaves(chain.workers.clone(), first, statements);
+            let outcomes = tokio::join!(failing, chain.process(second));
+            assert!(outcomes.0.is_err(), "{statements}");
+            assert_eq!(outcomes.1.unwrap(), Outcome::Processed(7), "{statements}");
+            chain.assert_is_done(second).await;
+            chain.assert_is_still_to_do(first).await;
+        };
+        chain.until_chained(scenario).await;
+    }
+}
+
+#[tokio::test]
+async fn p1_a_chained_claim_is_rolled_back_when_its_handler_fails() {
+    let chain = Chain::new().await;
+    let scenario = async |first: &str, second: &str| {
+        let failing = on_connection(chain.workers.clone(), second, Body::Fails);
+        let outcomes = tokio::join!(chain.process(first), failing);
+        assert_eq!(outcomes.0.unwrap(), Outcome::Processed(7));
+        assert!(matches!(outcomes.1, Err(Fail::Refused)));
+        chain.assert_is_done(first).await;
+        chain.assert_is_still_to_do(second).await;
+    };
+    chain.until_chained(scenario).await;
+}
+
+#[tokio::test]
+async fn p5_a_chained_claim_is_rolled_back_when_its_delivery_is_dropped() {
+    let chain = Chain::new().await;
+    let scenario = async |first: &str, second: &str| {
+        let mut committing = pin!(chain.process(first));
+        let mut waiting = Box::pin(chain.process(second));
+        assert!(poll!(&mut committing).is_pending());
+        assert!(poll!(&mut waiting).is_pending());
+        assert_eq!(committing.await.unwrap(), Outcome::Processed(7));
+        drop(waiting);
+
+        // If the dropped delivery's transaction were still open, this delivery would commit it.
+        let other = format!("after {second}");
+        assert_eq!(chain.process(&other).await.unwrap(), Outcome::Processed(7));
+        chain.assert_is_done(first).await;
+        chain.assert_is_still_to_do(second).await;
+    };
+    chain.until_chained(scenario).await;
+}
+
+#[tokio::test]
+async fn p4_both_messages_take_effect_once_when_the_answer_to_commit_and_claim_is_lost() {
+    let chain = Chain::new().await;
+    let scenario = async |first: &str, second: &str| {
+        chain.proxy.cut_answer_to(CHAINED);
+        let outcomes = tokio::join!(chain.process(first), chain.process(second));
+        assert_eq!(outcomes.1.unwrap(), Outcome::Processed(7));
+        if chain.proxy.has_cut() {
+            let error = outcomes.0.unwrap_err();
+            assert!(matches!(error, Fail::Delivery(Error::CommitUnknown(_))), "{error:?}");
+        }
+        assert_eq!(chain.process(first).await.unwrap(), Outcome::Duplicate);
+        chain.assert_is_done(first).await;
+        chain.assert_is_done(second).await;
+    };
+    chain.until_chained(scenario).await;
+}
+
+#[idempotent(key = "message", consumer = "billing", isolation = "repeatable_read")]
+async fn settings(#[tx] tx: &mut Conn, message: &str) -> Result<String, Fail> {
+    let select = "SELECT concat_ws(', ', current_setting('transaction_isolation'), current_setting('lock_timeout'), \
+        current_setting('tcp_keepalives_idle'), to_regclass('effects'))";
+    Ok(sqlx::query_scalar(select).fetch_one(tx).await?)
+}
+
+#[tokio::test]
+async fn p18_a_chained_handler_gets_its_own_isolation_level_and_the_sessions_settings() {
+    let chain = Chain::new().await;
+    let scenario = async |first: &str, second: &str| {
+        let changes = "SET LOCAL lock_timeout = '1s'; SET search_path = pg_catalog";
+        let changing = misbehaves(chain.workers.clone(), first, changes);
+        let outcomes = tokio::join!(changing, settings(chain.workers.clone(), second));
+        assert_eq!(outcomes.0.unwrap(), Outcome::Processed(()));
+        let expected = "repeatable read, 5min, 30, effects".to_owned();
+        assert_eq!(outcomes.1.unwrap(), Outcome::Processed(expected));
+    };
+    chain.until_chained(scenario).await;
+}
+
+/// A handler that takes a `Transaction` cannot be chained, so it waits for the connection in the ordinary way.
+#[tokio::test]
+async fn p16_chained_claims_do_not_overtake_a_delivery_that_cannot_be_chained() {
+    let chain = Chain::new().await;
+    chain.warm_up(0).await;
+    let ordinary = on_transaction(chain.workers.clone(), "second", Body::Succeeds);
+    let outcomes = tokio::join!(chain.process("first"), ordinary, chain.process("third"));
+    for outcome in <[_; 3]>::from(outcomes) {
+        assert_eq!(outcome.unwrap(), Outcome::Processed(7));
+    }
+    let last_two = "SELECT string_agg(message_id, ', ' ORDER BY processed_at) FROM processed_messages \
+        WHERE message_id IN ('second', 'third')";
+    let order: String = sqlx::query_scalar(last_two).fetch_one(&chain.test.pool).await.unwrap();
+    assert_eq!(order, "second, third");
+}
+
+#[tokio::test]
+async fn p11_connections_return_to_the_pool_with_their_own_keepalives() {
+    let chain = Chain::new().await;
+    let keepalives = "SELECT current_setting('tcp_keepalives_idle')::int8";
+    let before = chain.test.number(keepalives).await;
+    chain.warm_up(0).await;
+    let mut held = Vec::new();
+    for _ in 0..3 {
+        let mut conn = chain.test.pool.acquire().await.unwrap();
+        assert_eq!(number(&mut conn, keepalives).await.unwrap(), before);
+        held.push(conn);
+    }
+}
