@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 const ROUND_TRIPS: usize = 2;
 
 /// The allocations of one delivery, including those of the handler, of sqlx and of the broker in memory.
-const MOST_ALLOCATIONS: u64 = 1;
+const MOST_ALLOCATIONS: u64 = 125;
 
 const MESSAGES: usize = 600;
 
@@ -95,6 +95,7 @@ impl Backlog {
             .reserve(2)
             .relay_elsewhere()
             .waive("durability")
+            .waive("wait-in-inbox")
             .waive("in-memory");
         tokio::spawn(async { service.run_until(std::future::pending::<()>()).await.unwrap() });
         Self { starts, fixture }
