@@ -1,4 +1,4 @@
-//! Everything that is particular to PostgreSQL: its side of each trait in `backend`, and its SQL.
+//! Everything that is particular to PostgreSQL: its implementation of each trait in `backend`, and its SQL.
 
 pub(crate) mod aborted;
 mod bare_claim;

@@ -1,4 +1,5 @@
-//! The delivery algorithm: begin, claim, seal, commit. Start reading in `driver.rs`.
+//! The delivery algorithm: begin a transaction, insert the claim, run the handler's body, check that the transaction is
+//! intact, and commit. Start reading in `driver.rs`.
 
 pub(crate) mod autonomous;
 pub(crate) mod checkout;

@@ -20,8 +20,8 @@ pub struct ClaimOptions<'a> {
     pub(crate) is_batch: bool,
 }
 
-/// Where a claim is stored: under its key in the plain table, or under its key and day in PostgreSQL's table by days.
-/// The order of the fields is the order of locking: the plain table first, then by key.
+/// Where a claim is stored: under its key in `processed_messages`, or under its key and day in PostgreSQL's partitioned
+/// table. The derived ordering is the order of locking: claims without a day first, then by key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClaimKey<'a> {
     pub(crate) day: Option<Day>,
@@ -51,8 +51,8 @@ pub struct Row<'a> {
 pub enum InsertOutcome {
     /// Whether each claim is new.
     New(Vec<bool>),
-    /// A day has no partition. The claims of other days may be inserted already; rolling the transaction back removes
-    /// them.
+    /// The partitioned table has no partition for one claim's day. The claims of other days may be inserted already;
+    /// rolling the transaction back removes them.
     NoDay(NoDay),
 }
 
@@ -65,9 +65,9 @@ pub struct NoDay {
     pub(crate) today: i32,
     /// The first day that has a partition.
     pub(crate) oldest: Option<i32>,
-    /// The first day after [`day`](NoDay::day) that has one.
+    /// The first day after [`day`](NoDay::day) that has a partition.
     pub(crate) next: Option<i32>,
-    /// The last day that ever had one.
+    /// The last day for which a partition was ever created.
     pub(crate) last_made: Option<i32>,
 }
 
@@ -92,11 +92,11 @@ pub enum Engine {
     Other(String),
 }
 
-/// The statements on the tables of claims. All keys of one call are in the same table, and only a database with a table
-/// by days gets keys with a day. A statement waits for a transaction that holds one of its claims, for as long as the
-/// options allow.
+/// The statements on the tables of claims. All keys of one call are in the same table, and only a database with
+/// `HAS_DAYS` gets keys with a day. A statement waits for a transaction that holds one of its claims, for as long as
+/// the options allow.
 pub trait Claims: Database {
-    /// Whether the database has the table by days.
+    /// Whether the database supports the second table of claims, which is partitioned by day.
     const HAS_DAYS: bool;
 
     /// What a claim learns about its transaction and its session, so that statements after the body can prove that they
@@ -109,8 +109,8 @@ pub trait Claims: Database {
     /// Finds out whether the claims table can roll back. Fails if the server cannot keep claims unique.
     fn check_engine(conn: &mut Self::Connection) -> impl Future<Output = sqlx::Result<Engine>> + Send;
 
-    /// Inserts one claim into the plain table. Returns `false` if a committed claim already exists. Like every claim,
-    /// the insert captures the transaction state.
+    /// Inserts one claim into `processed_messages`. Returns `false` if a committed claim already exists. Like every
+    /// statement that claims, it also fills `tx_state`.
     fn insert(
         conn: &mut Self::Connection,
         options: ClaimOptions<'_>,

@@ -4,9 +4,10 @@
 //! NULs, which no other part of a statement has. Before a database sends the statement, it takes the values out, and
 //! sends them as bound parameters. Keys, ids, names and fingerprints are constants, and stay in the text.
 //!
-//! A server runs only one statement with parameters at a time, but a change has to be sent together with its seal and its
-//! COMMIT. So the values are *staged*: a statement of their own, which waits for no lock, puts them into variables of the
-//! session, called *slots*. That also keeps them from the servers' logs of slow statements, which show parameters.
+//! A server runs only one statement with parameters at a time, but a change has to be sent in one packet with its
+//! COMMIT and the check that precedes it. So the values are *staged*: a separate statement, which waits for no lock,
+//! first puts them into session variables, called *slots*. That also keeps them out of the servers' logs of slow
+//! statements, which show parameters.
 
 const MARK: char = '\0';
 
@@ -79,7 +80,7 @@ pub(crate) fn take(statements: &str, mut refer: impl FnMut(Value) -> String) -> 
     Ok(result)
 }
 
-/// Where a staged value is. Slots and bytes count from 1, as in SQL.
+/// Where a value is stored among the session variables (the slots). Slots and bytes count from 1, as in SQL.
 #[derive(Clone, Copy)]
 pub(crate) struct Place {
     pub(crate) slot: usize,
@@ -88,14 +89,16 @@ pub(crate) struct Place {
     pub(crate) is_text: bool,
 }
 
-/// Statements that read their data from slots, and the bytes that must be staged in each slot first.
+/// Statements that read their data from session variables (slots), and the bytes that must be stored in each variable
+/// first.
 pub(crate) struct PackedData {
     pub(crate) statements: String,
     pub(crate) slots: Vec<Vec<u8>>,
 }
 
-/// Moves the values from the statements into at most `most_slots` slots, and refers to each with the expression that
-/// `read` returns. The values are spread evenly, because a server copies a whole slot to read one value from it.
+/// Moves the values from the statements into at most `most_slots` session variables (slots), and refers to each value
+/// with the expression that `read` returns. The values are spread evenly, because a server copies a whole variable to
+/// read one value from it.
 pub(crate) fn pack(statements: &str, most_slots: usize, read: fn(Place) -> String) -> sqlx::Result<PackedData> {
     let mut slots: Vec<Vec<u8>> = Vec::new();
     let mut indexes = (0..most_slots).cycle();

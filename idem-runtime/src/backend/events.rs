@@ -32,7 +32,9 @@ impl EventRow {
 /// with a dot.
 pub(crate) fn insert(sql: &Syntax, schema: &str, events: &[EventRow]) -> String {
     let rows = events.iter().enumerate().map(|(index, event)| {
-        // Only the first row needs to lock the gate, since the lock lasts until the transaction ends.
+        // On MySQL, the INSERT also locks a row of `idem_outbox_gates`, which shows the relay that a transaction is
+        // still writing events. Only the first event needs to take that lock, since it lasts until the transaction
+        // ends.
         let key_hash = match index {
             0 => (sql.through_gate)(schema, &event.key_hash.to_string()),
             _ => event.key_hash.to_string(),

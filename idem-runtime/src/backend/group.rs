@@ -1,5 +1,5 @@
-//! Describes the *hazards* of a group: whatever could give deliveries that share a transaction other results than they
-//! would have alone.
+//! Describes *hazards*: whatever could give the deliveries of a *group*, which share one transaction under `coalesce`,
+//! other results than they would have in separate transactions.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -10,7 +10,7 @@ use sqlx::{Connection, Database};
 /// How long the results of a catalog check are trusted. They expire because a migration may change the schema.
 pub(crate) const RECHECK_AFTER: Duration = Duration::from_mins(1);
 
-/// What the checks before a group's first turn need to know.
+/// The input of the checks that run before the first handler's body in a shared transaction.
 pub struct Opening<'a, DB: Database> {
     pub(crate) survey: &'a Survey,
     pub(crate) connect_options: &'a <DB::Connection as Connection>::Options,
@@ -19,13 +19,13 @@ pub struct Opening<'a, DB: Database> {
     pub(crate) key: &'a str,
 }
 
-/// Why a group must not go on.
+/// Why a transaction that several deliveries share has to be rolled back.
 pub enum Objection {
-    /// The handler's deliveries have to run alone.
+    /// Sharing is unsafe, so each of the handler's deliveries needs a transaction of its own.
     Hazard(Hazard),
-    /// Later groups can work if the transaction is checked after each member's body.
+    /// Deliveries can share later transactions, if the transaction is checked after each delivery's body.
     NeedsChecks,
-    /// Later groups can work if all members of a group have the same lane, which is their value of `coalesce`.
+    /// Deliveries can share later transactions, if all deliveries in one transaction have the same value of `coalesce`.
     NeedsOneLane,
 }
 
@@ -85,7 +85,8 @@ impl Kind {
     }
 }
 
-/// Caches what one handler's groups found in the catalog, which is too slow to read for each group.
+/// Caches what the checks of one handler's shared transactions found in the database's catalog, which is too slow to
+/// read for each transaction.
 #[derive(Default)]
 pub struct Survey {
     finished: Mutex<Option<Instant>>,

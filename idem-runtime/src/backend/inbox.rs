@@ -1,4 +1,4 @@
-//! The statements on the inbox that differ between databases, and the walk along its index of due rows.
+//! The statements on the inbox that differ between databases, and a cheap way to list the inbox's queues and handlers.
 //!
 //! The pruner reads the inbox even in a program that lacks the feature `outbox`.
 

@@ -1,13 +1,13 @@
-//! Builds SQL that derives the status of a row in the ledger of effects (`idem_effects`) from its message's claim. The
-//! row's alias is `e`.
+//! Builds SQL that derives the status of an *effect*, a call to another system, from its row in the *ledger*
+//! (`idem_effects`) and from its message's claim. The ledger row's alias is `e`.
 
 use crate::backend::letters::{ACTION, is_for_others, is_of_others};
 use crate::backend::side_queries::SideQueries;
 use crate::backend::syntax::Syntax;
 use crate::backend::transactions::Transactions;
 
-/// The values of the column `applied`. Message ids and business keys have different retention windows, so each gets its
-/// own value, and the index keeps them apart.
+/// The values of the column `applied`, which says whether the effect's message is known to be processed. Message ids
+/// and business keys have different retention periods, so each gets its own value, and the index keeps them apart.
 pub(crate) const NOT_APPLIED: u8 = 0;
 pub(crate) const APPLIED: u8 = 1;
 pub(crate) const APPLIED_BUSINESS: u8 = 2;
@@ -34,11 +34,12 @@ pub(crate) fn name_of(effect: &str) -> &str {
     effect.split_once(' ').map_or(effect, |(name, _)| name)
 }
 
-/// The statuses of an effect that has happened, or may have, without being applied.
+/// The statuses of an effect that has happened, or may have, although its handler's transaction has not committed.
 pub(crate) const UNSETTLED: &str = "('in_flight', 'unanswered', 'uncertain', 'too_old', 'stranded')";
 
-/// Returns the condition that a dead letter's message has no [unsettled](UNSETTLED) effect. Claims in the table by days
-/// are not looked up, so their effects only count as applied once the pruner marks them.
+/// Returns the condition that a dead letter's message has no [unsettled](UNSETTLED) effect. Claims in the table that is
+/// partitioned by day are not looked up, so their effects only count as applied once the pruner has set the column
+/// `applied`.
 pub(crate) fn is_settled(sql: &'static Syntax) -> String {
     let status = LedgerSql { sql, has_days: false }.status();
     format!("NOT {}", has_effect(sql, &format!("{status} IN {UNSETTLED}")))
@@ -74,7 +75,7 @@ pub(crate) struct LedgerSql {
 }
 
 impl LedgerSql {
-    /// Finds out whether the database has the table by days.
+    /// Finds out whether the database has the table of claims that is partitioned by day.
     pub(crate) async fn for_connection<DB: Transactions + SideQueries>(
         conn: &mut DB::Connection,
     ) -> sqlx::Result<Self> {
@@ -91,8 +92,8 @@ impl LedgerSql {
         let is_done = self.message_is_done();
         let has_claim = self.has_claim();
         let now = self.sql.now;
-        // The body runs right after the call. So a finished call without a claim counts as in flight, and not as
-        // stranded, until its lease would have ended.
+        // The status `stranded` means that the call succeeded, but its handler never committed. The handler runs right
+        // after the call, so a finished call without a claim counts as `in_flight` until its lease would have ended.
         format!(
             "CASE WHEN e.{REPLACED} THEN CASE WHEN e.state = 'done' THEN 'stranded' ELSE 'replaced' END \
                WHEN e.applied <> {NOT_APPLIED} OR {is_done} THEN 'applied' \
@@ -105,8 +106,8 @@ impl LedgerSql {
         )
     }
 
-    /// Returns the condition that the effect was not called for two minutes. An unanswered call is usually retried
-    /// sooner, so its message may not come back.
+    /// Returns the condition that the effect was not called for two minutes. A call without a response is usually
+    /// retried sooner than that, so the broker may never redeliver this effect's message.
     pub(crate) fn is_quiet(self) -> String {
         format!("e.ends_at < {} - 120000", self.sql.now)
     }

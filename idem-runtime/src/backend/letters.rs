@@ -4,17 +4,19 @@ use std::time::Duration;
 
 use crate::backend::syntax::Syntax;
 
-/// The header in which a letter without a key keeps its message's id. [`Filter::key`](crate::failures::Filter::key)
-/// finds the letter by it.
+/// The header in which a dead letter without a key keeps its message's id.
+/// [`Filter::key`](crate::failures::Filter::key) finds the dead letter by it.
 pub const ID_HEADER: &str = "idem-id";
 
-/// Separates a letter's headers from its [progress](crate::protocol::letter::progress).
+/// In the column `headers` of a dead letter, separates the message's headers from the
+/// [progress](crate::protocol::letter::progress) of its replay.
 pub(crate) const PROGRESS: &str = "!idem";
 
-/// Is appended to a letter's progress if the consumer's closure went on to call other handlers.
+/// The suffix of a dead letter's column `headers` which says that the delivery went on to call other handlers after it
+/// stored the dead letter.
 pub(crate) const WENT_ON: &str = "!went on!";
 
-/// The assignments that mark a letter for replay.
+/// The SQL assignments that mark a dead letter for replay.
 pub(crate) const MARK: &str = "state = 'replay', revision = revision + 1, crashes = 0";
 
 /// Converts a difference between two stored times to a duration. A negative difference, after the database's clock
@@ -23,7 +25,7 @@ pub(crate) fn span(milliseconds: i64) -> Duration {
     Duration::from_millis(milliseconds.max(0).unsigned_abs())
 }
 
-/// Returns the statement that appends [`WENT_ON`] to this consumer's letters with this key or business key.
+/// Returns the statement that appends [`WENT_ON`] to this consumer's dead letters with this key or business key.
 pub(crate) fn mark_went_on(sql: &Syntax, consumer: &str, key: &str) -> String {
     let headers = (sql.headers.append)(&format!("'{WENT_ON}'"));
     let column = if key.starts_with('|') {
@@ -44,7 +46,7 @@ pub(crate) fn id_header(sql: &Syntax, id: &str) -> String {
     (sql.headers.header)(&format!("'{}:{ID_HEADER}'", ID_HEADER.len()), id)
 }
 
-/// The condition that the letter has no key, and that its message's id is the value of this expression.
+/// The condition that the dead letter has no key, and that its message's id is the value of the SQL expression `id`.
 pub(crate) fn has_id(sql: &Syntax, id: &str) -> String {
     format!(
         "idem_dead_letters.message_id IS NULL AND {}",
@@ -52,23 +54,26 @@ pub(crate) fn has_id(sql: &Syntax, id: &str) -> String {
     )
 }
 
-/// The condition that a replay has completed the letter's own handler, so that only other handlers remain.
+/// The condition that a replay has got past the handler that stored the dead letter, so that only other handlers
+/// remain.
 pub(crate) fn is_passed(sql: &Syntax) -> String {
     (sql.headers.contains)("headers", &format!("'{PROGRESS}0:'"))
 }
 
-/// The primary key of the ledger's rows for the letter's own handler, without the effect's name.
+/// The columns of a dead letter that match `(consumer, message_id)` in `idem_effects`, for the effects of the handler
+/// that stored the dead letter.
 pub(crate) const ACTION: &str =
     "idem_dead_letters.consumer, coalesce(idem_dead_letters.business_key, idem_dead_letters.message_id)";
 
-/// The condition that the letter may concern handlers of other consumers: it has no key, or its own handler already
-/// succeeded.
+/// The condition that replaying the dead letter may run handlers of other consumers: it has no key, or the handler that
+/// stored it has already succeeded.
 pub(crate) fn is_for_others(sql: &Syntax) -> String {
     format!("(idem_dead_letters.message_id IS NULL OR {})", is_passed(sql))
 }
 
-/// The condition that the ledger's row `e` belongs to another handler that the letter stands for. That handler's key is
-/// assumed to be the letter's key or its message's id. No index helps here, so apply the condition to few rows.
+/// The condition that the row `e` of `idem_effects` belongs to another handler that a replay of the dead letter may
+/// run. That handler's key is assumed to be the dead letter's key or its message's id. No index helps here, so apply
+/// the condition to few rows.
 pub(crate) fn is_of_others(sql: &Syntax) -> String {
     format!(
         "(e.message_id IN (idem_dead_letters.message_id, idem_dead_letters.business_key) AND {} OR {})",

@@ -24,7 +24,8 @@ pub struct OperatorSql {
     pub(crate) columns: &'static str,
     /// The columns that an up-to-date table has on this database only.
     pub(crate) extra_columns: &'static [&'static str],
-    /// Selects the argument of `place`, then 1 or 0 for the pruner's index and for the table by days.
+    /// A query for the argument of `place`, and then for two flags (1 or 0): whether the index on `processed_at`
+    /// exists, and whether the partitioned table of claims exists.
     pub(crate) shape: &'static str,
     /// Says in words where the tables were looked for.
     pub(crate) place: fn(&str) -> String,

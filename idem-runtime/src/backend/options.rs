@@ -46,7 +46,7 @@ impl InFlight {
         match self {
             Self::Wait => None,
             Self::Fail => Some(0),
-            // The databases store it in an `int`.
+            // Cap the timeout at `i32::MAX`, because the databases store it in an `int`.
             Self::Within(bound) => Some(i32::try_from(bound.as_millis()).unwrap_or(i32::MAX).max(1)),
         }
     }
@@ -80,33 +80,34 @@ pub(crate) fn hurry(hurries: bool) -> bool {
     HURRIES.replace(hurries)
 }
 
-/// What the transactions of a handler's groups have in common.
+/// The settings of the transactions that one handler's deliveries share under `coalesce`. The deliveries in one such
+/// transaction are the *members* of a *group*.
 #[derive(Debug, Clone, Copy)]
 #[allow(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct GroupOptions {
-    /// If a member's body runs this long, its group rolls back.
+    /// How long one delivery's body may run. If it reaches this limit, the shared transaction is rolled back.
     pub(crate) turn_limit: Duration,
     pub(crate) isolation: Option<Isolation>,
     /// Whether statements are kept prepared.
     pub(crate) persistent: bool,
-    /// Whether each member has a savepoint, because its handler declares a `sqlx::Transaction`.
+    /// Whether each delivery runs under a savepoint, because its handler declares a `sqlx::Transaction`.
     pub(crate) nests: bool,
-    /// Whether the transaction is checked after each member's body, even on a server where one check after the last
+    /// Whether the transaction is checked after each delivery's body, even on a server where one check after the last
     /// body could be enough.
     pub(crate) checks_turns: bool,
-    /// Whether the callers named their tenant. If so, all members expect the same session settings from the pool's
-    /// hooks.
+    /// Whether the callers named their tenant. If so, all deliveries in the transaction expect the same session
+    /// settings from the pool's hooks.
     pub(crate) has_tenant: bool,
-    /// Whether all members have the same lane, which is their value of `coalesce`.
+    /// Whether all deliveries in the transaction have the same value of `coalesce`.
     pub(crate) has_one_lane: bool,
 }
 
 impl GroupOptions {
-    /// A group starts no further body once it has run for this many times its turn limit.
+    /// A shared transaction starts no further body once its bodies have together run for this many times `turn_limit`.
     pub(crate) const LIMITS_PER_GROUP: u32 = 4;
 
-    /// Returns the timeout after which the server ends a group's statement or its idle session. That frees the other
-    /// members' claims if one member's future is no longer polled.
+    /// Returns the timeout after which the server ends a statement or an idle session of a shared transaction. If one
+    /// delivery's future is no longer polled, that releases the claims of the other deliveries.
     pub(crate) fn backstop(self) -> Duration {
         Duration::from_secs((Self::LIMITS_PER_GROUP * self.turn_limit).as_secs() + 2)
     }

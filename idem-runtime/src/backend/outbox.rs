@@ -36,20 +36,21 @@ pub struct OutboxSql {
     pub(crate) resent_key_hash: fn() -> String,
     /// Makes other transactions wait before they resend the sent events that meet this condition.
     pub(crate) lock_sent: fn(condition: &str) -> String,
-    /// `None` if positions are always committed in order.
+    /// `None` if events always commit in the order of their positions (their sequence numbers in the outbox).
     pub(crate) writers: Option<Writers>,
     /// `None` if the database has no search paths.
     pub(crate) schemas: Option<Schemas>,
 }
 
-/// Finds the transactions that may have taken a position in the outbox, and have not ended.
+/// The query that finds the open transactions which may have drawn a position (a sequence number) in the outbox, and so
+/// may still commit an event.
 pub(crate) struct Writers {
     pub(crate) select: &'static str,
     pub(crate) read: fn(&dyn Row) -> sqlx::Result<String>,
     /// Derives the writers' names from the rows.
     pub(crate) names: fn(Vec<String>) -> BTreeSet<String>,
-    /// A name that a writer can change to, such as that of prepared transactions on PostgreSQL. It may stand for any
-    /// writer that was seen earlier.
+    /// A name under which a transaction may appear after it was seen under another, such as `prepared` for PostgreSQL's
+    /// prepared transactions. It may stand for any transaction that was seen earlier.
     pub(crate) renamed: Option<&'static str>,
 }
 
@@ -67,6 +68,7 @@ pub(crate) struct Schemas {
 pub struct Notifications<DB: Database> {
     /// The statement that sends a notification.
     pub(crate) notify: &'static str,
-    /// Wakes the event's listeners at each notification. The duration is the timeout for the database's results.
+    /// Listens for notifications, and wakes the listeners of the `Event` at each one. The duration is the timeout for
+    /// the database's responses.
     pub(crate) listen: for<'a> fn(&'a Pool<DB>, &'a Event, Duration) -> BoxFuture<'a, Infallible>,
 }

@@ -29,11 +29,12 @@ struct PoolEntry {
     state: Arc<PoolState>,
 }
 
-/// A pool's settings, what its users share, and what was learned about its server.
+/// A pool's settings, the values that its users share, and what was learned about its server.
 #[derive(Default)]
 pub(crate) struct PoolState {
     pub(crate) settings: PoolSettings,
-    /// The semaphore of each quota, keyed by the quota's purpose and number of permits.
+    /// The semaphores that limit how many of the pool's connections serve one purpose, keyed by that purpose and the
+    /// number of permits.
     pub(crate) quotas: Mutex<BTreeMap<(Purpose, u32), Weak<QuotaState>>>,
     /// The values that other modules and crates keep for this pool, one of each type.
     shared: RwLock<BTreeMap<TypeId, Arc<dyn Any + Send + Sync>>>,
@@ -42,7 +43,7 @@ pub(crate) struct PoolState {
     generation: AtomicU64,
     /// Whether the claims table is known to be transactional.
     pub(crate) is_fit: AtomicBool,
-    /// When the server last refused the shortcut, the cheaper form of a delivery's checks.
+    /// When the server last refused the *shortcut*, the cheaper form of a delivery's transaction checks.
     pub(crate) shortcut_refused: Mutex<Option<Instant>>,
     /// The pairs of search path and tenant whose store (the schema or database with the claims) was already identified.
     pub(crate) known_stores: Mutex<BTreeSet<(String, Option<Tenant>)>>,
@@ -55,13 +56,13 @@ pub(crate) struct PoolSettings {
     pub(crate) turn_limit: Mutex<Option<Duration>>,
 }
 
-/// The permits of one quota, and how many tasks wait for one.
+/// The semaphore that limits how many of a pool's connections serve one purpose, and how many tasks wait for a permit.
 pub(crate) struct QuotaState {
     pub(crate) places: AsyncSemaphore,
     pub(crate) waiters: AtomicUsize,
 }
 
-/// What a quota counts.
+/// What the connections that such a semaphore limits are used for.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Purpose {
     Deliveries,
@@ -186,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_password_keeps_the_state_and_resets_what_was_learned_about_the_server() {
+    fn changing_the_password_keeps_the_pool_state_but_resets_cached_server_facts() {
         let pool = pool();
         let before = PoolState::for_pool(&pool);
         before.is_fit.store(true, Relaxed);
@@ -201,7 +202,7 @@ mod tests {
 
     /// The allocator gives most of these pools the address of the previous pool.
     #[test]
-    fn a_pool_inherits_nothing_from_one_that_was_dropped() {
+    fn new_pool_does_not_inherit_the_state_of_a_dropped_pool() {
         let mut values = Vec::new();
         for number in 0..100 {
             let value = shared_by_pool(&pool(), || number);

@@ -1,4 +1,5 @@
-//! How a database removes claims that are past their window: the trait, and what its statements take and return.
+//! How a database removes claims that are past their *window*, their retention period: the trait, and what its
+//! statements take and return.
 
 pub(crate) mod report;
 
@@ -27,19 +28,21 @@ pub trait Prune: Transactions {
     /// Lists the consumers that have claims. This costs one index lookup for each consumer.
     fn consumers_with_claims(conn: &mut Self::Connection) -> impl Reply<Vec<String>>;
 
-    /// Counts the claims that are past their windows.
+    /// Counts the claims that are past their retention periods.
     fn count_due(conn: &mut Self::Connection, scope: Scope<'_>) -> impl Reply<Vec<Due>>;
 
-    /// Divides the claims that are past their windows into portions, for chunks of about `chunk` claims.
+    /// Divides the expired claims into *portions*, parts of the table that are worked through one by one. Each
+    /// transaction then removes a *chunk* of about `chunk` claims from a portion.
     fn plan_pruning(conn: &mut Self::Connection, scope: Scope<'_>, chunk: u32) -> impl Reply<Vec<Self::Portion>>;
 
-    /// Takes the pruners' lock within a chunk's transaction. Returns `false` if another pruner has the lock.
+    /// Takes the lock that lets only one pruner work at a time, within a transaction that removes claims. Returns
+    /// `false` if another pruner has the lock.
     fn lock_pruning(conn: &mut Self::Connection) -> impl Reply<bool>;
 
     /// Releases the pruners' lock after the transaction, if the lock has not ended with it.
     fn unlock_pruning(conn: &mut Self::Connection) -> impl Reply<()>;
 
-    /// Removes the portion's next chunk, and advances the portion past it.
+    /// Removes the next chunk of claims from this part of the table, and moves the portion's cursor past them.
     fn take_chunk(
         conn: &mut Self::Connection,
         portion: &mut Self::Portion,
@@ -51,12 +54,13 @@ pub trait Prune: Transactions {
         ready(Ok(()))
     }
 
-    /// Creates this many days ahead if there is a table by days, and returns how many were missing.
+    /// Creates the partitions for this many days ahead, if the partitioned table of claims exists. Returns how many
+    /// were missing.
     fn create_days_ahead(_: &mut Self::Connection, _: &Windows, _ahead: u16) -> impl Reply<u32> {
         ready(Ok(0))
     }
 
-    /// Archives and drops the days that are past the windows, if there is a table by days.
+    /// Archives and drops the expired day partitions, if the partitioned table of claims exists.
     fn drop_past_days<S: Sink>(
         _: &mut Self::Connection,
         _: &<Self::Connection as sqlx::Connection>::Options,
@@ -75,9 +79,9 @@ impl<T, F: Future<Output = sqlx::Result<T>> + Send> Reply<T> for F {}
 
 /// The pruner's texts and figures that differ between databases.
 pub struct PruneSql {
-    /// How many claims a chunk has by default.
+    /// How many claims one transaction removes by default.
     pub(crate) chunk: u32,
-    /// Begins a chunk's transaction, which locks only the claims that it takes, and keeps no old snapshot.
+    /// Begins a transaction that removes one chunk of claims. It locks only those claims, and keeps no old snapshot.
     pub(crate) begin_chunk: &'static str,
     /// Begins a transaction that searches the whole table, however long that takes.
     pub(crate) begin_search: &'static str,
@@ -92,7 +96,7 @@ pub struct PruneSql {
     pub(crate) archive_columns: &'static str,
 }
 
-/// What a run searches.
+/// Which claims a run of the pruner searches for.
 #[derive(Clone, Copy)]
 pub struct Scope<'a> {
     pub(crate) bounds: &'a Bounds,
@@ -109,15 +113,16 @@ pub struct Chunk<'a> {
     pub(crate) takes: Takes,
 }
 
-/// A window of this many seconds, about three thousand years, counts as forever. The databases' calendars end beyond
-/// that.
+/// A retention period of this many seconds, about three thousand years, counts as forever. A much longer one would
+/// exceed the range of the databases' dates.
 const LONGEST: f64 = 1e11;
 
 /// How long each consumer's claims are kept, in seconds by the database's clock. `None` means forever.
 #[derive(Debug)]
 pub(crate) struct Bounds {
     pub(crate) named: Vec<Bound>,
-    /// The window for the messages of all other consumers, whose business keys are kept.
+    /// The retention period for the message claims of all consumers that are not in `named`. Their business keys are
+    /// kept forever.
     pub(crate) default: Option<f64>,
     has_inbox: bool,
 }
@@ -148,8 +153,8 @@ impl Bounds {
     }
 
     /// Replaces `{unless_waiting}` in a statement with the condition that no message in the inbox has the claim's `key`
-    /// as its id. This protects the claims of delayed messages: such a message does not extend the windows until it is
-    /// due, but it may still be a duplicate.
+    /// as its id. This keeps the claim of a delayed message, which may turn out to be a duplicate when it becomes due.
+    /// Messages that are already due are protected differently: their waiting time extends the retention periods.
     pub(crate) fn unless_waiting(&self, sql: &Syntax, statement: &str, key: &str) -> AssertSqlSafe<String> {
         let mut condition = String::new();
         if self.has_inbox {
@@ -204,10 +209,11 @@ pub(crate) struct ClaimWindow {
     pub(crate) are_business_keys: bool,
 }
 
-/// A part of the table that a run works through.
+/// A part of the table of claims, from which a run of the pruner removes the expired claims.
 pub trait Portion: Clone + Send + Sync {
-    /// Halves the search after the database refused to remove a chunk, to find the claim at fault. `before` is the
-    /// portion as it was before that chunk. `claims` is the chunk's size, which this method may reduce.
+    /// Halves the range to delete after the database refused to delete a chunk of claims, to find the one claim at
+    /// fault. `before` is the portion as it was before that chunk. `claims` is the chunk's size, which this method may
+    /// reduce.
     fn narrow(&mut self, before: Self, claims: &mut u32) -> Narrowing<Self>;
 
     /// Returns the portion as one consumer's claims, or `None` for another kind of portion. The pruner remembers such a

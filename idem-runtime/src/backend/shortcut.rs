@@ -1,4 +1,5 @@
-//! Whether a pool's deliveries may try the cheaper form of their checks, which not every server accepts.
+//! Decides whether a pool's deliveries may try the *shortcut*: a cheaper way to set the claim's timeouts and to check
+//! the transaction before COMMIT, which not every server accepts.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -6,7 +7,8 @@ use std::time::{Duration, Instant};
 use crate::backend::pool::{PoolState, lock};
 use crate::backend::route::Route;
 
-/// A refusal is forgotten after this long, since its cause may be gone.
+/// How long a pool avoids the cheaper checks after its server refused them. It then tries them again, since the cause
+/// may be gone.
 const REMEMBERED: Duration = Duration::from_mins(10);
 
 /// The permission to try the cheaper checks. It affects only speed: if the server rejects them, the delivery continues

@@ -2,11 +2,11 @@
 
 /// What a database contributes to the statements on dead letters and effects.
 pub trait SideQueries {
-    /// The expressions on a letter's headers. Statements reach them through the database's `Syntax`.
+    /// The SQL expressions on a dead letter's headers. Statements reach them through the database's `Syntax`.
     const HEADERS: HeaderSql;
     /// A query that has a row if the partitioned claims table exists. `None` if the database cannot have that table.
     const FIND_CLAIMS_BY_DAY: Option<&str>;
-    /// A condition that the ledger exists and may be read. `None` if finding the table is enough.
+    /// A condition that the table `idem_effects` exists and may be read. `None` if finding the table is enough.
     const MAY_READ_LEDGER: Option<&str>;
     /// Whether the replay of a dead letter must capture the transaction state first, and then claim as if it joined a
     /// caller's transaction.

@@ -52,13 +52,15 @@ pub struct Syntax {
     pub(crate) settings: Option<&'static str>,
     /// Whether the database runs inside this process, without a server and without round trips.
     pub(crate) is_embedded: bool,
-    /// Selects the name of the store of claims, the session's path, and 1 if [`cluster`](Self::cluster) may be run.
-    /// Must not fail for a missing table or right, since that could abort the caller's transaction.
+    /// A query for three values: the name of the schema, database or file that holds the claims; the session's search
+    /// path or current database; and 1 if [`cluster`](Self::cluster) may be run. It must not fail for a missing table
+    /// or privilege, since that could abort the caller's transaction.
     pub(crate) store: &'static str,
     /// Selects an id that a primary shares with its standbys.
     pub(crate) cluster: Option<&'static str>,
-    /// Wraps one value of an INSERT into the outbox. On MySQL, the wrapper locks a *gate* row, from which a relay can
-    /// tell whether an open transaction may still commit a low position.
+    /// Wraps one value of an INSERT into the outbox. On MySQL, the wrapper locks a row of `idem_outbox_gates`. The
+    /// relay, which sends the events, can tell from that lock whether an open transaction may still commit an event
+    /// with a low position.
     #[cfg(feature = "outbox")]
     pub(crate) through_gate: fn(schema: &str, value: &str) -> String,
 }

@@ -22,7 +22,7 @@ pub(crate) const ATTEMPTS: SideTable = SideTable {
         ("version", Type::Name, REQUIRED),
         ("failures", Type::Number, ZERO),
         ("crashes", Type::Number, ZERO),
-        // A nonce that identifies the delivery which started and has not ended yet, if any.
+        // A number that identifies the delivery of this message which has started and not ended yet, if any.
         ("run", Type::Number, OPTIONAL),
         ("first_at", Type::Number, REQUIRED),
         ("last_at", Type::Number, REQUIRED),
@@ -41,12 +41,12 @@ pub(crate) const LETTERS: SideTable = SideTable {
         ("version", Type::Number, OPTIONAL),
         ("is_gapless", Type::Number, ZERO),
         ("state", Type::Name, REQUIRED),
-        // Rises with each change, so that a worker cannot update a letter that changed after the worker read it.
+        // Rises with each change, so that a worker cannot update a dead letter that changed after the worker read it.
         ("revision", Type::Number, ZERO),
         ("attempts", Type::Number, ZERO),
-        // How many replays in a row have started and not ended.
+        // How many replays in a row started and never recorded an end, which suggests that they crashed the process.
         ("crashes", Type::Number, ZERO),
-        // Replays per second.
+        // The rate limit for the replay, in dead letters per second.
         ("rate", Type::Number, OPTIONAL),
         ("first_at", Type::Number, REQUIRED),
         ("last_at", Type::Number, REQUIRED),
@@ -80,16 +80,16 @@ pub(crate) const EFFECTS: SideTable = SideTable {
     name: "idem_effects",
     columns: &[
         ("consumer", Type::Name, REQUIRED),
-        // The business key, if there is one.
+        // The business key if the message has one, and otherwise the message's key.
         ("message_id", Type::Key, REQUIRED),
         ("effect", Type::Name, REQUIRED),
-        // In days since 1970, if the message has a `time`.
+        // The day of the message's claim, in days since 1970, if its handler has a `time`.
         ("day", Type::Number, OPTIONAL),
         ("state", Type::Name, REQUIRED),
         ("generation", Type::Number, ZERO),
         ("effect_key", Type::Name, REQUIRED),
-        // The next three columns are the lease: its holder (0 for none), a fencing token that rises with each change,
-        // and the last moment at which the holder may send the call.
+        // The next three columns are the lease that lets one delivery at a time make the call: its holder (0 for none),
+        // a fencing token that rises with each change, and the last moment at which the holder may send the call.
         ("owner", Type::Number, ZERO),
         ("token", Type::Number, ZERO),
         ("ends_at", Type::Number, REQUIRED),
@@ -141,13 +141,13 @@ pub const HISTORY_TABLE: SideTable = SideTable {
         ("actor", Type::Text, REQUIRED),
         ("action", Type::Name, REQUIRED),
         ("consumer", Type::Name, OPTIONAL),
-        // For an event, its id.
+        // The message's key or, if the action concerned an outbox event, the event's id.
         ("message_id", Type::Key, OPTIONAL),
         ("business_key", Type::Key, OPTIONAL),
         ("letter", Type::Number, OPTIONAL),
         ("effect_key", Type::Name, OPTIONAL),
         ("previous_state", Type::Name, OPTIONAL),
-        // A payload or a result, before and after the action.
+        // The next two columns hold the payload or result that the action changed, before and after the change.
         ("replaced", Type::Bytes, OPTIONAL),
         ("replacement", Type::Bytes, OPTIONAL),
     ],
@@ -165,25 +165,26 @@ pub const INBOX_TABLE: SideTable = SideTable {
     name: "idem_inbox",
     columns: &[
         ("id", Type::Serial, ""),
-        // The version of the row's layout. A release only takes the rows that it knows.
+        // The version of the row's layout. A release of idem only delivers rows whose layout it knows.
         ("version", Type::Number, REQUIRED),
         ("queue", Type::Name, REQUIRED),
-        // If the row is a copy that waits for one handler, that handler's consumer. Empty for a message that goes to
-        // all its handlers.
+        // Empty for a message that goes to all its handlers. If the row is a copy of a message that only one handler
+        // still has to process, that handler's `consumer`.
         ("handler", Type::Name, REQUIRED),
         ("message_id", Type::Key, REQUIRED),
         ("topic", Type::Name, REQUIRED),
-        // The hash of queue, handler and key, if the row keeps its key's order.
+        // A hash of the queue, the handler and the message's ordering key. Rows with the same value are delivered one
+        // at a time, in order. Null if the row need not keep an order.
         ("lane", Type::Number, OPTIONAL),
-        // 1 until the row is first taken.
+        // 1 until a process first leases the row, and 0 from then on.
         ("is_fresh", Type::Number, REQUIRED),
         ("is_redelivered", Type::Number, REQUIRED),
         // Why the row last had to wait.
         ("state", Type::Name, REQUIRED),
         ("attempt", Type::Number, REQUIRED),
         ("owner", Type::Number, ZERO),
-        // When the row is due or, if it has an owner, when the lease ends. Null while the row waits behind an earlier
-        // row of its lane.
+        // When the row is due or, if it has an owner, when the owner's lease ends. Null while the row waits behind an
+        // earlier row with the same `lane`.
         ("due_at", Type::Number, OPTIONAL),
         ("sent_at", Type::Number, REQUIRED),
         // When the row was written or, if its sender has delayed it, when it becomes due.
@@ -215,7 +216,8 @@ pub(crate) const OUTBOX: SideTable = SideTable {
         ("type", Type::Label, REQUIRED),
         ("payload", Type::Bytes, REQUIRED),
         ("position", Type::Serial, ""),
-        // The hash of the key, or of the id if there is no key. Its lowest ten bits are the slot.
+        // The hash of the event's key, or of its id if it has no key. The lowest ten bits decide which relay sends the
+        // event.
         ("key_hash", Type::Number, REQUIRED),
         ("headers", Type::Json, REQUIRED),
         ("published_at", Type::Number, REQUIRED),
@@ -233,10 +235,10 @@ pub(crate) const BLOCKS: SideTable = SideTable {
         ("key_hash", Type::Number, REQUIRED),
         // Equal to `key_hash` if the later events of that key have to wait. Otherwise null.
         ("holds", Type::Number, OPTIONAL),
-        // The position after which the waiting events of that key start.
+        // The position in the outbox after which the relay looks for the events of this key that wait behind this one.
         ("follows", Type::Number, ZERO),
         ("attempts", Type::Number, ZERO),
-        // Null for a dead letter.
+        // When the relay tries the event next. Null if the relay has given up on it.
         ("due_at", Type::Number, OPTIONAL),
         // When an operator last asked for another try. The event's age counts from then.
         ("retried_at", Type::Number, ZERO),
@@ -382,7 +384,8 @@ pub(crate) const MYSQL: TableSyntax = TableSyntax {
     },
     has_inline_indexes: true,
     options: " ENGINE = InnoDB ROW_FORMAT = DYNAMIC",
-    // Each transaction that publishes locks one of these two rows.
+    // Each transaction that publishes an event locks one of the two rows of `idem_outbox_gates`. The relay tells from
+    // those locks whether an open transaction may still commit an event.
     before_outbox: "CREATE TABLE IF NOT EXISTS idem_outbox_gates (gate int NOT NULL PRIMARY KEY) ENGINE = InnoDB;
 INSERT IGNORE INTO idem_outbox_gates VALUES (0), (1);
 COMMIT AND NO CHAIN NO RELEASE;

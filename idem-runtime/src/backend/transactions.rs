@@ -1,4 +1,5 @@
-//! What a delivery needs from a database to begin, seal and end its transaction, and the nonces that its queries select.
+//! What a delivery needs from a database to begin, check and end its transaction, and the *nonces* with which a query
+//! proves that a result is its own.
 
 use std::future::ready;
 use std::hash::{BuildHasher as _, RandomState};
@@ -32,9 +33,10 @@ pub trait Transactions: Claims + Query {
     /// Returns the statement that begins an outer transaction, which deliveries then join under savepoints.
     fn begin_outer(isolation: Option<Isolation>) -> SqlStr;
 
-    /// Lets a delivery that is about to begin its own transaction use the [`Shortcut`], a cheaper form of the checks.
-    /// Returns the statement to send instead of [`Transactions::begin_with`], if it differs. `is_plain` means that the
-    /// delivery claims only one key, and has no `in_flight` timeout.
+    /// Lets a delivery that is about to begin its own transaction use the [`Shortcut`], a cheaper way to set the
+    /// claim's timeouts and to check the transaction. Returns the statement to send instead of
+    /// [`Transactions::begin_with`], if it differs. `is_plain` means that the delivery claims only one key, and has no
+    /// `in_flight` timeout.
     fn take_shortcut(
         _tx_state: &mut Self::TxState,
         _shortcut: Shortcut,
@@ -44,8 +46,8 @@ pub trait Transactions: Claims + Query {
         None
     }
 
-    /// Stops using the shortcut after its BEGIN failed. Returns whether the caller should begin again with the full
-    /// checks.
+    /// Stops using the cheaper checks (the shortcut) after their special BEGIN failed. Returns whether the caller
+    /// should begin again with the full checks.
     fn leave_shortcut(_tx_state: &mut Self::TxState, _error: &sqlx::Error) -> bool {
         false
     }
@@ -61,12 +63,12 @@ pub trait Transactions: Claims + Query {
     /// What a worker remembers about its connection between deliveries. Clones share it.
     type KeptSession: Clone + Send + Sync + 'static;
 
-    /// Creates that state for a connection that a worker has just taken. `may_prepare` says whether deliveries may
-    /// prepare statements and change settings in its session.
+    /// Creates the `KeptSession` for a connection that a worker has just taken. `may_prepare` says whether deliveries
+    /// may prepare statements and change settings in the connection's session.
     fn keep_session(may_prepare: bool) -> Self::KeptSession;
 
-    /// Undoes what deliveries have left in a kept session. Returns `false` if the server's session is not the one that
-    /// they used, as happens behind a pooler.
+    /// Undoes what a worker's deliveries have left in the connection's session, such as prepared statements. Returns
+    /// `false` if the server's session is not the one that they used, as happens behind a pooler.
     fn restore_session(
         _conn: &mut Self::Connection,
         _session: &Self::KeptSession,
@@ -77,8 +79,8 @@ pub trait Transactions: Claims + Query {
     /// Creates the initial transaction state of a delivery that sends BEGIN with its claim.
     fn pipelined(pipelined: PipelinedBegin<Self::KeptSession>) -> Self::TxState;
 
-    /// Captures the transaction state and sets the write guard without making a claim, in a transaction that
-    /// [`Transactions::begin_outer`] opened.
+    /// Does what a claim does besides its INSERT, in a transaction that [`Transactions::begin_outer`] opened: fills
+    /// `tx_state` for the check before COMMIT, and sets the guard that refuses writes if the transaction is lost.
     fn capture_state(
         conn: &mut Self::Connection,
         tx_state: &mut Self::TxState,
@@ -103,13 +105,13 @@ pub trait Transactions: Claims + Query {
         tx_state: &mut Self::TxState,
     ) -> impl Future<Output = sqlx::Result<()>> + Send;
 
-    /// Queues the removal of a dropped delivery's write guard, behind any statement that is still running on the
-    /// connection.
+    /// Queues the statement that undoes `guard_writes`, behind any statement that is still running on the connection.
+    /// Called when a delivery is dropped.
     fn start_lifting_write_guard(_conn: &mut Self::Connection, _tx_state: &mut Self::TxState) {}
 
-    /// Seals and commits the transaction that [`Transactions::begin_with`] has opened, and resets sqlx's depth to 0
-    /// unless the connection is pipelined. If the connection returns to its pool right after, a last statement may be
-    /// left for the pool to send.
+    /// Checks that the transaction which [`Transactions::begin_with`] opened still holds the claim, and commits it.
+    /// Resets sqlx's transaction depth to 0, unless the connection sends BEGIN with its claims. If the connection
+    /// returns to its pool right after, a last statement may be left for the pool to send.
     fn seal_and_commit(
         conn: &mut Self::Connection,
         tx_state: &mut Self::TxState,
@@ -145,8 +147,8 @@ pub trait Transactions: Claims + Query {
     /// How many transactions can write at the same time.
     const MOST_WRITERS: u32 = u32::MAX;
 
-    /// Marks the transaction that just began as shared by a *group* of deliveries. Once the group has claimed, a COMMIT
-    /// in a body fails, and the server enforces the group's timeouts.
+    /// Marks the transaction that just began as shared by a *group* of deliveries. Once the group's claims are
+    /// inserted, a COMMIT in a handler's body fails, and the server enforces the group's timeouts.
     fn open_group(_tx_state: &mut Self::TxState, _options: GroupOptions) {}
 
     /// Returns the statement that begins a group's transaction, or `None` if the ordinary statement will do.
@@ -159,16 +161,17 @@ pub trait Transactions: Claims + Query {
         false
     }
 
-    /// Checks, after a group's claim, whether its members' bodies may run together. Returns the objection if they may
-    /// not.
+    /// Checks, after the claims of a shared transaction are inserted, whether the deliveries' bodies may run in that
+    /// one transaction. Returns the reason if they may not.
     fn begin_turns(
         conn: &mut Self::Connection,
         tx_state: &mut Self::TxState,
         opening: Opening<'_, Self>,
     ) -> impl Future<Output = sqlx::Result<Option<Objection>>> + Send;
 
-    /// Checks, after one member's body ran, that the transaction still contains the work of all earlier members. The
-    /// body could have rolled back to another member's savepoint. Also restores the session for the next member.
+    /// Checks, after one delivery's body ran in a shared transaction, that the transaction still contains the work of
+    /// all earlier deliveries. The body could have rolled back to another delivery's savepoint. Also restores the
+    /// session's settings for the next body.
     fn check_turn(
         conn: &mut Self::Connection,
         tx_state: &mut Self::TxState,
@@ -176,8 +179,8 @@ pub trait Transactions: Claims + Query {
         Self::prove(conn, tx_state)
     }
 
-    /// Checks, after the last member's body ran, whether the group's work may be committed together. Returns the
-    /// objection if it may not.
+    /// Checks, after the last body in a shared transaction ran, whether the work of all deliveries may be committed
+    /// together. Returns the reason if it may not.
     fn end_turns(
         conn: &mut Self::Connection,
         tx_state: &Self::TxState,
@@ -190,8 +193,8 @@ pub trait Transactions: Claims + Query {
         None
     }
 
-    /// Inserts the delivery's events into the outbox, or keeps the INSERT to be sent with the seal. The events must not
-    /// be stored if the delivery's transaction is gone.
+    /// Inserts the delivery's events into the outbox, or keeps the INSERT to be sent in the round trip of the COMMIT.
+    /// The events must not be stored if the delivery's transaction is gone.
     #[cfg(feature = "outbox")]
     fn publish(
         conn: &mut Self::Connection,
@@ -250,7 +253,8 @@ pub trait Transactions: Claims + Query {
         outer: usize,
     ) -> impl Future<Output = sqlx::Result<()>> + Send;
 
-    /// Seals a delivery in the caller's transaction, and releases its savepoint, which is the innermost one.
+    /// Checks that the savepoint of a delivery in the caller's transaction still holds the claim, and releases that
+    /// savepoint, which is the innermost one.
     fn seal_and_release(
         conn: &mut Self::Connection,
         tx_state: &mut Self::TxState,
@@ -352,11 +356,13 @@ pub struct Wait {
 /// The step at which committing a delivery failed.
 #[derive(Debug)]
 pub enum CommitFailure {
-    /// Inserting the delivery's events failed, before the seal.
+    /// Inserting the delivery's events failed, ahead of the check before COMMIT.
     Events(sqlx::Error),
-    /// The seal failed. Its statements run none of the user's code.
+    /// The seal failed: the check before COMMIT that the transaction still holds the claim. Its statements run none of
+    /// the user's code.
     Seal(sqlx::Error),
-    /// The seal could not run, because the session lacks its prepared statement. The message is not at fault.
+    /// The check before COMMIT could not run, because the session lacks its prepared statement. The message is not at
+    /// fault.
     Unprepared(sqlx::Error),
     /// COMMIT failed. It also runs deferred constraints and triggers, so the error may be theirs.
     Commit(sqlx::Error),
@@ -380,7 +386,8 @@ pub struct PipelinedBegin<Session = ()> {
     pub(crate) session: Session,
 }
 
-/// The claim of a delivery that waits for a connection. It has one key, in the plain table.
+/// The claim of a delivery that waits for a connection, which another delivery can send along with its COMMIT. It has
+/// one key, and goes into `processed_messages`.
 #[derive(Debug)]
 pub struct NextClaim {
     pub(crate) consumer: String,

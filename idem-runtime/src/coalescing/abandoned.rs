@@ -1,7 +1,8 @@
 //! Waits until the server releases a claim that the transaction of an abandoned group still holds.
 //!
-//! A group that gives up its connection cannot roll back. The server only does that when the running statement has
-//! ended, and until then, each member would find its own message in flight.
+//! If a *group* (deliveries that share a transaction under `coalesce`) gives up its connection, it cannot roll back.
+//! The server only does that when the running statement has ended. Until then, each of those deliveries would find its
+//! own message in flight when it runs again.
 
 use std::time::{Duration, Instant};
 
@@ -15,9 +16,9 @@ use crate::protocol::session::Session;
 use crate::protocol::slot::ConnectionSlot;
 use crate::sqlx_internals::sleep;
 
-/// How long members wait for the release, beyond the group's own last timeout. The wait is needed because MySQL does
-/// not time out writing statements. It is bounded because a claim that is held for longer may be another worker's by
-/// now.
+/// How long the deliveries of an abandoned transaction wait for the server to release their claims, beyond that
+/// transaction's own last timeout. The wait is needed because MySQL does not time out writing statements. It is bounded
+/// because a claim that is held for longer may be another worker's by now.
 pub(super) const PATIENCE: Duration = Duration::from_secs(10);
 
 const PAUSE: Duration = Duration::from_millis(20);
@@ -44,12 +45,14 @@ pub(crate) async fn wait_for_release<DB: Backend>(
         let guard = slot.guard().await?;
         let claimed = try_claim(guard, Request::Batch(&claim)).await;
         if !guard.is_usable() {
-            // Dropping the guard restores the connection or closes it.
+            // Drop the guard, which restores the connection or closes it. The slot takes a new connection when it next
+            // needs one.
             slot.guard = None;
         }
         match claimed {
             Err(Error::InFlight(_)) => sleep(PAUSE).await,
-            // The delivery's own claim will meet any other error again, and report it.
+            // Stop waiting: the claim is free, or it failed for another reason. The delivery's own claim will meet such
+            // an error again, and report it.
             Ok(()) | Err(_) => break,
         }
     }

@@ -1,5 +1,6 @@
-//! Forms the batches of a service's handler with `each`. Messages wait in the same kind of queue as for a group, so
-//! batches keep a key's order, wait for nobody, and fall back to single messages in the same way.
+//! Forms the batches of a service's handler with `each`. Messages wait in the same kind of queue as deliveries that
+//! share a transaction under `coalesce`. So batches keep a key's order, never wait to fill up, and fall back to single
+//! messages in the same way.
 
 use std::error::Error as StdError;
 use std::sync::Arc;
@@ -77,16 +78,16 @@ impl<DB: Backend, M> Batches<DB, M> {
         message: M,
         start: impl FnOnce(Gathered<DB, M>),
     ) -> Result<Joined<DB, M>, Error> {
-        // Move the link to the consumer's loop into the ticket. If the handler had it, the message would keep its slot
-        // in the loop's concurrency limit.
+        // Take the handle on the consumer's loop (`admission`) out of `received`, and give it to the queue's ticket. If
+        // the handler found it there, the message would keep its slot in the loop's concurrency limit.
         let admission = received
             .trail()
             .admission
             .take()
             .and_then(|admission| admission.upgrade());
         let ticket = Ticket::new(&self.0, message, None, admission);
-        // After a timeout, run the message alone. Its handler is only called to record the timeout, and a batch would
-        // not do that.
+        // If the message's last delivery timed out, keep it out of any batch. Its handler is only called to record that
+        // timeout as a failed attempt, and a batch would not do that.
         ticket
             .seat
             .runs_alone
@@ -130,7 +131,8 @@ pub struct Gathered<DB: Backend, M> {
 
 impl<DB: Backend, M> Gathered<DB, M> {
     fn new(members: Members<DB, M>) -> Self {
-        // A loop that stops has to wait for these messages, because their batch may commit.
+        // Tell the consumer's loop that these messages are finishing. If it is shutting down, it then waits for them,
+        // because their batch may commit.
         members.seats.iter().for_each(|seat| seat.reach(Stage::Finishing));
         Self {
             members,

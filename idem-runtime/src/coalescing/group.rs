@@ -1,8 +1,10 @@
-//! One group's transaction: the claims of all members, each member's turn, the checks, and the commit.
+//! Runs the transaction of a *group*: deliveries, its *members*, that share one transaction under `coalesce`. It
+//! inserts the claims of all members, gives each member a *turn* to run its body on the connection, checks the
+//! transaction, and commits.
 //!
 //! The group runs in its own task, so that a member that is no longer polled cannot block the others. Members learn
-//! their outcomes only at the end. After any failure, nothing is committed and each member runs alone.
-//! `tests/stress/model` has a model of this protocol.
+//! their outcomes only at the end. After any failure, nothing is committed, and each member runs again in a transaction
+//! of its own. `tests/stress/model` has a model of this protocol.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -36,12 +38,13 @@ use crate::sqlx_internals::{spawn, timeout};
 
 type Guard<DB> = Box<ConnectionGuard<'static, DB>>;
 
-/// A group's transaction. Dropping it, at any point, tells each member how the group ended.
+/// A transaction that several deliveries, its members, share. Dropping it, at any point, tells each member how the
+/// transaction ended.
 struct Group<DB: Backend> {
     members: Members<DB>,
-    /// Whether each member's claim is fresh.
+    /// For each delivery, whether its claim was newly inserted.
     fresh: Vec<bool>,
-    /// How many members have had their turn, or need none.
+    /// How many deliveries have been given the connection to run their body, or were skipped as duplicates.
     served: usize,
     #[cfg(feature = "outbox")]
     events: Option<Box<Pending>>,
@@ -57,7 +60,7 @@ enum End {
     Committed,
 }
 
-/// Why the members of a group run alone.
+/// Why a shared transaction was rolled back, so that each of its deliveries runs in a transaction of its own.
 #[derive(Clone, Copy)]
 enum Fallback {
     Claim,
@@ -65,7 +68,8 @@ enum Fallback {
     Slow,
     Cancelled,
     Check,
-    /// A check objected to the group. The queue remembers why, so the next group will not fail in the same way.
+    /// A check found that sharing the transaction is unsafe. The queue remembers why, so the next shared transaction
+    /// will not fail in the same way.
     Objection,
     Commit,
 }
@@ -83,7 +87,8 @@ impl Fallback {
     }
 }
 
-/// Starts the group's task, which ends early if all members have been dropped.
+/// Spawns the task that runs a shared transaction for these deliveries. The task ends early if all of them have been
+/// dropped.
 pub(crate) fn start<DB: Backend>(guard: ConnectionGuard<'static, DB>, pool: Pool<DB>, members: Members<DB>) {
     let backstop = members.permit.queue.options.backstop();
     let seats = members.seats.clone();
@@ -106,7 +111,8 @@ pub(crate) fn start<DB: Backend>(guard: ConnectionGuard<'static, DB>, pool: Pool
                 None => running.await,
             }
         });
-        // Poll the group until it ends. After each timeout, give up if no member waits for it any more.
+        // Poll the shared transaction until it ends. Each time `backstop` has passed, drop it if all of its deliveries
+        // have been cancelled.
         while timeout(backstop, &mut running).await.is_err() && !seats.iter().all(|seat| seat.has_left()) {}
     }));
 }
@@ -132,8 +138,8 @@ impl<DB: Backend> Group<DB> {
         self.may_hold_claims = !guard.as_ref().is_some_and(|guard| guard.is_usable());
         match &mut guard {
             Some(guard) if matches!(self.end, End::Committed) => starts::finish(guard, &self.starts()).await,
-            // Close the connection. Its session may still have the group's timeouts, and state from a body that a
-            // rollback does not undo.
+            // The transaction did not commit, so close the connection. Its session may still have the shared
+            // transaction's timeouts, and state from a handler's body that a rollback does not undo.
             Some(guard) if DB::CLOSES => guard.close(),
             _ => {}
         }
@@ -144,7 +150,8 @@ impl<DB: Backend> Group<DB> {
         members.filter_map(|seat| seat.message.start.clone()).collect()
     }
 
-    /// Records the starts of the redeliveries, and excludes any that failed before or may have crashed a process.
+    /// Records that each redelivered message is starting, so that a crash can be traced to it. A message that has
+    /// failed before or may have crashed a process is excluded from the shared transaction, and runs by itself.
     async fn record_starts(&mut self, guard: &mut Guard<DB>) -> Result<(), Error> {
         starts::record(guard, &self.starts()).await?;
         (self.members).exclude(|claim| claim.start.as_ref().is_some_and(|start| !start.is_recorded()));
@@ -172,7 +179,8 @@ impl<DB: Backend> Group<DB> {
         }
     }
 
-    /// Begins the transaction, and claims all members' messages. If none is fresh, the transaction ends here.
+    /// Begins the shared transaction, and inserts the claims of all its deliveries. If all are duplicates, the
+    /// transaction ends here.
     async fn claim(&mut self, guard: &mut Guard<DB>) -> Result<Nesting, Error> {
         let queue = &self.members.permit.queue;
         let members = || self.members.seats.iter().map(|seat| &seat.message);
@@ -195,8 +203,8 @@ impl<DB: Backend> Group<DB> {
         Ok(level)
     }
 
-    /// Runs each member's body in turn, and returns `Ok` if the group may commit. Afterwards, `guard` is `None` if a
-    /// member did not return the connection.
+    /// Runs the deliveries' bodies one after the other, between two checks of the session, and returns `Ok` if the
+    /// transaction may commit. Afterwards, `guard` is `None` if a delivery did not return the connection.
     async fn serve(&mut self, guard: &mut Option<Guard<DB>>, level: Nesting, pool: &Pool<DB>) -> Result<(), Fallback> {
         let first = self
             .members
@@ -215,7 +223,8 @@ impl<DB: Backend> Group<DB> {
             self.heed(checked.map_err(|_| Fallback::Check)?)?;
         }
         let turns = self.turns(guard, level).await;
-        // Check even if a turn failed, because an earlier body may have caused that by changing the session.
+        // Run the final check even if a body failed. An earlier body may have caused that failure by changing the
+        // session, and the check lets the queue learn that.
         if let Some(guard) = guard {
             let checked = Session::on(guard, level)
                 .end_turns(&self.members.permit.queue.survey)
@@ -223,14 +232,16 @@ impl<DB: Backend> Group<DB> {
             self.heed(checked.map_err(|_| turns.err().unwrap_or(Fallback::Check))?)?;
         }
         turns?;
-        // Roll back if any member was cancelled. Its work must not commit later than it could have if it ran alone.
+        // Roll back if any of the deliveries was cancelled. In a transaction of its own, the cancellation would have
+        // rolled its work back, so that work must not be committed here afterwards.
         if self.members.seats.iter().any(|seat| seat.has_left()) {
             return Err(Fallback::Cancelled);
         }
         Ok(())
     }
 
-    /// Fails if the backend objects to the group, and stores the objection in the queue for its later groups.
+    /// Fails if the database's checks found a reason not to share this transaction, and stores the reason in the queue,
+    /// so that later transactions avoid it.
     fn heed(&self, objection: Option<Objection>) -> Result<(), Fallback> {
         let queue = &self.members.permit.queue;
         match objection {
@@ -245,7 +256,7 @@ impl<DB: Backend> Group<DB> {
         Err(Fallback::Objection)
     }
 
-    /// Gives each fresh member its turn.
+    /// Runs the body of each delivery that is not a duplicate, one after the other.
     async fn turns(&mut self, guard: &mut Option<Guard<DB>>, level: Nesting) -> Result<(), Fallback> {
         let members = self.members.seats.clone();
         let options = self.members.permit.queue.options;
@@ -264,7 +275,7 @@ impl<DB: Backend> Group<DB> {
         Ok(())
     }
 
-    /// Lends the connection to one member, waits for its body to end, and checks the result.
+    /// Lends the connection to one delivery, waits for its body to end, and checks the result.
     async fn turn(&mut self, seat: &Seat<DB>, guard: &mut Option<Guard<DB>>, level: Nesting) -> Result<(), Fallback> {
         let options = self.members.permit.queue.options;
         let started = Instant::now();
@@ -274,7 +285,8 @@ impl<DB: Backend> Group<DB> {
             return Err(Fallback::Cancelled);
         }
         self.served += 1;
-        // Wait twice the limit. The server ends a lock wait at the limit, and the member then needs time to report.
+        // Wait for the body for twice its time limit. The server ends a lock wait at the limit, and the delivery then
+        // needs time to return the connection.
         let Ok(report) = timeout(2 * options.turn_limit, seat.reports.receive()).await else {
             *guard = Self::cut_off(seat);
             return Err(Fallback::Slow);
@@ -285,15 +297,16 @@ impl<DB: Backend> Group<DB> {
             Fallback::Body
         })?;
         let guard = guard.insert(returned);
-        // Reject a turn that reached the limit, even if it succeeded. The body may have ignored the error from one of
-        // the group's timeouts, which all fire at the limit or later.
+        // Roll back if the body took as long as its time limit, even if it succeeded. It may have ignored the error
+        // from one of the shared transaction's timeouts, which all fire at that limit or later.
         if started.elapsed() >= options.turn_limit {
             return Err(Fallback::Slow);
         }
         self.accept(seat, work, Session::on(guard, level)).await
     }
 
-    /// Stops waiting for a turn. Returns the connection unless the member's body has it.
+    /// Stops waiting for a delivery's body, and tells the delivery to drop it. Returns the connection unless the body
+    /// has it.
     fn cut_off(seat: &Seat<DB>) -> Option<Guard<DB>> {
         match (seat.reports.close(), seat.calls.send(Call::CutOff)) {
             (Some(Report { guard, .. }), _) | (_, Some(Call::Turn(guard, _))) => Some(guard),
@@ -341,9 +354,9 @@ impl<DB: Backend> Group<DB> {
         };
     }
 
-    /// Repairs the damage if a body managed to COMMIT the group's transaction itself, which `probe` detects. Later
-    /// members then have claims although they did not run, so this deletes those claims. Earlier members are committed
-    /// without their events, so this writes those events.
+    /// Repairs the damage if a body managed to COMMIT the shared transaction itself, which `probe` detects. The
+    /// deliveries after it then have claims although they did not run, so this deletes those claims. The deliveries
+    /// before it are committed without their events, so this writes those events.
     async fn repair(&self, guard: Option<&mut Guard<DB>>, pool: &Pool<DB>, probe: String) -> Result<(), Error> {
         let guard = match guard {
             Some(guard) => &mut **guard,

@@ -1,4 +1,4 @@
-//! The deliveries of one group or batch, from when they leave the queue until each is told its outcome.
+//! The deliveries of one shared transaction or batch, from when they leave the queue until each is told its outcome.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -13,13 +13,15 @@ use crate::verdict::admission::Stage;
 pub(crate) struct Members<DB: Backend, M = Claim<DB>> {
     pub(super) permit: Permit<DB, M>,
     pub(super) seats: Vec<Arc<Seat<DB, M>>>,
-    /// The members that will run alone, however the others end.
+    /// The deliveries that were taken out of the shared transaction. Each runs by itself afterwards, whatever the
+    /// outcome of that transaction.
     excluded: Vec<Arc<Seat<DB, M>>>,
     started: Instant,
 }
 
 impl<DB: Backend, M> Members<DB, M> {
-    /// Forms a group from the leader and the waiting deliveries. Returns the permit as `Err` if none can join.
+    /// Takes the waiting deliveries that can share a transaction with `leader`, the delivery that got the permit.
+    /// Returns the permit as `Err` if none can.
     pub(crate) fn gather(mut permit: Permit<DB, M>, leader: &Arc<Seat<DB, M>>) -> Result<Self, Permit<DB, M>> {
         let seats = permit.gather(leader);
         if seats.len() == 1 {
@@ -33,8 +35,8 @@ impl<DB: Backend, M> Members<DB, M> {
         })
     }
 
-    /// Excludes the members that meet the condition. Later members of the same lanes are excluded too, to keep the
-    /// order.
+    /// Takes the deliveries that meet the condition out of the shared transaction. Later deliveries with the same key
+    /// (the same lane) are taken out too, to keep their order.
     pub(super) fn exclude(&mut self, mut condition: impl FnMut(&M) -> bool) {
         let mut lanes = Vec::new();
         let excluded = self.seats.extract_if(.., |seat| {
@@ -47,8 +49,8 @@ impl<DB: Backend, M> Members<DB, M> {
         self.excluded.splice(..0, excluded);
     }
 
-    /// Sends each member the outcome that `call` returns for it. If that is `None`, the member is queued to run alone.
-    /// `fallback` names the reason if nothing was committed.
+    /// Sends each delivery the outcome that `call` returns for it. If that is `None`, the delivery is queued again, to
+    /// run in a transaction of its own. `fallback` names the reason if nothing was committed.
     pub(super) fn end(
         &mut self,
         measured: Measurements,

@@ -1,4 +1,6 @@
-//! Queues deliveries while their handler already has all the transactions that it may have, and forms them into groups.
+//! Queues deliveries while their handler already has all the transactions that it may have, and forms them into
+//! *groups*, each of which shares one transaction. A transaction needs a *permit* from the queue, and the delivery that
+//! gets one is its group's *leader*.
 //!
 //! Deliveries with the same key share a *lane*. Only the first delivery of a lane is in `ready`, and only while no
 //! permit holds that lane. The others wait behind it, so one key uses one connection at a time and keeps its order.
@@ -22,48 +24,53 @@ use crate::registry::handlers;
 pub(crate) type Seat<DB, M = Claim<DB>> = seat::Seat<DB, M, Permit<DB, M>>;
 pub(crate) type Call<DB, M = Claim<DB>> = seat::Call<DB, Permit<DB, M>>;
 
-/// A leader's share of the waiting deliveries is at least this large, because each transaction has a fixed cost.
+/// A shared transaction may always take this many of the waiting deliveries, even if an even split among the
+/// connections would give it fewer, because each transaction has a fixed cost.
 const SMALLEST_SHARE: usize = 8;
 
 pub(crate) struct Queue<DB: Backend, M = Claim<DB>> {
     pub(super) consumer: &'static str,
     pub(super) options: GroupOptions,
-    /// Set once a body sent a statement after which the transaction has to be checked at the end of each turn.
+    /// Set once a body has done something that makes it necessary to check a shared transaction after each body.
     pub(super) needs_checks: AtomicBool,
-    /// Set once the server turned out to be unable to run deliveries of different lanes in one group.
+    /// Set once it turned out that on this server, only deliveries with the same value of `coalesce` may share a
+    /// transaction.
     pub(super) needs_one_lane: AtomicBool,
     pub(super) survey: Survey,
-    /// The version of the pool's connection options when `survey` was last marked for a refresh.
+    /// The version of the pool's connection options when `survey`, the cached catalog check, was last marked for a
+    /// refresh.
     generation: AtomicU64,
     state: Mutex<QueueState<DB, M>>,
 }
 
 struct QueueState<DB: Backend, M> {
-    /// How many permits there may be, and how many of them are given out.
+    /// How many transactions may run at once, and how many are running.
     permits: usize,
     running: usize,
-    /// How many deliveries are in groups that have not ended.
+    /// How many deliveries are in shared transactions that have not ended.
     grouped: usize,
     ready: VecDeque<Arc<Seat<DB, M>>>,
     lanes: HashMap<u64, Lane<DB, M>>,
-    /// When a delivery last got a connection, or a group ended.
+    /// When the queue last made progress: a delivery got a connection, or a shared transaction ended.
     moved: Instant,
     sizing: Sizing,
-    /// The latest reason why groups are ruled out, and until when it applies. A time of `None` means forever.
+    /// The latest reason why deliveries must not share transactions, and until when it applies. A time of `None` means
+    /// forever.
     refusal: Option<(Hazard, Option<Instant>)>,
 }
 
 struct Lane<DB: Backend, M> {
     behind: VecDeque<Arc<Seat<DB, M>>>,
-    /// Since when a permit holds the lane.
+    /// Since when a transaction has been running deliveries of this key, if one is.
     held: Option<Instant>,
 }
 
-/// A permit to run one transaction. No other permit takes deliveries from its `lanes`, unless they spill.
+/// A permit to run one transaction. It holds `lanes`, the queues of some keys. No other transaction takes deliveries of
+/// those keys, unless deliveries are so slow that they are spread over idle connections.
 pub(crate) struct Permit<DB: Backend, M = Claim<DB>> {
     pub(super) queue: Arc<Queue<DB, M>>,
     lanes: Vec<u64>,
-    /// When the permit was given out, unless it is for a group.
+    /// When the permit was given out. `None` once several deliveries share its transaction.
     since: Option<Instant>,
 }
 
@@ -95,15 +102,15 @@ impl<DB: Backend, M> Queue<DB, M> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Makes the next group read the catalog again if the pool has new connection options, which may lead to another
-    /// server. The queue keeps everything else that it learned, since that only makes it more careful.
+    /// Makes the next shared transaction read the catalog again if the pool has new connection options, which may lead
+    /// to another server. The queue keeps everything else that it learned, since that only makes it more careful.
     pub(super) fn meet_server(&self, generation: u64) {
         if self.generation.fetch_max(generation, Relaxed) < generation {
             self.survey.make_due();
         }
     }
 
-    /// Tells the delivery what to do if it need not wait. Otherwise queues its seat, and returns `None`.
+    /// Tells the delivery what to do if it need not wait. Otherwise adds it to the queue, and returns `None`.
     pub(super) fn enter(self: &Arc<Self>, seat: &Arc<Seat<DB, M>>) -> Option<Call<DB, M>> {
         let mut state = self.state();
         let spills = state.has_room() && state.ready.is_empty() && seat.order.is_none() && state.spills();
@@ -130,7 +137,8 @@ impl<DB: Backend, M> Queue<DB, M> {
         None
     }
 
-    /// Gives out a permit, which holds the lane of this seat.
+    /// Gives out a permit for one transaction. If a delivery is given, the permit also reserves that delivery's lane
+    /// (the queue of its key).
     fn permit(self: &Arc<Self>, state: &mut QueueState<DB, M>, seat: Option<&Seat<DB, M>>) -> Permit<DB, M> {
         state.running += 1;
         Permit {
@@ -140,7 +148,7 @@ impl<DB: Backend, M> Queue<DB, M> {
         }
     }
 
-    /// Whether the seat is queued, and its lane or the whole queue made no progress for `patience`.
+    /// Whether the delivery is still queued, and either its key or the whole queue has made no progress for `patience`.
     pub(super) fn is_stalled(&self, seat: &Seat<DB, M>, patience: Duration) -> bool {
         let state = self.state();
         let held = seat.lane.and_then(|lane| state.lanes.get(&lane)?.held);
@@ -151,7 +159,7 @@ impl<DB: Backend, M> Queue<DB, M> {
         self.state().moved.elapsed()
     }
 
-    /// Makes deliveries run alone for a while.
+    /// Stops sharing transactions for a while because of this hazard, and logs a warning if its kind is new.
     pub(super) fn refuse(&self, hazard: &Hazard) {
         let until = Some(Instant::now() + RECHECK_AFTER);
         let earlier = self.state().refusal.replace((hazard.clone(), until));
@@ -184,7 +192,7 @@ impl<DB: Backend, M> QueueState<DB, M> {
         Some(hazard)
     }
 
-    /// The most members that the next group may have.
+    /// The most deliveries that the next transaction may take.
     fn size(&self) -> usize {
         self.hazard().map_or_else(|| self.sizing.size(Instant::now()), |_| 1)
     }
@@ -201,7 +209,8 @@ impl<DB: Backend, M> QueueState<DB, M> {
         self.permits.min(self.sizing.concurrency(Instant::now())).max(1)
     }
 
-    /// Takes a delivery that waits behind another of its lane, but has no guaranteed order.
+    /// Takes a delivery that waits behind another with the same key, to run it on an idle connection. Only a delivery
+    /// whose order is not guaranteed may overtake like that.
     fn next_spilled(&mut self) -> Option<Arc<Seat<DB, M>>> {
         let mut lanes = self.lanes.values_mut();
         let seat = lanes.find_map(|lane| lane.behind.pop_front_if(|seat| seat.order.is_none()))?;
@@ -209,26 +218,26 @@ impl<DB: Backend, M> QueueState<DB, M> {
         Some(seat)
     }
 
-    /// Returns how many deliveries one group should take, so that all connections get an even share of them.
+    /// Returns how many deliveries one transaction should take, so that all connections get an even share of them.
     fn share(&self) -> usize {
         let all = 1 + self.ready.len() + self.grouped;
         all.div_ceil(self.concurrency()).max(SMALLEST_SHARE)
     }
 
-    /// Marks the seat's lane as held, and returns it.
+    /// Records that a transaction now runs the deliveries of this delivery's key, and returns that key's lane.
     fn hold(&mut self, seat: &Seat<DB, M>) -> Option<u64> {
         self.lanes.get_mut(&seat.lane?)?.held = Some(Instant::now());
         seat.lane
     }
 
-    /// Inserts the seat into `ready`, which is sorted by arrival. Otherwise a busy key would get only one turn for each
-    /// round through all other keys, and its backlog would remain when they are done.
+    /// Inserts the delivery into `ready`, which is sorted by arrival. If it were appended instead, a busy key would be
+    /// served only once for each round through all other keys, and its backlog would remain when they are done.
     fn make_ready(&mut self, seat: Arc<Seat<DB, M>>) {
         let is_older = |other: &Arc<Seat<DB, M>>| other.arrived <= seat.arrived || other.runs_alone.load(Relaxed);
         self.ready.insert(self.ready.partition_point(is_older), seat);
     }
 
-    /// Makes the next delivery of a lane ready, or forgets the lane.
+    /// Releases a key's lane: moves its next waiting delivery to `ready`, or removes the lane if none waits.
     fn advance(&mut self, lane: u64) {
         let Entry::Occupied(mut entry) = self.lanes.entry(lane) else {
             return;
@@ -241,7 +250,7 @@ impl<DB: Backend, M> QueueState<DB, M> {
         }
     }
 
-    /// Takes the first delivery that is ready and still waits, if it meets the condition.
+    /// Takes the first delivery from `ready`, if it meets the condition. Cancelled deliveries are removed and skipped.
     fn next_if(&mut self, condition: fn(&Seat<DB, M>) -> bool) -> Option<Arc<Seat<DB, M>>> {
         loop {
             let seat = self.ready.pop_front_if(|seat| seat.has_left() || condition(seat))?;
@@ -255,7 +264,7 @@ impl<DB: Backend, M> QueueState<DB, M> {
         }
     }
 
-    /// Takes the next delivery of a lane that the caller holds, if it can join these members.
+    /// Takes the next delivery of a key whose lane the caller holds, if it can share a transaction with `members`.
     fn next_of(&mut self, lane: u64, members: &[Arc<Seat<DB, M>>]) -> Option<Arc<Seat<DB, M>>> {
         let behind = &mut self.lanes.get_mut(&lane)?.behind;
         loop {
@@ -281,8 +290,8 @@ impl<DB: Backend, M> Permit<DB, M> {
         }
     }
 
-    /// Takes the waiting deliveries that join the leader, and returns the whole group in its order. A group of several
-    /// has to report to [`Permit::ended`].
+    /// Takes the waiting deliveries that will share a transaction with `leader`, and returns them all in the order in
+    /// which they run, `leader` first. If there are several, the caller has to call [`Permit::ended`] afterwards.
     pub(super) fn gather(&mut self, leader: &Arc<Seat<DB, M>>) -> Vec<Arc<Seat<DB, M>>> {
         let mut state = self.queue.state();
         let size = state.size();
@@ -311,7 +320,8 @@ impl<DB: Backend, M> Permit<DB, M> {
         members
     }
 
-    /// Records how a group has ended, and queues these members to run alone, in their order and before all others.
+    /// Records how a shared transaction has ended. Queues the deliveries in `alone` again, in their order and before
+    /// all others, to run each in a transaction of its own.
     pub(super) fn ended(&self, measured: &Measurements, alone: Vec<Arc<Seat<DB, M>>>) {
         let state = &mut *self.queue.state();
         state.grouped -= measured.size;
@@ -363,7 +373,8 @@ impl<DB: Backend, M> Drop for Permit<DB, M> {
                 break;
             }
         }
-        // Unlock before sending. If a delivery is gone, its permit is dropped here, and that takes the lock again.
+        // Unlock the queue before sending. If a delivery was cancelled, the permit that is sent to it is dropped right
+        // here, and that drop takes the lock again.
         drop(state);
         for (call, seat) in next {
             seat.calls.send(call);

@@ -18,7 +18,8 @@ use crate::protocol::source::Sharing;
 /// For how long a member's body may have the connection, unless [`set_turn_limit`] says otherwise.
 pub const DEFAULT_TURN_LIMIT: Duration = Duration::from_millis(100);
 
-/// A queue that has been unused for this long is forgotten, with what it has learned about the size of its groups.
+/// A queue that has been unused for this long is removed, along with what it has learned about how many deliveries
+/// should share a transaction.
 const IDLE: Duration = Duration::from_mins(1);
 
 /// The queues of one pool.
@@ -36,7 +37,7 @@ pub(super) fn turn_limit(pool: &PoolState) -> Duration {
     lock(&pool.settings.turn_limit).unwrap_or(DEFAULT_TURN_LIMIT)
 }
 
-/// Everything that the members of a group have to agree on.
+/// Identifies a queue. It has everything on which deliveries must agree to share a transaction.
 #[derive(PartialEq, Eq, Hash)]
 struct Name {
     tenant: Option<Tenant>,
@@ -76,8 +77,8 @@ pub fn set_turn_limit<DB: Backend>(pool: &Pool<DB>, limit: Duration) {
     queues.write().unwrap_or_else(PoisonError::into_inner).by_name.clear();
 }
 
-/// Finds or creates the queue for these settings. If `nests` is true, each member needs a savepoint. Returns `None` if
-/// the source has no pool.
+/// Finds or creates the queue for these settings. If `nests` is true, each delivery in a shared transaction needs a
+/// savepoint. Returns `None` if the source has no pool.
 pub(crate) fn find_or_create<DB: Backend>(
     sharing: &Sharing<DB>,
     consumer: &'static str,
@@ -122,7 +123,8 @@ pub(crate) fn find_or_create<DB: Backend>(
     typed(queues.by_name.entry(name).or_insert_with(new))
 }
 
-/// For the doctor: a pool's turn limit, and the consumers whose groups are ruled out on it at present.
+/// For the doctor: the time limit for one body in a shared transaction on this pool, and the consumers that may not
+/// share transactions on it at present, each with the reason.
 pub(crate) fn status<DB: Backend>(pool: &Pool<DB>) -> (Duration, Vec<(&'static str, Hazard)>) {
     let state = PoolState::for_pool(pool);
     let queues = queues(&state);
@@ -139,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn turn_limit_survives_a_password_change_and_does_not_affect_other_pools() {
+    fn turn_limit_stays_with_its_own_pool_after_a_password_change() {
         // Without these timeouts, a pool starts no task, and needs no runtime.
         let options = || PgPoolOptions::new().max_lifetime(None).idle_timeout(None);
         let pool = options().connect_lazy_with(PgConnectOptions::new());

@@ -1,4 +1,5 @@
-//! The state that a waiting delivery shares with its queue and its group, and the messages that they exchange.
+//! The state that a waiting delivery shares with its queue and with the task that runs its shared transaction, and the
+//! messages that they exchange.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -15,48 +16,51 @@ use crate::protocol::request::BatchEntry;
 use crate::protocol::session::{Body, Nesting};
 use crate::verdict::admission::{Admission, Link, Position, Stage};
 
-/// A delivery's entry in a queue. `M` is what the leader needs to know about the message, and `P` is the queue's
-/// permit.
+/// A delivery's entry in a queue. `M` is what a shared transaction or batch needs to know about the message, and `P` is
+/// the queue's permit.
 pub(crate) struct Seat<DB: Backend, M, P> {
     pub(crate) message: M,
     pub(super) lane: Option<u64>,
     pub(super) arrived: Instant,
     /// If the consumer keeps an order: the message's position, and the link that the next message of its key watches.
     pub(super) order: Option<(Position, Arc<Link>)>,
-    /// The consumer's loop. The reference is weak, because the seat may stay queued after its delivery was dropped.
+    /// The consumer's loop. The reference is weak, because this entry may stay queued after its delivery was dropped.
     pub(super) admission: Option<Weak<dyn Admission>>,
-    /// Set while the seat is in its queue. Changed only under the queue's lock.
+    /// Set while this entry is in its queue. Changed only under the queue's lock.
     pub(super) is_queued: AtomicBool,
-    /// Set once the delivery has been in a group. It never joins a second one.
+    /// Set if the delivery has to run in a transaction of its own, for example because it was in a shared transaction
+    /// that was rolled back.
     pub(super) runs_alone: AtomicBool,
     pub(super) calls: Mailbox<Call<DB, P>>,
     pub(super) reports: Mailbox<Report<DB>>,
 }
 
-/// What a group needs to claim a member's message.
+/// What a shared transaction needs to claim one delivery's message.
 pub(crate) struct Claim<DB: Backend> {
     pub(crate) entry: BatchEntry,
     /// The value of `coalesce`, which names the rows that the body writes.
     pub(crate) rows: Option<u64>,
-    /// Whether a duplicate has to read the earlier claim's value. A group does not do that.
+    /// Whether a duplicate has to read the earlier claim's stored value. A shared transaction does not read it, so such
+    /// a duplicate runs again by itself.
     pub(crate) replays: bool,
-    /// Whether the claim may be that of a dead letter.
+    /// Whether an existing claim may belong to a message that was dead-lettered.
     pub(crate) has_letters: bool,
-    /// Set for a redelivery under `attempts`.
+    /// For a redelivery under `attempts`, the record that it starts, which lets a crash be traced to it.
     pub(crate) start: Option<Arc<Start<DB>>>,
-    /// Set if the group ended without a rollback. The member waits until then for the server to release its claim.
+    /// Set if the shared transaction ended without a confirmed rollback. The delivery waits until this time, at most,
+    /// for the server to release its claim.
     pub(crate) held_until: OnceLock<Instant>,
 }
 
 /// An instruction or an outcome that is sent to a waiting delivery.
 pub(crate) enum Call<DB: Backend, P> {
-    /// Take a connection, and start a group if others are waiting by then.
+    /// Take a connection, and start a shared transaction if other deliveries are waiting by then.
     Lead(P),
     /// Run as an ordinary delivery. Whatever the body has done so far is rolled back.
     Alone(Option<P>),
-    /// The claim is fresh: run the body, and report.
+    /// The claim is newly inserted: run the body on this connection, and return the connection in a `Report`.
     Turn(Box<ConnectionGuard<'static, DB>>, Nesting),
-    /// The turn took too long: drop the body, and wait for the next call.
+    /// The body took too long: drop it, and wait for the next instruction.
     CutOff,
     Duplicate,
     Committed,
@@ -64,13 +68,13 @@ pub(crate) enum Call<DB: Backend, P> {
     Unknown(Arc<str>),
 }
 
-/// What a member returns to its group after its turn: the connection, and the result of its body.
+/// What a delivery returns to the shared transaction after running its body: the connection, and the body's result.
 pub(crate) struct Report<DB: Backend> {
     pub(crate) guard: Box<ConnectionGuard<'static, DB>>,
     pub(crate) work: Work,
 }
 
-/// The result of a member's body, with the value and the events that the group has to write.
+/// The result of a delivery's body, with the value and the events that the shared transaction has to write.
 pub(crate) struct Work {
     pub(crate) body: Body,
     #[cfg(feature = "outbox")]
@@ -78,12 +82,13 @@ pub(crate) struct Work {
 }
 
 impl<DB: Backend, M, P> Seat<DB, M, P> {
-    /// Whether the group has stopped waiting for this member's turn to end.
+    /// Whether the shared transaction has stopped waiting for this delivery's body to end.
     pub(crate) fn is_cut_off(&self, context: &Context<'_>) -> bool {
         self.calls.poll_ready(context).is_ready()
     }
 
-    /// Whether the message may run after these members: its predecessor either succeeded or is one of them.
+    /// Whether the message may run after these deliveries in one transaction: the previous message of its key has
+    /// either succeeded or is one of them.
     pub(super) fn may_follow(&self, members: &[Arc<Self>]) -> bool {
         let Some((position, _)) = self.order.as_ref().filter(|(position, _)| !position.is_next()) else {
             return true;

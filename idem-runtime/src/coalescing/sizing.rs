@@ -1,4 +1,5 @@
-//! Decides how large the next group may be and how many may run at once, from the measurements of earlier groups.
+//! Decides how many deliveries the next *group* (a shared transaction) may have, and how many groups may run at once,
+//! from the measurements of earlier groups. A *turn* is the time for which one delivery's body has the connection.
 //!
 //! The size grows with each success and halves with each failure, like TCP's window. Successes also build up a budget
 //! of saved time, which failures spend. So does a group that succeeds, but takes longer than its members would have
@@ -12,40 +13,46 @@ use crate::backend::options::GroupOptions;
 /// The most deliveries in one transaction.
 pub const MAX_GROUP_SIZE: usize = 128;
 
-/// The largest group whose members use savepoints. Each takes two of the 64 subtransactions that PostgreSQL keeps in
-/// memory.
+/// The most deliveries in one transaction if each needs a savepoint. Each then takes two of the 64 subtransactions that
+/// PostgreSQL keeps in memory.
 const MOST_NESTED: usize = 24;
 
 const FIRST_SIZE: usize = 16;
 
-/// The bytes of events that a group aims to stay below.
+/// The bytes of outbox events that one shared transaction aims to stay below.
 const BYTES: usize = 1 << 20;
 
-/// Lost time is multiplied by this factor, because a group's locks may have held up this many other transactions.
+/// The time that a shared transaction has wasted is multiplied by this factor, because its locks may have held up this
+/// many other transactions.
 const HELD_UP: u32 = 8;
 
-/// A pause lasts this many times as long as the group that failed.
+/// When sharing transactions is paused, the first pause lasts this many times as long as the transaction that caused
+/// it.
 const PAUSE: u32 = 20;
 
-/// Batches pause only after this many have failed in a row. A failed batch wastes a single call, and its messages then
-/// run alone as they would in a pause, so one bad message must not cost all others their batches.
+/// Batching is paused only after this many batches have failed in a row. A failed batch wastes a single call of the
+/// handler, and its messages then run one by one as they would in a pause. So one bad message must not stop batching
+/// for all others.
 const FAILING_BATCHES: u32 = 3;
 
-/// A turn is slow if this many would not fit into the turn limit. Faster turns are bound by the processor, which groups
-/// always save. Slower ones wait for the network or for the body, and a group adds to that wait.
+/// A body is slow if this many runs of it would not fit into the turn limit, the time limit for one body. Faster bodies
+/// are bound by the processor, whose time a shared transaction always saves. Slower ones mostly wait, for example for
+/// the network, and in a shared transaction those waits add up.
 const QUICK_TURNS: u32 = 64;
 
-/// After this many slow turns in a row, the handler counts as slow.
+/// After this many slow runs of its body in a row, a handler counts as slow.
 const SLOW_STREAK: u32 = 8;
 
-/// A delivery alone takes about as long as this many turns.
+/// A delivery in a transaction of its own takes about this many times as long as its body takes in a shared one.
 const TURNS_ALONE: u32 = 3;
 
-/// The range of round-trip times that consist mostly of processor time. A faster check did not ask the database at all.
-/// A slower one crossed a network, whose jitter would look like a wait for a processor.
+/// The range of times for the check after a body in which that round trip consists mostly of processor time. A faster
+/// check did not ask the database at all. A slower one crossed a network, whose jitter would look like a wait for a
+/// processor.
 const LOCAL_ROUND_TRIPS: Range<Duration> = Duration::from_micros(10)..Duration::from_micros(150);
 
-/// Throttling allows at least this many groups: while one waits for the disk, two keep the client and the server busy.
+/// Throttling allows at least this many shared transactions at once: while one waits for the disk, two keep the client
+/// and the server busy.
 const FEWEST_GROUPS: usize = 3;
 
 const MOST_SAVED: Duration = Duration::from_secs(10);
@@ -55,29 +62,29 @@ pub(super) struct Sizing {
     options: GroupOptions,
     window: usize,
     has_failed: bool,
-    /// How many groups have failed since the last success.
+    /// How many shared transactions have failed since the last success.
     failures: u32,
-    /// The moving averages of one member's time and bytes.
+    /// The moving averages of one body's time, and of the bytes of events that it publishes.
     turn: Duration,
     bytes: usize,
     saved: Duration,
-    /// How many pauses there have been since the last success.
+    /// How often sharing has been paused since the last success.
     pauses: u32,
     paused_until: Option<Instant>,
-    /// How many turns in a row have been slow.
+    /// How many runs of the body in a row have been slow.
     slow_turns: u32,
     /// How many transactions there may be at a time, and until when, if that is less than the pool allows.
     throttle: Option<(usize, Instant)>,
 }
 
-/// The measurements of one group or batch, and how it ended.
+/// The measurements of one shared transaction or batch, and how it ended.
 #[derive(Default, Clone, Copy)]
 #[allow(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct Measurements {
     /// Whether it was one call of a handler with `each`.
     pub(super) is_batch: bool,
     pub(super) is_committed: bool,
-    /// Whether it was rolled back for a reason that smaller groups or a pause would not help with.
+    /// Whether it was rolled back for a reason that neither fewer deliveries nor a pause would help with.
     pub(super) has_objection: bool,
     /// Whether it lost a conflict, most likely with another transaction of its own queue.
     pub(super) has_conflict: bool,
@@ -89,7 +96,7 @@ pub(super) struct Measurements {
     pub(super) bytes: usize,
 }
 
-/// The times of a step that a group takes for each member.
+/// The times of a step that a shared transaction takes once for each of its deliveries.
 #[derive(Default, Clone, Copy)]
 pub(super) struct Timings {
     pub(super) count: u32,
@@ -106,8 +113,9 @@ impl Timings {
 }
 
 impl Measurements {
-    /// Estimates the least time that the members would have needed without a group. Their commits would have run one
-    /// after the other, as they lock the same row, but their bodies could have used the idle connections too.
+    /// Estimates the least time that the deliveries would have needed in separate transactions. Their commits would
+    /// have run one after the other, as they lock the same row, but their bodies could have used the idle connections
+    /// too.
     fn time_alone(&self, usage: Usage) -> Duration {
         let commits = self.time_of_commit * self.turns.count;
         let running = u32::try_from(usage.running.max(1)).unwrap_or(u32::MAX);
@@ -116,11 +124,12 @@ impl Measurements {
     }
 }
 
-/// How a queue uses its connections when a group ends.
+/// How a queue uses its connections when a shared transaction ends.
 #[derive(Clone, Copy)]
 pub(super) struct Usage {
     pub(super) running: usize,
-    /// How many connections are idle, although deliveries without a guaranteed order wait in the group's lanes.
+    /// How many connections are idle, although deliveries that could use them wait behind this transaction's keys. Only
+    /// deliveries without a guaranteed order could.
     pub(super) idle: usize,
 }
 
@@ -141,8 +150,8 @@ impl Sizing {
         }
     }
 
-    /// Returns the largest size for the next group. It is 1 during a pause, and otherwise at least 2, because only
-    /// groups give new measurements.
+    /// Returns the most deliveries that the next transaction may take. It is 1 while sharing is paused, and otherwise
+    /// at least 2, because only shared transactions give new measurements.
     pub(super) fn size(&self, now: Instant) -> usize {
         if self.paused_until.is_some_and(|until| now < until) {
             return 1;
@@ -167,25 +176,28 @@ impl Sizing {
         (self.throttle.filter(|(_, until)| now < *until)).map_or(usize::MAX, |(most, _)| most)
     }
 
-    /// Lowers the number of concurrent groups while they only compete for processors, as TCP Vegas does with its
-    /// window. Each group then fits more turns into its time. The check after a turn is always the same work, so its
-    /// shortest time divided by its mean time estimates the share of groups that are running rather than waiting.
+    /// Lowers the number of concurrent shared transactions while they only compete for processors, as TCP Vegas does
+    /// with its window. Each transaction then fits more bodies into its time. The check after a body is always the same
+    /// work, so its shortest time divided by its mean time estimates the share of transactions that are running rather
+    /// than waiting for a processor.
     fn throttle(&mut self, group: &Measurements, running: usize, now: Instant) {
         let Timings { count, total, least } = group.checks;
-        // Do not throttle if turns are much longer than their checks. They wait for something other than a processor,
-        // and other groups can use that time.
+        // Do not throttle if the bodies take much longer than the checks after them. The bodies then wait for something
+        // other than a processor, and other transactions can use that time.
         if count >= SLOW_STREAK && LOCAL_ROUND_TRIPS.contains(&least) && group.turns.total < 10 * total {
-            // Twice as many groups as are at work, and one more, keep the processors busy.
+            // Allow twice as many transactions as are estimated to be running on a processor, plus one. That keeps the
+            // processors busy.
             let twice_at_work = (2 * least * count).as_nanos() * running as u128 / total.as_nanos().max(1);
             let most = usize::try_from(twice_at_work).unwrap_or(usize::MAX).saturating_add(1);
-            // Move the limit only by a bounded step, because the times of a single group vary.
+            // Raise the limit by at most one and lower it by at most half, because the times of a single transaction
+            // vary.
             let before = self.concurrency(now).min(running + 1);
             let most = most.clamp(before.div_ceil(2), before + 1).max(FEWEST_GROUPS);
             self.throttle = Some((most, now + self.options.turn_limit));
         }
     }
 
-    /// Records the time of a delivery that ran alone while no groups are formed.
+    /// Records the time of a delivery that ran in a transaction of its own while sharing is paused or ruled out.
     pub(super) fn ran_alone(&mut self, time: Duration) {
         let mut turn = Timings::default();
         turn.add(time / TURNS_ALONE);
@@ -194,8 +206,8 @@ impl Sizing {
 
     fn count_turns(&mut self, Timings { count, total, least }: Timings) {
         let quick = self.options.turn_limit / QUICK_TURNS;
-        // Count moderately long turns as slow only if they are even. Waits for a processor vary much more than waits
-        // for the network.
+        // Count the bodies as slow if even the fastest one took very long, or if all took moderately long and about
+        // equally long. Uneven times suggest waits for a processor, which vary much more than waits for the network.
         let are_slow = least > 4 * quick || least > quick && total < 2 * least * count;
         self.slow_turns = if are_slow {
             self.slow_turns.saturating_add(count)
@@ -211,7 +223,8 @@ impl Sizing {
             self.bytes = self.bytes.midpoint(group.bytes / group.turns.count as usize);
             self.count_turns(group.turns);
         }
-        // Require a slow group to be an eighth faster than single deliveries, as it makes its keys wait for each other.
+        // Count only seven eighths of the time that separate transactions would have taken. With slow bodies, a shared
+        // transaction has to be that much faster to be worthwhile, because it makes different keys wait for each other.
         let alone = group.time_alone(usage) * 7 / 8;
         if group.has_conflict {
             self.throttle = Some((1, now + LONGEST_PAUSE.min(group.time * PAUSE)));
@@ -233,7 +246,8 @@ impl Sizing {
         let saved = if self.slow_turns > 0 {
             alone.saturating_sub(group.time)
         } else {
-            // Alone, each member would have had to begin, claim and commit.
+            // Estimate the saving for fast bodies: in separate transactions, every delivery but one would have spent
+            // the time for BEGIN, claim and COMMIT again.
             group.time.saturating_sub(group.turns.total) * group.turns.count.saturating_sub(1)
         };
         self.saved = MOST_SAVED.min(self.saved + saved);
@@ -249,14 +263,16 @@ impl Sizing {
         }
     }
 
-    /// Subtracts the lost time from the saved time. If too little is saved, pauses groups instead.
+    /// Subtracts the time that a shared transaction has wasted from the time that earlier ones saved. If too little is
+    /// saved, pauses the sharing of transactions instead.
     fn lose(&mut self, time: Duration, group: &Measurements, now: Instant) {
         if let Some(left) = self.saved.checked_sub(time) {
             self.saved = left;
             return;
         }
         let pause = LONGEST_PAUSE.min(group.time * PAUSE * (1 << self.pauses.min(16)));
-        // Do not lengthen the next pause if one is already running, so that groups that fail together count as one.
+        // Make the next pause twice as long, unless a pause is already running: transactions that fail together count
+        // as one failure.
         self.pauses += u32::from(self.paused_until.is_none_or(|until| until <= now));
         self.saved = Duration::ZERO;
         self.paused_until = self.paused_until.max(Some(now + pause));
@@ -288,7 +304,8 @@ mod tests {
         })
     }
 
-    /// Runs a full group, whose members each take this time and these bytes.
+    /// Records a shared transaction of the largest allowed size, in which each body takes this time and publishes these
+    /// bytes.
     fn run(sizing: &mut Sizing, now: Instant, is_committed: bool, turn: Duration, bytes: usize) {
         let size = sizing.size(now);
         let turns = u32::try_from(size).unwrap_or_default();
@@ -305,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_groups_pause_only_where_deliveries_alone_would_be_faster() {
+    fn sharing_pauses_when_separate_transactions_would_be_faster() {
         let us = Duration::from_micros;
         for (case, trip, flush, in_use, pays) in [
             ("one key, nearby", us(50), us(0), 1, true),
@@ -341,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_are_bounded_by_number_time_and_bytes() {
+    fn successful_transactions_grow_until_the_count_time_or_byte_limit() {
         for (turn, bytes, size) in [
             (MS / 10, 0, MAX_GROUP_SIZE),
             (5 * MS, 0, 10),
@@ -356,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn fewer_groups_run_at_once_only_while_they_wait_for_processors() {
+    fn concurrency_drops_when_transactions_wait_for_processors() {
         for (processors, expected) in [(0.5, 3), (2.2, 5), (4.0, 8), (16.0, 8)] {
             let mut sizing = sizing();
             let now = Instant::now();
@@ -385,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rare_failure_halves_the_size_without_a_pause() {
+    fn one_failure_after_many_successes_halves_the_size_without_a_pause() {
         let mut sizing = sizing();
         let now = Instant::now();
         (0..40).for_each(|_| run(&mut sizing, now, true, MS / 10, 0));
@@ -394,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_batches_pause_only_while_they_keep_failing() {
+    fn batching_pauses_after_three_failures_in_a_row() {
         let mut sizing = sizing();
         let now = Instant::now();
         let mut size_after = |is_committed| {
@@ -413,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_that_always_fail_are_tried_ever_more_rarely_and_can_recover() {
+    fn sharing_backs_off_while_it_fails_and_recovers_when_it_succeeds() {
         let mut sizing = sizing();
         let mut now = Instant::now();
         let mut tries = 0;

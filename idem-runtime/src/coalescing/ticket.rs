@@ -18,7 +18,8 @@ use crate::protocol::trace::Trace;
 use crate::sqlx_internals::{sleep, timeout};
 use crate::verdict::admission::{Admission, Link, Position, Stage};
 
-/// A delivery's handle on its seat. Dropping it makes the queue skip the seat, and rolls back the delivery's group.
+/// A delivery's handle on its entry (its `Seat`) in a queue. Dropping it makes the queue skip the entry, and rolls back
+/// the shared transaction that the delivery is in.
 pub(crate) struct Ticket<DB: Backend, M = Claim<DB>> {
     pub(crate) seat: Arc<Seat<DB, M>>,
     queue: Arc<Queue<DB, M>>,
@@ -28,8 +29,9 @@ pub(crate) struct Ticket<DB: Backend, M = Claim<DB>> {
 }
 
 impl<DB: Backend, M> Ticket<DB, M> {
-    /// Creates a seat. If the consumer keeps an order, a message that follows an unsettled one takes that one's lane,
-    /// and a message without a lane uses the hash of its key.
+    /// Creates a delivery's entry for the queue. Entries with the same `lane` run one after the other. If the consumer
+    /// keeps an order, a message whose predecessor is not acknowledged yet takes that predecessor's lane, and a message
+    /// without a lane uses the hash of its ordering key.
     pub(crate) fn new(
         queue: &Arc<Queue<DB, M>>,
         message: M,
@@ -72,7 +74,7 @@ impl<DB: Backend, M> Ticket<DB, M> {
         }
     }
 
-    /// Enters the queue, and waits for the first call.
+    /// Enters the queue, and waits for the first instruction.
     pub(crate) async fn enter(&self, pool: &Pool<DB>) -> Call<DB, M> {
         self.reach(Stage::Queued);
         let call = self.queue.enter(&self.seat);
@@ -93,8 +95,8 @@ impl<DB: Backend, M> Ticket<DB, M> {
         keep_order(self.admission.as_deref(), position, trace).await
     }
 
-    /// Waits for the next instruction. If the queue is stalled, the delivery leaves it to run alone: early if the pool
-    /// has a connection to spare, and otherwise after the pool's own timeout.
+    /// Waits for the next instruction. If the queue is stalled, the delivery leaves it to run in a transaction of its
+    /// own: early if the pool has a connection to spare, and otherwise after the pool's own timeout.
     pub(crate) async fn next(&self, pool: &Pool<DB>) -> Call<DB, M> {
         let backstop = self.queue.options.backstop();
         let acquire_timeout = pool.options().get_acquire_timeout();
@@ -109,7 +111,9 @@ impl<DB: Backend, M> Ticket<DB, M> {
             if self.seat.is_queued.load(Relaxed) {
                 self.reach(Stage::Queued);
             } else if grouped.get_or_insert_with(Instant::now).elapsed() >= backstop {
-                // The group's connection hangs. Restart the consumer's timeout, which may be the only way to end this.
+                // The delivery has been in a shared transaction for longer than the server's timeouts allow, so that
+                // transaction's connection hangs. Report the delivery as running, which restarts the consumer's
+                // timeout. That timeout may be the only way to end the wait.
                 self.reach(Stage::Running);
             }
             let patience = if has_room(pool) { backstop } else { acquire_timeout };
@@ -121,8 +125,8 @@ impl<DB: Backend, M> Ticket<DB, M> {
 
     /// Waits for a connection of the delivery's own. If the pool is exhausted, the time that the queue stood still is
     /// subtracted from the pool's timeout, so that queued deliveries fail together instead of one timeout after
-    /// another. A consumer's calls keep the whole timeout, since without `coalesce` they would have waited for its
-    /// limit instead.
+    /// another. Deliveries from a consumer's loop keep the whole timeout: without `coalesce`, they would have spent
+    /// that time waiting for the loop's concurrency limit, and not for the pool.
     pub(crate) async fn connect(
         &self,
         pool: &Pool<DB>,
@@ -146,15 +150,16 @@ impl<DB: Backend, M> Ticket<DB, M> {
         }
     }
 
-    /// Waits for a slot in the consumer's concurrency limit, which applies again once the queue no longer bounds the
-    /// call.
+    /// Waits for a slot in the consumer's concurrency limit. A delivery gives its slot up while it is in the queue, and
+    /// needs one again if it runs without a permit from the queue.
     pub(crate) async fn come_back(&self) {
         if let Some(admission) = &self.admission {
             admission.come_back().await;
         }
     }
 
-    /// Ends the turn. A `report` of `None` tells the group that the member did not return the connection.
+    /// Returns the connection and the body's result to the shared transaction. A `report` of `None` tells it that this
+    /// delivery cannot return the connection.
     pub(crate) fn report(&self, report: Option<Report<DB>>) {
         match report {
             Some(report) => self.seat.reports.send(report),
@@ -170,8 +175,9 @@ impl<DB: Backend, M> Drop for Ticket<DB, M> {
     }
 }
 
-/// Stops a message from running alone ahead of a predecessor that did not succeed. It then tells the consumer's loop to
-/// drop the call and repeat it later. Call this before every run outside a group.
+/// Keeps a message from running in a transaction of its own before the previous message of its key has succeeded. In
+/// that case, it tells the consumer's loop to drop this delivery and repeat it later. Call this before every run
+/// outside a shared transaction.
 pub(crate) async fn keep_order(
     admission: Option<&dyn Admission>,
     position: Option<&Position>,
@@ -188,7 +194,8 @@ pub(crate) async fn keep_order(
         trace.withdrawn();
     }
     admission.reach(Stage::Withdrawn);
-    // Normally, the loop drops this call during the sleep. It cannot if a hook moved the call to another task, so fail.
+    // Wait to be cancelled: normally, the consumer's loop drops this future during the sleep. The loop cannot do that
+    // if a user's hook moved the handler to another task, so fail after a second.
     sleep(Duration::from_secs(1)).await;
     Err(Error::Suspended(Cause::suspended()))
 }

@@ -48,7 +48,8 @@ impl<DB: Backend> Queue<DB> {
             return Ok(false);
         }
 
-        // The cancellation came in time only if no other row with this id is left.
+        // Report success only if no other row with this id is left. Such a row is not delayed or was already taken, so
+        // a handler may still get the message.
         let others = select::<DB>(transaction, format!("{of_id} AND {in_queue}")).await?;
         Ok(others.is_empty())
     }

@@ -1,7 +1,7 @@
-//! The doctor's checks of the inbox: they find messages that no process takes, and long waits that hold back the
-//! pruner.
+//! The doctor's checks of the inbox: they find messages that no process takes, and messages that have waited for so
+//! long that they keep the pruner from removing claims.
 //!
-//! Every start runs these checks, so they only read the rows that are next in turn for each handler.
+//! Every start runs these checks, so they read only the first few hundred rows for each handler.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::finding::{Finding, counted};
 use crate::inbox::entry::{Group, State};
 use crate::inbox::ranges;
 
-/// How many rows of each kind are read for a handler.
+/// How many rows are read for a handler, of each of three kinds: due, not due yet, and waiting behind an earlier row.
 const MOST_ROWS: u32 = 400;
 const LAG: Duration = Duration::from_mins(5);
 const LONG_WAIT: Duration = Duration::from_hours(24);

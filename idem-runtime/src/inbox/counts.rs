@@ -1,4 +1,5 @@
-//! What a service asks about the table as a whole: whether it exists, how many copies wait, and what holds it back.
+//! The queries with which a service monitors the inbox's table: whether it exists, how many messages wait for each
+//! handler, whether rows are dated in the future, and whether an old snapshot keeps dead rows.
 
 use crate::backend::Backend;
 use crate::error::Error;
@@ -15,7 +16,8 @@ impl<DB: Backend> Queue<DB> {
         run(&self.pool, &[select]).await.map(drop)
     }
 
-    /// Counts the waiting copies of each handler. This reads all copies and may be slow, so nothing should wait for it.
+    /// Counts, for each handler, the *copies*: messages that wait in the inbox for that handler alone. This reads all
+    /// of them and may be slow, so nothing should wait for it.
     pub async fn copies(&self) -> Result<Vec<(String, u64)>, Error> {
         let select = format!(
             "SELECT handler, count(*) FROM idem_inbox {} WHERE queue = {} AND handler > '' GROUP BY handler",

@@ -83,7 +83,8 @@ impl State {
         )
     }
 
-    /// The condition for the state [`Postdated`](Self::Postdated). A clock that has gone back by less than a minute is ignored.
+    /// The condition for the state [`Postdated`](Self::Postdated). A clock that has gone back by less than a minute is
+    /// ignored.
     pub(super) fn is_postdated(sql: &Syntax) -> String {
         format!("waits_from > {} + 60000 AND state <> 'delayed'", sql.now)
     }
@@ -137,8 +138,9 @@ impl Entry {
         let mut error = row.optional_text(8)?;
         let mut held_up_by = None;
         if let Some(handler) = error.as_deref().and_then(holder) {
-            // Name the other handler only while the copy is behind it. The text stays in the column after the wait
-            // ends.
+            // The column `error` holds no error here, but the name of another handler that has to process an earlier
+            // message of this key first. Report that handler only while the row still waits for it, because the text
+            // stays in the column after the wait ends.
             if state == State::Behind {
                 held_up_by = Some(handler.to_owned());
             }

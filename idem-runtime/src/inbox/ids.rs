@@ -31,7 +31,8 @@ impl<DB: Backend> Queue<DB> {
         let time = i64::try_from(milliseconds(time)).unwrap_or(i64::MAX);
         let due = format!("CASE WHEN {now} < {time} THEN {time} ELSE {now} END");
 
-        // The search takes no lock, and each row is changed by its primary key. So MySQL locks no gap in an index.
+        // Find the rows without locking them, and then update each by its primary key. An UPDATE by `message_id` would
+        // make MySQL lock gaps in that index, and so block the senders of other ids.
         let select = format!(
             "SELECT id, CASE WHEN {IS_UNTAKEN} THEN 1 ELSE 0 END FROM idem_inbox WHERE {} ORDER BY id",
             self.has_id(id)
@@ -78,7 +79,8 @@ impl<DB: Backend> Queue<DB> {
     ) -> Result<bool, Error> {
         // Skip the check if the id is not a valid key. `send` reports an invalid id.
         if let Ok(key) = EncodedKey::new(id) {
-            // A claim is committed before its message leaves the inbox, so a single statement cannot miss both.
+            // Look in both tables with one statement. A message's claim is committed before its row is deleted from the
+            // inbox, so one snapshot always has at least one of the two.
             let select = format!(
                 "SELECT 1 FROM idem_inbox WHERE {} UNION ALL SELECT 1 FROM processed_messages WHERE {}",
                 self.has_id(id),

@@ -9,7 +9,7 @@ use crate::inbox::reasons::MISSING_ROW;
 use crate::inbox::row::Taken;
 use crate::inbox::statements::{MOST_IDS, id_lists, on_first_row, read, run_by_index};
 
-/// The first row of a lane.
+/// The first row of a lane (the queue of one key for one handler).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FirstCopy {
     /// The row's id.
@@ -18,19 +18,20 @@ pub struct FirstCopy {
     pub is_row_missing: bool,
 }
 
-/// The lanes and handlers for which a lookup has found copies.
+/// The result of `look_up`: which keys and which handlers have messages waiting in the inbox.
 #[derive(Debug)]
 pub struct Occupied {
-    /// The lanes that have rows, each with its first.
+    /// The lanes (per-key queues) that have rows, each with its first row.
     pub lanes: Vec<(i64, FirstCopy)>,
-    /// The handlers that have copies, of any key.
+    /// The handlers for which any message waits, of whichever key.
     pub handlers: Vec<String>,
 }
 
 #[doc(hidden)]
 #[allow(clippy::missing_errors_doc, reason = "each method fails if the database does")]
 impl<DB: Backend> Queue<DB> {
-    /// Finds out which of these lanes and handlers have copies, in one round trip.
+    /// Finds out, in one round trip, which of these lanes (per-key queues) have rows, and for which of these handlers
+    /// any message waits.
     pub async fn look_up(&self, lanes: &[i64], handlers: &[&str]) -> Result<Occupied, Error> {
         let mut statements: Vec<String> = lanes.chunks(MOST_IDS).map(Self::select_firsts).collect();
         statements.extend(handlers.chunks(MOST_IDS).map(|names| self.select_handlers(names)));
@@ -59,10 +60,11 @@ impl<DB: Backend> Queue<DB> {
         })
     }
 
-    /// Returns a query with one row for each lane: the lane, the id of its first row, and whether that failed on a
-    /// missing row.
+    /// Returns a query with one row for each lane (per-key queue). Its columns are the lane, the id of the lane's first
+    /// row, and whether that row's handler last failed because a query found no row.
     fn select_firsts(lanes: &[i64]) -> String {
-        // Earlier releases store a missing row as any other failure, so only the error's text shows it in their rows.
+        // Also match the error's text: earlier releases store a `RowNotFound` failure in the same state as any other
+        // failure.
         let not_found = DB::SYNTAX.text(&format!("%{}%", sqlx::Error::RowNotFound));
         let is_row_missing = format!(
             "CASE WHEN h.state = '{MISSING_ROW}' OR (h.state = '{}' AND h.error LIKE {not_found}) THEN 1 ELSE 0 END",
@@ -77,7 +79,7 @@ impl<DB: Backend> Queue<DB> {
         )
     }
 
-    /// Returns a query with one row for each handler: its name if it has copies, and otherwise `NULL`.
+    /// Returns a query with one row for each handler: its name if any message waits for it alone, and otherwise `NULL`.
     fn select_handlers(&self, handlers: &[&str]) -> String {
         let select = |handler: &&str| format!("SELECT {} AS handler", DB::SYNTAX.text(handler));
         let handlers: Vec<String> = handlers.iter().map(select).collect();
@@ -90,11 +92,12 @@ impl<DB: Backend> Queue<DB> {
         )
     }
 
-    /// Reads up to `limit` rows of a lane, from the position `from` on and in the order of their positions. It leases none.
+    /// Reads up to `limit` rows of a lane (the queue of one key), from the id `from` on and in the order of their ids.
+    /// It leases none.
     pub async fn read_lane(&self, lane: i64, from: i64, limit: usize) -> Result<Vec<Taken>, Error> {
-        // The lane's index sorts by `is_fresh` first, so each value gets a subquery of its own. With an equality in place of
-        // the range, PostgreSQL could get this order from the primary key, and read the rest of the table. Only MySQL and
-        // MariaDB read the hint.
+        // Read the rows with `is_fresh` 0 and 1 in separate subqueries, because the index on `lane` sorts by `is_fresh`
+        // before `id`. Each subquery selects its value with a range: with an equality, PostgreSQL could get the order
+        // from the primary key instead, and read the rest of the table. Only MySQL and MariaDB read the index hint.
         let page = |is_fresh: u8| {
             format!(
                 "SELECT * FROM (SELECT {} FROM idem_inbox /*! FORCE INDEX (idem_inbox_lane) */ WHERE lane = {lane} \
@@ -107,8 +110,9 @@ impl<DB: Backend> Queue<DB> {
         read(&run_by_index(&self.pool, &[select]).await?.rows, Taken::read)
     }
 
-    /// Makes these copies due now if they wait for another handler, so that each checks again whether it still has to
-    /// wait. A locked copy is skipped, and keeps its due time.
+    /// Makes the rows with these ids due now if they wait for another handler to process an earlier message of their
+    /// key. Each is then delivered, and checks again whether it still has to wait. A locked row is skipped, and keeps
+    /// its due time.
     pub async fn wake_held_up(&self, positions: Vec<i64>) -> Result<(), Error> {
         let now = DB::SYNTAX.now;
         let update = |ids: String| {

@@ -126,7 +126,8 @@ impl<DB: Backend> Queue<DB> {
         format!("coalesce(queue, '') = {}", DB::SYNTAX.text(self.name()))
     }
 
-    /// Returns the SQL condition for this handler's waiting copies or, if `handler` is empty, for the queue's messages.
+    /// Returns the SQL condition for the rows that wait for this handler alone or, if `handler` is empty, for the
+    /// queue's messages that go to all their handlers.
     pub(super) fn rows_of(&self, handler: &str) -> String {
         let queue = DB::SYNTAX.text(&self.name);
         let handler = DB::SYNTAX.text(handler);
@@ -144,9 +145,11 @@ impl<DB: Backend> Queue<DB> {
         &self.pool
     }
 
-    /// The most bytes in a message that the database can also keep as a waiting copy and as a dead letter.
+    /// Returns the size in bytes of the largest message that the database can store in the inbox for a retry, and as a
+    /// dead letter.
     pub async fn largest_message(&self) -> Result<usize, Error> {
-        // Statements carry their data as hexadecimal text, and PostgreSQL holds several copies of that.
+        // The limit on a database that sets no lower one. It is far below PostgreSQL's own, because statements carry
+        // their data as hexadecimal text, and the server holds several copies of that.
         const MOST_BYTES: usize = 128 << 20;
         /// Room for the headers that a delivery adds, and for an error's text.
         const RESERVE: usize = 32 << 10;

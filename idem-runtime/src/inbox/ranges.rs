@@ -20,7 +20,8 @@ pub(super) async fn handlers<DB: Backend>(conn: &mut DB::Connection) -> sqlx::Re
 /// due time, rows that are due, and rows that are not due yet. The column `is_cut` is 1 for a kind that reached the
 /// limit.
 pub(super) fn first_rows<DB: Backend>(rows: &str, limit: u32) -> String {
-    // PostgreSQL only uses its clock for an index if a subquery reads it.
+    // Read the clock in a subquery, because PostgreSQL does not use an index for a direct comparison with
+    // `clock_timestamp()`.
     let now = format!("(SELECT {})", DB::SYNTAX.now);
     let ranges = [
         format!("due_at IS NULL ORDER BY {}", DB::INBOX.order_of_sleepers),

@@ -36,7 +36,8 @@ pub struct NewRow {
     headers: Vec<u8>,
     payload: Vec<u8>,
     timing: Timing,
-    /// Whether a copy counts as waiting since its message was sent.
+    /// Whether the message has already waited in an inbox. If so, this row's waiting time counts from when the message
+    /// was sent.
     has_waited: bool,
 }
 
@@ -44,7 +45,7 @@ pub struct NewRow {
 enum Timing {
     Now,
     At(i64),
-    /// A waiting copy, and when its message was sent.
+    /// A message that is stored for one handler to process later: why and how long it waits, and when it was sent.
     After(Wait, SystemTime),
 }
 
@@ -91,7 +92,8 @@ impl NewRow {
         }
     }
 
-    /// A copy for one handler. The id and the topic are only for operators: a delivery reads them from the headers.
+    /// Creates a row with a *copy* of a message, which only this handler still has to process. The id and the topic are
+    /// only for operators: a delivery reads them from the headers.
     #[must_use]
     pub fn copy(handler: &str, [id, topic]: [&str; 2], message: Content<'_>, lane: Option<i64>, wait: Wait) -> Self {
         let (payload, headers, sent) = message;
@@ -112,8 +114,8 @@ impl NewRow {
         }
     }
 
-    /// Says whether the copy's message comes from an inbox. The copy then continues that message's wait, for which the
-    /// pruner has been keeping claims.
+    /// Says whether the copied message came from an inbox. If so, this row's waiting time counts from when the message
+    /// was sent, so that the pruner goes on keeping the claims of which the message may be a duplicate.
     #[must_use]
     pub fn has_waited(self, has_waited: bool) -> Self {
         Self { has_waited, ..self }
@@ -180,7 +182,7 @@ type Content<'a> = (&'a [u8], &'a [(String, Vec<u8>)], SystemTime);
 pub struct Taken {
     /// The row's id.
     pub position: i64,
-    /// The handler of a waiting copy. Empty for a message.
+    /// The only handler that the row is for. Empty for a message that goes to all its handlers.
     pub handler: String,
     /// The message's id.
     pub id: String,

@@ -19,9 +19,10 @@ use crate::inbox::queue::Queue;
 use crate::inbox::row::VERSION;
 use crate::inbox::statements::{numbers, on_first_row, read, run_by_index};
 
-/// How many milliseconds a floor stays behind the clock. A transaction that commits within this time needs no sweep.
+/// How many milliseconds a search's lower bound on due times (its floor) stays behind the clock, at least. The rows of
+/// a transaction that commits within this time are found without a full search (a sweep).
 const MARGIN: i64 = 1000;
-/// The pause after a sweep, as a multiple of its duration.
+/// The pause after a search without a lower bound (a sweep), as a multiple of that search's duration.
 const SWEEP_PAUSE_FACTOR: u32 = 50;
 const LONGEST_SWEEP_PAUSE: Duration = Duration::from_secs(5);
 /// A lock that is held for less than this probably belongs to another process that is leasing the row.
@@ -44,7 +45,7 @@ pub(super) struct DueRow {
 /// What one subscription's searches have learned.
 #[derive(Debug, Default)]
 pub(super) struct Search {
-    /// For each handler, the earliest due time that a search reads.
+    /// For each handler, the *floor*: the earliest due time that a search reads.
     floors: BTreeMap<String, i64>,
     next_sweep: Option<Instant>,
     last_sweep_took: Duration,
@@ -53,7 +54,8 @@ pub(super) struct Search {
     skips_locked: bool,
 }
 
-/// A row that searches keep finding, although it should have been taken or put to sleep.
+/// A row that searches keep finding as due, although it should have been leased, or have lost its due time because it
+/// is behind another row of its key.
 #[derive(Debug)]
 struct MissedRow {
     id: i64,
@@ -71,7 +73,7 @@ pub(super) enum Obstacle {
 }
 
 impl Search {
-    /// Finds up to `limit` rows for each handler. The handlers take turns in the result.
+    /// Finds up to `limit` due rows for each handler. The handlers' rows are interleaved in the result.
     pub(super) async fn due<DB: Backend>(
         &mut self,
         queue: &Queue<DB>,
@@ -82,8 +84,8 @@ impl Search {
         let is_locked = self.locked_for() >= BRIEF_LOCK;
         self.skips_locked = is_locked && self.missed.as_ref().is_some_and(MissedRow::is_recent);
 
-        // To check whether the row is still locked, search without a floor, since the row may be below the floor by
-        // now.
+        // If searches have been skipping a locked row for a while, check whether it is still locked. Search without a
+        // lower bound on the due time (a sweep), since the row may be below that bound by now.
         let checks_lock = is_locked && !self.skips_locked;
         let is_sweep = DB::SYNTAX.is_embedded || checks_lock || self.next_sweep.is_none_or(|next| next <= began);
         if is_sweep {
@@ -116,7 +118,8 @@ impl Search {
         let floor = self.floors.get(handler);
         let from_floor = floor.map_or(String::new(), |floor| format!("AND due_at >= {floor}"));
         let lock = if self.skips_locked { DB::INBOX.skip_locked } else { "" };
-        // PostgreSQL only uses its clock for an index if a subquery reads it.
+        // Read the clock in a subquery, because PostgreSQL does not use an index for a direct comparison with
+        // `clock_timestamp()`.
         format!(
             "SELECT l.id, l.lane, l.size, CASE WHEN l.lane IS NULL THEN l.id ELSE {} END, l.handler, l.due_at \
              FROM idem_inbox AS l {} WHERE {} {from_floor} AND due_at <= (SELECT {}) AND version <= {VERSION} \
@@ -128,15 +131,15 @@ impl Search {
         )
     }
 
-    /// Schedules the next sweep. The faster of the last two sweeps sets the pause, because one slow sweep may only have
-    /// waited for a connection.
+    /// Schedules the next sweep, which is a search without a lower bound on the due time. The faster of the last two
+    /// sweeps sets the pause, because one slow sweep may only have waited for a connection.
     fn plan_sweep(&mut self, took: Duration) {
         let pause = took.min(self.last_sweep_took) * SWEEP_PAUSE_FACTOR;
         self.next_sweep = Some(Instant::now() + pause.min(LONGEST_SWEEP_PAUSE));
         self.last_sweep_took = took;
     }
 
-    /// Lowers the floors, so that the next search finds a row that just got this due time.
+    /// Lowers each handler's lower bound on due times, so that the next search finds a row that just got this due time.
     pub(super) fn lower_floors(&mut self, due_at: i64) {
         for floor in self.floors.values_mut() {
             *floor = due_at.min(*floor);

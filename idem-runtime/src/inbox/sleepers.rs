@@ -1,5 +1,5 @@
-//! Wakes sleeping rows. A row *sleeps*, without a due time, while it is behind another row of its key. It has to be
-//! woken once it is the first of that lane.
+//! Wakes sleeping rows. A row *sleeps*, without a due time, while it is behind another row of its key. Once it is the
+//! first row of its *lane*, the queue of that key, it has to be woken: it gets a due time again.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -12,13 +12,15 @@ use crate::error::Error;
 use crate::inbox::queue::Queue;
 use crate::inbox::statements::{SLEEPER, id_lists, numbers, on_first_row, read, run_by_index};
 
-/// How many sleeping rows one statement reads. An outage can put millions to sleep.
+/// How many sleeping rows (rows without a due time) one statement reads. During an outage, millions of rows can pile up
+/// behind the first rows of their keys.
 const PAGE: i64 = 1000;
 
-/// The rows that one subscription found asleep although they are the first of their lanes.
+/// The rows that one subscription found without a due time (asleep), although no earlier row of their key is left.
 #[derive(Debug, Default)]
 pub(super) struct Sleepers {
-    /// The rows to wake, and when they were found. One that is locked stays here until it has been woken.
+    /// The rows that need a due time again, and when they were found. A row that is locked stays here until it has got
+    /// one.
     found: BTreeMap<i64, Instant>,
     /// For each handler whose rows are being searched, the last id that was read.
     cursors: BTreeMap<String, i64>,
@@ -26,7 +28,8 @@ pub(super) struct Sleepers {
 }
 
 impl Sleepers {
-    /// Adds the ids from a query for [`SLEEPER`] to the rows to wake. Returns whether there were any.
+    /// Adds the ids from a query for [`SLEEPER`] to the rows that need a due time again. Returns whether there were
+    /// any.
     pub(super) fn add(&mut self, rows: &[Box<dyn Row>]) -> Result<bool, Error> {
         let ids = numbers(rows)?;
         for id in &ids {
@@ -35,7 +38,7 @@ impl Sleepers {
         Ok(!ids.is_empty())
     }
 
-    /// Wakes the found rows that are not locked, and returns the earliest of their due times.
+    /// Gives the found rows a due time again, except those that are locked, and returns the earliest of those times.
     pub(super) async fn wake<DB: Backend>(&mut self, pool: &Pool<DB>) -> Result<Option<i64>, Error> {
         let wake = |ids: String| {
             let update = (DB::INBOX.update_unlocked)("due_at = waits_from", &format!("{ids} AND due_at IS NULL"));
@@ -49,8 +52,8 @@ impl Sleepers {
         Ok(due_times.into_values().flatten().min())
     }
 
-    /// Looks for first rows that were left asleep, in the next page of each handler's sleeping rows. After the last
-    /// page, it does nothing for `pause`.
+    /// Looks for rows that are the first of their key but have no due time, as a crash can leave them. Each call reads
+    /// the next page of each handler's rows without a due time. After the last page, it does nothing for `pause`.
     pub(super) async fn search<DB: Backend>(
         &mut self,
         queue: &Queue<DB>,
@@ -94,7 +97,7 @@ impl Sleepers {
         Ok(())
     }
 
-    /// For how long a row has been waiting to be woken.
+    /// The longest time for which a found row has been waiting to get a due time again.
     pub(super) fn locked_for(&self) -> Duration {
         self.found.values().map(Instant::elapsed).max().unwrap_or_default()
     }

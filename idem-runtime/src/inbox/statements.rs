@@ -11,7 +11,8 @@ use crate::error::transient::is_conflict;
 use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
 
-/// The most ids or lanes in one statement. SQLite joins at most 500 queries, and MariaDB scans the table for a long list.
+/// The most ids or lanes (hashes of keys) in one statement. SQLite allows at most 500 queries in a UNION, and MariaDB
+/// scans the table for a long list.
 pub(super) const MOST_IDS: usize = 400;
 
 /// Runs the statements in one round trip. Each commits before the next begins, and has to be safe to repeat.
@@ -61,10 +62,11 @@ pub(super) fn numbers(rows: &[Box<dyn Row>]) -> Result<Vec<i64>, Error> {
         .collect())
 }
 
-/// Returns a subquery that evaluates `expression` on the first row `h` of the lane `l.lane`. A row that was leased once
-/// stays first, even if a transaction with a lower id commits late.
+/// Returns a subquery that evaluates `expression` on the first row `h` of the lane `l.lane`, which is the queue of one
+/// key. A row that was leased once stays first, even if a row with a lower id commits late.
 pub(super) fn on_first_row(expression: &str) -> String {
-    // MySQL sorts the whole lane unless the order names it and the index is forced. To the others, the hint is a comment.
+    // Force the index and name `lane` in the ORDER BY, or MySQL sorts all rows of the lane. The other databases read
+    // the hint as a comment.
     format!(
         "(SELECT {expression} FROM idem_inbox AS h /*!50720 FORCE INDEX (idem_inbox_lane) */ \
            WHERE h.lane = l.lane ORDER BY h.lane, h.is_fresh, h.id LIMIT 1)"
@@ -74,7 +76,8 @@ pub(super) fn on_first_row(expression: &str) -> String {
 /// The id of a lane's first row if that row *sleeps*, which means that it has no due time. Otherwise `NULL`.
 pub(super) const SLEEPER: &str = "CASE WHEN h.due_at IS NULL THEN h.id END";
 
-/// Queries that return one row for each lane, with this expression on its first row.
+/// Returns queries with one row for each of these lanes (per-key queues), which holds this expression evaluated on the
+/// lane's first row.
 pub(super) fn firsts(lanes: &[i64], expression: &str) -> Vec<String> {
     let select = |lanes: &[i64]| {
         let lanes: Vec<String> = lanes.iter().map(|lane| format!("SELECT {lane} AS lane")).collect();

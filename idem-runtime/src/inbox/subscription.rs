@@ -31,13 +31,14 @@ pub struct Subscription<DB: Backend> {
     lease: Duration,
     /// By id, the rows that this subscription leased, including those whose lease statement got no response.
     held: BTreeMap<i64, DueRow>,
-    /// Those of the held rows whose settlement is not committed yet.
+    /// The leased rows whose outcome, a deletion or a new due time, is not committed yet.
     settlements: BTreeMap<i64, Settlement>,
     search: Search,
     sleepers: Sleepers,
     extended: Instant,
-    /// Whether the last search found more followers, rows behind the first of their lane, than rows to lease. The next
-    /// search then reads a full page, to put the followers to sleep quickly.
+    /// Whether the last search found more *followers*, rows that wait behind an earlier row of their key, than rows to
+    /// lease. The next search then reads a full page, to clear the followers' due times quickly, which hides them from
+    /// later searches.
     meets_followers: bool,
 }
 
@@ -75,7 +76,7 @@ impl<DB: Backend> Subscription<DB> {
         self.held.len().saturating_sub(self.settlements.len())
     }
 
-    /// For how long another transaction's lock has kept a row from being taken, settled or woken.
+    /// For how long another transaction's lock has kept a row from being leased, deleted or given a new due time.
     #[must_use]
     pub fn locked_for(&self) -> Duration {
         let unsettled = self
@@ -128,7 +129,8 @@ impl<DB: Backend> Subscription<DB> {
         Ok((taken, has_more))
     }
 
-    /// Leases the chosen rows, and puts the followers to sleep. Also returns whether a first row has to be woken.
+    /// Leases the chosen rows, and clears the due times of the `followers`, which wait behind an earlier row of their
+    /// key. Also returns whether the first row of one of those keys has no due time, and so has to be woken.
     async fn lease_rows(&mut self, chosen: &[DueRow], followers: &[DueRow]) -> Result<(Vec<Taken>, bool), Error> {
         let update = DB::INBOX.update_unlocked;
         let ids = |rows: &[DueRow]| (DB::INBOX.has_id)(&rows.iter().map(|row| row.id).collect::<Vec<_>>());
@@ -141,7 +143,8 @@ impl<DB: Backend> Subscription<DB> {
         }
 
         if !chosen.is_empty() {
-            // MySQL's assignments see the earlier ones, so `is_fresh` is read first.
+            // Assign `is_redelivered` before `is_fresh`. It needs the old value of `is_fresh`, and on MySQL an
+            // assignment sees the result of the earlier ones.
             let lease = format!(
                 "is_redelivered = CASE WHEN is_fresh = 1 THEN is_redelivered ELSE 1 END, is_fresh = 0, \
                  owner = {}, due_at = {}",
@@ -207,7 +210,8 @@ impl<DB: Backend> Subscription<DB> {
         }
         changes.extend(id_lists::<DB>(done).map(|ids| (DB::INBOX.delete_unlocked)(&self.ours(&ids))));
 
-        // Find the rows that we still own after these changes. They were locked, so the changes skipped them.
+        // Select the rows that this subscription still owns after these changes. The changes skipped those rows because
+        // they were locked, so a later call has to try again.
         let find_locked = |ids: String| format!("SELECT id FROM idem_inbox WHERE {} ORDER BY id", self.ours(&ids));
         changes.extend(id_lists::<DB>(self.settlements.keys().copied()).map(find_locked));
         let mut statements = vec![changes.join("; ")];
@@ -252,8 +256,8 @@ impl<DB: Backend> Subscription<DB> {
         (DB::INBOX.update_unlocked)(&assignments, &self.ours(&(DB::INBOX.has_id)(&[row.id])))
     }
 
-    /// Wakes the rows that became the first of their lanes. When it is time, also extends the leases, and looks for
-    /// rows that were left asleep.
+    /// Gives a due time to the rows that have become the first of their key. When it is time, also extends the leases,
+    /// and looks for first rows that were left without a due time.
     pub async fn keep(&mut self, handlers: &[&str]) -> Result<(), Error> {
         if self.extended.elapsed() >= self.lease / 3 {
             self.extended = Instant::now();
@@ -294,8 +298,8 @@ impl<DB: Backend> Subscription<DB> {
     }
 }
 
-/// Whether a returned row keeps its old due time, and so its place in the queue. Only a row that was not tried does,
-/// because a row that always fails could otherwise take every turn.
+/// Whether a row that returns to the queue keeps its old due time, and so its position. Only a row that was not tried
+/// does, because a row that always fails could otherwise stay at the front and starve the others.
 fn keeps_its_place(wait: &Wait) -> bool {
     wait.error.is_none() && wait.after.is_zero()
 }

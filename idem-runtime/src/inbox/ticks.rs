@@ -1,4 +1,5 @@
-//! Remembers the last tick of each schedule, and adds one message for each tick.
+//! Remembers the last *tick* of each cron schedule, the last time at which it fired, and adds one message to the inbox
+//! for each tick.
 
 use std::time::SystemTime;
 
@@ -40,8 +41,9 @@ impl<DB: Backend> Queue<DB> {
     /// Reads the state of this type's schedules.
     pub async fn ticks(&self, kind: &str) -> Result<Ticks, Error> {
         let sql = DB::SYNTAX;
-        // A tick's id is its type, an `@` and its time, which starts with the year. So all ticks sort between `@2` and
-        // `@3`.
+        // Select the database's time, and the oldest scheduled message of this type that is still in the inbox. Such a
+        // message's id is its type, an `@` and its time, which starts with the year. So all those ids sort between `@2`
+        // and `@3`.
         let head = format!(
             "SELECT {}, (SELECT message_id FROM idem_inbox WHERE message_id > {} AND message_id < {} AND {} \
                AND state <> 'delayed' ORDER BY message_id LIMIT 1)",

@@ -1,4 +1,4 @@
-//! Why a handler's copy waits, and how the table records that.
+//! Why a message waits in the inbox for one handler, and how the table records that.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::inbox::reasons::MISSING_ROW;
 /// Waits are capped at this length, so that the database's arithmetic cannot overflow.
 pub(super) const LONGEST: Duration = Duration::from_hours(24 * 365 * 100);
 
-/// Why a handler's copy waits, and for how long.
+/// Why a message waits in the inbox for one handler, and for how long.
 #[derive(Debug, Clone)]
 pub struct Wait {
     /// The reason.

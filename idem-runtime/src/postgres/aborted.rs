@@ -1,7 +1,8 @@
 //! Keeps an aborted transaction aborted, and ends sessions that are beyond repair.
 //!
 //! After a SAVEPOINT has failed in an aborted transaction, sqlx queues a ROLLBACK TO or a ROLLBACK of the outer level.
-//! The next write would then be outside of any transaction, or in one that was revived.
+//! Without the repair in this module, the caller's next write would then run outside any transaction, or in one that is
+//! no longer aborted although it has lost work.
 
 use std::time::Duration;
 
@@ -15,8 +16,8 @@ use crate::sqlx_internals::{nesting, sleep};
 /// Aborts the transaction by dividing by zero.
 const ABORT: &str = "SELECT 1 OPERATOR(pg_catalog./) 0";
 
-/// Leaves the transaction aborted, at this depth. If the round trips that this takes fail or are dropped half-way, the
-/// session is ended instead.
+/// Leaves the transaction aborted, with sqlx's transaction depth at `outer`. If the round trips that this takes fail or
+/// are dropped half-way, the session is ended instead.
 pub(crate) async fn restore(conn: &mut PgConnection, outer: usize) {
     let mut repair = Repair { conn, is_done: false };
     repair.is_done = abort_again(repair.conn, outer).await.is_ok();
@@ -38,8 +39,8 @@ impl Drop for Repair<'_> {
 
 /// Brings sqlx's depth back to `outer`, and aborts the transaction there.
 async fn abort_again(conn: &mut PgConnection, outer: usize) -> sqlx::Result<()> {
-    // Only the innermost level was aborted. If sqlx rolled back further than that, committable work was lost, and the
-    // session must end.
+    // Fail, which makes the caller end the session, if sqlx has rolled back more than one level. Only the innermost
+    // level was aborted, so the levels outside it held work that could still have been committed.
     if nesting::depth::<Postgres>(conn) + 1 < outer {
         return Err(desynced());
     }

@@ -1,7 +1,8 @@
-//! The cheapest claim: a plain INSERT, for a session that a worker [knows](KnownSession).
+//! The *bare claim*, which is the cheapest one: a plain INSERT, for a connection whose session settings a worker
+//! [already knows](KnownSession).
 //!
-//! It asks for no settings and sets no keepalives, but it still bounds its wait for locks. Behind a pooler it may reach
-//! another session, so it returns the id of the server's process.
+//! It reads no settings and sets no TCP keepalives, but it still limits its wait for locks. Behind a connection pooler
+//! it may run in another session than the known one, so it returns the id of the server's process for comparison.
 
 use std::sync::{Arc, LazyLock};
 
@@ -13,7 +14,8 @@ use crate::postgres::kept_session::{KeptSession, KnownSession};
 use crate::postgres::query::{Packet, Template, check, query, quote};
 use crate::postgres::tx_state::{Sealing, TxState};
 
-/// Returns the nonce, the transaction's id and the server's process if it inserts the row, and otherwise nothing.
+/// Inserts the claim. If the row is new, returns the nonce $1, the transaction's id and the id of the server's process.
+/// Otherwise returns no row.
 static INSERT: LazyLock<Template> = LazyLock::new(|| {
     Template::new(
         "INSERT INTO processed_messages (consumer, message_id, processed_at) VALUES ($2::text, $3::text, clock_timestamp()) \
@@ -22,7 +24,7 @@ static INSERT: LazyLock<Template> = LazyLock::new(|| {
     )
 });
 
-/// A bare claim that is being sent.
+/// A claim that was added to a packet as a plain INSERT, with what is needed to read its result.
 pub(crate) struct BareClaim {
     nonce: i64,
     pipelined: PipelinedBegin<KeptSession>,
@@ -40,10 +42,12 @@ impl BareClaim {
     ) -> Self {
         let nonce = next_nonce();
         packet.push(pipelined.begin.as_str());
-        // Wait only briefly for any lock. A delivery that has to wait longer starts again with the full checks.
+        // Wait only 20 ms for any lock. A delivery that has to wait longer starts again with the ordinary claim, which
+        // applies its real timeout.
         packet.push("SET LOCAL lock_timeout = 20");
-        // Prepare the seal together with the claim. A session that has one then has both, so a pooler is detected at
-        // the claim, before the body runs.
+        // Prepare the seal (the check before COMMIT) in the same packet as the claim, so that a session has either both
+        // statements or neither. If a pooler switches sessions, the claim then fails, before the handler's body has
+        // run.
         packet.prepare(&known.seal);
         packet.execute(&INSERT, &[format!("'{nonce}'"), quote(consumer), quote(key)]);
         packet.push(&known.restore_lock_timeout);
@@ -72,8 +76,8 @@ impl BareClaim {
     }
 }
 
-/// Ends the transaction of a claim that returned no row, and so no nonce. The nonce that this function selects proves
-/// that the connection is in sync, so that the empty result was the claim's own.
+/// Rolls back after a claim that returned no row, which means that the message is a duplicate. An empty result has no
+/// nonce to prove that it is the claim's own and not an earlier statement's, so this function selects one.
 pub(crate) async fn roll_back_duplicate(conn: &mut PgConnection, tx_state: &mut TxState) -> sqlx::Result<()> {
     let nonce = next_nonce();
     let text = format!("ROLLBACK; SELECT {nonce}::pg_catalog.int8");

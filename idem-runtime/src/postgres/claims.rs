@@ -45,8 +45,8 @@ static INSERT_MANY: LazyLock<Claiming> = LazyLock::new(|| {
 });
 
 /// The condition that the new version $4 may follow the stored one. $5 replaces a missing stored version, and $6 is the
-/// lowest stored version that may be followed. A version that has a [tombstone](crate::message::tombstone) is always
-/// refused.
+/// lowest stored version that may be followed. A version that was dead-lettered or discarded has a
+/// [tombstone](crate::message::tombstone) in the column `result`, and is always refused.
 macro_rules! may_follow {
     () => {
         "(processed_messages.version IS NULL OR processed_messages.version < $4::int8) \
@@ -186,8 +186,9 @@ impl Claims for Postgres {
             )
         };
         let update = Box::pin(stage(conn, update)).await?;
-        // Send the seal first. It fails unless this is still the claim's transaction, and restores the claim's session
-        // settings for the UPDATE.
+        // Send the seal (the check that this is still the claim's transaction) in front of the UPDATE. If the handler
+        // has ended the transaction, the seal fails and the UPDATE does not run. The seal also restores the session
+        // settings that the claim ran with, so that the UPDATE finds the same table.
         let nonce = next_nonce();
         let seal = if options.joins {
             format!("SELECT {nonce}::pg_catalog.int8, {}", tx_state.seal_joined())

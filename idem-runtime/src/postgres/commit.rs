@@ -1,4 +1,4 @@
-//! Seals and commits a transaction on PostgreSQL in one round trip, which may also begin the next transaction.
+//! Checks and commits a transaction on PostgreSQL in one round trip, which may also begin the next transaction.
 
 use sqlx::{Connection as _, PgConnection, Postgres, SqlSafeStr as _};
 
@@ -12,12 +12,12 @@ use crate::postgres::{group, shortcut};
 use crate::sqlx_internals::detached::start;
 use crate::sqlx_internals::nesting;
 
-/// Sends the seal, the delivery's events and COMMIT. PostgreSQL answers the COMMIT of an aborted transaction with
-/// ROLLBACK, which sqlx takes for success, so the seal has to fail first:
-/// <https://www.postgresql.org/docs/current/sql-commit.html>
+/// Sends the seal (the check that the transaction still holds the claim), the delivery's events and COMMIT. PostgreSQL
+/// answers the COMMIT of an aborted transaction with ROLLBACK, which sqlx takes for success, so the seal has to fail
+/// first: <https://www.postgresql.org/docs/current/sql-commit.html>
 ///
-/// In a session that a worker knows, the packet ends with the claim from `next_claim`, if there is one. The result is
-/// then the state of that claim's transaction, provided that the claim is fresh.
+/// On a worker's connection whose session settings are already known, the packet ends with a BEGIN and the claim that
+/// `next_claim` returns, if any. If that claim is newly inserted, the result is the state of its transaction.
 pub(crate) async fn seal_and_commit(
     conn: &mut PgConnection,
     tx_state: &mut TxState,
@@ -35,8 +35,9 @@ pub(crate) async fn seal_and_commit(
         }
     }
     let before_commit = packet.len();
-    // Unless the connection is pipelined, the caller has to send a ROLLBACK through sqlx. AND CHAIN opens an empty
-    // transaction for that ROLLBACK to end.
+    // sqlx does not see this COMMIT, so the caller sends a ROLLBACK through sqlx afterwards, to reset sqlx's
+    // transaction depth. AND CHAIN opens an empty transaction for that ROLLBACK to end. A worker's connection
+    // (`session` is set) keeps its depth between deliveries, and needs neither.
     packet.push(if session.is_some() {
         "COMMIT"
     } else {
@@ -64,7 +65,8 @@ pub(crate) async fn seal_and_commit(
         return Err(CommitFailure::Unprepared(error));
     }
 
-    // If COMMIT has completed, whatever follows it in the result belongs to the chained claim.
+    // If the COMMIT has completed, any later result or error belongs to the next delivery's claim, which was sent
+    // behind it. Take those out, so that they do not affect this delivery's outcome.
     let mut has_claim_failed = false;
     if chained.is_some() && result.done.len() > before_commit {
         result.done.truncate(before_commit + 1);
@@ -78,7 +80,8 @@ pub(crate) async fn seal_and_commit(
     let Some((next, claim)) = chained else {
         return Ok(None);
     };
-    // The first row is the seal's. A second row comes from the chained claim, if that is fresh.
+    // The first row comes from the check before COMMIT. There is a second row only if the next delivery's claim was
+    // newly inserted. In that case, keep its transaction open and return its state. Otherwise roll it back.
     if !has_claim_failed
         && let Some(row) = result.rows.get(1)
         && let Ok(Some(mut claimed)) = claim.read(row)
@@ -111,7 +114,8 @@ fn add_seal(packet: &mut Packet<'_>, tx_state: &TxState, nonce: i64) {
         Sealing::Pooled { is_prepared, .. } => shortcut::seal(packet, *is_prepared, &tx_state.seal(nonce)),
         Sealing::Examined(_) => {
             packet.execute(&SEAL, &tx_state.seal(nonce));
-            // Shorten the keepalives for the whole session, so that the worker's later claims need not set them.
+            // Shorten the TCP keepalives for the whole session, so that later claims on this worker's connection need
+            // not set them for each transaction.
             for statement in Keepalives::SHORT.set() {
                 packet.push(statement);
             }
@@ -123,7 +127,8 @@ fn add_seal(packet: &mut Packet<'_>, tx_state: &TxState, nonce: i64) {
     }
 }
 
-/// Commits a transaction whose state was not captured. SAVEPOINT fails if no transaction is open.
+/// Commits a transaction that idem did not begin, and so knows nothing about. The SAVEPOINT in front of the COMMIT
+/// fails if that transaction has ended or is aborted.
 pub(crate) async fn commit_foreign(conn: &mut PgConnection) -> Result<(), CommitFailure> {
     let nonce = next_nonce();
     let text = format!(
@@ -135,8 +140,8 @@ pub(crate) async fn commit_foreign(conn: &mut PgConnection) -> Result<(), Commit
     Ok(())
 }
 
-/// Interprets the result of a packet that has `before` statements in front of its COMMIT. An error in those counts as
-/// the seal's, whatever its code. A later error is COMMIT's own.
+/// Interprets the result of a packet that has `before` statements in front of its COMMIT. An error in those statements
+/// is reported as a failed check (`Seal`), whatever its code. A later error comes from the COMMIT itself.
 fn committed(result: &mut QueryResult, nonce: i64, before: usize) -> Result<(), CommitFailure> {
     let is_in_sync = result.rows.first().is_some_and(|row| check(row, nonce).is_ok());
     match result.error.take() {

@@ -1,5 +1,5 @@
-//! Stages [users' data](crate::backend::data) in settings that last until the transaction ends. A pooler keeps the
-//! session for that long.
+//! Sends [users' data](crate::backend::data) ahead of the statements that use it, as bound parameters, and *stages* it
+//! in custom settings that last until the transaction ends. A pooler keeps the session for that long.
 
 use sqlx::postgres::PgArguments;
 use sqlx::query::Query;
@@ -13,13 +13,14 @@ use crate::postgres::query::{check, desynced};
 /// transactions a little slower to end.
 const MOST_SLOTS: usize = 256;
 
-/// Stores each element of $2 in a setting, and selects the nonce $1. Function names are qualified, because this runs
-/// before the seal restores `search_path`, and the body may have put its own schemas first.
+/// Stores each element of $2 in a setting, and selects the nonce $1. Function names are qualified, because the
+/// handler's body may have put its own schemas first in `search_path`, and this runs before that is restored.
 const STAGE: &str = "SELECT $1, pg_catalog.count(pg_catalog.set_config(\
     pg_catalog.concat('idem.data_', slot), pg_catalog.encode(bytes, 'hex'), true)) \
     FROM pg_catalog.unnest($2) WITH ORDINALITY AS slots (bytes, slot)";
 
-/// Like [`STAGE`] for exactly two values: the bytes $2, and the text $3. The server runs it faster, because it has no array to unpack.
+/// Like [`STAGE`] for exactly two values: the bytes $2, and the text $3. The server runs it faster, because it has no
+/// array to unpack.
 const STAGE_PAIR: &str = "SELECT $1 \
     WHERE pg_catalog.set_config('idem.data_1', pg_catalog.encode($2, 'hex'), true) IS NOT NULL \
     AND pg_catalog.set_config('idem.data_2', $3, true) IS NOT NULL";
@@ -27,8 +28,9 @@ const STAGE_PAIR: &str = "SELECT $1 \
 /// Fails outside a transaction, and in one that is aborted.
 pub(super) const IS_OPEN: &str = "SAVEPOINT idem_open; RELEASE SAVEPOINT idem_open";
 
-/// Sends the data of these statements, if they have any, and returns the statements that read it. Send those next, behind
-/// a seal or [`IS_OPEN`]: outside a transaction, they would read empty values.
+/// Stores the users' data of these statements in session settings, if they have any, and returns statements that read
+/// the data from there. Send those next, behind a check that the transaction is open, such as [`IS_OPEN`]: outside a
+/// transaction, they would read empty values.
 pub(super) async fn stage(conn: &mut PgConnection, statements: String) -> sqlx::Result<String> {
     if !data::is_in(&statements) {
         return Ok(statements);

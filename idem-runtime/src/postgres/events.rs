@@ -9,7 +9,7 @@ use crate::backend::query::Query as _;
 use crate::postgres::data::{stage, stage_pair};
 use crate::postgres::query::{Packet, Template};
 
-/// Inserts one event, whose payload and headers are staged in the first two slots.
+/// Inserts one event, whose payload and headers were stored beforehand in the settings `idem.data_1` and `idem.data_2`.
 static INSERT_ONE: LazyLock<Template> = LazyLock::new(|| {
     Template::new(format!(
         "INSERT INTO outbox (key_hash, id, aggregatetype, aggregateid, type, not_before, payload, headers, published_at) \

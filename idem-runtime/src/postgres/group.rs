@@ -1,4 +1,5 @@
-//! Keeps the members of a group, which share one transaction, from harming each other on PostgreSQL.
+//! Keeps the deliveries that share one transaction under `coalesce`, the *members* of a *group*, from harming each
+//! other on PostgreSQL.
 
 use sqlx::PgConnection;
 
@@ -7,11 +8,13 @@ use crate::backend::transactions::next_nonce;
 use crate::postgres::query::{Packet, query};
 use crate::postgres::tx_state::{SEAL, TxState};
 
-/// The value of the setting `idem.turn`, called the *mark*, before the first member's body runs.
+/// The first value of the setting `idem.turn`, called the *mark*. The setting gets a new value after each delivery's
+/// body, so an older value shows that work was rolled back.
 pub(crate) const FIRST_MARK: i64 = 0;
 
-/// The check after each member's body. It sets $1 as the new mark, and returns one text with the old mark, the new mark
-/// and the settings that the seal restores. It also resets the settings named in $2 to the values in $3.
+/// The check after each delivery's body in a shared transaction. It sets `idem.turn` to $1, and returns one text with
+/// that setting's old and new value, the encoding, the user, the role and the `search_path`. It also resets the
+/// settings named in $2 to the values in $3.
 const CHECK: &str = "SELECT pg_catalog.concat_ws(' ', pg_catalog.current_setting('idem.turn', true), \
     pg_catalog.set_config('idem.turn', $1, true), pg_catalog.current_setting('client_encoding'), \
     pg_catalog.current_setting('session_authorization'), pg_catalog.current_setting('role'), \
@@ -20,21 +23,22 @@ const CHECK: &str = "SELECT pg_catalog.concat_ws(' ', pg_catalog.current_setting
      FROM ROWS FROM (pg_catalog.unnest($2), pg_catalog.unnest($3)) AS before (name, value) \
      WHERE coalesce(pg_catalog.current_setting(name, true), '') OPERATOR(pg_catalog.<>) value)";
 
-/// Follows a group's rollback, and releases the session locks of an interrupted body. Closing the connection is not enough:
-/// the body may run again before that, and a pooler keeps the session.
+/// Is appended to the rollback of a shared transaction, to release the advisory locks of an interrupted body. Closing
+/// the connection is not enough: the body may run again before that, and a pooler keeps the session.
 pub(crate) const UNLOCK: &str = "; SELECT pg_catalog.pg_advisory_unlock_all()";
 
-/// Returns the statements that follow a group's BEGIN. They replace [`BOUND`](crate::postgres::wait::BOUND), and also
-/// return exactly one row.
+/// Returns the statements that follow the BEGIN of a shared transaction. They replace
+/// [`BOUND`](crate::postgres::wait::BOUND), and also return exactly one row.
 ///
-/// They set the group's timeouts, which stay in force after the claim, and the first mark. They also make a body's
-/// COMMIT fail: COMMIT runs the query of a cursor WITH HOLD, and this cursor's query raises an error.
-/// <https://www.postgresql.org/docs/current/sql-declare.html>
+/// They set the shared transaction's timeouts, which stay in force after the claim, and the first value of `idem.turn`.
+/// They also make a COMMIT in a handler's body fail: COMMIT runs the query of a cursor WITH HOLD, and this cursor's
+/// query raises an error. <https://www.postgresql.org/docs/current/sql-declare.html>
 pub(crate) fn guard(options: GroupOptions) -> [String; 4] {
     let turn_limit = options.turn_limit.as_micros().div_ceil(1000);
     let backstop = options.backstop().as_millis();
 
-    // Keep the session's own timeout if it is shorter, as a delivery that runs alone would.
+    // Keep the session's own timeout if it is the shorter one, because it would also apply to a delivery in a
+    // transaction of its own.
     let cap = |name: &str, most: u128| {
         let own = format!("nullif(1000 * date_part('epoch', current_setting('{name}')::interval), 0)::int8");
         format!("set_config('{name}', least({own}, {most})::text, true)")
@@ -54,8 +58,9 @@ pub(crate) fn guard(options: GroupOptions) -> [String; 4] {
     ]
 }
 
-/// Adds the statements that allow a group to commit. They replace the seal: closing the cursor fails in any other
-/// transaction, and the check after the last body already restored the session.
+/// Adds the statements that allow a shared transaction to commit, by closing the cursor that makes COMMIT fail. They
+/// replace the usual check before COMMIT: closing the cursor fails in any other transaction, and the check after the
+/// last body already restored the session.
 ///
 /// They also restore the session's own lock timeout. A deferred trigger could otherwise hit the group's short timeout
 /// and swallow the error, which nobody would notice.
@@ -67,8 +72,8 @@ pub(crate) fn lift_guard(packet: &mut Packet<'_>, nonce: i64) {
     packet.push("CLOSE idem_group");
 }
 
-/// Fails if the last body undid any of the group's work, and restores the session for the next body. The query's nonce
-/// becomes the new mark.
+/// Runs after each body in a shared transaction. Fails if the body undid any earlier work, which shows as an older
+/// value in the setting `idem.turn`. Then sets that to a new unique number, and restores the session for the next body.
 pub(crate) async fn check_turn(conn: &mut PgConnection, tx_state: &mut TxState) -> sqlx::Result<()> {
     let lost = || sqlx::Error::Protocol("the group's transaction has lost some of its work".to_owned());
     let group = tx_state.group.as_mut().ok_or_else(lost)?;
@@ -82,7 +87,8 @@ pub(crate) async fn check_turn(conn: &mut PgConnection, tx_state: &mut TxState) 
 
     let settings = found.strip_prefix(&expected_marks).ok_or_else(lost)?;
     if !tx_state.is_session(settings) {
-        // The body changed the session, and the seal restores it.
+        // The body changed the encoding, the user, the role or the `search_path`. Run the seal (the statement that
+        // normally precedes COMMIT), because it restores those settings.
         query(conn, SEAL.with(&tx_state.seal(nonce))).await.whole(nonce)?;
     }
     Ok(())

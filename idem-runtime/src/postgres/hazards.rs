@@ -1,8 +1,8 @@
-//! Finds the hazards of groups on PostgreSQL: state that belongs to a whole transaction, and that the members of a
-//! group would therefore share.
+//! Finds the *hazards* of sharing a transaction under `coalesce` on PostgreSQL: state that belongs to a whole
+//! transaction, such as `now()` or a temporary table, and that the deliveries in it would therefore share.
 //!
-//! A transaction's locks say which tables its bodies have used, also through triggers and views. So only the handlers that
-//! touch a hazard lose their groups.
+//! A transaction's locks say which tables its bodies have used, also through triggers and views. So only the handlers
+//! that use a table with a hazard stop sharing transactions.
 //!
 //! The server does not list custom settings such as `app.tenant`. Their names are found in the texts that use them:
 //! functions, policies, defaults, views, and the session's prepared statements.
@@ -42,8 +42,9 @@ const SETTINGS: &str = "transaction_isolation transaction_read_only synchronous_
     row_security lock_timeout statement_timeout application_name TimeZone DateStyle IntervalStyle extra_float_digits \
     bytea_output lc_monetary lc_numeric lc_time default_text_search_config";
 
-/// The settings that the check after each body leaves to the seal. The seal restores them for the whole session, and
-/// could not do so if the check had already hidden a change by resetting them for the transaction.
+/// The settings that the check after each body does not reset itself. If it finds one of them changed, it runs the seal
+/// (the statement that normally precedes COMMIT), which restores them for the whole session. Resetting them for the
+/// transaction first would hide the change from the seal.
 const SEALED: [&str; 2] = ["role", "search_path"];
 
 /// Selects the name and value of each setting in $1, and a flag. The flag is true if the setting could select a tenant,
@@ -109,15 +110,16 @@ fn settings_in(texts: &str) -> String {
     )
 }
 
-/// Returns the kind of hazard with this name, if that kind rules out a group.
+/// Returns the kind of hazard with this name, if that kind makes it unsafe to share a transaction.
 fn obstacle(name: &str) -> Option<Kind> {
     [Kind::DEFERRED, Kind::HISTORY, TEMPORARY]
         .into_iter()
         .find(|kind| kind.name == name)
 }
 
-/// Checks the session before the first body runs, and records the settings to restore after each body. It needs no
-/// nonce, because the claim's nonce just proved that the connection is in sync.
+/// Checks the session before the first body of a shared transaction runs, and records the settings to restore after
+/// each body. Its queries select no nonce to prove that the results are their own, because the claim has just proved
+/// that no earlier result is left on the connection.
 pub(crate) async fn before_turns(
     conn: &mut PgConnection,
     group: &mut GroupState,
@@ -148,8 +150,9 @@ pub(crate) async fn before_turns(
     Ok(None)
 }
 
-/// Checks the tables and settings that the bodies used. It needs no nonce: if the group is to commit, the check after
-/// the last body just proved that the connection is in sync.
+/// Checks the tables and settings that the bodies of a shared transaction used. Its query selects no nonce to prove
+/// that the result is its own: if the transaction is to commit, the check after the last body has just proved that no
+/// earlier result is left on the connection.
 pub(crate) async fn after_turns(
     conn: &mut PgConnection,
     group: &GroupState,
@@ -190,8 +193,8 @@ pub(crate) async fn examine(conn: &mut PgConnection, turn_limit: Duration) -> sq
         .rows
         .pop()
         .ok_or_else(desynced)?;
-    // A waiting client checks for a deadlock once, after `deadlock_timeout`. The group must have stopped waiting by
-    // then, or the server may abort that client.
+    // Warn if a shared transaction may still be waiting for a lock when `deadlock_timeout` has passed. Another client
+    // that waits for its locks checks for a deadlock once, at that time, and the server may then abort that client.
     if turn_limit * (GroupOptions::LIMITS_PER_GROUP + 1) >= Duration::from_millis(server.count(1)?.into()) {
         hazards.push(DEADLOCKS.hazard("deadlock_timeout"));
     }

@@ -61,7 +61,8 @@ impl Injector for PgConnection {
     fn written(&mut self) -> Injection<'_, Vec<String>> {
         Box::pin(async move {
             match sqlx::query_scalar(WRITTEN).fetch_all(self).await {
-                // The seal will report the aborted transaction.
+                // The handler has aborted the transaction. Report no tables, and let the check before COMMIT report the
+                // abort.
                 Err(error) if codes::classify(&error) == ErrorClass::Aborted => Ok(Vec::new()),
                 tables => tables,
             }
@@ -88,7 +89,8 @@ impl Injector for PgConnection {
         Box::pin(async move {
             const WRITES: &str = "SELECT CASE WHEN is_called THEN last_value ELSE 0 END FROM pg_temp.idem_writes";
             match Postgres::run(self, ALLOW).await {
-                // The seal will report the aborted transaction.
+                // The transaction is aborted, so the count of writes cannot be read. The check before COMMIT will
+                // report the abort.
                 Err(error) if codes::classify(&error) == ErrorClass::Aborted => return Ok(u32::MAX),
                 allowed => allowed?,
             }

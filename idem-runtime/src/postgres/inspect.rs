@@ -107,7 +107,7 @@ impl Inspect for Postgres {
 
     async fn examine_claims(conn: &mut PgConnection, findings: &mut Vec<Finding>) -> sqlx::Result<bool> {
         let encoding: String = scalar(conn, "SELECT getdatabaseencoding()::text", &[]).await?;
-        // SQL_ASCII stores bytes unchanged.
+        // Accept `SQL_ASCII` besides UTF-8, because it stores bytes unchanged, and so keeps different keys different.
         if encoding != "UTF8" && encoding != "SQL_ASCII" {
             findings.push(Finding::encoding(Some(&encoding)));
         }

@@ -23,8 +23,8 @@ struct SessionState {
     known: Option<Arc<KnownSession>>,
 }
 
-/// A session in which a plain delivery has committed. Later claims need not ask for its settings again, because the
-/// check before each COMMIT restores them.
+/// What a worker knows about its session once a delivery with the simplest kind of claim has committed there. Later
+/// claims need not read the session's settings again, because the check before each COMMIT restores them.
 #[derive(Debug)]
 pub(crate) struct KnownSession {
     /// The id of the server's process.
@@ -34,7 +34,7 @@ pub(crate) struct KnownSession {
     pub(crate) seal: Template,
     /// The statement that gives a body the session's own lock timeout, after the claim's short one.
     pub(crate) restore_lock_timeout: String,
-    /// The session's keepalives from before the worker shortened them.
+    /// The session's TCP keepalive settings from before the worker shortened them.
     pub(crate) keepalives: Keepalives,
 }
 
@@ -90,7 +90,8 @@ impl KeptSession {
         }
         let deallocate = |name: &String| format!("DEALLOCATE {name}");
         let mut statements: Vec<String> = state.prepared.iter().rev().map(deallocate).collect();
-        // Restore the keepalives last. In another session of a pooler, a DEALLOCATE then fails first.
+        // Restore the TCP keepalives after the DEALLOCATEs. If a pooler runs these statements in another session, a
+        // DEALLOCATE fails first, and that session's settings stay unchanged.
         if let Some(known) = state.known {
             statements.extend(known.keepalives.set());
         }

@@ -24,6 +24,7 @@ impl OutboxQueries for Postgres {
         // Use an advisory lock, because locking the rows would need the right to update them. The lock's number is
         // arbitrary.
         lock_sent: |_| "SELECT pg_advisory_xact_lock(7236838, 'idem_outbox_sent'::regclass::oid::int)".to_owned(),
+        // Find the transactions that have written to the outbox by their lock on the table:
         // <https://www.postgresql.org/docs/current/view-pg-locks.html>
         writers: Some(Writers {
             select: "SELECT CASE WHEN pid IS NULL THEN 'prepared' ELSE virtualtransaction END FROM pg_catalog.pg_locks \

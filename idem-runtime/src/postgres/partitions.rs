@@ -1,4 +1,4 @@
-//! The table by days, with one partition for each day: its public API.
+//! The public API of the *table by days*, a second table of claims with one partition for each day.
 
 pub(crate) mod create;
 pub(crate) mod gaps;

@@ -72,7 +72,8 @@ async fn observe(options: &PgConnectOptions, prepares: bool) -> sqlx::Result<Obs
     let mut seen = Observations::default();
     let ended = timeout(LIMIT, Box::pin(take_turns(options, prepares, &mut seen))).await;
     let ended = ended.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into()));
-    // Ignore an error or a timeout if the remaining transactions could not have changed the result.
+    // Ignore an error or a timeout of the test if its result is already certain: a pooler was found and, if prepared
+    // statements are tested, one of them has failed.
     let is_settled = seen.is_pooled() && (seen.has_failed || !prepares);
     if !is_settled {
         ended?;

@@ -42,7 +42,8 @@ async fn fate(conn: &mut PgConnection, id: &TransactionId) -> sqlx::Result<Fate>
         Ok(status) if status == "in progress" => Ok(Fate::Open),
         Ok(status) if status == "committed" => Ok(Fate::Committed),
         Ok(_) => Ok(Fate::Ended),
-        // invalid_parameter_value: this server has not given out the id yet.
+        // The code invalid_parameter_value means that this server has not given out the id yet, so the transaction
+        // began on a server that has since been replaced.
         Err(error) if code(&error).as_deref() == Some("22023") => Ok(Fate::Orphaned),
         Err(error) => Err(error),
     }

@@ -17,9 +17,10 @@ use crate::postgres::web_roles;
 use crate::registry::windows::Windows;
 use crate::retention::index::{self, Index, Name};
 
-/// The FROM and WHERE clauses for the claims that are past their window, with the alias `claim`. $1 to $3 list the
-/// consumers that have their own windows, $4 is the default window, and $5 is the shortest window of all, which lets
-/// the index be used. Claims that hold a version are never removed. Business keys are recognised by their leading `|`.
+/// The FROM and WHERE clauses for the claims that are past their retention period, with the alias `claim`. $1 to $3
+/// list the consumers that have their own periods, $4 is the default period, and $5 is the shortest period of all,
+/// which lets the index be used. Claims that hold a version are never removed. Business keys are recognised by their
+/// leading `|`.
 macro_rules! past_window {
     ($more:literal) => {
         concat!(
@@ -50,9 +51,9 @@ const PLAN: &str = concat!(
     past_window!(" GROUP BY page) AS pages) AS chunks GROUP BY region, chunk ORDER BY 1")
 );
 
-/// Deletes the expired claims between the positions $6 and $7. Locked claims are skipped, so a chunk never waits. The
-/// windows are checked again, because a page may have changed since the plan was made. Rows are matched by `tableoid`
-/// too, since each partition of a table has its own `ctid` values.
+/// Deletes the expired claims between the `ctid` values $6 and $7. Locked claims are skipped, so the statement never
+/// waits for a row. The retention periods are checked again, because a page may have changed since the ranges were
+/// chosen. Rows are matched by `tableoid` too, since each partition of a table has its own `ctid` values.
 macro_rules! take {
     () => {
         concat!(
@@ -187,8 +188,10 @@ impl Prune for Postgres {
         Ok(taken)
     }
 
-    /// A BRIN index keeps the earliest and the latest time of each range of pages. Deleting rows changes neither, so
-    /// a range whose pages are reused would seem to hold claims from the very beginning, and after a while every range
+    /// Removes the BRIN index's summaries of the page ranges that were pruned.
+    ///
+    /// A BRIN index keeps the earliest and the latest time of each range of pages. Deleting rows changes neither, so a
+    /// range whose pages are reused would seem to hold claims from the very beginning, and after a while every range
     /// would. Once its summary is removed, a range is summarized anew by the next vacuum, which the dead rows need
     /// anyway: <https://www.postgresql.org/docs/current/brin-intro.html#BRIN-OPERATION>
     async fn maintain_index(conn: &mut PgConnection, portions: &[Pages]) -> sqlx::Result<()> {
@@ -252,7 +255,8 @@ impl Portion for Pages {
         let Self { first, mut end } = *self;
         let page = first - first % ROWS_OF_A_PAGE;
         if end <= page + ROWS_OF_A_PAGE {
-            // A page of 32 kB has about 1200 rows.
+            // The range is within one page, so limit it to the first 2048 row numbers, which saves halving steps. Even
+            // a page of 32 kB has only about 1200 rows.
             end = end.min(page + 2048);
         }
         if end - first <= 1 {

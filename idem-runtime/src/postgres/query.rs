@@ -1,4 +1,5 @@
-//! Sends several plain-text statements in one packet, and checks their result by its nonce.
+//! Sends several plain-text statements in one packet, and checks that the result is theirs by a *nonce*: a unique
+//! number that one of the statements selects.
 
 use std::fmt::Write as _;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -83,8 +84,8 @@ pub(crate) fn quote(text: &str) -> String {
         match character {
             '\\' => quoted.push_str("\\\\"),
             '\'' => quoted.push_str("''"),
-            // NUL is not in this range, so it is escaped below, and the server refuses it. An unescaped NUL could be
-            // mistaken for the marker of users' data.
+            // Pass ASCII through, except NUL, which is escaped below so that the server refuses it. In the statement's
+            // text, a raw NUL could be mistaken for the delimiter that `backend::data` puts around users' data.
             '\x01'..='\x7f' => quoted.push(character),
             _ => {
                 for byte in character.encode_utf8(&mut [0; 4]).bytes() {

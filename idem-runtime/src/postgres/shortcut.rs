@@ -1,12 +1,13 @@
-//! The *shortcut*: cheaper checks for a delivery with one key and no `in_flight`, which send no statement that the
-//! server has to plan.
+//! The *shortcut*: a cheaper way to claim and to check the transaction, for a delivery with one key and no `in_flight`.
+//! It sends no statement that the server has to plan.
 //!
-//! The full checks send an extra statement that sets timeouts for the claim. With the shortcut, BEGIN instead locks the
-//! table without waiting, and the claim itself sets a short timeout for its row. If either fails, the delivery starts
-//! again with the full checks. The claim also reports the session's settings, which the seal has to restore.
+//! The ordinary way, the *full checks*, sends an extra statement that sets timeouts for the claim. With the shortcut,
+//! BEGIN instead locks the table without waiting, and the claim itself sets a short timeout for its row. If either
+//! fails, the delivery starts again with the full checks. The claim also reports the session's settings, which the seal
+//! (the check before COMMIT) has to restore.
 //!
-//! A worker asks for that report only until one of its deliveries has committed. From then on it
-//! [knows its session](KnownSession), and sends a [bare claim](bare_claim).
+//! A worker asks for that report only until one of its deliveries has committed. From then on it [knows the session's
+//! settings](KnownSession), and claims with a [plain INSERT](bare_claim).
 
 use std::io;
 use std::sync::{Arc, LazyLock};
@@ -33,14 +34,16 @@ pub(crate) const LOCK: &str = "LOCK processed_messages IN ROW EXCLUSIVE MODE NOW
 /// index that is being moved. The connection is given up when it expires.
 const DEADLINE: Duration = Duration::from_secs(10);
 
-/// The seal for pooled connections. The SQL comment gives it another name than a worker's seal, because a worker
-/// assumes that none of its statements is prepared on a connection from the pool.
+/// The seal (the check before COMMIT) for connections from a pool. The SQL comment changes the text's hash, and so
+/// gives it another prepared name than a worker's seal. That is needed because a worker assumes that none of its
+/// statements is prepared on a connection that it takes from the pool.
 static POOLED_SEAL: LazyLock<Template> = LazyLock::new(|| Template::new(format!("{} /* on a pool */", SEAL.sql)));
 
 static POOLED_CLAIM: LazyLock<Template> = LazyLock::new(|| claim_template(&has_seal()));
 
-/// The claim with which a worker examines its session. It does not ask about the seal, because a worker tracks what it
-/// has prepared. Instead it reports the server's process, the keepalives and the session's own lock timeout.
+/// The claim that a worker sends until it knows its session. It reports the id of the server's process, the TCP
+/// keepalives and the session's own lock timeout. Unlike `POOLED_CLAIM`, it does not ask whether the check before
+/// COMMIT is prepared, because a worker tracks what it has prepared.
 static EXAMINING_CLAIM: LazyLock<Template> = LazyLock::new(|| {
     claim_template(
         "concat_ws(' ', pg_backend_pid(), current_setting('tcp_keepalives_idle'), \
@@ -65,12 +68,13 @@ fn claim_template(detail: &str) -> Template {
     ))
 }
 
-/// Returns an expression for the claim's result. It is true if the claim is fresh and this session has prepared
-/// [`POOLED_SEAL`].
+/// Returns an expression for the claim's result. It is true if the claim is newly inserted and this session has
+/// prepared [`POOLED_SEAL`], the check before COMMIT.
 ///
-/// Listing the prepared statements is slow, so the setting `idem.seal` remembers that the seal was found. DEALLOCATE ALL
-/// leaves that setting behind. But it also removes the claim, so the setting counts only for a claim that was parsed at the
-/// same time, which the constant `'now'` keeps:
+/// Listing the prepared statements is slow, so the setting `idem.seal` remembers that the statement was found.
+/// DEALLOCATE ALL removes the statement but leaves that setting behind. It also removes the prepared claim, though, so
+/// the setting includes the time at which the claim was parsed, and is ignored once the claim is parsed again. The
+/// constant `'now'` gives that time:
 /// <https://www.postgresql.org/docs/current/functions-datetime.html#FUNCTIONS-DATETIME-CURRENT>
 ///
 /// A transaction stays in one session, so all of this also holds behind a pooler.
@@ -106,7 +110,8 @@ impl<'r> ClaimReport<'r> {
             0 => None,
             xid => Some(xid),
         };
-        // A fresh claim that did not give the transaction an id was written on another node.
+        // If the claim was inserted but the transaction has no id, Citus wrote the row on another node. Return `None`,
+        // so that the ordinary claim runs and reports that.
         if is_fresh && xid.is_none() {
             return None;
         }
@@ -138,8 +143,8 @@ impl<'r> ClaimReport<'r> {
     }
 }
 
-/// Returns whether the delivery should retry with the full checks after this error. If the cause is permanent, it also
-/// turns the shortcut off for the pool.
+/// Returns whether the delivery should start again with the ordinary claim after the cheaper one (the shortcut) failed
+/// with this error. If the cause is permanent, it also makes the pool avoid the shortcut for a while.
 pub(crate) fn objects(shortcut: &Shortcut, error: &sqlx::Error) -> bool {
     match code(error).as_deref() {
         // Temporary causes: a lock is held, the table is missing, or the server is a standby.
@@ -153,8 +158,9 @@ pub(crate) fn objects(shortcut: &Shortcut, error: &sqlx::Error) -> bool {
     }
 }
 
-/// Makes the delivery's first claim with the shortcut, and returns whether the claim is fresh. Returns `None` if the
-/// delivery has no shortcut, or if the server rejected it. The connection is then ready for the full checks.
+/// Makes the delivery's first claim in the cheaper way that this module implements, and returns whether the claim is
+/// newly inserted. Returns `None` if the delivery may not use this shortcut, or if the server rejected it. The
+/// connection is then ready for the ordinary claim.
 pub(crate) async fn claim(
     conn: &mut PgConnection,
     tx_state: &mut TxState,
@@ -179,7 +185,8 @@ pub(crate) async fn claim(
             None => claim_with_report(conn, tx_state, &shortcut, consumer, key).await,
         }
     };
-    // The future is boxed, so that a chained claim does not pay for its size.
+    // Box the future, so that its size is not added to this function's future. A delivery whose claim another delivery
+    // already made returns above, and never needs it.
     let Ok(claimed) = Box::pin(timeout(DEADLINE, claiming)).await else {
         shortcut.refuse();
         return Err(io::Error::new(io::ErrorKind::TimedOut, "the claim has had no answer for ten seconds").into());
@@ -188,8 +195,8 @@ pub(crate) async fn claim(
     match claimed {
         Ok(Some(is_fresh)) => return Ok(Some(is_fresh)),
         Ok(None) => {}
-        // A worker also retries if its prepared statements are gone. It is then behind a pooler, and has just stopped
-        // preparing.
+        // Fall back to the ordinary claim if the server rejected the shortcut, or if a worker's prepared statements are
+        // missing. In the second case, the worker is behind a pooler, and has just stopped preparing statements.
         Err(error) if objects(&shortcut, &error) || is_pipelined && is_disagreement(&error) => {}
         Err(error) => return Err(error),
     }
@@ -197,7 +204,8 @@ pub(crate) async fn claim(
     Ok(None)
 }
 
-/// Sends BEGIN and a bare claim, and returns whether the claim is fresh. Returns `None` if the full checks are needed.
+/// Sends BEGIN and a plain INSERT of the claim, on a worker's connection whose session settings are known. Returns
+/// whether the claim is newly inserted, or `None` if the delivery has to start again with the ordinary claim.
 async fn claim_in_known_session(
     conn: &mut PgConnection,
     tx_state: &mut TxState,
@@ -225,8 +233,8 @@ async fn claim_in_known_session(
     Ok(Some(true))
 }
 
-/// Sends a claim that reports on its session, and returns whether the claim is fresh. Returns `None` if the full checks
-/// are needed.
+/// Sends a claim that also returns the session's settings. Returns whether the claim is newly inserted, or `None` if
+/// the delivery has to start again with the ordinary claim.
 async fn claim_with_report(
     conn: &mut PgConnection,
     tx_state: &mut TxState,
@@ -247,7 +255,8 @@ async fn claim_with_report(
         return Ok(None);
     };
 
-    // Choose the seal. A duplicate needs none, and a connection that keeps no prepared statements uses the general one.
+    // Choose the form of the seal, the check before COMMIT. The default form stays for a duplicate, which does not
+    // commit, and for a connection that keeps no prepared statements.
     if let Some(pipelined) = &tx_state.pipelined {
         if report.is_fresh
             && !pipelined.session.is_abandoned()
@@ -265,7 +274,7 @@ async fn claim_with_report(
     Ok(Some(report.is_fresh))
 }
 
-/// Adds the seal to a packet on a pooled connection, after preparing it if the session lacks it.
+/// Adds the seal (the check before COMMIT) to a packet on a pooled connection, after a PREPARE if the session lacks it.
 pub(crate) fn seal(packet: &mut Packet<'_>, is_prepared: bool, constants: &[String]) {
     let name = POOLED_SEAL.name();
     let sql = &POOLED_SEAL.sql;
@@ -286,16 +295,16 @@ async fn begin_and_claim(
     let mut packet = Packet::new(Some(&pipelined.session));
     packet.push(pipelined.begin.as_str());
     packet.push(LOCK);
-    // Prepare the seal together with the claim. A session that has one then has both, so a pooler is detected at the
-    // claim, before the body runs.
+    // Prepare the seal (the check before COMMIT) in the same packet as the claim, so that a session has either both
+    // statements or neither. If a pooler switches sessions, the claim then fails, before the handler's body has run.
     packet.prepare(&SEAL);
     packet.execute(&EXAMINING_CLAIM, &[format!("'{nonce}'"), quote(consumer), quote(key)]);
     let result = packet.send(conn).await;
     result.error.map_or(Ok(result.rows.into_iter().next()), Err)
 }
 
-/// Rolls back and begins a transaction for the full checks. On a pipelined connection it only rolls back, because the
-/// next claim sends BEGIN. `ROLLBACK AND CHAIN` is not used, since it forgets the isolation level after an error.
+/// Rolls back, and begins a new transaction for the ordinary claim. On a connection that sends BEGIN with its claim, it
+/// only rolls back. `ROLLBACK AND CHAIN` is not used, since it forgets the isolation level after an error.
 async fn start_again(conn: &mut PgConnection, tx_state: &TxState, isolation: Option<Isolation>) -> sqlx::Result<()> {
     if tx_state.pipelined.is_some() {
         return Postgres::run(conn, "ROLLBACK").await;

@@ -10,7 +10,7 @@ impl SideQueries for sqlx::Postgres {
     };
     const FIND_CLAIMS_BY_DAY: Option<&str> =
         Some("SELECT 1 WHERE to_regclass('processed_messages_by_day') IS NOT NULL");
-    // A program whose effects have `no_ledger` may have no right to read the table.
+    // Check the privilege, because a program whose effects have `no_ledger` may have no right to read the table.
     const MAY_READ_LEDGER: Option<&str> = Some("has_table_privilege(to_regclass('idem_effects'), 'SELECT')");
     const REPLAY_JOINS: bool = false;
 }

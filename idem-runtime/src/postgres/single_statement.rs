@@ -170,8 +170,8 @@ impl Effect {
         };
         let effect = self.with_condition(IS_FRESH);
         let arguments = self.arguments.clone();
-        // The guard closes the connection only after the outer error, so errors that leave the connection usable go in
-        // the inner result.
+        // Nest the result: the guard closes the connection only after the outer `Err`, so errors that leave the
+        // connection usable go in the inner one.
         let done = guard.run(|conn| async move {
             match run(conn, message.consumer, key, &effect, arguments).await {
                 Err(error) if codes::classify(&error) == ErrorClass::Disconnected => Err(Error::CommitUnknown(error)),
@@ -306,8 +306,8 @@ async fn run(
     let is_fit: bool = row.try_get(1)?;
     let is_fresh: bool = row.try_get(2)?;
     if !is_fit {
-        // The session was unsuitable, perhaps because a leaked transaction is open. The statement made that transaction
-        // read-only, so end it.
+        // Nothing was claimed, because the session has the wrong encoding or already had a transaction open, which an
+        // earlier user leaked. The statement has made such a transaction read-only, so end it.
         conn.execute("ROLLBACK").await?;
         return Ok(StatementResult::Nothing);
     }

@@ -18,8 +18,9 @@ use crate::sqlx_internals::nesting;
 pub(crate) const BOUND: &str = "SELECT WHERE set_config('lock_timeout', coalesce(nullif(current_setting('lock_timeout'), '0'), '10s'), true) \
     || set_config('client_encoding', 'UTF8', true) IS NULL";
 
-/// A marker that splits the statements into two round trips after BEGIN, so that users' data can be staged inside the
-/// transaction. The transaction holds no lock and no snapshot until the second packet, which also commits it.
+/// A marker at which the statements are split into separate packets, right after BEGIN. Users' data is then sent
+/// between the two, inside the transaction. The transaction holds no lock and no snapshot until the second packet,
+/// which also commits it.
 const PAUSE: &str = "\0pause\0";
 
 impl Query for Postgres {
@@ -70,7 +71,8 @@ impl Query for Postgres {
     }
 }
 
-/// Sends the statements in one packet for each part between [`PAUSE`] markers, and stages each part's data first.
+/// Sends the statements in one packet for each part between [`PAUSE`] markers. If a part contains users' data, that
+/// data is first stored in session settings, from which the part reads it.
 async fn send(conn: &mut PgConnection, statements: &str) -> sqlx::Result<QueryResult> {
     let mut all = QueryResult::default();
     for packet in statements.split(PAUSE) {
@@ -102,7 +104,8 @@ impl Drop for RollBackOnDrop<'_> {
     fn drop(&mut self) {
         if self.is_armed {
             // Send the ROLLBACK through `begin`, the only call of sqlx that queues a statement behind unanswered ones.
-            // That call fails on a pipelined connection, but such a connection is closed anyway.
+            // That call fails on a worker's connection, where sqlx always counts an open transaction, but such a
+            // connection is closed anyway.
             let rollback = SqlStr::from_static("ROLLBACK");
             start(nesting::begin::<Postgres>(self.conn, Some(rollback)));
         }

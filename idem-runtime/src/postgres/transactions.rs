@@ -1,4 +1,4 @@
-//! Begins, seals and ends transactions and savepoints on PostgreSQL.
+//! Begins, checks and ends transactions and savepoints on PostgreSQL.
 
 use futures_util::future::BoxFuture;
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Postgres, SqlSafeStr, SqlStr, Transaction};
@@ -48,7 +48,8 @@ impl Transactions for Postgres {
         is_plain: bool,
     ) -> Option<SqlStr> {
         tx_state.shortcut = if is_plain { Some((shortcut, isolation)) } else { None };
-        // A pipelined connection sends BEGIN and the lock together with the claim.
+        // Return no special BEGIN if the shortcut does not apply, or on a worker's connection, which sends BEGIN and
+        // the table lock together with the claim.
         if !is_plain || tx_state.pipelined.is_some() {
             return None;
         }
@@ -91,13 +92,14 @@ impl Transactions for Postgres {
         returns_to_pool: bool,
     ) -> Result<(), CommitFailure> {
         commit::seal_and_commit(conn, tx_state, &mut || None).await?;
-        // sqlx has not seen the COMMIT, so send a ROLLBACK through sqlx to reset its depth. A pipelined connection
-        // keeps its depth.
+        // sqlx has not seen the COMMIT, so send a ROLLBACK through sqlx to reset its transaction depth. Skip that on a
+        // worker's connection, where sqlx keeps counting one transaction so that the next BEGIN can be sent with the
+        // claim.
         if tx_state.pipelined.is_some() {
             return Ok(());
         }
         if returns_to_pool {
-            // The ROLLBACK is sent with the pool's ping.
+            // Only queue the ROLLBACK. It is sent with the ping with which the pool tests a returned connection.
             nesting::start_rollback::<Postgres>(conn);
         } else {
             send_rollback(conn).await;
@@ -117,8 +119,8 @@ impl Transactions for Postgres {
         commit::seal_and_commit(conn, tx_state, next_claim)
     }
 
-    /// Keeps the INSERT to be sent right after the seal, in the same round trip. The seal stops the INSERT if the
-    /// transaction is gone, and restores `search_path` first.
+    /// Keeps the INSERT to be sent right after the seal (the check before COMMIT), in the same round trip. The seal
+    /// stops the INSERT if the transaction is gone, and restores `search_path` first.
     #[cfg(feature = "outbox")]
     async fn publish(_: &mut PgConnection, tx_state: &mut TxState, events: &[EventRow]) -> sqlx::Result<()> {
         let is_own_session = matches!(tx_state.sealing, Sealing::Known(_));
@@ -200,7 +202,8 @@ impl Transactions for Postgres {
         Box::pin(aborted::restore(conn, outer)).await;
     }
 
-    /// Rolls back and selects a nonce, to detect a result that was left behind by a COPY which the closure dropped.
+    /// Rolls back to the savepoint, and selects a unique number (a nonce) to detect a result that was left on the
+    /// connection by a COPY which the user's closure dropped.
     async fn roll_back_savepoint(conn: &mut PgConnection) -> sqlx::Result<()> {
         let nonce = next_nonce();
         let level = nesting::depth::<Self>(conn).saturating_sub(1);
@@ -208,12 +211,14 @@ impl Transactions for Postgres {
         let result = query(conn, text).await.whole(nonce);
         match result {
             Err(error) if codes::classify(&error) == ErrorClass::StatementTimeout => {
-                // The timeout is the leftover result of a COPY that was dropped.
+                // Report the connection as out of sync: this timeout is not the rollback's error, but the leftover
+                // result of a COPY that was dropped.
                 return Err(desynced());
             }
             result => result?,
         };
-        // ROLLBACK TO keeps the savepoint, so this second one, which lowers sqlx's depth, rolls back nothing.
+        // Queue sqlx's own ROLLBACK TO, only to lower its transaction depth. It undoes nothing more, because the first
+        // ROLLBACK TO kept the savepoint.
         nesting::start_rollback::<Self>(conn);
         Ok(())
     }
@@ -241,7 +246,8 @@ impl Transactions for Postgres {
         LeakOnDrop::new(Transaction::begin(conn, None)).await
     }
 
-    /// PostgreSQL aborts a transaction instead of ending it, so no guard is needed.
+    /// Does nothing. After an error, PostgreSQL aborts a transaction instead of ending it, and so refuses later writes
+    /// by itself.
     async fn guard_writes(_: &mut PgConnection, _: &mut TxState) -> sqlx::Result<()> {
         Ok(())
     }
@@ -285,13 +291,14 @@ impl Transactions for Postgres {
         group::check_turn(conn, tx_state).await
     }
 
-    /// PostgreSQL needs this probe, because a body can run `CLOSE ALL`, which removes the cursor that makes its COMMIT
-    /// fail.
+    /// PostgreSQL needs this query, because a body can commit a shared transaction: `CLOSE ALL` removes the cursor that
+    /// otherwise makes its COMMIT fail.
     fn commit_probe(tx_state: &TxState) -> Option<String> {
         tx_state.commit_probe()
     }
 
-    /// Does nothing, because the statement that stores a value is preceded by its own seal.
+    /// Does nothing, because the statement that stores a value is sent behind its own check that the transaction is
+    /// intact.
     async fn prove(_: &mut PgConnection, _: &TxState) -> sqlx::Result<()> {
         Ok(())
     }
@@ -310,8 +317,8 @@ impl Transactions for Postgres {
     async fn write_if_open(conn: &mut PgConnection, statement: String) -> sqlx::Result<bool> {
         let nonce = next_nonce();
         let written = async {
-            // Check first that a transaction is open. Staging may take two round trips, and outside a transaction a
-            // pooler may send them to different sessions.
+            // Check that a transaction is open before sending the statement's data ahead. Sending the data may take two
+            // round trips, and outside a transaction a pooler may send them to different sessions.
             if nesting::depth::<Self>(conn) == 0 {
                 Self::run(conn, IS_OPEN).await?;
             }
@@ -359,27 +366,30 @@ async fn roll_back_own(
     let nonce = next_nonce();
     let unlock = if tx_state.group.is_some() { group::UNLOCK } else { "" };
     let select = format!("SELECT {nonce}::pg_catalog.int8{}{unlock}", tx_state.restoring());
-    // AND CHAIN gives sqlx's own ROLLBACK something to end. If sqlx believes that nothing is open, a dropped BEGIN may
-    // still have opened a transaction. Otherwise the ROLLBACK only makes the server log a warning.
+    // If sqlx counts an open transaction, use AND CHAIN, so that sqlx's own ROLLBACK below has a transaction to end. If
+    // it counts none, still roll back, because a dropped BEGIN may have opened one. At worst, that makes the server log
+    // a warning.
     let end = if is_open { "ROLLBACK AND CHAIN" } else { "ROLLBACK" };
     let result = match query(conn, format!("{end}; {select}")).await.whole(nonce) {
-        // A refused COMMIT has already ended the transaction (no_active_sql_transaction). An error about a missing
-        // savepoint would belong to something queued before, and then it is unknown which statement the result belongs
-        // to.
+        // ROLLBACK AND CHAIN found no transaction (no_active_sql_transaction), because a COMMIT that the server refused
+        // has already ended it. Run the SELECT again, and begin a transaction for sqlx's ROLLBACK to end. Any other
+        // error is returned. One about a missing savepoint, for example, would come from a statement that was queued
+        // earlier, so later results could not be matched to their statements.
         Err(error) if is_open && code(&error).as_deref() == Some("25P01") => {
             query(conn, format!("{select}; BEGIN")).await.whole(nonce)?
         }
         result => result?,
     };
     if is_open {
-        // If settings were restored, commit them. They are all that the chained transaction contains, and sqlx's
-        // ROLLBACK would undo them.
+        // If the SELECT restored any setting, commit that, or sqlx's ROLLBACK below would undo it. The transaction that
+        // is open now contains nothing else.
         if has_restored(result.first(nonce)?) {
             Postgres::run(conn, "COMMIT AND CHAIN").await?;
         }
         nesting::start_rollback::<Postgres>(conn);
         if !returns_to_pool {
-            // Sends what is queued. What does not fit into the buffer now goes with the connection's next use.
+            // Start sending the queued ROLLBACK, without waiting for its result. Whatever does not fit into the
+            // socket's buffer now is sent with the connection's next use.
             start(conn.ping());
         }
     }
@@ -395,7 +405,8 @@ async fn roll_back_joined(conn: &mut PgConnection, tx_state: &TxState, outer: us
         "ROLLBACK TO SAVEPOINT {claim}; ROLLBACK TO SAVEPOINT {SQLX_SAVEPOINT}{outer}; SELECT {nonce}::pg_catalog.int8"
     );
     query(conn, text).await.whole(nonce)?;
-    // ROLLBACK TO keeps the savepoint, so sqlx's own, which lowers its depth, rolls back nothing.
+    // Queue sqlx's own ROLLBACK TO, only to lower its transaction depth. It undoes nothing more, because the ROLLBACK
+    // TO above kept the savepoint.
     nesting::start_rollback::<Postgres>(conn);
     Ok(())
 }

@@ -31,9 +31,10 @@ pub(crate) const KEEPS_KEYS: &str = "CASE WHEN getdatabaseencoding() NOT IN ('UT
        THEN (quote_ident('idem needs client_encoding UTF8, and it is ' || current_setting('client_encoding'))::text)::regconfig IS NULL \
      ELSE true END";
 
-/// The seal. It selects the nonce $1, and divides by zero unless the transaction's id is $2. It also restores the
-/// settings that the claim ran with: the user, the role, the `search_path` and the encoding. Names are qualified, since
-/// the body may have put its own schemas first.
+/// The *seal*: the check before COMMIT that the transaction is still the one that holds the claim. It selects the nonce
+/// $1, and divides by zero unless the transaction's id is $2. It also restores the settings that the claim ran with:
+/// the user, the role, the `search_path` and the encoding. Names are qualified, since the body may have put its own
+/// schemas first.
 ///
 /// Without the restore, a body's `SET` would remain in the session after COMMIT, and the next claim could use another
 /// table or another key. The result has only one column, since each further column costs the server and the client
@@ -55,20 +56,22 @@ pub struct TxState {
     /// `None` before the claim.
     captured: Option<CapturedState>,
     pub(crate) pipelined: Option<PipelinedBegin<KeptSession>>,
-    /// The shortcut and the isolation level, if BEGIN set no timeouts and left that to the shortcut's claim. The first
-    /// claim takes this value.
+    /// Set if the first claim is to use the *shortcut*, the cheaper form that sets its own timeout because BEGIN set
+    /// none. The isolation level is kept in case the transaction has to begin again. The first claim takes this value.
     pub(crate) shortcut: Option<(Shortcut, Option<Isolation>)>,
     pub(crate) sealing: Sealing,
-    /// The fresh claim that another delivery has made for this one, until this delivery asks for it.
+    /// The claim that another delivery has already inserted for this one, in the round trip of its COMMIT. This
+    /// delivery's own claim takes this value instead of sending an INSERT.
     pub(crate) chained: Option<NextClaim>,
     /// Whether the claim has already rolled the transaction back.
     pub(crate) has_ended: bool,
-    /// The INSERT of the delivery's events, which is sent between the seal and COMMIT or RELEASE.
+    /// The INSERT of the delivery's events, which is sent after the check of the transaction and before COMMIT or
+    /// RELEASE.
     pub(crate) after_seal: Option<Box<EventInsert>>,
     pub(crate) group: Option<GroupState>,
 }
 
-/// Which form of the seal precedes the delivery's COMMIT. The claim decides that.
+/// Which form of the seal, the check before COMMIT, the delivery sends. The claim decides that.
 #[derive(Debug, Default)]
 pub(crate) enum Sealing {
     /// [`SEAL`] itself.
@@ -76,20 +79,21 @@ pub(crate) enum Sealing {
     General,
     /// A copy of [`SEAL`] that stays prepared on a pool's connection.
     Pooled { shortcut: Shortcut, is_prepared: bool },
-    /// [`SEAL`], in a worker's session that the claim has just examined. The worker remembers the session if the
-    /// transaction commits.
+    /// [`SEAL`], on a worker's connection whose session settings the claim has just read. The worker remembers those
+    /// settings if the transaction commits.
     Examined(Box<KnownSession>),
-    /// The seal of a session that the worker already knows.
+    /// A seal with the session's settings built in as constants, on a worker's connection whose settings are already
+    /// known.
     Known(Arc<KnownSession>),
 }
 
 #[derive(Debug)]
 pub(crate) struct GroupState {
     pub(crate) options: GroupOptions,
-    /// The expected value of the setting `idem.turn`. Anything that undoes a member's work, or ends the transaction,
-    /// also reverts the setting, so a different value reveals lost work.
+    /// The expected value of the setting `idem.turn`, which changes after each delivery's body. Anything that undoes a
+    /// delivery's work, or ends the transaction, also reverts the setting, so a different value reveals lost work.
     pub(crate) mark: i64,
-    /// The settings that are restored after each turn, and their values before the first.
+    /// The settings that are restored after each delivery's body, and their values before the first body ran.
     pub(crate) settings: Vec<String>,
     pub(crate) values: Vec<String>,
 }
@@ -97,13 +101,15 @@ pub(crate) struct GroupState {
 /// What the claim found out about its transaction and its session.
 #[derive(Debug)]
 struct CapturedState {
-    /// The claim's nonce. In a caller's transaction, the claim also stores it in the setting `idem.mark`. A rollback of
-    /// this delivery's savepoint reverts that *mark*, which the seal detects.
+    /// The unique number that the claim selected. In a caller's transaction, the claim also stores it in the setting
+    /// `idem.mark`. A rollback of this delivery's savepoint reverts that setting, which the check before RELEASE
+    /// detects.
     nonce: i64,
     /// The transaction's id.
     xid: Option<i64>,
     settings: Arc<Settings>,
-    /// The mark of the delivery whose handler called this one, if any.
+    /// The value that `idem.mark` had before the claim. It identifies the delivery whose handler called this one, if
+    /// any.
     mark_outside: String,
 }
 
@@ -128,8 +134,9 @@ impl TxState {
     pub(crate) fn capture(&mut self, row: &PgRow, nonce: i64) -> sqlx::Result<()> {
         check(row, nonce)?;
         let wrong = |_| desynced();
-        // A delivery may have claims in both tables. Its second claim would read the first claim's mark, so keep the
-        // outer mark that the first claim found.
+        // Keep the value that `idem.mark` had before this delivery's first claim, which belongs to an enclosing
+        // delivery and is restored at the end. A delivery may claim in both tables, and its second claim only sees the
+        // value that its first one has set.
         let mark_outside = match self.captured.take() {
             Some(captured) => captured.mark_outside,
             None => row.try_get(5).map_err(wrong)?,
@@ -147,8 +154,8 @@ impl TxState {
         Ok(())
     }
 
-    /// Captures the state from a shortcut's claim. Such a delivery never runs inside another one, so there is no outer
-    /// mark.
+    /// Captures the state from a claim that used the cheaper checks (the shortcut). Such a delivery never runs inside
+    /// another one, so it has no earlier value of `idem.mark` to restore.
     pub(crate) fn set_alone(&mut self, nonce: i64, xid: Option<i64>, settings: Arc<Settings>) {
         self.captured = Some(CapturedState {
             nonce,
@@ -226,7 +233,7 @@ impl TxState {
         self.captured.as_ref().is_some_and(|captured| captured.xid.is_none())
     }
 
-    /// Returns the parameters of [`SEAL`]. If no claim was made, they make the seal fail.
+    /// Returns the parameters of [`SEAL`], the check before COMMIT. If no claim was made, they make the check fail.
     pub(crate) fn seal(&self, nonce: i64) -> [String; 5] {
         let nonce = format!("'{nonce}'");
         let Some(captured) = &self.captured else {
@@ -242,8 +249,9 @@ impl TxState {
         ]
     }
 
-    /// Returns columns that do the work of [`SEAL`] in a caller's transaction. They check the mark instead of the
-    /// transaction's id, because the delivery's savepoint can be lost while the transaction continues.
+    /// Returns columns that do the work of [`SEAL`] in a caller's transaction. They check the setting `idem.mark`,
+    /// which the claim has set, instead of the transaction's id, because the delivery's savepoint can be rolled back
+    /// while the transaction continues.
     pub(crate) fn seal_joined(&self) -> String {
         let Some(captured) = &self.captured else {
             return "1 OPERATOR(pg_catalog./) 0".to_owned();
@@ -255,8 +263,8 @@ impl TxState {
         )
     }
 
-    /// Like [`seal_joined`](Self::seal_joined), but for the end of the delivery: it also restores the mark of the
-    /// enclosing delivery.
+    /// Like [`seal_joined`](Self::seal_joined), but for the end of the delivery: it also sets `idem.mark` back to the
+    /// value of the enclosing delivery.
     pub(crate) fn seal_released(&self) -> String {
         let outside = self.captured.as_ref().map_or("", |captured| &captured.mark_outside);
         format!(
@@ -267,8 +275,9 @@ impl TxState {
     }
 }
 
-/// Returns the name of the savepoint that follows the claim with this nonce. Unlike sqlx's savepoints, it has a unique
-/// name. Unlike the mark, it can be checked in an aborted transaction.
+/// Returns the name of the savepoint that follows the claim with this nonce. A rollback to it proves that the claim was
+/// not undone: unlike sqlx's savepoints, it has a unique name, and unlike the setting `idem.mark`, it can be checked in
+/// an aborted transaction.
 pub(crate) fn savepoint(nonce: i64) -> String {
     format!("idem_claim_{nonce}")
 }
@@ -330,7 +339,8 @@ fn never_local(_name: &str, _value: &str) -> String {
 /// the whole session, which undoes a body's `SET` without LOCAL. The server evaluates the expression only if there is
 /// something to restore.
 fn is_the_callers(name: &str, value: &str) -> String {
-    // `pg_settings` lists neither the role nor the session's user.
+    // Find the setting's default. The role and the session's user are special cases, because `pg_settings` lists
+    // neither.
     let default = match name {
         "role" => "'none'".to_owned(),
         "session_authorization" => "pg_catalog.pg_get_userbyid(usesysid) \

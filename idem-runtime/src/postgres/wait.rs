@@ -1,4 +1,5 @@
-//! How long a claim may wait, and how long it outlives a machine that has disappeared.
+//! The timeouts of a claim: how long it may wait for locks, and how long the server keeps it uncommitted after the
+//! client's machine has disappeared.
 
 use std::sync::LazyLock;
 
@@ -57,7 +58,8 @@ pub(crate) static BOUND: LazyLock<Template> = LazyLock::new(|| {
 pub(crate) fn constants(wait: Wait) -> [String; 2] {
     let lock = wait.in_flight.milliseconds().map(lock_timeout);
     let work = match wait.in_flight {
-        // No overall timeout is needed, because the first lock timeout already ends the statement.
+        // Use the largest possible `statement_timeout`. No limit on all waits together is needed, because the first
+        // lock timeout already ends the statement.
         InFlight::Fail => "'2147483s'".to_owned(),
         InFlight::Wait | InFlight::Within(_) => format!("'{}ms'", work_milliseconds(wait.claims)),
     };

@@ -15,7 +15,8 @@ use crate::protocol::driver::begin_outer_with;
 use crate::protocol::session::{Nesting, Session};
 use crate::sqlx_internals::nesting;
 
-/// Runs and commits one portable statement in one packet. Its [data](crate::backend::data) is sent ahead of it.
+/// Runs and commits one statement that is written for all databases, in one round trip. If the statement contains
+/// [users' data](crate::backend::data), that data is sent first, as bound parameters.
 pub(crate) async fn run<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
     statement: &str,
@@ -40,7 +41,8 @@ pub(crate) async fn send_or<DB: Backend>(
     statements: String,
     failed: ErrorMapper,
 ) -> Result<QueryResult, Error> {
-    // These statements commit, so refuse a connection that still has an open transaction.
+    // These statements commit, so refuse a connection that still has an open transaction. Skip the check on a
+    // connection that is set up to send BEGIN with its claim: sqlx counts a transaction there although none is open.
     if guard.pipelined.is_none() && nesting::depth::<DB>(guard.connection()) > 0 {
         DB::settle(guard.connection()).await.map_err(Error::at_begin)?;
         if nesting::depth::<DB>(guard.connection()) > 0 {
@@ -49,7 +51,9 @@ pub(crate) async fn send_or<DB: Backend>(
         }
     }
     let _watch = guard.watch_statement();
-    // After the outer `Err`, the guard closes the connection. After the inner `Err`, the connection is still clean.
+    // The result is nested, so that the guard can tell two kinds of failure apart. After the outer `Err`, the
+    // connection's state is unknown, and the guard closes it. After the inner `Err`, the server has only refused a
+    // statement, and the connection can be used again.
     let result = guard.run(|conn| async move {
         match DB::query(conn, statements).await {
             Err(error @ sqlx::Error::Database(_)) => {
@@ -181,8 +185,9 @@ impl<DB: Backend> Transaction<DB> {
     }
 }
 
-/// Prepares a connection for a [pipelined BEGIN](crate::backend::transactions::PipelinedBegin), which sqlx does not
-/// see. Afterwards, sqlx counts one open transaction although the server has none.
+/// Prepares a connection for a [pipelined BEGIN](crate::backend::transactions::PipelinedBegin): one that is sent in the
+/// same round trip as the claim, without sqlx's knowledge. It begins a transaction through sqlx and ends it with raw
+/// SQL, so that sqlx counts one open transaction although the server has none.
 pub(crate) async fn start_pipelining<DB: Backend>(conn: &mut DB::Connection) -> Result<(), Error> {
     if nesting::depth::<DB>(conn) == 0 {
         let begun = nesting::begin::<DB>(conn, Some(DB::begin_outer(None))).await;

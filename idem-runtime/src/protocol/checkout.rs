@@ -17,9 +17,9 @@ use crate::sqlx_internals::{return_to_pool, spawn, timeout};
 /// A connection that has not answered for this long may have gone silent.
 pub(crate) const SILENCE: Duration = Duration::from_secs(5);
 
-/// Takes a connection like `Pool::acquire`. If that takes long although the pool has room, closes the idle connections
-/// and races a second request against the first. sqlx tests an idle connection before it hands it out, and would wait
-/// for the pool's whole timeout on a silent one.
+/// Takes a connection like `Pool::acquire`. If that takes long although the pool is not exhausted, this function closes
+/// the idle connections, and races a second `acquire` against the first. The reason is that sqlx tests an idle
+/// connection before it hands it out, and would wait for the pool's whole timeout on one that no longer answers.
 pub(crate) async fn acquire<DB: Backend>(pool: &Pool<DB>) -> Result<PoolConnection<DB>, Error> {
     let mut first = Box::pin(pool.acquire());
     let acquired = loop {

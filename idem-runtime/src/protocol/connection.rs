@@ -40,16 +40,19 @@ pub struct ConnectionGuard<'c, DB: Backend> {
     pub(crate) joins: bool,
     /// Whether the library's statements are kept prepared.
     pub(crate) persistent: bool,
-    /// Set if the connection was taken for a pipelined BEGIN.
+    /// Set if the connection is set up to send BEGIN in the same round trip as the claim. Holds what the worker
+    /// remembers about the connection's session.
     pub(crate) pipelined: Option<DB::KeptSession>,
     pub(crate) received: Option<Received>,
     pub(crate) route: Route,
     pub(crate) lender: Option<Lending<DB>>,
     /// The pool, unless the caller holds the connection, and when the guard got the connection.
     origin: Option<(Pool<DB>, Instant)>,
-    /// Counts the connection among those that deliveries may hold.
+    /// A semaphore permit that counts this connection against the limit on how many of the pool's connections
+    /// deliveries may hold.
     pub(crate) place: Option<Place>,
-    /// Counts the connection among those that HTTP requests may hold.
+    /// A permit that counts this connection against the limit on how many of the pool's connections HTTP requests may
+    /// hold.
     pub(crate) permit: Option<Pass>,
 }
 
@@ -68,7 +71,8 @@ pub(super) type Lending<DB> = (Arc<dyn Lender<DB>>, bool);
 /// Returns a connection to its lender. The `bool` is true if something failed on the connection.
 pub(crate) type GiveBack<DB> = Box<dyn FnOnce(PoolConnection<DB>, bool) + Send + Sync>;
 
-/// Where a worker keeps its connection between deliveries, and since when.
+/// Where a `Worker` keeps its connection between deliveries, together with the time at which the connection was put
+/// there.
 pub(crate) type Home<DB> = Option<(PoolConnection<DB>, Instant)>;
 
 enum Connection<'c, DB: Backend> {
@@ -105,10 +109,13 @@ impl<DB: Backend> Drop for ConnectionGuard<'_, DB> {
 
 impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
     fn clean_up(&mut self) {
-        // Close a borrowed connection: it may be set up for a pipelined BEGIN, which only its lender can undo.
+        // Close a connection that was borrowed from a shared worker: it may be set up to send BEGIN with the claim,
+        // which only that worker can undo. Also close a *stale* connection, on which an error has shown that it needs
+        // replacing.
         let is_borrowed = matches!(self.connection, Connection::Borrowed(..));
         self.cleanup.close |= self.cleanup.stale.is_some() || is_borrowed && DB::CLOSES;
-        // If the connection went silent or stale, the pool's idle connections probably did too.
+        // Close the pool's idle connections too if they probably have the same problem as this one: it may have stopped
+        // answering, it is broken, its server takes no writes, or a migration has invalidated its prepared statements.
         if self.cleanup.close
             && let Some((pool, since)) = &self.origin
         {
@@ -258,8 +265,9 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
             Connection::Held(connection) => connection,
             Connection::GivenBack => unreachable!("the guard has been dropped"),
         };
-        // Roll back a chained claim that was not adopted. The caller's COMMIT would otherwise commit that claim
-        // without its body, and lose the message.
+        // Another delivery may have inserted a waiting delivery's claim on this connection (see `chain.rs`). If the
+        // waiting delivery has not taken that transaction over, roll it back. Otherwise the caller's next COMMIT would
+        // commit the claim although its handler never ran, and the message would be lost.
         if self.cleanup.chained.take().is_some() {
             nesting::start_rollback::<DB>(connection);
         }
@@ -289,7 +297,8 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
         self.cleanup.note_failure(stale(error));
     }
 
-    /// The pool's [`address`], if a watchdog can look after this connection.
+    /// Returns the [`address`] that identifies the connection's pool to the watchdog, which drops deliveries whose
+    /// connection has stopped answering. Returns `None` on SQLite, and for a connection that the caller holds.
     pub(crate) fn watched_pool(&self) -> Option<usize> {
         if !DB::CLOSES {
             return None;
@@ -298,7 +307,8 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
         Some(address(pool))
     }
 
-    /// Gives the next statements a deadline, if a watchdog watches the delivery.
+    /// Gives the following statements a deadline, until the returned value is dropped. Has no effect unless the
+    /// delivery runs under a watchdog.
     pub(crate) fn watch_statement(&self) -> Watch {
         Watch::statement(self.watched_pool())
     }
@@ -325,7 +335,8 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
         self.cleanup.close = true;
     }
 
-    /// Whether the connection came from a pool. If so, any transaction that is already open on it was forgotten.
+    /// Whether the connection came from a pool. If so, a transaction that is already open on it was leaked by an
+    /// earlier user of the connection.
     pub(crate) fn is_of_pool(&self) -> bool {
         !matches!(self.connection, Connection::Held(_))
     }
@@ -372,15 +383,16 @@ pub(crate) struct Cleanup<DB: Backend> {
     close: bool,
     /// Roll back to this sqlx depth, which the delivery started from.
     outer: Option<usize>,
-    /// The savepoint was refused, and sqlx may have rolled back more than the savepoint.
+    /// Whether the server refused the delivery's SAVEPOINT. sqlx may then have rolled back more than that savepoint.
     is_refused: bool,
-    /// Restore the session's own limit on waits.
+    /// The session's own lock timeout, which has to be restored because the delivery replaced it with that of
+    /// `in_flight`.
     limit: Option<Limit>,
     /// What the claim learned about its transaction and session.
     tx_state: DB::TxState,
-    /// Dropped without a call unless the transaction commits.
+    /// The callback to run after a commit. It is dropped without being called if the transaction does not commit.
     on_commit: Option<OnCommit>,
-    /// Lets a watchdog look for the open transaction.
+    /// Registers the open transaction with the watchdog, which checks that the server still has it.
     watch: Watch,
     /// Whether anything failed on the connection. This field and the following ones are kept when a transaction ends.
     has_failed: bool,
@@ -389,14 +401,16 @@ pub(crate) struct Cleanup<DB: Backend> {
     chained: Option<Box<ChainedClaim<DB>>>,
 }
 
-/// The permission to send waiting deliveries' claims behind a COMMIT: see [`chain`].
+/// Allows a delivery to send a waiting delivery's BEGIN and claim in the same round trip as its own COMMIT: see
+/// [`chain`].
 struct Chain<DB: Backend> {
     waitlist: Arc<Waitlist<ConnectionGuard<'static, DB>>>,
     /// When the connection has to return to its pool.
     until: Instant,
 }
 
-/// An open transaction that holds only the fresh claim of a waiting delivery.
+/// An open transaction that one delivery began on behalf of a waiting delivery. It contains only the waiting delivery's
+/// newly inserted claim.
 struct ChainedClaim<DB: Backend> {
     tx_state: DB::TxState,
     /// The waiting delivery. `None` once the guard has been passed to it.
@@ -420,7 +434,8 @@ impl<DB: Backend> Cleanup<DB> {
         }
     }
 
-    /// Clears all pending cleanup and the state of the transaction, but remembers earlier failures and the chain.
+    /// Clears all pending cleanup and the state of the transaction. Keeps what outlasts a transaction: the record of
+    /// earlier failures, and the state for sending waiting deliveries' claims with a COMMIT.
     fn reset(&mut self) {
         *self = Self {
             has_failed: self.has_failed,
@@ -438,8 +453,8 @@ impl<DB: Backend> Cleanup<DB> {
         }
     }
 
-    /// Makes a drop roll back to the depth `outer`. A drop then also closes a server's connection, which would
-    /// otherwise stay checked out for as long as its statement waits.
+    /// Makes a drop of the guard roll back to sqlx's transaction depth `outer`. On PostgreSQL and MySQL, the drop also
+    /// closes the connection, which would otherwise stay checked out for as long as a running statement waits.
     fn arm(&mut self, outer: usize) {
         self.close |= DB::CLOSES;
         self.outer = Some(outer);

@@ -1,7 +1,8 @@
 //! Decides whether a message is new: the order of the claiming statements, and the meaning of their results.
 //!
-//! Claims are in two tables: the plain table, and the table by days where the database has one. Every delivery claims
-//! in the plain table first and in the order of the keys, so that no two deliveries deadlock.
+//! Claims are stored in two tables: the *plain table*, `processed_messages`, and on PostgreSQL the *table by days*,
+//! which has a partition for each day. Every delivery claims in the plain table first and in the order of the keys, so
+//! that no two deliveries deadlock.
 
 use std::collections::{HashMap, HashSet};
 use std::time::SystemTime;
@@ -40,7 +41,8 @@ pub(crate) struct Earlier {
     /// Whether the message's own key is new, but another message already claimed its business key. The new claim is
     /// committed, so that redeliveries of this message are recognised even after the business key was pruned.
     pub(crate) is_kept: bool,
-    /// Whether the business key is new although the message is not. That claim must not be committed.
+    /// Whether the message is a duplicate, but came with a business key that had no claim. The claim that was just
+    /// inserted for that business key must not be committed, because the handler does not run.
     pub(crate) has_new_action: bool,
 }
 
@@ -54,7 +56,8 @@ impl Decision {
         }
     }
 
-    /// Whether the transaction has something to commit although there is no body to run.
+    /// Whether the transaction has to be committed although the handler does not run: the message is a duplicate by its
+    /// business key, and the new claim of its own key is kept.
     pub(crate) fn is_kept(&self) -> bool {
         matches!(self, Decision::Duplicate(Earlier { is_kept: true, .. }))
     }
@@ -95,7 +98,8 @@ impl<DB: Backend> Claimer<'_, DB> {
         let fingerprint = message.fingerprint.as_ref();
         let (plain, by_day) = claims.split_at(claims.partition_point(|claim| claim.day.is_none()));
         let rows = |claims: &[_]| claims.iter().map(|&claim| row(claim, fingerprint)).collect();
-        // Claim in the plain table first, and then in the table by days.
+        // Insert the claims of the plain table first, and then those of the table that is partitioned by day. All
+        // deliveries use this order, so that they cannot deadlock.
         let mut are_new = [false; MOST_CLAIMS];
         let are_new = &mut are_new[..claims.len()];
         match (plain, fingerprint) {
@@ -115,7 +119,8 @@ impl<DB: Backend> Claimer<'_, DB> {
             let rows: Vec<_> = rows(by_day);
             match self.insert(&rows).await {
                 Ok(is_new) => copy(&is_new, &mut are_new[plain.len()..]),
-                // A message in the plain table is a duplicate, even if its day is no longer kept.
+                // The message's day has no partition. Ignore that if the plain table already had the message's claim,
+                // because the message is then known to be a duplicate.
                 Err(Error::Expired { .. } | Error::TooFarAhead { .. } | Error::NoDay { .. }) if is_known => {}
                 Err(error) => return Err(error),
             }
@@ -139,7 +144,8 @@ impl<DB: Backend> Claimer<'_, DB> {
             // The result may include the delivery's own claims, which match and have no value yet.
             let mut stored = self.read(plain).await?;
             let given_up = stored.iter().filter(|claim| !tombstones(claim).is_empty());
-            // Another message with this business key became a dead letter, so this one must not count as done.
+            // Fail if the message is new, but another message with the same business key became a dead letter. Nobody
+            // has done the work for that business key, so this message must not be acknowledged as a duplicate.
             if is_second && given_up.map(|claim| claim.key.as_str()).eq([message.identity().key]) {
                 return Err(LetterError::ActionGivenUp.into());
             }
@@ -160,7 +166,8 @@ impl<DB: Backend> Claimer<'_, DB> {
         let stored = stored.first().and_then(|claim| claim.version);
         match stored {
             Some(stored) if stored == version.number => Ok(Decision::Duplicate(Earlier::default())),
-            // Without gaps, every earlier version was itself applied.
+            // Under `gapless`, no version can be skipped. So a version below the stored one was already applied, and is
+            // a duplicate rather than stale.
             Some(stored) if stored > version.number && version.gapless_from.is_some() => {
                 Ok(Decision::Duplicate(Earlier::default()))
             }
@@ -217,7 +224,8 @@ impl<DB: Backend> Claimer<'_, DB> {
         let mut known = HashSet::new();
         self.claim_in(&plain, request.has_letters, &fingerprints, &mut known)
             .await?;
-        // A message in the plain table is a duplicate, even if its day is no longer kept.
+        // Leave out the messages that the plain table already had. They are duplicates, and claiming them by day would
+        // fail if their day's partition has been dropped.
         by_day.retain(|row| !known.contains(row.place.key));
         self.claim_in(&by_day, false, &fingerprints, &mut known).await?;
         Ok(known)
@@ -259,7 +267,7 @@ impl<DB: Backend> Claimer<'_, DB> {
             Ok(InsertOutcome::New(are_new)) => Ok(are_new),
             Ok(InsertOutcome::NoDay(missing)) => Err(why_no_day(missing, SystemTime::now().day().ok())),
             Err(error) => Err(match (codes::classify(&error), day) {
-                // The partition was dropped just now.
+                // The day's partition was dropped after the statement had checked that it exists.
                 (ErrorClass::NoDay, Some(day)) => no_day(day, MissingDay::NotMade),
                 _ => Error::at_claim(error),
             }),
@@ -284,8 +292,8 @@ pub(crate) fn earlier_value(
     message: &MessageRequest<'_>,
     mut stored: Vec<StoredClaim>,
 ) -> Result<Option<String>, Error> {
-    // If the message's own claim holds a value or a dead letter's mark, ignore the claim of its business key. Another
-    // message, with other content, may have made that claim.
+    // If the claim of the message's own key holds a stored value, or says that the message was dead-lettered, use only
+    // that claim. The claim of the business key may have been made by another message, with other content.
     let own = message.key.as_ref().map(EncodedKey::as_str);
     let is_own = |claim: &StoredClaim| own == Some(claim.key.as_str());
     if stored.iter().any(|claim| is_own(claim) && claim.result.is_some()) {
@@ -372,8 +380,9 @@ fn no_days() -> sqlx::Error {
 /// Partitions are created in the order of their days, each only once. So a missing day up to the last one created was
 /// removed, along with its claims.
 ///
-/// The database's clock decides which days are in the future, since this machine's clock may be wrong. But the producer
-/// is only blamed if neither clock agrees with it. Clocks may differ by some hours, and days begin earlier in the east.
+/// The database's clock decides which days are in the future, since this machine's clock may be wrong. But the
+/// message's time is only reported as too far ahead if it is in the future by both clocks. One day ahead is tolerated,
+/// because clocks may differ by some hours, and days begin earlier in the east.
 fn why_no_day(missing: NoDay, here: Option<Day>) -> Error {
     let NoDay {
         day,
@@ -441,7 +450,8 @@ mod tests {
         assert_eq!(of(105, 113, 113), "kept from 106");
         assert_eq!(of(105, 105, 105), "Removed");
         assert_eq!(of(105, 104, 104), "Removed");
-        // After the database's clock had been ahead for a while, and days were dropped.
+        // Every remaining partition is in the future: the database's clock was ahead for a while, and the pruner
+        // dropped the current days.
         assert_eq!(of(90, 90, 90), "Removed");
         assert_eq!(of(121, 113, 113), "too far ahead");
         assert_eq!(of(121, 120, 113), "NotMade");

@@ -1,4 +1,4 @@
-//! The one sequence of every delivery, whether it comes from the attribute, `once`, `claim` or a batch.
+//! Runs the steps that all deliveries share, whether they come from the attribute, `once`, `claim` or a batch.
 //!
 //! 1. [`Driver::look_up`] asks the source's memory.
 //! 2. [`Driver::start`] connects, begins and claims. A claim that is not fresh ends its transaction at once.
@@ -26,30 +26,34 @@ use crate::protocol::watchdog::Watch;
 use crate::sqlx_internals::nesting;
 use crate::verdict::received::Received;
 
-/// Takes a delivery from its source to its claim, and holds the connection from then on.
+/// Takes a connection for a delivery, begins the transaction and inserts the claim. It then holds the connection until
+/// the delivery ends.
 pub(crate) struct Driver<'c, DB: Backend> {
     pub(crate) slot: ConnectionSlot<'c, DB>,
-    /// Makes the source's memory remember the message.
+    /// A callback that adds the message to the source's in-memory cache once the transaction has committed.
     pub(crate) on_commit: Option<OnCommit>,
 }
 
 /// What a delivery got from its source.
 pub(crate) enum SourceAnswer<'a, 'c, DB: Backend> {
-    /// An earlier run or an effect has already taken the source.
+    /// The source was already consumed, by an earlier run of this delivery or by the call of an effect. The driver's
+    /// slot provides the connection.
     Nothing,
-    /// The source's memory has decided, so the delivery needs no connection.
+    /// The source's in-memory cache already knows the message, so the delivery needs no connection.
     Known(Decision),
     Connecting(BoxFuture<'a, Result<ConnectionGuard<'c, DB>, Error>>),
 }
 
-/// The fastest way of sending BEGIN that a delivery can use. Its source may choose a slower one.
+/// The fastest way of sending BEGIN that a delivery can use. The delivery's source of connections may choose a slower
+/// one.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Begin {
     /// In a round trip of its own, as a `sqlx::Transaction` needs.
     Separate,
     /// Together with the claim.
     Pipelined,
-    /// Together with the claim, behind another delivery's COMMIT. The delivery must send nothing before its claim.
+    /// Together with the claim, in the round trip of another delivery's COMMIT. This delivery must send nothing before
+    /// its claim.
     Chained,
 }
 
@@ -58,13 +62,15 @@ pub(crate) enum Begin {
 pub(crate) enum Hold {
     /// As the guard's connection, so that the caller can take the guard away.
     Connection,
-    /// As a `sqlx::Transaction`, which some handlers declare. It rules out a pipelined BEGIN and the cheaper checks.
+    /// As a `sqlx::Transaction`, which some handlers declare. BEGIN then needs a round trip of its own, and the cheaper
+    /// form of the transaction checks cannot be used.
     Transaction,
 }
 
 /// Why a delivery has no body to run.
 pub(crate) enum EarlyExit {
-    /// The claim is not fresh. The caller ends the trace, because decoding a stored value may still fail.
+    /// The message is a duplicate or a stale version. The caller reports the outcome to the `Trace` (metrics and logs),
+    /// because decoding a stored value may still fail.
     Skipped(Decision, Trace),
     Failed {
         error: Error,
@@ -229,7 +235,8 @@ async fn begin_with<DB: Backend>(
     }
     let _watch = Watch::claim(guard.watched_pool(), request.wait());
     let level = prepare(guard, request).await?;
-    // Only the first try uses a special BEGIN. If the server refuses the cheaper checks, retry with the ordinary one.
+    // Only the first try sends a special BEGIN: that of the cheaper transaction checks (the shortcut), or the caller's
+    // `statement`. If the server refuses the shortcut, the loop tries again with the ordinary BEGIN.
     let mut first = if level.is_outermost() {
         guard.take_shortcut(request).or(statement)
     } else {
@@ -296,11 +303,13 @@ pub(crate) async fn begin_outer_with<DB: Backend>(
     begun.map(|()| level).map_err(Error::at_begin)
 }
 
-/// Finds out whether the delivery joins a transaction, refuses one that it must not join, and bounds its waits.
+/// Prepares the connection for BEGIN or SAVEPOINT: finds out whether the caller has a transaction open, fails if the
+/// delivery must not join that transaction, and sets the timeout for the claim's lock waits.
 async fn prepare<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, request: Request<'_>) -> Result<Nesting, Error> {
     let outer = settled_depth::<DB>(guard.connection()).await?;
     if outer > 0 && guard.is_of_pool() {
-        // Refuse and close a pooled connection with a forgotten transaction: a savepoint in it would never commit.
+        // An earlier user of this pooled connection left a transaction open. Fail and close the connection, because
+        // nobody would commit a savepoint in that transaction.
         guard.close();
         return Err(Error::outer_transaction());
     }

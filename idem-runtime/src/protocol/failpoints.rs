@@ -22,7 +22,8 @@ pub(crate) enum Point {
 /// How far a call to an external provider has come. The delivery needs no connection at these points.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// The ledger has committed that the call starts, but the request is not sent yet.
+    /// The effect's ledger (the table `idem_effects`) has a committed record that the call starts, but the request is
+    /// not sent yet.
     Started,
     /// The call has succeeded, and its result is not stored.
     Answered,
@@ -67,10 +68,10 @@ mod watched {
         /// Whether the watcher has injected a fault into this run.
         fn has_harmed(&self) -> bool;
 
-        /// Called when a delivery may take a lease under this owner id.
+        /// Called when a delivery may take the lease on an effect's call under this owner id.
         fn leases(&self, owner: i64);
 
-        /// Whether the owner of a lease is dead.
+        /// Whether the test has killed the delivery that holds leases under this owner id.
         fn is_dead(&self, owner: i64) -> bool;
 
         /// Whether the delivery goes on after this stage.

@@ -2,8 +2,8 @@
 //! MySQL and MariaDB, a non-transactional table keeps the claim of a failed delivery. Its redelivery would then be a
 //! duplicate, and the message would be lost.
 //!
-//! The check also refuses a group with several primaries. The claim does that too, but only after the delivery's
-//! effects.
+//! The check also refuses a MySQL replication group with several primaries. The claim refuses such a group too, but by
+//! then the delivery's effects have already called other systems.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -25,10 +25,11 @@ pub(crate) async fn check<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, pool
         return Ok(());
     }
     let _watch = guard.watch_statement();
-    // A failed check does not close the connection. Only a cancelled one does.
+    // Wrap the check's result in `Ok`, so that the guard closes the connection only if the check is cancelled, and not
+    // if it fails.
     let checked = guard.run(|conn| DB::check_engine(conn).map(Ok::<_, Error>));
     match checked.await? {
-        // The claim will report that the table is missing.
+        // Let the delivery go on. Its claim will report that the table is missing.
         Ok(Engine::NoTable) => Ok(()),
         Ok(Engine::Transactional) => {
             pool.is_fit.store(true, Relaxed);
@@ -38,7 +39,8 @@ pub(crate) async fn check<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, pool
             report: Report::new(vec![Finding::engine(&engine)]),
             source: Cause::unfit(),
         }),
-        // The table is locked. Skip the check, so that the claim decides how long to wait. The next delivery checks.
+        // The table is locked. Skip the check, so that the claim's own timeout decides how long this delivery waits.
+        // The pool's next delivery tries the check again.
         Err(error) if codes::classify(&error) == ErrorClass::LockTimeout => Ok(()),
         Err(error) if codes::unfit(&error).is_some() => Err(Error::at_claim(error)),
         Err(error) => Err(Error::database(Step::Begin)(error)),

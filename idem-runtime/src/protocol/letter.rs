@@ -1,6 +1,8 @@
-//! Ends a dead letter, by replaying or by discarding it. Both lock the letter first, and change it and its claims in
-//! one transaction. A letter marks each of its claims with a *tombstone*, which stops late copies of the message.
-//! Several letters may share a claim, which then has a tombstone for each.
+//! Replays or discards a dead letter. Both operations lock the dead letter's row first, and change that row and the
+//! message's claims in one transaction.
+//!
+//! Each claim of a dead-lettered message carries a *tombstone*, a marker that keeps late redeliveries of the message
+//! from running. Several dead letters may share a claim, which then has a tombstone for each.
 
 pub(crate) mod discard;
 pub(crate) mod locked;

@@ -1,5 +1,6 @@
 //! Passes one value at a time between two tasks. Unlike a channel, it lets the sender take back a value that was not
-//! received, which is how a group gets its connection back from a future that is no longer polled.
+//! received. That is how a transaction that several deliveries share gets its connection back from a delivery that is
+//! no longer polled.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
@@ -12,7 +13,8 @@ struct MailboxState<T> {
     is_closed: bool,
 }
 
-/// Values are dropped outside the lock, because dropping one may send another.
+/// These methods return a replaced value instead of dropping it under the lock, because dropping a value may send
+/// another.
 impl<T> Mailbox<T> {
     pub(crate) fn new() -> Self {
         Self(Mutex::new(MailboxState {

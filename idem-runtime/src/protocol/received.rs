@@ -99,7 +99,8 @@ impl Received {
         }
     }
 
-    /// Records that the message became a dead letter, so that a handler that is called next marks that letter.
+    /// Records that the message became a dead letter. If another handler is called for the same message, it notes on
+    /// that dead letter that the delivery went on.
     pub(crate) fn has_letter(&self, message: &MessageRequest<'_>) {
         let key = message.key.as_ref().or(message.business_key.as_ref());
         let letter = key.map(|key| (message.consumer.to_owned(), key.as_str().to_owned()));
@@ -199,8 +200,8 @@ impl<'c, S: Source<'c>> Source<'c> for On<S> {
         self.received.trail().is_logged_by_service
     }
 
-    /// Returns `None` for a replay, and after an earlier handler gave the message up. Both run statements before their
-    /// claim, so they cannot share a transaction.
+    /// Returns `None` for the replay of a dead letter, and if an earlier handler has dead-lettered the message. Both
+    /// deliveries run statements before their claim, so they cannot share a transaction with others.
     fn sharing(&self) -> Option<Sharing<S::Database>> {
         let is_plain = self.received.0.letter.is_none() && self.received.trail().given_up.is_empty();
         let sharing = self.source.sharing()?;
@@ -216,7 +217,8 @@ impl<'c, S: Source<'c>> Source<'c> for On<S> {
         carrying(self.source.connect(), self.received)
     }
 
-    /// A replay runs statements before its claim, so it cannot leave BEGIN to the claim.
+    /// Takes an ordinary connection for the replay of a dead letter. A replay runs statements before its claim, so it
+    /// cannot send BEGIN together with the claim.
     fn connect_pipelined(self) -> Connecting<'c, S::Database> {
         match self.received.0.letter {
             Some(_) => self.connect(),
@@ -224,8 +226,9 @@ impl<'c, S: Source<'c>> Source<'c> for On<S> {
         }
     }
 
-    /// Only a first delivery is chained. A redelivery may be a duplicate, and may run statements before its claim, as
-    /// does a handler that follows one with a dead letter.
+    /// Lets another delivery send this delivery's claim along with its COMMIT, but only for a first delivery. A
+    /// redelivery may be a duplicate, and may run statements before its claim. A replay runs such statements too, and
+    /// so does a handler that is called after another handler has dead-lettered the message.
     fn connect_chained(self, request: Request<'_>) -> Connecting<'c, S::Database> {
         let received = &self.received;
         if received.is_redelivered() || received.is_replay() || !received.trail().given_up.is_empty() {
@@ -246,8 +249,9 @@ impl<'c, S: Source<'c>> Source<'c> for On<S> {
         }
         if let Request::Message(message) = request {
             self.received.note(message.consumer, hash(message.identity()), None);
-            // Only record claims that could be pruned unnoticed. Versions are never pruned, and a message whose day was
-            // dropped is refused.
+            // Remember which claim this handler makes, but only if the pruner could remove it without a later delivery
+            // noticing. That cannot happen with a `version`, whose row is never pruned, or with a `time`, where a
+            // message is refused once its day's partition is dropped.
             if message.version.is_none() && message.day.is_none() {
                 let consumer = message.consumer.to_owned();
                 let key = message.identity().key.to_owned();
@@ -265,8 +269,8 @@ impl<'c, S: Source<'c>> Source<'c> for On<S> {
 #[diagnostic::do_not_recommend]
 impl<'c, S: EffectSource<'c>> EffectSource<'c> for On<S> {}
 
-/// Attaches `received` to the connection. If earlier handlers stored dead letters for the message, first marks on those
-/// letters that another handler was called.
+/// Attaches `received` to the connection. If earlier handlers stored dead letters for the message, it first notes on
+/// those dead letters that another handler was called.
 fn carrying<DB: Backend>(connecting: Connecting<'_, DB>, received: Received) -> Connecting<'_, DB> {
     Box::pin(async move {
         let mut guard = connecting.await?;
@@ -274,7 +278,8 @@ fn carrying<DB: Backend>(connecting: Connecting<'_, DB>, received: Received) -> 
         for (consumer, key) in given_up {
             let mark = mark_went_on(DB::SYNTAX, &consumer, &key);
             match Box::pin(autonomous::run(&mut guard, &mark)).await {
-                // Ignore missing tables, because this handler may use another database than the letter's.
+                // Ignore a missing table of dead letters: this handler may use another database than the handler that
+                // stored the dead letter.
                 Ok(_) | Err(Error::Letter(LetterError::NoTables(_))) => {}
                 Err(error) => return Err(error),
             }

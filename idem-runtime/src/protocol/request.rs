@@ -26,8 +26,8 @@ pub enum Request<'a> {
 }
 
 impl<'a> Request<'a> {
-    /// How long to wait for another delivery of the same message. When a failed batch is retried one by one and one
-    /// message used up the allowed wait, the remaining messages do not wait at all.
+    /// How long to wait for another delivery of the same message. The messages of a failed batch are retried one by
+    /// one, and share one timeout: once one of them has used it up, the remaining messages do not wait at all.
     pub(crate) fn in_flight(self) -> InFlight {
         if options::hurries() {
             return InFlight::Fail;
@@ -60,14 +60,16 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Whether there is only one claim, in the plain table, with nothing to store and the default wait.
+    /// Whether this is the simplest kind of request: one message with one key, without `time`, `version` or
+    /// `fingerprint`, and with the default `in_flight`.
     pub(crate) fn is_plain(self) -> bool {
         self.in_flight() == InFlight::Wait
             && matches!(self, Self::Message(request) if request.key.is_some() != request.business_key.is_some()
             && request.day.is_none() && request.version.is_none() && request.fingerprint.is_none())
     }
 
-    /// Returns the claim in a form that another delivery can send, if the request [is plain](Self::is_plain).
+    /// Returns an owned copy of the claim, which another delivery can send along with its COMMIT. Returns `None` unless
+    /// the request [is plain](Self::is_plain).
     pub(crate) fn next_claim(self) -> Option<NextClaim> {
         match self {
             Self::Message(request) if self.is_plain() => Some(NextClaim {
@@ -184,9 +186,10 @@ pub struct MessageRequest<'a> {
     /// Compares the content with the earlier delivery's stored value. Takes precedence over the fingerprint.
     pub(crate) comparison: Option<&'a dyn CompareStored>,
     pub(crate) version: Option<ClaimedVersion>,
-    /// The day of the message, if its claim goes into the table by days.
+    /// The day of the message, if its claim goes into the table that is partitioned by day.
     pub(crate) day: Option<Day>,
-    /// Whether the claim is also made in the plain table.
+    /// Whether a claim with a `day` is also inserted into the unpartitioned table, as a migration between the two
+    /// tables needs.
     pub(crate) from_plain: bool,
     /// Whether a duplicate asks for the stored value.
     pub(crate) replays: bool,
@@ -296,7 +299,7 @@ pub struct BatchRequest<'a> {
     pub(crate) messages: Vec<BatchEntry>,
     /// Whether a message may be a dead letter. Such a duplicate fails the batch, so that it is delivered by itself.
     pub(crate) has_letters: bool,
-    /// Whether claims with a day are also made in the plain table.
+    /// Whether claims with a day are also inserted into the unpartitioned table.
     pub(crate) from_plain: bool,
     pub(crate) in_flight: InFlight,
     pub(crate) isolation: Option<Isolation>,
@@ -342,7 +345,7 @@ pub(crate) struct BatchEntry {
 }
 
 impl BatchEntry {
-    /// Converts a message to a batch entry. Returns `None` unless its only claim is its key in the plain table.
+    /// Converts a message to a batch entry. Returns `None` if the message has a business key, a version or a day.
     pub(crate) fn from_message(message: &MessageRequest<'_>) -> Option<Self> {
         let is_plain = message.business_key.is_none() && message.version.is_none() && message.day.is_none();
         if !is_plain {

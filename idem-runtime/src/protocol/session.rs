@@ -39,7 +39,8 @@ pub(crate) struct Nesting {
     persistent: bool,
     /// Set if the delivery replays a dead letter.
     replay: Option<Replay>,
-    /// Whether a group shares the transaction. A group does not retry its claim after a conflict; each member does.
+    /// Whether several deliveries share the transaction under `coalesce`. A shared transaction does not retry its claim
+    /// after a conflict. Instead, each delivery then runs in a transaction of its own.
     pub(super) is_group: bool,
     /// See [`ConnectionGuard::watched_pool`].
     pub(super) pool: Option<usize>,
@@ -107,7 +108,8 @@ impl<'s, DB: Backend> Session<'s, DB> {
         Self::new(conn, cleanup, level)
     }
 
-    /// Runs the claim, which is the first statement. Unless the claim is fresh, the transaction ends here.
+    /// Inserts the claim, which is the transaction's first statement. Unless the message is new, this method also ends
+    /// the transaction.
     pub(crate) async fn claim(&mut self, request: Request<'_>) -> Result<Decision, Error> {
         let _watch = Watch::claim(self.level.pool, request.wait());
         let decision = self.decide(request).await;
@@ -130,7 +132,9 @@ impl<'s, DB: Backend> Session<'s, DB> {
         match &decision {
             Ok(decision) if decision.is_fresh() => self.armed.watch_transaction(self.level.pool),
             Err(error) if error.is_disconnected() => self.armed.abandon(error.is_out_of_step()).await,
-            // A duplicate commits if it has a new key to keep, or a dead letter's progress to record.
+            // The handler does not run, but commit in two cases: the message is a duplicate only by its business key,
+            // so the new claim of its own key is kept; or this is a replay, which has recorded its progress in the dead
+            // letter.
             Ok(decision) if decision.is_kept() || self.level.replay.is_some() => self.commit().await?,
             Ok(_) | Err(_) => {
                 #[cfg(feature = "testing")]
@@ -179,14 +183,16 @@ impl<'s, DB: Backend> Session<'s, DB> {
                 in_flight: options.in_flight,
                 ..request.wait()
             };
-            // sqlx does not see this BEGIN, and goes on counting one transaction.
+            // Begin the new transaction with raw SQL. sqlx saw neither the ROLLBACK above nor this BEGIN, so it still
+            // counts one open transaction, which is correct again.
             let begin = DB::begin_with(request.isolation(), wait);
             DB::run(conn, begin).await.map_err(Error::at_begin)?;
         }
     }
 
-    /// Commits if the body succeeded, rolls back if it failed, and ends the trace. If the body has a value to store, it
-    /// is written to the claims with these `keys`. `Err` means that the body succeeded, but no commit is confirmed.
+    /// Commits if the handler's body succeeded, rolls back if it failed, and reports the outcome to `trace` (metrics
+    /// and logs). If the body has a value to store, it is written to the claims with these `keys`. `Err` means that the
+    /// body succeeded, but no commit is confirmed.
     pub(crate) async fn finish(
         &mut self,
         body: Body,
@@ -244,7 +250,8 @@ impl<'s, DB: Backend> Session<'s, DB> {
         }
         let (conn, tx_state) = self.armed.parts();
         DB::check_turn(conn, tx_state).await.map_err(Error::at_seal)?;
-        // The check has brought the depth up to date.
+        // Compare sqlx's transaction depth only now: on SQLite, it is not up to date until a statement such as the
+        // check above has run.
         self.expect_depth(1)?;
         match value {
             Some(json) => Box::pin(self.store(consumer, &[claim], json)).await,
@@ -301,7 +308,8 @@ impl<'s, DB: Backend> Session<'s, DB> {
                     .map_err(Error::at_store)?;
             }
         }
-        // Each claim must have taken the value. If one is missing, the transaction that inserted it is gone.
+        // Fail unless the value was stored in every claim. If a claim's row is missing, the transaction that inserted
+        // it was rolled back.
         if usize::try_from(rows) != Ok(keys.len()) {
             return Err(Error::transaction_lost());
         }
@@ -316,7 +324,8 @@ impl<'s, DB: Backend> Session<'s, DB> {
         let result = self.seal_and_commit().await;
         self.armed.after_commit(&result);
         match &result {
-            // Wake the relay, except in a caller's transaction, where it would not see the events yet.
+            // Wake the relay, the task that sends the outbox's events to the broker. Do not wake it in a caller's
+            // transaction, because the events are not committed yet.
             #[cfg(feature = "outbox")]
             Ok(()) if self.events.is_some() && self.level.is_outermost() => wakeup::wake(),
             Ok(()) => {}
@@ -326,7 +335,9 @@ impl<'s, DB: Backend> Session<'s, DB> {
                 self.armed.abandon(error.is_out_of_step()).await;
             }
             Err(_) => {
-                // On a desynchronized connection, the error was an earlier statement's, and COMMIT may have run.
+                // Roll back. If that fails with a protocol error, the connection is returning the results of earlier
+                // statements. The error above may then have been an earlier statement's too, and the COMMIT may have
+                // succeeded, so report its outcome as unknown.
                 if let Some(error @ sqlx::Error::Protocol(_)) = self.armed.roll_back_body().await
                     && self.level.is_outermost()
                 {
@@ -344,8 +355,9 @@ impl<'s, DB: Backend> Session<'s, DB> {
         let is_outermost = self.level.is_outermost();
         #[cfg(feature = "testing")]
         failpoints::reach::<DB>(self.armed.conn, Point::BeforeCommit { is_outermost }).await?;
-        // SQLite keeps the depth on another thread. There, the backend checks it later, with its own check before
-        // COMMIT, which saves a call to that thread.
+        // Check that the body left no nested transaction open. Skip this before a COMMIT on SQLite, where sqlx tracks
+        // the transaction depth on another thread: the SQLite backend checks the depth together with its own check
+        // before COMMIT, which saves a call to that thread.
         if DB::COUNTS_HERE || !is_outermost {
             self.check_depth().await?;
         }
@@ -418,7 +430,8 @@ impl<'s, DB: Backend> Session<'s, DB> {
         let Err(error) = DB::publish(conn, tx_state, &events.rows).await else {
             return Ok(());
         };
-        // The INSERT is also refused if the body ended the transaction. Check for that, and report it instead.
+        // The INSERT of the events also fails if the handler's body has ended the transaction. Check whether that
+        // happened, and if so, report it instead of the INSERT's error.
         if !matches!(codes::classify(&error), ErrorClass::Conflict | ErrorClass::Disconnected) {
             DB::prove(conn, tx_state).await.map_err(Error::at_seal)?;
         }

@@ -1,4 +1,5 @@
-//! Holds a delivery's connection, and lets an effect give it up during its call and write outside a transaction.
+//! Holds a delivery's connection. An *effect*, a call to another system, can release the connection while it waits for
+//! that system, and can use it to record the call outside any transaction.
 #![cfg_attr(not(feature = "effects"), allow(dead_code, reason = "only effects use it"))]
 
 use sqlx::Pool;
@@ -39,7 +40,8 @@ impl<'c, DB: Backend> ConnectionSlot<'c, DB> {
         }
     }
 
-    /// Starts with the source's own connection, whose settings apply to its replacements too.
+    /// Stores the delivery's first connection, and remembers its settings, which also apply to any connection that
+    /// replaces it.
     pub(crate) fn open(&mut self, guard: ConnectionGuard<'c, DB>) {
         self.persistent = guard.persistent;
         self.received.clone_from(&guard.received);
@@ -63,14 +65,15 @@ impl<'c, DB: Backend> ConnectionSlot<'c, DB> {
         self.guard.as_mut().ok_or_else(Error::transaction_lost)
     }
 
-    /// Gives the connection back, unless it is the caller's, or a worker's that still works.
+    /// Releases the connection, so that others can use it. Keeps a connection that belongs to the caller, and a
+    /// `Worker`'s connection unless it is broken.
     pub(crate) fn release(&mut self) {
         self.guard
             .take_if(|guard| self.pool.is_some() && (guard.owns_connection() || !guard.is_usable()));
     }
 
-    /// Records which schema or database this delivery derives keys for, to warn if another one gets the same keys.
-    /// Errors are ignored here, because the next statement reports them.
+    /// Records which schema or database this delivery uses, so that idem can warn if a second one would produce the
+    /// same idempotency keys for effects. Errors are ignored here, because the next statement reports them.
     pub(crate) async fn note_store(&mut self) {
         let deriving = Deriving {
             route: &self.route,
@@ -128,8 +131,9 @@ impl<'c, DB: Backend> ConnectionSlot<'c, DB> {
         }
     }
 
-    /// Returns the connection for a statement that must commit at once, and fails if it is in a transaction. On a
-    /// server, a pooled connection is not checked, because that statement ends whatever was left open on it.
+    /// Returns the connection for a statement that must commit at once, and fails if the connection is in a
+    /// transaction. On PostgreSQL and MySQL, a pooled connection is not checked, because the statement's own COMMIT
+    /// ends whatever was left open on it.
     pub(crate) async fn outside_transaction(&mut self) -> Result<&mut ConnectionGuard<'c, DB>, Error> {
         self.guard().await?;
         let needs_check = (self.pool.is_none() || DB::IN_TRANSACTION.is_none()) && !self.is_checked;

@@ -71,7 +71,8 @@ pub trait Source<'c>: Send {
         self.connect()
     }
 
-    /// Like `connect_pipelined`, but the connection may come with this request's claim already made.
+    /// Like `connect_pipelined`, but the connection may come with an open transaction in which another delivery has
+    /// already inserted this request's claim.
     #[doc(hidden)]
     fn connect_chained(self, _request: Request<'_>) -> Connecting<'c, Self::Database>
     where

@@ -1,6 +1,8 @@
-//! Notices when this process derives keys or ids for several stores under one tenant's name, or under none.
+//! Warns if this process uses several *stores* under the same tenant name, or without one. A store is a schema, a
+//! database or a file with a table of claims.
 //!
-//! A store is a schema, a database or a file with a table of claims. Nothing here changes a key or an id.
+//! The idempotency keys of effects and the ids of events are derived from the tenant and the message, so two such
+//! stores would produce the same ones. Nothing here changes a key or an id.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -21,7 +23,8 @@ static STORES: Mutex<Stores> = Mutex::new(Stores {
     exempt: BTreeSet::new(),
 });
 
-/// The paths and the tenants whose store is known, for connections that the caller holds.
+/// The pairs of search path and tenant for which the schema or database was already looked up. This set is for
+/// connections that the caller holds; each pool has its own.
 static KNOWN_WITHOUT_POOL: Mutex<KnownPaths> = Mutex::new(BTreeSet::new());
 
 type KnownPaths = BTreeSet<(String, Option<Tenant>)>;
@@ -30,32 +33,37 @@ type WeakPool = Option<Weak<PoolState>>;
 
 struct Stores {
     delivered: BTreeSet<(Store, Option<Tenant>)>,
-    /// The stores that `migrate` or `doctor` has seen, each with its latest pool and that pool's tenant.
+    /// The stores (schemas, databases or files with claims) that `migrate` or `doctor` has seen, each with its latest
+    /// pool and that pool's tenant.
     prepared: BTreeMap<Store, (WeakPool, Option<Tenant>)>,
     warned: BTreeSet<Option<Tenant>>,
-    /// The stores that tests have declared to be theirs.
+    /// The stores that belong to tests, and so cause no warning.
     exempt: BTreeSet<Store>,
 }
 
-/// A delivery that is about to derive a key or an id.
+/// A delivery that is about to derive the idempotency key of an effect, or the id of an event.
 pub(crate) struct Deriving<'a> {
     pub(crate) route: &'a Route,
-    /// What selects the tables within the route, if the delivery knows it: see `Transactions::path`.
+    /// The session's `search_path` on PostgreSQL, or its current database on MySQL. Empty if the delivery does not know
+    /// it: see `Transactions::path`.
     pub(crate) path: &'a str,
 }
 
 impl Deriving<'_> {
-    /// Whether this path and tenant are still unknown. Only then call [`note`](Self::note), which costs round trips.
+    /// Whether the store was not yet looked up for this path and tenant. Only then call [`note`](Self::note), which
+    /// costs round trips.
     pub(crate) fn is_new(&self) -> bool {
         let known = self.known();
         known.len() < CAPACITY && !known.contains(&self.key())
     }
 
-    /// Finds out which store the connection uses, and warns if another store has the same keys and ids.
+    /// Finds out which store (schema, database or file) the connection uses, and warns if another store is in use under
+    /// the same tenant.
     pub(crate) async fn note<DB: Backend>(&self, conn: &mut DB::Connection) -> sqlx::Result<()> {
         let store = Store::find::<DB>(conn, self.path).await?;
-        // Cache the answer, except for the caller's own SQLite connection: two of those cannot be told apart, and
-        // querying each time costs no round trip.
+        // Remember that this path was looked up, except on an SQLite connection that the caller holds. Two such
+        // connections may use different files but would share the cache entry, and on SQLite, asking each time costs no
+        // round trip.
         if !DB::SYNTAX.is_embedded || self.route.pool.is_some() {
             self.known().insert(self.key());
         }
@@ -87,7 +95,8 @@ impl Deriving<'_> {
     }
 }
 
-/// Notes a store that is about to be used for effects or events.
+/// Records that `migrate` or `doctor` has seen this connection's store (its schema, database or file), which is about
+/// to be used for effects or events.
 pub(crate) async fn prepared<DB: Backend>(conn: &mut DB::Connection, route: &Route) -> sqlx::Result<()> {
     let store = Store::find::<DB>(conn, "").await?;
     let mut stores = stores();
@@ -99,7 +108,7 @@ pub(crate) async fn prepared<DB: Backend>(conn: &mut DB::Connection, route: &Rou
     Ok(())
 }
 
-/// Notes that a store belongs to a test.
+/// Records that this connection's store belongs to a test, so that it causes no warning.
 #[cfg(feature = "outbox")]
 pub(crate) async fn exempt<DB: Backend>(conn: &mut DB::Connection) -> sqlx::Result<()> {
     let store = Store::find::<DB>(conn, "").await?;
@@ -117,14 +126,16 @@ pub(crate) fn assigned(route: &Route) {
     }
 }
 
-/// The groups of stores that share their keys and ids.
+/// Returns each set of stores that are used under the same tenant, and so derive the same idempotency keys and event
+/// ids.
 pub(crate) fn shared() -> Vec<StoreCollision> {
     stores().shared()
 }
 
 impl Stores {
     fn shared(&self) -> Vec<StoreCollision> {
-        // A delivery may name its own tenant, so a pool's tenant only counts until the store's first delivery.
+        // For a store that has had a delivery, use the tenants of its deliveries, since a delivery may name another
+        // tenant than its pool's. Use the pool's tenant only for stores that have had none.
         let in_use: BTreeSet<&Store> = self.delivered.iter().map(|(store, _)| store).collect();
         let unused = self.prepared.iter().filter(|(store, _)| !in_use.contains(store));
         let unused = unused.map(|(store, (_, tenant))| (store, tenant));
@@ -143,7 +154,8 @@ impl Stores {
     }
 }
 
-/// Stores that derive the same keys and ids.
+/// Several schemas, databases or files that are used under the same tenant, and so derive the same idempotency keys and
+/// event ids.
 pub(crate) struct StoreCollision {
     tenant: Option<Tenant>,
     stores: Vec<String>,
@@ -197,12 +209,14 @@ impl Store {
         self.name.starts_with("_sqlx_test_") || self.name.replace('\\', "/").contains("target/sqlx/test-dbs/")
     }
 
-    /// Looks up the connection's store. Returns `None` if `path` is not empty, and the session switched to another.
+    /// Looks up the schema, database or file in which the connection finds its table of claims. Returns `None` if
+    /// `path` is not empty and the session now has another search path or database.
     ///
     /// Raises no error for a missing table or right, which would abort a transaction on PostgreSQL.
     async fn find<DB: Backend>(conn: &mut DB::Connection, path: &str) -> sqlx::Result<Option<Self>> {
         let row = DB::query(conn, DB::SYNTAX.store.to_owned()).await?.rows.pop();
-        // Treat undecodable text as an unknown store. A body may have changed the encoding, which must not fail it.
+        // Return `None` instead of an error if the text cannot be decoded. A handler may have changed the session's
+        // encoding, and this lookup must not fail its delivery.
         let is_on_path = |session: String| path.is_empty() || session == path;
         let Some(row) = row.filter(|row| row.text(1).is_ok_and(is_on_path)) else {
             return Ok(None);

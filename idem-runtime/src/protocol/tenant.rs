@@ -74,8 +74,8 @@ impl<'c, S: Source<'c>> Source<'c> for OfTenant<S> {
         named(self.source.connect_pipelined(), self.tenant)
     }
 
-    /// Passes the request on, so that the inner source records it, but ignores the answer: a `Memory` may remember the
-    /// same key from another tenant.
+    /// Lets the inner source see the request, because it may record it, but ignores the source's answer: a `Memory` may
+    /// remember the same key from another tenant.
     fn look_up(&self, request: Request<'_>) -> Cached {
         drop(self.source.look_up(request));
         Cached::Unknown(None)

@@ -56,7 +56,8 @@ impl Trace {
         }
     }
 
-    /// Lowers the level of a failure's event, if a service logs that failure with its error.
+    /// If `is_logged`, logs this delivery's failure at a lower level, because the `Service` logs that failure itself,
+    /// with its error.
     pub(crate) fn logged_by_service(mut self, is_logged: bool) -> Self {
         #[cfg(feature = "tracing")]
         {
@@ -116,8 +117,8 @@ impl Trace {
         self.end(Ending::Failed, Some(ErrorFields::new("body", transient)));
     }
 
-    /// Ends the trace without a report. The message started ahead of its turn in an order, and is delivered again
-    /// later.
+    /// Ends the trace without recording metrics or logs. The message was started before the previous message of its key
+    /// had succeeded, and is delivered again later.
     pub(crate) fn withdrawn(&mut self) {
         #[cfg(any(feature = "metrics", feature = "tracing"))]
         self.started.take();
@@ -158,7 +159,8 @@ impl Trace {
         tracing::warn!(target: "idem", consumer, reason = kind.name, subject, remedy = kind.remedy, "{}", kind.what);
     }
 
-    /// Reports a delivery that runs alone because groups are ruled out.
+    /// Reports a delivery with `coalesce` that runs in a transaction of its own, because sharing one was found to be
+    /// unsafe.
     pub(crate) fn group_refused(consumer: &str, reason: &'static str) {
         #[cfg(feature = "metrics")]
         meter::group_refused(consumer, reason);

@@ -13,12 +13,13 @@ use crate::backend::transactions::NextClaim;
 use crate::protocol::mailbox::Mailbox;
 use crate::protocol::quota::{Place, Quota, Waiter};
 
-/// Lets deliveries wait both for a place in a quota of connections and for another delivery to chain their claims.
+/// Lets a delivery wait for two things at once: a permit to take a connection, and another delivery that inserts its
+/// claim and hands over its own connection.
 pub(crate) struct Waitlist<T> {
     pub(crate) quota: Quota,
     /// The claims that were not taken yet, oldest first.
     entries: Mutex<VecDeque<Entry<T>>>,
-    /// How many of those who wait for the quota are doing so through this list.
+    /// How many of the tasks that wait for a permit of `quota` are on this list.
     waiters: AtomicUsize,
 }
 
@@ -29,7 +30,7 @@ struct Entry<T> {
 
 /// How a delivery's wait has ended.
 pub(crate) enum Turn<T> {
-    /// The delivery may take a connection.
+    /// The delivery got a permit, and may take a connection from the pool.
     Place(Place),
     /// Another delivery has made the claim on this connection.
     Chained(T),
@@ -71,7 +72,9 @@ impl<T> Waitlist<T> {
                 if ticket.leave() {
                     return Turn::Place(place);
                 }
-                // The claim is already on its way on another connection, and a second claim would wait for that one.
+                // A permit became free, but another delivery has already taken this claim from the list and is sending
+                // it. Give the permit back and wait for that delivery's connection, because inserting the claim again
+                // would only block on the first insert.
                 drop(place);
                 chained.await
             }
@@ -86,8 +89,9 @@ impl<T> Waitlist<T> {
         lock(&self.entries).is_empty()
     }
 
-    /// Takes the delivery that has waited longest off the list. Returns `None` while anybody else waits for the quota,
-    /// because a chained connection keeps its place, and so would overtake them again and again.
+    /// Takes the delivery that has waited longest off the list. Returns `None` while a task that is not on this list
+    /// waits for a permit: a connection that is handed from delivery to delivery never releases its permit, so that
+    /// task would starve.
     pub(crate) fn next(&self) -> Option<(NextClaim, Successor<T>)> {
         if self.quota.waiters() > self.waiters.load(Relaxed) {
             return None;

@@ -23,10 +23,11 @@ use crate::error::step::Step;
 use crate::protocol::checkout::SILENCE;
 use crate::sqlx_internals::{sleep, timeout};
 
-/// How often the watchdog looks at a delivery, and how long a probe may take.
+/// How often the watchdog examines a delivery, and how long its *probe*, a query on a new connection, may take.
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// How long one of the library's statements may take. It exceeds their default wait for a lock on PostgreSQL.
+/// How long one of the library's statements may take. It exceeds the ten seconds for which those statements wait for a
+/// lock on PostgreSQL by default.
 const DEADLINE: Duration = Duration::from_secs(15);
 
 /// Watches the deliveries of a loop on one pool. Clones share what it knows about the server.
@@ -68,7 +69,8 @@ impl Abandoned {
     pub fn excuse(self) -> Option<Error> {
         let source = io::Error::new(io::ErrorKind::TimedOut, self).into();
         match self {
-            // Report no outage: the claim may only be waiting for another delivery, as long as the session allows.
+            // Report the message as in flight, and not the database as unavailable: the claim may only be waiting for
+            // another delivery's lock, for as long as the session's timeout allows.
             Self::Claim => Some(Error::InFlight(source)),
             Self::Statement | Self::Server => Some(Error::database(Step::Acquire)(source)),
             Self::Transaction => None,
@@ -142,7 +144,8 @@ impl Watchdog {
     async fn examine(&self, watched: &WatchedWork) -> Option<Abandoned> {
         let waits = lock(&watched.waits).clone();
         for wait in waits {
-            // Hold only a weak reference during the probe, so that the work can end this wait meanwhile.
+            // Copy what is needed and drop the `Arc` before querying the server. The delivery is then its only owner,
+            // so the strong count below shows whether the delivery has ended this wait meanwhile.
             let Some((since, awaited)) = wait.upgrade().map(|waiting| (waiting.since, waiting.awaited.clone())) else {
                 continue;
             };
@@ -182,7 +185,8 @@ fn judge(fate: Fate, is_new_server: bool) -> Option<Abandoned> {
         Fate::Orphaned => Some(Abandoned::Server),
         Fate::Ended | Fate::Committed | Fate::Unknown if is_new_server => Some(Abandoned::Server),
         Fate::Ended => Some(Abandoned::Transaction),
-        // Let a body that sent COMMIT itself run to its end. The check before the library's COMMIT reports that.
+        // Keep waiting. If the transaction is committed, the handler's body sent COMMIT itself: let the body finish,
+        // and the check before the library's own COMMIT reports the mistake.
         Fate::Open | Fate::Committed | Fate::Unknown => None,
     }
 }

@@ -8,7 +8,7 @@ use crate::backend::tables::{OPTIONAL, REQUIRED, SideTable, ZERO};
 pub const ERRORS_TABLE: SideTable = SideTable {
     name: "idem_errors",
     columns: &[
-        // The key of the message's row in `idem_attempts`.
+        // The next three columns are the primary key of the message's row in `idem_attempts`.
         ("consumer", Type::Name, REQUIRED),
         ("message_id", Type::Key, REQUIRED),
         ("version", Type::Name, REQUIRED),
@@ -30,22 +30,25 @@ pub(crate) const JOBS: SideTable = SideTable {
     name: "idem_jobs",
     columns: &[
         ("id", Type::Serial, ""),
-        // The version of the row's layout. A release only sees the jobs that it knows.
+        // The version of the row's layout. A release of idem only sees jobs whose layout it knows.
         ("version", Type::Number, REQUIRED),
         ("action", Type::Name, REQUIRED),
         ("rate", Type::Number, OPTIONAL),
-        // 1 if a single letter was named, which is then replayed even if it has an undone effect.
+        // 1 if the operator selected a single dead letter by its id. That dead letter is then replayed even if the
+        // replay repeats an effect that someone has undone.
         ("names_one", Type::Number, REQUIRED),
-        // How many of the letters that the operator confirmed no longer matched the selection when the job was stored.
+        // How many of the dead letters that the operator confirmed no longer matched the selection when the job was
+        // stored.
         ("vanished", Type::Number, REQUIRED),
         ("actor", Type::Text, REQUIRED),
-        // `preparing` until all its letters are listed, and then `running`, `applied` or `stopped`.
+        // `preparing` until all of the job's dead letters are listed in `idem_job_letters`, and then `running`,
+        // `applied` or `stopped`.
         ("state", Type::Name, REQUIRED),
         // A fencing token. It rises whenever a process takes over the job, so that the previous process can no longer
         // change the job.
         ("run", Type::Number, ZERO),
         ("started_at", Type::Number, REQUIRED),
-        // The time of the last step.
+        // When the job last made progress.
         ("seen_at", Type::Number, REQUIRED),
         ("stopped_by", Type::Text, OPTIONAL),
         ("error", Type::Text, OPTIONAL),
@@ -59,12 +62,14 @@ pub(crate) const JOB_LETTERS: SideTable = SideTable {
     columns: &[
         ("job", Type::Number, REQUIRED),
         ("letter", Type::Number, REQUIRED),
-        // The next four columns record the letter as it was when the operator confirmed the job.
+        // The next four columns record the dead letter as it was when the operator confirmed the job, so that the job
+        // can skip it if it has changed since.
         ("version", Type::Number, OPTIONAL),
         ("state", Type::Name, REQUIRED),
         ("last_at", Type::Number, REQUIRED),
         ("stamp", Type::Name, REQUIRED),
-        // `pending`, a disposition, or for a replay `marked`, and later `unmarked` or `superseded`.
+        // What the job has done with the dead letter: `pending` at first, and then the name of a `Disposition`. A
+        // replay writes `marked` instead, which may later become `unmarked` or `superseded`.
         ("outcome", Type::Name, REQUIRED),
     ],
     key: "job, letter",

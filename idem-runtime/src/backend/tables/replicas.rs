@@ -3,15 +3,15 @@
 use crate::backend::tables::syntax::Type;
 use crate::backend::tables::{REQUIRED, SideTable};
 
-/// The tables of processes' reports and of shared pauses. They are optional: without them, each process of a service only
-/// knows itself, and warns.
+/// The tables in which each process of a service reports its state, and in which operators pause consumers for all
+/// processes. They are optional: without them, each process only knows itself, and warns.
 pub const REPLICA_TABLES: &[SideTable] = &[PROCESSES, PAUSES];
 
 const PROCESSES: SideTable = SideTable {
     name: "idem_processes",
     columns: &[
         ("id", Type::Number, REQUIRED),
-        // The version of the row's layout. A release only reads the rows that it knows.
+        // The version of the row's layout. A release of idem only reads rows whose layout it knows.
         ("version", Type::Number, REQUIRED),
         ("service", Type::Name, REQUIRED),
         ("state", Type::Name, REQUIRED),

@@ -24,7 +24,8 @@ pub(crate) enum Type {
     Key,
     Text,
     Bytes,
-    // Debezium needs text in the following types, also on MySQL.
+    // The following three types are for the outbox. They map to text on MySQL too, where other strings are stored as
+    // bytes, because Debezium needs text in these columns.
     Uuid,
     Label,
     Json,

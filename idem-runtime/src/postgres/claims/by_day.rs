@@ -1,4 +1,4 @@
-//! Inserts and reads claims in the table by days, which has a partition for each day.
+//! Inserts and reads claims in `processed_messages_by_day`, which has a partition for each day.
 
 use std::sync::LazyLock;
 
@@ -55,7 +55,7 @@ pub(super) const READ_BY_DAY: &str = "SELECT $1::int8, asked.message_id, claim.m
     LEFT JOIN processed_messages_by_day AS claim \
       ON claim.consumer = $2 AND claim.message_id = asked.message_id AND claim.day = date '1970-01-01' + asked.number";
 
-/// Inserts claims into the table by days. A day is sent as a number, so no date library is needed.
+/// Inserts claims into the table that is partitioned by day. A day is sent as a number, so no date library is needed.
 pub(super) async fn insert_by_day(
     conn: &mut PgConnection,
     options: ClaimOptions<'_>,

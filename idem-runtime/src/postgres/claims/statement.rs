@@ -17,11 +17,12 @@ use crate::postgres::query::{Packet, QueryResult, Template, desynced, disagrees,
 use crate::postgres::tx_state::{self, COLUMNS, KEEPS_KEYS, SESSION_COLUMNS, TxState};
 use crate::postgres::{group, wait};
 
-/// A claiming statement: a SELECT over the INSERT, so that its result always has a row with the nonce.
+/// A statement that inserts or updates claims. It is a SELECT over the write, so that it returns a row even for a
+/// duplicate. That row has the nonce, a number which proves that the result belongs to this statement.
 pub(super) struct Claiming(Template);
 
-/// The remaining columns of the transaction state. They also restore the session's own timeouts, so that the handler's
-/// statements do not run with the claim's.
+/// The last two of the columns that `TxState::capture` reads. They also restore the session's own timeouts, so that the
+/// handler's statements do not run with the claim's.
 const STATE_COLUMNS: &str = "coalesce(current_setting('idem.mark', true), ''), \
      set_config('lock_timeout', split_part(current_setting('idem.waits'), ' ', 1), true) || \
      set_config('statement_timeout', split_part(current_setting('idem.waits'), ' ', 2), true) || \
@@ -67,8 +68,9 @@ impl Claiming {
         values: Vec<Value>,
     ) -> sqlx::Result<PgRow> {
         let nonce = next_nonce();
-        // BEGIN already set the timeouts for the first claim of a delivery's own transaction. Any other claim needs a
-        // separate statement in front that sets them, because a statement waits for its table lock before it runs.
+        // Choose how to send the claim. If BEGIN has already set its timeouts, as for the first claim of a delivery's
+        // own transaction, send it as an ordinary query. Otherwise send a statement that sets them in front of it. The
+        // claim cannot set them itself, because a statement waits for its table lock before it runs.
         let row = if options.joins || tx_state.is_set() || tx_state.pipelined.is_some() {
             self.bounded(conn, options, tx_state, claims, nonce, &values).await?
         } else {
@@ -121,8 +123,8 @@ impl Claiming {
         }
     }
 
-    /// Sends BEGIN, the timeouts and the claim in one packet, on a pipelined connection. If the session's prepared
-    /// statements are not the expected ones, it rolls back and retries once without preparing.
+    /// Sends BEGIN, the timeouts and the claim in one packet, on a worker's connection. If the session's prepared
+    /// statements are not the expected ones, as behind a pooler, it rolls back and retries once without preparing.
     pub(super) async fn begin_and_claim(
         &'static self,
         conn: &mut PgConnection,
@@ -137,8 +139,9 @@ impl Claiming {
                 packet.push(statement);
             }
             packet.push(pipelined.begin.as_str());
-            // Prepare the seal together with the claim. A session that has one then has both, so a pooler is detected
-            // at the claim, before the body runs.
+            // Prepare the seal (the check before COMMIT) in the same packet as the claim, so that a session has either
+            // both statements or neither. If a pooler switches sessions, the claim then fails, before the handler's
+            // body has run.
             packet.prepare(&tx_state::SEAL);
             match group {
                 Some(options) => {
@@ -240,8 +243,9 @@ impl Value {
     }
 }
 
-/// Fails if a fresh claim did not give the transaction an id, which means that Citus wrote the claim on another node.
-/// Otherwise the body would run, and would then be blamed when the seal fails.
+/// Fails if a newly inserted claim did not give the transaction an id, which means that Citus wrote the claim on
+/// another node. Without this check, the handler's body would run, the check before COMMIT would fail, and the body
+/// would be blamed.
 pub(super) fn require_local(row: &PgRow) -> sqlx::Result<()> {
     match row.try_get::<Option<i64>, _>(1).map_err(|_| desynced())? {
         Some(_) => Ok(()),

@@ -1,4 +1,4 @@
-//! Checks the table by days and its partitions.
+//! The doctor's checks of `processed_messages_by_day` and its partitions, one for each day.
 
 use std::time::Duration;
 

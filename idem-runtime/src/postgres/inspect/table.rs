@@ -186,7 +186,8 @@ fn who_may_write(row: &PgRow, name: &str, findings: &mut Vec<Finding>) -> sqlx::
         let what = format!("the user lacks {} on `{name}`", rights.join(", "));
         let user: String = row.try_get(16)?;
         let remedy = format!("`GRANT {} ON {name} TO {user}`", rights.join(", "));
-        // Plain handlers need only SELECT and INSERT.
+        // A missing SELECT or INSERT is an error, because every handler needs those. Only some features need UPDATE and
+        // DELETE.
         let is_needed = rights.iter().any(|right| right == "SELECT" || right == "INSERT");
         findings.push(if is_needed {
             Finding::error("rights", what, remedy)

@@ -1,4 +1,5 @@
-//! Creates the day partitions of the table by days, in order. No day is ever created twice.
+//! Creates the partitions of `processed_messages_by_day`, one for each day, in the order of their days. No day's
+//! partition is ever created twice.
 
 use sqlx::{PgConnection, Postgres, Row as _, SqlStr};
 
@@ -14,18 +15,18 @@ use crate::registry::windows::Windows;
 use crate::retention::pruner::DAYS_AHEAD;
 use crate::sqlx_internals::nesting;
 
-/// How far back the first days reach if no retention window is known, in seconds.
+/// How far back the first partitions reach if no retention period is known, in seconds.
 const MONTH: f64 = 31.0 * 24.0 * 60.0 * 60.0;
 
-/// How far back days are created at most, in seconds: three years, about a thousand partitions.
+/// How far back partitions are created at most, in seconds: three years, about a thousand partitions.
 const LONGEST: f64 = 1096.0 * 24.0 * 60.0 * 60.0;
 
-/// Selects the days that are missing, each with the name of its schema, quoted if necessary.
+/// Selects the days whose partitions are missing, each with the name of its schema, quoted if necessary.
 ///
-/// No day is created twice: a dropped day took its claims with it, so its messages would run again. The list therefore
-/// starts after the last day ever created or, in a table of an earlier release, after the last existing day that has
-/// begun. If $4 is set, it starts at that day instead. In a new table, it starts with the first day whose messages are
-/// within the window.
+/// No partition is created twice: a dropped partition took its claims with it, so its messages would run again. The
+/// list therefore starts after the last day ever created or, in a table of an earlier release, after the last existing
+/// day that has begun. If $4 is set, it starts at that day instead. In a new table, it starts with the first day that
+/// is within the retention period $1.
 const MISSING: &str = concat!(
     "SELECT quote_ident(nspname), to_char(day, 'YYYY_MM_DD'), to_char(day, 'YYYY-MM-DD'), to_char(day + 1, 'YYYY-MM-DD'), table_of_day.oid IS NOT NULL \
      FROM pg_class AS parent JOIN pg_namespace ON pg_namespace.oid = parent.relnamespace \
@@ -58,23 +59,23 @@ const LAST: &str = concat!(
 /// wrong by this much.
 const FARTHEST: u16 = 366;
 
-/// How many days are created in one transaction. It must equal the LIMIT of [`MISSING`]. New tables stay locked until
-/// the transaction ends, and the server has room for only a few thousand locks. Days are created in order, so an
-/// interruption leaves no gap.
+/// How many partitions are created in one transaction. It must equal the LIMIT of [`MISSING`]. New tables stay locked
+/// until the transaction ends, and the server has room for only a few thousand locks. Partitions are created in the
+/// order of their days, so an interruption leaves no gap.
 const DAYS_AT_ONCE: u32 = 31;
 
-/// Which days should exist.
+/// The range of days that should have partitions.
 #[derive(Clone, Copy)]
 struct DayRange {
-    /// How many seconds back the first days reach.
+    /// How many seconds back the first partitions reach.
     retain: f64,
     ahead: i32,
     /// The first day to create again, although it was created before. Only an operator asks for this.
     again: Option<Day>,
 }
 
-/// Creates the table and its missing days, and returns how many days it created. Each day is created as a table and
-/// then attached, because that, unlike `CREATE TABLE … PARTITION OF`, does not block consumers:
+/// Creates the partitioned table and its missing partitions, and returns how many partitions it created. Each one is
+/// created as a table and then attached, because that, unlike `CREATE TABLE … PARTITION OF`, does not block consumers:
 /// <https://www.postgresql.org/docs/current/ddl-partitioning.html>
 pub(crate) async fn create(
     conn: &mut PgConnection,
@@ -106,15 +107,17 @@ pub(crate) async fn create(
     }
 }
 
-/// Creates up to [`DAYS_AT_ONCE`] days, records the last day in the column's comment, and returns how many it created.
+/// Creates up to [`DAYS_AT_ONCE`] partitions, and returns how many. Records the last day that was created in the
+/// comment on the column `day`.
 async fn create_in_transaction(conn: &mut PgConnection, wanted: DayRange) -> sqlx::Result<u32> {
     // The advisory lock makes concurrent processes create the table one at a time. Its number is arbitrary.
     const CREATE: &str = concat!(
         "SELECT pg_advisory_xact_lock(7236837105318);\n",
         include_str!("../by_day.sql")
     );
-    // Serialise the creation of days with the table lock that attaching takes anyway. An advisory lock would be worse:
-    // a session that waits in a SELECT holds a snapshot, and detaching a day may have to wait for that snapshot.
+    // Let one process at a time create partitions, by taking the table lock that ATTACH PARTITION takes anyway. An
+    // advisory lock would be worse: a session that waits for it in a SELECT holds a snapshot, and detaching a partition
+    // may have to wait for that snapshot.
     const LOCK: &str = "LOCK TABLE processed_messages_by_day IN SHARE UPDATE EXCLUSIVE MODE";
     if found(conn, TABLE).await?.is_empty() {
         let revoke = web_roles::revoke(conn, TABLE).await?;
@@ -146,10 +149,12 @@ async fn create_in_transaction(conn: &mut PgConnection, wanted: DayRange) -> sql
         let query = query.bind(wanted.ahead).bind(wanted.again.is_some());
         Some(query.fetch_one(&mut *conn).await?)
     } else if wanted.again.is_none() {
-        // More days follow, but the caller may be interrupted, so record the progress so far.
+        // Another transaction will create more partitions. Record the last day created so far, in case the caller is
+        // interrupted before then.
         missing.last().map(|day| day.from.clone())
     } else {
-        // Days that are created again precede the recorded last day, so the record stays as it is.
+        // An operator is recreating old partitions, and more follow. Their days precede the recorded last day, so leave
+        // the record as it is.
         None
     };
     if let Some(last) = last {
@@ -161,7 +166,7 @@ async fn create_in_transaction(conn: &mut PgConnection, wanted: DayRange) -> sql
     Ok(created)
 }
 
-/// A day to be created.
+/// The partition for one day, which is to be created or attached.
 struct NewPartition {
     /// The name of its table, as SQL.
     table: String,
@@ -192,7 +197,8 @@ async fn missing(conn: &mut PgConnection, wanted: DayRange) -> sqlx::Result<Vec<
     rows.iter().map(missing).collect()
 }
 
-/// Creates the first days if a handler needs them. Later days are left to the pruner, as this user may lack the right.
+/// Creates the first partitions if a handler has a `time`. Later partitions are left to the pruner, because this user
+/// may lack the right to create them.
 pub(crate) async fn create_if_needed(conn: &mut PgConnection) -> sqlx::Result<()> {
     let is_needed = handlers().any(|handler| handler.time.is_some());
     if is_needed && (!is_found(conn, TABLE).await? || list(conn).await?.is_empty()) {

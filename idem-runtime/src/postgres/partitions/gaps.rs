@@ -8,11 +8,11 @@ use crate::postgres::claims::by_day::last_made;
 use crate::postgres::partitions::table::{Table, list};
 use crate::postgres::query::row;
 
-/// Days that should exist and do not.
+/// The days that should have a partition and do not.
 pub(crate) struct Gaps {
     /// Today, by the database's clock.
     pub(crate) today: Day,
-    /// Whether there is no day at all.
+    /// Whether the table has no attached partition at all.
     pub(crate) has_none: bool,
     /// Days that existed, and were dropped or detached out of order.
     pub(crate) removed: Vec<Day>,
@@ -37,7 +37,8 @@ fn find_gaps(days: &[Table], today: i32, last_made: Option<i32>) -> Option<Gaps>
     let attached = days.iter().filter(|day| day.public.is_attached);
     let attached: Vec<i32> = attached.map(|day| day.public.day.number()).collect();
     let first = attached.first().copied().unwrap_or(today);
-    // A table of an earlier version does not record which days were created.
+    // A table that an earlier release created does not record the last day created, so assume that it is the day of the
+    // newest attached partition.
     let last_made = last_made.or(attached.last().copied()).unwrap_or(today - 1);
     let missing = first.min(today)..=last_made.max(today + 2);
     let missing = missing.filter(|day| !attached.contains(day));

@@ -1,4 +1,4 @@
-//! Archives and drops days that are past the window.
+//! Archives and drops the day partitions whose claims are past their retention period.
 
 use sqlx::postgres::PgConnectOptions;
 use sqlx::{AssertSqlSafe, PgConnection, Postgres, Row as _, SqlStr};
@@ -13,8 +13,8 @@ use crate::registry::retain::Retain;
 use crate::registry::windows::Windows;
 use crate::sqlx_internals::nesting;
 
-/// Begins a transaction of the pruner. `lock_timeout` limits the wait for DDL, the only thing that a chunk may wait
-/// for. `idle_in_transaction_session_timeout` ends a pruner that hangs while others wait for its lock.
+/// Begins a transaction of the pruner. `lock_timeout` limits the wait for DDL, the only thing that such a transaction
+/// may wait for. `idle_in_transaction_session_timeout` ends a pruner that hangs while others wait for its lock.
 /// `statement_timeout` is turned off, because the session's value is meant for interactive statements.
 pub(crate) const BEGIN_CHUNK: &str = "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = '1s'; \
     SET LOCAL idle_in_transaction_session_timeout = '1min'; SET LOCAL statement_timeout = 0";
@@ -26,22 +26,23 @@ pub(crate) const CONSUMERS: &str = "WITH RECURSIVE found AS (\
          ORDER BY next.consumer LIMIT 1) FROM found WHERE found.consumer IS NOT NULL) \
      SELECT consumer FROM found WHERE consumer IS NOT NULL";
 
-/// Whether the day is past the retention window of every consumer. Consumers without a window keep the day, and are
-/// added to `pruned.without_window`.
+/// Whether this day's partition is past the retention period of every consumer with claims in it. A consumer without a
+/// retention period keeps the partition, and is added to `pruned.without_window`.
 async fn is_over(conn: &mut PgConnection, table: &Table, windows: &Windows, pruned: &mut Pruned) -> sqlx::Result<bool> {
     if table.age <= 0.0 {
         return Ok(false);
     }
     let is_past = |retain: Retain| retain.seconds().is_some_and(|seconds| table.age > seconds);
-    // Return before reading a day that is kept anyway. The caller may only be checking for work, under a role that may
-    // not read the partitions.
+    // If the retention period of the whole table has not passed, return before querying the partition. The caller may
+    // only be checking for work, under a role that may not read the partitions.
     let known = windows.retain_of_days();
     if known.is_some_and(|retain| !is_past(retain)) {
         return Ok(false);
     }
     let consumers = CONSUMERS.replace("processed_messages", &table.name);
     let consumers: Vec<String> = scalars(conn, &consumers, &[]).await?;
-    // Without a window for the table as a whole, a day is over once it is over for every consumer in it.
+    // The partition must also be past the retention period of each consumer with claims in it. If the table as a whole
+    // has no retention period, an empty partition is kept, because nothing says when it expires.
     let is_past_for_others = known.is_some() || !consumers.is_empty();
     let mut of_consumers = consumers.iter().filter_map(|name| windows.retain_of(name));
     if !is_past_for_others || !of_consumers.all(is_past) {
@@ -57,7 +58,7 @@ async fn is_over(conn: &mut PgConnection, table: &Table, windows: &Windows, prun
     Ok(is_over)
 }
 
-/// The days that [`drop_past`] would drop.
+/// Returns the partitions that [`drop_past`] would drop.
 pub(crate) async fn past(conn: &mut PgConnection, windows: &Windows) -> sqlx::Result<Vec<DayTable>> {
     let tables = list(conn).await?;
     let last = tables.iter().rposition(|table| table.public.is_attached);
@@ -74,7 +75,8 @@ pub(crate) async fn past(conn: &mut PgConnection, windows: &Windows) -> sqlx::Re
     Ok(past)
 }
 
-/// Detaches and drops days from the oldest on, up to the first day that is kept. The inner error is the archive's.
+/// Detaches and drops expired partitions from the oldest on, up to the first one that is kept. The inner error is the
+/// archive's.
 ///
 /// Detaching cannot run in a transaction, so the lock timeout is set on the session: the caller must close the
 /// connection after a cancellation or any error. Behind a pooler no timeout is set, because it would stay in a session
@@ -86,7 +88,8 @@ pub(crate) async fn drop_past<S: Sink>(
     archive: &S,
     pruned: &mut Pruned,
 ) -> sqlx::Result<Result<(), S::Error>> {
-    // The subquery is not flattened, so the session's own timeout is read before it is set.
+    // Sets a lock timeout of at most ten seconds, and returns the session's previous one. `OFFSET 0` keeps the planner
+    // from flattening the subquery, so the old value is read before the new one is set.
     const LIMIT: &str = "SELECT own.timeout, set_config('lock_timeout', \
            CASE WHEN own.timeout::interval BETWEEN '1ms' AND '10s' THEN own.timeout ELSE '10s' END, false) \
          FROM (SELECT current_setting('lock_timeout') AS timeout OFFSET 0) AS own";
@@ -100,8 +103,8 @@ pub(crate) async fn drop_past<S: Sink>(
         Some(scalar(conn, LIMIT, &[]).await?)
     };
     let tables = list(conn).await?;
-    // The newest day is never dropped, whatever its age. It shows which days existed, so that none of them is created
-    // again.
+    // Find the newest attached partition, which is never dropped, whatever its age. It shows up to which day partitions
+    // existed, so that none of them is created again.
     let last = tables.iter().rposition(|table| table.public.is_attached);
     for (position, table) in tables.iter().enumerate() {
         let is_archived = archive.takes() != Takes::Nothing;
@@ -112,8 +115,8 @@ pub(crate) async fn drop_past<S: Sink>(
             },
             Ok(false) if table.public.is_attached => break,
             Ok(false) => continue,
-            // Another process has detached or dropped the day meanwhile: undefined_table,
-            // object_not_in_prerequisite_state, or deadlock_detected if both detach.
+            // Another process has detached or dropped the partition meanwhile. The codes are undefined_table,
+            // object_not_in_prerequisite_state, and deadlock_detected if both processes detach at once.
             Err(error) if has_code(&error, &["42P01", "55000", "40P01"]) => false,
             Err(error) => return Err(error),
         };
@@ -133,7 +136,8 @@ pub(crate) async fn drop_past<S: Sink>(
     Ok(Ok(()))
 }
 
-/// Detaches the day if it is past its windows. Returns whether the day is now detached and may be dropped.
+/// Detaches this day's partition if it is past all retention periods. Returns whether it is now detached and may be
+/// dropped.
 async fn detach_if_over(
     conn: &mut PgConnection,
     table: &Table,
@@ -145,7 +149,8 @@ async fn detach_if_over(
     let name = &table.name;
     let detach = |how| format!("ALTER TABLE processed_messages_by_day DETACH PARTITION {name} {how}");
     if table.is_detaching {
-        // An interrupted detach can only be completed, no matter which process began it.
+        // Finish a `DETACH … CONCURRENTLY` that was interrupted, whichever process began it. PostgreSQL cannot undo
+        // one.
         run(conn, detach("FINALIZE")).await?;
     }
     if !is_over(conn, table, windows, pruned).await? || is_last {
@@ -156,7 +161,7 @@ async fn detach_if_over(
     }
     let mark = if is_archived { MARK_ARCHIVE } else { MARK };
     run(conn, format!("COMMENT ON TABLE {name} IS '{mark}'")).await?;
-    // Waits for transactions that may still use the day, without blocking anybody.
+    // A concurrent detach waits for the transactions that may still use the partition, but blocks no other transaction:
     // <https://www.postgresql.org/docs/current/sql-altertable.html>
     run(conn, detach("CONCURRENTLY")).await?;
     Ok(true)
@@ -182,7 +187,7 @@ async fn drop_table<S: Sink>(
         // until its attempt fails, and without waiting both processes would give up.
         if let Err(error) = run(conn, format!("LOCK TABLE {name} IN SHARE ROW EXCLUSIVE MODE")).await {
             nesting::rollback::<Postgres>(conn).await?;
-            // lock_not_available, undefined_table
+            // Another process holds the lock (lock_not_available) or has dropped the table (undefined_table).
             let is_of_others = has_code(&error, &["55P03", "42P01"]);
             return if is_of_others { Ok(Ok(false)) } else { Err(error) };
         }

@@ -1,4 +1,4 @@
-//! Lists the partitions of the table by days.
+//! Lists the partitions of `processed_messages_by_day`, one for each day.
 
 use sqlx::{PgConnection, Row as _};
 
@@ -7,15 +7,15 @@ use crate::postgres::query::{count, fetch, text};
 
 pub(crate) const TABLE: &str = "processed_messages_by_day";
 
-/// The pattern of a day's table name. Days are found by this name in the parent table's schema, whatever else the
+/// The pattern of a partition's name. Partitions are found by this name in the parent table's schema, whatever else the
 /// search path contains.
 pub(crate) const NAMES: &str = "^processed_messages_[0-9]{4}_[0-9]{2}_[0-9]{2}$";
 
-/// The table comment that a day gets before it is detached, so that the next run can drop the day if this run is
-/// interrupted. A detached table without this comment is left alone.
+/// The table comment that a partition gets before it is detached, so that the pruner's next run can drop it if this run
+/// is interrupted. A detached table without this comment is left alone.
 pub(crate) const MARK: &str = "idem: past its window, to be dropped";
 
-/// Like [`MARK`], for a day whose claims must be archived first.
+/// Like [`MARK`], for a partition whose claims must be archived first.
 pub(crate) const MARK_ARCHIVE: &str = "idem: past its window, to be archived and dropped";
 
 /// The tables of all days, including detached ones that are marked with $1 or $2, from the oldest on, and how many
@@ -49,7 +49,7 @@ pub struct DayTable {
     pub awaits_archive: bool,
 }
 
-/// The table of one day.
+/// The partition for one day, which may be detached.
 pub(crate) struct Table {
     pub(crate) public: DayTable,
     pub(crate) is_detaching: bool,

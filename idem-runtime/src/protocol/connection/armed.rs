@@ -59,7 +59,8 @@ impl<'s, DB: Backend> Armed<'s, DB> {
         self.cleanup.watch = Watch::transaction::<DB>(pool, &self.cleanup.tx_state);
     }
 
-    /// Restores the session's own limit on waits. The limit is remembered until that has succeeded.
+    /// Restores the session's own lock timeout, if the delivery has replaced it. The saved timeout is kept until that
+    /// has succeeded, so that the guard's drop can try again.
     pub(crate) async fn lift_limit(&mut self) -> sqlx::Result<()> {
         if let Some(limit) = self.cleanup.limit {
             DB::lift_limit(self.conn, limit).await?;
@@ -73,7 +74,8 @@ impl<'s, DB: Backend> Armed<'s, DB> {
         self.cleanup.close |= is_unfit;
     }
 
-    /// Seals and commits the delivery's own transaction. If it may, it also makes a waiting delivery's claim.
+    /// Checks that the delivery's own transaction still holds its claim, and commits it. Where that is allowed, the
+    /// same round trip also begins a new transaction and inserts the claim of a delivery that waits for a connection.
     pub(crate) async fn seal_and_commit(&mut self) -> Result<(), CommitFailure> {
         if self.cleanup.may_chain() {
             self.cleanup.commit_and_chain(self.conn).await
@@ -82,7 +84,8 @@ impl<'s, DB: Backend> Armed<'s, DB> {
         }
     }
 
-    /// After a successful commit, disarms the cleanup and calls the [`OnCommit`]. Otherwise records the error.
+    /// After a successful commit, clears the cleanup, so that the guard's drop rolls nothing back, and calls the
+    /// [`OnCommit`]. After a failed commit, records the error.
     pub(crate) fn after_commit(&mut self, result: &Result<(), Error>) {
         if let Err(error) = result {
             return self.note_error(error);
@@ -111,7 +114,8 @@ impl<'s, DB: Backend> Armed<'s, DB> {
         self.cleanup.close = rolled_back.is_err();
     }
 
-    /// Ends what a failed BEGIN or savepoint may have opened. The cleanup stays armed.
+    /// Rolls back whatever a failed BEGIN or SAVEPOINT may have opened, and restores the session's lock timeout. If the
+    /// rollback works, the cleanup is not cleared, so the guard's drop still runs it.
     pub(crate) async fn after_failed_begin(&mut self) {
         let tx_state = &mut self.cleanup.tx_state;
         if self.outer > 0 {
@@ -122,8 +126,9 @@ impl<'s, DB: Backend> Armed<'s, DB> {
         self.cleanup.close |= self.lift_limit().await.is_err();
     }
 
-    /// Gives up a connection that must not be used again. If the caller holds it and it is still connected, the server
-    /// is made to close it, because its leftover results would be taken for those of later statements.
+    /// Gives up a connection that must not be used again. The library cannot close a connection that the caller holds,
+    /// so unless the connection returns to a pool or is already lost, the server is made to close it. Otherwise results
+    /// that are left on it would be mistaken for the results of later statements.
     pub(crate) async fn abandon(&mut self, is_connected: bool) {
         self.cleanup.reset();
         self.cleanup.close = true;

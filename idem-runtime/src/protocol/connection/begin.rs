@@ -14,13 +14,13 @@ use crate::sqlx_internals::nesting;
 
 /// In these methods, `outer` is sqlx's depth before the transaction, and a `statement` of `None` sets a savepoint.
 impl<DB: Backend> ConnectionGuard<'_, DB> {
-    /// Whether BEGIN can be sent in the claim's round trip. That needs sqlx to count exactly one transaction, and under
-    /// `retries`, an earlier run may have lowered that count.
+    /// Whether BEGIN can be sent in the claim's round trip. The connection must be set up for that, and sqlx must still
+    /// count exactly one open transaction. Under `retries`, an earlier run of the delivery may have lowered that count.
     pub(crate) fn can_pipeline(&self) -> bool {
         self.pipelined.is_some() && nesting::depth::<DB>(self.connection_ref()) == 1
     }
 
-    /// Makes the next claim send BEGIN in its own round trip.
+    /// Makes the next claim send BEGIN in front of its INSERT, in the same round trip.
     pub(crate) fn pipeline_begin(&mut self, isolation: Option<Isolation>) {
         let session = if self.persistent { self.pipelined.clone() } else { None };
         self.cleanup.tx_state = DB::pipelined(PipelinedBegin {
@@ -29,8 +29,9 @@ impl<DB: Backend> ConnectionGuard<'_, DB> {
         });
     }
 
-    /// Lets a delivery with its own transaction use the backend's cheaper form of the transaction checks, if possible.
-    /// Returns the statement to use as BEGIN if that form needs a special one.
+    /// Lets a delivery with its own transaction use the *shortcut*, a cheaper way to set the claim's timeouts and to
+    /// check the transaction, if the pool and the database allow it. Returns the statement to send as BEGIN if the
+    /// shortcut needs a special one.
     pub(crate) fn take_shortcut(&mut self, request: Request<'_>) -> Option<SqlStr> {
         let shortcut = Shortcut::for_route(&self.route)?;
         if !self.persistent || self.letter().is_some() {
@@ -61,7 +62,8 @@ impl<DB: Backend> ConnectionGuard<'_, DB> {
         Ok(())
     }
 
-    /// Sends BEGIN or SAVEPOINT without creating a `sqlx::Transaction`. The cleanup stays armed, whatever the result.
+    /// Sends BEGIN or SAVEPOINT without creating a `sqlx::Transaction`. Whether or not that succeeds, dropping the
+    /// guard afterwards rolls back to the depth `outer`.
     pub(crate) async fn begin(&mut self, outer: usize, statement: Option<SqlStr>) -> sqlx::Result<()> {
         let (conn, cleanup) = self.split();
         cleanup.close = outer == 0 && DB::CLOSES;
@@ -78,9 +80,9 @@ impl<DB: Backend> ConnectionGuard<'_, DB> {
         begun
     }
 
-    /// Begins sqlx's own `Transaction`, which some handlers declare. A `Transaction` borrows the connection, so the
-    /// cleanup is returned beside it. After an error, call [`after_transaction`](Self::after_transaction); dropping the
-    /// guard then lifts the limit on waits.
+    /// Begins sqlx's own `Transaction`, which some handlers declare as their parameter. A `Transaction` borrows the
+    /// connection, so the cleanup is returned beside it. After an error, call
+    /// [`after_transaction`](Self::after_transaction); dropping the guard then restores the session's lock timeout.
     pub(crate) async fn begin_transaction(
         &mut self,
         outer: usize,

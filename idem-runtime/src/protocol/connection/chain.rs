@@ -1,4 +1,5 @@
-//! Sends a waiting delivery's BEGIN and claim behind another delivery's COMMIT, which saves one round trip of three.
+//! Saves one of a delivery's three round trips by *chaining*: a delivery that commits sends the BEGIN and the claim of
+//! a waiting delivery in the same packet as its own COMMIT.
 //!
 //! 1. A delivery that finds no free connection joins a [`Waitlist`] with its claim.
 //! 2. A delivery that commits takes the oldest claim from the list, and sends it in the same packet. Its own outcome
@@ -7,9 +8,9 @@
 //!    open transaction and runs its body. After any other result, the claim is rolled back, and that delivery waits for
 //!    a connection as usual. So only its own claim can find it to be a duplicate, or make it fail.
 //!
-//! Until it is adopted, a chained claim has no body, and nothing may commit it. So any access to the connection rolls it
-//! back first, and a guard that is dropped without a successor closes the connection.
-//! `tests/stress/model/src/chain.rs` checks this protocol.
+//! Until the waiting delivery adopts the transaction, no handler has run for the chained claim, so committing it would
+//! lose the message. So any other use of the connection rolls the claim back first, and a guard that is dropped with no
+//! delivery to pass it to closes the connection. `tests/stress/model/src/chain.rs` checks this protocol.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -21,8 +22,8 @@ use crate::protocol::waitlist::Waitlist;
 use crate::sqlx_internals::yield_now;
 
 impl<DB: Backend> ConnectionGuard<'_, DB> {
-    /// Lets the deliveries on this connection chain the claims of that list, until the connection has to return to its
-    /// pool.
+    /// Lets each delivery on this connection send the claim of a delivery from `waitlist` together with its COMMIT.
+    /// That ends at `until`, when the connection has to return to its pool.
     pub(crate) fn chain_from(&mut self, waitlist: Arc<Waitlist<ConnectionGuard<'static, DB>>>, until: Instant) {
         self.cleanup.chain = Some(Chain { waitlist, until });
     }
@@ -38,7 +39,8 @@ impl<DB: Backend> ConnectionGuard<'_, DB> {
         true
     }
 
-    /// Moves the connection to the delivery whose claim was chained on it. Returns `false` if there is none.
+    /// Passes the connection to the waiting delivery whose claim was inserted on it after the last COMMIT. Returns
+    /// `false` if there is no such delivery, or if the connection cannot be passed on.
     pub(super) fn pass_to_successor(&mut self) -> bool {
         let chained = self.cleanup.chained.as_mut();
         let Some(successor) = chained.and_then(|chained| chained.successor.take()) else {
@@ -60,15 +62,17 @@ impl<DB: Backend> ConnectionGuard<'_, DB> {
 }
 
 impl<DB: Backend> Cleanup<DB> {
-    /// Whether the open transaction's COMMIT may take a waiting claim along.
+    /// Whether the claim of a waiting delivery may be sent in the same round trip as the open transaction's COMMIT.
     pub(crate) fn may_chain(&self) -> bool {
         let is_kept = self.chain.as_ref().is_some_and(|chain| Instant::now() < chain.until);
         is_kept && DB::can_chain(&self.tx_state)
     }
 
-    /// Seals and commits the open transaction, and chains the next waiting claim, if there is one.
+    /// Checks and commits the open transaction. If a delivery is on the waitlist, the same round trip begins a new
+    /// transaction and inserts that delivery's claim.
     pub(super) async fn commit_and_chain(&mut self, conn: &mut DB::Connection) -> Result<(), CommitFailure> {
-        // The consumer has just admitted its next message, so give that message's task a chance to join the list.
+        // If no delivery waits yet, yield once. The consumer has probably just started a task for its next message, and
+        // this gives that task a chance to join the waitlist before the COMMIT is sent.
         if self.chain.as_ref().is_some_and(|chain| chain.waitlist.is_empty()) {
             yield_now().await;
         }

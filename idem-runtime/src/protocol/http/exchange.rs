@@ -18,7 +18,8 @@ use crate::verdict::admission::Deadline;
 use crate::verdict::http_trail::HttpTrail;
 use crate::verdict::received::Received;
 
-/// How long an answer waits for its key's reservation row to be deleted. The pruner removes a row that is left.
+/// How long a response is held back while the row that reserves the request's key is deleted. If that takes longer, the
+/// pruner removes the row later.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How a request's handler ended.
@@ -60,8 +61,8 @@ pub struct Exchange<DB: Backend> {
     pub(super) pool: Arc<GatedPool<DB>>,
     pub(super) received: Received,
     pub(super) keys: OnceLock<RequestKeys>,
-    /// The in-memory lock on the request's action. It is held until the conclusion is stored, so that the next request
-    /// for the action finds the conclusion.
+    /// The in-memory lock that lets only one request run for each business key, or for each idempotency key if there is
+    /// none. It is held until `conclude` has stored the outcome, so that the next such request finds that outcome.
     pub(super) turn: Mutex<Option<Pass>>,
 }
 
@@ -107,7 +108,8 @@ impl<DB: Backend> Exchange<DB> {
         } else {
             match ending {
                 Ending::Success => self.check_replay(keys, &trail).await?,
-                // The call may have charged the client. Freeing the business key would let a new key charge again.
+                // The handler returned an error status, but its call to a provider may have charged the client. Keep
+                // the business key claimed, or a request with a new idempotency key could charge the client again.
                 Ending::Refusal if self.has_called(keys, &trail).await? => self.check_replay(keys, &trail).await?,
                 Ending::Refusal | Ending::PaymentRequired => self.end_refusal(keys, &trail).await?,
                 Ending::Mismatch => self.explain_mismatch(keys, &trail).await?,
@@ -133,12 +135,14 @@ impl<DB: Backend> Exchange<DB> {
         Ok(conclusion)
     }
 
-    /// Whether the action has a call to a provider that may have taken effect.
+    /// Whether a call to an external provider is recorded for the request's action (its business key, or else its own
+    /// key), and may have taken effect.
     async fn has_called(&self, keys: &RequestKeys, trail: &HttpTrail) -> Result<bool, Error> {
         Ok(trail.ledger.is_some() && !self.run(&keys.open_calls()).await?.rows.is_empty())
     }
 
-    /// Lets a stored response through only if it is this client's.
+    /// If the request was answered with a stored response, checks that the response belongs to this client. Concludes
+    /// `OtherClient` if it does not.
     async fn check_replay(&self, keys: &RequestKeys, trail: &HttpTrail) -> Result<Conclusion, Error> {
         let Some(response) = &trail.replayed else {
             return Ok(Conclusion::Unchanged);
@@ -153,9 +157,9 @@ impl<DB: Backend> Exchange<DB> {
         Ok(other_client(keys))
     }
 
-    /// Frees the business key after a response with an error status, which claimed it like any other value. This runs
-    /// after the commit, because only the caller can read a value's status. If the process dies in between, the next
-    /// request for the action frees the key.
+    /// Deletes the claim of the business key after a response with an error status, so that the client can try again.
+    /// The delivery has committed that claim, because only its caller can read the status of the handler's value. If
+    /// the process dies between that commit and this cleanup, the next request with the business key deletes the claim.
     async fn end_refusal(&self, keys: &RequestKeys, trail: &HttpTrail) -> Result<Conclusion, Error> {
         match &trail.replayed {
             None => {
@@ -164,8 +168,9 @@ impl<DB: Backend> Exchange<DB> {
                 Ok(Conclusion::Unchanged)
             }
             Some(response) if trail.has_new_claim => {
-                // Keep the business key if an earlier release recorded a call under it. Those releases let a refusal
-                // keep the key, and a program may have relied on that to prevent a second charge.
+                // Keep the business key claimed if an earlier release of idem recorded a call to a provider under it.
+                // Those releases kept the key after an error response, and a program may have relied on that to prevent
+                // a second charge.
                 if trail.ledger.is_some() && !self.run(&keys.calls_without_client()).await?.rows.is_empty() {
                     return self.check_replay(keys, trail).await;
                 }
@@ -201,8 +206,9 @@ impl<DB: Backend> Exchange<DB> {
         Ok(Conclusion::Repeat)
     }
 
-    /// Whether the action belongs to this client: its call was made for the client, or one of the client's keys stores
-    /// the same response. The second test also covers rows of earlier releases, but only until that key is pruned.
+    /// Whether this client made the request that claimed the business key. That is so if a provider was called for this
+    /// client, or if one of the client's idempotency keys stores the same response. The second test also covers rows
+    /// that earlier releases wrote, but only until that idempotency key is pruned.
     async fn is_clients_action(&self, keys: &RequestKeys, trail: &HttpTrail, response: &str) -> Result<bool, Error> {
         if keys.scope().is_empty() {
             return Ok(true);
@@ -221,7 +227,8 @@ impl<DB: Backend> Exchange<DB> {
         Ok(false)
     }
 
-    /// Deletes the business key's claim if it still stores this response, and then retires the action's calls.
+    /// Deletes the business key's claim if it still stores this response. It then marks the provider calls under that
+    /// key as undone, so that the next request makes new ones.
     async fn free_action(&self, keys: &RequestKeys, trail: &HttpTrail, response: Option<&str>) -> Result<(), Error> {
         let mut guard = self.connect().await?;
         let nesting = autonomous::begin(&mut guard).await?;

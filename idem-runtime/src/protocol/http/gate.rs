@@ -1,4 +1,5 @@
-//! Makes requests wait in memory, so that they do not wait on the pool's connections.
+//! Makes HTTP requests wait in memory, for a lock on their key and for a permit to take a connection, so that waiting
+//! requests do not use up the pool's connections.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use crate::protocol::connection::{ConnectionGuard, Lender, Pass};
 use crate::protocol::source::Source;
 use crate::sqlx_internals::timeout;
 
-/// The requests that are running on a pool in this process.
+/// Limits the HTTP requests that run on one pool in this process.
 pub trait Gate: Send + Sync {
     /// Waits for the in-memory lock on this key, which one request holds at a time.
     fn turn(&self, consumer: &str, key: &str) -> BoxFuture<'static, Pass>;
@@ -21,7 +22,8 @@ pub trait Gate: Send + Sync {
     fn permit(&self) -> BoxFuture<'static, Pass>;
 }
 
-/// A pool whose connections each need a permit. A request holds none while its provider is called.
+/// A pool from which a request may take a connection only with a permit from the `Gate`. A request holds no permit
+/// while it calls an external provider.
 pub(super) struct GatedPool<DB: Backend> {
     pub(super) pool: Pool<DB>,
     pub(super) gate: Box<dyn Gate>,

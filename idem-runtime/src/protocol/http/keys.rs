@@ -1,9 +1,10 @@
 //! Holds the keys of an HTTP request, and builds the SQL statements for its rows.
 //!
-//! A request with an effect has a *reservation* until it ends: a row in the table of claims that binds its key to its
-//! content before any call. The reservation's key is the request's with a `|` after it, which no encoded key can be, so
-//! earlier releases never read it, and their pruners remove it. If the call is declined, the row stays, with the
-//! answer.
+//! A request whose handler calls an external provider has a *reservation* until it ends: a row in the table of claims
+//! that records the fingerprint of the request's content before any call, so that the idempotency key cannot be reused
+//! for other content. The reservation's key is the request's key followed by `|`, which no encoded key can be, so
+//! earlier releases never read the row, and their pruners remove it. If the provider declines the call, the row stays,
+//! and stores the response.
 
 use crate::backend::data;
 use crate::backend::ledger::{CLIENT, NOT_APPLIED, REPLACED, UNDONE};
@@ -36,12 +37,13 @@ impl RequestKeys {
         })
     }
 
-    /// The request's client. It is empty if the key has only one part.
+    /// Returns the part of the request's key that identifies the client. It is empty if the key has only one part.
     pub(crate) fn scope(&self) -> &str {
         scope_of(&self.own)
     }
 
-    /// The key under which the request's effects are recorded.
+    /// Returns the key that names the request's *action*: the business key if there is one, and otherwise the request's
+    /// own key. Calls to providers are recorded under it.
     pub(crate) fn action(&self) -> &str {
         self.business.as_ref().unwrap_or(&self.own)
     }
@@ -62,7 +64,8 @@ impl RequestKeys {
         format!("SELECT 1 FROM idem_effects WHERE {row} AND state NOT IN ('rejected', 'declined')")
     }
 
-    /// Builds an upsert of the reservation that applies if `condition` holds. An existing row gets the `update`.
+    /// Builds an upsert of the row that reserves the request's key for this content. It writes only if `condition`
+    /// holds. If the row exists, the assignments in `update` are applied to it.
     fn insert_reservation(&self, content: &fingerprint::Bytes, answer: &str, condition: &str, update: &str) -> String {
         let sql = self.sql;
         format!(
@@ -77,7 +80,8 @@ impl RequestKeys {
         )
     }
 
-    /// Reserves the key, unless it has a reservation or a claim.
+    /// Builds the statement that reserves the request's key for this content. It changes nothing if the key already has
+    /// a reservation or a claim.
     #[cfg(feature = "effects")]
     pub(crate) fn reserve(&self, content: &fingerprint::Bytes) -> String {
         let is_new = format!(
@@ -88,8 +92,9 @@ impl RequestKeys {
         self.insert_reservation(content, "NULL", &is_new, "version = processed_messages.version")
     }
 
-    /// Selects the reservation's content and answer, after the nonce. A stored decline is left out if the key also has a
-    /// claim, because a replica of an earlier release ignores the decline, and may have charged the client since.
+    /// Builds a query for the nonce, and for the fingerprint and the response that the key's reservation row stores.
+    /// The response to a declined call is left out if the key also has a claim: a process of an earlier release ignores
+    /// the reservation, and may have charged the client since.
     #[cfg(feature = "effects")]
     pub(crate) fn read_reservation(&self, nonce: impl std::fmt::Display) -> String {
         let row = self.row(&self.reservation());
@@ -118,7 +123,8 @@ impl RequestKeys {
         format!("DELETE FROM processed_messages WHERE {row} AND fingerprint = {content} AND result IS NULL")
     }
 
-    /// Like [`end_reservation`](Self::end_reservation), unless a call may have acted.
+    /// Like [`end_reservation`](Self::end_reservation), but keeps the key reserved if a call to a provider may have
+    /// taken effect.
     pub(super) fn end_unused_reservation(&self, content: &fingerprint::Bytes) -> String {
         format!(
             "{} AND NOT EXISTS ({})",
@@ -143,7 +149,7 @@ impl RequestKeys {
         format!("{} AND fingerprint LIKE '{client} %'", self.open_calls())
     }
 
-    /// Selects the action's calls that may have acted, and that were not recorded as a request's.
+    /// Selects the action's calls to providers that may have taken effect, and whose fingerprint names no HTTP client.
     pub(super) fn calls_without_client(&self) -> String {
         format!(
             "{} AND coalesce(fingerprint, '') NOT LIKE '{CLIENT}%'",
@@ -151,7 +157,8 @@ impl RequestKeys {
         )
     }
 
-    /// Selects the keys that start with the request's scope, and have this response. `}` is the character after `|`.
+    /// Selects this client's keys that store this response. They all start with the client's prefix and a `|`, so they
+    /// sort below that prefix followed by `}`, the next character after `|`.
     pub(super) fn keys_with_response(&self, response: &str) -> String {
         let sql = self.sql;
         let scope = self.scope();
@@ -165,7 +172,8 @@ impl RequestKeys {
         )
     }
 
-    /// Deletes the claim of the request's own key, which was only kept because the business key was already taken.
+    /// Deletes the claim of the request's own key if it stores no response. A request leaves such a claim behind when
+    /// another request had already claimed its business key.
     pub(super) fn forget_own(&self) -> String {
         let row = self.row(&self.own);
         format!("DELETE FROM {} WHERE {row} AND result IS NULL", self.table)
@@ -181,8 +189,9 @@ impl RequestKeys {
         format!("DELETE FROM processed_messages WHERE {row} AND {has_response}")
     }
 
-    /// Marks the action's finished calls as undone, so that its next request calls the providers with new keys. Their
-    /// results were already applied, and the mark keeps a late answer or a webhook from applying them again.
+    /// Marks the action's finished calls to providers as undone, so that its next request calls the providers with new
+    /// idempotency keys. The results of those calls were already applied, and the new state keeps a late response or a
+    /// webhook from applying them again.
     pub(super) fn retire_calls(&self) -> String {
         format!(
             "UPDATE idem_effects SET state = 'declined', result = NULL, error = '{UNDONE}', token = token + 1, \

@@ -20,7 +20,8 @@ use crate::sqlx_internals::timeout;
 const NO_FINGERPRINT: &str = "an endpoint needs a `fingerprint`, or a client that reuses a key would get the \
     answer to another request; name the path's parameters and the body, as in `fingerprint = \"(id, &payment)\"`";
 
-/// How many milliseconds a request waits for another one with the same action, if its handler has no `in_flight`.
+/// How many milliseconds a request waits for another request with the same business key (or, without one, the same
+/// key), if its handler has no `in_flight`.
 const DEFAULT_WAIT: u32 = 10_000;
 
 /// Even under `in_flight = "fail"`, a request waits this many milliseconds, because the request ahead of it may only
@@ -31,7 +32,8 @@ const SHORTEST_WAIT: u32 = 250;
 /// `fingerprint`. A request has no dead letter, so this source does not fit a handler with `attempts`.
 pub struct HttpSource<DB: Backend> {
     exchange: Arc<Exchange<DB>>,
-    /// How long to wait for the lock on the action. It stays `None` if the handler has no fingerprint.
+    /// How long to wait for the in-memory lock on the request's key. It stays `None` if the handler has no fingerprint,
+    /// which makes `connect` fail.
     wait: Cell<Option<Duration>>,
 }
 

@@ -1,4 +1,5 @@
-//! Discards dead letters without running them. Their claims stay, marked as discarded, so that late copies do not run.
+//! Discards dead letters without running them. Their claims stay, marked as discarded, so that late redeliveries of the
+//! messages do not run.
 
 use sqlx::Pool;
 
@@ -18,14 +19,14 @@ pub struct Discarded {
     pub out_of_turn: u64,
 }
 
-/// What happens to a discarded letter's own row.
+/// What happens to the row of a dead letter that is discarded.
 #[derive(Clone, Copy)]
 pub(crate) enum Then {
     Delete,
     Archive,
 }
 
-/// Discards the letters that meet this condition, each in its own transaction, lower versions first.
+/// Discards the dead letters that meet this condition, each in its own transaction, lower versions first.
 pub(crate) async fn discard<DB: Backend>(pool: &Pool<DB>, condition: &str, then: Then) -> Result<Discarded, Error> {
     let select = format!("SELECT id, last_at, state FROM idem_dead_letters WHERE {condition} ORDER BY version, id");
     let mut discarded = Discarded::default();
@@ -33,8 +34,9 @@ pub(crate) async fn discard<DB: Backend>(pool: &Pool<DB>, condition: &str, then:
         let id = row.number(0).map_err(Error::at_letters);
         let last_at = row.number(1).map_err(Error::at_letters);
 
-        // Skip a letter that failed again after this read, or a dead one that someone marked for replay meanwhile.
-        // Other states are not compared, because discarding an earlier version changes them.
+        // Discard a dead letter only if it is unchanged once it is locked: it has not failed again since this SELECT,
+        // and if its state was `dead`, nobody has marked it for replay. Other states are not compared, because
+        // discarding an earlier version of the same key changes them.
         let is_dead = row.text(2).map_err(Error::at_letters)? == "dead";
         let state = if is_dead { " AND state = 'dead'" } else { "" };
         let id = id?;
@@ -44,7 +46,7 @@ pub(crate) async fn discard<DB: Backend>(pool: &Pool<DB>, condition: &str, then:
     Ok(discarded)
 }
 
-/// Discards one letter, if it meets the condition once it is locked.
+/// Discards one dead letter, if it meets the condition once its row is locked.
 pub(crate) async fn discard_if<DB: Backend>(
     pool: &Pool<DB>,
     id: i64,
@@ -69,12 +71,14 @@ pub(crate) async fn discard_in<DB: Backend>(
         return Ok(());
     };
     let is_passed = letter.progress.passed_in.is_some();
-    // Leave the letter alone: its message took effect, and the running replay is about to remove it.
+    // Do not discard the dead letter if a replay is running and its handler has already succeeded. The message has
+    // taken effect, and the replay is about to delete the dead letter.
     if is_passed && letter.is_replaying {
         return Ok(());
     }
-    // Leave the claims of an archived or already replayed letter alone. It has no tombstones, and its keys may belong
-    // to a newer letter by now.
+    // Change the message's claims only if they still carry this dead letter's tombstones, the markers that say
+    // "dead-lettered". An archived or successfully replayed dead letter has none, and its keys may belong to a newer
+    // dead letter by now.
     let has_tombstones = !letter.is_archived && !is_passed;
     let keys: &[String] = if has_tombstones { &letter.keys } else { &[] };
     for key in keys {
@@ -95,7 +99,8 @@ pub(crate) async fn discard_in<DB: Backend>(
             }
             Some(_) if letter.is_gapless => claim.version = claim.version.max(letter.version),
             Some(_) => {}
-            // From now on, the pruner treats this claim like any other.
+            // Clear the placeholder version that kept the pruner from removing the claim while the dead letter existed.
+            // The claim now expires like any other.
             None => claim.version = None,
         }
         claim.tombstones.retain(|earlier| earlier.version != letter.version);

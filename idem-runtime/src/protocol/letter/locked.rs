@@ -1,4 +1,5 @@
-//! Locks, reads and changes a letter's row and the rows of its claims, which hold its tombstones.
+//! Locks, reads and changes the row of a dead letter and the rows of its message's claims. Those claims carry
+//! *tombstones*, markers that say that the message was dead-lettered or discarded.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use crate::message::fingerprint::Digest;
 use crate::message::tombstone::Tombstone;
 use crate::protocol::letter::progress::{Headers, Progress};
 
-/// A letter's row, locked until the transaction ends.
+/// The row of a dead letter, locked until the transaction ends.
 pub(crate) struct LockedLetter {
     id: i64,
     pub(crate) consumer: String,
@@ -30,7 +31,7 @@ pub(crate) struct LockedLetter {
 }
 
 impl LockedLetter {
-    /// Locks and returns the letter, if it still meets this condition.
+    /// Locks and returns the dead letter with this id, if it still meets the condition.
     pub(crate) async fn find<DB: Backend>(
         conn: &mut DB::Connection,
         id: i64,
@@ -69,8 +70,9 @@ impl LockedLetter {
         fill::<DB>(conn, self.id, "headers", &self.progress.encode(&self.headers)).await
     }
 
-    /// Under `gapless`, marks the letter of the next version for replay if it only waits for this one. The mark raises
-    /// its revision, so that a worker that just found that letter too early cannot send it back to wait.
+    /// Under `gapless`, marks the dead letter of the key's next version for replay, if it was only waiting for this
+    /// one. The UPDATE also raises that dead letter's revision, so that a replay which has just found it to be too
+    /// early cannot set it back to `waiting`.
     pub(crate) async fn wake_successor<DB: Backend>(
         &self,
         conn: &mut DB::Connection,
@@ -95,7 +97,7 @@ impl LockedLetter {
     }
 }
 
-/// Sets a letter's column that holds users' data.
+/// Sets a column of a dead letter that holds users' data, which is kept out of the statement's text.
 pub(crate) async fn fill<DB: Backend>(
     conn: &mut DB::Connection,
     id: i64,
@@ -163,21 +165,23 @@ impl LockedClaim {
         found.ok_or(sqlx::Error::RowNotFound)
     }
 
-    /// Whether a letter with this version has a tombstone here. Several may share a business key or a version.
+    /// Whether this claim has the tombstone of a dead letter with this version that was not discarded. A claim may have
+    /// several, because dead letters may share a business key or a version.
     pub(crate) fn has_letter(&self, version: Option<i64>) -> bool {
         let mut tombstones = self.tombstones.iter();
         tombstones.any(|tombstone| tombstone.version == version && !tombstone.is_discarded)
     }
 
-    /// Removes and returns the tombstone of a letter with this version.
+    /// Removes and returns the tombstone of one dead letter with this version, unless all such dead letters were
+    /// discarded.
     pub(crate) fn take(&mut self, version: Option<i64>) -> Option<Tombstone> {
         let is_wanted = |tombstone: &Tombstone| tombstone.version == version && !tombstone.is_discarded;
         let index = self.tombstones.iter().position(is_wanted)?;
         Some(self.tombstones.remove(index))
     }
 
-    /// Writes the changes, and restarts the claim's retention window. Tombstones of versions up to the claim's own are
-    /// dropped, because the version alone now stops those messages.
+    /// Writes the changes, and sets `processed_at` to now, which restarts the claim's retention period. Tombstones of
+    /// versions up to the stored version are left out, because the stored version alone now stops those messages.
     pub(crate) async fn save<DB: Backend>(&self, conn: &mut DB::Connection) -> sqlx::Result<()> {
         let is_needed = |tombstone: &&Tombstone| tombstone.version.is_none() || tombstone.version > self.version;
         let needed = self.tombstones.iter().filter(is_needed);

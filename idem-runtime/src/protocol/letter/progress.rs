@@ -1,26 +1,29 @@
-//! The stored form of a letter's column `headers`: the message's headers, and the letter's progress.
+//! Encodes and decodes the column `headers` of a dead letter, which holds the message's headers and the *progress* of
+//! its replay.
 //!
-//! The progress says which handlers are done with the message. Their claims may be pruned long before a replay, so
-//! the letter has to remember them itself.
+//! The progress says which handlers are done with the message. Their claims may be pruned long before a replay, so the
+//! dead letter has to remember those handlers itself.
 //!
-//! The progress follows the headers in their column, after a mark at which earlier releases stop reading. It has the
-//! form of headers: first the revision under an empty name, then each action under its consumer's name. A
-//! last mark may follow, which a statement can append.
+//! The progress follows the headers, after a separator at which earlier releases stop reading. It is encoded like
+//! headers: first the value of `passed_in` under an empty name, then each processed key under its consumer's name. The
+//! flag `went_on` is a suffix after those, so that an SQL statement can append it.
 
 use crate::backend::letters::{PROGRESS, WENT_ON};
 use crate::message::key::Identity;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Progress {
-    /// The letter's revision in the last replay in which the handler that had failed on the message got through.
+    /// Set once a replay has got past the handler that originally failed on the message. Holds the dead letter's
+    /// revision in the last such replay.
     pub(crate) passed_in: Option<i64>,
-    /// Whether the original delivery called further handlers after it stored this letter, so they may be done too.
+    /// Whether the original delivery called further handlers after it stored this dead letter. Those handlers may have
+    /// processed the message too.
     pub(crate) went_on: bool,
     done: Headers,
 }
 
 impl Progress {
-    /// Splits a letter's column `headers`.
+    /// Splits the column `headers` of a dead letter into the message's headers and the progress.
     pub(crate) fn decode(stored: &[u8]) -> (Headers, Self) {
         let (headers, rest) = decode_headers(stored);
         let (mut done, rest) = decode_headers(rest.strip_prefix(PROGRESS.as_bytes()).unwrap_or(rest));
@@ -51,14 +54,14 @@ impl Progress {
         stored
     }
 
-    /// The consumers that have completed an action, in the order in which they did.
+    /// Returns the consumers that have processed the message, in the order in which they did.
     pub(crate) fn consumers(self) -> Vec<String> {
         let mut consumers: Vec<String> = self.done.into_iter().map(|(consumer, _)| consumer).collect();
         consumers.dedup();
         consumers
     }
 
-    /// Records that an action is done. Returns `false` if it was already recorded.
+    /// Records that a consumer has processed this key. Returns `false` if that was already recorded.
     pub(crate) fn insert(&mut self, action: Identity<'_>) -> bool {
         let version = action.version.map(|version| version.to_string()).unwrap_or_default();
         let key = format!("{version}:{}", action.key);
@@ -71,7 +74,7 @@ impl Progress {
     }
 }
 
-/// A letter's headers. Each name and each value is stored after its length, as in `6:tenant4:acme`.
+/// The headers of a dead-lettered message. Each name and each value is stored after its length, as in `6:tenant4:acme`.
 pub(crate) type Headers = Vec<(String, Vec<u8>)>;
 
 pub(crate) fn encode_headers(headers: &[(String, Vec<u8>)]) -> Vec<u8> {
@@ -103,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn progress_round_trips_in_its_stored_form_and_no_header_is_mistaken_for_it() {
+    fn progress_survives_decoding_and_encoding_when_a_header_contains_the_separator() {
         let stored = b"1:a5:!idem!idem0:1:77:billing3::m1!went on!";
         let (headers, mut progress) = Progress::decode(stored);
         assert_eq!(headers, [("a".to_owned(), b"!idem".to_vec())]);

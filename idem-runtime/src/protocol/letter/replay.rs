@@ -1,8 +1,9 @@
-//! Claims a message during the replay of its dead letter. The handler that stored the letter removes its tombstones and
-//! claims in one transaction, so other deliveries see the claim go from given up to done in one step.
+//! Claims a message during the replay of its dead letter. The message's claims carry *tombstones*, markers that say
+//! that it was dead-lettered. The handler that had failed removes them and claims the message in one transaction, so
+//! other deliveries see the claim go from dead-lettered to processed in one step.
 //!
-//! A replay may call several handlers, so none of them removes the letter. Each adds itself to the letter's
-//! [progress](super::progress) in its own transaction, and the replayer removes the letter when all are done.
+//! A replay may call several handlers, so none of them deletes the dead letter. Each adds itself to the dead letter's
+//! [progress](super::progress) in its own transaction, and the replayer deletes the dead letter when all are done.
 
 use std::time::Duration;
 
@@ -34,19 +35,23 @@ impl Replay {
         })
     }
 
-    /// Checks that a handler other than the letter's own may run, after it found no claim and no recorded progress.
+    /// Checks whether a handler other than the one that stored the dead letter may run. It is called when neither a
+    /// claim nor the dead letter's progress says that this handler has processed the message.
     fn permits(self, letter: &LockedLetter, request: Request<'_>) -> Result<(), LetterError> {
         if letter.keys.is_empty() {
             return Ok(());
         }
-        // Refuse until the letter's own handler has claimed its keys: the closure or the payload may be the wrong one.
+        // Refuse until the handler that stored the dead letter has claimed its keys in this replay. Only that proves
+        // that the replay runs the right code on the right payload.
         if letter.progress.passed_in != Some(self.revision) {
             return Err(LetterError::OtherMessage);
         }
         let consumer = request.consumer();
         let is_pruned = !matches!(request, Request::Message(message) if message.version.is_some());
-        // Refuse if the handler's claim may have been pruned by now. If it declares no retention, but may have run in
-        // the original delivery, assume one hour, which is also the default for giving a message up.
+        // Refuse if the dead letter is older than this handler's retention period: the handler may have processed the
+        // message, and its claim may have been pruned since. If the handler declares no retention, but may have run in
+        // the original delivery, assume one hour, which is also the default time after which a failing message is
+        // dead-lettered.
         let default_window = if letter.progress.went_on {
             Some(Duration::from_hours(1))
         } else {
@@ -81,8 +86,9 @@ pub(crate) async fn claim<DB: Backend>(
         return Err(LetterError::ClaimChanged.into());
     }
     let mut decision = match request {
-        // Look for tombstones even if the handler has no `attempts`. Otherwise a claim that was given up would pass for
-        // a duplicate, and the replay would count as done.
+        // Set `has_letters` even if the handler has no `attempts`, so that an existing claim is checked for a dead
+        // letter's marker. Otherwise a dead-lettered message would pass for a duplicate, and the replay would count as
+        // done.
         Request::Message(message) => {
             let message = MessageRequest {
                 has_letters: true,
@@ -92,7 +98,8 @@ pub(crate) async fn claim<DB: Backend>(
         }
         Request::Batch(_) => decide::<DB>(conn, tx_state, request, options).await?,
     };
-    // Remove a new business key that came with a duplicate. The transaction commits, but that action was never done.
+    // If the message is a duplicate but its business key had no claim, delete the claim that was just inserted for that
+    // key. A replay commits even for a duplicate, and the claim would stand for work that no handler did.
     if let Decision::Duplicate(earlier) = &decision
         && earlier.has_new_action
         && let Some(key) = request.business_key()
@@ -113,8 +120,8 @@ pub(crate) async fn claim<DB: Backend>(
     Ok(decision)
 }
 
-/// Adds the request to the letter's progress. If the progress already lists the message, changes a fresh decision to a
-/// duplicate: the claim is only fresh because the earlier one was pruned.
+/// Records in the dead letter's progress that this handler has processed the message. If the progress already says so,
+/// changes a fresh decision to a duplicate: the claim could only be inserted because the earlier one was pruned.
 fn record(letter: &mut LockedLetter, request: Request<'_>, decision: &mut Decision, is_done: bool) {
     match (request, &mut *decision) {
         (Request::Message(message), _) => {
@@ -123,7 +130,8 @@ fn record(letter: &mut LockedLetter, request: Request<'_>, decision: &mut Decisi
                 *decision = Decision::Duplicate(Earlier::default());
             }
         }
-        // A batch cannot tell a claim that is done from one that was given up, so only its fresh messages are recorded.
+        // Record only the messages whose claims this batch has inserted. For an existing claim, a batch cannot tell
+        // whether the message was processed or dead-lettered.
         (Request::Batch(batch), Decision::FreshOf(fresh)) => {
             for (message, is_fresh) in batch.messages.iter().zip(fresh) {
                 let action = Identity {
@@ -138,7 +146,8 @@ fn record(letter: &mut LockedLetter, request: Request<'_>, decision: &mut Decisi
     }
 }
 
-/// Whether the letter has keys, and the request claims all of them.
+/// Whether the request comes from the handler that stored the dead letter: it has the same consumer and version, and
+/// claims all of the dead letter's keys. Always false for a dead letter without keys.
 fn is_for(letter: &LockedLetter, request: Request<'_>) -> bool {
     let (keys, version): (Vec<&str>, _) = match request {
         Request::Message(message) => {
@@ -151,22 +160,25 @@ fn is_for(letter: &LockedLetter, request: Request<'_>) -> bool {
     !letter.keys.is_empty() && letter.consumer == request.consumer() && letter.keys.iter().all(is_claimed)
 }
 
-/// Removes the tombstones of the letter's action, including those of other letters for it, which then turn out to be
-/// duplicates. Returns `false` if a claim is not as the letter left it.
+/// Removes the tombstones (the markers of a dead letter) from the message's claims, so that it can be claimed again.
+/// Other dead letters with the same key and version lose their tombstones too, and their replays then find a duplicate.
+/// Returns `false` if a claim has changed since the dead letter was stored.
 async fn release<DB: Backend>(conn: &mut DB::Connection, letter: &LockedLetter) -> sqlx::Result<bool> {
     for key in &letter.keys {
         let Some(mut claim) = LockedClaim::find::<DB>(conn, &letter.consumer, key).await? else {
             return Ok(false);
         };
         match (claim.take(letter.version), letter.version) {
-            // The row of an aggregate is never pruned, so its version can decide even without the tombstone.
+            // For a versioned key, keep the row and remove only this version's tombstones, if there are any. Such a row
+            // is never pruned, so its stored version still decides whether the message may run.
             (_, Some(_)) => {
                 while claim.take(letter.version).is_some() {}
                 claim.save::<DB>(conn).await?;
                 letter.wake_successor::<DB>(conn, &claim).await?;
             }
             (Some(_), None) => LockedClaim::remove::<DB>(conn, &letter.consumer, key).await?,
-            // The replay of another letter already did the action, so leave its claim in place.
+            // The claim of the business key has no tombstone, because the replay of another dead letter with that
+            // business key has already done the work. Leave the claim in place.
             (None, None) if letter.business_key.as_ref() == Some(key) => {}
             (None, None) => return Ok(false),
         }
