@@ -1,5 +1,5 @@
-//! Counts the attempts of a message and notices crashes. A *suspect*, a message that was running when a process died,
-//! runs alone the next time.
+//! Counts the attempts of a message and notices crashes. A message that was running when a process died is a *suspect*:
+//! its next delivery runs while no other runs in that process, so that another crash can be blamed on it.
 
 pub(crate) mod alone;
 pub(crate) mod attempt;

@@ -1,4 +1,4 @@
-//! `declare`: the check of a program's declarations, for a program that is not a `Service`.
+//! `declare`: checks the handlers for unsafe changes at startup, for a program that is not a `Service`.
 
 use std::fmt;
 use std::future::IntoFuture;

@@ -1,4 +1,5 @@
-//! Reads and records the format of the tables, and stops work that could damage the rows of a newer format.
+//! Reads and records the tables' *format*, a version number for their layout, and stops work that could damage the rows
+//! of a newer format.
 //!
 //! The table `idem_format` lies beside the claims table, and has a row for each format that was ever recorded. Rows are
 //! only added, so no process can lower the format.

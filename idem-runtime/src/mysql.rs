@@ -1,4 +1,4 @@
-//! Everything that is particular to MySQL and MariaDB: its side of each trait in `backend`, and its SQL.
+//! Everything that is particular to MySQL and MariaDB: their implementation of each trait in `backend`, and their SQL.
 
 pub(crate) mod claims;
 mod commit;

@@ -1,4 +1,4 @@
-//! Everything that is particular to SQLite: its side of each trait in `backend`, and its SQL.
+//! Everything that is particular to SQLite: its implementation of each trait in `backend`, and its SQL.
 
 pub(crate) mod claims;
 pub(crate) mod found;

@@ -1,4 +1,5 @@
-//! What to tell the broker after a delivery. Nothing here needs a database.
+//! Decides the *verdict* after a delivery: whether the broker is told to acknowledge, retry or dead-letter the message.
+//! Nothing here needs a database.
 
 pub(crate) mod admission;
 pub(crate) mod blame;

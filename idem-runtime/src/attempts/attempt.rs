@@ -1,4 +1,5 @@
-//! The steps that `attempts` adds to a delivery: recording its start before, and counting its failure afterwards.
+//! The steps that `attempts` adds to a delivery: recording beforehand that it starts, so that a crash is noticed, and
+//! counting its failure afterwards.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

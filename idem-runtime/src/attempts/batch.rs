@@ -1,7 +1,8 @@
 //! What `attempts` adds to a batch of several messages.
 //!
-//! A failed batch does not say which message is at fault, so it counts nothing. It only records the starts of its
-//! redeliveries, because one of them may crash the process. A batch of one message is an ordinary delivery.
+//! A failed batch does not say which message is at fault, so no attempt is counted. The batch only records that its
+//! redelivered messages are starting, because one of them may crash the process. A batch of one message is an ordinary
+//! delivery.
 
 use std::sync::Arc;
 

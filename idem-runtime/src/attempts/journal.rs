@@ -1,5 +1,5 @@
-//! Lets the redeliveries of one consumer's loop share the statements for their starts and ends, although each has a
-//! transaction of its own.
+//! Lets the concurrent redeliveries of one consumer record in shared statements that they have started or ended,
+//! although each runs its handler in a transaction of its own.
 
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;

@@ -1,5 +1,6 @@
-//! Stores a second dead letter when a message finds its claim given up by another message: one with the same business
-//! key or version, or an earlier copy with another payload. Otherwise this message's payload would be lost.
+//! Stores a second dead letter when a message finds that its claim belongs to another message that was dead-lettered:
+//! one with the same business key or version, or with the same key and another payload. Otherwise this message's
+//! payload would be lost.
 
 use futures_util::future::BoxFuture;
 use sqlx::Pool;

@@ -1,5 +1,5 @@
-//! Records the starts of many redeliveries in one statement, so that a redelivered backlog drains almost as fast as a
-//! new one.
+//! Records in one statement that many redeliveries are starting, so that a redelivered backlog drains almost as fast as
+//! a new one. A recorded start without an end later counts as a crash.
 //!
 //! The statement only covers messages that have no row in `idem_attempts`. A message with a row failed before or may
 //! have crashed a process, so `attempt.rs` handles it separately.

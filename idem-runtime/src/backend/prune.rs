@@ -163,7 +163,8 @@ impl Bounds {
                 let escaped = sql.text(&format!("\\{character}"));
                 format!("replace({id}, {escaped}, {})", sql.text(character))
             });
-            // With NOT EXISTS or a LIMIT, a planner might scan the inbox instead of using its index.
+            // Count the matching rows, because with NOT EXISTS or a LIMIT, a planner might scan the inbox instead of
+            // using its index.
             condition = format!("AND (SELECT count(*) FROM idem_inbox AS waiting WHERE waiting.message_id = {id}) = 0");
         }
         AssertSqlSafe(statement.replace("{unless_waiting}", &condition))

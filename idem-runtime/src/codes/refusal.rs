@@ -1,4 +1,5 @@
-//! Tells an operator why a database has refused them.
+//! Classifies the errors with which a database refuses an operator's login or statement, so that the operator can be
+//! told what to do.
 
 use sqlx::error::DatabaseError;
 

@@ -1,4 +1,4 @@
-//! The doctor's checks of dead letters: they find letters that will never be replayed or removed.
+//! The doctor's checks of dead letters: they find those that will never be replayed or removed.
 
 use std::time::Duration;
 

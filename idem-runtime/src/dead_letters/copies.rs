@@ -1,7 +1,7 @@
-//! Keeps a message that arrives again with another payload while its dead letter waits.
+//! Keeps the payload of a message that arrives again with other content while it has a dead letter.
 //!
-//! The producer may have corrected the message. The copy is kept in the history, beside its letter, and changes nothing
-//! until an operator uses it as the letter's payload.
+//! The producer may have corrected the message. The new payload is stored in the audit table `idem_history`, and
+//! changes nothing until an operator chooses it as the dead letter's payload.
 
 use crate::backend::Backend;
 use crate::error::Error;

@@ -1,5 +1,5 @@
-//! Dead-letters a message. Its claim and its letter are written in one transaction, so the claim's primary key decides
-//! a race with a delivery that succeeds.
+//! Dead-letters a message. The dead letter and a claim for the message are written in one transaction. So if another
+//! delivery of the message succeeds at the same time, the claim's primary key lets only one of the two commit.
 
 use std::time::Duration;
 

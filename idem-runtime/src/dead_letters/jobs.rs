@@ -1,4 +1,4 @@
-//! Prunes old jobs. A job records the plan and the progress of an operator's replay or drop of many letters.
+//! Prunes old jobs. A job records the plan and the progress of an operator's replay or drop of many dead letters.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
-//! Marks letters for replay.
+//! Marks dead letters for replay.
 //!
-//! A replay calls an undone effect again, which would charge a customer who was refunded. So a letter with such an
-//! effect is marked only if the filter selects that single letter by its id.
+//! If a message's effect (its call to another system) was undone, a replay makes that call again, which could charge a
+//! customer who was refunded. So such a dead letter is marked only if the filter selects it alone, by its id.
 
 use sqlx::Pool;
 

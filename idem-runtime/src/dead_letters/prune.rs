@@ -1,4 +1,4 @@
-//! Discards dead letters that are past their window.
+//! Discards dead letters that are past their retention period.
 
 use std::time::Duration;
 

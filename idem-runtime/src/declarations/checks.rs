@@ -1,5 +1,5 @@
-//! The doctor's checks of the recorded declarations: it reports handlers that several namespaces use, and recent
-//! changes.
+//! The doctor's checks of what is recorded about the handlers: it reports handlers that programs with different
+//! namespaces use, and recent changes to handlers.
 
 use std::time::Duration;
 

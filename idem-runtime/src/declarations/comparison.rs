@@ -1,5 +1,5 @@
-//! Holds the recorded declarations and those of the starting program, and answers the questions that several rules ask
-//! about them.
+//! Holds the handlers' *declarations* (their keys, effects and routes), both as recorded in the database and as the
+//! starting program has them, and answers the questions that several rules ask about them.
 
 use crate::declarations::declaration::{Address, Declaration};
 use crate::declarations::facts::Facts;

@@ -1,4 +1,5 @@
-//! What one function declares, together with one way in which messages reach it.
+//! A *declaration*: the keys and effects that one handler function declares, together with one way in which messages
+//! reach it.
 //!
 //! These types are stored as JSON, so rename no field, and give each new one a default.
 

@@ -1,4 +1,5 @@
-//! Finds out what a change would put at risk: claims, unsettled effects, waiting work and running processes.
+//! Finds out what a change to a handler would put at risk: existing claims, calls to other systems whose outcome is
+//! still open, waiting messages and running processes.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,5 @@
-//! Hazards: differences between a starting program and the recorded declarations that can repeat or lose a message.
+//! *Hazards*: differences between a starting program's handlers and those recorded in the database that can repeat or
+//! lose a message.
 
 use sha2::{Digest as _, Sha256};
 

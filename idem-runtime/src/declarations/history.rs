@@ -1,4 +1,5 @@
-//! Adds a start to the records, and keeps the earlier declarations to which a rollback may return.
+//! Adds a starting program's handlers to what is recorded about them, and keeps their earlier declarations, so that a
+//! deploy can be rolled back to one.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

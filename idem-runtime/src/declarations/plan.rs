@@ -1,4 +1,5 @@
-//! Decides whether a program may start, and computes the new records. This file does no I/O.
+//! Decides whether a program may start with its handlers, and computes what to record about them. This file does no
+//! I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Describes a starting program for the comparison with the recorded declarations.
+//! Describes the handlers of a starting program, for the comparison with those recorded in the database.
 
 use std::collections::BTreeSet;
 

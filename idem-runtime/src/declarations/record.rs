@@ -1,4 +1,4 @@
-//! What is stored about one consumer, and about one change.
+//! What is stored about one consumer's handlers, and about one change to a handler that needs an operator's acceptance.
 //!
 //! A record is stored as JSON, so rename no field, and give each new one a default.
 

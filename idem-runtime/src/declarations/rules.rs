@@ -1,4 +1,5 @@
-//! The rules that find what is unsafe about a start, one file for each kind of change. None of them does any I/O.
+//! The rules that find unsafe changes in the handlers of a starting program, one file for each kind of change. None of
+//! them does any I/O.
 
 pub(super) mod addresses;
 pub(super) mod arrivals;

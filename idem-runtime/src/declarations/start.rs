@@ -1,4 +1,5 @@
-//! Compares a starting program with the records, and records it if it may start.
+//! Compares a starting program's handlers with those recorded in the database, and records them if the program may
+//! start.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! Reads the recorded declarations in a form that operators can be shown.
+//! Reads what is recorded about the handlers, in a form that operators can be shown.
 
 use std::cmp::Reverse;
 use std::time::SystemTime;

@@ -1,8 +1,8 @@
-//! Reads and writes the tables of declarations.
+//! Reads and writes the tables that record each handler's *declaration*: its keys, effects and routes.
 //!
-//! A start uses optimistic concurrency, and holds no lock while it gathers facts and decides. It writes only if the
-//! revision is still the one that it read, and otherwise begins again. So if two versions start at once, the second is
-//! compared with the first.
+//! A starting program uses optimistic locking, and holds no lock while it gathers facts and decides. It writes only if
+//! the revision is still the one that it read, and otherwise begins again. So if two versions start at once, the second
+//! is compared with the first.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,5 @@
-//! `Worker`: a source that keeps one connection for a loop of deliveries.
+//! `Worker`: keeps one of a pool's connections for a loop of deliveries. It is passed to a handler in place of the
+//! pool.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,5 +1,5 @@
-//! `Workers`: a source that passes a connection from one delivery straight to the next, for callers that have a task
-//! per message.
+//! `Workers`: passes a connection from one delivery straight to the next, without returning it to the pool, for callers
+//! that have a task per message.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

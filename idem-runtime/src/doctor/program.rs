@@ -1,4 +1,4 @@
-//! Checks this program's handlers: their consumers' names and their windows.
+//! Checks this program's handlers: their consumers' names and their retention periods.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! The doctor's checks of the ledger: they find effects that need an operator's decision, and settings under which an
-//! effect can happen twice.
+//! The doctor's checks of the *ledger*, the table that records calls to other systems (effects). They find effects that
+//! need an operator's decision, and settings under which an effect can happen twice.
 
 use crate::backend::Backend;
 use crate::backend::ledger::{LedgerSql, NOT_APPLIED, REPLACED, name_of};

@@ -1,4 +1,4 @@
-//! An entry of the ledger as operators see it, and how it is read from its row.
+//! An effect's row in `idem_effects` as operators see it, and how it is read.
 
 use std::fmt;
 use std::time::SystemTime;

@@ -1,4 +1,4 @@
-//! Selects entries of the ledger, and writes that selection as a condition in SQL.
+//! Selects rows of `idem_effects`, and writes that selection as a condition in SQL.
 
 use crate::backend::ledger::NOT_APPLIED;
 use crate::backend::syntax::{Conditions, Syntax, milliseconds, one_of};

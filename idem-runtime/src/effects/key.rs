@@ -1,4 +1,4 @@
-//! Derives, writes and parses the idempotency key that a provider is sent.
+//! Derives, writes and parses the idempotency key that is sent with a call to another system.
 
 use std::fmt;
 use std::str::FromStr;

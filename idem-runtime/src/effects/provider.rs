@@ -1,4 +1,4 @@
-//! What a provider guarantees, and the time limits of calls to it.
+//! What a *provider*, the external system that an effect calls, guarantees, and the time limits of calls to it.
 
 use std::time::Duration;
 

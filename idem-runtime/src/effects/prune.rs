@@ -1,7 +1,8 @@
-//! Removes the ledger's rows once their messages' claims are gone.
+//! Removes the rows of `idem_effects` once their messages' claims are gone.
 //!
-//! A row without a claim may be stranded, or its claim may have been pruned. To tell the two apart, a run marks the rows
-//! of messages that are done *before* it removes any claim.
+//! If a row's message has no claim, either its handler never committed, and an operator has to see the row, or the
+//! claim was pruned. To tell the two apart, each run of the pruner flags the rows of processed messages *before* it
+//! removes any claim.
 
 use crate::archive::Archive;
 use crate::backend::Backend;

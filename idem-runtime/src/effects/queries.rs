@@ -1,7 +1,7 @@
-//! Builds the SQL statements that change an effect's row in the ledger.
+//! Builds the SQL statements that change an effect's row in `idem_effects`.
 //!
-//! Each change can safely be repeated, and the row is read back *after* its commit, in the same packet: a cluster
-//! may confirm the commit of a transaction that it has already taken away.
+//! Each change can safely be repeated. The row is read back *after* the commit, in the same packet, because a database
+//! cluster may confirm the COMMIT of a transaction that it has already aborted.
 
 pub(crate) mod run;
 

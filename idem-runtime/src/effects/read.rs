@@ -1,4 +1,5 @@
-//! Runs an effect's `read`, and makes its skip binding in the handler's transaction.
+//! Runs an effect's `read`, the user's query that builds the request or decides to skip the call. After a skip, the
+//! handler's transaction locks the effect's row, so that no other delivery makes the call.
 
 use std::error::Error as StdError;
 

@@ -1,4 +1,4 @@
-//! An effect's row in the ledger.
+//! An effect's row in `idem_effects`, the table that records each call to another system.
 
 use std::time::Duration;
 

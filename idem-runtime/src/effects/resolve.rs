@@ -1,4 +1,5 @@
-//! Gets an effect's result: from the ledger, from `find`, or by calling the provider.
+//! Gets an effect's result: from its row in `idem_effects`, from the user's `find`, which asks whether an earlier call
+//! took effect, or by calling the external system.
 
 mod call;
 mod changes;

@@ -1,8 +1,9 @@
 //! Recognises a transient database error inside a wrapper that hides its source, such as SeaORM's
 //! `TransactionError<E>`.
 //!
-//! Such a wrapper cannot be downcast without knowing `E`, but it prints what it holds. So `idem-sea-orm` reports each
-//! error that it returns. The error is classified by its code, and its complete text only serves to find it again.
+//! Such a wrapper cannot be downcast without knowing `E`, but its text includes that of the error inside. So
+//! `idem-sea-orm` reports each database error that it returns to this module, which classifies the error by its code.
+//! The error's complete text only serves to recognise it inside a wrapper later.
 
 use std::collections::VecDeque;
 use std::error::Error as StdError;

@@ -1,7 +1,8 @@
 //! Recognises a closed or exhausted pool in a chain of sources.
 //!
-//! Programs match `sqlx::Error::PoolClosed` and `PoolTimedOut`, so the library's errors convert to exactly these. They
-//! have no fields that could carry the original, so nothing tells the library's pool from one that the body used.
+//! Programs match `sqlx::Error::PoolClosed` and `PoolTimedOut`, so the library's errors convert to exactly these
+//! variants. They have no fields that could carry the original error, so it is impossible to tell whether the library's
+//! pool failed or one that the handler used.
 
 use std::error::Error as StdError;
 

@@ -1,4 +1,4 @@
-//! Tells the relays of this process that there is something to read.
+//! Wakes this process's relays, the tasks that send the outbox's events to a broker, when there are new events.
 
 use event_listener::{Event, EventListener};
 

@@ -1,4 +1,5 @@
-//! The bounds on what an effect's `read`, `call` and `find` return. Each mistake breaks exactly one of them.
+//! The trait bounds on what an effect's `read`, `call` and `find` return. Each mistake of a user breaks exactly one of
+//! them, and so gets one compiler error.
 //!
 //! The bounds are on methods without arguments. Otherwise rustc would infer an argument's type from a bound, and report
 //! a plain mismatch in place of the advice.

@@ -1,4 +1,5 @@
-//! A delivery with `coalesce`: it waits in its queue, and then leads a group, has a turn in one, or runs alone.
+//! Runs a delivery with `coalesce`. It waits in its handler's queue, and then starts a transaction that it shares with
+//! other waiting deliveries, runs its body in one that another delivery started, or runs in a transaction of its own.
 
 use std::cell::Cell;
 use std::future::poll_fn;

@@ -1,4 +1,4 @@
-//! The effects of a delivery, which come before its transaction.
+//! Runs a delivery's effects, its calls to other systems, before its transaction begins.
 
 pub use core::assert;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The result of a run, and the decision to run again after a conflict.
+//! The result of one run of a delivery, and the decision to run it again after a conflict with another transaction.
 
 use crate::backoff;
 use crate::delivery::outcome::{BatchOutcome, Outcome};

@@ -1,5 +1,5 @@
-//! Warns about a pool that a body reaches through its state. A macro cannot emit a warning, so the expansion names a
-//! deprecated method, in code that never runs.
+//! Warns if a handler's body can reach a pool through its state, since writes through a pool are outside the delivery's
+//! transaction. A macro cannot emit a warning, so the expansion names a deprecated method, in code that never runs.
 #![allow(clippy::unused_self, reason = "the receiver selects the method")]
 
 use std::marker::PhantomData;

@@ -1,4 +1,4 @@
-//! A row of the history, as operators see it.
+//! A row of the audit table `idem_history`, as operators see it.
 
 use std::time::SystemTime;
 

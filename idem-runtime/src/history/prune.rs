@@ -1,4 +1,4 @@
-//! Removes the records that are past their window.
+//! Removes the rows of the audit table `idem_history` that are past their retention period.
 
 use crate::backend::Backend;
 use crate::backend::prune::report::Pruned;

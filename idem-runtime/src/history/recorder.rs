@@ -1,4 +1,4 @@
-//! Writes changes into the history, in the transaction that makes them.
+//! Writes changes into the audit table `idem_history`, in the transaction that makes them.
 
 use crate::backend::Backend;
 use crate::backend::data;

@@ -36,7 +36,7 @@ impl<DB: Backend> Queue<DB> {
         let mut statements: Vec<String> = lanes.chunks(MOST_IDS).map(Self::select_firsts).collect();
         statements.extend(handlers.chunks(MOST_IDS).map(|names| self.select_handlers(names)));
 
-        // The statements return one row for each lane, and then one for each handler.
+        // The statements return one row for each entry of `lanes`, and then one for each entry of `handlers`.
         let rows = run_by_index(&self.pool, &statements).await?.rows;
         let (lane_rows, handler_rows) = rows.split_at(lanes.len().min(rows.len()));
         let firsts = read(lane_rows, |row| {

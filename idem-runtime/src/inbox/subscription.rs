@@ -275,8 +275,8 @@ impl<DB: Backend> Subscription<DB> {
         self.queue.check_table().await?;
         self.sleepers.wake(&self.queue.pool).await?;
         self.update_held("owner = 0, due_at = waits_from").await?;
-        // Start over with a new owner id. A locked row keeps the old one, and must not be mistaken for a row that we
-        // leased again.
+        // Start over with a new owner id. A row that was locked could not be released and keeps the old id, so it must
+        // not be mistaken for a row that this subscription has leased again.
         *self = Self::new(self.queue.clone(), self.lease);
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! The time of a message, which determines the day under which its claim is stored.
+//! The time of a message, which determines the day partition in which its claim is stored.
 
 pub(crate) mod day;
 pub(crate) mod of_id;

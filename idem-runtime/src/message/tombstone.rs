@@ -1,8 +1,10 @@
-//! Tombstones: the marks on the claims of messages that were dead-lettered or discarded.
+//! *Tombstones*: the markers on the claims of messages that were dead-lettered or discarded. They keep a late
+//! redelivery from running, or from passing for a duplicate of a processed message.
 //!
 //! A tombstone is stored in the claim's `result` column, in a form that is not JSON, so the table needs no new column.
-//! An aggregate's row has one tombstone for each such version. A dead-lettered claim also gets a `version`, because no
-//! pruner removes a claim with a version, not even an older pruner that knows nothing of tombstones.
+//! The row of a key with `version` has one tombstone for each such version. Any other dead-lettered claim gets a
+//! placeholder in its column `version`, because no pruner removes a claim with a version, not even an older pruner that
+//! knows nothing of tombstones.
 
 use std::fmt;
 use std::time::{Duration, SystemTime};

@@ -1,11 +1,11 @@
-//! Seals and commits a delivery's own transaction on MySQL and MariaDB.
+//! Checks that a delivery's own transaction still holds its claim, and commits it, on MySQL and MariaDB.
 //!
 //! In a Galera cluster, another node's transaction may abort this one between two statements of a packet. The server
 //! then answers OK to a COMMIT that commits nothing. So unless the server is known to be standalone, the claim is read
 //! back after COMMIT. It exists if it was committed, or if another delivery of the message did the work since.
 //!
-//! If a single row cannot prove the commit, COMMIT is sent as a separate command instead, because the cluster reports
-//! an aborted transaction at the beginning of a command.
+//! If reading back a single row cannot prove the commit, COMMIT is sent in a packet of its own instead, because the
+//! cluster does report an aborted transaction at the beginning of a packet.
 
 use sqlx::{MySqlConnection, Row as _};
 

@@ -1,4 +1,5 @@
-//! Stages [users' data](crate::backend::data) in user variables, which keep it until the session stages again.
+//! Sends [users' data](crate::backend::data) ahead of the statements that use it, as bound parameters, and *stages* it
+//! in user variables. They keep it until the session stages other data.
 
 use std::sync::LazyLock;
 

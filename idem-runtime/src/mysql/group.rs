@@ -1,4 +1,5 @@
-//! Keeps the members of a group, which share one transaction, from harming each other on MySQL and MariaDB.
+//! Keeps the deliveries that share one transaction under `coalesce`, the *members* of a *group*, from harming each
+//! other on MySQL and MariaDB.
 //!
 //! A group's transaction is an XA transaction, in which COMMIT, ROLLBACK and every statement that commits implicitly
 //! fail: <https://dev.mysql.com/doc/refman/8.4/en/xa-states.html>. It is never prepared, so it ends with its connection.
@@ -7,9 +8,10 @@
 //! MariaDB counts the statements that can do so. If that count is unchanged after the last body, no check is needed
 //! between the bodies.
 //!
-//! A group locks rows in the order of its members, so it could deadlock with a client that keeps to the application's order.
-//! The server would end the smaller transaction, which is the client's. On MariaDB, only the first member therefore waits for
-//! locks. MySQL has no timeout of zero, so there all members must have the same lane.
+//! A group locks rows in the order of its members, so it could deadlock with a client that keeps to the application's
+//! locking order. The server would end the smaller transaction, which is the client's. On MariaDB, only the first
+//! member therefore waits for locks. MySQL has no lock timeout of zero, so there all members must have the same value
+//! of `coalesce`, which names the row that they lock.
 
 use sqlx::{MySql, MySqlConnection, Row as _};
 

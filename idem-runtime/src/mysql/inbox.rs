@@ -1,7 +1,8 @@
 //! The statements on the inbox on MySQL and MariaDB.
 //!
-//! A statement that scans the table waits for every row that an open transaction has inserted. The optimizer scans a
-//! small table unless the primary key is forced, and the condition also names a column outside of any index.
+//! The statements that update and delete rows must not scan the table, because a scan waits for every row that an open
+//! transaction has inserted. The optimizer would scan a small table, so they force the primary key, and add a condition
+//! on a column outside any index (`size >= 0`).
 
 use crate::backend::inbox::{InboxQueries, InboxSql};
 use crate::backend::syntax::one_of;

@@ -1,8 +1,9 @@
-//! Refuses claims in a MySQL group with several primaries.
+//! Refuses claims in a MySQL replication group with several primaries.
 //!
 //! If two primaries insert the same row at once, and the transactions set a savepoint after a write, both COMMITs can
-//! succeed, and a node then leaves the group (seen on MySQL 9.6). The seal sets such a savepoint. A seal without one
-//! would not be enough, because a joined delivery needs one too, and any body may set its own.
+//! succeed, and a node then leaves the group (seen on MySQL 9.6). idem sets such a savepoint for its check before
+//! COMMIT. Avoiding that one would not be enough, because a delivery in a caller's transaction needs a savepoint too,
+//! and any handler may set its own.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -1,6 +1,7 @@
-//! Sends several plain-text statements in one packet, and checks their result by its nonce, because sqlx 0.9 is
-//! desynchronized when a statement is cancelled while it is being prepared. Plain text also saves the preparation,
-//! during which a cluster may drop an error.
+//! Sends several plain-text statements in one packet, and checks that the result is theirs by a *nonce*, a unique
+//! number that one of them selects. That is needed because sqlx 0.9 returns results for the wrong statements after one
+//! was cancelled while it was being prepared. Plain text also avoids that preparation, during which a cluster may drop
+//! an error.
 
 use futures_util::StreamExt as _;
 use sqlx::mysql::{MySqlDatabaseError, MySqlQueryResult, MySqlRow};

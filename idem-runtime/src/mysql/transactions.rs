@@ -1,4 +1,4 @@
-//! Begins, seals and ends transactions and savepoints on MySQL and MariaDB.
+//! Begins, checks and ends transactions and savepoints on MySQL and MariaDB.
 
 use std::fmt::Write as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -4,9 +4,9 @@
 //! writes after that would be committed statement by statement. The *write guard* prevents this with two measures.
 //!
 //! First, `autocommit` is off during a delivery's own transaction, so later writes go into another transaction, and the
-//! seal fails. Second, after a fresh claim the *session* is read-only, which does not affect the open transaction
-//! (<https://dev.mysql.com/doc/refman/8.4/en/set-transaction.html>). A write outside of that transaction fails with
-//! error 1792, except for the first one after a deadlock, which both servers let pass.
+//! check before COMMIT fails. Second, after a new claim the *session* is read-only, which does not affect the open
+//! transaction (<https://dev.mysql.com/doc/refman/8.4/en/set-transaction.html>). A write outside of that transaction
+//! fails with error 1792, except for the first one after a deadlock, which both servers let pass.
 //!
 //! A caller's transaction has neither protection unless [`begin`](crate::begin()) began it, because `autocommit` cannot
 //! be turned on again without a commit. If the guard is ever left set on a connection, later writes fail with an error.

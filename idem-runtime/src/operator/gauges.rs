@@ -1,4 +1,5 @@
-//! Sets the gauges for problems that only the tables show, such as unsettled effects and overdue inbox messages.
+//! Sets the gauges for problems that only the tables show, such as calls to other systems whose outcome is still open,
+//! and overdue inbox messages.
 
 use sqlx::Pool;
 

@@ -81,7 +81,8 @@ pub(crate) async fn disconnect(conn: &mut PgConnection) {
     let mut repair = Repair { conn, is_done: false };
     for _ in 0..TRIES {
         let result = sqlx::raw_sql(END).execute(&mut *repair.conn).await;
-        // A protocol error only means that an earlier result was left unread, and not that the connection is closed.
+        // Stop once an error shows that the server has closed the connection. A protocol error does not show that: it
+        // only means that an earlier result was left unread.
         let is_closed =
             |error| !matches!(error, sqlx::Error::Protocol(_)) && codes::classify(&error) == ErrorClass::Disconnected;
         if result.is_err_and(is_closed) {
@@ -100,7 +101,8 @@ pub(crate) fn end_session(conn: &mut PgConnection) {
     while nesting::depth::<Postgres>(conn) > 0 {
         nesting::start_rollback::<Postgres>(conn);
     }
-    // `begin` is the only call of sqlx that queues a statement behind unanswered ones.
+    // Send the statements through `begin`, because it is the only call of sqlx that queues a statement behind
+    // unanswered ones.
     let end = nesting::begin::<Postgres>(conn, Some(END.into_sql_str()));
     start(LeakOnDrop::new(Box::pin(end)));
 }

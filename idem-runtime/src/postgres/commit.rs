@@ -36,8 +36,8 @@ pub(crate) async fn seal_and_commit(
     }
     let before_commit = packet.len();
     // sqlx does not see this COMMIT, so the caller sends a ROLLBACK through sqlx afterwards, to reset sqlx's
-    // transaction depth. AND CHAIN opens an empty transaction for that ROLLBACK to end. A worker's connection
-    // (`session` is set) keeps its depth between deliveries, and needs neither.
+    // transaction depth. AND CHAIN opens an empty transaction for that ROLLBACK to end. A connection that sends BEGIN
+    // with its claims (`session` is set) keeps its depth between deliveries, and needs neither.
     packet.push(if session.is_some() {
         "COMMIT"
     } else {

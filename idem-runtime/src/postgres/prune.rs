@@ -214,7 +214,8 @@ impl Prune for Postgres {
             ranges.extend(first..=last);
         }
         let pages: Vec<i64> = ranges.iter().map(|range| range * pages_of_a_range).collect();
-        // The statement takes the same lock as vacuum. So run it in small batches, with a short lock timeout.
+        // Remove the summaries in small batches, with a short lock timeout, because the statement takes the same lock
+        // as vacuum.
         for pages in pages.chunks(100) {
             fetch(conn, DESUMMARIZE, &[index.to_string(), format!("ARRAY{pages:?}")]).await?;
         }

@@ -296,7 +296,8 @@ async fn run(
     );
     let nonce = next_nonce();
     let query = sqlx::query_with(AssertSqlSafe(sql), arguments);
-    // The result is read to its end, because the row comes before the commit, which may still fail.
+    // Use `fetch_all`, which reads the result to its end. The server sends the row before it commits, and the commit
+    // may still fail.
     let rows = query.bind(nonce).bind(consumer).bind(key).fetch_all(&mut *conn).await?;
     let [row] = rows.as_slice() else {
         return Err(desynced());

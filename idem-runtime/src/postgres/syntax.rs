@@ -104,8 +104,8 @@ impl Drop for RollBackOnDrop<'_> {
     fn drop(&mut self) {
         if self.is_armed {
             // Send the ROLLBACK through `begin`, the only call of sqlx that queues a statement behind unanswered ones.
-            // That call fails on a worker's connection, where sqlx always counts an open transaction, but such a
-            // connection is closed anyway.
+            // That call fails on a connection that sends BEGIN with its claims, where sqlx always counts an open
+            // transaction, but such a connection is closed anyway.
             let rollback = SqlStr::from_static("ROLLBACK");
             start(nesting::begin::<Postgres>(self.conn, Some(rollback)));
         }

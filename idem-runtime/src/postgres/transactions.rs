@@ -48,8 +48,8 @@ impl Transactions for Postgres {
         is_plain: bool,
     ) -> Option<SqlStr> {
         tx_state.shortcut = if is_plain { Some((shortcut, isolation)) } else { None };
-        // Return no special BEGIN if the shortcut does not apply, or on a worker's connection, which sends BEGIN and
-        // the table lock together with the claim.
+        // Return no special BEGIN if the shortcut (the cheaper form of the claim) does not apply, or if the connection
+        // is pipelined: it then sends BEGIN and the table lock together with the claim.
         if !is_plain || tx_state.pipelined.is_some() {
             return None;
         }
@@ -93,8 +93,8 @@ impl Transactions for Postgres {
     ) -> Result<(), CommitFailure> {
         commit::seal_and_commit(conn, tx_state, &mut || None).await?;
         // sqlx has not seen the COMMIT, so send a ROLLBACK through sqlx to reset its transaction depth. Skip that on a
-        // worker's connection, where sqlx keeps counting one transaction so that the next BEGIN can be sent with the
-        // claim.
+        // pipelined connection, where sqlx has to keep counting one transaction so that the next BEGIN can be sent with
+        // the claim.
         if tx_state.pipelined.is_some() {
             return Ok(());
         }
@@ -191,7 +191,8 @@ impl Transactions for Postgres {
         } else if is_open {
             roll_back_joined(conn, tx_state, outer).await
         } else {
-            // The body rolled back beyond its own savepoint.
+            // Fail: the handler's body has rolled back beyond this delivery's savepoint, and so undone some of the
+            // caller's work.
             Err(desynced())
         }
     }

@@ -318,8 +318,8 @@ fn restore(user: &str, role: &str, search_path: &str, is_local: impl Fn(&str, &s
              THEN pg_catalog.set_config('{name}', {value}, {is_local}) END"
         )
     };
-    // The order matters: the role must be available to the session's user, so the user is restored first. Without both,
-    // the table may not be accessible.
+    // Restore the user before the role, because a role can only be set if the session's user may take it. Without both,
+    // the table of claims may not be accessible.
     [
         one("session_authorization", user),
         one("role", role),

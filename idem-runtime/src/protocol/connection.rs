@@ -129,7 +129,8 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
                 Connection::Pooled(connection)
                 | Connection::Lent(connection, _)
                 | Connection::Borrowed(connection, _) => return connection.close_on_drop(),
-                // The caller may go on using the connection until it goes back to the pool.
+                // The connection is the caller's, who may go on using it. Mark it to be closed when it goes back to the
+                // pool, and also queue the rollback below.
                 Connection::HeldOfPool(connection) => connection.close_on_drop(),
                 Connection::Held(_) | Connection::GivenBack => {}
             }

@@ -141,7 +141,8 @@ impl<DB: Backend> Claimer<'_, DB> {
         };
         let is_second = earlier.is_kept && message.business_key.is_some();
         if fingerprint.is_some() || message.replays || message.has_letters || is_second {
-            // The result may include the delivery's own claims, which match and have no value yet.
+            // Read the stored claims. The result may include claims that this delivery has just inserted, which does no
+            // harm: their fingerprints match, and they have no stored value yet.
             let mut stored = self.read(plain).await?;
             let given_up = stored.iter().filter(|claim| !tombstones(claim).is_empty());
             // Fail if the message is new, but another message with the same business key became a dead letter. Nobody
@@ -395,8 +396,9 @@ fn why_no_day(missing: NoDay, here: Option<Day>) -> Error {
     let (Some(day), Some(today)) = (Day::from_number(day), Day::from_number(today)) else {
         return InvalidTime::OutOfRange.into();
     };
-    // A day only counts as expired if a partition exists for today or earlier. If all partitions are in the future, the
-    // database's clock was ahead when the others were dropped. If there are none, someone dropped them.
+    // Report a day as expired only if a partition exists for today or earlier. Otherwise its partition did not expire
+    // normally: if all partitions are in the future, the database's clock was ahead when the others were dropped, and
+    // if there are none, someone dropped them.
     let is_row_ahead = oldest.is_none_or(|oldest| oldest > today.number());
     if was_made {
         let next = next.and_then(Day::from_number).unwrap_or(today);

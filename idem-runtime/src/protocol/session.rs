@@ -329,8 +329,8 @@ impl<'s, DB: Backend> Session<'s, DB> {
             #[cfg(feature = "outbox")]
             Ok(()) if self.events.is_some() && self.level.is_outermost() => wakeup::wake(),
             Ok(()) => {}
-            // Abandon the connection without a ROLLBACK. Unless the server reported a conflict, the connection is gone,
-            // and a ROLLBACK could only fail or block.
+            // The outcome of the COMMIT is unknown, and the server reported no conflict, so the connection is lost.
+            // Abandon it without a ROLLBACK, which could only fail or block.
             Err(error @ Error::CommitUnknown(_)) if !is_conflict(error) => {
                 self.armed.abandon(error.is_out_of_step()).await;
             }

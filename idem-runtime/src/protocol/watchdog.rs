@@ -156,7 +156,7 @@ impl Watchdog {
                 WaitTarget::Transaction(id) => {
                     let probed = self.probe(Some((id, since.elapsed()))).await;
                     if wait.strong_count() == 0 {
-                        // The delivery ended its transaction during the probe.
+                        // The delivery ended its transaction while the server was being asked, so ignore the answer.
                         continue;
                     }
                     probed.and_then(|(fate, met)| judge(fate, met > since))

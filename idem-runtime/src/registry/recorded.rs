@@ -1,5 +1,5 @@
-//! The retention windows that are recorded in the database for a consumer. A pruner uses no shorter window, unless that
-//! is set for the consumer by name.
+//! The retention periods that are recorded in the database for a consumer. A pruner uses no shorter period, unless it
+//! is configured with one for that consumer by name.
 
 use std::time::Duration;
 

@@ -1,13 +1,14 @@
-//! Writes one process's report, and reads the others' routes and the pauses.
+//! Writes this process's *report*, its row in `idem_processes`. It then reads which handlers the service's other
+//! processes have, and which consumers an operator has paused.
 //!
-//! What a process reads is *leased*: it may act on it until [`LEASE`] after it sent the report. A report commits the
-//! process's row before it reads the other rows. So if a new process finds no live row, every later report of another
-//! process will see the new one. If it does find a live row, it only has to wait for one lease, after which that
-//! process has seen it.
+//! What a process reads is *leased*: it may act on it until [`LEASE`] after it sent the report. A process commits its
+//! own row before it reads the other rows. So if a new process finds no other live process, every process that reports
+//! later will see the new one. If it does find one, it only has to wait for one lease, after which that process has
+//! seen it.
 //!
-//! While one report is still writing, the next reports only read, so that slow commits neither queue up on the row nor
-//! use up the lease. Such a read counts only if the process's own row is recent enough to stay live for a whole lease.
-//! `tests/stress/model/src/replicas.rs` checks this protocol.
+//! While one write of the row is still running, the following reports only read, so that slow commits neither queue up
+//! on the row nor use up the lease. Such a read counts only if the process's own row is recent enough for the others to
+//! take the process for alive during a whole lease. `tests/stress/model/src/replicas.rs` checks this protocol.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};

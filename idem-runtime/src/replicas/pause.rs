@@ -1,4 +1,4 @@
-//! A shared pause, and the address of the consumer that it stops.
+//! A pause that an operator sets for all processes of a service, and the address that identifies the paused consumer.
 
 use std::time::SystemTime;
 

@@ -1,4 +1,4 @@
-//! Reads all reports, and adds them up for each consumer.
+//! Reads what all processes have reported in `idem_processes`, and adds it up for each consumer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Finds the one thing by which the members of a group could change each other's results on SQLite: a foreign key that is
-//! checked only at COMMIT. <https://www.sqlite.org/foreignkeys.html#fk_deferred>
+//! Finds the one thing by which deliveries that share a transaction under `coalesce` could change each other's results
+//! on SQLite: a foreign key that is checked only at COMMIT. <https://www.sqlite.org/foreignkeys.html#fk_deferred>
 
 use sqlx::{AssertSqlSafe, SqliteConnection};
 

@@ -1,4 +1,4 @@
-//! Begins, seals and ends transactions and savepoints on SQLite.
+//! Begins, checks and ends transactions and savepoints on SQLite.
 
 use futures_util::future::BoxFuture;
 use sqlx::{AssertSqlSafe, Connection, Row as _, SqlSafeStr, SqlStr, Sqlite, SqliteConnection, Transaction};

@@ -1,4 +1,4 @@
-//! The write guard around a delivery's transaction.
+//! The *write guard*, which refuses a handler's writes once its delivery's transaction is lost.
 //!
 //! SQLite may end a transaction on its own: under `OR ROLLBACK`, by `RAISE(ROLLBACK)` in a trigger, after some I/O
 //! errors (<https://www.sqlite.org/lang_transaction.html>). What a body writes after that would be committed statement

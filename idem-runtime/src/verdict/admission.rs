@@ -1,5 +1,5 @@
-//! The interface between a delivery and the consumer's loop that called it. The delivery reports whether it waits for
-//! a shared transaction, and the loop tells it when it stops.
+//! The interface between a delivery and the consumer's loop that called it. The delivery reports whether it waits for a
+//! shared transaction, and the loop tells the delivery how much time is left when the consumer shuts down.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

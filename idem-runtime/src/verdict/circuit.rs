@@ -3,8 +3,8 @@
 //!
 //! Normally, a failure is presumed to be the message's fault. There are two signs of trouble with the provider: several
 //! messages fail in a row, or several succeed after they had failed. A message that fails after such signs is *in
-//! doubt* until it is settled. It gets its presumed attempts back, and its failures only count if there is *proof* that
-//! the provider is up.
+//! doubt* until it succeeds or is dead-lettered. The attempts that were counted against it on that presumption are
+//! given back, and its failures only count if there is *proof* that the provider is up.
 //!
 //! Proof is a run of new messages that succeed, because only new messages are a fair sample. Retried messages are not:
 //! a poison message fails while the provider is up, and one of many waiting messages gets through while it is almost

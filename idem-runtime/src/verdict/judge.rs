@@ -1,4 +1,4 @@
-//! Turns a failure into its verdict.
+//! Decides from a failure whether the message is acknowledged, retried or dead-lettered.
 
 use std::time::{Duration, Instant};
 

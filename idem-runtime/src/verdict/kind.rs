@@ -1,4 +1,4 @@
-//! The verdicts, and their reasons.
+//! The *verdicts*, which say what to tell the broker about a message, and their reasons.
 
 use std::fmt;
 use std::time::Duration;

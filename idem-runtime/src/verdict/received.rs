@@ -1,4 +1,4 @@
-//! One delivery from the broker, and the verdict on its handlers' results.
+//! `Received`: one delivery from the broker, and the decision what to tell the broker about its handlers' results.
 
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher as _};

@@ -1,5 +1,6 @@
-//! Drives the breaker and the judge through outages and poison, with fixed seeds and virtual time. The measures are the
-//! healthy messages that are dead-lettered, and the calls for each poison message. `--nocapture` prints them.
+//! Simulates the circuit breaker and the retry decisions under outages and poison messages, with fixed seeds and
+//! virtual time. It measures how many healthy messages are dead-lettered, and how often the handler is called for each
+//! poison message. `--nocapture` prints those numbers.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};

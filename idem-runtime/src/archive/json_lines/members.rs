@@ -1,5 +1,6 @@
-//! Compresses an archive. Each chunk is a gzip member that records its own length, so an unfinished member can be told
-//! from a damaged one. Members of format 1 have no length. <https://www.rfc-editor.org/rfc/rfc1952#page-5>
+//! Compresses an archive file. Each chunk of rows is written as a gzip *member* (a complete gzip stream within the
+//! file) that records its own length, so an unfinished member can be told from a damaged one. Members that were written
+//! under table format 1 record no length. <https://www.rfc-editor.org/rfc/rfc1952#page-5>
 
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};

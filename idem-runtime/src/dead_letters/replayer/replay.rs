@@ -1,4 +1,4 @@
-//! Replays one letter, and records how the replay ended.
+//! Replays one dead letter, and records how the replay ended.
 
 use std::time::{Duration, Instant};
 

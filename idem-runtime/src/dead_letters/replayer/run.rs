@@ -1,4 +1,5 @@
-//! The replayer's loop: it replays the marked letters, and reports those that stay marked to the health monitor.
+//! The replayer's loop: it replays the dead letters that are marked for replay, and reports those that stay marked to
+//! the health monitor.
 
 use std::collections::BTreeMap;
 use std::pin::pin;

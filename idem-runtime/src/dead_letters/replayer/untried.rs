@@ -1,4 +1,5 @@
-//! Finds the marked letters to replay next, so that letters which were marked together are replayed in their order.
+//! Finds the dead letters to replay next, so that those which were marked for replay together are replayed in their
+//! order.
 
 use std::collections::HashSet;
 

@@ -1,7 +1,8 @@
 //! Finds a new handler that may have taken over another's work: a rename, or a split.
 //!
-//! The new consumer has no claim for what the old one has done. And in a rolling deploy, the replicas hand each message
-//! over to the handlers that only the other version has, so both would do the work.
+//! The new handler has no claims for the messages that the old one has processed, so it would process their
+//! redeliveries again. And in a rolling deploy, each process passes its messages on to the handlers that only the other
+//! version has, so both handlers would process every message.
 
 use std::collections::BTreeSet;
 

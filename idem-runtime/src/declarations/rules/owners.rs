@@ -1,4 +1,5 @@
-//! Ensures that only one namespace uses each handler and the outbox.
+//! Ensures that each handler, and the outbox, is used under only one namespace, the name that identifies a program. The
+//! first namespace to use one becomes its owner.
 
 use crate::declarations::facts::Facts;
 use crate::declarations::program::Program;

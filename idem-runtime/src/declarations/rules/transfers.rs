@@ -1,4 +1,5 @@
-//! Finds work that may have moved into an existing handler: a merge, or another handler's effect.
+//! Finds work that may have moved into an existing handler: two handlers were merged, or one took over another's
+//! effect.
 
 use crate::declarations::comparison::{Comparison, OldDeclaration};
 use crate::declarations::declaration::{Declaration, Effect};

@@ -1,5 +1,5 @@
-//! Records a consumer's retention windows. A longer window takes effect at once, and a shorter one only when it is
-//! accepted.
+//! Records a consumer's retention periods. A longer period takes effect at once, and a shorter one only when an
+//! operator has accepted it.
 
 use crate::declarations::hazard::change_name;
 use crate::declarations::program::Program;

@@ -1,4 +1,4 @@
-//! Sends a statement to the ledger, and reads the effect's row back.
+//! Sends a statement that changes an effect's row in `idem_effects`, and reads the row back.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Calls an effect's provider, and records the answer in the ledger.
+//! Calls the external system behind an effect, and records the response in `idem_effects`.
 
 use std::time::{Duration, Instant};
 

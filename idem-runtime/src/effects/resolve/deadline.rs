@@ -1,4 +1,5 @@
-//! Drops a call to a provider once its timeout or its lease ends, so that it cannot send a late request.
+//! Cancels a call to an external system once its timeout passes or the delivery's lease on the call ends, so that it
+//! cannot send a late request.
 
 use std::future::poll_fn;
 use std::pin::pin;

@@ -1,4 +1,5 @@
-//! Decides whether an effect without a result may be called again. This rule keeps an effect from acting twice (P13).
+//! Decides whether an effect without a result may be called again. This rule keeps an effect from acting twice, which
+//! is promise P13 in the guide.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
-//! Lets an effect's `read` decide what to send, and records a skip.
+//! Lets an effect's `read` decide what to send, and records a *skip*: its decision to make no call.
 //!
-//! A skip is stored as a declined row, under a key that is never sent. It becomes final only when the handler's
-//! transaction passes its [`Fence`]. Until then, a concurrent delivery whose `read` returns a request may still call,
-//! and the delivery that skipped then fails.
+//! A skip is stored as a declined row in `idem_effects`, under an idempotency key that is never sent. It becomes final
+//! only when the handler's transaction locks that row and finds it unchanged (see [`Fence`]). Until then, a concurrent
+//! delivery whose `read` returns a request may still make the call, and the delivery that skipped then fails.
 
 use std::error::Error as StdError;
 

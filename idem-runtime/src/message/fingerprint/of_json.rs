@@ -1,4 +1,5 @@
-//! Computes fingerprints as table format 1 did. They are no longer written, but existing claims may still hold them.
+//! Computes fingerprints from JSON, as the releases with table format 1 did. Such fingerprints are no longer written,
+//! but existing claims may still hold them.
 
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};

@@ -1,4 +1,4 @@
-//! Writes the statements that claim.
+//! Builds the SQL statements that insert and update claims on MySQL and MariaDB.
 
 use crate::backend::claims::{ClaimOptions, Row};
 use crate::backend::options::InFlight;

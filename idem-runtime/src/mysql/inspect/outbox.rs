@@ -1,4 +1,5 @@
-//! Checks the outbox's gates on MySQL and MariaDB, and that one server hands out its positions.
+//! The doctor's checks of the outbox on MySQL and MariaDB: the rows of `idem_outbox_gates`, which each publishing
+//! transaction locks, and that only one server numbers the events.
 
 use sqlx::{MySql, MySqlConnection};
 

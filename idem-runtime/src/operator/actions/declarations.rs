@@ -1,4 +1,5 @@
-//! Accepts changes to handlers, and gives handlers and the outbox to a namespace.
+//! Lets an operator accept unsafe changes to handlers, and choose which program (namespace) owns a handler or the
+//! outbox.
 
 use std::collections::BTreeSet;
 

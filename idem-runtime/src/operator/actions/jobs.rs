@@ -1,7 +1,8 @@
-//! Replays and drops as rows in the database, which any process can show, stop or continue.
+//! *Jobs*: replays and drops of many dead letters that are stored in the database, so that any process can show, stop
+//! or continue them.
 //!
-//! A job lists its letters before it changes any. Each step then changes some letters and their rows in that list in
-//! one transaction, so the list is right whenever the process dies.
+//! A job lists its dead letters before it changes any. Each step then changes some dead letters and their rows in that
+//! list in one transaction, so the list is right whenever the process dies.
 
 pub(crate) mod entry;
 pub(super) mod run;

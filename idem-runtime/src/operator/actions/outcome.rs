@@ -1,4 +1,5 @@
-//! The results of operators' actions: an objection to the whole action, or a disposition for each of its items.
+//! The results of operators' actions: an *objection*, which says why the whole action was refused, or a *disposition*
+//! for each of its items, which says whether the item was changed or skipped.
 
 use sha2::{Digest as _, Sha256};
 

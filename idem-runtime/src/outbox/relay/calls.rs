@@ -1,5 +1,6 @@
-//! Tracks a relay's calls to its publisher, to find out which event caused a failure. A refusal may be meant for any
-//! event that was in flight at the time, and a panic may come from the publisher's connection.
+//! Tracks a relay's calls to its publisher, to find out which event caused a failure. A broker's refusal may be meant
+//! for any event that was in flight at the time, and a panic may come from the publisher's connection and not from an
+//! event.
 //!
 //! One task polls all calls, so the state cannot change between two statements unless there is an `await` between them.
 

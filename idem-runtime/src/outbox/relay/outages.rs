@@ -1,5 +1,5 @@
-//! Tracks the topics for which the broker was recently unavailable, or keeps refusing events. The sender records both.
-//! The lanes limit the calls of topics with an outage, and the health check reports the refusals.
+//! Tracks the topics for which the broker was recently unavailable, or keeps refusing events. `send.rs` records both.
+//! `lanes.rs` limits the concurrent calls for topics with an outage, and the health check reports the refusals.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,5 @@
-//! Decides which keys belong to this relay. Each relay leases an equal share of the ranges of slots.
+//! Decides which event keys belong to this relay. Keys are hashed into 1,024 *slots*, which are divided into 16
+//! *ranges*. Each relay leases an equal share of the ranges.
 //!
 //! The leases use the same SQL as a [`Lease`](crate::background::lease::Lease), but one round trip renews all of them.
 

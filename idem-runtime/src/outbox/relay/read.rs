@@ -1,5 +1,6 @@
-//! Reads events from the outbox, in three ways: in the order of their positions, separately for *lagging* keys that
-//! fell behind that cursor, and through their blocks (rows that postpone an event) when those are due.
+//! Reads events from the outbox, in three ways: with a cursor, in the order of their positions; separately for
+//! *lagging* keys, whose events that cursor has already passed; and through their *blocks*, the rows of
+//! `idem_outbox_blocks` that postpone an event, when those are due.
 //!
 //! Positions go back after `TRUNCATE … RESTART IDENTITY`, a restore, or a failover that loses commits. New events then
 //! appear behind a cursor, and a later event beyond the cursor could overtake them. So each read that finds events also

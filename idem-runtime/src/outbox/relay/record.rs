@@ -1,8 +1,8 @@
 //! Records the outcome of each send: it deletes confirmed events, and writes a block (a row of `idem_outbox_blocks`)
 //! for each event that has to wait.
 //!
-//! Any relay that got a confirm may delete the event, but only the holder of the key's lease may change blocks. The
-//! holder's reads skip blocked events, so it would miss a change that another relay made.
+//! Any relay to which the broker has confirmed an event may delete it, but only the relay that leases the event's key
+//! may change its blocks. That relay's reads skip blocked events, so it would miss a change that another relay made.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Sends one event to the broker, and decides its fate.
+//! Sends one event to the broker, and decides from the result whether the event is done, has to be retried, or is given
+//! up.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;

@@ -1,7 +1,8 @@
-//! Limits the permits that failing events may take: retries, and first tries for a topic that has an outage. A permit
-//! allows one call of the publisher, and a quarter of all permits is reserved for other events.
+//! Limits how many of a relay's concurrent calls to its publisher may go to failing events: retries, and first tries
+//! for a topic that has an outage. Each call needs a *permit*, and a quarter of all permits is reserved for other
+//! events.
 //!
-//! Each topic has one account for its retries, and one for its first tries. An account may hold no more permits than
+//! Each topic has one count of permits for its retries, and one for its first tries. Neither may hold more permits than
 //! remain free, so a topic that fails for a long time leaves permits for other failing topics.
 
 use std::collections::HashMap;

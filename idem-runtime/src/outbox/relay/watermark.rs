@@ -1,8 +1,8 @@
-//! The watermark: the position up to which no event can appear any more.
+//! The *watermark*: the position (sequence number) in the outbox up to which no event can appear any more.
 //!
-//! A cursor that follows the highest position that was read skips what commits late. Without a cursor, each read passes
-//! over all deleted rows that an old snapshot keeps alive. So cursors follow the watermark, and reads repeat what lies
-//! beyond it.
+//! A cursor that moved to the highest position that was read would skip events that commit late. Without a cursor, each
+//! read would pass over all deleted rows that an old snapshot keeps alive. So cursors only move up to the watermark,
+//! and the rows beyond it are read repeatedly.
 //!
 //! Positions are handed out in ascending order, and only to transactions that already hold a certain lock. If a
 //! position was seen, and all transactions that held the lock a moment later have ended, nobody can commit a lower

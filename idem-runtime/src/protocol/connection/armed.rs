@@ -135,7 +135,8 @@ impl<'s, DB: Backend> Armed<'s, DB> {
         if is_connected && !self.returns_to_pool {
             DB::disconnect(self.conn).await;
         }
-        // The caller may still use the connection, so sqlx must not go on counting this transaction.
+        // Lower sqlx's transaction depth to where this delivery started. The caller may still use the connection, and
+        // sqlx must not go on counting a transaction that is gone.
         while nesting::depth::<DB>(self.conn) > self.outer && DB::CLOSES {
             nesting::start_rollback::<DB>(self.conn);
         }

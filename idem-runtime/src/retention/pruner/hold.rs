@@ -1,4 +1,4 @@
-//! Keeps claims for as long as a copy of their message may wait in the inbox.
+//! Extends the retention periods while messages wait in the inbox, so that a waiting duplicate still finds its claim.
 
 use crate::backend::Backend;
 use crate::backend::inbox::{indexed, names};

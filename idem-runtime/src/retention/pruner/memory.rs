@@ -1,5 +1,5 @@
-//! Remembers how far earlier runs of a pruner searched, so that the next run resumes there. Versions and most business
-//! keys are never removed, so every run would otherwise read them again.
+//! Remembers how far earlier runs of a pruner searched, so that the next run resumes there. Claims with a `version`,
+//! and most claims of business keys, are never removed, so every run would otherwise read them again.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};

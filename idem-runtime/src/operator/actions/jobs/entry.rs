@@ -1,4 +1,4 @@
-//! A job and its progress, as operators see them.
+//! A job (a replay or drop of many dead letters) and its progress, as operators see them.
 
 use std::time::{Duration, SystemTime};
 

@@ -1,4 +1,5 @@
-//! Stores a job, lets a process take it over, and updates the job's list of letters as they are changed.
+//! Stores a job (a replay or drop of many dead letters), lets a process take it over, and updates the job's list of
+//! dead letters as they are changed.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Stops a job, and unmarks the letters that no replayer has taken.
+//! Stops a job (a replay or drop of many dead letters), and cancels the replays that no replayer has started yet.
 
 use std::time::Duration;
 
