@@ -1,9 +1,11 @@
 //! Takes one message from its arrival until it is acknowledged, or returned to the broker or the inbox.
 //!
-//! Each handler that the message is routed to has a *call*, which is in some [`state`]. The loop below asks
-//! [`decide::next`] for the next step, and carries that step out, until the message has left the process. Only `decide`
-//! chooses where a message waits. A *copy* is a row in the inbox table that holds the message for one handler, so that
-//! the original can be acknowledged.
+//! Each handler that the message is routed to has a *call*: the record of how far that handler has got (see [`state`]).
+//! The loop below asks [`decide::next`] for the next step, and carries that step out, until the message has left the
+//! process. Only `decide` chooses where a message waits.
+//!
+//! An *inbox copy* is a row in the inbox table that holds the message for one handler. That handler is called later
+//! from the row, so the original message can be acknowledged.
 
 pub(crate) mod admission;
 mod admit;

@@ -17,10 +17,11 @@ use crate::delivery::decide::LONGEST_PAUSE;
 pub struct Limit {
     permits: Arc<Semaphore>,
     pub(crate) size: usize,
-    /// Set if deliveries may share transactions. A delivery gives up its permit while it waits for its group, so this
-    /// second, larger semaphore bounds the running and the waiting deliveries together.
+    /// Set if deliveries may share transactions. A delivery gives up its concurrency permit while it waits for a shared
+    /// transaction to start, so this second, larger semaphore bounds the running and the waiting deliveries together.
     under_way: Option<Arc<Semaphore>>,
-    /// Whether the limit only stands for the connections that deliveries may hold, and was not chosen by the program.
+    /// Whether this is the default limit, which only reflects how many database connections deliveries may hold. False
+    /// if the user chose the limit.
     pub(crate) is_default: bool,
 }
 
@@ -45,7 +46,8 @@ impl Limit {
         }
     }
 
-    /// Returns a limit with the same permits, which also lets a full group of deliveries wait for each permit.
+    /// Returns a limit that shares this one's permits, for handlers whose deliveries share transactions. It lets
+    /// `MAX_GROUP_SIZE` deliveries, a full transaction's worth, be in progress for each permit.
     pub(crate) fn with_groups(&self) -> Self {
         let members = Self::new(self.size.saturating_mul(MAX_GROUP_SIZE));
         Self {
@@ -54,23 +56,23 @@ impl Limit {
         }
     }
 
-    /// How many deliveries can be under way, including those in groups.
+    /// Returns how many deliveries can be in progress at once, including those that wait for a shared transaction.
     pub(crate) fn capacity(&self) -> usize {
         self.size
             .saturating_mul(self.under_way.as_ref().map_or(1, |_| MAX_GROUP_SIZE))
     }
 
-    /// Waits for a permit.
     pub(crate) async fn enter(&self) -> Option<OwnedSemaphorePermit> {
         // Nothing closes the semaphore, so the result is never `None`.
         Arc::clone(&self.permits).acquire_owned().await.ok()
     }
 }
 
-/// What a running delivery holds: its pass and, if the message failed before, a permit of [`Gate::failing`].
+/// The permits that a running delivery holds: those that every delivery needs and, if the message failed before, one
+/// from the smaller limit for such messages ([`Gate::failing`]).
 pub(crate) type Permits<'a> = (Pass, Option<SemaphorePermit<'a>>);
 
-/// The semaphore permits that a delivery took on its way through the [`Gate`]. Dropping the pass releases them.
+/// The semaphore permits that a delivery acquired in [`Gate::enter`] in order to start. Dropping this releases them.
 pub(crate) struct Pass {
     /// The permit of the concurrency limit. `None` while the delivery waits for a shared transaction.
     pub(crate) permit: Option<OwnedSemaphorePermit>,
@@ -94,8 +96,9 @@ impl Pass {
     }
 }
 
-/// Admits deliveries first come, first served. So a message that keeps failing with an outage cannot starve the other
-/// messages, whose success would show that the outage is over.
+/// Decides when each of a consumer's deliveries may start. It applies the concurrency limit, the rate limit, and the
+/// pause after an outage. Deliveries start first come, first served, so a message that keeps failing cannot starve the
+/// other messages, whose success would show that an outage is over.
 ///
 /// New messages and retries wait in separate queues, and a failed retry pauses only the retries. The results of new
 /// messages distinguish an outage from a poison message, so messages that keep failing must not delay them.
@@ -114,17 +117,18 @@ pub(crate) struct Gate {
     pace: Option<(Duration, Mutex<Instant>)>,
 }
 
-/// Whether the loop has called a message's handlers before.
+/// Whether this process calls a message's handlers for the first time since the message arrived, or retries them.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Round {
     First,
     Retry,
 }
 
-/// The deliveries that wait for the limit, and the pause that an outage imposes on them.
+/// The deliveries that wait for a concurrency permit. After an outage, none of them may start before `closed_until`.
 struct WaitQueue {
-    /// Only as many deliveries wait for the limit as it has permits. So consumers that share the limit take turns,
-    /// however many messages each has waiting, and a consumer that has it to itself wakes each delivery only once.
+    /// A delivery needs one of these permits before it may wait for the concurrency limit, so only as many deliveries
+    /// wait there as the limit has permits. Consumers that share the limit therefore get equal chances, however many
+    /// messages each has waiting. A consumer that has the limit to itself wakes each delivery only once.
     front: Arc<Semaphore>,
     closed_until: std::sync::Mutex<Option<Instant>>,
     /// Wakes the deliveries when `closed_until` changes. A `watch` channel would wake them in a random order.
@@ -203,7 +207,8 @@ impl Gate {
         }
     }
 
-    /// Records the result of a call in [`Self::recovered`].
+    /// Updates [`Self::recovered`] after a message's handlers were called. Any failure resets the count, and the
+    /// success of a message that had failed before adds one.
     pub(crate) fn called(&self, has_failed_before: bool, has_succeeded: bool) {
         if !has_succeeded {
             self.recovered.store(0, Relaxed);
@@ -248,8 +253,8 @@ impl Gate {
     }
 }
 
-/// Returns the backoff before the loop retries an operation of its own, and increments `earlier`, the number of retries
-/// so far.
+/// Returns how long the consumer waits before it retries one of its own operations, such as reconnecting to the broker.
+/// `earlier` is the number of retries so far, and is incremented.
 pub(crate) fn next_pause(earlier: &mut u32) -> Duration {
     const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), LONGEST_PAUSE);
     let earlier = std::mem::replace(earlier, earlier.saturating_add(1));

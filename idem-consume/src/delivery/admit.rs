@@ -1,5 +1,6 @@
-//! Holds a message back until its handlers may be called: until the earlier messages of its key are settled, the
-//! process has recent news of its replicas, and no pause or outage blocks the call.
+//! Holds a message back until its handlers may be called: until the earlier messages with its ordering key are
+//! finished, the process has recently read the status of the service's other processes, and no pause or outage blocks
+//! the handler.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,17 +16,18 @@ use crate::delivery::lanes::KeyPermit;
 use crate::delivery::replicas::{Need, Turn};
 use crate::delivery::state::{Blocker, Wait};
 
-/// How often a message tries to join its predecessor's transaction, before it just waits for its turn. Each failure
-/// cancels the calls of all later messages of the key. Without this bound, a key whose messages all fail would cost a
-/// quadratic number of calls.
+/// How often a message tries to share a transaction with the previous message of its key, before it just waits for that
+/// message to finish. Each failure cancels the handler calls of all later messages of the key. Without this bound, a
+/// key whose messages all fail would cost a quadratic number of calls.
 const MOST_WITHDRAWALS: usize = 3;
 
-/// If a delivery waits this long for the process's next report to the database, the consumer becomes unhealthy.
+/// The process regularly writes its status to the database and reads that of its replicas. If a delivery waits this
+/// long for the next such update, the consumer becomes unhealthy.
 const PATIENCE: Duration = Duration::from_secs(3);
 
 impl<DB: Backend> Delivery<'_, DB> {
-    /// Waits until the earlier messages with the same key have left the process. If the message can share its
-    /// predecessor's transaction, its handler is already called during this wait.
+    /// Waits until the earlier messages with the same ordering key have left the process. If the message can share a
+    /// transaction with the previous one, its handler is already called during this wait.
     pub(super) async fn wait_for_turn(&mut self) -> Result<(), Interruption> {
         self.follow().await;
         // Wait even if the message was cancelled. Otherwise the next message of its key could start while the previous one
@@ -40,9 +42,9 @@ impl<DB: Backend> Delivery<'_, DB> {
         Ok(())
     }
 
-    /// Identifies the queue in which the message may share a transaction with its predecessor, by the address of its
-    /// handler. Returns `None` if the handler does not allow that, or if there is a second handler, which would get the
-    /// messages too late.
+    /// Identifies the queue in which this message may wait to share a transaction with the previous message of its key.
+    /// Each handler has one such queue, so the result is the handler's address. Returns `None` if the handler does not
+    /// allow this, or if the message has a second handler, which would get the messages too late.
     pub(super) fn queue(&self) -> Option<usize> {
         match &self.calls[..] {
             [call] if call.target.takes_followers => Some(Arc::as_ptr(&call.target).addr()),
@@ -50,15 +52,15 @@ impl<DB: Backend> Delivery<'_, DB> {
         }
     }
 
-    /// Calls the handler before the message's predecessor is settled, if the two can share a transaction. Otherwise the call
-    /// stays due.
+    /// Calls the handler before the previous message of the key has finished, if the two messages can share a
+    /// transaction. Otherwise this does nothing, and the handler is called later in the normal way.
     async fn follow(&mut self) {
         let Some(queue) = self.queue() else { return };
         let Some(settled) = self.key_permit.as_ref().and_then(KeyPermit::settled_predecessor) else {
             return;
         };
-        // Report the message as running only once its predecessor is settled. Until then, the health check sees it as
-        // waiting.
+        // Mark this message as running only once the previous message of its key has finished. Until then, the health
+        // check sees it as waiting.
         let reporter = self.tracked.reporter();
         let leading = settled
             .map(|()| reporter(Phase::Running))
@@ -70,21 +72,22 @@ impl<DB: Backend> Delivery<'_, DB> {
         }
     }
 
-    /// Calls the handler as soon as the predecessor has entered the handler's queue. Tries again if the call is
-    /// withdrawn because the predecessor failed.
+    /// Calls the handler as soon as the previous message of the key is waiting in the handler's queue for a shared
+    /// transaction. If that message fails, this call is cancelled to keep the order, and is tried again up to
+    /// `MOST_WITHDRAWALS` times in all.
     async fn call_behind(&mut self, queue: usize) {
         for _ in 0..MOST_WITHDRAWALS {
             let Some(key_permit) = self.key_permit else { return };
             let Some(before) = key_permit.until_queued(queue).await else {
                 return;
             };
-            // Do not follow during an outage. Only one call is let through to test the provider, and that call must not
-            // be withdrawn.
+            // Do not call the handler early while it has an outage. Only one call is let through to test whether the
+            // outage is over, and an early call could be cancelled by the failure of the previous message.
             if self.has_outage() {
                 return;
             }
             if self.call_when_admitted(Some(before)).await != Err(Interruption::Withdrawn) {
-                // Release the concurrency permit, because the predecessor may still need one.
+                // Release the concurrency permit, because the previous message of the key may still need one to finish.
                 self.slot = None;
                 return;
             }
@@ -97,9 +100,9 @@ impl<DB: Backend> Delivery<'_, DB> {
         handlers.any(|handler| inbox.outages.contains(handler))
     }
 
-    /// If the message is a copy from the inbox, checks that this version of the service should deliver it. Otherwise
-    /// returns the copy to the inbox for another version, or discards it if it is for no version, and fails with
-    /// `ForeignCopy`.
+    /// If the message is a copy that was stored in the inbox for one handler, checks that this version of the service
+    /// is the one to deliver it. If not, fails with `ForeignCopy`, after returning the row to the inbox for another
+    /// running version, or deleting it if no version routes it to that handler.
     async fn check_copy(&self) -> Result<(), Interruption> {
         let Some(handler) = &self.copy_for else {
             return Ok(());
@@ -121,19 +124,20 @@ impl<DB: Backend> Delivery<'_, DB> {
         Err(Interruption::ForeignCopy)
     }
 
-    /// Waits until the process knows that its consumer is not paused. A pause ends the session, which cancels the message.
+    /// Waits until the process has recently confirmed in the database that no operator has paused the consumer. If one
+    /// has, the consumer disconnects from the broker, and this fails with `Cancelled`.
     pub(super) async fn until_unpaused(&self) -> Result<(), Interruption> {
         self.unless_cancelled(self.until_known(Need::Unpaused)).await
     }
 
-    /// Waits until the process's view of its replicas is recent enough, and meets `need`. A long wait makes the
-    /// consumer unhealthy.
+    /// Waits until the process has read its replicas' status from the database recently enough to rely on the fact that
+    /// `need` names. A long wait makes the consumer unhealthy.
     pub(super) async fn until_known(&self, need: Need) {
         let Some(replicas) = self.shared.replicas() else { return };
         if replicas.is_known(need) {
             return;
         }
-        // The future is boxed. Otherwise every message's task would have its size.
+        // Box the future, because otherwise this rare wait would enlarge the task of every message.
         Box::pin(async {
             if timeout(PATIENCE, replicas.until_known(need)).await.is_ok() {
                 return;
@@ -148,7 +152,8 @@ impl<DB: Backend> Delivery<'_, DB> {
         .await;
     }
 
-    /// Blocks a due call if its handler is paused, or waits for an outage to end.
+    /// Marks the call at `index` as blocked if an operator has paused its handler, or if the handler is waiting for an
+    /// outage to end.
     pub(super) fn block_by_handler(&mut self, index: usize) {
         let call = &mut self.calls[index];
         let Some(handler) = call.target.consumer() else { return };

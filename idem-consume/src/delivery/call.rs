@@ -20,12 +20,13 @@ use crate::error::describe;
 use crate::message::{Message, origin};
 
 impl<DB: Backend> Delivery<'_, DB> {
-    /// Calls each handler that is due and not blocked, once. The earlier messages of the key have left the process by
-    /// now.
+    /// Calls each of the message's handlers that is due and not blocked, once. The earlier messages with the same
+    /// ordering key have left the process by now.
     pub(super) async fn call(&mut self) -> Result<(), Interruption> {
         self.block_by_order().await?;
-        // If this copy from the inbox is blocked, skip admission and let it go straight back. Otherwise it would use up
-        // permits and rate that other keys need.
+        // If the message is a copy from the inbox table and its handler is blocked, return without waiting for a
+        // permit, so that the row goes straight back to the inbox. Otherwise it would use up concurrency and rate limit
+        // that other keys need.
         if self.copy_for.is_some() && !self.states().contains(&CallState::Due) {
             self.was_admitted = true;
             return Ok(());
@@ -33,9 +34,9 @@ impl<DB: Backend> Delivery<'_, DB> {
         self.call_when_admitted(None).await
     }
 
-    /// Waits for a concurrency permit, and calls the handlers that are due. `before` links to the key's previous
-    /// message, if this call may share that message's transaction. If the session is cancelled, a running handler may
-    /// finish, but a call that still waits for its group is dropped.
+    /// Waits for a concurrency permit, and calls the handlers that are due. `before` links to the previous message of
+    /// the key, if this call may share that message's transaction. If the broker connection ends, a running handler may
+    /// finish, but a call that still waits for a shared transaction is dropped.
     pub(super) async fn call_when_admitted(&mut self, before: Option<Arc<Link>>) -> Result<(), Interruption> {
         let gate = &*self.shared.gate;
         let is_follower = before.is_some();
@@ -47,8 +48,8 @@ impl<DB: Backend> Delivery<'_, DB> {
             self.tracked.enter(Phase::Running);
         }
         let order = self.key_permit.as_ref().zip(self.queue()).map(|(permit, queue)| {
-            // Let the key's next message join only a first try. A retry may well fail again, which would withdraw that
-            // message's call too.
+            // Let the key's next message share this message's transaction only on the first try. A retry may well fail
+            // again, which would cancel the next message's call too.
             let invitation = match self.round {
                 Round::First => Some(permit.invitation(queue)),
                 Round::Retry => None,
@@ -115,8 +116,8 @@ impl<DB: Backend> Delivery<'_, DB> {
         }
     }
 
-    /// Counts a call in the metrics, and logs it if it failed. Having to wait for a concurrent delivery, or for an
-    /// earlier version of the aggregate, does not count as a failure.
+    /// Counts a handler call in the metrics, and logs it if it failed. A call does not count as failed if it only has
+    /// to wait, either for a concurrent delivery of the same message or for a message with an earlier `version`.
     fn note_call(&self, target: &Target<DB>, judgement: &Judgement, message: &Message<DB>) {
         let meters = &self.status().meters;
         let next = match (judgement.verdict, judgement.verdict.reason()) {
@@ -149,7 +150,8 @@ impl<DB: Backend> Delivery<'_, DB> {
             .header(origin::HANDLER, declared.name)
     }
 
-    /// Calls the handler, and returns its verdict. A panic, a timeout or a lost database also gets a verdict.
+    /// Calls the handler, and returns the verdict: whether to acknowledge, retry or dead-letter the message. A panic, a
+    /// timeout or a lost database connection also results in a verdict.
     async fn judge(&mut self, handler: &HandlerFn<DB>, message: &Message<DB>, place: &Arc<Place>) -> Judgement {
         match self.call_handler(handler, message, place).await {
             Ok(judgement) => judgement,
@@ -161,7 +163,7 @@ impl<DB: Backend> Delivery<'_, DB> {
             }
             Err(AbortCause::TimedOut(time)) => {
                 let error = format!("the handler was cancelled after its timeout of {time:?}");
-                // The future is boxed. Otherwise every message's task would have its size.
+                // Box the future, because otherwise this rare path would enlarge the task of every message.
                 Box::pin(self.judge_cancelled(handler, message, place, error)).await
             }
             Err(AbortCause::Abandoned(why)) => match why.excuse() {
@@ -171,8 +173,9 @@ impl<DB: Backend> Delivery<'_, DB> {
         }
     }
 
-    /// Returns the verdict for a call that the loop cancelled. The call counts as a failed attempt, unless the database
-    /// is unreachable, in which case it counts as an outage.
+    /// Decides whether to retry or dead-letter a message whose handler the consumer has cancelled, for example after a
+    /// timeout. The call counts as a failed attempt, unless the database is unreachable, in which case it counts as an
+    /// outage.
     async fn judge_cancelled(
         &self,
         handler: &HandlerFn<DB>,
@@ -181,7 +184,8 @@ impl<DB: Backend> Delivery<'_, DB> {
         error: String,
     ) -> Judgement {
         if message.time_out(&error) {
-            // Call the handler once more. It has `attempts`, so it records the failure and does not run its body.
+            // The cancelled handler has `attempts`, so it counts its own failures in the database. Call it once more:
+            // it then records this failure, and does not run its body.
             let unrecorded = Marked::outage(format!("{error}, and the database has not recorded that in time"));
             let recorded = self.call_handler(handler, message, place).await;
             return recorded.unwrap_or_else(|_| Judgement::failed(message, unrecorded));

@@ -1,4 +1,4 @@
-//! The calls of one message's handlers: each one's state, and how it changes.
+//! Tracks how far each handler has got with one message, and updates that state after each call.
 
 use std::sync::Arc;
 
@@ -17,9 +17,10 @@ pub(super) struct HandlerCall<DB: Backend> {
     state: CallState,
     /// Why the call failed, or is blocked.
     error: String,
-    /// When the delay of a failed call was last counted down.
+    /// When the elapsed time was last subtracted from a failed call's retry delay.
     counted_at: Instant,
-    /// What the handler was given, if the loop has to store its dead letter.
+    /// The message as the handler received it. Set only if the handler failed permanently without storing a dead
+    /// letter, so that the consumer has to store one.
     letter: Option<Received>,
 }
 
@@ -55,8 +56,8 @@ impl<DB: Backend> HandlerCall<DB> {
         self.error = why.into();
     }
 
-    /// Moves the call to the state that the handler's verdict implies. Keeps `received` if the loop has to store a dead
-    /// letter.
+    /// Updates the state from the handler's result: done, dead-lettered, or to be retried. Keeps `received` if the
+    /// consumer has to store the dead letter, because the handler did not.
     pub(super) fn end(&mut self, judgement: Judgement, received: Received) {
         self.state = match judgement.verdict {
             Verdict::Acknowledge { reason: Reason::Done } => CallState::Done,
@@ -80,8 +81,8 @@ impl<DB: Backend> HandlerCall<DB> {
         self.state = CallState::Parked;
     }
 
-    /// Prepares the call for the next round after a sleep. A blocked call becomes due, so that its blocker is checked
-    /// again.
+    /// Updates the state after the message has slept. A blocked call becomes due, so that whatever blocked it is
+    /// checked again. A failed call becomes due if its retry delay is over.
     pub(super) fn wake(&mut self) {
         if let CallState::Blocked(_) = self.state {
             self.state = CallState::Due;
@@ -104,7 +105,7 @@ impl<DB: Backend> HandlerCall<DB> {
         }
     }
 
-    /// Returns the dead letter that the loop has to store, if the handler failed permanently and did not store one
+    /// Returns the dead letter that the consumer has to store, if the handler failed permanently and did not store one
     /// itself.
     pub(super) fn unstored_letter(&self) -> Option<PendingLetter> {
         Some(PendingLetter {

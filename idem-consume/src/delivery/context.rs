@@ -29,22 +29,24 @@ use crate::message::reader::OpenEnvelope;
 /// What the log says about a message that is not tried again.
 pub(super) const DEAD_LETTER: &str = "is a dead letter";
 
-/// Why a delivery, or one round of its calls, ended early. The caller has nothing to clean up.
+/// Why a delivery, or one try at calling its handlers, ended early. The caller has nothing to clean up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Interruption {
-    /// The session has ended, so the broker delivers the message again.
+    /// The connection to the broker has ended or is closing, so the broker delivers the message again.
     Cancelled,
     /// The call tried to share a transaction with its key's previous message, which did not succeed. The call has to be
     /// made again later.
     Withdrawn,
-    /// The message is a copy that this version must not deliver. It has been returned to the inbox, or discarded.
+    /// The message is an inbox row for a handler that this version of the service must not call with it. The row has
+    /// been returned to the inbox for another version, or deleted.
     ForeignCopy,
 }
 
 /// A message's id and what its envelope holds, or why the message cannot be read.
 pub(crate) type Identity = Result<(String, Option<Arc<OpenEnvelope>>), String>;
 
-/// A message that this process has received and not yet settled, with its handlers' calls and all that it holds.
+/// A message that this process has received and not yet acknowledged or returned, with the state of each of its
+/// handlers and the permits that it holds.
 pub(crate) struct Delivery<'a, DB: Backend> {
     pub(super) shared: &'a ConsumerParts<DB>,
     pub(super) id: Arc<str>,
@@ -53,9 +55,10 @@ pub(crate) struct Delivery<'a, DB: Backend> {
     pub(super) count: DeliveryCount,
     /// If the message is a copy from the inbox, the `consumer` name of the one handler that the copy is for.
     pub(super) copy_for: Option<String>,
-    /// For a copy that has a key, its place in that key's order.
+    /// If the message is a copy from the inbox and has an ordering key, that key and the id of its row.
     pub(super) copy_place: Option<CopyPlace>,
-    /// The key that orders the message, unless it is a copy.
+    /// The message's ordering key. `None` if it has none, or if it is a copy from the inbox, whose key is in
+    /// `copy_place`.
     pub(super) key: Option<Vec<u8>>,
     pub(super) calls: Vec<HandlerCall<DB>>,
     /// Why the message cannot be read or routed. `None` for a message that has handlers, or is ignored on purpose.
@@ -63,14 +66,15 @@ pub(crate) struct Delivery<'a, DB: Backend> {
 
     pub(super) was_admitted: bool,
     pub(super) round: Round,
-    /// Whether the delivery has already tried to store copies in the inbox since it last slept.
+    /// Whether the delivery has already tried, since it last slept, to store the message in the inbox for a later
+    /// retry.
     pub(super) has_tried_inbox: bool,
-    /// Why the inbox refused a copy.
+    /// The error from the last failed try to store the message in the inbox.
     pub(super) inbox_error: Option<String>,
     pub(super) waiting_since: Option<Instant>,
 
-    /// The concurrency permits. They are kept after the calls, until the message waits or is settled, so that the limit
-    /// also bounds the inserts of copies.
+    /// The concurrency permits. They are kept after the handlers return, until the message waits or is acknowledged, so
+    /// that the limit also bounds how many messages are being inserted into the inbox for a retry.
     pub(super) slot: Option<Slot<'a>>,
     /// Keeps the consumer unhealthy while an outage or a pause holds up the message.
     pub(super) hold: Option<(GaugeGuard<'a>, Impairment)>,
@@ -84,15 +88,15 @@ pub(crate) struct Delivery<'a, DB: Backend> {
     _unsettled: GaugeGuard<'a>,
 }
 
-/// Where a copy stands among the copies of its key.
+/// The ordering key and the position of a copy in the inbox: a row that holds a message for one handler's retry.
 pub(crate) struct CopyPlace {
     pub(crate) key: Vec<u8>,
-    /// The id of its row.
+    /// The id of the copy's row in the inbox table.
     pub(crate) position: i64,
 }
 
-/// The permits that one round of calls holds: of the concurrency limit, and of the smaller limit for messages that
-/// failed before.
+/// The permits that a message holds while its handlers are called: one of the concurrency limit and, if the message
+/// failed before, one of the smaller limit for such messages.
 pub(super) struct Slot<'a> {
     pub(super) _place: Arc<Place>,
     pub(super) _share: Option<SemaphorePermit<'a>>,
@@ -219,8 +223,8 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
         &self.shared.settlement.status
     }
 
-    /// Returns a new `Received` for the message. Each attempt needs its own, because a `Received` remembers its
-    /// verdict.
+    /// Returns a new `Received` for the message. Each attempt needs its own, because a `Received` remembers the outcome
+    /// of the attempt that it was used for.
     pub(super) fn received_anew(&self) -> Received {
         // Leave room for the two headers that name a routed handler.
         let mut headers = Vec::with_capacity(self.received.headers().len() + 2);
@@ -244,8 +248,9 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
         }
     }
 
-    /// Awaits `wait`, or fails if the session is cancelled. The cancellation wins if both are ready, because a
-    /// cancelled predecessor releases its key's permit without being settled, and this message must not overtake it.
+    /// Awaits `wait`, or fails if the broker connection has ended. The failure wins if both are ready: when the
+    /// connection ends, the previous message of the key releases its permit without being acknowledged, and this
+    /// message must not overtake it.
     pub(super) async fn unless_cancelled<T>(&self, wait: impl Future<Output = T>) -> Result<T, Interruption> {
         match self.cancelled.run_until_cancelled(wait).await {
             Some(output) if !self.cancelled.is_cancelled() => Ok(output),

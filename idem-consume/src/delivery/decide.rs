@@ -1,6 +1,6 @@
 //! Decides a delivery's next step, and with it where a message waits. It has all the thresholds for that, and no I/O.
 //!
-//! A message that cannot be settled waits in the first of these places that takes it:
+//! A message that cannot be acknowledged yet waits in the first of these places that takes it:
 //!
 //! 1. **In the inbox**, as a copy for each handler that has to wait long. The message itself is then acknowledged.
 //! 2. **At the broker**, which delivers it again after the delay. Other messages overtake it there.
@@ -25,7 +25,7 @@ pub(crate) const LONG_WAIT: Duration = Duration::from_secs(10);
 /// How long a blocked call waits before its blocker is checked again.
 pub(crate) const RECHECK: Duration = Duration::from_secs(1);
 
-/// The longest pause between the loop's own retries.
+/// The longest pause before the consumer tries again after an outage, or after one of its own operations has failed.
 pub(crate) const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
 /// The longest that a waiting message is returned to the broker for, to make room for others.
@@ -34,10 +34,12 @@ const LONGEST_POSTPONEMENT: Duration = Duration::from_mins(5);
 /// All that the next step depends on, besides the states of the calls.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Facts {
-    /// Whether the message has passed its consumer's concurrency limit, rate limit and pause at least once.
+    /// Whether the message has been allowed to start at least once, by the consumer's concurrency limit, rate limit and
+    /// pause.
     pub(crate) was_admitted: bool,
     pub(crate) inbox: Inbox,
-    /// Whether a key's later messages may overtake a copy whose handler failed with `RowNotFound`.
+    /// Whether the later messages of a key may overtake one that waits in the inbox because its handler failed with
+    /// `RowNotFound`.
     pub(crate) overtakes_missing_rows: bool,
     pub(crate) order: Order,
     /// One more than the message's known failures.
@@ -46,39 +48,40 @@ pub(crate) struct Facts {
     pub(crate) waited: Duration,
     /// The time since the message was sent.
     pub(crate) age: Duration,
-    /// Whether the message's last wait was [held](Delay::is_held).
+    /// Whether the message's previous wait [made the consumer unhealthy](Delay::is_held).
     pub(crate) was_held: bool,
     /// The threshold for returning a waiting message to the broker. It is [`LONG_WAIT`], except in the simulation.
     pub(crate) long_wait: Duration,
 }
 
-/// What the inbox can do for a message.
+/// Whether a message can wait for its retry in the inbox table, as a copy for each handler that is not done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Inbox {
     /// The consumer has no inbox.
     None,
     /// The inbox may store copies of the message.
     Available,
-    /// The delivery has already tried to store this round's copies. If the inbox refused one, because it is full or
-    /// unreachable, that call waits at the broker or in the process.
+    /// The delivery has already tried to store the message in the inbox since it last slept. If that failed for a
+    /// handler, because the inbox is full or unreachable, the message waits at the broker or in the process.
     Tried,
     /// The message is itself a copy from the inbox.
     IsSource,
 }
 
-/// A message's place in an order.
+/// Whether a message holds back the later messages with the same ordering key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Order {
     /// The consumer has no order, or the message has no key.
     None,
     /// The later messages of the key wait for this message.
     InLane,
-    /// The message arrived before an earlier version of its aggregate, and has let the later messages of its key pass.
+    /// The message arrived before the one with the preceding `version`. It no longer holds back the later messages of
+    /// its key, because the missing one may be among them.
     LeftLane,
 }
 
-/// The queue of copies that wait in the inbox for one handler and one key. Lanes of handlers that no process has are
-/// never looked up.
+/// The queue of messages with one ordering key that wait in the inbox for one handler. Only the queues of handlers that
+/// a running process has are ever looked up.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Lane<'a> {
     pub(crate) handler: &'a str,
@@ -86,24 +89,26 @@ pub(crate) struct Lane<'a> {
     pub(crate) first: FirstCopy,
 }
 
-/// Which of a lane's earlier copies go before a call.
+/// Which of the messages that wait in the inbox, for one handler and one key, have to finish before a call may start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Precedence {
     None,
     Always,
-    /// Only the copies whose message was not also routed to the call's handler, because the handlers of one message are
-    /// independent of each other.
+    /// Only the waiting messages that were not also routed to the call's handler. The handlers of one message are
+    /// independent of each other, so one never waits for another's retry of a message that both received.
     UnlessRoutedToBoth,
 }
 
-/// What a delivery does next. A `call` is an index into the states.
+/// What a delivery does next. Each `call` is the index of a handler in the slice of states that `next` was given.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Step {
     /// Wait for a concurrency permit, and call the handlers that are due.
     Call,
-    /// Store a copy in the inbox for each of these calls, and then decide again.
+    /// Store a copy of the message in the inbox for each of these handlers, to be retried from there, and then decide
+    /// again.
     Park(Vec<(usize, Wait)>),
-    /// Return the message, which is a copy, to the inbox. `wait` is derived from the call with the index `call`.
+    /// The message came from the inbox as one handler's copy: put it back there to wait. `wait` is derived from the
+    /// call with the index `call`.
     ReturnToInbox {
         call: usize,
         wait: Wait,
@@ -121,21 +126,21 @@ pub(crate) enum Step {
     Sleep(Delay),
     /// Store the missing dead letters, and then acknowledge the message. This call's error is the reason.
     DeadLetter { call: usize },
-    /// Acknowledge the message. A handler that is still [paused](Blocker::Paused) first gets it as a dead letter that is
-    /// marked for replay.
+    /// Acknowledge the message. For a handler that is still [paused](Blocker::Paused), the message is first stored as a
+    /// dead letter that is marked for replay, so that the handler gets it later.
     Acknowledge,
 }
 
-/// A wait of the whole message.
+/// How long and why a message waits, in the process or at the broker, before its unfinished handlers are tried again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Delay {
-    /// The call that the message waits for.
+    /// The index of the handler call that causes the wait.
     pub(crate) call: usize,
     pub(crate) cause: Cause,
     pub(crate) after: Duration,
     /// Whether the wait makes the consumer unhealthy at once.
     pub(crate) is_held: bool,
-    /// Whether the wait is deliberate, and so does not count towards a stall.
+    /// Whether the wait is deliberate, so that the health check does not count it as time without progress.
     pub(crate) is_expected: bool,
 }
 
@@ -145,7 +150,7 @@ pub(crate) enum Cause {
     /// A call failed with an outage, or is blocked and cannot move to the inbox. Other messages would fare no better,
     /// so the consumer starts none during the delay.
     Outage,
-    /// An operator has paused a handler, and only the process can keep the message for it.
+    /// An operator has paused a handler, and the message cannot be stored for that handler, so it stays in the process.
     Pause,
     /// A handler failed with a transient error. Only this cause uses up an attempt.
     Error,
@@ -153,8 +158,8 @@ pub(crate) enum Cause {
     Undecided,
     /// A concurrent delivery has the message, or the outcome of an external call is still unknown.
     InFlight,
-    /// An earlier version of the aggregate is missing. That version may be queued behind this message, so this message
-    /// gives up its place in its key's order.
+    /// The message with the preceding `version` has not been processed yet. It may be queued behind this message, so
+    /// this message stops holding back the later messages of its key.
     Early,
 }
 
@@ -178,22 +183,23 @@ pub(crate) fn next(calls: &[CallState], facts: &Facts) -> Step {
         .unwrap_or(Step::Sleep(delay))
 }
 
-/// Decides whether a call waits for the copies that one handler has of its message's key. `position` is that of the call's
-/// own copy, if it comes from the inbox.
+/// Decides whether the handler `caller` has to wait for `lane`: the messages with the same ordering key that wait in
+/// the inbox for one handler. `position` is the row id of the caller's own message, if that comes from the inbox too.
 pub(crate) fn precedence(caller: &str, position: Option<i64>, lane: &Lane<'_>) -> Precedence {
     if lane.handler == caller {
-        // A new message waits behind its handler's copies. A copy does not, because the inbox delivers only the first
-        // copy of a lane.
+        // A new message waits behind those that are already in the inbox for the same handler and key. A message from
+        // the inbox need not wait, because the inbox only delivers the first row of each such queue.
         return match position {
             Some(_) => Precedence::None,
             None => Precedence::Always,
         };
     }
-    // Compare only the first rows of the two lanes. A lane can have an older row behind its first one, if a transaction
-    // committed late, and comparing those could make two lanes wait for each other.
+    // Compare only the first rows of the two handlers' queues. A queue can have an older row behind its first one, if a
+    // transaction committed late, and comparing such rows could make two queues wait for each other.
     let is_later = position.is_some_and(|own| own < lane.first.position);
-    // Do not wait for a copy that found a row missing, because this call may be the one that writes the row. A copy
-    // that waits for an earlier version needs no check here, since it has left its lane.
+    // Do not wait for a message whose handler failed with `RowNotFound`, because this call may be the one that writes
+    // the missing row. Nor wait for a handler that is paused or allowed to lag. A message that waits for an earlier
+    // `version` needs no check here, since it has left its key's queue.
     if is_later || lane.first.is_row_missing || lane.standing != Standing::Running {
         Precedence::None
     } else {
@@ -250,18 +256,19 @@ fn delay(calls: &[CallState], facts: &Facts) -> Option<Delay> {
         is_expected: match cause {
             Cause::Error => true,
             Cause::Undecided => false,
-            // `InFlight` and `Early` use up no attempt, so short waits could repeat forever. Count those towards a
-            // stall.
+            // Count a short `InFlight` or `Early` wait as time without progress in the health check. These waits use up
+            // no attempt, so they could repeat forever.
             _ => after >= facts.long_wait,
         },
     })
 }
 
-/// Returns why and for how long one call keeps its message from being settled, or `None` if it does not.
+/// Returns why and for how long one handler keeps its message from being acknowledged, or `None` if it does not.
 fn own_delay(call: CallState, facts: &Facts) -> Option<(Cause, Duration)> {
     match call {
-        // Without an inbox, a paused handler gets the message as a dead letter that is marked for replay, so nothing
-        // waits. Dead letters keep no place in a key's order, so this is not done for an ordered message.
+        // Do not wait for a paused handler if there is no inbox and the message has no ordering key. The message is
+        // then stored as a dead letter that is marked for replay, so the handler gets it later. An ordered message has
+        // to wait, because later messages of its key would overtake a dead letter.
         CallState::Blocked(Blocker::Paused) if facts.inbox == Inbox::None && facts.order == Order::None => None,
         CallState::Blocked(Blocker::Paused) => Some((Cause::Pause, RECHECK)),
         CallState::Blocked(_) => Some((Cause::Outage, RECHECK)),
@@ -279,8 +286,8 @@ fn own_delay(call: CallState, facts: &Facts) -> Option<(Cause, Duration)> {
     }
 }
 
-/// Sends a copy back to the inbox, however short its wait is. Functions that share a `consumer` share one copy, which
-/// gets the strictest of their waits.
+/// Puts a message that came from the inbox back there, however short its wait is. Handler functions with the same
+/// `consumer` name share one inbox row, so the row gets the strictest of their waits.
 fn return_to_inbox(calls: &[CallState], facts: &Facts, delay: Delay) -> Option<Step> {
     let (call, wait) = waits(calls, facts).max_by_key(|(_, wait)| (wait.holds_key, wait.after))?;
     Some(Step::ReturnToInbox {
@@ -310,7 +317,8 @@ fn belongs_in_inbox(call: CallState, wait: Wait, facts: &Facts) -> bool {
         // too.
         return call != CallState::Blocked(Blocker::LookupFailed);
     };
-    // Move the call out of the way at once, because the message that it waits for may be queued behind it.
+    // Move the message to the inbox at once if later messages of its key may overtake it. It then waits for a missing
+    // row or an earlier `version`, which one of those later messages may bring.
     if !wait.holds_key {
         return true;
     }
@@ -328,7 +336,8 @@ fn belongs_in_inbox(call: CallState, wait: Wait, facts: &Facts) -> bool {
     }
 }
 
-/// Returns the index of each blocked or failed call, and how its copy would wait in the inbox.
+/// Returns the index of each blocked or failed handler call, with the delay and the state that the message would get if
+/// it waited in the inbox for that handler.
 fn waits(calls: &[CallState], facts: &Facts) -> impl Iterator<Item = (usize, Wait)> {
     calls.iter().enumerate().filter_map(|(call, state)| match *state {
         CallState::Blocked(blocker) => Some((call, wait_of_blocked(blocker, facts))),
@@ -340,11 +349,12 @@ fn waits(calls: &[CallState], facts: &Facts) -> impl Iterator<Item = (usize, Wai
 fn wait_of_blocked(blocker: Blocker, facts: &Facts) -> Wait {
     let is_copy = facts.inbox == Inbox::IsSource;
     let after = match blocker {
-        // The copy is woken when the other handler's first copy changes. It polls only for rarer changes, such as a
-        // pause, and does so less often as it ages.
+        // This inbox row waits for an earlier message of its key that another handler has yet to finish, and is woken
+        // when that handler's queue moves. So the delay only serves to notice rarer changes, such as a pause, and grows
+        // with the message's age.
         Blocker::OtherHandler if is_copy => (facts.age / 4).clamp(RECHECK, LONGEST_PAUSE),
         Blocker::LookupFailed => RECHECK,
-        // Give the copy no delay, so that a call that was never made runs before the calls that failed.
+        // Give the inbox row no delay, so that a message whose handler was never called runs before those that failed.
         _ => Duration::ZERO,
     };
     Wait {
@@ -362,7 +372,8 @@ fn wait_of_blocked(blocker: Blocker, facts: &Facts) -> Wait {
 fn wait_of_failed(failure: Failure, facts: &Facts) -> Wait {
     let is_row_missing = failure.culprit == Culprit::MissingRow;
     let is_overtaken = failure.kind == FailureKind::Early || (is_row_missing && facts.overtakes_missing_rows);
-    // Check for a missing row first: the circuit breaker mistakes many missing rows for an outage.
+    // Check for `RowNotFound` before the kind of failure, because the circuit breaker reports a run of such errors as
+    // an outage.
     let reason = if is_row_missing {
         WaitReason::MissingRow
     } else {
@@ -395,18 +406,19 @@ fn return_to_broker(delay: Delay, facts: &Facts) -> Option<Step> {
     // A message that is returned to free its prefetch slot stays away for longer than it has waited so far. Brokers
     // deliver a due message before a new one, so it would otherwise take the slot that the next returned message frees.
     let to_make_room = facts.waited.saturating_mul(2).min(LONGEST_POSTPONEMENT).max(after);
-    // The loop's own pauses are shorter than this, so a longer one is a provider's `Retry-After`.
+    // Recognize an external API's `Retry-After` by its length: the pauses that the consumer chooses itself are shorter
+    // than this.
     let is_retry_after = after > long.saturating_add(2 * LONGEST_PAUSE);
     let (least, best) = match delay.cause {
         Cause::Undecided if delay.is_held => (after, to_make_room),
         Cause::Error | Cause::Undecided | Cause::Early => (after, after),
         Cause::Outage if is_retry_after => (after, after),
-        // A shorter delay is acceptable here: if the message comes back too soon, its call only reports how much longer
-        // to wait.
+        // Accept a much shorter delay if the broker cannot do the full one. If the message comes back too soon, its
+        // handler call just returns how much longer to wait.
         Cause::InFlight if after.max(facts.waited) >= long => (after.min(long / 10), to_make_room),
         Cause::Outage | Cause::InFlight | Cause::Pause => return None,
     };
-    // Make a retry without a delay in this process, without going through the broker.
+    // If the retry needs no delay, keep the message in this process, and save the trip through the broker.
     if least.is_zero() {
         return None;
     }

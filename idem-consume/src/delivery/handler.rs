@@ -18,7 +18,7 @@ use crate::error::describe;
 use crate::gather::{Bounds, Gatherer};
 use crate::message::Message;
 
-/// A user's closure or routed function, in the form in which the loop calls it.
+/// A user's closure or routed function, boxed so that the consumer can call all handlers in the same way.
 pub(crate) type HandlerFn<DB> =
     Box<dyn Fn(Message<DB>, Arc<Place>) -> BoxFuture<'static, Result<Judgement, AbortCause>> + Send + Sync>;
 
@@ -30,7 +30,7 @@ pub(crate) enum AbortCause {
     Abandoned(Abandoned),
 }
 
-/// The result of one call of a handler: the verdict for the broker, and what went wrong.
+/// The result of one call of a handler: whether to acknowledge, retry or dead-letter the message, and what went wrong.
 #[derive(Clone)]
 pub(crate) struct Judgement {
     pub(crate) verdict: Verdict,
@@ -79,8 +79,8 @@ pub(crate) async fn guarded<T, C: Future>(
     ended.map_err(AbortCause::Abandoned)?.map_err(|_| AbortCause::Panicked)
 }
 
-/// Wraps the closure of `Consumer::run`. The closure may call any `#[idempotent]` function, or none, so the verdict is
-/// derived from the closure's own result.
+/// Wraps the closure of `Consumer::run`. The closure may call any `#[idempotent]` function, or none, so its own result
+/// decides whether the message is acknowledged, retried or dead-lettered.
 pub(crate) fn for_closure<DB, F, Fut, T, E, Kind>(handler: F, timeout: Option<Duration>) -> HandlerFn<DB>
 where
     DB: Backend,
@@ -107,8 +107,8 @@ where
     Box::new(move |message, place| {
         let handler = Arc::clone(&handler);
         Box::pin(async move {
-            // Take a concurrency permit again if needed: the message's previous call may have been cancelled after it
-            // had released its permit to wait for a group.
+            // Acquire a concurrency permit again if the message has none. Its previous call may have released the
+            // permit to wait for a shared transaction, and then been cancelled.
             place.come_back().await;
             let received = message.received.clone();
             let watchdog = message.workers.watchdog().clone();

@@ -1,8 +1,9 @@
-//! Makes the messages of each key take effect, and be settled, one after the other.
+//! Makes the messages with the same ordering key take effect, and be acknowledged, one after the other.
 //!
-//! The messages of one key form a *lane*, in which each waits until its predecessor is settled. But while the
-//! predecessor waits in a handler's queue for a shared transaction, the message may *follow* it into that queue, where
-//! the runtime keeps their order. `tests/stress/model` has a model of the protocol.
+//! The messages of one key form a queue, called a *lane*, in which each waits until the previous one has been
+//! acknowledged or returned. There is one exception. While the previous message waits in a handler's queue for a shared
+//! transaction, the next one may *follow* it into that queue, where the runtime keeps their order. `tests/stress/model`
+//! has a model of the protocol.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,20 +12,22 @@ use std::time::Instant;
 use idem::coalescing::{Link, Position};
 use tokio::sync::watch;
 
-/// What a message tells its successor through a `watch` channel: the address of the handler whose queue it entered
-/// last, and the link to that call. The channel closes when the message is settled.
+/// What a message tells the next message of its key through a `watch` channel: the address of the handler in whose
+/// queue it waits for a shared transaction, and a link to that call. The channel closes when the message is finished.
 type QueueNotice = Option<(usize, Arc<Link>)>;
 
-/// The last message that has joined each key's lane.
+/// A queue of messages for each ordering key. Only the last message of each queue is stored here, because each message
+/// watches the one before it.
 #[derive(Default)]
 pub(crate) struct Lanes {
     last: HashMap<Vec<u8>, watch::Receiver<QueueNotice>>,
-    /// The size of `last` at which the keys whose messages are all settled are removed.
+    /// When `last` reaches this size, the keys whose messages have all finished are removed from it.
     sweep_at: usize,
 }
 
 impl Lanes {
-    /// Appends a message to its key's lane.
+    /// Appends a message to the queue of its ordering key, and returns the permit with which it waits for the previous
+    /// message.
     pub(crate) fn join(&mut self, key: Vec<u8>, hash: u64) -> KeyPermit {
         if self.last.len() >= self.sweep_at {
             self.last.retain(|_, last| last.has_changed().is_ok());
@@ -42,7 +45,7 @@ impl Lanes {
     }
 }
 
-/// A message's position in its lane. Dropping it lets the next message of the key start.
+/// A message's position in the queue of its ordering key. Dropping it lets the next message of the key start.
 pub(crate) struct KeyPermit {
     pub(crate) key: Vec<u8>,
     hash: u64,
@@ -52,7 +55,7 @@ pub(crate) struct KeyPermit {
 }
 
 impl KeyPermit {
-    /// Waits until the predecessor is settled.
+    /// Waits until the previous message of the key has finished, which it shows by dropping its permit.
     pub(crate) async fn wait(&mut self) {
         if let Some(settled) = self.settled_predecessor() {
             settled.await;
@@ -60,14 +63,15 @@ impl KeyPermit {
         self.before = None;
     }
 
-    /// Completes once the predecessor is settled. Returns `None` if there is none.
+    /// Returns a future that completes once the previous message of the key has finished, or `None` if there is no
+    /// previous message.
     pub(crate) fn settled_predecessor(&self) -> Option<impl Future<Output = ()> + use<>> {
         let mut before = self.before.clone()?;
         Some(async move { while before.changed().await.is_ok() {} })
     }
 
-    /// Waits until the predecessor enters this handler's queue, or enters it again, and returns the link to its call.
-    /// Returns `None` if the predecessor is settled, or is for another handler.
+    /// Waits until the previous message of the key starts, or starts again, to wait for a shared transaction of this
+    /// handler, and returns a link to its call. Returns `None` if that message has finished, or is for another handler.
     pub(crate) async fn until_queued(&mut self, handler: usize) -> Option<Arc<Link>> {
         let before = self.before.as_mut()?;
         before.changed().await.ok()?;
@@ -76,8 +80,8 @@ impl KeyPermit {
         if queued_for == handler { Some(link) } else { None }
     }
 
-    /// Describes the message's place in its key's order to the runtime. `before` links to the predecessor's call if
-    /// this call follows it, and is `None` if the predecessor is settled.
+    /// Returns what the runtime needs to keep this message in its key's order within a shared transaction. `before`
+    /// links to the call of the previous message, or is `None` if that message has already finished.
     pub(crate) fn position(&self, before: Option<Arc<Link>>) -> Position {
         Position {
             key: self.hash,
@@ -86,7 +90,8 @@ impl KeyPermit {
         }
     }
 
-    /// Returns the handle with which a call of this handler lets the key's next message follow it into the queue.
+    /// Returns a handle that tells the key's next message when this message is waiting for a shared transaction of
+    /// `handler`, so that the next message can join it.
     pub(crate) fn invitation(&self, handler: usize) -> Invitation {
         Invitation {
             handler,
@@ -95,7 +100,7 @@ impl KeyPermit {
     }
 }
 
-/// Tells a key's next message that it may follow this message into a handler's queue.
+/// Tells the next message of a key that it may queue behind this message for a handler's shared transaction.
 pub(crate) struct Invitation {
     handler: usize,
     successor: watch::Sender<QueueNotice>,

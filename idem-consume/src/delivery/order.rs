@@ -1,4 +1,5 @@
-//! Blocks the calls that have to wait for an earlier message of their key, which is in the inbox.
+//! Keeps a handler from being called while an earlier message with the same ordering key waits in the inbox for a
+//! retry.
 
 use idem::inbox::held_up_by;
 use idem::{Backend, Received};
@@ -33,11 +34,11 @@ impl<DB: Backend> Delivery<'_, DB> {
         if self.calls.iter().all(|call| call.state().has_ended()) {
             return Ok(());
         }
-        // Wait for recent reports from the replicas. Only those say which handlers other versions have, and which are
-        // paused.
+        // Wait until the process has recently read its replicas' status from the database. Only that status says which
+        // handlers other versions of the service have, and which handlers are paused.
         self.unless_cancelled(self.until_known(Need::Routes)).await?;
         let turn = KeyPosition { service, key, position };
-        // The future is boxed. Otherwise every message's task would have its size.
+        // Box the future, because otherwise the lookup would enlarge the task of every message, even without an inbox.
         if let Err(error) = Box::pin(self.block_by_lanes(turn)).await {
             for call in self.calls.iter_mut().filter(|call| !call.state().has_ended()) {
                 call.block(Blocker::LookupFailed, &error);
@@ -46,11 +47,12 @@ impl<DB: Backend> Delivery<'_, DB> {
         Ok(())
     }
 
-    /// Looks up each handler's first copy of the key, and blocks the calls that have to wait for one of those handlers.
+    /// Looks up, for each handler, the first message with this ordering key that waits in the inbox. Then blocks each
+    /// of this message's calls that must not overtake such a waiting message.
     async fn block_by_lanes(&mut self, turn: KeyPosition<'_>) -> Result<(), String> {
         let standings = turn.service.replicas.handlers();
-        // If this is a copy and there is no other handler, skip the lookup: the inbox itself keeps one handler's copies
-        // in order.
+        // Skip the lookup if this message comes from the inbox and there is only one handler. The inbox itself delivers
+        // one handler's messages of a key in order.
         if turn.position.is_some() && standings.len() == 1 {
             return Ok(());
         }
@@ -68,8 +70,9 @@ impl<DB: Backend> Delivery<'_, DB> {
         }
         let mut watched = lanes.iter().find(|lane| Some(lane.first.position) == turn.position);
         if turn.position.is_some() && watched.is_none() {
-            // This copy has given up its place in the key's order, as one does that waits for an earlier version.
-            // Nothing blocks it.
+            // This message comes from the inbox, but is not first in any handler's queue for its key. So it has given
+            // up its position in the order, as a message does that waits for an earlier `version`, and nothing blocks
+            // it.
             return Ok(());
         }
         for call in self.calls.iter_mut().filter(|call| !call.state().has_ended()) {
@@ -85,9 +88,10 @@ impl<DB: Backend> Delivery<'_, DB> {
                 None => {}
             }
         }
-        // Have a lane checked again once this copy is settled, to wake the copies that wait for that lane. A blocked
-        // copy watches the lane that blocks it. Any other copy watches its own lane, for which other handlers may be
-        // waiting.
+        // If this message comes from the inbox, register one handler's queue for this key, to be checked again once the
+        // message's row is updated or deleted. If that queue has moved by then, the rows that wait for it are woken. A
+        // blocked message registers the queue that blocks it. Any other message registers its own queue, for which
+        // other handlers may be waiting.
         if let Some(position) = turn.position
             && let Some(lane) = watched
         {
@@ -104,13 +108,14 @@ impl<DB: Backend> Delivery<'_, DB> {
 }
 
 impl KeyPosition<'_> {
-    /// Finds a lane with a copy that has to be handled before the call of the handler `caller`.
+    /// Finds the queue, among `lanes`, that has a message which must finish before the handler `caller` may be called.
+    /// Each lane holds the messages with this ordering key that wait in the inbox for one handler.
     async fn lane_ahead<'l>(
         &self,
         caller: &'static str,
         lanes: &'l [Lane<'l>],
     ) -> Result<Option<&'l Lane<'l>>, String> {
-        // Check the caller's own lane first, because that needs no further query.
+        // Check the caller's own queue first, because that needs no further query.
         for lane in lanes {
             if precedence(caller, self.position, lane) == Precedence::Always {
                 return Ok(Some(lane));

@@ -32,7 +32,7 @@ pub(crate) fn span<DB: Backend>(system: &str, consumer: &str, attempt: Option<u3
         && let Some(producer) = producer(message)
     {
         span.add_link(producer.clone());
-        // This fails if no layer exports the span, which then needs no parent.
+        // Ignore the error: `set_parent` fails if no layer exports the span, which then needs no parent.
         span.set_parent(Context::new().with_remote_span_context(producer)).ok();
     }
     message.trace_events_with(current_span);
@@ -50,7 +50,7 @@ pub(crate) async fn run<T>(span: Span, call: impl Future<Output = T>, error_type
     result
 }
 
-/// The `error.type` of a call by the loop.
+/// Returns the span's `error.type` for the result of a handler call, or `None` if the call succeeded.
 pub(crate) fn error_type(result: &Result<Judgement, AbortCause>) -> Option<String> {
     match result.as_ref().map(|judgement| judgement.verdict.reason()) {
         Ok(Reason::Done) => None,

@@ -31,8 +31,9 @@ impl Outages {
         }
     }
 
-    /// Returns whether the handler may be called now. When a pause ends, only one call is let through, and the pause is
-    /// renewed. Otherwise calls to a provider that hangs would take all permits from the other handlers.
+    /// Returns whether the handler may be called now. When the pause after an outage ends, only one call is let
+    /// through, and the pause is renewed. Otherwise calls to an external API that hangs would take all concurrency
+    /// permits from the other handlers.
     pub(crate) fn admit(&self, handler: &str) -> bool {
         let now = Instant::now();
         match self.lock().get_mut(handler) {
@@ -61,8 +62,8 @@ impl Outages {
             return self.end(handler);
         };
         match (failure.kind, failure.culprit) {
-            // A missing row is no outage, although the circuit breaker mistakes many of them for one. A pause would
-            // hold up the messages that write those rows.
+            // Do not treat `RowNotFound` as an outage, although the circuit breaker reports a run of such errors as
+            // one. Pausing the handler would hold up the messages that write the missing rows.
             (_, Culprit::MissingRow) | (FailureKind::Error | FailureKind::Early, _) => self.end(handler),
             (FailureKind::Outage, Culprit::Other) => self.begin(handler, failure.after, error),
             (FailureKind::Outage | FailureKind::Undecided | FailureKind::InFlight, _) => self.try_again(handler),
@@ -94,7 +95,8 @@ impl Outages {
         self.lock().remove(handler);
     }
 
-    /// Ends each outage whose pause is over and whose handler has no copies, since no call would ever end it.
+    /// Ends each outage whose pause is over, if no message waits in the inbox for its handler. Only a call of the
+    /// handler would end the outage otherwise, and none may ever come.
     pub(crate) fn end_idle(&self, has_copies: impl Fn(&str) -> bool) {
         self.lock()
             .retain(|handler, outage| outage.paused_until > Instant::now() || has_copies(handler));

@@ -1,4 +1,5 @@
-//! Stores a message for the handlers that do not get it now, so that the message itself can be acknowledged.
+//! Stores a message in the database for the handlers that cannot process it now, so that the original can be
+//! acknowledged at the broker.
 
 use idem::Backend;
 use tokio::time::{sleep, timeout};
@@ -59,11 +60,13 @@ impl<DB: Backend> Delivery<'_, DB> {
         }
     }
 
-    /// Stores the message for each handler that only another running version of the service has, and for each handler
-    /// that is still paused. This has to come before any acknowledgement. Returns `true` if only other versions have a
-    /// route for the message, so that it needs no dead letter.
+    /// Stores the message in the database for each handler that this process will not call: those that only another
+    /// running version of the service has, and those that are still paused. Call this before any acknowledgement, or
+    /// they would never get the message. Returns `true` if only other versions have a route for the message, so that it
+    /// needs no dead letter.
     pub(super) async fn hand_over(&self) -> Result<bool, Interruption> {
-        // Skip a copy from the inbox: it is for one handler, and its original message was already handed over.
+        // Store nothing for a copy from the inbox. It is meant for one handler only, and this step already ran for the
+        // original message.
         if self.copy_for.is_some() {
             return Ok(false);
         }
@@ -87,21 +90,23 @@ impl<DB: Backend> Delivery<'_, DB> {
             }
         }
         for recipient in &recipients {
-            // The future is boxed. Otherwise every message's task would have its size.
+            // Box the future, because otherwise this rare path would enlarge the task of every message.
             Box::pin(self.until_stored(|_| self.hand_over_once(&*service.store, recipient))).await?;
         }
         Ok(is_theirs && service.replicas.has_no_route(&self.received))
     }
 
-    /// Returns the other versions' handlers for the message. Ends the session instead if one of those handlers could
-    /// get this message ahead of an earlier one.
+    /// Returns the handlers that only other running versions of the service have for this message. If one of them could
+    /// get this message ahead of an earlier one with the same key, ends the broker connection instead.
     ///
-    /// A message that was acknowledged before the handler was known can still come again: Kafka's offset may be stuck behind
-    /// a slow record, and any broker may miss an acknowledgement. The handler has no claim for that message, and would apply
-    /// it late. So the session ends first. The next one gets all such messages again, and hands them over in their order.
+    /// That can happen because a message that was acknowledged before the handler was known may still be redelivered:
+    /// Kafka's offset may be stuck behind a slow record, and any broker may miss an acknowledgement. The new handler
+    /// has never processed that message, and would apply it late. After reconnecting, the consumer gets all such
+    /// messages again, and stores them for the handler in their order.
     fn recipients_in_order(&self, replicas: &dyn Replicas) -> Result<Vec<Recipient>, Interruption> {
         let session = &self.upstream.session;
-        // The routes may change at any time, so their generation is read both before and after them.
+        // Read the generation, a counter of changes to the replicas' routes, both before and after reading the routes,
+        // because they may change at any time.
         session.note_generation(replicas.generation());
         let recipients = replicas.recipients(&self.received);
         let is_ordered = self.key.is_some() && recipients.iter().any(|recipient| recipient.has_inbox);

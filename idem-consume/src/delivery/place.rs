@@ -1,10 +1,11 @@
 //! A running message's permit of the concurrency limit, and the timer of its timeout.
 //!
-//! Every message starts with a permit. A delivery with `coalesce` then reports when it waits for a shared transaction.
-//! During that wait, its permit is released for the next message, and its timeout does not run.
+//! Every message starts with a permit. With `coalesce`, several deliveries share one transaction, and the runtime tells
+//! this module when a delivery waits for that transaction. During that wait, the permit is released for the next
+//! message, and the timeout does not run.
 //!
 //! Under the default limit, a message that has nothing left to do but commit releases its permit too. The next message
-//! then waits for a connection inside the runtime, which can send its claim behind a COMMIT.
+//! then waits for a connection inside the runtime, which can pipeline that message's claim behind the COMMIT.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -20,7 +21,8 @@ use tokio::time::timeout;
 use crate::delivery::admission::{Limit, Pass};
 use crate::delivery::lanes::Invitation;
 
-/// Holds a message's permits during one round of calls, and releases and retakes them as the runtime reports progress.
+/// Holds a message's concurrency permits while its handlers are called. The runtime tells it when the message starts
+/// and stops waiting for a shared transaction, and it releases and reacquires the permit accordingly.
 pub(crate) struct Place {
     limit: Limit,
     stage: watch::Sender<Stage>,
@@ -29,10 +31,10 @@ pub(crate) struct Place {
 
 struct PlaceState {
     pass: Pass,
-    /// Whether a delivery began to wait for its group during the current poll.
+    /// Whether a delivery began to wait for a shared transaction during the current poll of the call's future.
     may_step_aside: bool,
-    /// How many of the deliveries that the call started are not waiting for a group. The permit is kept while there are
-    /// any, because one of them may be calling a provider.
+    /// How many of the `#[idempotent]` functions that the call has started are not waiting for a shared transaction.
+    /// The permit is kept while there are any, because one of them may be calling an external API.
     ungrouped: usize,
     /// Whether the running handler's commit is the last work that the permit covers.
     ends_with_commit: bool,
@@ -41,8 +43,9 @@ struct PlaceState {
 }
 
 impl Place {
-    /// Creates the place of an admitted call. `order` is set if the call may share a transaction with other messages of
-    /// its key: its position, and the handle that lets the next message follow.
+    /// Takes over the permits of a call that has been allowed to start. `order` is set if the call may share a
+    /// transaction with other messages of its ordering key. It has the message's position among them, and the handle
+    /// that lets the next message join.
     pub(crate) fn new(limit: &Limit, pass: Pass, order: Option<(Position, Option<Invitation>)>) -> Arc<Self> {
         let (position, invitation) = order.unzip();
         Arc::new(Self {
@@ -63,13 +66,15 @@ impl Place {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Says that no code of the program runs after the next handler's commit.
+    /// Records that no user code runs after the next handler's commit. Under the default limit, the permit is then
+    /// released as soon as that commit starts.
     pub(crate) fn end_with_commit(&self) {
         self.state().ends_with_commit = true;
     }
 
-    /// Runs one call, and releases the permit once all of its deliveries wait for a group. This is checked only between
-    /// polls, so that deliveries which the call runs concurrently have all started by then.
+    /// Runs one handler call, and releases the concurrency permit once every `#[idempotent]` function that the call has
+    /// started waits for a shared transaction. This is checked only between polls, so that functions which the call
+    /// runs concurrently have all started by then.
     pub(crate) async fn run<F: Future>(self: &Arc<Self>, received: &Received, call: F) -> F::Output {
         self.state().ungrouped = 0;
         received.report_to(Arc::<Self>::downgrade(self));
@@ -85,7 +90,8 @@ impl Place {
         .await
     }
 
-    /// Completes once the call has run for `time` without interruption. A wait for other deliveries restarts the timer.
+    /// Completes once the call has run for `time` without interruption. The timer stops while the call waits for the
+    /// other deliveries in a shared transaction, and restarts from zero afterwards.
     pub(crate) async fn has_run_for(&self, time: Duration) {
         let mut stage = self.stage.subscribe();
         loop {

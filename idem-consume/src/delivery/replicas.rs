@@ -7,43 +7,45 @@ use idem::Received;
 
 use crate::delivery::state::Standing;
 
-/// What the process has last read about its replicas. It may act on that only while it [is known](Self::is_known).
+/// What this process last read from the database about the service's other processes: their routes, and what operators
+/// have paused. A delivery may act on that only while it [is recent](Self::is_known).
 pub(crate) trait Replicas: Send + Sync {
-    /// Whether the last report to the database is recent enough to act on, and meets `need`.
+    /// Whether the process has read its replicas' status recently enough to rely on the fact that `need` names.
     fn is_known(&self, need: Need) -> bool;
 
     /// Completes once [`is_known`](Self::is_known) holds.
     fn until_known(&self, need: Need) -> BoxFuture<'_, ()>;
 
-    /// Why the last report failed, if it did.
+    /// The error from the process's last try to write its own status and read its replicas', if that failed.
     fn last_error(&self) -> Option<String>;
 
     /// Whether an operator has paused this handler by its name.
     fn has_paused(&self, handler: &str) -> bool;
 
-    /// The handlers of this process and of all live replicas, each with whether it is running, paused or lagging.
+    /// The handlers of this process and of all live replicas, each with whether it is running, paused, or allowed to
+    /// lag behind the others.
     fn handlers(&self) -> BTreeMap<String, Standing>;
 
     /// Whether a route of this process leads the message to this handler.
     fn is_routed_to(&self, message: &Received, handler: &str) -> bool;
 
-    /// A number that rises whenever the process learns of a version with other routes.
+    /// A counter that rises whenever the process learns of a version of the service with other routes.
     fn generation(&self) -> u64;
 
-    /// The handlers to which another version routes this message, and this version does not.
+    /// The handlers to which another running version of the service routes this message, and this version does not.
     fn recipients(&self, message: &Received) -> Vec<Recipient>;
 
-    /// Whether this version can read the message, and has no handler for it.
+    /// Whether this version of the service can read the message's type, and has no handler for it.
     fn has_no_route(&self, message: &Received) -> bool;
 
-    /// Who should deliver a copy that has waited for this handler.
+    /// Returns which version of the service should deliver a message that was stored in the inbox for this handler.
     fn turn_of_copy(&self, message: &Received, handler: &str) -> Turn;
 }
 
-/// What a delivery waits to know.
+/// The fact that a delivery needs from a recent read of the replicas' status, before it can go on.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Need {
-    /// The routes of the other versions.
+    /// Which routes the other running versions of the service have.
     Routes,
     /// That no operator has paused the whole consumer.
     Unpaused,
@@ -54,8 +56,8 @@ pub(crate) enum Need {
 pub(crate) struct Recipient {
     /// The handler's `consumer`.
     pub(crate) handler: String,
-    /// How the other version finds a message's type, if it does so differently from this version. In that case only the
-    /// other version can tell whether the message is for the handler.
+    /// Set if the handler's version of the service finds a message's type in another way than this version, to a
+    /// description of that way. Only that version can then tell whether the message is for the handler.
     pub(crate) offered_to: Option<String>,
     pub(crate) has_inbox: bool,
 }
@@ -65,7 +67,7 @@ pub(crate) struct Recipient {
 pub(crate) enum Turn {
     Ours,
     Theirs,
-    /// Another version stored the message because it could not tell whether the message is for the handler, and it is
-    /// not.
+    /// No version should. A version that could not tell whether the message is for the handler stored it just in case,
+    /// and it has turned out not to be.
     Nobodys,
 }

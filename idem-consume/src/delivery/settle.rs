@@ -14,7 +14,8 @@ use crate::delivery::settlement::PendingLetter;
 use crate::message::origin;
 
 impl<DB: Backend> Delivery<'_, DB> {
-    /// Stores the message for other versions and paused handlers, if there are any, and then acknowledges it.
+    /// Acknowledges the message. First stores it for any handler that is paused, or that only another running version
+    /// of the service has.
     pub(super) async fn acknowledge(&mut self) -> Result<(), Interruption> {
         // The message got through, so end any pause that an outage caused.
         self.shared.gate.open();
@@ -24,8 +25,8 @@ impl<DB: Backend> Delivery<'_, DB> {
         Ok(())
     }
 
-    /// Settles a message for which at least one handler failed permanently. The broker is given the error of the call
-    /// with this index.
+    /// Dead-letters and acknowledges a message for which at least one handler failed permanently. If the message is
+    /// also forwarded to the broker's dead-letter destination, the reason is the error of the call with this index.
     pub(super) async fn dead_letter(&mut self, call: usize) -> Result<(), Interruption> {
         let letters: Vec<_> = self.calls.iter().filter_map(HandlerCall::unstored_letter).collect();
         if letters.is_empty() {
@@ -37,7 +38,8 @@ impl<DB: Backend> Delivery<'_, DB> {
         self.settle_as_dead(self.calls[call].error(), &letters).await
     }
 
-    /// Makes a dead letter of a message that reaches no handler here, unless another version has one for it.
+    /// Dead-letters a message that cannot be read or has no route in this process. If another running version of the
+    /// service has a route for it, the message is stored for that version instead.
     pub(super) async fn refuse(&self, reason: String) -> Result<(), Interruption> {
         self.until_unpaused().await?;
         let is_for_other_versions = self.hand_over().await?;
@@ -76,14 +78,14 @@ impl<DB: Backend> Delivery<'_, DB> {
     async fn settle_as_dead(&self, reason: &str, letters: &[PendingLetter]) -> Result<(), Interruption> {
         let left = AtomicUsize::new(letters.len());
         let store = |has_failed| self.store_and_forward(reason, letters, &left, has_failed);
-        // The future is boxed. Otherwise every message's task would have its size.
+        // Box the future, because otherwise this rare path would enlarge the task of every message.
         Box::pin(self.until_stored(store)).await?;
         self.send_acknowledgement().await;
         Ok(())
     }
 
-    /// Tries once to store the dead letters and to forward the message. `left` counts the letters that are still to be
-    /// stored, so that a retry does not store any twice.
+    /// Tries once to store the dead letters, and to forward the message to the broker's dead-letter destination. `left`
+    /// counts the dead letters that are still to be stored, so that a retry does not store any twice.
     async fn store_and_forward(
         &self,
         reason: &str,

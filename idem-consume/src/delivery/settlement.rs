@@ -23,15 +23,15 @@ pub(crate) struct Settlement {
     pub(crate) deadline: Duration,
 }
 
-/// How a delivery reaches the broker and its session.
+/// A delivery's handles to the broker: one acknowledges or returns its message, and the other can end the connection.
 pub(crate) struct Upstream {
     pub(crate) handle: Box<dyn Settle>,
     pub(crate) session: Arc<SessionLink>,
 }
 
-/// A dead letter that the loop has to store, because no handler has.
+/// A dead letter that the consumer has to store, because no handler has stored it.
 pub(crate) struct PendingLetter {
-    /// The name to store the letter under. `None` stands for the name of the `Consumer` itself.
+    /// The name to store the dead letter under. `None` stands for the name of the `Consumer` itself.
     pub(crate) consumer: Option<String>,
     pub(crate) received: Received,
     pub(crate) reason: String,
@@ -77,7 +77,7 @@ impl Settlement {
         }
     }
 
-    /// Stores a dead letter. Returns `false` if the letter is too large for the table.
+    /// Stores a dead letter. Returns `false` if it is too large for the table.
     pub(crate) async fn store(&self, letter: &PendingLetter) -> Result<bool, Error> {
         let consumer = letter.consumer.as_ref().unwrap_or(&self.status.consumer);
         let storing = async {
@@ -112,8 +112,8 @@ impl Settlement {
     }
 }
 
-/// What the loop needs from the table of dead letters. This is a trait so that the simulation can replace the table,
-/// since its paused clock does not wait for a real server.
+/// The operations that a consumer needs from the table of dead letters. This is a trait so that the simulation tests
+/// can replace the table, since their paused clock does not wait for a real server.
 pub(crate) trait Letters: Send + Sync {
     fn put<'a>(
         &'a self,
@@ -127,8 +127,8 @@ pub(crate) trait Letters: Send + Sync {
 }
 
 impl<DB: Backend> Letters for DeadLetters<DB> {
-    /// Stores the letter without a key. Only the handler knows its key, which need not be the message's id, and a claim
-    /// under the wrong key could block another message.
+    /// Stores the dead letter without a deduplication key, and so without a claim. Only the handler knows its key,
+    /// which need not be the message's id, and a claim under the wrong key could block another message.
     fn put<'a>(
         &'a self,
         consumer: &'a str,

@@ -26,7 +26,7 @@ pub(crate) struct ConsumerParts<DB: Backend> {
     pub(crate) service: OnceLock<ServiceParts>,
 }
 
-/// What a service adds to a consumer.
+/// The parts that a consumer has only if it runs in a `Service`.
 #[derive(Clone)]
 pub(crate) struct ServiceParts {
     pub(crate) replicas: Arc<dyn Replicas>,

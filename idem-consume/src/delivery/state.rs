@@ -1,4 +1,5 @@
-//! The state of one handler's call for one message, and how its copy waits in the inbox.
+//! How far one handler has got with one message, and how the message waits in the inbox if that handler has to be
+//! retried.
 
 use std::time::Duration;
 
@@ -37,7 +38,8 @@ pub(crate) enum Blocker {
     Paused,
 }
 
-/// Whether a handler can be expected to keep up with the others.
+/// Whether a handler can be expected to keep up with the others. If not, they do not wait for the messages of a key
+/// that it has yet to finish.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Standing {
     Running,
@@ -51,7 +53,7 @@ pub(crate) enum Standing {
 pub(crate) struct Failure {
     pub(crate) kind: FailureKind,
     pub(crate) culprit: Culprit,
-    /// What is left of the delay that the policy has chosen.
+    /// What is left of the retry delay that the policy has chosen.
     pub(crate) after: Duration,
 }
 
@@ -66,7 +68,7 @@ pub(crate) enum FailureKind {
     Undecided,
     /// Another delivery has the message, or the outcome of an external call is still unknown.
     InFlight,
-    /// An earlier version of a `gapless` handler's aggregate is still to come.
+    /// The handler is `gapless`, and the message with the preceding `version` has not been processed yet.
     Early,
 }
 
@@ -88,7 +90,7 @@ impl CallState {
     }
 }
 
-/// How a handler's copy of a message waits in the inbox.
+/// The delay and the state with which a message is stored in the inbox, to wait there for one handler.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Wait {
     pub(crate) reason: WaitReason,
@@ -100,10 +102,10 @@ pub(crate) struct Wait {
     pub(crate) holds_key: bool,
 }
 
-/// What operators see as the state of a copy.
+/// Why a message waits in the inbox. Operators see this as the row's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WaitReason {
-    /// Nothing is wrong with the message: its handler is paused, or belongs to another version.
+    /// Nothing is wrong with the message: its handler is paused, or belongs to another version of the service.
     Ready,
     /// An earlier message of the same key has to be handled first.
     Behind,
@@ -116,7 +118,7 @@ pub(crate) enum WaitReason {
 }
 
 impl Wait {
-    /// The wait of a copy that this process leaves to another version of the service.
+    /// Creates the wait for an inbox row that this process leaves for another version of the service to deliver.
     pub(crate) fn for_other_version(after: Duration, attempt: u32) -> Self {
         Self {
             reason: WaitReason::Ready,

@@ -1,4 +1,4 @@
-//! Lets a whole message wait: in the process, at the broker or, if it is a copy, in the inbox.
+//! Lets a message wait for its retry: in the process, at the broker or, if it came from there, in the inbox.
 
 use std::time::Duration;
 
@@ -24,7 +24,8 @@ impl<DB: Backend> Delivery<'_, DB> {
         if delay.cause == Cause::Error {
             self.count.attempt = self.count.attempt.saturating_add(1);
         }
-        // Let the key's later messages pass, because the missing version may be among them.
+        // Let the later messages of the key overtake this one. It waits for a message with an earlier `version`, which
+        // may be among them.
         if delay.cause == Cause::Early {
             *self.key_permit = None;
             self.tracked.leave_lane();
@@ -44,7 +45,7 @@ impl<DB: Backend> Delivery<'_, DB> {
         self.waiting_since.get_or_insert_with(Instant::now);
     }
 
-    /// Waits in the process, and prepares the next round of calls.
+    /// Sleeps for the delay with the message in the process, and then prepares its handlers to be called again.
     pub(super) async fn sleep(&mut self, delay: Delay) -> Result<(), Interruption> {
         if delay.is_expected {
             self.tracked.allow_delay(delay.after);
@@ -73,19 +74,21 @@ impl<DB: Backend> Delivery<'_, DB> {
         true
     }
 
-    /// Returns a copy to the inbox, with the wait and the error of the call with this index.
+    /// Puts a message that came from the inbox back there, with this wait and with the error of the call at index
+    /// `call`.
     pub(super) fn return_to_inbox(&self, call: usize, wait: Wait, is_in_doubt: bool) {
         let call = &self.calls[call];
         self.tracked.failed(call.error());
         if call.state() == CallState::Blocked(Blocker::OtherHandler) {
-            // Do not count this return as progress, which would hide that the other handler is stuck.
+            // The message only waits for another handler. Do not count its return to the inbox as progress, because the
+            // health check would then miss that the other handler is stuck.
             self.tracked.returned(wait.after);
             self.upstream.handle.wait_again(wait, Some(call.error()));
             return;
         }
         if is_in_doubt {
-            // Do not count this return as progress either. The failure may be an outage, so the consumer has to become
-            // unhealthy if no other message succeeds.
+            // The failure may be an outage, so do not count the return to the inbox as progress. The consumer then
+            // becomes unhealthy if no other message succeeds.
             self.tracked.returned_in_doubt(wait.after);
         } else {
             self.tracked.returned(wait.after);

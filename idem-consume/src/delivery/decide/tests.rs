@@ -15,7 +15,7 @@ const fn failed(kind: FailureKind, culprit: Culprit, milliseconds: u64) -> CallS
     CallState::Failed(Failure { kind, culprit, after })
 }
 
-/// A consumer with neither an inbox nor an order, after a message's first calls.
+/// The facts for a message whose handlers were called once, in a consumer with neither an inbox nor an order.
 const PLAIN: Facts = Facts {
     was_admitted: true,
     inbox: Inbox::None,
@@ -172,7 +172,7 @@ fn with_an_inbox_a_call_that_has_to_wait_long_is_parked() {
         (&[Blocked(Blocker::Outage)], INBOX, "inbox: #0 Outage 0ns, attempt 1"),
         (&[Blocked(Paused)], Facts { order: Order::None, ..INBOX }, "inbox: #0 Ready 0ns, attempt 1"),
         (&[Blocked(LookupFailed)], INBOX, "process: #0 Outage 1s, held"),
-        // The inbox has refused these copies.
+        // In these cases, storing the message in the inbox was tried and has failed.
         (&[Blocked(EarlierCopy)], REFUSED, "process: #0 Outage 1s, held"),
         (&[Blocked(Paused)], REFUSED, "process: #0 Pause 1s, held"),
         (&[failed(Error, Other, 2000)], REFUSED, "broker 2s..2s: #0 Error 2s, expected"),
