@@ -1,4 +1,5 @@
-//! What the loop needs from a broker. Each broker has a module below this one.
+//! The traits through which a consumer receives, acknowledges and returns a broker's messages. Each broker has a module
+//! below this one.
 
 #[cfg(any(feature = "nats", feature = "redis", feature = "sqs"))]
 mod ack_deadline;

@@ -1,4 +1,4 @@
-//! The public builder of a consumer, which checks its settings and starts the loop.
+//! The public builder of a consumer, which checks its settings and starts to receive messages.
 
 pub(crate) mod control;
 pub(crate) mod doctor;
@@ -389,7 +389,7 @@ impl Consumer {
         self.serve(pool, stop, handler, messages).await
     }
 
-    /// Checks the settings and the database, and then runs the loop until `stop` completes.
+    /// Checks the settings and the database, and then consumes messages until `stop` completes.
     async fn serve<DB: Backend>(
         self,
         pool: &Pool<DB>,
@@ -408,7 +408,8 @@ impl Consumer {
         let runner = self.runner(workers, always(handler), limit)?;
         let mut stop = std::pin::pin!(stop);
 
-        // Only a missing table is fatal. Any other error is an outage, which the deliveries will wait for.
+        // Fail the start only if the table of dead letters is missing. Any other error is an outage, and the deliveries
+        // will wait for it to end.
         let probed = tokio::select! {
             probed = probe(&runner) => probed,
             _ = &mut stop => return Ok(()),
@@ -419,7 +420,7 @@ impl Consumer {
         runner.run(std::pin::pin!(stop.map(|_| None))).await
     }
 
-    /// Checks the settings, and builds the loop.
+    /// Checks the settings, and builds the `Runner` that receives and delivers the messages.
     pub(crate) fn runner<DB: Backend>(
         self,
         workers: Workers<DB>,
@@ -445,7 +446,7 @@ impl Consumer {
             broker: self.broker,
             reader: Arc::new(self.reader),
             grace: self.grace.unwrap_or(Duration::from_secs(20)),
-            // The wait for the rate is deliberate, so it does not count towards a stall.
+            // Add the rate limit's interval, so that the health check does not take that deliberate wait for a stall.
             stall_after: self.stall_after.saturating_add(spacing.unwrap_or_default()),
             lease,
             capacity: limit.capacity(),
@@ -514,8 +515,8 @@ async fn probe<DB: Backend>(runner: &Runner<DB>) -> Result<(), Error> {
     } = &*runner.shared;
     settlement.probe_database().await?;
     workers.watchdog().note_server().await;
-    // A pooler that breaks prepared statements only gets a warning, because the closure may use the source
-    // `Unprepared`, which works behind it.
+    // Only warn about a connection pooler that breaks prepared statements. The user's closure may call its handlers
+    // through `Unprepared`, which works behind such a pooler.
     let pooler = idem::doctor::unsafe_pooler(workers.pool()).await;
     settlement
         .status
@@ -523,7 +524,8 @@ async fn probe<DB: Backend>(runner: &Runner<DB>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Asks the broker what its settings mean for a consumer with this order.
+/// Reads the broker's settings, and returns what they mean for redelivery and message loss in a consumer with this
+/// order.
 pub(crate) async fn examine(broker: &dyn Broker, order: &Order) -> Result<RedeliveryInfo, Error> {
     let info = tokio::time::timeout(DEADLINE, broker.examine()).await;
     let mut info = info.map_err(Error::cannot("ask the broker for its settings"))??;

@@ -1,4 +1,5 @@
-//! The errors of the loop itself.
+//! The errors of a consumer itself, such as invalid settings or a failed connection, as opposed to those of its
+//! handlers.
 
 use std::error::Error as StdError;
 

@@ -1,4 +1,4 @@
-//! Gathers the requests of many tasks into few calls.
+//! Batches the requests of many tasks, so that one call serves several of them.
 //!
 //! A batch starts as soon as the concurrency limit allows, with the requests that are queued by then. So no request
 //! waits for a batch to fill.

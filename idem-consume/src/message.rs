@@ -50,7 +50,7 @@ pub struct Message<DB: Backend> {
     pub(crate) id: Arc<str>,
     pub(crate) received: Received,
     pub(crate) workers: Workers<DB>,
-    /// The content of the message's envelope, if the loop opened one and kept the result.
+    /// The content of the message's envelope, if the consumer opened one and kept the result.
     pub(crate) opened: Option<Arc<OpenEnvelope>>,
 }
 
@@ -79,8 +79,8 @@ impl<DB: Backend> Message<DB> {
         Self::from_letter_or(letter, || id.read(letter.payload(), letter.headers()))
     }
 
-    /// Returns the message in a dead letter, with the letter's stored id, or with the result of `read_id` if it has
-    /// none.
+    /// Returns the message in a dead letter, with the id that the dead letter has stored, or with the result of
+    /// `read_id` if it has none.
     pub(crate) fn from_letter_or(
         letter: &Replaying<DB>,
         read_id: impl FnOnce() -> Result<String, String>,

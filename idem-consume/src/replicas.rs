@@ -1,4 +1,5 @@
-//! What one consumer knows of its replicas: the pauses that they share, and the handlers that only they have.
+//! What one consumer knows about the other processes that run it: what operators have paused, and which handlers only
+//! those processes have.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,5 +1,6 @@
-//! The session that SQS, NATS and Redis share. These brokers deliver a message again when its ack deadline (visibility
-//! timeout, `AckWait`, idle time) has passed, whatever has become of the connection.
+//! The implementation of a broker connection (a `Session`) that SQS, NATS and Redis share. These brokers deliver a
+//! message again when its ack deadline (visibility timeout, `AckWait`, idle time) has passed, whatever has become of
+//! the connection.
 //!
 //! Such a broker implements [`Source`] and [`Acker`], and [`open`] makes the session from them: one task fetches while
 //! there is room, and another, the heartbeat, acknowledges and extends the deadlines. A failed request ends the
@@ -27,7 +28,7 @@ use crate::error::Error;
 pub(crate) trait Source: Send + 'static {
     type Acker: Acker;
 
-    /// Returns up to `room` messages, or an empty list after a few seconds. A closing session waits for this call,
+    /// Returns up to `room` messages, or an empty list after a few seconds. A shutdown waits for this call to return,
     /// because the broker would otherwise deliver messages to a request that nobody reads.
     ///
     /// `room` is estimated from the size of recent messages. If the broker can also limit a fetch in bytes, pass it
@@ -45,7 +46,8 @@ pub(crate) trait Source: Send + 'static {
     }
 }
 
-/// Opens a session, and spawns its fetch task and its heartbeat task.
+/// Wraps a broker connection in a `Session`, and spawns two tasks: one fetches messages, and the other sends
+/// acknowledgements and extends ack deadlines.
 pub(crate) fn open<S: Source>(
     source: S,
     acker: S::Acker,
@@ -84,7 +86,7 @@ pub(crate) fn open<S: Source>(
     })
 }
 
-/// Fetches messages whenever there is room for them, until the session is cancelled or a request fails.
+/// Fetches messages whenever there is room for them, until the consumer stops or a request fails.
 async fn fetch<S: Source>(mut source: S, intake: &Intake<S::Acker>, outlet: &Outlet<S::Acker>) -> Result<(), Error> {
     let unacked = &intake.unacked;
     let cancelled = &intake.options().cancelled;
@@ -108,15 +110,15 @@ async fn fetch<S: Source>(mut source: S, intake: &Intake<S::Acker>, outlet: &Out
     }
 }
 
-/// How the two tasks hand messages and errors to the loop.
+/// The channel through which the fetch task and the heartbeat task pass messages and errors to the consumer.
 struct Outlet<A: Acker> {
     unacked: Arc<Unacked<A>>,
     sender: mpsc::UnboundedSender<Result<Incoming, Error>>,
 }
 
 impl<A: Acker> Outlet<A> {
-    /// Ends the session with this error. The first error also shrinks later fetches, because any request may have timed
-    /// out behind a large fetch on the same connection.
+    /// Ends the connection with this error. The first error also shrinks later fetches, because any request may have
+    /// timed out behind a large fetch on the same connection.
     fn fail(&self, error: Error) {
         if !self.unacked.abandoned.is_cancelled() {
             self.unacked.options.budget.shrink_fetches();
@@ -135,7 +137,7 @@ struct Subscription<A: Acker> {
     /// Holds the fetch task. A `JoinSet` aborts its task when it is dropped.
     fetcher: JoinSet<()>,
     heartbeat: JoinHandle<()>,
-    /// Stops the heartbeat from extending deadlines once the session is dropped.
+    /// Stops the heartbeat task from extending ack deadlines once this subscription is dropped.
     abandon: DropGuard,
 }
 
@@ -148,7 +150,8 @@ impl<A: Acker> Session for Subscription<A> {
                 _ = self.fetcher.join_next() => {}
                 _ = &mut self.heartbeat => {}
             }
-            // One of the two tasks ended. Return the error that it sent; if there is none, the task panicked.
+            // The fetch task or the heartbeat task has ended. Return the error that it sent; if there is none, the task
+            // panicked.
             let left = std::iter::from_fn(|| self.incoming.try_recv().ok()).find_map(Result::err);
             Err(left.unwrap_or_else(|| Error::cannot("receive messages")("the client has stopped")))
         })
@@ -164,8 +167,8 @@ impl<A: Acker> Session for Subscription<A> {
         })
     }
 
-    /// Waits for both tasks to end, and only then returns the unsettled messages to the broker. Otherwise the session's
-    /// own pending fetch would receive them again.
+    /// Waits for the fetch task and the heartbeat task to end, and only then returns the unacknowledged messages to the
+    /// broker. Otherwise this connection's own pending fetch would receive them again.
     fn close(mut self: Box<Self>) -> BoxFuture<'static, Result<(), Error>> {
         Box::pin(async move {
             self.incoming.close();

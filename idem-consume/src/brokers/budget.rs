@@ -1,4 +1,4 @@
-//! The bound on the bytes of unsettled messages.
+//! Limits how many bytes of unacknowledged messages a consumer holds in memory.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};

@@ -94,13 +94,13 @@ impl Health {
     }
 }
 
-/// The state that the loop, its sessions and every `Control` share.
+/// A consumer's health and pause state, which its main task, its broker connections and every `Control` share.
 pub(crate) struct Status {
     pub(crate) consumer: String,
     pub(crate) paused: watch::Sender<PauseState>,
     pub(crate) meters: Meters,
     pub(crate) progress: Progress,
-    /// When running deliveries are cancelled, while the loop is stopping.
+    /// The time at which running deliveries are cancelled. It is set only while the consumer is stopping or pausing.
     pub(crate) deadline: Arc<Deadline>,
     /// The log for handlers' failures, which a service sets. Without a service, the user's closure has to log them.
     pub(crate) failures: OnceLock<FailureLog>,
@@ -124,16 +124,16 @@ impl PauseState {
 
 /// The parts of a consumer's health that are not counters or gauges.
 struct Notes {
-    /// How long messages may wait without progress. `None` while the loop is not running.
+    /// How long messages may wait without progress. `None` while the consumer is not running.
     stall_after: Option<Duration>,
-    /// When the loop last started, ended, connected or disconnected.
+    /// When the consumer last started, ended, connected or disconnected.
     changed: SystemTime,
     /// The reasons why the consumer is unhealthy. Each lasts until its `Impairment` is dropped.
     impairments: Vec<Weak<Condition>>,
     last_loss: Option<Condition>,
     last_error: Option<Condition>,
     findings: Vec<Finding>,
-    /// The backlog that the broker last reported in this session.
+    /// The backlog that the broker last reported on the current connection.
     backlog: Option<u64>,
 }
 
@@ -158,8 +158,8 @@ impl Status {
         }
     }
 
-    /// Creates the status for the consumer's second loop, which delivers the copies that wait in the inbox. That loop
-    /// has its own metrics, but pauses together with this one.
+    /// Creates the status for the consumer's second receive loop, which delivers the messages that wait in the inbox
+    /// for a retry. That loop has its own metrics, but pauses together with the main one.
     pub(crate) fn for_copies(&self) -> Self {
         let status = Self {
             paused: self.paused.clone(),
@@ -210,7 +210,7 @@ impl Status {
         }
     }
 
-    /// Marks the loop as running, and updates its health metrics every second, until the future is dropped.
+    /// Marks the consumer as running, and updates its health metrics every second, until the future is dropped.
     pub(crate) async fn watch(&self, stall_after: Duration) -> Infallible {
         struct RunningGuard<'a>(&'a Status);
         impl Drop for RunningGuard<'_> {
@@ -257,8 +257,8 @@ impl Status {
         self.meters.lost_acknowledgements.increment();
     }
 
-    /// Makes the consumer unhealthy for this reason, until the returned guard is dropped. The guard may outlive a
-    /// session.
+    /// Makes the consumer unhealthy for this reason, until the returned guard is dropped. The guard may be kept across
+    /// reconnections.
     pub(crate) fn impair(&self, reason: impl Into<String>) -> Impairment {
         let condition = Arc::new(Condition::new(reason, SystemTime::now()));
         let impairments = &mut self.notes().impairments;
@@ -267,8 +267,8 @@ impl Status {
         Impairment { _condition: condition }
     }
 
-    /// Counts a message as held because of `error`, and makes the consumer unhealthy, until the returned guards are
-    /// dropped.
+    /// Records that `error` keeps a message stuck in the process. Until the returned guards are dropped, the message
+    /// counts in the `held` gauge, and the consumer is unhealthy.
     pub(crate) fn hold(&self, error: &str) -> (GaugeGuard<'_>, Impairment) {
         let reason = format!("a message is held: {}", &error[..error.floor_char_boundary(500)]);
         let impairment = self.impair(reason);
@@ -287,8 +287,8 @@ impl Status {
         self.notes().last_loss = Some(Condition::new(loss, SystemTime::now()));
     }
 
-    /// Logs a finding and adds it to the health, unless an equal one is already there. Its text must not vary from
-    /// message to message, or the list would grow without bound.
+    /// Logs a warning and adds it to the health's `findings`, unless an equal one is already there. Its text must not
+    /// vary from message to message, or the list would grow without bound.
     pub(crate) fn warn(&self, finding: Option<Finding>) {
         let Some(finding) = finding else { return };
         let mut notes = self.notes();
@@ -299,7 +299,7 @@ impl Status {
         }
     }
 
-    /// Logs and counts an error that the loop recovers from, and keeps it as the health's `last_error`.
+    /// Logs and counts an error that the consumer recovers from, and keeps it as the health's `last_error`.
     pub(crate) fn report(&self, error: &Error) {
         self.report_text(describe(error));
     }

@@ -80,15 +80,16 @@ impl fmt::Display for Finding {
 pub struct RedeliveryInfo {
     /// How long after its first delivery a message may be redelivered. `None` if there is no bound.
     pub(crate) redelivery: Option<Duration>,
-    /// Whether that time starts again with each delayed attempt.
+    /// Whether the period in `redelivery` starts again with each delayed retry.
     pub(crate) restarts: bool,
     /// After how long the broker drops a message that is not acknowledged.
     pub(crate) expiry: Option<Duration>,
-    /// Whether these times come from what the broker holds at the moment, and not from a setting.
+    /// Whether `redelivery` and `expiry` were estimated from the messages that the broker holds at the moment, and not
+    /// read from a setting.
     pub(crate) is_observed: bool,
     /// Whether the queue has yet to be declared, so that nothing is known.
     pub(crate) is_undeclared: bool,
-    /// The settings from which these times follow, in words that a finding can quote.
+    /// The broker's settings from which `redelivery` and `expiry` follow, in words that a warning can quote.
     pub(crate) because: String,
     /// How to limit the age of messages on this broker.
     pub(crate) to_limit_age: Option<&'static str>,
@@ -98,8 +99,8 @@ pub struct RedeliveryInfo {
     pub(crate) losses: Vec<Finding>,
     /// Findings that apply only if the consumer has an order.
     pub(crate) with_order: Vec<Finding>,
-    /// Whether, under an order, a `gapless` version that arrives before its predecessor waits in the process and takes
-    /// up prefetch.
+    /// Whether, if the consumer has an order, a message that arrives before the one with the preceding `version` waits
+    /// in the process and takes up prefetch. This concerns `gapless` handlers.
     pub(crate) holds_early_versions: bool,
     /// Set if the broker's settings could not be read, to the reason and the remedy.
     pub(crate) unknown: Option<(String, &'static str)>,
@@ -204,8 +205,8 @@ fn window(handler: &Handler, most_attempts: u32, policy: &Policy, info: &Redeliv
     Some(Finding::new(severity, "redelivery", what, &remedy))
 }
 
-/// Warns if early versions of a `gapless` handler could fill the prefetch, so that the version they wait for is never
-/// fetched.
+/// Warns if a `gapless` handler could get stuck: messages that arrive ahead of a missing `version` could fill the
+/// prefetch, so that the missing message is never fetched.
 fn early_versions(handler: &Handler, info: &RedeliveryInfo) -> Option<Finding> {
     if !(handler.is_gapless && info.holds_early_versions) {
         return None;

@@ -86,7 +86,8 @@ pub(crate) fn undated(consumer: &str, reader: &Reader, opened: Option<&OpenEnvel
     Some(Finding::warning("id", what, remedy))
 }
 
-/// Returns a warning if a message lacks the field or header that the consumer orders by, so that its `lane` is empty.
+/// Returns a warning if a message lacks the field or header that the consumer orders by. `lane` is the message's
+/// ordering key, which is empty in that case.
 pub(crate) fn unordered(consumer: &str, order: &Order, lane: Option<&[u8]>) -> Option<Finding> {
     let lacks_value = matches!(order, Order::Field(_) | Order::Header(_)) && lane?.is_empty();
     if !lacks_value {
@@ -115,7 +116,8 @@ pub(crate) fn check_payload(
         return Some(without_source(consumer, id));
     }
 
-    // Do not try a closure on the inner message: it may be written for the envelope alone, and panic at anything else.
+    // Skip the remaining check for an `Id::With` closure. The check reads the id from the message inside the envelope
+    // too, and a closure that was written for the envelope alone could panic at that.
     if matches!(id, Id::With(_)) {
         return None;
     }
@@ -147,8 +149,9 @@ pub(crate) fn lost_transaction(handler: &str, error: &(dyn StdError + 'static)) 
     const READ_ONLY_TRANSACTION: &str = "25006";
     let is_lost = match idem::Error::find(error) {
         Some(error) => matches!(error, idem::Error::TransactionLost(_)),
-        // A "read-only transaction" error cannot be about the handler's own transaction, which wrote the claim. On
-        // MySQL, idem's write guard raises it for DDL, which has committed implicitly by then, and for any later write.
+        // Take a "read-only transaction" error as a sign that the transaction has ended. The handler's own transaction
+        // cannot be read-only, since it wrote the claim. On MySQL, idem provokes this error for writes outside that
+        // transaction: for DDL, which has committed implicitly by then, and for any later write.
         None => std::iter::successors(Some(error), |error| (*error).source())
             .filter_map(|cause| cause.downcast_ref::<Box<dyn DatabaseError>>()?.code())
             .any(|code| code == READ_ONLY_TRANSACTION),

@@ -1,4 +1,5 @@
-//! The loop's gauges and counters. The health reads them, and with the feature `metrics` they are also exported.
+//! A consumer's gauges and counters. The health check reads them, and with the feature `metrics` they are also
+//! exported.
 
 #[cfg(feature = "metrics")]
 use std::sync::RwLock;

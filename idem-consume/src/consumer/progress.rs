@@ -1,4 +1,4 @@
-//! What each unsettled message is waiting for, and whether that amounts to a stall.
+//! Tracks what each unacknowledged message is waiting for, and decides whether the consumer has stalled.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
@@ -8,7 +8,8 @@ use idem::duration::write;
 use idem::health::Condition;
 use tokio::time::Instant;
 
-/// Tracks the unsettled messages in the process and when one was last settled, so that the health can detect a stall.
+/// Tracks the messages in the process, and when one was last *settled*: acknowledged, or otherwise dealt with in a way
+/// that counts as progress. The health check detects a stall from this.
 #[derive(Clone, Default)]
 pub(crate) struct Progress(Arc<Mutex<ProgressState>>);
 
@@ -17,11 +18,11 @@ struct ProgressState {
     messages: BTreeMap<u64, MessageProgress>,
     arrivals: u64,
     last_settled: Option<Instant>,
-    /// Since when messages may have waited at the broker, while none was settled.
+    /// Since when the broker may have had messages for this consumer, without any message being acknowledged.
     backlog: Option<Instant>,
-    /// Set while messages are back at the broker because their failure may have been an outage.
+    /// Set while messages wait at the broker after a failure that may have been an outage.
     doubt: Option<Postponement>,
-    /// Set while messages are back at the broker for any other reason.
+    /// Set while messages wait at the broker for a retry, for any reason but a suspected outage.
     delayed: Option<Postponement>,
 }
 
@@ -30,7 +31,7 @@ struct MessageProgress {
     lane: Option<u64>,
     sent: SystemTime,
     phase: Phase,
-    /// Since when the message has been the first of its lane.
+    /// Since when the message has been first in the queue of its ordering key.
     leading: Instant,
     /// Since when the message has been expected to move. A deliberate delay puts this in the future.
     due: Instant,
@@ -56,7 +57,7 @@ pub(crate) enum Phase {
 struct Postponement {
     error: String,
     since: Instant,
-    /// After this time another process has probably got the messages.
+    /// When the period ends. If the messages have not come back by then, another process has probably received them.
     until: Instant,
 }
 
@@ -80,12 +81,13 @@ impl Progress {
         ProgressHandle { progress, number }
     }
 
-    /// Notes that messages may be waiting at the broker: the broker has said so, or there is no session to ask. Only a
-    /// settled message counts as movement, since messages that arrive again and again are no progress.
+    /// Records that messages may be waiting at the broker: the broker has said so, or there is no connection on which
+    /// to ask. The arrival of a message does not clear this, because messages that are redelivered again and again are
+    /// no progress. An acknowledgement does.
     pub(crate) fn suspect_backlog(&self) {
         let mut state = self.state();
-        // Date the backlog from the oldest wait in the process, because a failed session's messages go on waiting at
-        // the broker.
+        // Date the backlog from the longest wait of a message in the process. If the connection has failed, those
+        // messages go back to the broker, where their wait continues.
         let since = state
             .leaders()
             .map(|entry| state.idle_since(entry))
@@ -93,8 +95,8 @@ impl Progress {
         state.backlog.get_or_insert(since);
     }
 
-    /// Notes that the broker has no messages for this consumer. The suspected backlog is kept while a message in the
-    /// process is overdue, since it may be a redelivery after a failed session.
+    /// Records that the broker has no messages for this consumer, which clears the suspected backlog. The suspicion is
+    /// kept while a message in the process is overdue, since that may be a redelivery after a failed connection.
     pub(crate) fn refute_backlog(&self) {
         let mut state = self.state();
         let now = Instant::now();
@@ -117,7 +119,8 @@ impl Progress {
         self.state().messages.is_empty()
     }
 
-    /// How many messages are neither running nor waiting to run.
+    /// Returns how many messages need no concurrency permit at the moment, because they wait for a retry delay, or for
+    /// their acknowledgement or dead letter.
     #[cfg(feature = "service")]
     pub(crate) fn resting(&self) -> usize {
         let is_resting = |entry: &&MessageProgress| matches!(entry.phase, Phase::Delayed | Phase::Settling);
@@ -127,7 +130,7 @@ impl Progress {
     /// Returns the reason and the start of a stall, if messages have made no progress for `stall_after`.
     pub(crate) fn stall(&self, stall_after: Duration) -> Option<Condition> {
         let state = self.state();
-        // A message in the process is overdue, and no other was settled meanwhile.
+        // Report a stall if a message in the process is overdue, and no other message was acknowledged meanwhile.
         let overdue = state
             .leaders()
             .filter(|entry| state.idle_since(entry).elapsed() >= stall_after);
@@ -136,7 +139,7 @@ impl Progress {
             return Some(condition(reason, state.idle_since(entry)));
         }
 
-        // Other keys move, but one key's messages are stuck behind their first.
+        // Report a stall if the messages of one key are stuck behind their first, even if other keys make progress.
         if let Some((entry, followers)) = state.blocker(stall_after) {
             let reason = format!(
                 "a backlog of {followers} with the same key is waiting behind a message that {}",
@@ -145,13 +148,13 @@ impl Progress {
             return Some(condition(reason, entry.leading));
         }
 
-        // Messages keep returning to the broker in a suspected outage.
+        // Report a stall if messages keep being returned to the broker in a suspected outage.
         let doubt = state.doubt.as_ref().filter(|doubt| doubt.lasts());
         if let Some(Postponement { error, since, .. }) = doubt.filter(|doubt| doubt.since.elapsed() >= stall_after) {
             return Some(condition(format!("no delivery succeeds: {error}"), *since));
         }
 
-        // The broker has messages for this consumer, but none gets settled.
+        // Report a stall if the broker has messages for this consumer, but none has been acknowledged for too long.
         let since = state.backlog?;
         let (reason, stall_after) = match state.leaders().max_by_key(|entry| entry.phase) {
             Some(entry) => (
@@ -167,8 +170,8 @@ impl Progress {
         }
     }
 
-    /// Returns the oldest wait that has lasted for `stall_after`, or is scheduled to. The health shows it, but stays
-    /// healthy.
+    /// Describes the oldest wait of a message that has lasted for `stall_after`, or is scheduled to. The health shows
+    /// this as `Health::wait`, which does not make the consumer unhealthy.
     pub(crate) fn wait(&self, stall_after: Duration) -> Option<Condition> {
         let state = self.state();
         let long = state
@@ -199,7 +202,7 @@ impl ProgressState {
         self.messages.values().filter(|entry| entry.phase != Phase::Behind)
     }
 
-    /// Returns since when this message has been due while no message at all was settled.
+    /// Returns since when this message has been expected to move while the consumer acknowledged no message at all.
     fn idle_since(&self, entry: &MessageProgress) -> Instant {
         self.last_settled.map_or(entry.due, |settled| settled.max(entry.due))
     }
@@ -226,15 +229,15 @@ impl MessageProgress {
         if self.phase == Phase::Behind {
             self.due = Instant::now();
         }
-        // Until the first call starts, restart the clock, so that waiting for a permit does not count as blocking the
-        // lane.
+        // Restart the `leading` clock at each change of phase until the first call starts, so that waiting for a permit
+        // does not count as blocking the later messages of the key.
         if is_first {
             self.leading = Instant::now();
         }
         self.phase = phase;
     }
 
-    /// Whether the message has been first in its lane for this long, or will have been before it is due.
+    /// Whether the message has been first in its key's queue for `time`, or will have been when its retry delay ends.
     fn lasts(&self, time: Duration) -> bool {
         self.due.max(Instant::now()) - self.leading >= time
     }
@@ -272,7 +275,8 @@ impl Postponement {
     }
 }
 
-/// The handle through which a delivery reports on its message. Dropping it removes the entry.
+/// The handle through which a delivery tells the health check what its message is doing. Dropping it stops tracking the
+/// message.
 pub(crate) struct ProgressHandle {
     progress: Progress,
     number: u64,
@@ -310,7 +314,8 @@ impl ProgressHandle {
         self.change(|entry| entry.lane = None);
     }
 
-    /// Records that the message was settled, which counts as progress for the whole consumer.
+    /// Records that the message was acknowledged, or otherwise dealt with, which counts as progress for the whole
+    /// consumer.
     pub(crate) fn settled(&self) {
         let mut state = self.progress.state();
         state.last_settled = Some(Instant::now());

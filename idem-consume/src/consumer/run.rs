@@ -1,4 +1,5 @@
-//! The loop: connect, receive, and close or connect again.
+//! A consumer's main loop: it connects to the broker, starts a task for each message, and reconnects after a failure.
+//! One connection, with its unacknowledged messages, is called a *session*.
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::panic::AssertUnwindSafe;
@@ -34,28 +35,31 @@ use crate::message::id::Order;
 use crate::message::origin;
 use crate::message::reader::{OpenEnvelope, Opening, Reader};
 
-/// Closing a session may take what is left of the grace, but at least and at most these times.
+/// Closing the broker connection may take what is left of the shutdown's grace period, but gets at least
+/// `MIN_CLOSE_TIMEOUT` and at most `MAX_CLOSE_TIMEOUT`.
 const MIN_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_CLOSE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The longest time between two requests for the backlog of a broker that sends nothing.
 const LONGEST_PROBE_PERIOD: Duration = Duration::from_secs(10);
 
-/// A session that settles nothing and ends sooner than this counts as a failure. Three of these in a row are a stall.
+/// A broker connection that lasts this long counts as working, even if it acknowledged no message. If three connections
+/// in a row fail before they count as working, the consumer becomes unhealthy.
 const STABLE: Duration = Duration::from_mins(1);
 
-/// How long a session must survive after settling a message before it counts as working. The acknowledgement itself may
-/// be what makes the broker end the session.
+/// How long a broker connection must survive after acknowledging a message before it counts as working. The
+/// acknowledgement itself may be what makes the broker close the connection.
 const AFTERMATH: Duration = Duration::from_secs(1);
 
-/// Opens one session after the other, and starts a delivery for each message.
+/// Runs a consumer: connects to the broker, reconnects after each failure, and starts a delivery for each message.
 pub(crate) struct Runner<DB: Backend> {
     pub(crate) broker: Box<dyn Broker>,
     pub(crate) reader: Arc<Reader>,
     pub(crate) grace: Duration,
-    /// For how long messages may wait without moving.
+    /// How long messages may wait without progress before the consumer is unhealthy.
     pub(crate) stall_after: Duration,
-    /// How long the inbox leases a row to a session.
+    /// If the broker is the inbox table, how long a fetched row is reserved for this process unless the lease is
+    /// extended.
     pub(crate) lease: Duration,
     pub(crate) capacity: usize,
     pub(crate) budget: Budget,
@@ -68,9 +72,9 @@ struct Work {
     deliveries: JoinSet<()>,
     lanes: Lanes,
     sample: Sample,
-    /// How many sessions in a row failed before they had shown that they work.
+    /// How many broker connections in a row failed before they had shown that they work.
     early_failures: u32,
-    /// Keeps the consumer unhealthy from the third such failure on.
+    /// Keeps the consumer unhealthy once `early_failures` has reached three.
     impairment: Option<Impairment>,
 }
 
@@ -79,10 +83,11 @@ struct OpenSession<'a> {
     guard: SessionGuard<'a>,
 }
 
-/// Cancels a session's messages and marks the consumer as disconnected when the session ends, for whatever reason.
+/// When dropped, cancels the messages of one broker connection and marks the consumer as disconnected. So this happens
+/// however the connection ends.
 struct SessionGuard<'a> {
     cancelled: CancellationToken,
-    /// `None` until the session is connected.
+    /// `None` until the connection is established.
     status: Option<&'a Status>,
 }
 
@@ -96,8 +101,8 @@ impl Drop for SessionGuard<'_> {
 }
 
 impl<DB: Backend> Runner<DB> {
-    /// Runs the loop until `stop` completes. `stop` may yield a deadline for running deliveries, which applies if it is
-    /// earlier than the end of the loop's own grace.
+    /// Consumes messages until `stop` completes. `stop` may yield a deadline for the running deliveries, which applies
+    /// if it is earlier than the end of the consumer's own grace period.
     pub(crate) async fn run(&self, stop: Pin<&mut impl Future<Output = Option<Instant>>>) -> Result<(), Error> {
         tokio::select! {
             biased;
@@ -138,7 +143,7 @@ impl<DB: Backend> Runner<DB> {
         Ok(())
     }
 
-    /// Receives messages, and reconnects with a backoff whenever the session fails. Returns only if the very first
+    /// Receives messages, and reconnects with a backoff whenever the connection fails. Returns only if the very first
     /// connection fails. `open` and `work` belong to the caller, which closes them after cancelling this future.
     async fn stay_connected<'a>(
         &'a self,
@@ -160,8 +165,8 @@ impl<DB: Backend> Runner<DB> {
                         continue;
                     }
 
-                    // Reset the backoff only if the session lasted a while. One that fails at once counts like a failed
-                    // connection.
+                    // Reset the backoff only if the connection lasted a while. One that fails at once counts like a
+                    // failure to connect.
                     if since.elapsed() > Duration::from_secs(1) {
                         pauses = 0;
                     }
@@ -205,8 +210,8 @@ impl<DB: Backend> Runner<DB> {
         Ok(OpenSession { session, guard })
     }
 
-    /// Starts a delivery for each message, until the session fails. While no message arrives, the loop asks the broker
-    /// whether any should.
+    /// Starts a delivery for each message, until the connection fails. Also asks the broker regularly for its backlog,
+    /// to detect a connection that delivers nothing although messages are waiting.
     async fn receive(&self, open: &mut OpenSession<'_>, work: &mut Work) -> Error {
         const ACTION: &str = "ask the broker for its backlog";
         let progress = &self.status().progress;
@@ -220,12 +225,13 @@ impl<DB: Backend> Runner<DB> {
 
         let mut ticks = interval_at(opened + period / 10, period);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // The backlog request that is made while nothing arrives. Its failure ends the session.
+        // The request for the broker's backlog that is made while no messages arrive. If it fails, the consumer
+        // reconnects.
         let mut probe: Fuse<BoxFuture<'_, Result<Result<u64, Error>, Elapsed>>> = Fuse::terminated();
         // The backlog request that is made while messages arrive. Its answer only feeds the metric, and an error is
         // ignored.
         let mut count = Fuse::terminated();
-        // Since when the broker has had messages for this session, while the process has had none.
+        // Since when the broker has had messages for this consumer, while the process has had none.
         let mut withheld = None;
         // Whether no message arrived since the last tick.
         let mut is_quiet = true;
@@ -254,7 +260,7 @@ impl<DB: Backend> Runner<DB> {
                         Ok(incoming) => self.start(incoming, work, &link),
                         Err(error) => return error,
                     }
-                    // A message shows that the session works, so cancel the probe.
+                    // A message shows that the connection works, so cancel the backlog request that was testing it.
                     withheld = None;
                     is_quiet = false;
                     probe = Fuse::terminated();
@@ -278,7 +284,8 @@ impl<DB: Backend> Runner<DB> {
         }
     }
 
-    /// Waits until the session has shown that it works, by settling a message or by lasting.
+    /// Waits until the connection has shown that it works: it has survived acknowledging a message, or has lasted long
+    /// enough.
     async fn probation(&self, opened: Instant) {
         let settled = async {
             while !self.status().progress.has_settled_since(opened) {
@@ -292,8 +299,8 @@ impl<DB: Backend> Runner<DB> {
     /// Spawns the task that delivers one message. The message joins its key's queue before the spawn, so that messages
     /// keep their order of arrival.
     fn start(&self, mut incoming: Incoming, work: &mut Work, session: &Arc<SessionLink>) {
-        // A copy from the inbox already has its origin headers and was checked for hazards. It joins no lane here,
-        // because the inbox keeps its order.
+        // Skip the origin headers, the warnings and the key's queue for a copy that has waited in the inbox for a
+        // retry. It got the headers and was checked when the message first arrived, and the inbox keeps its order.
         let is_new = incoming.origin.copy_for.is_none();
         if is_new {
             origin::stamp(&mut incoming);
@@ -328,11 +335,11 @@ impl<DB: Backend> Runner<DB> {
                     copy_place,
                     Arc::clone(&session),
                 );
-                // Ignore an interruption: the message is back at the broker, or will be once its session ends.
+                // Ignore an interruption: the message is back at the broker, or will be once its connection ends.
                 deliver(&mut delivery).await.ok();
             });
-            // A policy's hook can panic. End the session in that case, because the broker redelivers the message only
-            // to a new one.
+            // If the delivery panics, as it does when a hook of the user's `Policy` panics, end the broker connection.
+            // The broker redelivers the message only on a new connection.
             if AssertUnwindSafe(delivery).catch_unwind().await.is_err() {
                 // Cancel the other messages before this one gives up its key's permit. Otherwise its successor would
                 // overtake it.
@@ -362,8 +369,8 @@ impl<DB: Backend> Runner<DB> {
         }
     }
 
-    /// Shuts down gracefully: starts no more deliveries, lets the running ones finish until the grace or `deadline`
-    /// ends, aborts the rest, and closes the session.
+    /// Shuts down gracefully: starts no more deliveries, lets the running ones finish until the grace period ends or
+    /// `deadline` is reached, aborts the rest, and closes the broker connection.
     async fn close(&self, open: Option<OpenSession<'_>>, mut work: Work, deadline: Option<Instant>) {
         if let Some(open) = &open {
             open.guard.cancelled.cancel();
@@ -418,8 +425,8 @@ fn identify(reader: &Reader, message: &mut Incoming, opening: Opening, status: &
     }
 
     let id = reader.id(&message.payload, &message.headers, &opening);
-    // Remove any such header that the producer has sent. Otherwise a message without an id could get one from a header
-    // that its producer has copied.
+    // Remove any header with this name that the producer has sent. Otherwise a message without an id could get another
+    // message's id, from headers that its producer has copied.
     message.headers.retain(|(name, _)| name != ID_HEADER);
     let id = id?;
     message.headers.push((ID_HEADER.to_owned(), id.clone().into_bytes()));

@@ -1,12 +1,13 @@
-//! The moment at which a loop that is stopping cancels its deliveries. It is on tokio's clock, which tests can move.
+//! The deadline at which a stopping consumer cancels its running deliveries. It is on tokio's clock, which tests can
+//! advance.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// When a stopping loop cancels its deliveries, or `None` while it is not stopping. Deliveries read this, so that they
-/// start no call that would be cut off.
+/// When a stopping consumer cancels its deliveries, or `None` while it is not stopping. Deliveries read this, so that
+/// they start no call to an external API that would be cut off.
 #[derive(Default)]
 pub(crate) struct Deadline(Mutex<Option<Instant>>);
 

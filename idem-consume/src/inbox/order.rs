@@ -1,9 +1,11 @@
-//! Finds the earlier copies of a key in the inbox, and wakes the copies that have waited for them.
+//! Keeps the order of a key across handlers, while some of its messages wait in the inbox for a retry.
 //!
-//! A *lane* is the queue of one handler's copies of one key. A copy that is blocked by another handler's lane goes back
-//! into the inbox with a delay, and is woken sooner when that lane's first copy changes. The blocked copy and the copy
-//! that leaves the lane each commit their change, and then read the lane. So if they race, at least one sees the
-//! other's change. If a process dies in between, the blocked copy only waits longer.
+//! A *copy* is an inbox row that holds a message for one handler. A *lane* is the queue of one handler's copies with
+//! one ordering key. A copy that must not overtake another handler's lane goes back into the inbox with a delay, and is
+//! woken sooner when the first copy of that lane changes.
+//!
+//! The blocked copy and the copy that leaves the lane each commit their change, and then read the lane. So if they
+//! race, at least one sees the other's change. If a process dies in between, the blocked copy only waits longer.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,25 +22,26 @@ const LARGEST_PAGE: usize = 32;
 /// The most searches whose progress is remembered.
 const MOST_BOOKMARKS: usize = 10_000;
 
-/// Answers which copies have to go first for a key, and wakes the copies that waited. Each consumer with an inbox has
-/// one.
+/// Looks up which messages with an ordering key wait in the inbox, so that later messages do not overtake them. Also
+/// wakes the rows that were blocked, once the rows ahead of them have moved. Each consumer with an inbox has one.
 pub(crate) struct CopyOrder<DB: Backend> {
     lanes: Arc<CopyLanes<DB>>,
     lookups: SharedStatement<Lookup, Arc<Firsts>>,
-    /// How far each lane has been searched for each handler. A search holds the lock while it reads a page, so that all
-    /// searches together take one connection.
+    /// How far each queue of inbox rows (one handler's, for one key) has been searched on behalf of each other handler.
+    /// A search holds the lock while it reads a page, so that all searches together take one connection.
     bookmarks: tokio::sync::Mutex<HashMap<(i64, &'static str), Bookmark>>,
-    /// For the position of each copy that is being delivered, the lane to check once that copy is settled.
+    /// For each inbox row that is being delivered, by its id: the queue to check for movement once that row has been
+    /// updated or deleted.
     watches: Mutex<HashMap<i64, Watch>>,
 }
 
-/// Asks for the first copy of a key for each of these handlers.
+/// A request for the first inbox row with this ordering key, for each of these handlers.
 struct Lookup {
     key: Vec<u8>,
     handlers: Vec<String>,
 }
 
-/// The first copy of each lane that has one.
+/// The first row of each non-empty queue in the inbox, by the hash that identifies the queue's handler and key.
 type Firsts = HashMap<i64, FirstCopy>;
 
 /// The last row that a search found not to block its caller. The message's id is kept to detect that a failover gave
@@ -68,8 +71,8 @@ impl<DB: Backend> CopyOrder<DB> {
         }
     }
 
-    /// Returns each handler's first copy of the key. The answer is never cached, because the process that had the key
-    /// before may have stored a copy a moment ago.
+    /// Returns each handler's first inbox row with this ordering key. The answer is never cached, because another
+    /// process that was handling the key may have stored a row a moment ago.
     pub(crate) async fn first_copies(&self, key: &[u8], handlers: &[String]) -> Result<Vec<Option<FirstCopy>>, String> {
         let lookup = Lookup {
             key: key.to_vec(),
@@ -80,9 +83,10 @@ impl<DB: Backend> CopyOrder<DB> {
         Ok(handlers.iter().map(first_of).collect())
     }
 
-    /// Reads a lane page by page, and returns whether one of its copies blocks the caller.
+    /// Reads, page by page, the messages with one ordering key that wait in the inbox for one handler. Returns whether
+    /// another handler, `search.caller`, has to wait for any of them.
     ///
-    /// A long outage leaves many copies that block nobody. The search resumes at a bookmark, so that each new message
+    /// A long outage leaves many rows that block nobody. The search resumes at a bookmark, so that each new message
     /// does not read them all again.
     pub(crate) async fn finds(&self, search: Search<'_>) -> Result<bool, String> {
         let lane = lane(self.lanes.queue.name(), search.lane_of, search.key);
@@ -99,7 +103,8 @@ impl<DB: Backend> CopyOrder<DB> {
             if let Some(passed) = &bookmark
                 && !rows.next().is_some_and(|row| passed.is_of(&row))
             {
-                // The bookmarked row is gone, so the bookmark cannot be trusted. Start again from the lane's first row.
+                // The bookmarked row is gone, so the bookmark cannot be trusted. Start again from the queue's first
+                // row.
                 bookmarks.remove(&slot);
                 bookmark = None;
                 continue;
@@ -138,13 +143,15 @@ impl<DB: Backend> CopyOrder<DB> {
         self.watches().insert(position, watch);
     }
 
-    /// Forgets the copies of a session that has ended.
+    /// Drops the checks that `watch` has registered. Call this when the task that reads the inbox restarts, because
+    /// they belong to rows that the previous task had leased.
     pub(crate) fn forget_watches(&self) {
         self.watches().clear();
     }
 
-    /// Wakes the held-up copies of each key whose watched lane has moved. Call this once the rows at these positions are
-    /// settled in the table.
+    /// Runs the checks that `watch` registered for the rows with these ids. Where the watched handler's first row for a
+    /// key has changed, wakes the other handlers' rows that were blocked behind it. Call this after the rows have been
+    /// updated or deleted in the table.
     pub(crate) async fn wake_after(&self, settled: &[i64]) -> Result<(), idem::Error> {
         let watches: Vec<Watch> = {
             let mut all = self.watches();
@@ -183,19 +190,19 @@ fn received(row: Taken) -> Received {
     row.headers.into_iter().fold(Received::new(row.payload), add)
 }
 
-/// The lanes of one queue.
+/// Looks up the rows that wait in one consumer's inbox, by handler and ordering key.
 struct CopyLanes<DB: Backend> {
     queue: Queue<DB>,
-    /// The handlers that this process has seen with copies.
+    /// The handlers for which this process has ever seen a row waiting in the inbox.
     used: Mutex<BTreeSet<String>>,
 }
 
 impl<DB: Backend> CopyLanes<DB> {
-    /// Looks up the first copy of each lane that the lookups name.
+    /// Looks up the first waiting inbox row for each pair of a handler and an ordering key in `lookups`.
     ///
-    /// Most handlers never have a copy, so for those the query only asks once whether the handler has any, instead of
-    /// once for each key. A handler that was ever seen with copies is queried by key, which does not scan other keys'
-    /// deleted rows.
+    /// Most handlers never have a waiting row, so for those the query only asks once whether the handler has any,
+    /// instead of once for each key. A handler that was ever seen with rows is queried by key, which does not scan
+    /// other keys' deleted rows.
     async fn firsts(&self, lookups: &[Lookup]) -> Result<Firsts, idem::Error> {
         loop {
             let mut lanes = Vec::new();

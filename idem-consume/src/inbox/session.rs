@@ -1,4 +1,5 @@
-//! The inbox as a broker: a task takes rows in batches, extends their leases, and settles them in batches.
+//! Reads the inbox table as if it were a broker. A background task leases rows in batches, extends their leases, and
+//! writes their results back in batches.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -27,19 +28,20 @@ const SHORTEST_PAUSE: Duration = Duration::from_millis(2);
 /// How long an acknowledgement waits to be batched with others. The batch is sent sooner once half of the leased rows
 /// are in it.
 const LINGER: Duration = Duration::from_millis(20);
-/// The same while the window [is rushed](Window::is_rushed). The handlers then have plenty of rows left, and larger rounds
-/// leave the database more time for them.
+/// Replaces `LINGER` while messages finish so quickly that [more rows are leased than the prefetch](Window::is_rushed).
+/// The handlers then have plenty of rows left, and fewer, larger batches leave the database more time for the handlers.
 const RUSHED_LINGER: Duration = Duration::from_millis(100);
-/// How long one round of statements may take.
+/// The timeout for one cycle of statements: writing results, extending leases and leasing new rows.
 const DEADLINE: Duration = Duration::from_secs(30);
 const READ: &str = "read the inbox";
 
-/// A broker that reads the inbox table: an inbox's own messages or, if `waits` is set, a consumer's copies that wait
-/// for a retry.
+/// A broker that reads the inbox table. It delivers the messages that were sent to the inbox or, if `waits` is set, the
+/// messages that a consumer has stored there for a retry.
 pub struct Source<DB: Backend> {
     queue: Queue<DB>,
     waits: Option<Arc<Waits<DB>>>,
-    /// The leased rows. This outlives a session, so that the next session can release the rows that a failed one held.
+    /// The leased rows. They outlive the background task that leased them, so that after a failure, the next task can
+    /// release them.
     subscription: Arc<Mutex<Option<Subscription<DB>>>>,
 }
 
@@ -93,7 +95,8 @@ impl<DB: Backend> Broker for Source<DB> {
         })
     }
 
-    /// The pruner keeps claims for as long as a row waits, so the inbox adds nothing to a redelivery window.
+    /// Reports a redelivery period of zero. The pruner keeps claims for as long as a row waits in the inbox, so
+    /// handlers need no extra retention for it.
     fn examine(&self) -> BoxFuture<'_, Result<RedeliveryInfo, Error>> {
         let info = RedeliveryInfo {
             redelivery: Some(Duration::ZERO),
@@ -113,10 +116,11 @@ impl<DB: Backend> Broker for Source<DB> {
     }
 }
 
-/// What a delivery tells the task. `None` closes the session.
+/// A message to the background task: the result for one row, or `None` to make the task release its rows and end.
 type Command = Option<Settled>;
 
-/// The consumer's end of a session. The queries run in `task`, which is a [`Pump`].
+/// What the consumer holds in place of a broker connection when it reads the inbox. The queries run in the background
+/// `task`, which is a [`Pump`].
 struct InboxSession {
     incoming: mpsc::UnboundedReceiver<Incoming>,
     commands: mpsc::UnboundedSender<Command>,
@@ -142,8 +146,8 @@ impl Session for InboxSession {
         })
     }
 
-    /// Answers from the task's last poll, without a query. The task polls all the time, and ends the session if that
-    /// fails.
+    /// Returns 1 if the background task's last poll could not take all rows that were due, and otherwise 0. This needs
+    /// no query of its own, because the task polls all the time, and ends with an error if a poll fails.
     fn backlog(&self) -> BoxFuture<'static, Result<u64, Error>> {
         std::future::ready(Ok(self.has_backlog.load(Relaxed).into())).boxed()
     }
@@ -154,7 +158,7 @@ impl Session for InboxSession {
     }
 }
 
-/// The task of a session, which moves rows from the table to the consumer, and writes their results back.
+/// The background task that leases rows from the inbox table for the consumer, and writes their results back.
 struct Pump<DB: Backend> {
     options: SessionOptions,
     window: Window,
@@ -167,7 +171,8 @@ struct Pump<DB: Backend> {
 }
 
 impl<DB: Backend> Pump<DB> {
-    /// Alternates between a round of queries and a wait for results or new rows, until the session is closed.
+    /// Alternates between querying the table and waiting for results or new rows, until the consumer tells the task to
+    /// end.
     async fn run(
         mut self,
         mut subscription: OwnedMutexGuard<Option<Subscription<DB>>>,
@@ -177,7 +182,7 @@ impl<DB: Backend> Pump<DB> {
             return Ok(());
         };
         let waits = self.waits.clone();
-        // Poll less often for copies, since a retry is less urgent than a new message.
+        // Poll less often if this task fetches messages that wait for a retry, which are less urgent than new ones.
         let slowness = if waits.is_some() { 4 } else { 1 };
         let mut moved = Instant::now();
         let mut settled = Vec::new();
@@ -201,7 +206,7 @@ impl<DB: Backend> Pump<DB> {
             };
             settled.clear();
 
-            // Collect results until half of the leased rows are settled, a new row is announced, or the pause ends.
+            // Collect results until half of the leased rows have one, a new row is announced, or the pause ends.
             let has_room = self.room() > 0;
             let linger = if self.window.is_rushed() { RUSHED_LINGER } else { LINGER };
             let mut end = Instant::now();
@@ -232,7 +237,7 @@ impl<DB: Backend> Pump<DB> {
         }
     }
 
-    /// How many more rows the session may lease now.
+    /// Returns how many more rows may be leased now.
     fn room(&self) -> usize {
         if self.options.cancelled.is_cancelled() || self.options.budget.room() == 0 {
             return 0;
@@ -310,14 +315,16 @@ impl<DB: Backend> Pump<DB> {
     }
 }
 
-/// Settles one row by sending its result to the session's task. If the session has ended, the row is delivered again.
+/// Acknowledges or postpones one inbox row, by sending its result to the background task. If that task has ended, the
+/// row is delivered again.
 struct RowHandle {
     position: i64,
     commands: mpsc::UnboundedSender<Command>,
 }
 
 impl RowHandle {
-    /// Has the row deleted or, with `wait`, delivered again later. Returns `false` if the session has ended.
+    /// Asks the background task to delete the row or, with `wait`, to make it due again later. Returns `false` if the
+    /// task has ended.
     fn settle(&self, wait: Option<Wait>) -> bool {
         self.commands.send(Some((self.position, wait))).is_ok()
     }
@@ -335,7 +342,7 @@ impl Settle for RowHandle {
             after,
             attempt,
             error: None,
-            // The loop only postpones a message that has no place in an order.
+            // Let later messages pass. The consumer only postpones a message that holds back no others of its key.
             holds_key: false,
         };
         Box::pin(async { Ok(self.settle(Some(wait))) })

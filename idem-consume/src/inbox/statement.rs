@@ -1,4 +1,4 @@
-//! A statement of the inbox that many tasks share, and that takes one connection at a time.
+//! Batches the inbox queries of many tasks into one statement, so that together they use only one database connection.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Stores a message for a handler in the database: as a copy in the inbox, or as a dead letter that is marked for replay.
+//! Stores a message in the database so that a handler gets it later: as a row in the inbox, or as a dead letter that is
+//! marked for replay.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,11 +20,13 @@ const NOT_FAILED: &str = "the message has not failed; it waits until a process c
 
 type Headers = [(String, Vec<u8>)];
 
-/// Stores one consumer's copies and handed-over messages in the database.
+/// Stores one consumer's messages in the database for handlers that have to be retried, are paused, or belong to
+/// another version of the service.
 pub(crate) struct DatabaseStore<DB: Backend> {
     pub(crate) pool: Pool<DB>,
     pub(crate) consumer: String,
-    /// Whether the consumer's messages come from an inbox, so that a copy continues its message's wait.
+    /// Whether the consumer's broker is itself an inbox. A row that is stored for a retry then continues the wait of
+    /// the original row, for which the pruner has been keeping claims.
     pub(crate) reads_inbox: bool,
     /// `None` if the consumer's messages do not wait in the inbox.
     pub(crate) waits: Option<Arc<Waits<DB>>>,
@@ -38,14 +41,14 @@ impl<DB: Backend> DatabaseStore<DB> {
         NewRow::copy(parcel.handler, shown, content, lane, wait).has_waited(self.reads_inbox)
     }
 
-    /// Whether the copy is small enough for the inbox. If the message came from the inbox, it was stored once, so its
-    /// copy always fits.
+    /// Whether this row is small enough for the inbox. A message that came from the inbox has been stored there once,
+    /// so it always fits again.
     fn fits(&self, copy: &NewRow) -> bool {
         self.reads_inbox || copy.bytes() <= NewRow::MAX_BYTES
     }
 
-    /// Stores the message for a handler that this process does not call: as a copy if the handler has an inbox and the
-    /// message fits, and otherwise as a dead letter that is marked for replay.
+    /// Stores the message for a handler that this process does not call: as an inbox row if the handler has an inbox
+    /// and the message fits, and otherwise as a dead letter that is marked for replay.
     async fn hand_over(
         &self,
         parcel: &Parcel<'_>,
@@ -54,8 +57,8 @@ impl<DB: Backend> DatabaseStore<DB> {
     ) -> Result<(), idem::Error> {
         let mut headers = parcel.message.headers().to_vec();
         if let Some(reading) = offered_to {
-            // Remove the id that this version found, because a version that reads messages differently has to find the
-            // id itself.
+            // The message is for a version of the service that reads messages differently. Remove the id that this
+            // version found, so that the other version reads the id in its own way.
             headers.retain(|(name, _)| name != ID_HEADER);
             headers.push((origin::OFFERED_TO.to_owned(), reading.into()));
         }

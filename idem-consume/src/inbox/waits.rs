@@ -1,4 +1,5 @@
-//! The copies of one consumer's messages that wait in the inbox.
+//! Stores, counts and monitors the messages that wait in the inbox for one consumer's handlers. Each such row is a
+//! *copy* of a message for one handler.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -70,13 +71,14 @@ impl Default for Waiting {
     }
 }
 
-/// What a consumer's two loops share: the one that reads its broker, and the one that reads the waiting copies.
+/// The state that a consumer's two receive loops share. One reads the broker, and stores messages in the inbox when a
+/// handler has to wait. The other reads those messages back from the inbox.
 pub(crate) struct Waits<DB: Backend> {
     queue: Queue<DB>,
     pub(crate) settings: Waiting,
     /// The `consumer` name of each handler.
     pub(crate) handlers: Vec<&'static str>,
-    /// Notified when a copy is stored.
+    /// Notified when a message has been stored in the inbox, to wake the task that reads them.
     pub(crate) stored: Notify,
     pub(crate) outages: Arc<Outages>,
     status: Arc<Status>,
@@ -88,8 +90,8 @@ pub(crate) struct Waits<DB: Backend> {
 
 #[derive(Default)]
 struct WaitsState {
-    /// For each handler whose copies another version has to deliver, the time until which this process does not fetch
-    /// them.
+    /// For each handler whose inbox rows another version of the service has to deliver, the time until which this
+    /// process does not fetch them.
     left_until: BTreeMap<String, Instant>,
     copies: u64,
     full: Option<Impairment>,
@@ -118,7 +120,8 @@ impl<DB: Backend> Waits<DB> {
         }
     }
 
-    /// Inserts a copy, and wakes the loop that delivers copies. Fails if the inbox is full.
+    /// Inserts a message into the inbox for one handler, and wakes the task that delivers such rows. Fails if the inbox
+    /// is full.
     pub(crate) async fn store(&self, row: NewRow) -> Result<(), String> {
         self.reserve()?;
         let stored = self.inserts.submit(row).await;
@@ -126,7 +129,8 @@ impl<DB: Backend> Waits<DB> {
         stored
     }
 
-    /// Counts one more copy. At `max_messages`, fails instead, and makes the consumer unhealthy.
+    /// Counts one more waiting row. If there are already `max_messages`, fails instead, and makes the consumer
+    /// unhealthy.
     fn reserve(&self) -> Result<(), String> {
         let mut state = self.state();
         let most = self.settings.max_messages;
@@ -136,28 +140,30 @@ impl<DB: Backend> Waits<DB> {
         }
         let reason = format!("the inbox is full: {most} messages wait, which is the consumer's `max_messages`");
         state.full.get_or_insert_with(|| self.status.impair(&reason));
-        // Also add a finding, because the health's one reason usually shows the outage that filled the inbox instead.
+        // Also add a warning. The health shows only one reason for being unhealthy, which is usually the outage that
+        // filled the inbox.
         let remedy = "end the outage, or raise `Waiting::max_messages`; meanwhile messages stay at the broker";
         self.status.warn(Some(Finding::warning("inbox", &reason, remedy)));
         Err(reason)
     }
 
-    /// Whether the handler's copies may be taken now.
+    /// Whether this process may fetch the handler's rows from the inbox now. It may not while the handler is paused,
+    /// has an outage, or is left to another version of the service.
     pub(crate) fn takes_copies_of(&self, handler: &str) -> bool {
         let left_until = self.state().left_until.get(handler).copied();
         let is_left_to_others = left_until.is_some_and(|until| until > Instant::now());
         !is_left_to_others && !self.outages.refuses(handler) && !self.peers.view().pauses(handler)
     }
 
-    /// Stops fetching the handler's copies for five seconds, so that another version can take them.
+    /// Stops fetching the handler's inbox rows for five seconds, so that another version of the service can take them.
     pub(crate) fn leave_to_others(&self, handler: &str) {
         let until = Instant::now() + Duration::from_secs(5);
         self.state().left_until.insert(handler.to_owned(), until);
     }
 
-    /// Until `stop`, regularly counts the copies, and checks for a wrong database clock and for old snapshots. This
-    /// runs beside the loop that delivers the copies, because counting millions of rows may be slow, or exceed the
-    /// database's time limit.
+    /// Until `stop`, regularly counts the rows that wait in the inbox, and checks for a wrong database clock and for
+    /// long-lived transaction snapshots. This runs beside the task that delivers the rows, because counting millions of
+    /// them may be slow, or exceed the database's time limit.
     pub(crate) async fn watch(&self, stop: &CancellationToken) {
         const EVERY: Duration = Duration::from_secs(5);
         const DEADLINE: Duration = Duration::from_secs(30);
@@ -173,7 +179,8 @@ impl<DB: Backend> Waits<DB> {
             if let Ok(Ok(has_postdated_rows)) = timeout(DEADLINE, self.queue.has_postdated_rows(&self.handlers)).await {
                 self.note_postdated_rows(has_postdated_rows);
             }
-            // Ignore errors here: some servers hide their sessions, and then only the warning is lost.
+            // Ignore an error from this query. Some servers hide other clients' transactions, and then only the warning
+            // about an old snapshot is lost.
             if let Ok(Ok(oldest)) = timeout(DEADLINE, self.queue.oldest_snapshot()).await {
                 if oldest != snapshot {
                     snapshot = oldest;
@@ -190,7 +197,7 @@ impl<DB: Backend> Waits<DB> {
     }
 
     /// Keeps the consumer unhealthy while there are rows that were written when the database's clock was ahead. Such
-    /// rows do not look due to the loop, so nothing else would show that they are stuck.
+    /// rows do not look due and are never fetched, so nothing else would show that they are stuck.
     fn note_postdated_rows(&self, has_postdated_rows: bool) {
         const REASON: &str = "messages were written while the database's clock was ahead, and wait until it gets there \
             again; correct the clock or, if it is right now, run `idem inbox run --state postdated`";
@@ -210,8 +217,8 @@ impl<DB: Backend> Waits<DB> {
         self.status.warn(Some(Finding::warning("inbox", what, remedy)));
     }
 
-    /// Refreshes the number of copies from the table, since other processes store and remove copies too. Warns of
-    /// copies for a handler that no known version has.
+    /// Refreshes the number of waiting rows from the table, since other processes store and remove rows too. Warns of
+    /// rows for a handler that no known version of the service has.
     async fn count(&self) -> Result<(), idem::Error> {
         let all = self.queue.copies().await?.into_iter();
         let (copies, foreign): (Vec<_>, Vec<_>) = all.partition(|(name, _)| self.handlers.contains(&&**name));

@@ -1,4 +1,4 @@
-//! How many rows a session may hold: those that can start at once, and those that will start soon.
+//! Decides how many inbox rows a process may lease at once: those that can start now, and those that will start soon.
 //!
 //! No other process can take a row that this process has leased. So prefetching rows pays only for quick messages,
 //! where it saves round trips.
@@ -10,20 +10,21 @@ use tokio::time::Instant;
 
 const SOON: Duration = Duration::from_secs(1);
 
-/// A session may exceed its prefetch by leasing as many rows as it has settled within this time, up to [`MOST_RUSHED`].
-/// The inbox's statements cost far more for each round than for each row, so a fast consumer needs large rounds.
+/// A process may exceed its prefetch by leasing as many rows as it has finished within this time, up to
+/// [`MOST_RUSHED`]. The inbox's statements cost far more for each batch than for each row, so a fast consumer needs
+/// large batches.
 const RUSH: Duration = Duration::from_millis(250);
 const MOST_RUSHED: usize = 400;
 
-/// Sizes a session's prefetch. A row is *quick* if it is settled within a second of being leased. Beyond the loop's
-/// concurrency, the session may lease one extra row for each quick row of the last second. So quick messages double the
-/// window in each round, and slow ones leave it at the concurrency.
+/// Adapts the number of leased inbox rows to how fast messages finish. A row is *quick* if it is finished within a
+/// second of being leased. Beyond the consumer's concurrency, the process may lease one extra row for each quick row of
+/// the last second. So quick messages double the number with each fetch, and slow ones leave it at the concurrency.
 pub(super) struct Window {
     capacity: usize,
     largest: usize,
-    /// When each row that is not settled was taken.
+    /// When each row that is still in progress was leased, by its id.
     unsettled: HashMap<i64, Instant>,
-    /// When each of the last quick rows was settled.
+    /// When each of the latest rows finished that took less than `SOON` from lease to result, oldest first.
     quick: VecDeque<Instant>,
 }
 
@@ -60,12 +61,13 @@ impl Window {
         size.max(rushed).saturating_sub(self.unsettled.len())
     }
 
-    /// Whether the session holds more rows than its prefetch, because they are settled very quickly.
+    /// Whether more rows are leased than the prefetch normally allows, because messages have been finishing very
+    /// quickly.
     pub(super) fn is_rushed(&self) -> bool {
         self.unsettled.len() > self.largest
     }
 
-    /// Counts the quick rows that were settled within this time before now.
+    /// Counts the rows that finished within the last `time`, and took less than `SOON` from lease to result.
     fn quick_within(&self, time: Duration) -> usize {
         let now = Instant::now();
         self.quick.len() - self.quick.partition_point(|settled_at| now - *settled_at >= time)
@@ -78,7 +80,7 @@ mod tests {
 
     use super::*;
 
-    /// Fills the window, and settles all rows after this time.
+    /// Leases as many rows as the window allows, and finishes them all after `time`. Returns their number.
     async fn round(window: &mut Window, time: Duration) -> usize {
         let room = window.room(0);
         let positions = (0..).take(room);

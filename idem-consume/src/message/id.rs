@@ -214,8 +214,8 @@ impl Order {
         }
     }
 
-    /// Returns the value by which a message is ordered, which names its *lane*. `key` is the broker's own key for the
-    /// message. The result is `None` if the message has no order, and empty if it lacks the header or field.
+    /// Returns the message's ordering key: messages with the same one run one at a time. `key` is the broker's own key
+    /// for the message. The result is `None` if the message has no order, and empty if it lacks the header or field.
     pub(crate) fn lane(&self, payload: &[u8], headers: &Headers, key: Option<&[u8]>) -> Option<Vec<u8>> {
         let header = |name| decode::header(headers, name).unwrap_or_default().to_vec();
         match self {

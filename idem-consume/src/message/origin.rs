@@ -14,24 +14,24 @@ pub(crate) const PRODUCER_ID: &str = "idem-origin-id";
 pub(crate) const POSITION: &str = "idem-origin-position";
 pub(crate) const KEY: &str = "idem-origin-key";
 pub(crate) const TOPIC: &str = "idem-origin-topic";
-/// On the dead letter of a service's handler, the name of the loop that received the message.
+/// On the dead letter of a service's handler, the name of the `Consumer` that received the message.
 pub(crate) const LOOP: &str = "idem-origin-loop";
 /// On the dead letter of a service's handler, the name of the handler's function.
 pub(crate) const HANDLER: &str = "idem-origin-handler";
-/// The value of [`HANDLER`] with which a letter is replayed to every function that has the letter's consumer name.
+/// The value of [`HANDLER`] with which a dead letter is replayed to every function that has its `consumer` name.
 pub(crate) const ANY_FUNCTION: &str = "-";
 /// Marks a dead letter that did not fail. It was stored for a handler that is paused, or that only another version of
 /// the service has.
 #[cfg(feature = "service")]
 pub(crate) const HANDED_OVER: &str = "idem-origin-handed-over";
-/// Marks a message that is offered to another version's handler, because this process cannot tell whether it matches
-/// that handler's route. The value names how that version reads a message's type.
+/// Marks a message that was stored for a handler of another version of the service just in case, because this process
+/// cannot tell whether it matches that handler's route. The value describes how that version reads a message's type.
 #[cfg(feature = "service")]
 pub(crate) const OFFERED_TO: &str = "idem-origin-offered-to";
 /// When the message was sent, in seconds since 1970 with nine decimals.
 const TIME: &str = "idem-origin-time";
 
-/// Whether only the loop may set a header with this name.
+/// Whether this header name is reserved for idem, so that a producer may not set it.
 pub(crate) fn is_reserved(name: &str) -> bool {
     name.starts_with(PREFIX)
 }

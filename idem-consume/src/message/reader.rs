@@ -1,4 +1,4 @@
-//! Opens a message's envelope, and finds its id and its lane, which is the value that it is ordered by. Deliveries and
+//! Opens a message's envelope, and finds its id and its ordering key, which the code calls its *lane*. Deliveries and
 //! replays share these rules.
 
 use std::collections::BTreeSet;
@@ -69,15 +69,15 @@ impl OpenEnvelope {
             .iter()
             .filter(|(name, _)| !(is_wrapped && describes_payload(name)));
 
-        // In binary mode, do not override a header with its decoded attribute, because a handler may derive its key
-        // from the header as it arrived.
+        // If the envelope consists of headers alone (a CloudEvent in binary mode), do not override a header with its
+        // decoded attribute. A handler may derive its key from the header as it arrived.
         let arrived: BTreeSet<String> = if is_wrapped {
             BTreeSet::new()
         } else {
             outer.iter().map(|(name, _)| name.to_ascii_lowercase()).collect()
         };
 
-        // A producer must not be able to set the loop's own headers.
+        // Leave out attributes with the names of idem's own headers, so that a producer cannot forge those.
         let is_allowed = |name: &str| !origin::is_reserved(name) && name != ID_HEADER && !arrived.contains(name);
         let added = self.headers.iter().filter(|(name, _)| is_allowed(name));
         kept.chain(added).cloned().collect()
@@ -157,7 +157,8 @@ impl Reader {
             Id::Envelope => opened.id.clone().map_err(|fault| format!("finds none: {fault}")),
             Id::Inside(inner) => opened.inside(inner, payload, headers),
             Id::Field(_) | Id::Header(_) if reads_envelope_id => {
-                // Do not look inside: that would find the id of something else, or one that different events may share.
+                // This `Id` names the envelope's own id, so do not fall back to the message inside. The same name there
+                // would be the id of something else, or one that different events may share.
                 let remedy = "on the message as it arrived; see `Id::Envelope` and `Id::inside`";
                 id.value(payload, headers).map_err(|fault| format!("{fault} {remedy}"))
             }
@@ -191,7 +192,7 @@ impl Reader {
         }
     }
 
-    /// The lane of a dead letter.
+    /// Returns the ordering key of a dead letter's message, or `None` if it has no order.
     pub(crate) fn lane_of_letter(&self, payload: &[u8], headers: &Headers) -> Option<Vec<u8>> {
         self.lane(
             payload,

@@ -1,4 +1,4 @@
-//! Builds a service's loops from its routers and settings, and starts them.
+//! Builds a service's background tasks, such as its consumers, from its routers and settings, and starts them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

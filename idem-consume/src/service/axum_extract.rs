@@ -1,4 +1,5 @@
-//! Lets the handlers of messages take axum's extractors, so that one module can hold them and endpoints.
+//! Lets message handlers take axum's extractors, such as `Json` and `State`, so that one module can use the same
+//! imports for message handlers and HTTP endpoints.
 
 use std::error::Error as StdError;
 

@@ -1,8 +1,8 @@
-//! Delivers the batches of a routed handler with `each`.
+//! Collects messages into batches for a service's batch handler (one with `each`), and delivers them.
 //!
-//! Each message has its own call, with its own hooks, timeout and verdict. That call waits in the handler's queue, and
-//! a separate task delivers the batch. Only a committed batch settles its messages. After any other result, each call
-//! delivers its message alone.
+//! Each message has its own call, with its own hooks, timeout and result. That call waits in the handler's queue, while
+//! a separate task delivers the batch. A batch only counts if it commits. After any other result, each call delivers
+//! its message alone.
 
 use std::sync::Arc;
 use std::time::Duration;

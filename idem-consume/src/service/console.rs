@@ -1,4 +1,4 @@
-//! Shows a service's loops in the console, and puts the console on the admin port.
+//! Shows the state of a service's background tasks in the web console, and serves the console on the admin port.
 
 use std::fmt::Write as _;
 

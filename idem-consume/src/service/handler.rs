@@ -80,7 +80,7 @@ pub trait Parameter<S, const N: usize>: Sized {
     fn take(messages: Messages<'_>, state: &S) -> Result<Self, ExtractorError>;
 }
 
-/// The first message of a call, and in a batch the others.
+/// The messages that a handler is called with: the first one and, for a batch, the rest.
 pub(super) type Messages<'a> = (&'a Content, &'a [&'a Content]);
 
 /// The index of the message that an extractor refused, and the extractor's error.
@@ -208,7 +208,8 @@ pub(super) fn takes_batches(declared: &Declared, scopes: &[Scope]) -> Result<boo
     let count = |wanted: Scope| scopes.iter().filter(|scope| **scope == wanted).count();
     match (declared.is_batch, count(Scope::Batch), count(Scope::Message)) {
         (true, 1, 0) => Ok(true),
-        // Here, `each` goes through the parts of one message, as in `Json(lines): Json<Vec<Line>>`.
+        // Without a `Vec` of messages, `each` iterates over the parts of one message, as in
+        // `Json(lines): Json<Vec<Line>>`. Refuse `attempts` in that case.
         (true, 0, _) if declared.attempts.is_some() => Err(format!(
             "`{name}` claims several parts of one message, so it cannot count that message's `attempts`; leave `attempts` \
              out, or take a batch of messages, as in `orders: Vec<Json<Order>>`"

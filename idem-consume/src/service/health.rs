@@ -1,4 +1,4 @@
-//! Combines the health of a service's loops into the health of the service.
+//! Combines the health of a service's background tasks, such as its consumers, into the health of the service.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

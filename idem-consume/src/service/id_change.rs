@@ -1,4 +1,5 @@
-//! Checks the `Id` of a handler that has no record in `idem_declarations`.
+//! Checks that the way in which a handler's message ids are read (its `Id`) has not changed unsafely, for a handler
+//! that has no row in `idem_declarations`.
 //!
 //! Earlier releases stored the time from which an id applies as the version of one claim per handler. Such a claim is read
 //! until the handler has a record, and only a service that cannot use the tables of declarations still writes one.

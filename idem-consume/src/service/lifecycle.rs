@@ -1,4 +1,5 @@
-//! The one interface of a service's loops, and what starts, restarts and stops them.
+//! The trait that each of a service's long-running tasks (its *loops*) implements, and the supervisor that starts,
+//! restarts and stops them.
 //!
 //! All waits here are on tokio's clock, which tests can move.
 

@@ -1,4 +1,5 @@
-//! The four kinds of loop that a service runs: consumers, the relay, the pruner and the replayer.
+//! The four kinds of long-running task in a service: consumers, the outbox's relay, the pruner of old rows, and the
+//! replayer of dead letters.
 
 use std::collections::BTreeSet;
 use std::pin::pin;

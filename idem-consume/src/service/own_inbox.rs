@@ -1,4 +1,5 @@
-//! The short form of a service: routes, webhooks and brokers around an inbox that the service owns.
+//! The methods that add routes, webhooks and brokers directly to a `Service`. The service then creates its own inbox, a
+//! queue in the database, and builds the consumers itself.
 
 use std::any::Any;
 

@@ -1,4 +1,5 @@
-//! Reports the process to the database, and tells its consumers what the other replicas have reported.
+//! Regularly writes this process's status to the database, reads the status of the service's other processes, and
+//! passes that on to the consumers.
 
 mod hazards;
 

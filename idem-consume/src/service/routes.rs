@@ -71,9 +71,9 @@ impl<DB: Backend, S> RouteEntry<DB, S> {
         self.declared.coalesces || self.takes_batches
     }
 
-    /// Whether several messages of one key may wait in the handler's queue together. They may not if the handler has
-    /// effects, because an effect is called before the message enters the queue, where nothing would keep the calls in
-    /// order.
+    /// Whether several messages of one key may wait together in the handler's queue for a shared transaction. They may
+    /// not if the handler calls external APIs through effects. An effect is called before the message enters the queue,
+    /// so nothing would keep those calls in order.
     fn takes_followers(&self) -> bool {
         self.has_queue() && self.declared.effects.is_empty() && self.declared.longest_call.is_zero()
     }
@@ -176,8 +176,9 @@ impl<DB: Backend, S> Routes<DB, S> {
         std::iter::once(self.name.as_str()).chain(handler_names)
     }
 
-    /// Returns a text that describes how the consumer finds a message's types, for replicas to compare. Closures cannot
-    /// be compared, so with `RouteBy::With` the text includes the patterns, and changes whenever they do.
+    /// Returns a text that describes how the consumer finds a message's types, which replicas compare to see whether
+    /// they do it in the same way. Closures cannot be compared, so with `RouteBy::With` the text includes the patterns,
+    /// and changes whenever they do.
     fn reading(&self) -> String {
         let mut reading = format!("{:?} {:?}", self.envelope, self.by);
         if matches!(self.by, RouteBy::With(_)) {
@@ -187,14 +188,15 @@ impl<DB: Backend, S> Routes<DB, S> {
         reading
     }
 
-    /// Returns the ordering key of a dead letter. Letters with the same key are replayed in order.
+    /// Returns the ordering key of a dead letter. Dead letters with the same key are replayed in order.
     pub(super) fn lane(&self, letter: &Received) -> Option<Vec<u8>> {
         let lane = self.reader.lane_of_letter(letter.payload(), letter.headers())?;
         Some([self.name.as_bytes(), &[0], &lane].concat())
     }
 
-    /// Finds the routes of the consumer that received a dead letter's message. A letter from before the program used a
-    /// `Service` names only its handler's `consumer`, so for that one, finds the routes that lead to the handler.
+    /// Finds the routes of the consumer that received a dead letter's message. A dead letter from before the program
+    /// used a `Service` names only its handler's `consumer`. In that case, this finds the routes that lead to that
+    /// handler.
     pub(super) fn for_letter<'a>(
         mut all: impl Iterator<Item = &'a Arc<Self>> + Clone,
         letter: &Replaying<DB>,
@@ -214,8 +216,8 @@ impl<DB: Backend, S> Routes<DB, S> {
 }
 
 impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
-    /// Converts the routes to the function with which the consumer's loop finds a message's handlers. A handler with
-    /// `each` runs at most `transactions` batches at once.
+    /// Converts the routes to the function with which a running consumer finds a message's handlers. A batch handler
+    /// (one with `each`) runs at most `transactions` batches at once.
     pub(super) fn for_loop(
         self: &Arc<Self>,
         context: &Arc<Context<S>>,
@@ -303,8 +305,8 @@ impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
         Peers::new(service, own, Box::new(types))
     }
 
-    /// Replays a handler's letter to that handler alone, and any other letter to all handlers of its type. Returns the
-    /// first error, after every handler has had its turn.
+    /// Replays a dead letter. One that names a handler goes to that handler alone, and any other goes to all handlers
+    /// of its type. Calls every such handler even if one fails, and returns the first error.
     pub(super) async fn replay(&self, letter: &Replaying<DB>, context: &Context<S>) -> Result<(), HandlerError> {
         let permanent = |reason: String| HandlerError::new(Marked::permanent(reason));
         let opening = self.reader.open(letter.payload(), letter.headers());
@@ -313,7 +315,8 @@ impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
         message.opened = opening.map_err(permanent)?;
 
         let consumer = &letter.letter().consumer;
-        // Another version stored this letter without knowing whether it is for the handler. If it is not, discard it.
+        // Discard the dead letter if another version of the service stored it just in case, not knowing whether the
+        // message is for this handler, and the routes now show that it is not.
         if origin::text(letter, origin::OFFERED_TO) == Some(&self.reading())
             && let Ok(types) = self.by.types(letter, message.opened.as_deref())
             && !self
@@ -325,8 +328,8 @@ impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
 
         let found = self.find(letter, message.opened.as_deref()).map_err(permanent)?;
         let mut entries: Vec<_> = self.select(&found).collect();
-        // Call the handler that stored the letter first, because the letter lets other handlers run only after that
-        // one.
+        // Call the handler that the dead letter is stored under first, because a replay lets other handlers run only
+        // after that one.
         entries.sort_by_key(|entry| entry.declared.consumer != consumer);
         if let Some(name) = origin::text(letter, origin::HANDLER) {
             entries.retain(|entry| entry.declared.consumer == consumer);
@@ -399,8 +402,8 @@ pub(super) fn queue(consumer: &Consumer) -> String {
     format!("{system} {queue}").trim_end().to_owned()
 }
 
-/// Whether a letter that was handed over automatically is so old that the handler's claim for the same message may have
-/// been pruned. Replaying it could then apply the message twice.
+/// Whether a dead letter that was stored for a paused handler, or for another version of the service, is so old that
+/// the handler's claim for the same message may have been pruned. Replaying it could then apply the message twice.
 fn may_be_forgotten<DB: Backend>(letter: &Replaying<DB>, handler: &Declared) -> bool {
     let Some(Retain::For(retain)) = handler.retain else {
         return false;

@@ -1,4 +1,5 @@
-//! Lets a consumer's messages wait in the database, and runs the second loop that delivers the copies in the inbox.
+//! Lets a consumer's messages wait for their retries in the inbox table, and runs a second receive loop that delivers
+//! them from there.
 
 use std::pin::pin;
 use std::sync::Arc;

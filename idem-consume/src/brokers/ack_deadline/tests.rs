@@ -1,4 +1,4 @@
-//! What a closing session sends to a slow broker, on a paused clock.
+//! Tests which requests a consumer sends to a slow broker when it shuts down. The tests run on a paused clock.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -147,7 +147,7 @@ async fn a_stopping_session_releases_its_messages_without_extending_their_deadli
         latency: 3 * PERIOD + PERIOD / 10,
         ..SlowBroker::default()
     };
-    // An extension falls due while the acknowledgement is on its way.
+    // Stop so that the ack deadlines become due for an extension while the acknowledgement is still on its way.
     stop_after(PERIOD / 2, &broker, 3).await;
     let log = broker.log.lock().unwrap();
     assert_eq!(*log, [(Request::Acknowledge, vec![0]), (Request::Release, vec![1, 2])]);

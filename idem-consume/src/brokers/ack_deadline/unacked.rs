@@ -1,4 +1,5 @@
-//! The unacknowledged messages of a session, and the heartbeat that extends their ack deadlines until they are settled.
+//! Tracks the unacknowledged messages of one broker connection, and runs the heartbeat that extends their ack deadlines
+//! until they are acknowledged or returned.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -58,7 +59,7 @@ pub(crate) struct Intake<A: Acker> {
     acknowledged: mpsc::UnboundedSender<u64>,
 }
 
-/// The messages that the broker has delivered to a session, and that are not settled yet.
+/// The messages that the broker has delivered on one connection, and that have not been acknowledged or returned yet.
 pub(super) struct Unacked<A: Acker> {
     acker: A,
     pub(super) options: SessionOptions,
@@ -67,12 +68,13 @@ pub(super) struct Unacked<A: Acker> {
     receipts: Mutex<BTreeMap<u64, Arc<A::Receipt>>>,
     /// The number that the next message gets.
     arrivals: AtomicU64,
-    /// Notified when settled messages make room in the prefetch.
+    /// Notified when acknowledged or returned messages make room in the prefetch.
     freed: Notify,
-    /// Locked for writing by an extension, and for reading by a postponement. If an extension reached the broker after
-    /// a postponement, it would overwrite the delay.
+    /// Locked for writing while ack deadlines are extended, and for reading while a message is nacked with a delay. If
+    /// an extension reached the broker after such a nack, it would overwrite the delay.
     extending: RwLock<()>,
-    /// Cancelled when the session has failed or is gone. Its ack deadlines are then left to run out.
+    /// Cancelled when the connection has failed or was dropped. The ack deadlines of its messages are then left to run
+    /// out.
     pub(super) abandoned: CancellationToken,
 }
 
@@ -101,8 +103,8 @@ impl<A: Acker> Intake<A> {
         &self.unacked.options
     }
 
-    /// Registers a fetched message, and returns the handle that settles it. From now on the heartbeat extends its ack
-    /// deadline, even while it only waits to run.
+    /// Registers a fetched message, and returns the handle that acknowledges or returns it. From now on the heartbeat
+    /// extends its ack deadline, even while it only waits to run.
     pub(crate) fn track(&self, receipt: A::Receipt) -> Box<dyn Settle> {
         let number = self.unacked.arrivals.fetch_add(1, Relaxed);
         let receipt = Arc::new(receipt);
@@ -137,15 +139,15 @@ impl<A: Acker> Unacked<A> {
     }
 
     /// Runs the heartbeat: extends the ack deadlines periodically, and sends acknowledgements in batches. Errors go to
-    /// `fail`. Acknowledgements are still sent after the session was abandoned, since each can prevent a duplicate.
+    /// `fail`. Acknowledgements are still sent after the connection has failed, since each can prevent a duplicate.
     pub(super) async fn heartbeat(&self, mut acknowledged: mpsc::UnboundedReceiver<u64>, fail: impl Fn(Error)) {
         let period = self.acker.ack_deadline() / 3;
         let mut due = std::pin::pin!(sleep_until(Instant::now() + period));
         loop {
             let result = tokio::select! {
                 biased;
-                // A closed channel means that the remaining messages are about to be released. An extension would only
-                // use up the time that a shutdown has for the release.
+                // Stop extending ack deadlines once the channel is closed. The remaining messages are then about to be
+                // returned to the broker, and an extension would only use up the time that a shutdown has for that.
                 () = &mut due, if !acknowledged.is_closed() => {
                     let extended = self.extend().await;
                     due.as_mut().reset(Instant::now() + period);
@@ -184,8 +186,8 @@ impl<A: Acker> Unacked<A> {
         if result.is_ok() {
             self.forget(&numbers);
         } else {
-            // Keep the receipts, so that these messages still count towards the prefetch. Otherwise the failing session
-            // would fetch more messages that nobody handles.
+            // Keep the receipts, so that these messages still count towards the prefetch. Otherwise the failing
+            // connection would fetch more messages that nobody handles.
             for _ in &receipts {
                 self.options.status.lose_acknowledgement();
             }
@@ -199,7 +201,7 @@ impl<A: Acker> Unacked<A> {
         self.acker.nack(&self.all(), Duration::ZERO).await.map(drop)
     }
 
-    /// Stops tracking these settled messages, and wakes the fetch task.
+    /// Stops tracking these acknowledged or returned messages, and wakes the fetch task.
     fn forget(&self, numbers: &[u64]) {
         let mut receipts = self.receipts();
         for number in numbers {
@@ -228,8 +230,9 @@ impl<A: Acker> Settle for AckHandle<A> {
         Box::pin(async { self.intake.acknowledged.send(self.number).is_ok() })
     }
 
-    /// Returns `Ok(false)` if the consumer has an order, even for a version that arrived too early. The session must
-    /// hold every pending message to keep them in order.
+    /// Asks the broker to redeliver the message after a delay. If the consumer has an order, this always returns
+    /// `Ok(false)`, even for a message that waits for an earlier `version`. The process must hold every pending message
+    /// to keep them in order.
     fn postpone<'a>(&'a self, _: &'a Received, _: u32, after: Duration) -> BoxFuture<'a, Result<bool, Error>> {
         Box::pin(async move {
             let unacked = &self.intake.unacked;

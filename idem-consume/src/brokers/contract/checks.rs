@@ -1,4 +1,4 @@
-//! The checks of the contract, a function each.
+//! The checks that a custom broker has to pass, one function for each.
 
 use idem::failures::{Filter, MAX_LETTER_BYTES};
 use idem::{Backend, DeadLetters};

@@ -1,4 +1,4 @@
-//! What the contract needs from the broker that it tests.
+//! The trait through which the conformance tests drive the custom broker that they test.
 
 use std::time::Duration;
 

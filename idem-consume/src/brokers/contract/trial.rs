@@ -1,4 +1,4 @@
-//! One check's queue, and the consumers that run on it.
+//! The setup for one conformance check of a custom broker: its queue, and the consumers that run on that queue.
 
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::{Duration, UNIX_EPOCH};

@@ -1,5 +1,5 @@
-//! Implements `Broker` for every `CustomBroker`. The adapter limits the unsettled messages, and ends a session after an
-//! error.
+//! Implements `Broker` for every `CustomBroker`. The adapter limits the number of unacknowledged messages, and ends the
+//! connection after an error.
 
 use std::convert::Infallible;
 use std::panic::AssertUnwindSafe;

@@ -1,4 +1,4 @@
-//! The data types that the loop and a custom broker exchange.
+//! The data types that a consumer and a custom broker exchange.
 
 use std::fmt;
 use std::time::{Duration, SystemTime};

@@ -1,4 +1,5 @@
-//! How a record is settled: it is marked as done in its partition's window, or copied to the topic for dead letters.
+//! Acknowledges a Kafka record by marking it as done, so that its partition's offset can be committed past it. Also
+//! copies records to the topic for dead letters.
 
 use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicUsize};

@@ -1,4 +1,4 @@
-//! The Kafka session, which passes records from the polling thread to the async loop.
+//! One connection to Kafka, which passes records from the polling thread to the async consumer.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, OnceLock};

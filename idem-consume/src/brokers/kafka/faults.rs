@@ -1,5 +1,5 @@
-//! Tracks the faults that keep a group member from working. librdkafka retries everything by itself, so few faults end
-//! a session. Instead, a fault makes the consumer unhealthy once it has lasted too long.
+//! Tracks the faults that keep a group member from working. librdkafka retries everything by itself, so few faults make
+//! the consumer reconnect. Instead, a fault makes the consumer unhealthy once it has lasted too long.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,4 @@
-//! What a topic's configuration means for the doctor.
+//! Reads a topic's configuration, so that `Consumer::doctor` can warn of settings that lose or repeat messages.
 
 use std::time::Duration;
 

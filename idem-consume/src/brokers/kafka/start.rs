@@ -1,4 +1,4 @@
-//! Starts a group at the end of its topic, once.
+//! Makes a new consumer group start at the end of its topic, without ever skipping to the end again later.
 //!
 //! With `auto.offset.reset = latest`, the client would go to the end whenever a partition has no offset, and so skip
 //! what was produced to a quiet partition during a restart, or to a new one. Instead, the first member commits the ends

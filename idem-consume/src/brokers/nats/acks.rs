@@ -18,23 +18,24 @@ use crate::error::Error;
 /// The longest delay that is sent with a `Nak`. The server's timers overflow at about 290 years.
 const LONGEST_DELAY: Duration = Duration::from_hours(365 * 24);
 
-/// Sends one session's acknowledgements to the server.
+/// Sends the acknowledgements for one connection's messages to the NATS server.
 pub(super) struct Acks {
     pub(super) watch: Arc<Watch>,
     pub(super) ack_wait: Duration,
     pub(super) max_deliver: Option<u32>,
-    /// When the consumer that this session reads from was created.
+    /// When the durable consumer that this connection reads from was created on the server.
     pub(super) created: SystemTime,
     pub(super) opened: Instant,
-    /// Whether the session reports progress every second, so that standby processes see that it is alive. An order
-    /// needs that.
+    /// Whether this connection sends an in-progress acknowledgement every second, so that standby processes see that it
+    /// is alive. An ordered consumer needs that, because only one process may work at a time.
     pub(super) has_heartbeat: bool,
-    /// True while an ordered session waits to take over, and runs no messages.
+    /// True while an ordered consumer runs no messages, because it still waits for other processes to stop or for all
+    /// pending messages to arrive.
     pub(super) is_standby: Arc<AtomicBool>,
     /// When the ack deadlines of all messages were last extended.
     pub(super) extended: Mutex<Instant>,
-    /// The durable consumer's `last_active` at the previous `backlog` call: when any process last got a message or
-    /// reported progress.
+    /// The durable consumer's `last_active` at the previous `backlog` call: when any process last got a message or sent
+    /// an in-progress acknowledgement.
     pub(super) active: Mutex<Option<SystemTime>>,
 }
 
@@ -69,8 +70,9 @@ impl Acker for Acks {
         Ok(())
     }
 
-    /// Reports progress on all messages when their ack deadlines need it. In between, a heartbeat reports on just one
-    /// message, which is enough to show standby processes that this one is alive.
+    /// Sends an in-progress acknowledgement for all messages when their ack deadlines need extending. In between, an
+    /// ordered consumer sends one for just a single message, which is enough to show standby processes that this one is
+    /// alive.
     async fn extend(&self, receipts: &[Arc<Receipt>]) -> Result<(), Error> {
         let count = {
             let mut extended = self.extended.lock().unwrap_or_else(PoisonError::into_inner);
@@ -87,7 +89,8 @@ impl Acker for Acks {
         Ok(())
     }
 
-    /// Refuses on the last delivery that `MaxDeliver` allows, because the server would never redeliver the message.
+    /// Returns `false` on the last delivery that `MaxDeliver` allows, because the server would never redeliver the
+    /// message.
     fn can_postpone(&self, receipt: &Receipt, _: Duration) -> bool {
         self.max_deliver.is_none_or(|limit| receipt.deliveries < limit)
     }
@@ -96,16 +99,17 @@ impl Acker for Acks {
         let delay = Some(after.min(LONGEST_DELAY)).filter(|after| !after.is_zero());
         self.watch.history().ledger.give_back(sequences(receipts), after);
         self.tell(receipts, |_| AckKind::Nak(delay)).await?;
-        // Only a closing session returns messages without a delay. It leaves nothing for the next session to take back.
+        // A nack without a delay means that the connection is closing, and has returned all its messages. Record that,
+        // so that the next connection does not nack them again.
         if delay.is_none() {
             self.watch.history().ledger.active = None;
         }
         Ok(true)
     }
 
-    /// Returns the number of undelivered messages, or 0 if they are not this session's to take. That is so for a
-    /// standby, and at `MaxAckPending` while some process is working on the pending messages. If no process is, the
-    /// pending messages are all delayed and block the new ones, which then count as backlog.
+    /// Returns the number of undelivered messages, or 0 if this process is not meant to receive them now. That is so
+    /// while it is a standby, and while `MaxAckPending` is reached and some process is working on the pending messages.
+    /// If no process is, the pending messages are all delayed and block the new ones, which then count as backlog.
     async fn backlog(&self) -> Result<u64, Error> {
         let info = self.own_consumer().await?;
         let limit = usize::try_from(info.config.max_ack_pending).unwrap_or(0);
@@ -128,8 +132,8 @@ impl Acker for Acks {
 
 impl Acks {
     /// Fetches the durable consumer's info, and fails if the consumer was recreated, as happens when its stream is. The
-    /// server matches an acknowledgement by its sequence alone, so an old one would settle a new message with the same
-    /// sequence.
+    /// server matches an acknowledgement by its sequence alone, so one for an old message would acknowledge a new
+    /// message with the same sequence.
     async fn own_consumer(&self) -> Result<Info, Error> {
         let info = self.watch.topology.durable(&self.watch.context).await?.info;
         if SystemTime::from(info.created) != self.created {
@@ -143,9 +147,9 @@ impl Acks {
     async fn tell(&self, receipts: &[Arc<Receipt>], kind: impl Fn(&Receipt) -> AckKind) -> Result<(), Error> {
         if !receipts.is_empty() {
             self.own_consumer().await?;
-            // Settle nothing once a newer session took these messages back. Its takeover compares the number of
-            // messages that it holds with the number pending, so settling one of them would make it stop one message
-            // short.
+            // With an order, send nothing once a newer connection has nacked these messages. That connection starts
+            // only when it holds as many messages as the server counts as pending. Acknowledging one of them here would
+            // lower that count, so it would start with one message missing.
             if self.has_heartbeat && self.watch.history().ledger.taken_back > Some(self.opened) {
                 let why = "a new connection has taken them back, and will find them to be duplicates";
                 return Err(Error::cannot("settle the earlier deliveries")(why));
@@ -164,7 +168,7 @@ impl Acks {
         let action = format!("publish a dead letter to `{subject}`");
         let payload = letter.received.payload();
         let mut headers = HeaderMap::new();
-        // The twelve bytes are the headers' first line, with the version, and their empty last line.
+        // Add twelve bytes for the header block's first line, `NATS/1.0`, and its empty last line.
         let mut size = payload.len() + 12;
         let own = letter.received.headers().iter();
         let own = own.map(|(name, value)| (name.as_str(), &value[..]));

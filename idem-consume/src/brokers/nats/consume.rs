@@ -1,4 +1,5 @@
-//! Receives one connection's deliveries. With an order, the session ends as soon as another process gets a delivery.
+//! Receives messages over one NATS connection. If the consumer has an order, the connection ends as soon as another
+//! process gets a delivery.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
@@ -50,8 +51,8 @@ pub(super) async fn open(
         dropped: Notify::new(),
     });
 
-    // The first delivery moves the consumer past the messages that have expired, so the check for losses has to come
-    // before it.
+    // Check for lost messages before the first fetch, because the first delivery moves the durable consumer past any
+    // messages that have expired.
     let stream = watch.look_for_losses().await.ok().flatten();
     watch.take_back(&durable, options.is_ordered).await?;
     let mut watching = JoinSet::new();
@@ -65,8 +66,9 @@ pub(super) async fn open(
     let advisories = client.subscribe(advisory_subject).await;
     // `BackOff` replaces `AckWait` with a separate time for each delivery, so both the shortest and the longest matter.
     let waits = || config.backoff.iter().copied();
-    // An order needs a takeover (see `takeover.rs`), except with a `MaxAckPending` of 1, where the server keeps the
-    // order itself.
+    // An ordered consumer starts as a standby: it waits until no other process is active, and collects all pending
+    // messages before it runs any (see `takeover.rs`). That is not needed with a `MaxAckPending` of 1, where the server
+    // keeps the order itself.
     let guards_order = options.is_ordered && config.max_ack_pending != 1;
     let is_standby = Arc::new(AtomicBool::new(guards_order));
 
@@ -128,7 +130,8 @@ struct StreamReader {
     _watching: JoinSet<()>,
 }
 
-/// How far a session is with its takeover. A session without an order starts as `Running`.
+/// The startup phase of an ordered consumer, which may run messages only once it is the only active process and has all
+/// pending messages. A consumer without an order starts as `Running`.
 enum Mode {
     /// Waits until no other process is active.
     Standby(Standby),
@@ -164,7 +167,8 @@ impl Source for StreamReader {
         Ok(messages.into_iter().map(|(_, incoming)| incoming).collect())
     }
 
-    /// Also true during a takeover, which must fetch all pending messages even if the prefetch and the budget are full.
+    /// Returns true while a pull request is open, and also while an ordered consumer collects the pending messages at
+    /// its start. It must fetch all of those, even if the prefetch and the memory budget are full.
     fn is_asking(&self) -> bool {
         self.pull.is_open() || (matches!(self.mode, Mode::Collecting(_)) && !self.cancelled.is_cancelled())
     }
@@ -178,8 +182,8 @@ impl StreamReader {
     /// Returns the messages that have arrived, each with its sequence in the stream.
     async fn receive(&mut self, size: Size, intake: &Intake<Acks>) -> Result<Vec<(u64, Incoming)>, Error> {
         match self.pull.next(size).await? {
-            // The server made deliveries that never arrived. Check for that here, because no later message may come to
-            // reveal the gap.
+            // Fail if the server has made deliveries that never arrived, since an ordered consumer must not skip them.
+            // This is checked on an empty answer too, because no later message may come to reveal the gap.
             Answer::Messages(messages)
                 if messages.is_empty() && self.delivery.is_some_and(|last| last < self.announced) =>
             {
@@ -192,7 +196,9 @@ impl StreamReader {
                 }
                 return messages.into_iter().map(|message| self.read(message, intake)).collect();
             }
-            // The server cuts a connection that has too much to be sent, and the client cuts one it cannot parse.
+            // The connection was cut, so make later fetches smaller and have the stream searched for malformed headers.
+            // The server cuts a connection that has too much data queued, and the client cuts one with a message that
+            // it cannot parse.
             Answer::Reconnected => {
                 intake.options().budget.shrink_fetches();
                 self.watch.dropped.notify_one();
@@ -209,8 +215,8 @@ impl StreamReader {
         Ok(Vec::new())
     }
 
-    /// Runs one step of the takeover. Returns no messages while another process is active or some are missing, and
-    /// finally all pending messages at once, in order.
+    /// Runs one step of an ordered consumer's start. Returns no messages while another process is active or some
+    /// pending messages are missing, and finally returns all pending messages at once, in order.
     async fn take_over(&mut self, intake: &Intake<Acks>) -> Result<Vec<Incoming>, Error> {
         let step = if self.pull.is_open() {
             TakeoverStep::Ask(0)
@@ -243,11 +249,12 @@ impl StreamReader {
         Ok(ready)
     }
 
-    /// Fetches the consumer's info, and decides what the takeover does next.
+    /// Fetches the durable consumer's info, and decides whether a starting ordered consumer waits, fetches more pending
+    /// messages, or begins to run them.
     async fn next_step(&mut self) -> Result<TakeoverStep, Error> {
         let info = self.info().await?;
-        // Stay a standby while the stream has a message that the client cannot parse, because no later message may
-        // overtake it.
+        // Start to collect the pending messages once no other process is active. But keep waiting while the stream has
+        // a message that the client cannot parse, because no later message may overtake it.
         if let Mode::Standby(standby) = &mut self.mode
             && let Some(since) = standby.is_alone_since(&info)
             && !self.watch.knows_unreadable()
@@ -266,8 +273,8 @@ impl StreamReader {
         Ok(TakeoverStep::Wait)
     }
 
-    /// Converts a delivery for the loop, and returns it with its stream sequence. With an order, this fails if a
-    /// delivery was skipped.
+    /// Converts a NATS message to an `Incoming`, and returns it with its stream sequence. With an order, this fails if
+    /// a delivery was skipped.
     fn read(&mut self, message: Message, intake: &Intake<Acks>) -> Result<(u64, Incoming), Error> {
         const ACTION: &str = "read a message's place in its stream";
         let context = self.watch.context.clone();

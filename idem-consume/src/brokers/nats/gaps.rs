@@ -62,8 +62,9 @@ impl fmt::Display for Gap {
     }
 }
 
-/// The two sequences of the newest message that was delivered for the first time. Each delivery, to any process,
-/// advances the consumer sequence by one. So if the stream sequence advances further, messages were skipped.
+/// The stream sequence and the consumer sequence of the newest message that was delivered for the first time. Each
+/// delivery, to any process, advances the consumer sequence by one. So if the stream sequence advances further,
+/// messages were skipped.
 pub(super) struct Frontier {
     stream_sequence: u64,
     consumer_sequence: u64,
@@ -86,7 +87,7 @@ impl Frontier {
         })
     }
 
-    /// Moves the frontier to the delivery `to`, and returns the messages that were skipped on the way, if any.
+    /// Records the delivery `to`, and returns the messages that the server has skipped since the previous one, if any.
     pub(super) fn advance(&mut self, to: &message::Info<'_>) -> Option<Gap> {
         if to.delivered > 1 {
             self.consumer_sequence = self.consumer_sequence.saturating_add(1);
@@ -98,7 +99,8 @@ impl Frontier {
         let deliveries = to.consumer_sequence.checked_sub(before).filter(|count| *count > 0)?;
         let skipped = to.stream_sequence.checked_sub(from)?.checked_sub(deliveries)?;
 
-        // The holes that the stream had before the consumer was created are no loss.
+        // Do not report a gap before a message that was published before the durable consumer was created. Such a gap
+        // may always have been there.
         let is_loss = skipped > 0 && SystemTime::from(to.published) > self.created;
         if !is_loss {
             return None;

@@ -1,4 +1,5 @@
-//! What the settings and the state of a stream and its consumer mean for the doctor.
+//! Reads the settings and the state of a stream and its durable consumer, so that `Consumer::doctor` can warn of ways
+//! to lose messages.
 
 use async_nats::jetstream::consumer;
 use async_nats::jetstream::stream::{self, DiscardPolicy, RetentionPolicy, StorageType};
@@ -30,7 +31,8 @@ pub(super) async fn examine(topology: &Topology) -> Result<RedeliveryInfo, Error
     let mut losses = check_settings(&config, &consumer, is_missing);
     losses.extend(topology.too_few_replicas(&client, &config));
     losses.extend(gap.map(|gap| {
-        // Without a count, the removed messages may not have matched the consumer's filter.
+        // Only warn if the number of lost messages is unknown. The consumer then has a filter, which the removed
+        // messages may not have matched.
         let severity = if gap.count.is_some() {
             Severity::Error
         } else {

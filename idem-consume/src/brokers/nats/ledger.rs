@@ -9,12 +9,12 @@ use tokio::time::Instant;
 
 use crate::consumer::progress::later;
 
-/// The most sequences that an ordered session nacks without knowing which of them are pending. Older messages return
-/// after `AckWait`.
+/// After a reconnection, an ordered consumer nacks the whole unacknowledged range of sequences, without knowing which
+/// are pending. This caps that range. Older messages return after `AckWait`.
 const LONGEST_RANGE: u64 = 50_000;
 
-/// The pending messages of one consumer in this process. It is kept across sessions, so that a new session can take
-/// back what a failed one held.
+/// The messages that NATS has delivered to this process and still counts as pending. The record is kept across
+/// reconnections, so that a new connection can nack what a failed one held, and get it redelivered at once.
 #[derive(Default)]
 pub(super) struct Ledger {
     /// Each pending message's state, by its stream sequence.
@@ -27,14 +27,14 @@ pub(super) struct Ledger {
     elsewhere: Option<Instant>,
     /// When a message last arrived again.
     redelivered: Option<Instant>,
-    /// When the process last listened for messages.
+    /// When the process last had a pull request open, so that a message could have arrived.
     listened: Option<Instant>,
     /// The server's consumer sequence and the value of `listened` at the last call of `withheld`.
     checked: Option<(u64, Instant)>,
-    /// When a session last took back the messages of earlier ones.
+    /// When a new connection last nacked the messages that earlier connections had left pending.
     pub(super) taken_back: Option<Instant>,
-    /// When the process last pulled messages or reported progress. `None` after it returned all its messages to the
-    /// server.
+    /// When the process last pulled messages or sent an in-progress acknowledgement. `None` after it returned all its
+    /// messages to the server.
     pub(super) active: Option<Instant>,
 }
 
@@ -84,7 +84,7 @@ impl Ledger {
         }
     }
 
-    /// Returns the sequences that an earlier session left pending, for a new session to nack. Returns none once
+    /// Returns the sequences that an earlier connection left pending, for a new connection to nack. Returns none once
     /// `AckWait` has passed, because other processes may have them by then.
     ///
     /// With an order, only one process works, so the result is the whole unacknowledged range. That includes messages
@@ -109,8 +109,9 @@ impl Ledger {
         }
     }
 
-    /// Starts a new session's bookkeeping. The messages in `taken_back`, which must be sorted, are due now. Other
-    /// messages that earlier sessions held are forgotten, and return after `AckWait`.
+    /// Resets the record for a new connection. `taken_back`, which must be sorted, has the sequences that were just
+    /// nacked, so those messages are due for redelivery now. Other messages that earlier connections held are
+    /// forgotten, and return after `AckWait`.
     pub(super) fn start_session(&mut self, taken_back: &[u64]) {
         if !taken_back.is_empty() {
             self.taken_back = Some(Instant::now());

@@ -19,7 +19,8 @@ const ACTION: &str = "receive from NATS";
 pub(super) const EXPIRES: Duration = Duration::from_secs(1);
 /// After this time without an answer, a request counts as lost.
 const SILENCE: Duration = Duration::from_secs(3);
-/// What a request's limit of bytes allows beyond payloads and headers. The server also counts subjects.
+/// The bytes that are added to a pull request's byte limit, because the server counts subjects as well as payloads and
+/// headers.
 const OVERHEAD: usize = 512 << 10;
 /// A request may always ask for `LEAST_BATCH` messages, however slowly recent ones came, unless they would exceed
 /// `LEAST_BYTES`.
@@ -221,7 +222,8 @@ impl Pull {
             (409, "Message Size Exceeds MaxBytes") => {
                 self.is_oversized = self.open.take().is_some_and(|request| !request.has_brought_any);
             }
-            // This status follows a request's last message, so it may arrive when the next request is open.
+            // Ignore this status, and do not close the request. It follows a request's last message, so it may arrive
+            // when the next request is already open.
             (409, "Batch Completed") => {}
             (_, text) => return Err(Error::cannot(ACTION)(format!("the server answers {status} {text}"))),
         }

@@ -1,7 +1,8 @@
-//! How a session with an order starts.
+//! Decides when an ordered NATS consumer may start to run messages after it has connected. This start is called a
+//! *takeover*.
 //!
-//! The server hands out new messages while older ones are still with a process that has died. So the session waits
-//! until no other process shows signs of life, and then runs nothing until it has every pending message.
+//! The server delivers new messages while older ones are still pending with a process that has died. So the consumer
+//! waits until no other process shows signs of life, and then runs nothing until it has every pending message.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -12,7 +13,7 @@ use tokio::time::Instant;
 use crate::brokers::Incoming;
 use crate::error::Error;
 
-/// How often a session with an order reports progress on a message, which other processes see as a sign of life.
+/// How often an ordered consumer sends an in-progress acknowledgement, which other processes see as a sign of life.
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(1);
 /// After this time without a sign of life, the process that holds the pending messages counts as gone.
 const QUIET: Duration = Duration::from_secs(3);
@@ -22,22 +23,22 @@ const QUIET: Duration = Duration::from_secs(3);
 struct Signs {
     deliveries: u64,
     pending: usize,
-    /// The time of the last delivery or report of progress.
+    /// The time of the last delivery or in-progress acknowledgement.
     last_active: Option<SystemTime>,
 }
 
-/// Waits for other processes to end.
+/// Watches the durable consumer's activity, to find out when no other process is working on it any more.
 #[derive(Default)]
 pub(super) struct Standby {
-    /// The signs at the last check, and since when they have been unchanged.
+    /// The durable consumer's activity at the last check, and since when it has been unchanged.
     seen: Option<(Signs, Instant)>,
     /// Whether another process has shown signs of life.
     pub(super) has_company: bool,
 }
 
 impl Standby {
-    /// Returns since when no other process has been active, if this session may now take over. That requires that no
-    /// pull request is open, and that either nothing is pending or `QUIET` has passed.
+    /// Returns since when no other process has been active, or `None` if this process may not start yet. It may start
+    /// if no pull request is open, and either nothing is pending or `QUIET` has passed.
     pub(super) fn is_alone_since(&mut self, info: &Info) -> Option<Instant> {
         let signs = Signs {
             deliveries: info.delivered.consumer_sequence,
@@ -58,7 +59,7 @@ impl Standby {
 pub(super) struct Collection {
     /// The messages, by their sequence in the stream. A message may be delivered more than once.
     held: BTreeMap<u64, Vec<Incoming>>,
-    /// The highest stream sequence that was delivered before the takeover. Messages above it are new.
+    /// The highest stream sequence that had been delivered when collecting began. Messages above it are new.
     newest: u64,
     started: Instant,
     /// When all ack deadlines of the earlier process have run out.
@@ -110,7 +111,7 @@ impl Collection {
         Ok(TakeoverStep::Ask(count))
     }
 
-    /// Stores received messages, each given with its stream sequence, until the takeover is complete.
+    /// Keeps received messages, each given with its stream sequence, until all pending messages have arrived.
     pub(super) fn hold(&mut self, messages: Vec<(u64, Incoming)>) {
         for (sequence, incoming) in messages {
             if let Some((_, only_pending)) = &mut self.request {
@@ -126,7 +127,7 @@ impl Collection {
     }
 }
 
-/// The error that ends an ordered session when earlier messages are missing.
+/// Returns the error that ends an ordered consumer's connection when earlier messages are missing.
 pub(super) fn out_of_order() -> Error {
     Error::cannot("keep the order")(
         "earlier messages are with another process or were lost on the way, so this one waits for them; \

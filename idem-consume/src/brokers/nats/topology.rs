@@ -48,7 +48,7 @@ impl Topology {
     }
 
     /// Fails if the subject for dead letters belongs to the consumer's own stream. The consumer could then receive a
-    /// letter's copy, and copy it again without end.
+    /// dead letter that it has published, and publish it again without end.
     pub(super) async fn check_dead_letters(&self, context: &Context) -> Result<(), Error> {
         if let Some(subject) = &self.dead_letters
             && context.stream_by_subject(subject).await.ok().as_ref() == Some(&self.stream)
@@ -73,8 +73,8 @@ impl Topology {
         })
     }
 
-    /// Fetches the durable consumer, or returns `None` if it does not exist. Fails if its settings do not suit the
-    /// loop.
+    /// Fetches the durable consumer, or returns `None` if it does not exist. Fails unless it is a pull consumer that
+    /// delivers payloads and takes explicit acknowledgements.
     pub(super) async fn find_durable(&self, context: &Context) -> Result<Option<Durable>, Error> {
         let stream = &self.stream;
         let durable = &self.durable;

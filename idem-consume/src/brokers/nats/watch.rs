@@ -1,7 +1,7 @@
 //! Looks for what deliveries do not show: messages that were removed unread, that the client cannot parse, or that
 //! the server does not deliver again.
 //!
-//! These requests need permissions that consuming does not, so a failed request does not end the session.
+//! These requests need permissions that consuming does not, so a failed request does not end the connection.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -33,7 +33,7 @@ const SUSPICIOUS: u32 = 3;
 /// The remedy for a server that does not redeliver pending messages.
 const UNSTICK: &str = "use NATS 2.10.25 or later, or create the durable consumer again";
 
-/// The state that a consumer keeps across its sessions.
+/// The state that a NATS consumer keeps across reconnections.
 #[derive(Default)]
 pub(super) struct History {
     /// When the stream was created, and its last sequence.
@@ -56,7 +56,7 @@ pub(super) struct History {
     impairment: Option<(String, Impairment)>,
 }
 
-/// One session's client, and the checks that run in the background beside its deliveries.
+/// One connection's NATS client, and the background checks for lost, unparsable and overdue messages.
 pub(super) struct Watch {
     pub(super) topology: Topology,
     pub(super) client: Client,
@@ -73,7 +73,8 @@ impl Watch {
     /// Runs the checks every few seconds, and right after a lost connection. `is_answered` says whether the server
     /// answered the first check for losses.
     pub(super) async fn run(&self, mut is_answered: bool) {
-        // Search on the first pass too, because an earlier session or process may have met an unreadable message.
+        // Search for messages with unparsable headers right at the start too, because an earlier connection or process
+        // may have been cut off by one.
         let mut searches = true;
         let mut is_dropped = false;
         let mut last_loss_check = Instant::now();
@@ -121,15 +122,16 @@ impl Watch {
         history.ledger.arrive(info);
     }
 
-    /// Notes whether a takeover still waits for pending messages.
+    /// Records whether a starting ordered consumer is still waiting for pending messages. A long wait makes it
+    /// unhealthy.
     pub(super) fn note_takeover(&self, is_waiting: bool) {
         let since = self.history().incomplete.unwrap_or_else(Instant::now);
         self.history().incomplete = if is_waiting { Some(since) } else { None };
         self.update_health();
     }
 
-    /// Nacks the messages that a failed session held, so that the server redelivers them at once. This is skipped under
-    /// `MaxDeliver`: each redelivery counts, so a connection that keeps failing would soon exhaust the limit.
+    /// Nacks the messages that a failed connection held, so that the server redelivers them at once. This is skipped
+    /// under `MaxDeliver`: each redelivery counts, so a connection that keeps failing would soon exhaust the limit.
     pub(super) async fn take_back(&self, durable: &Durable, is_ordered: bool) -> Result<(), Error> {
         let mut sequences = Vec::new();
         if max_deliver(&durable.info.config).is_none() {
@@ -231,7 +233,8 @@ impl Watch {
         Ok(())
     }
 
-    /// Terminates and forgets the oldest unreadable messages, as far as an operator has deleted them from the stream.
+    /// Goes through the known unparsable messages, oldest first, and sends `Term` for each one that an operator has
+    /// deleted from the stream. Stops at the first one that still exists.
     async fn forget_deleted(&self, durable: &Durable) -> Result<(), Error> {
         loop {
             let oldest = self.history().unreadable.keys().next().copied();
@@ -255,8 +258,8 @@ impl Watch {
         Ok(())
     }
 
-    /// Sends `kind` for messages that this session did not receive, by constructing their reply subjects. The server
-    /// finds them by their stream sequences, and ignores those that are not pending.
+    /// Sends the acknowledgement `kind` for messages that this connection did not receive, by constructing their reply
+    /// subjects. The server finds them by their stream sequences, and ignores those that are not pending.
     async fn answer(&self, sequences: &[u64], durable: &Durable, kind: AckKind) -> Result<(), Error> {
         let stream = &self.topology.stream;
         let name = &self.topology.durable;

@@ -1,5 +1,5 @@
-//! Settles RabbitMQ deliveries. The loop never sends `reject` or `nack`, so it does not matter which of them a version
-//! of the broker counts towards the delivery limit.
+//! Acknowledges, postpones and dead-letters RabbitMQ deliveries. The consumer never sends `reject` or `nack`, so it
+//! does not matter which of them a version of the broker counts towards the delivery limit.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

@@ -1,4 +1,5 @@
-//! Publishes a copy of a message, and makes sure that a queue has it.
+//! Republishes a message, for example for a delayed retry or as a dead letter, and makes sure that a queue has received
+//! it.
 
 use std::convert::identity;
 use std::sync::Arc;

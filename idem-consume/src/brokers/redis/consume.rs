@@ -1,5 +1,5 @@
-//! The Redis session, which is one member of the consumer group with a unique name. It works through the Lua scripts
-//! beside this file, so that each check and its action are atomic.
+//! One connection to Redis, which joins the consumer group as a member with a unique name. It works through the Lua
+//! scripts beside this file, so that each check and its action are atomic.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

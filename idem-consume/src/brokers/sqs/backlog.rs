@@ -1,6 +1,6 @@
-//! Estimates how many of a queue's messages wait for this session. The counts of SQS are approximate, lag by up to a
-//! minute, and include messages that other consumers are about to get. So they are used only if the session's own polls
-//! agree.
+//! Estimates how many of a queue's messages wait for this consumer. The counts of SQS are approximate, lag by up to a
+//! minute, and include messages that other consumers are about to get. So they are used only if this consumer's own
+//! polls agree.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};

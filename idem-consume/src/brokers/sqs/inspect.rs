@@ -1,4 +1,4 @@
-//! What a queue's attributes mean for the doctor.
+//! Reads a queue's attributes, so that `Consumer::doctor` can warn of settings that lose or repeat messages.
 
 use idem::duration::write;
 

@@ -56,7 +56,8 @@ pub(super) fn row(webhook: &Webhook, inbox: &str, message: Verified, body: &Requ
         event = event.key(key);
     }
     for (name, value) in message.headers {
-        // Only `Verified::tenant` sets this header, so that forwarding a request's headers cannot forge it.
+        // Refuse a header with the tenant's name. Only `Verified::tenant` may set it, so that forwarding a request's
+        // headers cannot forge the tenant.
         if name.eq_ignore_ascii_case(TENANT_HEADER) {
             return Err(InvalidEvent::Reserved(name).to_string());
         }

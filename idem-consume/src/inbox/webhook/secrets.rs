@@ -9,10 +9,10 @@ use crate::inbox::webhook::senders::Sender;
 const QUOTES: [char; 2] = ['"', '\''];
 const EMPTY: &str = "the webhook's secret is empty, so anyone could sign a request; set it";
 
-/// The keys that the sender may have derived from this secret. Senders' libraries differ in what they make of stray
-/// characters, so an irregular secret has several.
+/// Returns the signing keys that the sender may have derived from this secret. Senders' libraries differ in how they
+/// treat stray characters, so a secret with such characters gives several keys.
 pub(super) fn keys(sender: Sender, secret: &str) -> Result<Vec<Vec<u8>>, &'static str> {
-    // A secret from a file often ends with a line break.
+    // Strip the line break with which a secret from a file often ends.
     let line = secret.trim_end_matches(['\r', '\n']);
     if line.is_empty() {
         return Err(EMPTY);
@@ -42,7 +42,8 @@ fn standard_keys(secret: &str) -> Result<Vec<Vec<u8>>, &'static str> {
         let digits: String = text.chars().filter(|character| is_base64(*character)).collect();
         keys.extend(decode(&digits).filter(|key| !key.is_empty()));
     }
-    // Polar signs with the bytes of the secret as it shows it.
+    // Also try the secret's own bytes as a key, because the sender Polar signs with those, and does not decode the
+    // secret.
     if secret.starts_with("polar_whs_") {
         keys.push(secret.into());
     }
@@ -91,7 +92,7 @@ pub(super) fn doubt(sender: Sender, secret: &str) -> Option<&'static str> {
         Sender::Stripe | Sender::Standard if without_prefix(secret).contains(is_stray) => {
             Some("has a character that the sender's secrets never have")
         }
-        // A secret for GitHub is any text that its user has chosen.
+        // Accept any characters for GitHub, where the user chooses the secret freely.
         Sender::Stripe | Sender::Standard | Sender::GitHub => None,
     }
 }

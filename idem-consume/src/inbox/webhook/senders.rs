@@ -14,7 +14,8 @@ use crate::inbox::webhook::traffic::{Outcome, Refusal};
 use crate::inbox::webhook::verified::Verified;
 use crate::message::id::Id;
 
-/// Standard Webhooks only recommends the field `type`, and many senders have one of the others.
+/// The fields that are tried for a message's type if `type` is missing. Standard Webhooks only recommends `type`, and
+/// many senders use one of these instead.
 const OTHER_TYPE_FIELDS: [&str; 5] = ["/event_type", "/eventType", "/event", "/event_name", "/eventName"];
 /// The type of a Standard Webhook that names none.
 const UNKNOWN_TYPE: &str = "webhook";

@@ -29,7 +29,8 @@ pub(super) enum Outcome {
 }
 
 impl Outcome {
-    /// The value of the metrics' label, and of the reports' field.
+    /// Returns the outcome's name, as used in the metrics' label and in the status that the process writes to the
+    /// database.
     fn name(self) -> &'static str {
         match self {
             Self::Accepted => "accepted",
@@ -61,7 +62,8 @@ impl Refusal {
     }
 }
 
-/// One webhook route's counts and findings, which a service reads for its health and its reports.
+/// One webhook route's request counts and warnings. A service reads them for its health check, and for the status that
+/// it writes to the database.
 pub(crate) struct Traffic {
     pub(crate) inbox: String,
     pub(crate) sender: Option<String>,
@@ -191,7 +193,7 @@ impl Traffic {
         }
     }
 
-    /// Warns once the route has stored both live events and test events.
+    /// Records whether a Stripe event is live or a test, and warns once the route has seen both kinds.
     pub(super) fn note_mode(&self, is_live: bool) {
         let first_mode = *lock(&self.state).first_mode.get_or_insert(is_live);
         if first_mode != is_live {
@@ -207,7 +209,7 @@ impl Traffic {
         }
     }
 
-    /// Logs a finding the first time, and keeps it for a service's health.
+    /// Logs a warning the first time that it occurs, and keeps it for a service's health check.
     pub(super) fn warn(&self, finding: Finding) {
         let findings = &mut lock(&self.state).findings;
         if !findings.contains(&finding) {

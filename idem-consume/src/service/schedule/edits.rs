@@ -1,4 +1,4 @@
-//! Lets a cron expression continue where its type's previous one has stopped.
+//! Lets a schedule whose cron expression was edited continue from the last tick of its previous expression.
 //!
 //! Each expression has its own row, because replicas with the old and the new one run side by side during a deploy.
 

@@ -1,4 +1,5 @@
-//! The simulated inbox: it stores messages for handlers, and is the broker of the loop that delivers the copies.
+//! The simulated inbox table. It stores messages that wait for a handler, and acts as the broker that delivers them
+//! again.
 
 use std::collections::BTreeMap;
 use std::future::pending;

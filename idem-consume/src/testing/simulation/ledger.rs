@@ -1,4 +1,5 @@
-//! What each handler of the simulated service does with each message, and the invariants for loss and order.
+//! Records what each handler of the simulated service does with each message, and checks that no message is lost or
+//! reordered.
 
 mod transactions;
 

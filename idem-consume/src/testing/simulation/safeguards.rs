@@ -1,4 +1,5 @@
-//! The mechanisms that keep the loop's promises. A test removes each, to show that the simulation would notice.
+//! The mechanisms on which the consumer's guarantees depend. A test disables each one, to show that the simulation
+//! would notice.
 
 use std::time::Duration;
 

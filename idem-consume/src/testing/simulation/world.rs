@@ -1,4 +1,5 @@
-//! The messages, the faults, and a database whose handler does what each message says.
+//! The simulation's environment: its messages, its injected faults, and a fake database with a handler that behaves as
+//! each message prescribes.
 
 use std::fmt::Display;
 use std::future::pending;

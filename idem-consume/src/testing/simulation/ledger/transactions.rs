@@ -1,4 +1,4 @@
-//! Sets a service up in the world, and runs its handlers' transactions under the world's faults.
+//! Sets up the simulated service, and runs its handlers' transactions under the simulation's injected faults.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
