@@ -17,7 +17,9 @@ use crate::url::Target;
 /// The right that every command on claims needs.
 pub(crate) const READ_CLAIMS: &str = "SELECT on processed_messages";
 
-/// The size of the pool. A command uses one connection, and `prune` another for its lock.
+/// The most connections that the pool opens, which it does only on demand. Most commands use one at a time, even
+/// `prune`. `idem console` copies this size for its own pool and can use all three, because it lets three pages query
+/// at once.
 const CONNECTIONS: u32 = 3;
 
 /// A pool for a database that accepted a first connection.
