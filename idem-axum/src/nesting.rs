@@ -1,4 +1,5 @@
-//! Notices a request that passes two layers of one pool, as when a router and a router nested in it both have one.
+//! Detects a request that passes through two `IdempotencyLayer`s with the same pool, as when a router and a router
+//! nested in it both have one.
 
 use std::sync::Arc;
 

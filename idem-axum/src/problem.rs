@@ -1,4 +1,4 @@
-//! The crate's own answers, as problem details (RFC 9457).
+//! The error responses that this crate sends itself, as problem details (RFC 9457).
 
 use std::sync::Arc;
 

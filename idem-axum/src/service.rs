@@ -1,4 +1,5 @@
-//! The path of one request up to its endpoint: its key, its turn at the pool, and its claim.
+//! The tower service behind `IdempotencyLayer`. It reads a request's idempotency key, waits until the request may use a
+//! database connection, and claims the key before the endpoint runs.
 
 use std::convert::Infallible;
 use std::sync::Arc;

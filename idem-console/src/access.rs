@@ -1,4 +1,4 @@
-//! Who may enter, and under which host names.
+//! Decides who may use the console, and under which host names.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};

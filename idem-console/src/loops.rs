@@ -1,4 +1,4 @@
-//! What the console needs from the service in which it runs.
+//! The trait through which the console shows and pauses the background tasks of the service in which it runs.
 
 use idem::health::Condition;
 

@@ -1,4 +1,4 @@
-//! Numbers, times and untrusted text, in words.
+//! Formats numbers, times and untrusted text for display.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -1,4 +1,4 @@
-//! Prints the expansion.
+//! Generates the code that replaces an `#[idempotent]` function.
 
 use proc_macro2::{Delimiter, Group, Ident, Span, TokenStream};
 use quote::{ToTokens, quote, quote_spanned};

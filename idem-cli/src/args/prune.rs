@@ -1,4 +1,4 @@
-//! The options of `idem prune`, and the windows that `idem doctor` takes too.
+//! The options of `idem prune`, including the retention periods that `idem doctor` takes too.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! `idem days` lists, creates and drops the partitions of the table by days.
+//! `idem days` lists, creates and drops the daily partitions of PostgreSQL's partitioned table of claims.
 
 use std::any::Any;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! `idem effects` lists and shows the entries of the ledger.
+//! `idem effects` lists and shows the recorded calls to external APIs.
 
 mod entry;
 mod settle;

@@ -1,4 +1,4 @@
-//! `idem prune` removes what is past its window.
+//! `idem prune` removes the rows that are older than their retention period.
 
 mod names;
 mod preview;

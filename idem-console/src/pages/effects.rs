@@ -1,4 +1,4 @@
-//! The pages on effects.
+//! The pages on effects, which are the recorded calls to external APIs.
 
 pub(crate) mod list;
 pub(crate) mod one;

@@ -1,4 +1,4 @@
-//! The story of one message, as a timeline.
+//! The page that shows everything that happened to one message, as a timeline.
 
 pub(crate) mod erase;
 mod mentions;

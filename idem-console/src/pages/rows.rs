@@ -1,4 +1,4 @@
-//! How a letter, an effect and an event look in a list, and the words for their states.
+//! Renders a dead letter, an effect and an outbox event as a row of a list, and names their states.
 
 use idem::failures::Letter;
 use idem::{effects, failures, outbox};

@@ -1,4 +1,4 @@
-//! Finds what needs attention in the record of declarations.
+//! Finds what needs an operator's attention in the handlers' settings that the database has recorded.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Finds what needs attention in the processes' reports.
+//! Finds what needs an operator's attention in the status that each process writes to the database.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Reads `consumer`.
+//! Parses and validates the argument `consumer`, the name under which a handler's claims are stored.
 
 use syn::LitStr;
 

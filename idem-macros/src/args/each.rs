@@ -1,4 +1,4 @@
-//! Reads `each`.
+//! Parses the argument `each`, such as `event in events`, with which a handler takes a batch of messages.
 
 use syn::parse::ParseStream;
 use syn::{Expr, Ident, Pat, Token};

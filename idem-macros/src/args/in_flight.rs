@@ -1,4 +1,4 @@
-//! Reads `in_flight`.
+//! Parses the argument `in_flight`, which says what a delivery does while another one is processing the same message.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Reads `isolation`.
+//! Parses the argument `isolation`, the isolation level of the handler's transaction.
 
 use proc_macro2::{Ident, Span};
 

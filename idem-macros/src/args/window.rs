@@ -1,4 +1,5 @@
-//! Reads the windows: `retain`, `business_retain`, `letter_retain` and `redelivery`.
+//! Parses the arguments that say how long rows are kept and how long the broker may redeliver: `retain`,
+//! `business_retain`, `letter_retain` and `redelivery`.
 
 use std::time::Duration;
 

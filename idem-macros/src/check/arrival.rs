@@ -1,4 +1,5 @@
-//! Finds a clock in an expression, whose value would differ from one delivery to the next.
+//! Finds code that reads the clock in an argument's expression. Its value would differ from one delivery of a message
+//! to the next.
 
 use proc_macro2::TokenStream;
 use quote::ToTokens;

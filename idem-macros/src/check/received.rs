@@ -1,4 +1,4 @@
-//! Checks `received`.
+//! Checks the argument `received`, which names the parameter that holds the raw message for a dead letter.
 
 use crate::args::Args;
 use crate::check::names::Names;

@@ -1,4 +1,4 @@
-//! Explains why a handler is not a route of axum.
+//! Explains the mistake if an `#[idempotent]` function is passed to axum as if it were an ordinary HTTP handler.
 //!
 //! The error for `post(handler)` comes from axum, so we cannot change it. It suggests `#[debug_handler]`, so this
 //! check gives our advice when it finds that attribute.

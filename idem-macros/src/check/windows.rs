@@ -1,4 +1,5 @@
-//! Checks the windows against each other.
+//! Checks that a handler keeps its claims (`retain`, `business_retain`) for longer than the broker may redeliver
+//! (`redelivery`).
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Prints the code that resolves effects before the transaction begins.
+//! Generates the code that calls a handler's effects (external APIs), or loads their recorded results, before the
+//! transaction begins.
 
 use proc_macro2::{Ident, Span, TokenStream};
 use quote::{quote, quote_spanned};

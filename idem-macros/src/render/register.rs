@@ -1,4 +1,5 @@
-//! Prints the registration of a handler.
+//! Generates the code that adds a handler and its arguments to the program's list of handlers, which the pruner and the
+//! startup checks read.
 
 use proc_macro2::{Ident, Literal, Span, TokenStream};
 use quote::quote;

@@ -1,4 +1,4 @@
-//! `idem dead drop` and `idem dead archive` discard letters.
+//! `idem dead drop` and `idem dead archive` discard dead letters.
 
 use std::fmt::Write as _;
 

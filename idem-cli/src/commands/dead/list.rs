@@ -1,4 +1,4 @@
-//! `idem dead list` and `idem dead groups`, and letters and groups as JSON.
+//! `idem dead list` and `idem dead groups` list dead letters, singly or in groups. Also has the JSON form of both.
 
 use idem::Backend;
 use idem::failures::{Group, Letter};

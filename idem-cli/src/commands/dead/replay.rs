@@ -1,4 +1,4 @@
-//! `idem dead replay` marks letters for the replayer.
+//! `idem dead replay` marks dead letters for replay. A running service then delivers them again.
 
 use std::fs::File;
 use std::io::{self, Read as _};

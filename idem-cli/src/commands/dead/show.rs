@@ -1,4 +1,4 @@
-//! `idem dead show` prints one letter.
+//! `idem dead show` prints one dead letter.
 
 use std::fmt::Write as _;
 

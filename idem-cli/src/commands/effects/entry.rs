@@ -1,4 +1,4 @@
-//! An entry of the ledger, as text and as JSON.
+//! Formats one recorded call to an external API, as text and as JSON.
 
 use std::fmt::Write as _;
 

@@ -1,4 +1,4 @@
-//! `idem effects settle` records what has become of an effect.
+//! `idem effects settle` lets an operator record the outcome of a call to an external API.
 
 use idem::failures::{Filter, Letter, State};
 use idem::operator::{ObjectionKind, Settlement};

@@ -1,4 +1,5 @@
-//! The part of `idem status` that shows what the handlers have declared, and the changes to that.
+//! The part of `idem status` that shows the handlers' settings as the database has recorded them, and the changes to
+//! those.
 
 use std::fmt::{self, Write as _};
 

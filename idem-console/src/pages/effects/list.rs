@@ -1,4 +1,4 @@
-//! The effects, by status.
+//! The page that lists the recorded calls to external APIs (effects), by status.
 
 use idem::Backend;
 use idem::effects::{Filter, Status};

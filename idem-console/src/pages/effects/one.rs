@@ -1,4 +1,4 @@
-//! One effect, with the ways in which it can be settled.
+//! The page of one call to an external API (an effect), where an operator can record its outcome.
 
 use idem::Backend;
 use idem::effects::{EffectKey, Entry, Status};

@@ -1,4 +1,4 @@
-//! The three ways to settle an effect, as the pages name them.
+//! The three outcomes that an operator can record for a call to an external API, as the pages name them.
 
 use idem::effects::Entry;
 use idem::operator::Settlement;

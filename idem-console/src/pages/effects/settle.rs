@@ -1,4 +1,4 @@
-//! Shows the confirmation page for settling an effect, and then settles it.
+//! Asks an operator to confirm the outcome of a call to an external API, and then records that outcome.
 
 use axum::http::StatusCode;
 use idem::Backend;

@@ -1,4 +1,4 @@
-//! Asks before letters are replayed or dropped, and then starts the job.
+//! Asks for confirmation before dead letters are replayed or dropped, and then starts the job that does it.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Corrects a letter's payload: edit it, look at the difference, and replay it.
+//! The pages on which an operator edits a dead letter's payload, reviews the difference, and replays it.
 
 use axum::http::StatusCode;
 use idem::Backend;

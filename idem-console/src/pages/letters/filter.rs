@@ -1,4 +1,4 @@
-//! Reads the filter of dead letters from an address or a form.
+//! Reads the filter of dead letters from a URL's query or a form.
 
 use std::time::{Duration, SystemTime};
 

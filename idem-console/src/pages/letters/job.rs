@@ -1,4 +1,4 @@
-//! The progress of a replay or a drop, and the buttons that stop and continue it.
+//! Shows the progress of a bulk replay or drop of dead letters, with the buttons that stop and continue it.
 
 use std::sync::Arc;
 use std::time::Duration;

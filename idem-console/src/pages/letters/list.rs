@@ -1,4 +1,4 @@
-//! The dead letters by error, and a page of them.
+//! The page that groups the dead letters by their error, and lists them.
 
 use std::time::SystemTime;
 

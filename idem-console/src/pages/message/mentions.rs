@@ -1,4 +1,5 @@
-//! Shows the letters, waiting messages and events that mention an id, but are not kept under it.
+//! Shows the dead letters, inbox messages and outbox events that mention a message's id, but are stored under another
+//! id.
 
 use idem::failures::Letter;
 use idem::operator::{Mentions, Scope};

@@ -1,4 +1,4 @@
-//! Finds the id in what someone has pasted from a log, a ticket, a spreadsheet or an address.
+//! Finds a message's id in text that someone has pasted from a log, a ticket, a spreadsheet or a URL.
 
 const QUOTES: &str = "\"'`“”‘’„«»";
 

@@ -1,4 +1,4 @@
-//! Puts the parts of a message's story in the order of their times.
+//! Sorts what the tables know about one message by time.
 
 use std::time::{Duration, SystemTime};
 

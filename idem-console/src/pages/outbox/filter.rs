@@ -1,4 +1,4 @@
-//! Reads the filter of events from an address or a form.
+//! Reads the filter of outbox events from a URL's query or a form.
 
 use idem::outbox::{Filter, State};
 

@@ -1,4 +1,4 @@
-//! The overview's card of what the handlers have declared, and of the changes to that.
+//! The overview's card that shows the handlers' settings as the database has recorded them, and the changes to those.
 
 use idem::declarations::{Change, Owner, Records, Summary};
 use maud::{Markup, html};

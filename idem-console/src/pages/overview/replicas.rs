@@ -1,4 +1,4 @@
-//! The overview's cards of consumers and processes, from the processes' reports.
+//! The overview's cards of consumers and processes, from the status that each process writes to the database.
 
 use idem::inbox::{Group, State};
 use idem::replicas::{Address, Note, Presence, Process, Replicas, Summary};

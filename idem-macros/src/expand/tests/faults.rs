@@ -1,4 +1,4 @@
-//! Which keys are refused and which are not. More cases than trybuild has time for.
+//! Tests which `key` expressions the attribute refuses, in more cases than trybuild has time for.
 
 use super::*;
 

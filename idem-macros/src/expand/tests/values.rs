@@ -1,4 +1,4 @@
-//! What the arguments other than `key` and `consumer` refuse. More cases than trybuild has time for.
+//! Tests which values the arguments other than `key` and `consumer` refuse, in more cases than trybuild has time for.
 
 use super::*;
 

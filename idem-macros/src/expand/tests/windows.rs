@@ -1,4 +1,4 @@
-//! How long claims are kept, and which day a message belongs to.
+//! Tests the arguments that say how long claims are kept, and in which daily partition a message's claim is stored.
 
 use super::values::{BATCH, HANDLER, fail, fails_as, faults, faults_of};
 
