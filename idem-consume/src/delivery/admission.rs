@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn redeliveries_get_the_whole_limit_only_while_they_succeed() {
+    fn redeliveries_may_use_the_whole_concurrency_limit_only_while_they_keep_succeeding() {
         let gate = Gate::new(Limit::new(4), None);
         for _ in 0..4 {
             gate.called(false, true);

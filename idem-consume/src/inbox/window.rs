@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn quick_messages_open_the_window_and_slow_ones_close_it() {
+    async fn more_rows_are_leased_after_quick_messages_and_fewer_after_slow_ones() {
         let mut window = Window::new(4, 32);
         let mut sizes = Vec::new();
         for milliseconds in [300, 300, 300, 300, 5000, 5000, 300, 300] {
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn very_quick_messages_open_the_window_beyond_the_prefetch_until_they_slow_down() {
+    async fn more_rows_than_the_prefetch_are_leased_while_messages_finish_very_quickly() {
         let mut window = Window::new(4, 32);
         let mut sizes = Vec::new();
         for milliseconds in [10, 10, 10, 10, 10, 10, 10, 10, 10, 5000, 10] {

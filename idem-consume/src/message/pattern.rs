@@ -92,7 +92,7 @@ mod tests {
     use super::Pattern;
 
     #[test]
-    fn wildcards_stand_for_whole_words() {
+    fn a_wildcard_in_a_pattern_matches_only_whole_words() {
         for (pattern, matching, others) in [
             ("a.b", "a.b", "a a.b.c a.bc A.b"),
             ("a.*", "a.b a.*", "a a.b.c b.a"),

@@ -123,7 +123,7 @@ async fn stop_after(held: Duration, broker: &SlowBroker, prefetch: u16) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stop_ends_with_one_release_of_all_unsettled_messages_in_order() {
+async fn a_shutdown_ends_by_returning_all_unacknowledged_messages_in_order_in_one_request() {
     for latency in [10, 400, 1000, 2500].map(Duration::from_millis) {
         for held in (0..40).map(|tenths| PERIOD * tenths / 10) {
             let broker = SlowBroker {
@@ -142,7 +142,7 @@ async fn a_stop_ends_with_one_release_of_all_unsettled_messages_in_order() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stopping_session_releases_its_messages_without_extending_their_deadlines() {
+async fn a_shutdown_returns_messages_to_the_broker_without_extending_their_ack_deadlines() {
     let broker = SlowBroker {
         latency: 3 * PERIOD + PERIOD / 10,
         ..SlowBroker::default()

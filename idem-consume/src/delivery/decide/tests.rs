@@ -113,7 +113,7 @@ fn assert_steps(rows: &[(&[CallState], Facts, &str)]) {
 
 #[test]
 #[rustfmt::skip]
-fn a_message_is_settled_once_no_call_has_to_wait() {
+fn a_message_is_acknowledged_or_dead_lettered_once_no_handler_has_to_wait() {
     assert_steps(&[
         (&[], Facts { was_admitted: false, ..PLAIN }, "call"),
         (&[], PLAIN, "acknowledge"),
@@ -151,7 +151,7 @@ fn without_an_inbox_a_message_waits_at_the_broker_or_in_the_process() {
 
 #[test]
 #[rustfmt::skip]
-fn with_an_inbox_a_call_that_has_to_wait_long_is_parked() {
+fn with_an_inbox_a_message_that_has_to_wait_long_is_stored_there() {
     assert_steps(&[
         (&[failed(Error, Other, 400)], after(599, INBOX), "process: #0 Error 400ms, expected"),
         (&[failed(Error, Other, 400)], after(600, INBOX), "inbox: #0 Failed 400ms, attempt 2"),
@@ -181,7 +181,7 @@ fn with_an_inbox_a_call_that_has_to_wait_long_is_parked() {
 
 #[test]
 #[rustfmt::skip]
-fn a_copy_always_waits_in_the_inbox() {
+fn a_message_from_the_inbox_that_has_to_wait_always_goes_back_there() {
     assert_steps(&[
         (&[failed(Error, Other, 0)], COPY, "back: #0 Failed 0ns, attempt 2"),
         (&[failed(Outage, Database, 5000)], COPY, "back: #0 Outage 5s, attempt 1"),
@@ -198,7 +198,7 @@ fn a_copy_always_waits_in_the_inbox() {
 
 #[test]
 #[rustfmt::skip]
-fn several_calls_share_one_delay_and_have_their_own_copies() {
+fn several_waiting_handlers_share_one_delay_in_the_process_but_get_separate_inbox_rows() {
     assert_steps(&[
         (&[failed(Outage, Other, 2000), failed(Error, Other, 9000)], ORDERED, "process: #0 Outage 2s, held"),
         (&[Blocked(Paused), failed(Outage, Other, 2000)], ORDERED, "process: #1 Outage 2s, held"),
@@ -224,7 +224,7 @@ const fn lane(handler: &str, standing: Standing, position: i64, is_row_missing: 
 }
 
 #[test]
-fn a_message_waits_for_its_own_handlers_copies_whatever_they_wait_for() {
+fn a_new_message_always_waits_for_earlier_inbox_rows_of_the_same_handler_and_key() {
     for standing in [Standing::Running, Standing::Paused, Standing::Lagging] {
         for is_row_missing in [false, true] {
             let own = lane("bill", standing, 5, is_row_missing);
@@ -236,7 +236,7 @@ fn a_message_waits_for_its_own_handlers_copies_whatever_they_wait_for() {
 
 #[test]
 #[rustfmt::skip]
-fn a_call_waits_for_another_handler_that_is_running_and_misses_no_row() {
+fn a_message_waits_for_another_handlers_earlier_retry_unless_it_is_paused_lagging_or_missing_a_row() {
     for (position, other, expected) in [
         (None, lane("mail", Standing::Running, 5, false), Precedence::UnlessRoutedToBoth),
         (Some(6), lane("mail", Standing::Running, 5, false), Precedence::UnlessRoutedToBoth),
@@ -285,7 +285,7 @@ fn all_facts() -> Vec<Facts> {
 }
 
 #[test]
-fn no_combination_of_two_calls_loses_a_message_reorders_it_or_spins() {
+fn no_combination_of_two_handler_states_loses_a_message_reorders_it_or_loops_without_waiting() {
     let states = all_states();
     for facts in all_facts() {
         for first in &states {
