@@ -172,7 +172,7 @@ impl Consumer {
     /// The default is the size of the pool, less a reserve for its other users. The reserve is a fifth of the pool, but
     /// at least two connections in a pool of five or more, and one in a pool of three or four. Under `coalesce`, up to
     /// 127 times as many deliveries may also wait for a group, which the default does not count. A limit that you set
-    /// counts those too.
+    /// counts those too. The same goes for a service's delivery on PostgreSQL that has nothing left to do but commit.
     ///
     /// Give consumers that share a pool the same limit. A limit above the pool's size only helps if handlers call
     /// effects, which hold no connection during the call. The pool then bounds the transactions, and each effect's

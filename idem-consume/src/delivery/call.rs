@@ -96,8 +96,8 @@ impl<DB: Backend> Delivery<'_, DB> {
 
     async fn call_one(&mut self, index: usize, place: &Arc<Place>) {
         let target = Arc::clone(&self.calls[index].target);
-        if target.ends_with_commit && index + 1 == self.calls.len() {
-            place.end_with_commit();
+        if target.releases_at_commit && index + 1 == self.calls.len() {
+            place.release_at_commit();
         }
         let message = Message {
             id: Arc::clone(&self.id),

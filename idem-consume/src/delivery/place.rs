@@ -36,8 +36,8 @@ struct PlaceState {
     /// How many of the `#[idempotent]` functions that the call has started are not waiting for a shared transaction.
     /// The permit is kept while there are any, because one of them may be calling an external API.
     ungrouped: usize,
-    /// Whether the running handler's commit is the last work that the permit covers.
-    ends_with_commit: bool,
+    /// Whether the permit may be released as soon as the running handler's commit starts.
+    releases_at_commit: bool,
     position: Option<Position>,
     invitation: Option<Invitation>,
 }
@@ -55,7 +55,7 @@ impl Place {
                 pass,
                 may_step_aside: false,
                 ungrouped: 0,
-                ends_with_commit: false,
+                releases_at_commit: false,
                 position,
                 invitation: invitation.flatten(),
             }),
@@ -66,10 +66,9 @@ impl Place {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records that no user code runs after the next handler's commit. Under the default limit, the permit is then
-    /// released as soon as that commit starts.
-    pub(crate) fn end_with_commit(&self) {
-        self.state().ends_with_commit = true;
+    /// Lets the permit be released as soon as the next handler's commit starts, if the limit is the default one.
+    pub(crate) fn release_at_commit(&self) {
+        self.state().releases_at_commit = true;
     }
 
     /// Runs one handler call, and releases the concurrency permit once every `#[idempotent]` function that the call has
@@ -115,7 +114,7 @@ impl Admission for Place {
 
     fn commit_starts(&self) {
         let mut state = self.state();
-        if state.ends_with_commit && self.limit.is_default {
+        if state.releases_at_commit && self.limit.is_default {
             state.pass.release();
         }
     }

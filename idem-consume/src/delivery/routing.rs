@@ -19,8 +19,9 @@ pub(crate) struct Target<DB: Backend> {
     pub(crate) declared: Option<&'static idem::retention::Handler>,
     /// Whether several messages of one key may wait in the handler's queue together, to share a transaction.
     pub(crate) takes_followers: bool,
-    /// Whether the call does nothing after the handler's commit. A closure or a hook may do more.
-    pub(crate) ends_with_commit: bool,
+    /// Whether the next message may start once this handler's commit starts. It may not if a closure or a hook has more
+    /// to do after the commit, or if that message's timeout would run while it waits for the connection.
+    pub(crate) releases_at_commit: bool,
 }
 
 impl<DB: Backend> Target<DB> {
@@ -35,7 +36,7 @@ pub(crate) fn always<DB: Backend>(handler: HandlerFn<DB>) -> Route<DB> {
         handler,
         declared: None,
         takes_followers: false,
-        ends_with_commit: false,
+        releases_at_commit: false,
     });
     Box::new(move |_, _| Ok(vec![Arc::clone(&target)]))
 }

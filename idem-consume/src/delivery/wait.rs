@@ -16,7 +16,8 @@ impl<DB: Backend> Delivery<'_, DB> {
     /// Does the bookkeeping before a message waits, in the process or at the broker: pauses the consumer after an
     /// outage, releases the permits, counts the attempt, and updates the health.
     pub(super) fn begin_delay(&mut self, delay: Delay) {
-        // Pause the consumer before releasing the permit, so that no other message starts during an outage.
+        // Pause the consumer before releasing the permit, so that the permit does not admit another message during an
+        // outage. Only a message that failed in its COMMIT may have released its permit already.
         if delay.cause == Cause::Outage {
             self.shared.gate.close_for(delay.after, self.round);
         }

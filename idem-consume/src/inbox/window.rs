@@ -10,10 +10,13 @@ use tokio::time::Instant;
 
 const SOON: Duration = Duration::from_secs(1);
 
-/// A process may exceed its prefetch by leasing as many rows as it has finished within this time, up to
-/// [`MOST_RUSHED`]. The inbox's statements cost far more for each batch than for each row, so a fast consumer needs
-/// large batches.
+/// A process may exceed its prefetch by leasing as many rows as it has finished within this time. The inbox's
+/// statements cost far more for each batch than for each row, so a fast consumer needs large batches.
 const RUSH: Duration = Duration::from_millis(250);
+
+/// Even then, a process leases at most this many times its prefetch, and at most [`MOST_RUSHED`] rows. If its messages
+/// suddenly become slow, other processes cannot take these rows over.
+const RUSH_FACTOR: usize = 4;
 const MOST_RUSHED: usize = 400;
 
 /// Adapts the number of leased inbox rows to how fast messages finish. A row is *quick* if it is finished within a
@@ -57,7 +60,8 @@ impl Window {
     pub(super) fn room(&self, resting: usize) -> usize {
         let reserve = self.quick_within(SOON);
         let size = self.capacity.saturating_add(reserve + resting).min(self.largest);
-        let rushed = self.quick_within(RUSH).min(MOST_RUSHED);
+        let most_rushed = self.largest.saturating_mul(RUSH_FACTOR).min(MOST_RUSHED);
+        let rushed = self.quick_within(RUSH).min(most_rushed);
         size.max(rushed).saturating_sub(self.unsettled.len())
     }
 
@@ -107,9 +111,9 @@ mod tests {
     async fn more_rows_than_the_prefetch_are_leased_while_messages_finish_very_quickly() {
         let mut window = Window::new(4, 32);
         let mut sizes = Vec::new();
-        for milliseconds in [10, 10, 10, 10, 10, 10, 10, 10, 10, 5000, 10] {
+        for milliseconds in [10, 10, 10, 10, 10, 10, 10, 5000, 10] {
             sizes.push(round(&mut window, Duration::from_millis(milliseconds)).await);
         }
-        assert_eq!(sizes, [4, 8, 16, 32, 60, 120, 240, 400, 400, 400, 4]);
+        assert_eq!(sizes, [4, 8, 16, 32, 60, 120, 128, 128, 4]);
     }
 }

@@ -261,7 +261,7 @@ impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
                 handler: single(handler, self.timeout),
                 declared: Some(entry.declared),
                 takes_followers: entry.takes_followers(),
-                ends_with_commit: context.hooks.is_empty(),
+                releases_at_commit: context.hooks.is_empty() && self.timeout.is_none(),
             })
         };
 

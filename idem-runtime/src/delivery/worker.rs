@@ -51,6 +51,8 @@ use crate::sqlx_internals::{nesting, timeout};
 ///   pruner, and drop workers before you wait for `pool.close()`.
 /// - The pool's `before_acquire` and `after_release` do not run for each delivery. If they select a tenant or reset
 ///   the session, use the pool itself.
+/// - On PostgreSQL, the worker reads the session's `lock_timeout` once for each connection. A handler that needs
+///   another value has to set it for itself, with `SET LOCAL`.
 /// - The connection is replaced once the worker has had it for the pool's `max_lifetime`. With
 ///   `test_before_acquire`, it is tested after a second without deliveries.
 /// - Except on SQLite, it is closed at the end instead of being returned. So keep workers: do not make one per message.

@@ -23,6 +23,12 @@ pub(crate) async fn seal_and_commit(
     tx_state: &mut TxState,
     next_claim: &mut (dyn FnMut() -> Option<NextClaim> + Send),
 ) -> Result<Option<TxState>, CommitFailure> {
+    // Do not remember the session of a connection on which sqlx keeps no prepared statements. Programs turn those off
+    // for a pooler, where a duplicate could not safely read its claim after `bare_claim::roll_back_duplicate`.
+    if matches!(tx_state.sealing, Sealing::Examined(_)) && conn.cached_statements_size() == 0 {
+        tx_state.sealing = Sealing::General;
+    }
+
     let nonce = next_nonce();
     let session = tx_state.pipelined.as_ref().map(|pipelined| &pipelined.session);
     let mut packet = Packet::new(session);

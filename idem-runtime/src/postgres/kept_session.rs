@@ -14,13 +14,14 @@ use crate::postgres::wait::Keepalives;
 /// prepared statements or its process id differ from those recorded here. The state is then [abandoned](Self::abandon),
 /// and the worker neither prepares nor remembers anything more.
 #[derive(Debug, Clone)]
-pub struct KeptSession(Arc<Mutex<Option<SessionState>>>);
+pub struct KeptSession(Arc<Mutex<SessionState>>);
 
 #[derive(Debug, Default)]
 struct SessionState {
     /// The names of the statements that were prepared with SQL's PREPARE, in that order.
     prepared: Vec<String>,
     known: Option<Arc<KnownSession>>,
+    is_abandoned: bool,
 }
 
 /// What a worker knows about its session once a delivery with the simplest kind of claim has committed there. Later
@@ -41,68 +42,62 @@ pub(crate) struct KnownSession {
 impl KeptSession {
     /// Creates the state of a session in which nothing is prepared yet.
     pub(crate) fn new() -> Self {
-        Self(Arc::new(Mutex::new(Some(SessionState::default()))))
-    }
-
-    /// Creates the state of a session in which nothing may be prepared.
-    pub(crate) fn abandoned() -> Self {
         Self(Arc::default())
     }
 
     pub(crate) fn abandon(&self) {
-        *self.state() = None;
+        self.state().is_abandoned = true;
     }
 
     pub(crate) fn is_abandoned(&self) -> bool {
-        self.state().is_none()
+        self.state().is_abandoned
     }
 
     /// Whether the statement with this name is prepared. Returns `None` if the state was abandoned.
     pub(crate) fn has_prepared(&self, name: &str) -> Option<bool> {
         let state = self.state();
-        Some(state.as_ref()?.prepared.iter().any(|prepared| prepared == name))
+        if state.is_abandoned {
+            return None;
+        }
+        Some(state.prepared.iter().any(|prepared| prepared == name))
     }
 
     pub(crate) fn add_prepared(&self, name: String) {
-        if let Some(state) = &mut *self.state() {
-            state.prepared.push(name);
-        }
+        self.state().prepared.push(name);
     }
 
     pub(crate) fn known(&self) -> Option<Arc<KnownSession>> {
-        self.state().as_ref()?.known.clone()
+        let state = self.state();
+        if state.is_abandoned { None } else { state.known.clone() }
     }
 
     pub(crate) fn remember(&self, known: KnownSession) {
-        if let Some(state) = &mut *self.state() {
-            state.known = Some(Arc::new(known));
-        }
+        self.state().known = Some(Arc::new(known));
     }
 
-    /// Removes the prepared statements and restores the keepalives, before the connection returns to its pool. Returns
-    /// `false` if the session is not the one that was recorded.
+    /// Restores the TCP keepalives and removes the prepared statements, before the connection returns to its pool.
+    /// Returns `false` if the server's prepared statements are not the recorded ones.
     pub(crate) async fn restore(&self, conn: &mut PgConnection) -> sqlx::Result<bool> {
-        let Some(state) = self.state().take() else {
-            return Ok(false);
-        };
-        if state.prepared.is_empty() {
-            return Ok(true);
+        let state = std::mem::take(&mut *self.state());
+        let mut statements = Vec::new();
+        if !state.is_abandoned {
+            let deallocate = |name: &String| format!("DEALLOCATE {name}");
+            statements.extend(state.prepared.iter().rev().map(deallocate));
         }
-        let deallocate = |name: &String| format!("DEALLOCATE {name}");
-        let mut statements: Vec<String> = state.prepared.iter().rev().map(deallocate).collect();
-        // Restore the TCP keepalives after the DEALLOCATEs. If a pooler runs these statements in another session, a
-        // DEALLOCATE fails first, and that session's settings stay unchanged.
         if let Some(known) = state.known {
             statements.extend(known.keepalives.set());
         }
+        if statements.is_empty() {
+            return Ok(!state.is_abandoned);
+        }
         match query(conn, statements.join("; ")).await.error {
-            None => Ok(true),
+            None => Ok(!state.is_abandoned),
             Some(error) if is_disagreement(&error) => Ok(false),
             Some(error) => Err(error),
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, Option<SessionState>> {
+    fn state(&self) -> MutexGuard<'_, SessionState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

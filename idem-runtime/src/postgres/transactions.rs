@@ -63,11 +63,11 @@ impl Transactions for Postgres {
     type KeptSession = KeptSession;
 
     fn keep_session(may_prepare: bool) -> KeptSession {
-        if may_prepare {
-            KeptSession::new()
-        } else {
-            KeptSession::abandoned()
+        let session = KeptSession::new();
+        if !may_prepare {
+            session.abandon();
         }
+        session
     }
 
     async fn restore_session(conn: &mut PgConnection, session: &KeptSession) -> sqlx::Result<bool> {

@@ -267,11 +267,14 @@ async fn p11_connections_return_to_the_pool_with_their_own_keepalives() {
     let chain = Chain::new().await;
     let keepalives = "SELECT current_setting('tcp_keepalives_idle')::int8";
     let before = chain.test.number(keepalives).await;
-    chain.warm_up(0).await;
-    let mut held = Vec::new();
-    for _ in 0..3 {
-        let mut conn = chain.test.pool.acquire().await.unwrap();
-        assert_eq!(number(&mut conn, keepalives).await.unwrap(), before);
-        held.push(conn);
+    for (round, statements) in [(0, "SELECT"), (1, "DEALLOCATE ALL")] {
+        chain.warm_up(round).await;
+        misbehaves(chain.workers.clone(), statements, statements).await.ok();
+        let mut held = Vec::new();
+        for _ in 0..3 {
+            let mut conn = chain.test.pool.acquire().await.unwrap();
+            assert_eq!(number(&mut conn, keepalives).await.unwrap(), before, "{statements}");
+            held.push(conn);
+        }
     }
 }

@@ -137,6 +137,22 @@ async fn a_worker_restores_a_search_path_that_looks_like_sql_after_each_handler(
     }
 }
 
+/// Such a program is probably behind a pooler, which may change the session between any two transactions.
+#[tokio::test]
+async fn a_worker_examines_its_session_for_every_message_if_sqlx_keeps_no_prepared_statements() {
+    #[idempotent(key = "message", consumer = "billing")]
+    async fn unprepared(#[tx] tx: &mut Conn, message: u32) -> Result<(), Fail> {
+        Ok(run(tx, "SELECT").await?)
+    }
+    let (test, proxy) = watched("SELECT").await;
+    let mut worker = Worker::new(&test.pool);
+    for message in 0..3 {
+        let _ = proxy.take();
+        assert!(unprepared(&mut worker, message).await.unwrap().is_processed());
+    }
+    assert_eq!(keywords(&proxy), "BEGIN LOCK EXECUTE SELECT EXECUTE");
+}
+
 /// The proxy makes the server report another process, as a pooler does that has switched sessions.
 #[tokio::test]
 async fn a_worker_stops_relying_on_its_session_when_a_claim_reaches_another_one() {

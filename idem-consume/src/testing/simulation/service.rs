@@ -39,7 +39,7 @@ impl World {
                 handler: single(handler, None),
                 declared: Some(declared),
                 takes_followers: declared.consumer == STATS,
-                ends_with_commit: false,
+                releases_at_commit: false,
             })
         };
         let targets: Vec<_> = HANDLERS.iter().map(target).collect();
