@@ -12,6 +12,8 @@ use crate::message::tombstone::time_of;
 /// How long the doctor reports a change after it was accepted, or after a program last tried to start with it.
 const RECENT: Duration = Duration::from_hours(7 * 24);
 
+/// Adds the doctor's findings about the recorded handlers: those that several namespaces use, and recent unsafe
+/// changes. A change is a note if someone accepted it, and a warning otherwise.
 pub(crate) fn examine(stored: &Snapshot, findings: &mut Vec<Finding>) {
     for (subject, record) in &stored.records {
         findings.extend(
@@ -21,6 +23,7 @@ pub(crate) fn examine(stored: &Snapshot, findings: &mut Vec<Finding>) {
                 .and_then(|owner| owners::contested(subject, owner)),
         );
     }
+
     let oldest = time_of(stored.now) - RECENT;
     for change in stored.changes.values() {
         if change.accepted.unwrap_or(change.seen) < oldest {

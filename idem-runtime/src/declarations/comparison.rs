@@ -47,6 +47,7 @@ impl RecordEntry {
 }
 
 impl<'a> Comparison<'a> {
+    /// Pairs the declarations of a starting program with those that are recorded for its namespace and tenant.
     pub(super) fn new(
         program: &'a Program,
         declared: &'a [NewDeclaration],

@@ -100,7 +100,9 @@ pub struct Switch {
 }
 
 impl Declaration {
+    /// Describes a handler's keys, effects and route in the form that is stored, and compared at later starts.
     pub(super) fn new(handler: &Handler, tenant: Option<&str>, route: Option<Route>) -> Self {
+        // Looks up a part of the handler in the attribute's normal form, which harmless edits do not change.
         let part = |wanted: &str| {
             let found = handler.normal_form.iter().find(|(name, _)| *name == wanted);
             found.map(|(_, value)| (*value).to_owned())
@@ -112,6 +114,8 @@ impl Declaration {
                 window: effect.window.and_then(|window| window.as_millis().try_into().ok()),
             },
             has_ledger: effect.has_ledger,
+            // Only an effect with `no_ledger` derives its key from the tenant anew for each call, so only there does a
+            // change of tenant matter.
             tenant: if effect.has_ledger {
                 None
             } else {

@@ -62,8 +62,10 @@ enum Liveness {
 }
 
 impl Facts {
-    /// Looks up the facts for every consumer of the program and of the records. Each lookup only asks an index whether
-    /// a row exists, and counts nothing.
+    /// Finds out what each consumer of the program and of the records has to lose: claims, unsettled effects and
+    /// waiting messages. Also reads which processes are running (the `fleet`).
+    ///
+    /// Each lookup only asks an index whether a row exists, and counts nothing.
     pub(super) async fn gather<DB: Backend>(
         pool: &Pool<DB>,
         program: &Program,
@@ -72,6 +74,9 @@ impl Facts {
         let sql = DB::SYNTAX;
         let mut consumers: BTreeSet<&str> = program.handlers.iter().map(|handler| handler.consumer).collect();
         consumers.extend(stored.records.keys().map(String::as_str));
+
+        // Builds one lookup for each consumer. `statements` joins lookups into one query, and `found` returns the names
+        // of those that found a row.
         let for_consumers = |table: &str, condition: &str| -> Vec<Lookup<'_>> {
             let lookup = |name| Lookup {
                 name,
@@ -88,13 +93,14 @@ impl Facts {
         };
         let mut guard = ConnectionGuard::acquire(pool).await?;
 
-        let mut claims = vec!["processed_messages"];
+        // Look for claims, also in the table that is partitioned by day if it exists.
+        let mut claim_tables = vec!["processed_messages"];
         if let Some(find) = DB::FIND_CLAIMS_BY_DAY
             && !autonomous::run(&mut guard, find).await?.rows.is_empty()
         {
-            claims.push("processed_messages_by_day");
+            claim_tables.push("processed_messages_by_day");
         }
-        for table in claims {
+        for table in claim_tables {
             let lookups = for_consumers(table, "");
             let result = autonomous::run(&mut guard, &statements(&lookups)).await?;
             facts.with_claims.extend(found(&lookups, &result)?);
@@ -102,6 +108,7 @@ impl Facts {
             facts.has_any_claim |= !any.rows.is_empty();
         }
 
+        // The other tables may be missing. Each entry has a table, its lookups, and the set that gets the names found.
         let is_unsettled = format!("AND applied = {NOT_APPLIED} AND state NOT IN ('rejected', 'declined')");
         let InboxLookups { copies, rows } = inbox_lookups::<DB>(stored);
         let optional = [
@@ -118,6 +125,8 @@ impl Facts {
                 names.extend(found(&lookups, &result)?);
             }
         }
+
+        // Dead letters count as waiting work too.
         let letters = for_consumers(LETTERS.name, "AND state <> 'archived'");
         if let Some(result) = autonomous::run_if_possible(&mut guard, &LETTERS, &statements(&letters)).await? {
             facts.with_waiting_work.extend(found(&letters, &result)?);
@@ -141,6 +150,8 @@ struct InboxLookups<'n> {
     rows: Vec<Lookup<'n>>,
 }
 
+/// Builds the queries that find out whether messages wait in the inbox: for each recorded handler (`copies`), and in
+/// each recorded queue at all (`rows`).
 fn inbox_lookups<DB: Backend>(stored: &Snapshot) -> InboxLookups<'_> {
     let sql = DB::SYNTAX;
     let mut routes = BTreeSet::new();
@@ -220,6 +231,8 @@ impl Fleet {
         Ok(Self::default())
     }
 
+    /// Reads which processes are running and which `Consumer`s are paused. Returns an empty fleet, with `is_known`
+    /// false, if the tables of processes cannot be used.
     #[cfg(feature = "outbox")]
     async fn read<DB: Backend>(pool: &Pool<DB>) -> Result<Self, Error> {
         use crate::replicas::{self, Replicas};
@@ -240,11 +253,14 @@ impl Fleet {
             let liveness = if process.presence.is_live() {
                 Liveness::Live
             } else if process.is_missed() {
+                // It stopped reporting only recently, and may come back.
                 Liveness::Missed
             } else {
                 Liveness::Gone
             };
             fleet.processes.insert(process.id, liveness);
+
+            // If a process started without recording its declarations, only its report tells which handlers it runs.
             if process.report.is_declared {
                 continue;
             }

@@ -48,6 +48,8 @@ pub(super) fn name_tenant(program: &Program, stored: &mut Snapshot) {
 /// Finds the recorded declarations to mark as superseded: a declaration of the program takes their place, and no
 /// process runs them any more. Each is identified by its consumer and its index in that consumer's record.
 pub(super) fn superseded(comparison: &Comparison<'_>) -> Vec<((String, usize), Fate)> {
+    // `new` takes the place of `old` if it receives its messages (`succeeds`), and does so through a `Consumer` with
+    // the same name or queue (`resembles`), or both have no route.
     let takes_place = |new: &Declaration, old: OldDeclaration<'_>| {
         let is_same_place = match (new.address(), old.declaration.address()) {
             (Some(new), Some(old)) => new.resembles(old),
@@ -80,7 +82,11 @@ pub(super) fn record_start(
     facts: &Facts,
 ) {
     let now = stored.now;
+
+    // The revision counter numbers the starts.
     let start = stored.revision + 1;
+
+    // Apply the fates, and remove the processes that have ended from each entry.
     for (consumer, record) in &mut stored.records {
         for (index, mut entry) in std::mem::take(&mut record.entries).into_iter().enumerate() {
             match fates.get(&(consumer.clone(), index)) {
@@ -92,6 +98,8 @@ pub(super) fn record_start(
             record.entries.push(entry);
         }
     }
+
+    // Make each of the program's declarations the newest entry, reusing its entry from an earlier start if it has one.
     for new in declared {
         let record = stored.records.entry(new.consumer.to_owned()).or_default();
         let is_same = |entry: &RecordEntry| entry.belongs_to(program) && entry.declaration == new.declaration;
@@ -114,6 +122,8 @@ pub(super) fn record_start(
             entry.processes.extend(program.process);
         }
         record.entries.push(entry);
+
+        // Bound the number of entries that are no longer current.
         drop_oldest(program, record);
     }
 }

@@ -48,10 +48,13 @@ struct Decisions {
     carried_pauses: BTreeSet<(Address, Address)>,
 }
 
-/// Compares the program with the records by every rule, and decides whether it may start.
+/// Compares a starting program's handlers with the recorded ones, and decides whether it may start. Returns that
+/// verdict, together with `next`: the records as they are to be written.
 pub(super) fn plan(program: &Program, stored: &Snapshot, facts: &Facts) -> StartPlan {
     let mut next = stored.clone();
     let mut decisions = Decisions::default();
+
+    // Make the program's namespace the owner of those of its handlers that have none.
     owners::claim(program, &mut next, facts, &mut decisions.findings);
     // If another namespace (another application on this database) owns one of the handlers, refuse the start without
     // comparing the declarations. A comparison would wrongly list this program's differences as changes for the owner
@@ -61,6 +64,8 @@ pub(super) fn plan(program: &Program, stored: &Snapshot, facts: &Facts) -> Start
         return decisions.refuse(stored.clone());
     }
 
+    // Collect the unsafe changes (hazards) that each rule finds, and decide about each. If the program's tenant has
+    // only been given a new name, `name_tenant` first moves the records to that name.
     let declared = declarations(program, &next, &mut decisions.findings);
     history::name_tenant(program, &mut next);
     let comparison = Comparison::new(program, &declared, &next, facts);
@@ -75,6 +80,9 @@ pub(super) fn plan(program: &Program, stored: &Snapshot, facts: &Facts) -> Start
     if decisions.is_refused() {
         return decisions.refuse(stored.clone());
     }
+
+    // The program may start. Warn if it brings back a handler that was replaced, and mark the recorded declarations
+    // that harmless edits have superseded.
     if hazards.is_empty() {
         decisions.findings.extend(returns(&comparison));
     }
@@ -82,6 +90,7 @@ pub(super) fn plan(program: &Program, stored: &Snapshot, facts: &Facts) -> Start
         decisions.fates.entry(place).or_insert(fate);
     }
 
+    // Record the accepted changes, the retention periods (windows), and the start itself.
     for (name, description) in &decisions.accepted {
         note(&mut next, name, description);
         next.accept(name, "the program");
@@ -93,6 +102,8 @@ pub(super) fn plan(program: &Program, stored: &Snapshot, facts: &Facts) -> Start
             .extend(update_windows(program, consumer, &mut next, facts));
     }
     history::record_start(program, &declared, &decisions.fates, &mut next, facts);
+
+    // Forget changes that nobody accepted, once no program has tried them for a while.
     let oldest = time_of(next.now) - KEEP_REFUSED;
     next.changes
         .retain(|_, change| change.accepted.is_some() || change.seen > oldest);
@@ -133,6 +144,9 @@ impl Decisions {
 
     /// Decides about one unsafe change. It passes if nothing is at risk, if the change is accepted, if it is a
     /// rollback, or if its check is waived. Otherwise the start is refused.
+    ///
+    /// The decision is collected in `self`, including the *fate* of the old declaration: what becomes of its stored
+    /// entry.
     fn decide(&mut self, hazard: &Hazard<'_>, comparison: &Comparison<'_>, stored: &Snapshot) {
         let program = comparison.program;
         let Some(stake) = hazard.stake(comparison) else {
@@ -144,18 +158,26 @@ impl Decisions {
             }
             return;
         };
+
         if program.accepted.contains(&hazard.change) || stored.is_accepted(&hazard.change) {
+            // The change is accepted, in the program's code or by an operator.
             self.accepted
                 .entry(hazard.change.clone())
                 .or_insert(hazard.description());
+
+            // A renamed `Consumer` inherits the pauses of its old name.
             if hazard.kind == HazardKind::Renames {
                 self.carried_pauses
                     .extend(addresses::pauses_to_carry(comparison, hazard));
             }
+
+            // With `Joins`, both declarations stay in use.
             if hazard.kind != HazardKind::Joins {
                 self.set_fate(hazard.old, Fate::Becomes(EntryStatus::Replaced));
             }
         } else if let Some(earlier) = hazard.earlier {
+            // The program returns to an earlier declaration, so only warn. If an accepted change had replaced that one,
+            // this reverses it, and the present declaration counts as replaced in turn.
             self.findings.push(rollback(&hazard.what));
             let status = if earlier.is_replaced() {
                 EntryStatus::Replaced
@@ -168,6 +190,8 @@ impl Decisions {
                 .push(Finding::note("id-change", &hazard.what, hazard.remedy));
             self.set_fate(hazard.old, Fate::Forgotten);
         } else {
+            // Refuse the start. If only a running process is at risk, the refusal ends when that process does. Several
+            // hazards can belong to one change, which is reported once.
             self.has_lasting_refusal |= stake != Stake::Running;
             if !self.refused.contains_key(&hazard.change) {
                 self.refused.insert(hazard.change.clone(), hazard.description());

@@ -45,17 +45,23 @@ impl Program {
         })
     }
 
-    /// Compares the program with the records, and records it unless it is refused.
+    /// Compares the program's handlers with those that earlier starts recorded, and records them unless an unsafe
+    /// change refuses the start. Returns the warnings, and whether the program could be recorded.
     pub async fn start<DB: Backend>(&self, pool: &Pool<DB>) -> Result<Started, DeclareError> {
         let began = Instant::now();
         loop {
             let Some((stored, plan)) = self.plan(pool).await? else {
+                // The tables cannot be read, so start unchecked, with a warning.
                 return Ok(unrecorded(Vec::new()));
             };
+
+            // Only a running process causes the refusal. It may have just been killed, so wait for it to fall silent.
             if plan.may_pass_soon && began.elapsed() < WAIT_FOR_SILENCE {
                 sleep(Duration::from_secs(1)).await;
                 continue;
             }
+
+            // A renamed `Consumer` inherits the pauses of its old name, in the same transaction.
             let pauses: Vec<String> = plan
                 .carried_pauses
                 .iter()
@@ -71,6 +77,7 @@ impl Program {
                         is_recorded: true,
                     });
                 }
+                // This user may read the tables but not write them. The verdict still applies.
                 Err(Error::Database { source, .. }) if codes::is_denied(&source) => {
                     return Ok(unrecorded(plan.verdict?));
                 }

@@ -68,11 +68,16 @@ impl Snapshot {
         Ok(Some(stored))
     }
 
+    /// Adds a row of `idem_declarations` to the snapshot. If its JSON is damaged or a newer release wrote it, only
+    /// notes its consumer as unreadable.
     fn add_record(&mut self, row: &dyn Row) -> sqlx::Result<()> {
         let consumer = row.text(0)?;
+        // The outbox's row also holds the revision counter for the whole table.
         if consumer == OUTBOX {
             self.revision = row.number(2)?;
         }
+
+        // The columns are: consumer, version, revision, the three retention periods, and the JSON.
         match serde_json::from_str::<ConsumerRecord>(&row.text(6)?) {
             Ok(mut record) if row.number(1)? <= VERSION => {
                 record.windows = RecordedWindows {
@@ -149,6 +154,8 @@ impl Snapshot {
         }
     }
 
+    /// Writes what differs between `self` and `next`, and runs the statements `also`, in the caller's transaction.
+    /// Returns `false` if someone else wrote after `self` was read.
     async fn write<DB: Backend>(&self, conn: &mut DB::Connection, next: &Self, also: &[String]) -> sqlx::Result<bool> {
         let sql = DB::SYNTAX;
         let outbox = sql.text(OUTBOX);
@@ -169,12 +176,15 @@ impl Snapshot {
             return Ok(false);
         }
 
+        // Write the records that changed, but never overwrite one that this release could not read.
         let mut statements = Vec::new();
         for (consumer, record) in &next.records {
             if self.records.get(consumer) != Some(record) && !self.unreadable.contains(consumer) {
                 statements.push(write_record::<DB>(consumer, record, revision));
             }
         }
+
+        // In `idem_changes`, delete the rows that are gone or differ, and insert those that are new or differ.
         let outdated = self
             .changes
             .iter()
@@ -188,9 +198,11 @@ impl Snapshot {
                 statements.push(insert_change::<DB>(change));
             }
         }
+
+        // Send several statements in each round trip.
         statements.extend_from_slice(also);
-        for some in statements.chunks(20) {
-            DB::query(conn, some.join("; ")).await?;
+        for chunk in statements.chunks(20) {
+            DB::query(conn, chunk.join("; ")).await?;
         }
         Ok(true)
     }

@@ -13,6 +13,8 @@ const DRAIN_FIRST: &str = "keep the old name and queue until the pauses have end
 const OWN_CONSUMER: &str = "give each program's handler its own `consumer`, or each program its own schema; if both are the \
     same handler, accept the change";
 
+/// Finds the unsafe changes (hazards) in which a handler's address, the name and queue of its `Consumer`, differs from
+/// a recorded one. For a difference that may be harmless, it pushes a warning to `findings`.
 pub(crate) fn hazards<'a>(comparison: &Comparison<'a>, findings: &mut Vec<Finding>) -> Vec<Hazard<'a>> {
     let mut hazards = Vec::new();
     for new in comparison.to_compare() {
@@ -20,25 +22,32 @@ pub(crate) fn hazards<'a>(comparison: &Comparison<'a>, findings: &mut Vec<Findin
             continue;
         };
         for old in comparison.recorded.iter().copied().filter(|old| !old.is_replaced()) {
-            let Some(before) = old.declaration.address() else {
+            let Some(old_address) = old.declaration.address() else {
                 continue;
             };
-            let is_related = before.resembles(address) || old.consumer == new.consumer;
-            if comparison.runs(before) || !is_related {
+            // Only compare with an address that this program does not run, and that has the same name or queue
+            // (`resembles`) or had the same handler.
+            let is_related = old_address.resembles(address) || old.consumer == new.consumer;
+            if comparison.runs(old_address) || !is_related {
                 continue;
             }
-            let has_own_queue = before.queue != address.queue || !before.resembles(address);
+
+            let has_own_queue = old_address.queue != address.queue || !old_address.resembles(address);
             let is_other_crate = old.declaration.crate_name() != new.declaration.crate_name();
-            if !is_newcomer(comparison, address, before) {
-                findings.extend(left_behind(comparison, before, address));
+            if !is_newcomer(comparison, address, old_address) {
+                // The program's address was used before, so this may be a rollback. Only warn if the other address has
+                // a pause or waiting messages.
+                findings.extend(left_behind(comparison, old_address, address));
             } else if old.consumer == new.consumer && has_own_queue && is_other_crate {
+                // Another crate uses this consumer name on another queue, so two programs would share their claims.
                 hazards.push(second_program(new, address, old));
-            } else if let Some(waiting) = waiting_at(comparison, before, address) {
+            } else if let Some(waiting) = waiting_at(comparison, old_address, address) {
+                // The `Consumer` was renamed, and would leave a pause or waiting messages behind.
                 hazards.push(Hazard {
                     change: name("rename", address),
                     what: format!(
                         "the consumer `{}` on `{}` is new, and `{}` on `{}` has gone; {waiting}",
-                        address.name, address.queue, before.name, before.queue
+                        address.name, address.queue, old_address.name, old_address.queue
                     ),
                     remedy: DRAIN_FIRST,
                     old,

@@ -25,6 +25,8 @@ pub(super) const SPLIT_OR_ACCEPT: &str = "to move work out of a handler, let tha
 pub(crate) fn hazards<'a>(comparison: &Comparison<'a>, findings: &mut Vec<Finding>) -> Vec<Hazard<'a>> {
     let mut hazards = Vec::new();
     for new in comparison.to_compare() {
+        // The neighbours are the recorded handlers whose messages `new` now receives too. `new` may replace one that
+        // has gone (`replacements`), or take over work from one whose body has changed (`splits`).
         let others = comparison.recorded.iter().copied();
         let neighbours: Vec<OldDeclaration<'a>> =
             others.filter(|old| is_new_neighbour(comparison, *old, new)).collect();
@@ -54,34 +56,46 @@ fn predates_record(comparison: &Comparison<'_>, new: &NewDeclaration) -> bool {
     !is_recorded && comparison.facts.with_claims.contains(new.consumer)
 }
 
-/// Whether `old` belongs to another consumer, and `new` now starts to receive the same messages as `old`.
+/// Whether `old`, a recorded handler, belongs to another consumer, and the starting program's handler `new` now starts
+/// to receive the same messages as `old`.
 fn is_new_neighbour(comparison: &Comparison<'_>, old: OldDeclaration<'_>, new: &NewDeclaration) -> bool {
     if old.consumer == new.consumer || old.is_replaced() {
         return false;
     }
+
+    // `own` holds what earlier starts recorded for the new handler's consumer.
     let own: Vec<OldDeclaration<'_>> = comparison.recorded_for(new.consumer).collect();
     if new.declaration.route.is_none() {
+        // Without a route, its messages are unknown. So if it was never recorded, guess from its path, its body and its
+        // message type (`look_alike`).
         let is_known = |own: &OldDeclaration<'_>| own.is_routed() || comparison.succeeds(&new.declaration, *own);
         return !own.iter().any(is_known) && comparison.look_alike(old, &new.declaration);
     }
+
     // Treat a handler as new if it was removed earlier and returns with a different body, because that body may contain
     // any work.
     let comes_back_edited = old.declaration.address() == new.declaration.address()
         && own
             .iter()
             .all(|own| own.entry.last_start < old.entry.last_start && own.declaration.body != new.declaration.body);
+
     // Also treat the handler as new if a running process has the old handler without it. The new handler's stored
     // declaration may come only from a canary deploy.
     let lacks_it = |process: &i64| !own.iter().any(|own| own.entry.processes.contains(process));
+
+    // `links` says whether the starting program still contains the old handler.
     let runs_without_it = comparison.links(old.consumer) && comparison.live_processes(old).iter().any(lacks_it);
-    let has_had = |one: &str, other: &str| {
+
+    // Look for a pattern of message types on each side such that the two overlap. Apart from the two cases above, the
+    // overlap is only new if no recorded route of the new handler received both.
+    let already_received_both = |one: &str, other: &str| {
         own.iter()
             .any(|own| comparison.takes(own.declaration, one) && comparison.takes(own.declaration, other))
     };
     new.declaration.patterns().iter().any(|ours| {
         old.declaration.patterns().iter().any(|theirs| {
             (comparison.program.overlap)(ours, theirs)
-                && (comes_back_edited || runs_without_it || !has_had(ours, theirs))
+                && (comes_back_edited || runs_without_it || !already_received_both(ours, theirs))
         })
     })
 }
@@ -105,24 +119,37 @@ fn replacements<'a>(
     gone.map(hazard).collect()
 }
 
-/// Whether this program once had the old handler for these messages, and no longer has it. A handler that belongs to
-/// another program, or to another role of the same binary, does not count as gone.
+/// Whether the starting program has dropped the recorded handler `old`, which received the same messages as its new
+/// handler `new`. If so, `new` may be `old` under another name, and would process its messages again.
+///
+/// The records also have the handlers of other programs, and of other *roles*: the same binary, started with other
+/// routes. Such a handler was never this program's, so it does not count as gone.
 fn has_gone(comparison: &Comparison<'_>, old: OldDeclaration<'_>, new: &NewDeclaration) -> bool {
+    // It has not gone if the program still routes some of those message types to it.
     let mut functions = comparison.declared_for(old.consumer);
     if functions.any(|function| comparison.share_a_type(function, &new.declaration)) {
         return false;
     }
-    let is_our_consumer = old.declaration.address().is_some_and(|address| {
+
+    // Check whether it got its messages through a `Consumer` with the same name or queue as one of this program's.
+    let had_our_name_or_queue = old.declaration.address().is_some_and(|address| {
         let mut ours = comparison.program.addresses().into_iter();
         ours.any(|ours| ours.resembles(address))
     });
+
+    // If the binary does not contain the old handler at all, it has gone, provided that it was this program's. The name
+    // or queue suggests that, and so does being in the same crate as the new handler.
     if !comparison.links(old.consumer) {
-        return is_our_consumer || old.declaration.crate_name() == new.declaration.crate_name();
+        return had_our_name_or_queue || old.declaration.crate_name() == new.declaration.crate_name();
     }
-    // One binary can run in several roles, which contain the same handlers but route different ones. If the new handler
-    // already has a stored declaration, another role may have started first and stored it without a route. The old
-    // handler may then simply belong to that other role.
+
+    // The binary contains the old handler, but does not route these messages to it. Either the route was removed, or it
+    // belongs to another role. The latter is possible if the new handler is already recorded, because that role may
+    // have started first and recorded it without a route.
     let may_be_other_role = comparison.recorded_for(new.consumer).next().is_some();
+
+    // The old handler was in this role if it last started together with a handler that this program routes. Handlers
+    // that started together have the same `last_start`.
     let is_routed_here = |consumer| {
         comparison
             .declared_for(consumer)
@@ -131,7 +158,8 @@ fn has_gone(comparison: &Comparison<'_>, old: OldDeclaration<'_>, new: &NewDecla
     let was_in_this_role = comparison.recorded.iter().any(|other| {
         other.is_routed() && other.entry.last_start == old.entry.last_start && is_routed_here(other.consumer)
     });
-    is_our_consumer && (was_in_this_role || !may_be_other_role)
+
+    had_our_name_or_queue && (was_in_this_role || !may_be_other_role)
 }
 
 /// Returns an unsafe change (hazard) for each of the `neighbours`, the handlers that receive the same messages as
@@ -146,6 +174,8 @@ fn splits<'a>(comparison: &Comparison<'a>, new: &NewDeclaration, neighbours: &[O
             .copied()
             .filter(|old| old.consumer == consumer)
             .collect();
+
+        // Compare with the versions of this neighbour that are running, or that ran last before `new` existed.
         for old in last_run(comparison, new, &candidates) {
             if comparison.is_edited(old, &new.declaration) {
                 let what = format!(
@@ -154,6 +184,7 @@ fn splits<'a>(comparison: &Comparison<'a>, new: &NewDeclaration, neighbours: &[O
                     new.consumer
                 );
                 let mut hazard = arrival(new, old, what, SPLIT_OR_ACCEPT);
+                // If `new` already ran beside the neighbour's present body, this start is a rollback, which is allowed.
                 hazard.earlier = has_run_beside(comparison, new, consumer);
                 hazards.push(hazard);
             }
@@ -169,16 +200,19 @@ fn last_run<'a>(
     new: &NewDeclaration,
     candidates: &[OldDeclaration<'a>],
 ) -> Vec<OldDeclaration<'a>> {
+    // Starts are numbered in order. Of the candidates that existed before this start, returns those that ran last.
     let last_before = |start: i64| -> Vec<OldDeclaration<'a>> {
         let older = candidates.iter().copied().filter(|old| old.entry.first_start < start);
         let last = older.clone().map(|old| old.entry.last_start).max();
         older.filter(|old| Some(old.entry.last_start) == last).collect()
     };
+
     let mut found: Vec<OldDeclaration<'a>> = candidates
         .iter()
         .copied()
         .filter(|old| comparison.is_live(*old))
         .collect();
+
     // Also compare with the version that ran before any program contained the new handler. Another role of the new
     // version (the same binary with other routes) may have started first and stored the edited bodies, which would hide
     // the edit.
@@ -188,6 +222,8 @@ fn last_run<'a>(
     {
         found.extend(last_before(linked_since));
     }
+
+    // Otherwise fall back on those that ran last of all.
     if found.is_empty() {
         found = last_before(i64::MAX);
     }

@@ -17,10 +17,14 @@ const KEEP_THE_ENVELOPE: &str = "restore the old envelope; or accept the change 
 const KEEP_THE_SENDER: &str = "give the webhook its earlier name, or `unnamed()` if it had none; or accept the change if the \
     sender is a new one, or once it has no earlier message left to repeat";
 
+/// Finds the unsafe changes (hazards) after which a handler would get another id for the same message, and so would not
+/// recognise a redelivery.
 pub(crate) fn hazards<'a>(comparison: &Comparison<'a>) -> Vec<Hazard<'a>> {
     let mut hazards = Vec::new();
     for new in comparison.to_compare() {
         let Some(route) = &new.declaration.route else { continue };
+
+        // Get the handler's recorded routes. Those that no accepted change has replaced are still in force.
         let all = predecessors(comparison, new, route);
         let in_force = all.iter().filter(|(old, _)| !old.is_replaced());
         // Choose the stored route to compare with: prefer the same `Consumer` address, then a route with a `switch_id`
@@ -33,17 +37,23 @@ pub(crate) fn hazards<'a>(comparison: &Comparison<'a>) -> Vec<Hazard<'a>> {
                 old.entry.last_start,
             )
         });
+
+        // Two routes `agree` if they give the handler the same key for every message that can exist so far.
         if reference.is_none_or(|(_, before)| agree(before, route, new, comparison)) {
             continue;
         }
+
         // The route now reads message ids differently. Allow that as a rollback only if it matches an earlier route
         // that an accepted change replaced. A return to an `Id` that a `switch_id` has ended is not allowed.
         let earlier = all
             .iter()
             .find(|(old, before)| old.is_replaced() && agree(before, route, new, comparison));
+
+        // Report each route in force that disagrees. `change` is the name under which the user can accept that.
         for (old, before) in in_force.filter(|(_, before)| !agree(before, route, new, comparison)) {
             let mut change = name(route);
             let (what, remedy, kind) = if senders::is_renamed(before, route, comparison.program.overlap) {
+                // A webhook sender's name is part of its messages' ids.
                 change = change_name(
                     &route.address.name,
                     ["senders"].into_iter().chain(senders::names(route)),

@@ -17,13 +17,17 @@ struct Difference {
     remedy: &'static str,
 }
 
+/// Finds the unsafe changes (hazards) to a handler's keys or effects, by comparing each of the program's handlers with
+/// the recorded declarations whose messages it now receives.
 pub(crate) fn hazards<'a>(comparison: &Comparison<'a>) -> Vec<Hazard<'a>> {
     let mut hazards = Vec::new();
     for new in comparison.to_compare() {
         let predecessors = comparison
             .recorded_for(new.consumer)
             .filter(|old| comparison.succeeds(&new.declaration, *old));
-        let same = predecessors
+
+        // An earlier start may have recorded the same keys, effects and message types as `new` has.
+        let identical = predecessors
             .clone()
             .filter(|old| is_same(old.declaration, &new.declaration));
         for old in predecessors.filter(OldDeclaration::is_current) {
@@ -32,7 +36,7 @@ pub(crate) fn hazards<'a>(comparison: &Comparison<'a>) -> Vec<Hazard<'a>> {
             };
             // Two functions of one consumer may receive the same messages with different keys. Report no change if both
             // are already stored and the program still has both.
-            if same.clone().any(|other| other.is_current()) && lives_on(comparison, old) {
+            if identical.clone().any(|other| other.is_current()) && lives_on(comparison, old) {
                 continue;
             }
             hazards.push(Hazard {
@@ -41,7 +45,9 @@ pub(crate) fn hazards<'a>(comparison: &Comparison<'a>) -> Vec<Hazard<'a>> {
                 remedy: difference.remedy,
                 old,
                 new: new.declaration.to_string(),
-                earlier: same.clone().max_by_key(OldDeclaration::is_replaced),
+                // If there is an identical declaration, the change is a rollback. Prefer one that an accepted change
+                // replaced.
+                earlier: identical.clone().max_by_key(OldDeclaration::is_replaced),
                 kind: HazardKind::Replaces,
             });
         }
@@ -83,6 +89,8 @@ fn difference(old: &Declaration, new: &Declaration) -> Option<Difference> {
 /// Describes the first change of the key arguments after which the handler would misjudge messages that it already
 /// processed.
 fn difference_of_keys(old: &Keys, new: &Keys) -> Option<&'static str> {
+    // A handler with `time` keeps its claims in a table that is partitioned by day. With `from_plain`, it also checks
+    // the ordinary table.
     let is_in_plain_table = |keys: &Keys| keys.time.is_none() || keys.from_plain;
     let shares_a_table = is_in_plain_table(old) && is_in_plain_table(new);
     if old.key != new.key {

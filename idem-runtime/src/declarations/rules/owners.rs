@@ -17,6 +17,8 @@ pub(crate) fn claim(program: &Program, stored: &mut Snapshot, facts: &Facts, fin
     let is_first_record = stored.revision == 0;
     let namespace = &program.namespace;
     for subject in subjects {
+        // Check for signs that some program used it without being recorded: claims, or a process that recorded no
+        // declarations. The outbox has no claims, so any claim from before the first record counts for it.
         let is_in_use = if subject == OUTBOX {
             facts.fleet.has_undeclared || is_first_record && facts.has_any_claim
         } else {
@@ -35,6 +37,7 @@ pub(crate) fn claim(program: &Program, stored: &mut Snapshot, facts: &Facts, fin
                 findings.push(stranger(subject, &owner.namespace, namespace));
                 continue;
             }
+            // The owner is not confirmed, so only note this namespace. `contested` then warns about it.
             owner.others.insert(namespace.clone());
         }
         findings.extend(contested(subject, owner));

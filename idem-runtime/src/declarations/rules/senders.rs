@@ -35,6 +35,7 @@ pub(super) fn names(route: &Route) -> BTreeSet<&str> {
 /// same types from a sender that had no name or is gone. A sender that loses its name also counts as renamed. Adding
 /// a sender beside other named senders does not.
 pub(super) fn is_renamed(before: &Route, after: &Route, overlap: fn(&str, &str) -> bool) -> bool {
+    // Only webhooks have senders, and they arrive through the inbox.
     if !after.address.queue.starts_with("idem_inbox ") {
         return false;
     }
@@ -48,6 +49,7 @@ pub(super) fn is_renamed(before: &Route, after: &Route, overlap: fn(&str, &str) 
             // that may have left, and a new one as a sender that may have arrived.
             let may_have_left = is_gone || old.sender.is_empty();
             let may_have_arrived = is_new || new.sender.is_empty();
+            // At least one of the two names must really have changed.
             if (is_gone || is_new) && may_have_left && may_have_arrived {
                 return true;
             }

@@ -28,11 +28,14 @@ fn moved_effects<'a>(comparison: &Comparison<'a>, new: &NewDeclaration) -> Vec<H
             .iter()
             .any(|other| other.provider.is_same(&effect.provider))
     };
+
+    // An effect is gained if the handler was recorded before, and did not call that provider then.
     let is_gained =
         |effect: &&Effect| own.clone().next().is_some() && !own.clone().any(|old| calls(old.declaration, effect));
     let mut hazards = Vec::new();
     for effect in new.declaration.effects.iter().filter(is_gained) {
         for old in comparison.recorded.iter().filter(|old| old.is_current()) {
+            // Another handler has lost it if that one called the provider, its body has changed, and it no longer does.
             let is_lost = calls(old.declaration, effect)
                 && comparison.is_edited(*old, &new.declaration)
                 && !comparison
@@ -44,6 +47,7 @@ fn moved_effects<'a>(comparison: &Comparison<'a>, new: &NewDeclaration) -> Vec<H
                     effect.name, old.consumer, new.consumer
                 );
                 let mut hazard = arrival(new, *old, what, SPLIT_OR_ACCEPT);
+                // If a program has started with exactly this declaration before, the change is a rollback.
                 hazard.earlier = comparison.entry_for(new.consumer, &new.declaration);
                 hazards.push(hazard);
             }
@@ -57,6 +61,7 @@ fn moved_effects<'a>(comparison: &Comparison<'a>, new: &NewDeclaration) -> Vec<H
 fn merges<'a>(comparison: &Comparison<'a>, new: &NewDeclaration) -> Vec<Hazard<'a>> {
     let mut hazards = Vec::new();
     for before in comparison.recorded_for(new.consumer).filter(OldDeclaration::is_current) {
+        // Only go on if `before` is the previous version of `new`, and had another body.
         if !comparison.succeeds(&new.declaration, before) || !comparison.is_edited(before, &new.declaration) {
             continue;
         }
@@ -72,6 +77,7 @@ fn merges<'a>(comparison: &Comparison<'a>, new: &NewDeclaration) -> Vec<Hazard<'
                     remedy: KEEP_BOTH,
                     old,
                     new: new.declaration.to_string(),
+                    // If a program has started with exactly this declaration before, the change is a rollback.
                     earlier: comparison.entry_for(new.consumer, &new.declaration),
                     kind: HazardKind::Replaces,
                 });

@@ -52,12 +52,15 @@ pub(crate) fn update(
     let has_business_keys = entries
         .iter()
         .any(|entry| entry.declaration.keys.business_key.is_some());
+
+    // `target` has the periods that would be in force if the change were accepted.
     let recorded = record.windows;
     let target = RecordedWindows {
         retain: declared.retain.or(recorded.retain),
         business_retain: declared.business_retain.or(recorded.business_retain),
         letter_retain: declared.letter_retain.or(recorded.letter_retain),
     };
+
     // A shorter retention period needs acceptance only if the consumer has data to lose and has started before. At its
     // first start, there is no earlier declaration to compare with.
     let is_in_use = has_something_to_lose && !entries.is_empty();
@@ -91,6 +94,8 @@ pub(crate) fn update(
     if changes.is_empty() {
         return None;
     }
+
+    // The user accepts the change by its name, which is a hash of the declared periods.
     let numbers = [declared.retain, declared.business_retain, declared.letter_retain];
     let numbers = numbers.map(|number| number.unwrap_or_default().to_string());
     let shortening = Shortening {
