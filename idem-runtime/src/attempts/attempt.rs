@@ -162,12 +162,16 @@ impl<DB: Backend> Attempt<DB> {
     ///
     /// If an earlier delivery started and never ended, the message may have crashed a process, so it waits until it can
     /// run alone. Before that wait, `step_aside` is called to release whatever the other deliveries need to finish.
+    ///
+    /// Returns the connection on which to run the delivery. Fails with [`Error::GivenUp`] if the message has crashed
+    /// too often, and is now a dead letter.
     pub(crate) async fn record_start<'c>(
         &mut self,
         mut guard: ConnectionGuard<'c, DB>,
         message: &MessageRequest<'_>,
         step_aside: &mut (dyn FnMut() + Send),
     ) -> Result<ConnectionGuard<'c, DB>, Error> {
+        // A first delivery records nothing. A redelivery records its start only once, even if it connects again.
         let Some(start) = self.start.clone() else {
             return Ok(guard);
         };
@@ -185,6 +189,8 @@ impl<DB: Backend> Attempt<DB> {
         if !start.is_recorded() {
             entry.record(&mut guard, &start).await?;
         }
+
+        // If that worked, keep `run`, which makes sure that the delivery's end is recorded too.
         if let Some(run) = start.take_run() {
             self.run = Some(run);
             self.entry = Some(entry);
@@ -196,14 +202,20 @@ impl<DB: Backend> Attempt<DB> {
         // that set. Without the copy, the run would then be mistaken for a crash.
         let ours_before = run::ours();
         let Some(count) = Count::from_result(&autonomous::run(&mut guard, &counts.start(run_id)).await?)? else {
+            // The message already has a claim, so there is nothing to record.
             return Ok(guard);
         };
+
+        // The row's `run` is the id of the delivery that started and has not ended. Check whether that is another one.
         match count.run.filter(|earlier| *earlier != run_id) {
+            // It is this delivery. Unless the row counts failures, it can later be deleted together with others.
             None if count.failures == 0 => self.entry = Some(entry),
             None => drop(entry),
             // The earlier delivery is still running in this process, or was cancelled here. It did not crash, so the
             // message need not run alone.
             Some(earlier) if ours_before.contains(&earlier) || run::is_ours(earlier) => return Ok(guard),
+            // The earlier delivery may have crashed. Dead-letter the message if it has used up its attempts that way,
+            // and otherwise run it alone, so that another crash can only be its own.
             Some(_) if count.crashes >= self.limit => {
                 let error = "the process crashed or panicked each time this message ran alone";
                 let given_up = self.give_up(&mut guard, message, Why::Crashed, error, count).await?;
@@ -215,6 +227,7 @@ impl<DB: Backend> Attempt<DB> {
                 guard = self.wait_until_alone(guard, count.crashes).await?;
             }
         }
+
         self.run = Some(start.new_run());
         if self.is_alone {
             autonomous::run(&mut guard, &counts.start_alone(run_id)).await?;
@@ -224,11 +237,15 @@ impl<DB: Backend> Attempt<DB> {
     }
 
     /// Waits until no other delivery runs. A pooled connection is given back meanwhile, because the others may need it.
+    ///
+    /// Returns the connection on which to go on. `crashes` is how often the message has already crashed while it ran
+    /// alone.
     async fn wait_until_alone<'c>(
         &mut self,
         guard: ConnectionGuard<'c, DB>,
         crashes: u32,
     ) -> Result<ConnectionGuard<'c, DB>, Error> {
+        // Save the connection's settings before giving it up. A connection that the caller lent has to be kept.
         let persistent = guard.persistent;
         let route = guard.route.clone();
         let lender = guard.lender.clone();
@@ -239,9 +256,12 @@ impl<DB: Backend> Attempt<DB> {
             Some(guard)
         };
 
+        // Release the ordinary permit first, because running alone takes all permits.
         self.permit = None;
         self.permit = Some(alone::alone(crashes).await?);
         self.is_alone = true;
+
+        // Get a connection from the same source as before (`lender` is set for `Workers`), and restore the settings.
         let mut guard = match (kept, lender) {
             (Some(guard), _) => guard,
             (None, Some((lender, pipelines))) => lender.lend(pipelines).await?,
@@ -274,44 +294,56 @@ impl<DB: Backend> Attempt<DB> {
         }
     }
 
-    /// Ends a delivery that failed. Returns the verdict, and the error to return instead of the delivery's own if the
-    /// message was given up, or should have been.
+    /// Records that a delivery failed, and returns the verdict: what to tell the broker. Also returns an error to use
+    /// instead of the delivery's own, if the message was dead-lettered or should have been.
     pub(crate) async fn failed(
         &mut self,
         guard: Option<ConnectionGuard<'_, DB>>,
         message: &MessageRequest<'_>,
         mut failure: Failure,
     ) -> (Verdict, Option<Error>) {
+        // If this call was only made to count the timeout of the previous call, that timeout is the failure.
         if let Some(error) = &self.timeout {
             failure = Failure::from_error(&Marked::transient(error.clone()), &self.received.0.policy);
         }
         self.received.trail().failure = Some(failure.text.clone());
+
         // Treat a failure that the testing kit injected as `InFlight`, which costs no attempt. It must neither
         // dead-letter the message nor open the circuit breaker.
         if failpoints::is_harmed() {
             failure.reason = Reason::InFlight;
         }
+
         let error = match self.record_failure(guard, message, &mut failure).await {
             Ok(verdict) => return (verdict, None),
             Err(error) => error,
         };
         if let Error::GivenUp { .. } = error {
+            // The message is stored as a dead letter, so the broker may forget it.
             let reason = Reason::GivenUp;
             return (Verdict::Acknowledge { reason }, Some(error));
         }
+
         // Recording the failure failed too, so base the verdict on that second error.
         telemetry::not_recorded(message, &error);
         let mut unrecorded = Failure::from_error(&error, &self.received.0.policy);
         unrecorded.reason = match (&error, unrecorded.reason) {
+            // No retry makes the message small enough for a dead letter.
             (Error::Letter(LetterError::TooLarge { .. }), _) => Reason::Permanent,
+            // This delivery is too old to store a dead letter safely, but a later one can.
             (Error::Letter(LetterError::TooLate(_)), _) => Reason::Failed,
+            // Any other error is not the message's fault.
             (_, Reason::InFlight) => Reason::InFlight,
             _ => Reason::Outage,
         };
+
+        // `charge` says what the failure costs in attempts, and `judge` turns that into the verdict.
         let charge = self.charge(message, &mut unrecorded);
         let verdict = self.judge(&unrecorded, charge, Count::default());
-        let says_more = matches!(error, Error::Letter(_)) || failure.reason == Reason::Permanent;
-        let replacement = if says_more { Some(error) } else { None };
+
+        // Return the second error if it explains why the message did not become a dead letter.
+        let is_more_useful = matches!(error, Error::Letter(_)) || failure.reason == Reason::Permanent;
+        let replacement = if is_more_useful { Some(error) } else { None };
         (verdict, replacement)
     }
 
@@ -325,6 +357,9 @@ impl<DB: Backend> Attempt<DB> {
     ) -> Result<Verdict, Error> {
         let guard = guard.filter(ConnectionGuard::is_usable);
         let counts = Counts::new(DB::SYNTAX, message.identity());
+
+        // If the delivery failed before any of the user's code could, store no count. Only take back the record that it
+        // started, so that it does not look like a crash.
         if !self.has_run_body && !self.has_failed_effect && self.timeout.is_none() {
             if let Some(mut guard) = guard {
                 self.give_back(&mut guard, message, failure).await?;
@@ -332,6 +367,9 @@ impl<DB: Backend> Attempt<DB> {
             let charge = self.charge(message, failure);
             return Ok(self.judge(failure, charge, Count::default()));
         }
+
+        // Add the failure's cost in attempts (its `charge`) to the message's row, and record that the delivery ended.
+        // That needs a new connection if the delivery's own is broken.
         let mut guard = match guard {
             Some(guard) => guard,
             None => self.second_connection().await?,
@@ -341,6 +379,7 @@ impl<DB: Backend> Attempt<DB> {
         if let Some(run) = self.run.take() {
             run.recorded();
         }
+
         // No count is returned if another delivery processed or dead-lettered the message meanwhile. In that case, ask
         // for an immediate redelivery, which finds the other delivery's claim.
         let overtaken = Verdict::Redeliver {
@@ -350,8 +389,10 @@ impl<DB: Backend> Attempt<DB> {
         let Some(count) = count else {
             return Ok(overtaken);
         };
+
         telemetry::charged(message, charge.attempts, count.failures, self.limit);
         match self.judge(failure, charge, count) {
+            // `give_up` returns the error `GivenUp`, or `None` if another delivery has settled the message meanwhile.
             Verdict::DeadLetter { reason } => {
                 let why = Why::Failed(reason);
                 let given_up = self.give_up(&mut guard, message, why, &failure.text, count).await?;
@@ -359,8 +400,9 @@ impl<DB: Backend> Attempt<DB> {
             }
             // Store the error for operators, except under the testing kit, which would not clean that row up.
             verdict @ Verdict::Redeliver { after, .. } if !failpoints::is_watched() => {
-                let written = last_error::write(&mut guard, message.identity(), &self.received, &failure.text, after);
-                Box::pin(written).await.ok();
+                let storing_error =
+                    last_error::write(&mut guard, message.identity(), &self.received, &failure.text, after);
+                Box::pin(storing_error).await.ok();
                 Ok(verdict)
             }
             verdict => Ok(verdict),
@@ -377,6 +419,8 @@ impl<DB: Backend> Attempt<DB> {
     ) -> Result<(), Error> {
         if let Some(run) = self.run.take() {
             let counts = Counts::new(DB::SYNTAX, message.identity());
+
+            // A delivery that runs alone was counted as a crash in advance, so take that back too.
             let statement = if self.is_alone {
                 counts.give_back_crash()
             } else {
@@ -385,11 +429,14 @@ impl<DB: Backend> Attempt<DB> {
             autonomous::run(guard, &statement).await?;
             run.recorded();
         }
+
         if !failure.is_behind_letter {
             return Ok(());
         }
         let error = "waits for the dead letter of an earlier version";
         let given_up = self.give_up(guard, message, Why::Waits, error, Count::default());
+
+        // This yields the error `GivenUp` if a dead letter was stored.
         given_up.await?.map_or(Ok(()), Err)
     }
 

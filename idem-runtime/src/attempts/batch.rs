@@ -32,7 +32,8 @@ impl<DB: Backend> BatchAttempt<DB> {
         }
     }
 
-    /// Takes the batch's connection. Fails if one of the messages failed before, or may have crashed a process.
+    /// Takes the batch's connection, and records in `idem_attempts` that its redelivered messages start. Fails if one
+    /// of them failed before or may have crashed a process, and the caller then has to split the batch.
     pub(super) async fn start<'c>(
         &mut self,
         connecting: Connecting<'c, DB>,
@@ -40,9 +41,12 @@ impl<DB: Backend> BatchAttempt<DB> {
         pool: &Pool<DB>,
         batch: &BatchRequest<'_>,
     ) -> Result<ConnectionGuard<'c, DB>, Error> {
+        // Tell the testing kit which table is used. Then wait while any message that may have crashed runs alone.
         failpoints::uses(ATTEMPTS.name, Request::Batch(batch));
         self.permit = Some(alone::in_company().await?);
         let mut guard = connecting.await?;
+
+        // Record the starts in one statement. First deliveries and replays of dead letters need no record.
         let messages = (batch.identities().enumerate())
             .map(|(index, identity)| (received.member(index).unwrap_or(received), identity))
             .filter(|(received, _)| received.is_redelivered() && !received.is_replay());
@@ -51,6 +55,8 @@ impl<DB: Backend> BatchAttempt<DB> {
             .unzip();
         self.starts = new_starts;
         starts::record(&mut guard, &self.starts).await?;
+
+        // That statement skips a message that already has a row, from a failure or a crash. Mark it to run alone.
         let mut is_refused = false;
         for (received, start) in redelivered.into_iter().zip(&self.starts) {
             if !start.is_recorded() {
@@ -59,6 +65,7 @@ impl<DB: Backend> BatchAttempt<DB> {
             }
         }
         if is_refused {
+            // The batch will not run, so delete the starts that were recorded.
             self.end(Some(guard), false).await;
             return Err(BatchRequest::NEEDS_SPLIT);
         }

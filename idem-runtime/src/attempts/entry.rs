@@ -54,15 +54,16 @@ impl<DB: Backend> DeadLetters<DB> {
     ///
     /// Those that [`DeadLetters`] lists.
     pub async fn attempts(&self, key: &str) -> Result<Vec<Attempts>, Error> {
+        // The table's key starts with the consumer, so list all consumers to let the query use it.
         let consumers = consumers_in(&self.pool, "idem_attempts").await?;
-        let rows = format!(
+        let of_message = format!(
             "{} AND a.message_id = {}",
             one_of("a.consumer", consumers.iter().map(|name| DB::SYNTAX.text(name))),
             DB::SYNTAX.text(key)
         );
         let query = format!(
             "SELECT consumer, version, failures, crashes, first_at, last_at FROM idem_attempts AS a \
-             WHERE {rows} ORDER BY last_at LIMIT 100"
+             WHERE {of_message} ORDER BY last_at LIMIT 100"
         );
         let read = |row: &dyn Row| {
             Ok(Attempts {
@@ -80,7 +81,7 @@ impl<DB: Backend> DeadLetters<DB> {
             return Ok(all);
         }
         let query = format!(
-            "SELECT e.consumer, e.version, e.error, e.failed_at, e.due_at {} AND {rows}",
+            "SELECT e.consumer, e.version, e.error, e.failed_at, e.due_at {} AND {of_message}",
             retrying()
         );
         let read = |row: &dyn Row| {

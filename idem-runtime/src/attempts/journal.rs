@@ -67,12 +67,18 @@ impl<DB: Backend> JournalEntry<DB> {
         guard: &mut ConnectionGuard<'_, DB>,
         start: &Arc<Start<DB>>,
     ) -> Result<(), Error> {
+        // The journal is what concurrent redeliveries share, and `entries` is how many are using it.
         let Some(journal) = self.0.as_ref().filter(|journal| lock(&journal.state).entries > 1) else {
             return Ok(());
         };
+
+        // Queue this start, and wait for the turn to write. Go on without it after `PATIENCE`, because the delivery
+        // that has the turn may hang.
         let own = Arc::downgrade(start);
         lock(&journal.state).waiting.push(own.clone());
         let _turn = timeout(PATIENCE, journal.turn.acquire(1)).await;
+
+        // Write all queued starts, unless another delivery has taken ours along meanwhile.
         let waiting = {
             let waiting = &mut lock(&journal.state).waiting;
             if !waiting.iter().any(|other| other.ptr_eq(&own)) {

@@ -64,6 +64,8 @@ pub(crate) async fn prune<DB: Backend>(run: &Context<'_, DB>, pruned: &Pruned) -
          WHERE NOT EXISTS (SELECT 1 FROM idem_attempts AS a WHERE {OF_COUNT}) LIMIT {}",
         run.chunk.min(LARGEST_CHUNK)
     );
+
+    // Builds a condition that matches the row only if no newer failure has updated it since it was read.
     let unchanged = |row: &dyn Row| {
         let consumer = DB::SYNTAX.text(&row.text(0)?);
         let key = DB::SYNTAX.text(&row.text(1)?);
@@ -73,6 +75,7 @@ pub(crate) async fn prune<DB: Backend>(run: &Context<'_, DB>, pruned: &Pruned) -
             "(consumer = {consumer} AND message_id = {key} AND version = {version} AND failed_at = {at})"
         ))
     };
+
     loop {
         let mut guard = ConnectionGuard::acquire(run.pool).await?;
         let found = autonomous::run_if_possible(&mut guard, &ERRORS_TABLE, &select).await?;
@@ -83,6 +86,7 @@ pub(crate) async fn prune<DB: Backend>(run: &Context<'_, DB>, pruned: &Pruned) -
         let delete = format!("DELETE FROM idem_errors WHERE {}", rows.join(" OR "));
         let deleted = autonomous::run_if_possible(&mut guard, &ERRORS_TABLE, &delete).await?;
         if deleted.unwrap_or_default().changed == 0 {
+            // Stop if nothing could be deleted, so that the loop cannot spin on the same rows.
             return Ok(());
         }
         drop(guard);

@@ -23,20 +23,24 @@ pub(crate) async fn prune<DB: Backend>(run: &Context<'_, DB>, pruned: &mut Prune
     if !run.has_table(&ATTEMPTS).await? {
         return Ok(());
     }
-    let mut rest = "1 = 1".to_owned();
+
+    // Page through the table in the order of its key. `unread` is the condition for the rows that are left.
+    let mut unread = "1 = 1".to_owned();
     loop {
-        let select = CountRow::select(DB::SYNTAX, &rest, run.chunk.min(LARGEST_CHUNK));
+        let select = CountRow::select(DB::SYNTAX, &unread, run.chunk.min(LARGEST_CHUNK));
         let mut obsolete = Vec::new();
         let rows = autonomous::run_on(run.pool, &select).await?.rows;
         if rows.is_empty() {
+            // All counts are done. Now delete the stored errors that have lost their count.
             return last_error::prune(run, pruned).await;
         }
         for row in rows {
             let count = CountRow::read(DB::SYNTAX, &*row).map_err(Error::at_letters)?;
             if count.is_obsolete {
+                // This condition matches the row only if no delivery has updated it since it was read.
                 obsolete.push(count.unchanged());
             }
-            rest = count.later::<DB>();
+            unread = count.later::<DB>();
         }
         if !obsolete.is_empty() {
             let delete = format!("DELETE FROM idem_attempts WHERE {}", obsolete.join(" OR "));

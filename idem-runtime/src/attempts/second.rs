@@ -33,6 +33,8 @@ pub(crate) fn keep<'a, DB: Backend>(
     received: &'a Received,
 ) -> BoxFuture<'a, Error> {
     Box::pin(async move {
+        // Use the delivery's connection, or take one if it has none. If it is broken, return a transient error
+        // (`overtaken`), so that the message is delivered again.
         let guard = match guard {
             Some(guard) if guard.is_usable() => guard,
             Some(_) => return overtaken(),
@@ -41,9 +43,12 @@ pub(crate) fn keep<'a, DB: Backend>(
                 Err(error) => return error,
             },
         };
+
         let error = "another message with its business key or its version was given up, so this one has not run";
         match GiveUp::new(message, received, Why::Follows, error).run(guard).await {
+            // A tombstone is the mark that a dead letter leaves on the message's claim.
             Ok((_, Some(tombstone))) => Error::given_up(tombstone),
+            // The other message's dead letter has gone meanwhile, so deliver this one again.
             Ok((_, None)) => overtaken(),
             Err(error) => error,
         }

@@ -33,6 +33,7 @@ pub(crate) async fn wait_for_release<DB: Backend>(
     message: &MessageRequest<'_>,
     deadline: Instant,
 ) -> Result<(), Error> {
+    // Test for the release with a claim that fails at once instead of waiting. `try_claim` does not keep it.
     let claim = BatchRequest {
         consumer: message.consumer,
         messages: BatchEntry::from_message(message).into_iter().collect(),

@@ -86,12 +86,16 @@ impl<DB: Backend, M> Batches<DB, M> {
             .take()
             .and_then(|admission| admission.upgrade());
         let ticket = Ticket::new(&self.0, message, None, admission);
+
         // If the message's last delivery timed out, keep it out of any batch. Its handler is only called to record that
         // timeout as a failed attempt, and a batch would not do that.
         ticket
             .seat
             .runs_alone
             .store(received.unfinished().has_timed_out(), Relaxed);
+
+        // Wait in the queue. `Lead` means that this message may start a transaction: it forms a batch with those that
+        // are waiting and awaits the outcome, or runs alone if there are none.
         let mut call = ticket.enter(pool).await;
         if let Call::Lead(permit) = call {
             call = match Members::gather(permit, &ticket.seat) {
@@ -102,13 +106,20 @@ impl<DB: Backend, M> Batches<DB, M> {
                 Err(permit) => Call::Alone(Some(permit)),
             };
         }
+
         let permit = match call {
             Call::Committed => return Ok(Joined::Done { is_fresh: true }),
             Call::Duplicate => return Ok(Joined::Done { is_fresh: false }),
             Call::Alone(permit) => permit,
+            // A batch never sends these at this point.
             Call::Lead(_) | Call::Turn(..) | Call::CutOff | Call::Unknown(_) => None,
         };
+
+        // The message runs alone, which it may only do once the previous message of its key has succeeded.
         ticket.keep_order(None).await?;
+
+        // It gave up its slot in the consumer's concurrency limit when it was queued. Without a permit from the queue,
+        // it has to wait for a slot again. `reach` tells the consumer's loop what the message is doing.
         if permit.is_none() {
             ticket.reach(Stage::Queued);
             ticket.come_back().await;

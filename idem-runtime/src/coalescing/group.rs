@@ -90,6 +90,7 @@ impl Fallback {
 /// Spawns the task that runs a shared transaction for these deliveries. The task ends early if all of them have been
 /// dropped.
 pub(crate) fn start<DB: Backend>(guard: ConnectionGuard<'static, DB>, pool: Pool<DB>, members: Members<DB>) {
+    // `backstop` is the time after which the server ends a shared transaction that is stuck.
     let backstop = members.permit.queue.options.backstop();
     let seats = members.seats.clone();
     let mut group = Group {
@@ -102,6 +103,8 @@ pub(crate) fn start<DB: Backend>(guard: ConnectionGuard<'static, DB>, pool: Pool
         may_hold_claims: false,
         measured: Measurements::default(),
     };
+
+    // Take the caller's watchdog along, if there is one. It ends work whose connection has gone silent.
     let watchdog = Watchdog::current();
     drop(spawn(async move {
         let mut running = pin!(async {
@@ -118,7 +121,11 @@ pub(crate) fn start<DB: Backend>(guard: ConnectionGuard<'static, DB>, pool: Pool
 }
 
 impl<DB: Backend> Group<DB> {
+    /// Runs the shared transaction from its claims to its end. Leaves the outcome in `self.end`, which the deliveries
+    /// are told when `self` is dropped. After `RolledBack`, each of them runs again in a transaction of its own.
     async fn run(&mut self, mut guard: Guard<DB>, pool: &Pool<DB>) {
+        // Record that redelivered messages start. This removes those that failed before or may have crashed a process,
+        // which can leave none.
         if self.record_starts(&mut guard).await.is_err() {
             self.end = End::RolledBack(Fallback::Claim);
             return;
@@ -127,16 +134,22 @@ impl<DB: Backend> Group<DB> {
             self.end = End::RolledBack(Fallback::Objection);
             return;
         }
+
+        // Insert all claims. `fresh` then says which messages are new.
         self.may_hold_claims = true;
         let claimed = self.claim(&mut guard).await;
         let mut guard = Some(guard);
         match claimed {
             Ok(level) if self.fresh.contains(&true) => self.serve_and_end(&mut guard, level, pool).await,
+            // All messages are duplicates, so there is nothing to run.
             Ok(_) => self.end = End::Committed,
             Err(_) => self.end = End::RolledBack(Fallback::Claim),
         }
+
+        // If the connection is lost or broken, the server may not have released the claims yet.
         self.may_hold_claims = !guard.as_ref().is_some_and(|guard| guard.is_usable());
         match &mut guard {
+            // The messages have claims now, so delete the records of their starts.
             Some(guard) if matches!(self.end, End::Committed) => starts::finish(guard, &self.starts()).await,
             // The transaction did not commit, so close the connection. Its session may still have the shared
             // transaction's timeouts, and state from a handler's body that a rollback does not undo.
@@ -158,18 +171,26 @@ impl<DB: Backend> Group<DB> {
         Ok(())
     }
 
+    /// Runs the deliveries' bodies, and then commits the shared transaction or rolls it back. Leaves the outcome in
+    /// `self.end`.
     async fn serve_and_end(&mut self, guard: &mut Option<Guard<DB>>, level: Nesting, pool: &Pool<DB>) {
+        // On some databases, a body can COMMIT by itself. Get the query that detects this now, because a body may not
+        // return the connection.
         let probe = guard
             .as_mut()
             .and_then(|guard| Session::on(guard, level).commit_probe());
+
         match (self.serve(guard, level, pool).await, &mut *guard) {
             (Ok(()), Some(guard)) => self.commit(guard, level).await,
+            // There is no connection to commit on, so `self.end` keeps its initial value, a rollback.
             (Ok(()), None) => {}
             (Err(fallback), guard) => {
                 self.end = End::RolledBack(fallback);
                 if let Some(guard) = guard {
                     Session::on(guard, level).roll_back().await;
                 }
+                // Check for a body's own COMMIT, and repair what it did. `repair` takes a new connection if this one is
+                // broken. It gets a time limit, because the deliveries are waiting for their outcome.
                 guard.take_if(|guard| !guard.is_usable());
                 if let Some(probe) = probe {
                     let repair = Box::pin(self.repair(guard.as_mut(), pool, probe));
@@ -181,6 +202,8 @@ impl<DB: Backend> Group<DB> {
 
     /// Begins the shared transaction, and inserts the claims of all its deliveries. If all are duplicates, the
     /// transaction ends here.
+    ///
+    /// Returns the transaction's nesting level, and stores in `self.fresh` which messages are new.
     async fn claim(&mut self, guard: &mut Guard<DB>) -> Result<Nesting, Error> {
         let queue = &self.members.permit.queue;
         let members = || self.members.seats.iter().map(|seat| &seat.message);
@@ -192,10 +215,14 @@ impl<DB: Backend> Group<DB> {
             in_flight: InFlight::Within(queue.options.turn_limit),
             isolation: queue.options.isolation,
         };
+
+        // Check the transaction after each body if earlier bodies made that necessary. Also note whether all deliveries
+        // have the same value of `coalesce` (`rows`), which some servers require.
         let mut options = queue.options;
         options.checks_turns |= queue.needs_checks.load(Relaxed);
         let rows = members().next().and_then(|claim| claim.rows);
         options.has_one_lane = rows.is_some() && members().all(|claim| claim.rows == rows);
+
         let level = begin_group(guard, Request::Batch(&claims), options).await?;
         if let Decision::FreshOf(fresh) = Session::on(guard, level).claim(Request::Batch(&claims)).await? {
             self.fresh = fresh;
@@ -206,6 +233,8 @@ impl<DB: Backend> Group<DB> {
     /// Runs the deliveries' bodies one after the other, between two checks of the session, and returns `Ok` if the
     /// transaction may commit. Afterwards, `guard` is `None` if a delivery did not return the connection.
     async fn serve(&mut self, guard: &mut Option<Guard<DB>>, level: Nesting, pool: &Pool<DB>) -> Result<(), Fallback> {
+        // Run the first check, which needs the key of a claim that this transaction inserted. `heed` fails if a check
+        // found a reason not to share the transaction, and stores that reason in the queue.
         let first = self
             .members
             .seats
@@ -222,16 +251,19 @@ impl<DB: Backend> Group<DB> {
             let checked = Session::on(guard, level).begin_turns(opening).await;
             self.heed(checked.map_err(|_| Fallback::Check)?)?;
         }
-        let turns = self.turns(guard, level).await;
+
+        let bodies_result = self.turns(guard, level).await;
+
         // Run the final check even if a body failed. An earlier body may have caused that failure by changing the
         // session, and the check lets the queue learn that.
         if let Some(guard) = guard {
             let checked = Session::on(guard, level)
                 .end_turns(&self.members.permit.queue.survey)
                 .await;
-            self.heed(checked.map_err(|_| turns.err().unwrap_or(Fallback::Check))?)?;
+            self.heed(checked.map_err(|_| bodies_result.err().unwrap_or(Fallback::Check))?)?;
         }
-        turns?;
+        bodies_result?;
+
         // Roll back if any of the deliveries was cancelled. In a transaction of its own, the cancellation would have
         // rolled its work back, so that work must not be committed here afterwards.
         if self.members.seats.iter().any(|seat| seat.has_left()) {
@@ -276,27 +308,37 @@ impl<DB: Backend> Group<DB> {
     }
 
     /// Lends the connection to one delivery, waits for its body to end, and checks the result.
+    ///
+    /// Puts the connection back into `guard` if the delivery returns it. An error says why the shared transaction has
+    /// to be rolled back.
     async fn turn(&mut self, seat: &Seat<DB>, guard: &mut Option<Guard<DB>>, level: Nesting) -> Result<(), Fallback> {
         let options = self.members.permit.queue.options;
         let started = Instant::now();
+
+        // Send the connection. The message comes back if the delivery has been dropped.
         let lent = guard.take().ok_or(Fallback::Cancelled)?;
         if let Some(Call::Turn(refused, _)) = seat.calls.send(Call::Turn(lent, level)) {
             *guard = Some(refused);
             return Err(Fallback::Cancelled);
         }
         self.served += 1;
+
         // Wait for the body for twice its time limit. The server ends a lock wait at the limit, and the delivery then
         // needs time to return the connection.
         let Ok(report) = timeout(2 * options.turn_limit, seat.reports.receive()).await else {
+            // Tell the delivery to drop its body, and recover the connection unless the body has it.
             *guard = Self::cut_off(seat);
             return Err(Fallback::Slow);
         };
+
+        // No report means that the delivery was dropped, or that its body did not return.
         let Report { guard: returned, work } = report.ok_or(if seat.has_left() {
             Fallback::Cancelled
         } else {
             Fallback::Body
         })?;
         let guard = guard.insert(returned);
+
         // Roll back if the body took as long as its time limit, even if it succeeded. It may have ignored the error
         // from one of the shared transaction's timeouts, which all fire at that limit or later.
         if started.elapsed() >= options.turn_limit {
@@ -363,14 +405,19 @@ impl<DB: Backend> Group<DB> {
             None => &mut ConnectionGuard::acquire(pool).await?,
         };
         if autonomous::send(guard, probe).await?.rows.is_empty() {
+            // No row means that nothing was committed.
             return Ok(());
         }
+
+        // The first `served` deliveries have had their turn. Of the others, take those whose claims were new.
         let unserved = self.members.seats.iter().zip(&self.fresh).skip(self.served);
         let unserved = unserved.filter(|(_, is_fresh)| **is_fresh);
         let keys: String = unserved
             .map(|(seat, _)| DB::SYNTAX.text(seat.message.entry.key.as_str()) + ", ")
             .collect();
         let consumer = DB::SYNTAX.text(self.members.permit.queue.consumer);
+
+        // Each key ends with a comma. The final NULL completes the list, even an empty one, and matches nothing.
         let delete =
             format!("DELETE FROM processed_messages WHERE consumer = {consumer} AND message_id IN ({keys}NULL)");
         autonomous::run(guard, &delete).await?;
@@ -383,13 +430,17 @@ impl<DB: Backend> Group<DB> {
 }
 
 impl<DB: Backend> Drop for Group<DB> {
+    /// Tells each delivery how the shared transaction ended, and gives the queue its measurements.
     fn drop(&mut self) {
+        // No rollback was confirmed, so the server may hold the claims until its own timeout (`backstop`). Tell the
+        // deliveries how long to wait for that before they run again.
         if self.may_hold_claims {
             let deadline = Instant::now() + self.members.permit.queue.options.backstop() + abandoned::PATIENCE;
             for seat in &self.members.seats {
                 seat.message.held_until.get_or_init(|| deadline);
             }
         }
+
         let measured = Measurements {
             is_committed: matches!(self.end, End::Committed),
             has_objection: matches!(self.end, End::RolledBack(Fallback::Objection)),
@@ -399,8 +450,11 @@ impl<DB: Backend> Drop for Group<DB> {
             End::RolledBack(fallback) => Some(fallback.name()),
             End::Unknown(_) | End::Committed => None,
         };
+
+        // Choose each delivery's outcome. `None` makes it run again in a transaction of its own.
         self.members.end(measured, fallback, |index, claim| match &self.end {
             End::Committed if self.fresh.get(index) == Some(&true) => Some(Call::Committed),
+            // A duplicate that has to return the stored value (`replays`) runs again instead, to read that value.
             End::Committed if !claim.replays => Some(Call::Duplicate),
             End::Unknown(cause) => Some(Call::Unknown(Arc::clone(cause))),
             End::Committed | End::RolledBack(_) => None,

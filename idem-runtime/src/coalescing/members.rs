@@ -62,6 +62,7 @@ impl<DB: Backend, M> Members<DB, M> {
             time: self.started.elapsed(),
             ..measured
         };
+
         let mut alone = Vec::new();
         for (index, seat) in self.seats.drain(..).enumerate() {
             let Some(call) = call(index, &seat.message) else {
@@ -69,10 +70,14 @@ impl<DB: Backend, M> Members<DB, M> {
                 continue;
             };
             if matches!(call, Call::Committed | Call::Duplicate) {
+                // The message has a committed claim, so the next message of its key may run.
                 seat.succeeded();
             }
             seat.calls.send(call);
         }
+
+        // Deliveries that were taken out of the transaction earlier run alone too. Tell the consumer's loop that all of
+        // these are waiting again, and put them back into the queue.
         alone.append(&mut self.excluded);
         for seat in &alone {
             seat.reach(Stage::Queued);

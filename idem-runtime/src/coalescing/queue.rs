@@ -75,7 +75,10 @@ pub(crate) struct Permit<DB: Backend, M = Claim<DB>> {
 }
 
 impl<DB: Backend, M> Queue<DB, M> {
+    /// Creates an empty queue for a consumer that may run `permits` transactions at once.
     pub(super) fn new(consumer: &'static str, options: GroupOptions, permits: usize) -> Self {
+        // If a handler of this consumer also takes a pool, its deliveries must never share a transaction. That is
+        // stored as a `refusal` without an end time.
         let with_pool = handlers().find(|handler| handler.consumer == consumer && handler.coalesces_with_pool);
         let state = QueueState {
             permits,
@@ -111,11 +114,18 @@ impl<DB: Backend, M> Queue<DB, M> {
     }
 
     /// Tells the delivery what to do if it need not wait. Otherwise adds it to the queue, and returns `None`.
+    ///
+    /// A *lane* is the queue of one key, whose deliveries normally run one after the other. Each transaction needs a
+    /// *permit*, and `has_room` says whether one is free.
     pub(super) fn enter(self: &Arc<Self>, seat: &Arc<Seat<DB, M>>) -> Option<Call<DB, M>> {
         let mut state = self.state();
-        let spills = state.has_room() && state.ready.is_empty() && seat.order.is_none() && state.spills();
+
+        // If deliveries are slow and share no transactions (`spills`), one that needs no order may take a permit that
+        // nobody else wants, instead of waiting behind its key.
+        let may_overtake = state.has_room() && state.ready.is_empty() && seat.order.is_none() && state.spills();
         match seat.lane.map(|lane| state.lanes.entry(lane)) {
-            Some(Entry::Occupied(_)) if spills => return Some(Call::Alone(Some(self.permit(&mut state, None)))),
+            Some(Entry::Occupied(_)) if may_overtake => return Some(Call::Alone(Some(self.permit(&mut state, None)))),
+            // Another delivery of this key is running or waiting, so wait behind it.
             Some(Entry::Occupied(lane)) => {
                 seat.is_queued.store(true, Relaxed);
                 lane.into_mut().behind.push_back(Arc::clone(seat));
@@ -129,6 +139,8 @@ impl<DB: Backend, M> Queue<DB, M> {
             }
             None => {}
         }
+
+        // No delivery of its key is ahead of it. Start it now, or let it wait for the next free permit.
         if state.has_room() {
             return Some(self.permit(&mut state, Some(seat)).call(seat));
         }
@@ -294,19 +306,25 @@ impl<DB: Backend, M> Permit<DB, M> {
     /// which they run, `leader` first. If there are several, the caller has to call [`Permit::ended`] afterwards.
     pub(super) fn gather(&mut self, leader: &Arc<Seat<DB, M>>) -> Vec<Arc<Seat<DB, M>>> {
         let mut state = self.queue.state();
-        let size = state.size();
-        let share = if self.queue.needs_one_lane.load(Relaxed) {
+        let max_size = state.size();
+
+        // Deliveries of further keys are only added up to `fair_share`, which leaves work for the other connections. On
+        // a server where a transaction must keep to one key, none are added.
+        let fair_share = if self.queue.needs_one_lane.load(Relaxed) {
             1
         } else {
             state.share()
         };
         let mut members = vec![Arc::clone(leader)];
-        while members.len() < size {
+
+        // Take all that wait behind the key that was added last (in its lane), and only then move on to another key.
+        while members.len() < max_size {
             if let Some(seat) = self.lanes.last().and_then(|lane| state.next_of(*lane, &members)) {
                 members.push(seat);
-            } else if members.len() < share
+            } else if members.len() < fair_share
                 && let Some(seat) = state.next_if(|seat| can_join(seat, &[]))
             {
+                // Reserve that key, so that no other transaction takes its deliveries.
                 self.lanes.extend(state.hold(&seat));
                 members.push(seat);
             } else {
@@ -314,6 +332,7 @@ impl<DB: Backend, M> Permit<DB, M> {
             }
         }
         if members.len() > 1 {
+            // The transaction is shared, so its time must not be measured as that of a single delivery.
             state.grouped += members.len();
             self.since = None;
         }
@@ -326,6 +345,9 @@ impl<DB: Backend, M> Permit<DB, M> {
         let state = &mut *self.queue.state();
         state.grouped -= measured.size;
         state.moved = Instant::now();
+
+        // Let `sizing` choose the size of later transactions. For comparison, it needs to know how many idle
+        // connections the deliveries behind this transaction's keys could have used. Only those without an order could.
         let mut next = (self.lanes.iter()).filter_map(|lane| state.lanes.get(lane)?.behind.front());
         let could_spread = next.any(|seat| seat.order.is_none());
         let usage = Usage {
@@ -337,6 +359,8 @@ impl<DB: Backend, M> Permit<DB, M> {
             },
         };
         state.sizing.learn(measured, usage, Instant::now());
+
+        // Push in reverse, which keeps their order. A delivery with a key goes to the front of that key's lane.
         for seat in alone.into_iter().rev() {
             seat.runs_alone.store(true, Relaxed);
             seat.is_queued.store(true, Relaxed);
@@ -349,16 +373,21 @@ impl<DB: Backend, M> Permit<DB, M> {
 }
 
 impl<DB: Backend, M> Drop for Permit<DB, M> {
+    /// Frees this transaction's permit and the keys (lanes) that it reserved, and starts the deliveries that can run
+    /// now.
     fn drop(&mut self) {
         let mut state = self.queue.state();
         let mut next = Vec::new();
         self.lanes.drain(..).rev().for_each(|lane| state.advance(lane));
         state.running -= 1;
+
+        // While transactions are not shared, only the times of single deliveries show whether the handler is slow.
         if let Some(since) = self.since
             && state.size() == 1
         {
             state.sizing.ran_alone(since.elapsed());
         }
+
         // Give the free permits to waiting deliveries.
         while state.has_room() {
             if let Some(seat) = state.next_if(|_| true) {
@@ -366,6 +395,8 @@ impl<DB: Backend, M> Drop for Permit<DB, M> {
             } else if state.spills()
                 && let Some(seat) = state.next_spilled()
             {
+                // No key is waiting for a permit, and deliveries are slow. So one that needs no order overtakes the
+                // others of its key, unless it was cancelled.
                 if !seat.has_left() {
                     next.push((Call::Alone(Some(self.queue.permit(&mut state, None))), seat));
                 }
@@ -373,6 +404,7 @@ impl<DB: Backend, M> Drop for Permit<DB, M> {
                 break;
             }
         }
+
         // Unlock the queue before sending. If a delivery was cancelled, the permit that is sent to it is dropped right
         // here, and that drop takes the lock again.
         drop(state);

@@ -93,15 +93,22 @@ pub(crate) fn find_or_create<DB: Backend>(
         persistent: sharing.persistent,
         nests,
     };
+
+    // The map holds queues without their database type, so downcast. `meet_server` makes the queue check the catalog
+    // again if the pool's connection options have changed.
     let typed = |queue: &Arc<dyn AnyQueue>| {
         let queue: Arc<Queue<DB>> = (Arc::clone(queue) as Arc<dyn Any + Send + Sync>).downcast().ok()?;
         queue.meet_server(pool.generation());
         Some(queue)
     };
+
     let queues = queues(pool);
     if let Some(queue) = queues.read().unwrap_or_else(PoisonError::into_inner).by_name.get(&name) {
         return typed(queue);
     }
+
+    // The queue has to be created. First remove unused queues if the map has grown enough. Waiting until it has doubled
+    // keeps that cheap, and the 16 spares a small map.
     let mut queues = queues.write().unwrap_or_else(PoisonError::into_inner);
     if queues.by_name.len() >= queues.sweep_at {
         queues
@@ -109,6 +116,7 @@ pub(crate) fn find_or_create<DB: Backend>(
             .retain(|_, queue| Arc::strong_count(queue) > 1 || !queue.is_idle());
         queues.sweep_at = 2 * queues.by_name.len() + 16;
     }
+
     let options = GroupOptions {
         turn_limit: turn_limit(pool),
         isolation,
@@ -118,6 +126,8 @@ pub(crate) fn find_or_create<DB: Backend>(
         has_tenant: name.tenant.is_some(),
         has_one_lane: false,
     };
+
+    // Allow one transaction for each connection, up to the number of writers that the database can run at once.
     let permits = sharing.pool.options().get_max_connections().min(DB::MOST_WRITERS) as usize;
     let new = || Arc::new(Queue::<DB>::new(consumer, options, permits)) as _;
     typed(queues.by_name.entry(name).or_insert_with(new))
@@ -141,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn turn_limit_stays_with_its_own_pool_after_a_password_change() {
+    fn a_pool_keeps_its_own_turn_limit_after_its_password_changes() {
         // Without these timeouts, a pool starts no task, and needs no runtime.
         let options = || PgPoolOptions::new().max_lifetime(None).idle_timeout(None);
         let pool = options().connect_lazy_with(PgConnectOptions::new());

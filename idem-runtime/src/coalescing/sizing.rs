@@ -216,33 +216,49 @@ impl Sizing {
         };
     }
 
+    /// Adjusts the size and the concurrency of later shared transactions to how this one went.
+    ///
+    /// `window` is the most deliveries in a transaction. `lose` charges wasted time against the time that sharing has
+    /// saved, and pauses sharing when that is used up. Wasted time counts `HELD_UP` times, as locks may have held up
+    /// others.
     pub(super) fn learn(&mut self, group: &Measurements, usage: Usage, now: Instant) {
         self.throttle(group, usage.running, now);
+
+        // Update the moving averages of one body's time (a turn) and of the bytes that it publishes.
         if let Some(turn) = group.turns.total.checked_div(group.turns.count) {
             self.turn = (self.turn * 3 + turn) / 4;
             self.bytes = self.bytes.midpoint(group.bytes / group.turns.count as usize);
             self.count_turns(group.turns);
         }
+
         // Count only seven eighths of the time that separate transactions would have taken. With slow bodies, a shared
         // transaction has to be that much faster to be worthwhile, because it makes different keys wait for each other.
-        let alone = group.time_alone(usage) * 7 / 8;
+        let time_if_separate = group.time_alone(usage) * 7 / 8;
         if group.has_conflict {
+            // It most likely conflicted with another transaction of this queue, so run only one at a time for a while.
             self.throttle = Some((1, now + LONGEST_PAUSE.min(group.time * PAUSE)));
         } else if !group.is_committed && !group.has_objection {
+            // It failed, and a smaller one might not have, so halve the size.
             self.window = (self.window.min(group.size) / 2).max(2);
             self.has_failed = true;
             self.failures = self.failures.saturating_add(1);
+
+            // A failed batch wastes only one call of its handler, so it counts only after several failures in a row.
             if !group.is_batch || self.failures >= FAILING_BATCHES {
                 self.lose(group.time * HELD_UP, group, now);
             }
-        } else if group.is_committed && group.turns.count > 0 && self.is_slow() && group.time > alone {
-            self.lose(group.time.saturating_sub(alone) * HELD_UP, group, now);
+        } else if group.is_committed && group.turns.count > 0 && self.is_slow() && group.time > time_if_separate {
+            // It committed, but separate transactions would have been faster.
+            self.lose(group.time.saturating_sub(time_if_separate) * HELD_UP, group, now);
         } else if group.is_committed {
-            self.succeeded(group, alone);
+            self.succeeded(group, time_if_separate);
         }
     }
 
+    /// Credits the time that a committed transaction saved, and lets the next one be larger. `alone` estimates how long
+    /// its deliveries would have taken in separate transactions.
     fn succeeded(&mut self, group: &Measurements, alone: Duration) {
+        // If the latest bodies were slow, that estimate gives the saving.
         let saved = if self.slow_turns > 0 {
             alone.saturating_sub(group.time)
         } else {
@@ -253,6 +269,9 @@ impl Sizing {
         self.saved = MOST_SAVED.min(self.saved + saved);
         self.pauses = 0;
         self.failures = 0;
+
+        // Raise the size limit (`window`) only if this transaction reached it. As in TCP, it doubles until the first
+        // failure, and from then on grows slowly, by about a sixteenth.
         if group.size >= self.window {
             let more = if self.has_failed {
                 1 + self.window / 16
@@ -358,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn successful_transactions_grow_until_the_count_time_or_byte_limit() {
+    fn shared_transactions_grow_after_successes_until_they_reach_a_limit() {
         for (turn, bytes, size) in [
             (MS / 10, 0, MAX_GROUP_SIZE),
             (5 * MS, 0, 10),

@@ -38,8 +38,11 @@ impl<DB: Backend, M> Ticket<DB, M> {
         lane: Option<u64>,
         admission: Option<Arc<dyn Admission>>,
     ) -> Self {
+        // `admission` is the consumer's loop, which knows the message's position if it keeps an order. The next message
+        // of the key watches the `Link` to learn whether this one has succeeded.
         let position = admission.as_ref().and_then(|admission| admission.take_position());
         let order = position.map(|position| {
+            // Do not take the predecessor's lane on a server where a transaction must keep to one value of `coalesce`.
             let before = if queue.needs_one_lane.load(Relaxed) {
                 None
             } else {
@@ -51,6 +54,7 @@ impl<DB: Backend, M> Ticket<DB, M> {
             };
             (position, Arc::new(link))
         });
+
         let entered = Instant::now();
         let seat = Seat {
             message,
@@ -63,6 +67,8 @@ impl<DB: Backend, M> Ticket<DB, M> {
             calls: Mailbox::new(),
             reports: Mailbox::new(),
         };
+
+        // Free the delivery's slot in the consumer's concurrency limit. The queue has a limit of its own.
         if let Some(admission) = &admission {
             admission.step_aside();
         }
@@ -98,24 +104,31 @@ impl<DB: Backend, M> Ticket<DB, M> {
     /// Waits for the next instruction. If the queue is stalled, the delivery leaves it to run in a transaction of its
     /// own: early if the pool has a connection to spare, and otherwise after the pool's own timeout.
     pub(crate) async fn next(&self, pool: &Pool<DB>) -> Call<DB, M> {
+        // Wake up at each `tick` to check for a stall. `backstop` is the time after which the server ends a shared
+        // transaction that is stuck.
         let backstop = self.queue.options.backstop();
         let acquire_timeout = pool.options().get_acquire_timeout();
         let tick = (acquire_timeout / 4).clamp(Duration::from_millis(1), backstop);
-        let mut grouped = None;
+        let mut grouped_since = None;
         loop {
             match timeout(tick, self.seat.calls.receive()).await {
+                // This only tells a running body to stop. The real instruction follows.
                 Ok(Some(Call::CutOff)) => continue,
+                // `None` means that the mailbox is closed, as it is after `leave` below.
                 Ok(call) => return call.unwrap_or(Call::Alone(None)),
                 Err(_) => {}
             }
+
+            // Nothing has arrived. Tell the consumer's loop what the delivery is waiting for.
             if self.seat.is_queued.load(Relaxed) {
                 self.reach(Stage::Queued);
-            } else if grouped.get_or_insert_with(Instant::now).elapsed() >= backstop {
+            } else if grouped_since.get_or_insert_with(Instant::now).elapsed() >= backstop {
                 // The delivery has been in a shared transaction for longer than the server's timeouts allow, so that
                 // transaction's connection hangs. Report the delivery as running, which restarts the consumer's
                 // timeout. That timeout may be the only way to end the wait.
                 self.reach(Stage::Running);
             }
+
             let patience = if has_room(pool) { backstop } else { acquire_timeout };
             if self.entered.elapsed() >= patience && self.queue.is_stalled(&self.seat, patience) {
                 self.seat.leave();

@@ -108,6 +108,8 @@ pub(crate) async fn start_with<'c, DB: Backend>(
     request: Request<'_>,
     trace: Trace,
 ) -> Result<ClaimResult<'c, DB>, Error> {
+    // Begin and claim. `fresh` says which messages of a batch are new. `Skipped` means that there is no body to run, as
+    // for a duplicate.
     let (level, trace, fresh) = match driver.start(taken, request, trace, Hold::Connection).await {
         Ok(fresh) => (fresh.level, fresh.trace, fresh.messages),
         Err(EarlyExit::Skipped(decision, trace)) => return Ok(ClaimResult::Ended(decision, trace)),

@@ -66,22 +66,29 @@ where
     Fut: Future<Output = Result<BatchOutcome<T>, E>>,
     E: From<Error> + AsError<Kind>,
 {
-    let all = messages.len();
+    let count = messages.len();
+
+    // Try the whole batch first. `caught` returns a panic as `Err`.
     let whole = match caught(false, || handler(messages.clone())).await {
-        Ok(Ok(outcome)) => return settled(all, &outcome),
-        Ok(Err(error)) if all == 1 || reach_of_batch(error.as_error()) == Reach::Gone => {
-            return stopped(all, error);
+        Ok(Ok(outcome)) => return settled(count, &outcome),
+        // Single deliveries would not help if there is only one message, or the database is unreachable.
+        Ok(Err(error)) if count == 1 || reach_of_batch(error.as_error()) == Reach::Gone => {
+            return stopped(count, error);
         }
-        Err(panic) if all == 1 => resume_unwind(panic),
+        Err(panic) if count == 1 => resume_unwind(panic),
         Ok(Err(error)) => Err(error),
         Err(_) => Ok(()),
     };
-    let mut results = Vec::with_capacity(all);
+
+    // The batch failed or panicked, so deliver the messages one by one. `hurries` is set once a delivery has waited in
+    // vain for another worker, and keeps the later ones from waiting too.
+    let mut results = Vec::with_capacity(count);
     let mut hurries = whole.is_err_and(|error| is_in_flight(&error));
     let mut panicked = None;
-    let mut before = Reach::There;
+    let mut previous_reach = Reach::There;
     for message in messages {
-        let now = match caught(hurries, || handler(vec![message])).await {
+        // Each result also shows whether the database is reachable: `There`, `InDoubt` or `Gone`.
+        let current_reach = match caught(hurries, || handler(vec![message])).await {
             Ok(Ok(outcome)) => {
                 results.extend(settled(1, &outcome));
                 Reach::There
@@ -100,15 +107,16 @@ where
         // Stop delivering the batch's remaining messages if the database is unreachable, or if two messages in a row
         // timed out waiting for a pool's connection. One message could exhaust a pool by itself, but two in a row
         // suggest an outage.
-        if now == Reach::Gone || now == Reach::InDoubt && before == Reach::InDoubt {
+        if current_reach == Reach::Gone || current_reach == Reach::InDoubt && previous_reach == Reach::InDoubt {
             break;
         }
-        before = now;
+        previous_reach = current_reach;
     }
+
     if let Some(panic) = panicked {
         resume_unwind(panic);
     }
-    results.resize_with(all, not_tried);
+    results.resize_with(count, not_tried);
     results
 }
 

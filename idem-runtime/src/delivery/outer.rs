@@ -157,10 +157,13 @@ pub async fn commit<DB: Backend>(transaction: Transaction<'_, DB>) -> Result<(),
     seal_and_commit(transaction).await.inspect_err(Trace::failed_outside)
 }
 
+/// Commits the caller's own transaction, after checking that the database has not already ended or aborted it.
 async fn seal_and_commit<DB: Backend>(mut transaction: Transaction<'_, DB>) -> Result<(), Error> {
     let conn = &mut *transaction;
     #[cfg(feature = "testing")]
     failpoints::reach::<DB>(conn, Point::BeforeCommit { is_outermost: true }).await?;
+
+    // Wait until sqlx's count of open transactions is up to date.
     DB::settle(conn)
         .await
         .map_err(|error| Error::at_outer_commit(CommitFailure::Seal(error)))?;
@@ -168,8 +171,11 @@ async fn seal_and_commit<DB: Backend>(mut transaction: Transaction<'_, DB>) -> R
     if nesting::depth::<DB>(conn) != 1 {
         return Err(Error::outer_transaction());
     }
+
     let result = DB::commit_foreign(conn).await.map_err(Error::at_outer_commit);
     if let Err(error) = &result {
+        // Roll back whatever is left, unless the connection is gone. If that fails too, its state is unknown, so close
+        // it.
         let is_gone = error.is_disconnected() && !error.is_out_of_step();
         let mut tx_state = DB::TxState::default();
         if !is_gone && DB::undo(conn, &mut tx_state, 0, false).await.is_err() {

@@ -87,8 +87,10 @@ pub(super) struct Savepoint<'a, DB: Backend, C: Nest<DB>> {
 }
 
 impl<'a, DB: Backend, C: Nest<DB>> Savepoint<'a, DB, C> {
+    /// Sets a savepoint in the open transaction, and returns a guard that rolls back to it when dropped.
     pub(super) async fn set(nest: &'a mut C) -> Result<Self, Error> {
         let conn = nest.connection();
+        // Read sqlx's count of open transactions and savepoints, once it is up to date.
         DB::settle(conn).await.map_err(Error::at_begin)?;
         let outer = nesting::depth::<DB>(conn);
         // Fail if the transaction has already ended. On SQLite, which rolls back by itself after some errors, a
@@ -96,7 +98,12 @@ impl<'a, DB: Backend, C: Nest<DB>> Savepoint<'a, DB, C> {
         if outer == 0 || !DB::is_alive(conn).await {
             return Err(Error::transaction_lost());
         }
+
+        // Create the guard before sending SAVEPOINT, because this future may be dropped meanwhile. `is_over` disarms
+        // the guard. It is armed this early only if its drop can tell whether the SAVEPOINT took effect
+        // (`COUNTS_HERE`).
         let mut savepoint = Self {
+            // Remember how many events were published so far, to discard later ones after a rollback.
             #[cfg(feature = "outbox")]
             events: nest.events().map_or(0, |events| events.rows.len()),
             nest,
@@ -107,6 +114,8 @@ impl<'a, DB: Backend, C: Nest<DB>> Savepoint<'a, DB, C> {
         };
         if let Err(error) = DB::savepoint(savepoint.nest.connection()).await {
             savepoint.is_over = true;
+
+            // sqlx may have queued a rollback that undoes the caller's work too, so repair the connection.
             DB::after_failed_savepoint(savepoint.nest.connection(), outer).await;
             return Err(Error::at_begin(error));
         }
@@ -124,22 +133,29 @@ impl<'a, DB: Backend, C: Nest<DB>> Savepoint<'a, DB, C> {
         result
     }
 
+    /// Releases the savepoint, which keeps its writes. If that fails, rolls back to it and returns the error.
     pub(super) async fn release(&mut self) -> Result<(), Error> {
+        // Wait until sqlx's count of open transactions and savepoints is up to date.
         DB::settle(self.nest.connection()).await.map_err(Error::at_seal)?;
         // Check the depth first. If the closure left a nested savepoint open, RELEASE would end that one instead.
         let released = if nesting::depth::<DB>(self.nest.connection()) == self.outer + 1 {
+            // If this future is dropped during RELEASE, it is unknown whether the writes are kept.
             self.is_kept = None;
             DB::release(self.nest.connection()).await.map_err(Error::at_seal)
         } else {
             Err(Error::transaction_lost())
         };
+
         if let Err(error) = &released {
             if error.is_out_of_step() {
+                // The connection returned the answer to another statement, so a rollback could not be trusted either.
                 DB::disconnect(self.nest.connection()).await;
             } else {
                 self.roll_back().await;
             }
         }
+
+        // Tell the drop that there is nothing to roll back, and whether to keep the savepoint's events.
         self.is_over = true;
         self.is_kept = Some(released.is_ok());
         released
@@ -159,6 +175,9 @@ impl<'a, DB: Backend, C: Nest<DB>> Savepoint<'a, DB, C> {
         } else {
             self.roll_back_levels().await
         };
+
+        // After a protocol error, the connection cannot be trusted, so close it. After any other, `doom` keeps the
+        // transaction from committing.
         match rolled_back {
             Ok(()) => {}
             Err(sqlx::Error::Protocol(_)) => DB::disconnect(self.nest.connection()).await,

@@ -191,6 +191,8 @@ impl<DB: Backend> WorkersState<DB> {
         Ok(guard)
     }
 
+    /// Prepares an idle connection, which an earlier delivery left, for the next delivery. `begin` says how that
+    /// delivery wants to send BEGIN: separately, *pipelined* with its claim, or *chained* to another delivery's COMMIT.
     async fn pass_on<'c>(
         self: &Arc<Self>,
         kept: IdleConnection<DB>,
@@ -198,13 +200,19 @@ impl<DB: Backend> WorkersState<DB> {
     ) -> Result<ConnectionGuard<'c, DB>, Error> {
         let IdleConnection { mut guard, tenure } = kept;
         let pipelines = begin != Begin::Separate && DB::PIPELINES_BEGIN;
+
+        // Let COMMITs on this connection take along a waiting delivery's claim, until it has to return to the pool.
         if begin == Begin::Chained
             && let Some(waitlist) = &self.deliveries
         {
             guard.chain_from(Arc::clone(waitlist), tenure.end);
         }
+
+        // When the delivery drops the connection, it comes back to these workers instead of the pool.
         let session = tenure.session.clone();
         guard.borrow_from(self.give_back(tenure));
+
+        // Switch the connection to the wanted way of sending BEGIN, under the watchdog's deadline.
         let _watch = guard.watch_statement();
         if pipelines {
             guard.run(|conn| start_pipelining::<DB>(conn)).await?;
@@ -212,6 +220,8 @@ impl<DB: Backend> WorkersState<DB> {
         } else {
             guard.run(|conn| stop_pipelining::<DB>(conn)).await?;
         }
+
+        // This only changes the guard's lifetime. It cannot fail, because the guard owns its connection.
         ConnectionGuard::take_owned(&mut Some(guard)).ok_or_else(Error::transaction_lost)
     }
 

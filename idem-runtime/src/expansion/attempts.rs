@@ -89,19 +89,28 @@ impl<'c, DB: Backend> Runs<'c, DB> {
 
     /// Records how the delivery ended, and stores the verdict in its `Received`. Does nothing in the replay of a dead
     /// letter, which the replayer records itself.
+    ///
+    /// Returns the delivery's result, `ended`. Its error may be replaced, for example by `GivenUp` if the message
+    /// became a dead letter. `view` lets this function inspect the handler's error type.
     pub async fn count<T, E>(&mut self, counted: &dyn Counted, mut ended: Ended<T, E>, view: View<E>) -> Ended<T, E> {
         let attempt = self.attempt.take();
         let Some(mut attempt) = attempt.filter(|attempt| !attempt.received.is_replay()) else {
             return ended;
         };
         let Some(message) = counted.message() else {
+            // A batch counts no attempts, since its failure does not say which message is at fault.
             end_batch(&mut attempt, self.driver.slot.guard.take(), ended.result.is_ok()).await;
             return ended;
         };
+
+        // If the claim failed because another message with the same key was dead-lettered, store this message as a dead
+        // letter too, so that its payload is not lost.
         if matches!(&ended.result, Err(Origin::Library(error)) if second::may_be(message, error)) {
             let error = second::keep(&mut self.driver.slot.guard, &attempt.pool, message, &attempt.received).await;
             ended.result = Err(Origin::Library(error));
         }
+
+        // The call has ended, so a timeout can no longer be charged to it. Classify its result.
         let policy = &attempt.received.0.policy;
         let identity = hash(message.identity());
         attempt.received.unfinished().ended(identity);
@@ -110,16 +119,23 @@ impl<'c, DB: Backend> Runs<'c, DB> {
                 attempt.received.succeeded(message.consumer, identity, outcome);
                 None
             }
+            // The message is already a dead letter, so there is no failure to count.
             Err(Origin::Library(Error::GivenUp { .. })) => None,
             Err(Origin::Library(error)) => Some(Failure::from_error(error, policy)),
             Err(Origin::Body(error)) => Some(Failure::from_body_error(view(error), policy)),
         };
-        let (verdict, instead) = record(&mut attempt, self.driver.slot.guard.take(), message, failure).await;
+
+        // Count the failure, or delete the count. The verdict says what to tell the broker after an error.
+        let (verdict, replacement) = record(&mut attempt, self.driver.slot.guard.take(), message, failure).await;
+
+        // Convert an error to the handler's type, and leave its text and verdict in `Received` for the consumer.
         ended.result = ended.result.map_err(|origin| {
-            let error = match instead.map_or(origin, Origin::Library) {
+            let error = match replacement.map_or(origin, Origin::Library) {
                 Origin::Library(error) => (ended.failed)(error),
                 Origin::Body(error) => error,
             };
+
+            // An error is only acknowledged if the message is a dead letter.
             if let Verdict::Acknowledge { .. } = verdict {
                 attempt.received.has_letter(message);
             }
@@ -184,6 +200,8 @@ impl Delivery<'_> {
         if attempts == 0 {
             return Err(Error::Combination("with zero attempts no message would run; allow at least one").into());
         }
+
+        // Take the steps that the attribute generates: begin and claim, run the body, commit or roll back, and count.
         let delivery = self.with_letters();
         let mut runs = Runs::of::<DB::Connection>();
         let source = runs.counting(source, attempts);
@@ -195,6 +213,7 @@ impl Delivery<'_> {
                     .finish(result, |error| BodyError::from_error(error.as_error()))
                     .await
             }
+            // There is no body to run: the message is a duplicate, or the claim failed.
             Err(ended) => ended,
         };
         runs.count(&delivery, ended, E::as_error).await.outcome()

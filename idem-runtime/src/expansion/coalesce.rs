@@ -117,6 +117,9 @@ impl<'c, DB: Backend> Member<'c, DB> {
 
     /// Waits in the queue until the delivery may run its body in a transaction that it shares with other deliveries, or
     /// learns that it has to use its own.
+    ///
+    /// Returns `Turn` in the first case, and keeps the shared connection in `self.turn`. Otherwise returns `Alone`,
+    /// with the source of a connection or an already known result. `nests` says whether the body needs a savepoint.
     pub(super) async fn join(
         &mut self,
         driver: &mut Driver<'c, DB>,
@@ -126,15 +129,21 @@ impl<'c, DB: Backend> Member<'c, DB> {
         nests: bool,
         trace: &mut Trace,
     ) -> Result<Placement<'c, DB>, Error> {
+        // A message that the in-memory cache knows needs no transaction. For any other, put off connecting, since the
+        // delivery may get to use another one's connection.
         match taken {
             SourceAnswer::Known(decision) => return Ok(Placement::Alone(SourceAnswer::Known(decision))),
             SourceAnswer::Connecting(connecting) => self.connecting = Some(connecting),
             SourceAnswer::Nothing => {}
         }
+
         // Do not share a transaction if this redelivery has already recorded its start in `idem_attempts`, before
         // calling an effect. That step may have found that the message possibly crashed a process, and it must then run
         // alone.
         let has_started = attempt.as_ref().is_some_and(|attempt| attempt.has_started);
+
+        // Nor share one if the delivery has been through the queue before, if it is called from the body of a handler
+        // with `coalesce` (it could wait behind its own caller), or if the testing kit watches it.
         let may_join = self.ticket.is_none() && !has_started && !IN_BODY.get() && !failpoints::is_watched();
         let sharing = if may_join { self.sharing.as_ref() } else { None };
         let queue =
@@ -142,6 +151,8 @@ impl<'c, DB: Backend> Member<'c, DB> {
         let (Some(sharing), Some(queue), Some(entry)) = (sharing, queue, BatchEntry::from_message(message)) else {
             return self.alone(driver, attempt, message, trace).await;
         };
+
+        // Wait while a message that may have crashed a process runs alone. Then enter the queue, without a connection.
         if let Some(attempt) = &mut attempt {
             attempt.admit(message).await?;
         }
@@ -159,12 +170,15 @@ impl<'c, DB: Backend> Member<'c, DB> {
         let ticket = self.ticket.insert(ticket);
         let mut call = ticket.enter(&sharing.pool).await;
         if let Call::Lead(permit) = call {
+            // This delivery may start a transaction. It connects, takes along those that wait, and awaits its own turn.
             ticket
                 .connect(&sharing.pool, connect(driver, self.connecting.take()))
                 .await?;
             call = lead(driver, permit, ticket, &sharing.pool).await;
         }
+
         match call {
+            // The message is claimed, and the body may run on the shared connection.
             Call::Turn(guard, level) => {
                 ticket.reach(Stage::Running);
                 if let Some(attempt) = attempt {
@@ -178,8 +192,10 @@ impl<'c, DB: Backend> Member<'c, DB> {
                     Earlier::default(),
                 ))));
             }
+            // The answer to the shared transaction's COMMIT was lost.
             Call::Unknown(cause) => return Err(unknown(&cause)),
             Call::Alone(permit) => self.permit = permit,
+            // These are not sent at this point.
             Call::Lead(_) | Call::CutOff | Call::Committed => {}
         }
         self.alone(driver, attempt, message, trace).await
@@ -195,6 +211,8 @@ impl<'c, DB: Backend> Member<'c, DB> {
     ) -> Result<Placement<'c, DB>, Error> {
         let source = self.connecting.take();
         let (Some(ticket), Some(sharing)) = (&self.ticket, &self.sharing) else {
+            // The delivery was never queued, so the caller connects as usual. `keep_order` stops it if the previous
+            // message of its key has not succeeded yet.
             let admission = self.sharing.as_ref().and_then(admission);
             let position = admission.as_ref().and_then(|admission| admission.take_position());
             keep_order(admission.as_deref(), position.as_ref(), Some(trace)).await?;
@@ -202,8 +220,12 @@ impl<'c, DB: Backend> Member<'c, DB> {
                 source.map_or(SourceAnswer::Nothing, SourceAnswer::Connecting),
             ));
         };
+
         ticket.keep_order(Some(trace)).await?;
         if driver.slot.guard.is_none() {
+            // The delivery gave up its slot in the consumer's concurrency limit when it was queued. Unless it has a
+            // permit from the queue, it waits for a slot again (`come_back`). `stand_by` lets a message that has to run
+            // alone go ahead meanwhile.
             ticket.reach(Stage::Queued);
             match (&self.permit, &mut attempt) {
                 (Some(_), _) => {}
@@ -212,9 +234,14 @@ impl<'c, DB: Backend> Member<'c, DB> {
             }
             ticket.connect(&sharing.pool, connect(driver, source)).await?;
         }
+
+        // If its shared transaction ended without a confirmed rollback, wait for the server to release the claim.
         if let Some(deadline) = ticket.seat.message.held_until.get() {
             Box::pin(abandoned::wait_for_release(&mut driver.slot, message, *deadline)).await?;
         }
+
+        // Tell the consumer's loop that the work begins. With `attempts`, also record that a redelivery starts. If it
+        // then has to wait until it can run alone, it gives up the queue's permit, which the others may need.
         ticket.reach(Stage::Running);
         if let Some(attempt) = attempt {
             if let Some(guard) = driver.slot.guard.take() {
@@ -243,6 +270,9 @@ impl<'c, DB: Backend> Member<'c, DB> {
 
     /// Lends the shared transaction to this delivery's body. If `nests`, wraps it in a savepoint to get a
     /// `sqlx::Transaction`.
+    ///
+    /// Returns what the body needs, in the same form as after a claim of its own, and a `Turn` in which to leave the
+    /// body's outcome.
     pub(super) async fn begin_turn(
         &mut self,
         mut trace: Trace,
@@ -250,10 +280,13 @@ impl<'c, DB: Backend> Member<'c, DB> {
     ) -> Result<(Fresh<'_, DB>, Turn<'_, DB>), EarlyExit> {
         let ended = &mut self.ended;
         let may_run_again = false;
+
+        // These are all set once `join` has returned a turn.
         let (Some((guard, level)), Some(ticket), Some(sharing)) = (&mut self.turn, &self.ticket, &self.sharing) else {
             let error = Error::transaction_lost();
             return Err(EarlyExit::Failed { error, may_run_again });
         };
+
         let (conn, cleanup) = guard.split();
         let held = if nests {
             let nested = DB::nested(conn).await;
@@ -264,10 +297,12 @@ impl<'c, DB: Backend> Member<'c, DB> {
         let held = match held.map_err(Error::at_begin) {
             Ok(held) => held,
             Err(error) => {
+                // Keep the span, because the delivery will run again in a transaction of its own.
                 ended.trace = Some(trace);
                 return Err(EarlyExit::Failed { error, may_run_again });
             }
         };
+
         trace.claimed(&[]);
         let fresh = Fresh {
             held,
@@ -285,19 +320,25 @@ impl<'c, DB: Backend> Member<'c, DB> {
     /// After the body ran in a shared transaction, gives the connection back, and returns a future that waits for that
     /// transaction to end. Returns `None` if the delivery had its own transaction, since its result is then already
     /// final.
+    ///
+    /// The future yields `Stands` after a commit, and `Void` after a rollback, when the delivery has to run again.
     pub(super) fn confirm<'a>(
         &'a mut self,
         driver: &'a mut Driver<'c, DB>,
         has_succeeded: bool,
     ) -> Option<BoxFuture<'a, GroupResult>> {
+        // Without a ticket, the delivery was never queued.
         let ticket = self.ticket.as_ref()?;
         let sharing = self.sharing.as_ref()?;
         let Some((guard, _)) = self.turn.take() else {
+            // It was queued, but ran in its own transaction. If that committed, the next message of its key may run.
             if has_succeeded {
                 ticket.seat.succeeded();
             }
             return None;
         };
+
+        // Return the connection with the body's outcome, and tell the consumer's loop that only the commit is left.
         ticket.report(self.ended.work.take().map(|work| Report { guard, work }));
         ticket.reach(Stage::Finishing);
         let kept = &mut self.permit;
@@ -305,6 +346,7 @@ impl<'c, DB: Backend> Member<'c, DB> {
         Some(Box::pin(async move {
             match ticket.next(&sharing.pool).await {
                 Call::Committed => {
+                    // Now do what had to wait for the commit.
                     if let Some(on_commit) = driver.on_commit.take() {
                         on_commit();
                     }
@@ -320,10 +362,12 @@ impl<'c, DB: Backend> Member<'c, DB> {
                     }
                     GroupResult::Unknown(error)
                 }
+                // It was rolled back. Keep the queue's permit for the run in a transaction of its own.
                 Call::Alone(permit) => {
                     *kept = permit;
                     GroupResult::Void
                 }
+                // These are not sent after a turn.
                 Call::Lead(_) | Call::Turn(..) | Call::CutOff | Call::Duplicate => GroupResult::Void,
             }
         }))

@@ -101,7 +101,11 @@ impl<'c, DB: Backend> Runs<'c, DB> {
         value.ok_or_else(|| Ended::new(failed).with(Err(Error::Combination("only `read` can skip an effect"))))
     }
 
-    /// Like [`effect`](Self::effect), but returns `None` if `read` has skipped the call.
+    /// Gets an effect's result, and calls its provider if necessary. Returns `None` if `read`, the user's function that
+    /// builds the request, has skipped the call.
+    ///
+    /// `Err` is the final result of a delivery whose body must not run: it failed, or the message is a duplicate.
+    /// `failed` converts an error to the handler's type, and `codec` decodes a duplicate's stored value.
     pub async fn read_effect<S: Source<'c, Database = DB>, V, T, E>(
         &mut self,
         source: Option<S>,
@@ -116,10 +120,15 @@ impl<'c, DB: Backend> Runs<'c, DB> {
             .map_err(|error| Ended::new(failed).with(Err(error)))?;
         let request = Request::Message(message);
         let name = calls.name;
+
+        // Only the delivery's first effect gets the source. Keep its pool, to connect again after a call.
         let is_first = source.is_some();
         if let Some(source) = &source {
             self.driver.slot.pool = source.shared_pool().cloned();
         }
+
+        // Connect, and with `attempts` record that the delivery starts. The source's cache may already know the
+        // message.
         let taken = self.take(source, request, Begin::Pipelined);
         let taken = Attempt::counted(self.attempt.as_deref_mut(), taken, request);
         let result = match self.driver.connect(taken).await {
@@ -127,6 +136,8 @@ impl<'c, DB: Backend> Runs<'c, DB> {
             Ok(Some(decision)) => Ok(EffectOutcome::Decided(decision)),
             Err(error) => Err(error),
         };
+
+        // A fence is a check that the handler's transaction runs later, to confirm that a skip or a result still holds.
         let error = match result {
             Ok(EffectOutcome::Skipped(fence)) => {
                 self.fences.push(fence);
@@ -143,6 +154,7 @@ impl<'c, DB: Backend> Runs<'c, DB> {
                     reason,
                 },
             },
+            // The message is a duplicate or stale, so the delivery ends here.
             Ok(EffectOutcome::Decided(decision)) => {
                 if let Some(received) = &self.driver.slot.received {
                     received.note_duplicate(&decision);
@@ -151,6 +163,8 @@ impl<'c, DB: Backend> Runs<'c, DB> {
             }
             Err(error) => error,
         };
+
+        // The effect's own failure can cost an attempt, although the body has not run.
         if let Some(attempt) = &mut self.attempt {
             attempt.has_failed_effect = error.is_of_effect();
         }
@@ -166,6 +180,8 @@ enum EffectOutcome {
     Decided(Decision),
 }
 
+/// Resolves one effect: returns its result, the fact that it was skipped, or the decision that the handler must not
+/// run. `is_first` says whether this is the delivery's first effect.
 fn result<'a, 'e: 'a, DB: Backend>(
     slot: &'a mut ConnectionSlot<'_, DB>,
     message: &'a MessageRequest<'a>,
@@ -174,6 +190,7 @@ fn result<'a, 'e: 'a, DB: Backend>(
     is_first: bool,
 ) -> BoxFuture<'a, Result<EffectOutcome, Error>> {
     Box::pin(async move {
+        // Reject settings that cannot work together, and tell the testing kit which table is used.
         check(message, &calls).map_err(Error::Combination)?;
         failpoints::uses(EFFECTS.name, Request::Message(message));
         let http = if calls.has_ledger {
@@ -183,6 +200,7 @@ fn result<'a, 'e: 'a, DB: Backend>(
         };
         let is_request = http.is_some();
         let name = calls.name;
+
         // Before the first external call, insert the message's claim and roll it back, to check that the handler would
         // run. Only a real claim reveals that the partition for the message's day has expired, or that another worker
         // took over the dead letter being replayed.
@@ -192,12 +210,16 @@ fn result<'a, 'e: 'a, DB: Backend>(
                 return Ok(EffectOutcome::Decided(decision));
             }
         }
+
+        // Get the result. Only `Claimed` needs more work: the message already has claims, so nothing was called.
         let claims = match resolve(slot, message, calls, read, http).await? {
             Resolution::Done(key, json, fence) => return Ok(EffectOutcome::Done(key, json, fence)),
             Resolution::Skipped(fence) => return Ok(EffectOutcome::Skipped(fence)),
             Resolution::Decided(decision) => return Ok(EffectOutcome::Decided(decision)),
             Resolution::Claimed(claims) => claims,
         };
+
+        // If the message's own key is among them, it is an ordinary duplicate, and gets the stored value.
         let has_own = message
             .key
             .as_ref()
@@ -209,6 +231,7 @@ fn result<'a, 'e: 'a, DB: Backend>(
                 ..Earlier::default()
             })));
         }
+
         // The message is a duplicate, but run the claim anyway, because there is something to commit: this message's
         // own key, if another message with the same business key did the work, or the progress of a dead letter's
         // replay.

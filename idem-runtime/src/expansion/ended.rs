@@ -46,7 +46,7 @@ impl<T, E> Ended<T, E> {
         })
     }
 
-    /// What the caller of a handler with `keep_type` gets.
+    /// What the caller of a handler with `keep_type` gets: `Ok(())` for a processed message and a duplicate alike.
     pub fn without_outcome(self) -> Result<T, E>
     where
         T: Unit,
@@ -120,13 +120,18 @@ where
 {
 }
 
-/// The value of a handler with `keep_type`.
+/// Limits the attribute's flag `keep_type` to handlers that return `Result<(), E>`.
+///
+/// With that flag, a handler keeps its declared return type instead of returning an `Outcome`. It then has to return
+/// a value for a duplicate too, whose body does not run. Only `()` can be made up like that, so only `()` implements
+/// this trait, and any other type gets the compile error below.
 #[diagnostic::on_unimplemented(
     message = "a duplicate does not run the body, so it has no `{Self}` to return",
     label = "needs a handler that returns `Result<(), E>`",
     note = "leave `keep_type` out, and call the handler from a function that matches its `Outcome`; with `replay`, a duplicate gets the first delivery's value"
 )]
 pub trait Unit {
+    /// The value that the caller gets, whether or not the body ran.
     const UNIT: Self;
 }
 

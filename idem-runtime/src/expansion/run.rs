@@ -89,8 +89,11 @@ impl<'c, DB: Backend> Runs<'c, DB> {
         }
     }
 
-    /// Begins and claims. The first run takes the source. With a codec, a duplicate returns the stored value.
-    /// `Err` is the result of a delivery that has no body to run.
+    /// Begins a transaction and claims the message. Returns the open transaction, in which to run the body. `Err` is
+    /// the result of a delivery that has no body to run, such as a duplicate or a failed claim.
+    ///
+    /// Only the first run passes a `source`. `failed` converts an error to the handler's type. With a codec, a
+    /// duplicate returns the stored value.
     pub fn begin<'l, S, T: 'l, E: 'l>(
         &'l mut self,
         source: Option<S>,
@@ -104,10 +107,13 @@ impl<'c, DB: Backend> Runs<'c, DB> {
         Box::pin(async move {
             let request = match request {
                 Ok(request) if request.len() > 0 => request,
+                // An empty batch has nothing to claim.
                 Ok(_) => return Err(Ended::new(failed)),
                 Err(error) => return Err(Ended::new(failed).with(Err(error))),
             };
-            // A member of a group does not make its own claim, so it cannot be chained.
+
+            // Ask to send the claim with another delivery's COMMIT (`Chained`), which saves a round trip. A delivery
+            // with `coalesce` may not make its own claim, so it only sends BEGIN and the claim together.
             let begin = if self.member.is_none() {
                 Begin::Chained
             } else {
@@ -117,16 +123,21 @@ impl<'c, DB: Backend> Runs<'c, DB> {
             #[cfg(feature = "effects")]
             let fences = self.fences.clone();
             let started = self.start(taken, request).await;
+
+            // Run the fences: checks that what the effects decided before the transaction, such as a skip, still holds.
             #[cfg(feature = "effects")]
             let started = match started {
                 Ok(open) if !fences.is_empty() => open.pass(fences).await,
                 started => started,
             };
+
             let (result, may_run_again) = match started {
                 Ok(open) => return Ok(Running { open, failed, codec }),
                 Err(EarlyExit::Skipped(decision, trace)) => (Outcome::from_decision(&decision, codec, trace), false),
                 Err(EarlyExit::Failed { error, may_run_again }) => (Err(error), may_run_again),
             };
+
+            // No body ran, so none of the messages counts as new.
             let ended = Ended {
                 fresh: vec![false; request.len()],
                 may_run_again,
@@ -143,9 +154,12 @@ impl<'c, DB: Backend> Runs<'c, DB> {
         taken: SourceAnswer<'c, 'c, DB>,
         request: Request<'l>,
     ) -> Result<Open<'l, DB>, EarlyExit> {
+        // `member` is set with `coalesce`. Wait in its queue for a turn in a shared transaction, or to run alone.
         let (taken, trace) = match (self.member.as_deref_mut(), request) {
             (Some(member), Request::Message(message)) => {
                 let mut trace = member.trace(request).logged_by_service(self.is_logged_by_service);
+                // A handler that needs a `sqlx::Transaction` cannot pipeline BEGIN. In a shared one, it gets a
+                // savepoint.
                 let nests = !self.pipelines;
                 let attempt = self.attempt.as_deref_mut();
                 match Box::pin(member.join(&mut self.driver, attempt, taken, message, nests, &mut trace)).await {
@@ -166,10 +180,14 @@ impl<'c, DB: Backend> Runs<'c, DB> {
                 Trace::start(request).logged_by_service(self.is_logged_by_service),
             ),
         };
+
+        // The delivery runs in a transaction of its own.
         self.number += 1;
         if self.number > 1 {
             Trace::runs_again(Some(request.consumer()));
         }
+
+        // With `attempts`, connecting also records that a redelivery starts.
         let taken = Attempt::counted(self.attempt.as_deref_mut(), taken, request);
         let held_as = if self.pipelines {
             Hold::Connection
@@ -178,6 +196,7 @@ impl<'c, DB: Backend> Runs<'c, DB> {
         };
         let fresh = self.driver.start(taken, request, trace, held_as).await?;
         if let Some(attempt) = &mut self.attempt {
+            // The body runs next, so a failure from now on can cost an attempt.
             attempt.has_run_body = true;
         }
         Ok(Open::new(fresh, request, self.number, None))
@@ -309,6 +328,8 @@ struct CloseResult {
 }
 
 impl<'l, DB: Backend> Open<'l, DB> {
+    /// Wraps a transaction that holds a new claim, and builds the `Tx` that the body gets. `turn` is set if the
+    /// transaction is shared with other deliveries.
     fn new(fresh: Fresh<'l, DB>, request: Request<'l>, attempt: u32, turn: Option<Turn<'l, DB>>) -> Self {
         Self {
             tx: Tx {
@@ -348,6 +369,8 @@ impl<'l, DB: Backend> Open<'l, DB> {
 
     /// Commits or rolls back the transaction. If it is shared with other deliveries, only hands over the body's outcome
     /// and events, and the group ends it later.
+    ///
+    /// The result has the error, if there is one, and says whether the delivery may run again.
     fn close(mut self, body: Body) -> BoxFuture<'l, CloseResult> {
         if let Some(Turn { ended, .. }) = self.turn {
             ended.trace = Some(self.trace);
@@ -358,6 +381,7 @@ impl<'l, DB: Backend> Open<'l, DB> {
             });
             return Box::pin(poll_fn(|_| Poll::Ready(CloseResult::default())));
         }
+
         // Let the consumer start its next message now, so that a claim is waiting when the next COMMIT is sent.
         if matches!(body, Body::Succeeded(_))
             && self.cleanup.may_chain()
@@ -366,6 +390,7 @@ impl<'l, DB: Backend> Open<'l, DB> {
             admission.commit_starts();
         }
         Box::pin(async move {
+            // If the body has a value to store, list the claims that get it.
             let keys = match body {
                 Body::Succeeded(Some(_)) => self.request.keys_with_value(),
                 _ => Vec::new(),
