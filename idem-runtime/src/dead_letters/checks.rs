@@ -11,6 +11,7 @@ use crate::registry::handlers;
 use crate::registry::retain::Retain;
 use crate::registry::windows::Windows;
 
+/// Adds the doctor's findings about each consumer's dead letters.
 pub(crate) async fn examine<DB: Backend>(
     conn: &mut DB::Connection,
     windows: &Windows,
@@ -20,6 +21,8 @@ pub(crate) async fn examine<DB: Backend>(
     for row in DB::query(conn, select.to_owned()).await?.rows {
         let consumer = &row.text(0)?;
         let mut letters = Letters::<DB> { conn, consumer };
+
+        // Report dead letters that have no retention period (window), or are long past it.
         findings.extend(match windows.declared_for_letters(consumer) {
             None => letters.without_window().await?,
             Some(Retain::For(window)) => letters.overdue(window).await?,
@@ -31,6 +34,8 @@ pub(crate) async fn examine<DB: Backend>(
         if handlers().next().is_some() && handlers().all(|handler| handler.consumer != consumer) {
             findings.extend(letters.without_handler().await?);
         }
+
+        // Report those that no replayer picks up, and those that cannot be replayed because their claim is gone.
         findings.extend(letters.without_worker().await?);
         findings.extend(letters.without_claim().await?);
     }
@@ -103,7 +108,11 @@ impl<DB: Backend> Letters<'_, DB> {
         }))
     }
 
+    /// Returns a warning if some of the consumer's dead letters have lost the claim that keeps late copies of their
+    /// message from running.
     async fn without_claim(&mut self) -> sqlx::Result<Option<Finding>> {
+        // In this SQL, `l` is the dead letter and `c` is the claim. Unless the message has a version, dead-lettering
+        // sets its claim's version to `PINNED`, so a claim without that has replaced the original.
         let pinned = format!("l.version IS NOT NULL OR c.version = {PINNED}");
         let lacks_claim = |key: &str, fits: &str| {
             format!(
@@ -116,6 +125,8 @@ impl<DB: Backend> Letters<'_, DB> {
         // For the business key, any claim will do, not only one that is marked as dead-lettered. The replay of another
         // dead letter with the same business key may have turned it into an ordinary claim.
         let business_key = lacks_claim("business_key", "1 = 1");
+
+        // Leave out a dead letter whose handler has already completed in a replay.
         let is_passed = is_passed(DB::SYNTAX);
         let gone = format!("state <> 'archived' AND ({key} OR {business_key}) AND NOT ({is_passed})");
         Ok(self.find(&gone).await?.map(|letters| {

@@ -25,6 +25,7 @@ pub(super) async fn keep<DB: Backend>(
     message: &MessageRequest<'_>,
     payload: &[u8],
 ) -> Result<bool, Error> {
+    // Find the message's dead letters. If it has no id or no dead letter, there is nothing to attach a copy to.
     let Some(id) = message.id() else { return Ok(true) };
     let select = format!(
         "SELECT id, payload, corrected FROM idem_dead_letters WHERE {} AND version IS NULL AND state <> 'archived' ORDER BY id",
@@ -40,16 +41,19 @@ pub(super) async fn keep<DB: Backend>(
         return Ok(true);
     };
 
+    // Nothing is lost if a dead letter has this payload, as its original or as an operator's correction.
     if payload.is_empty() || stored.any(is_payload) {
         return Ok(true);
     }
 
+    // The recorder writes to the history table, and is inactive if that cannot be used.
     let letter = first.number(0).map_err(Error::at_letters)?;
     let recorder = Recorder::new(guard, "the producer").await?;
     if !recorder.is_active {
         return Ok(false);
     }
 
+    // Compare with the copies that the history already has. Only those of the same length are fetched.
     let select = format!(
         "SELECT CASE WHEN length(replacement) = {} THEN replacement END FROM idem_history WHERE letter = {letter} AND action = '{}'",
         payload.len(),
@@ -64,6 +68,7 @@ pub(super) async fn keep<DB: Backend>(
         return Ok(false);
     }
 
+    // Add the payload to the history, as a replacement that the producer sent for the first dead letter.
     let subject = Subject {
         business_key: message.business_key.as_ref().map(EncodedKey::as_str).map(str::to_owned),
         letter: Some(letter),

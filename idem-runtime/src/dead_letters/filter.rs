@@ -109,6 +109,7 @@ impl Filter {
         self
     }
 
+    /// Returns the filter as an SQL condition on `idem_dead_letters`.
     pub(crate) fn condition(&self, sql: &'static Syntax) -> String {
         let state = match self.state {
             Some(state) => format!("state = '{state}'"),
@@ -116,10 +117,14 @@ impl Filter {
         };
 
         let mut conditions = self.conditions.clone();
+
+        // A dead letter without a key is found by its message's id instead.
         for key in self.keys.iter().map(|key| sql.text(key)) {
             conditions.and(format!("(message_id = {key} OR {})", has_id(sql, &key)));
         }
 
+        // Keep the dead letters of the message for which the effect with this idempotency key was called, whether by
+        // the dead letter's own handler or by another one.
         for key in self.effects.iter().map(|key| sql.text(key)) {
             let effect = format!(
                 "effect_key = {key} AND ((e.consumer, e.message_id) = ({ACTION}) OR {})",

@@ -98,20 +98,26 @@ impl<'a> GiveUp<'a> {
 
     /// Locks the message's claims and stores its dead letter in one transaction, unless a claim shows that it needs
     /// none.
+    ///
+    /// Returns what became of the message. If it is dead-lettered, now or earlier, also returns its tombstone: the mark
+    /// on its claim that keeps redeliveries from running.
     pub(crate) fn run<DB: Backend>(
         self,
         guard: &'a mut ConnectionGuard<'_, DB>,
     ) -> BoxFuture<'a, Result<GiveUpOutcome, Error>> {
         Box::pin(async move {
+            // Fail if the message is too large to store. One that was read from the database is known to fit.
             if !self.received.0.is_from_database {
                 let size = self.received.payload().len() + encode_headers(self.received.headers()).len();
                 check_size(size, self.error)?;
             }
 
+            // Store with the headers which other handlers have processed the message, so that a replay skips them.
             let headers = self.progress(guard).await?.encode(self.received.headers());
             let nesting = autonomous::begin(guard).await?;
             let claims = self.claim::<DB>(guard.connection()).await;
             let written = match claims {
+                // No new dead letter is needed. If the message has one with another payload, keep this payload too.
                 Ok(Err(decided)) => {
                     Session::on(guard, nesting).roll_back().await;
                     return self.keep_copy(guard, decided).await;
@@ -129,6 +135,7 @@ impl<'a> GiveUp<'a> {
                 Err(error) => Err(error),
             };
 
+            // Commit, or roll back after an error. `is_first` says whether this kind of error is new.
             let (id, tombstone, is_first) = autonomous::end(guard, nesting, written).await?;
             self.report(id, tombstone.attempts, is_first);
             Ok((Put::Stored(id), Some(tombstone)))
@@ -156,6 +163,8 @@ impl<'a> GiveUp<'a> {
         let sql = DB::SYNTAX;
         let called = self.received.trail().called.clone();
         let mut progress = Progress::default();
+
+        // `called` lists each handler that was called for this delivery. Skip the one that is being dead-lettered.
         for (consumer, key, fingerprint) in &called {
             let version = None;
             let action = Identity { consumer, key, version };
@@ -163,6 +172,8 @@ impl<'a> GiveUp<'a> {
                 continue;
             }
 
+            // Look for that handler's claim. It does not count if it marks a dead letter (its result starts with `!`),
+            // or has another fingerprint. Without a fingerprint to compare, the column is compared with itself.
             let fingerprint = fingerprint.as_ref().map_or("fingerprint".to_owned(), sql.fingerprint);
             let select = format!(
                 "SELECT 1 FROM processed_messages WHERE {} AND (result IS NULL OR result NOT LIKE '!%') \
@@ -193,22 +204,28 @@ impl<'a> GiveUp<'a> {
         let message = self.message;
         let version = self.message.identity().version;
         let mut claims = Vec::new();
+
+        // A message has a claim for each of its keys: its own, and its business key.
         for claim_key in message.places() {
             let claim = LockedClaim::insert::<DB>(conn, message.consumer, claim_key.key, message.fingerprint).await;
             let claim = claim.map_err(Error::at_claim)?;
             if let Some(earlier) = claim.tombstones.iter().find(|earlier| earlier.version == version) {
                 // A message with this key and version was already dead-lettered, and left its mark (a tombstone) on the
                 // claim. Find out whether it was this same message, which then needs no second dead letter.
-                let is_own = match (message.id(), version) {
+                let is_same_message = match (message.id(), version) {
+                    // The claim on the message's own id proves that. But `Why::Copy` asks for a second dead letter, for
+                    // another payload, unless the first was discarded.
                     (Some(id), _) => id == claim_key.key && (self.why != Why::Copy || earlier.is_discarded),
                     // This version's dead letter was discarded, so treat every message with that version as discarded
                     // too, whatever its payload.
                     (None, Some(_)) if earlier.is_discarded => true,
+                    // Without an id, only the payload can tell.
                     (None, _) => self.has_letter::<DB>(conn).await.map_err(Error::at_letters)?,
                 };
-                if is_own {
+                if is_same_message {
                     return Ok(Err((Put::AlreadyGivenUp, Some(*earlier))));
                 }
+                // This message needs a dead letter of its own. Each adds a tombstone to the claim, so limit them.
                 if claim.tombstones.len() > MOST_WAITING {
                     return Err(LetterError::ActionGivenUp.into());
                 }
@@ -217,11 +234,14 @@ impl<'a> GiveUp<'a> {
             }
 
             let needs_letter = match version {
+                // The dead letter with the same version, which this one was to follow, is gone.
                 Some(_) if self.why == Why::Follows => false,
+                // The message waits for an earlier version, so that version must still be a dead letter.
                 Some(version) if self.why == Why::Waits => {
                     let holds_up = |earlier: &Tombstone| earlier.holds_up(claim.version, version);
                     claim.tombstones.len() <= MOST_WAITING && claim.tombstones.iter().any(holds_up)
                 }
+                // Otherwise it needs a dead letter unless it is stale or was processed.
                 Some(_) => claim.version < version,
                 None => claim.is_new,
             };
@@ -296,6 +316,8 @@ impl<'a> GiveUp<'a> {
         headers: &[u8],
     ) -> sqlx::Result<(i64, Tombstone, bool)> {
         let sql = DB::SYNTAX;
+
+        // The last row is the new dead letter. A row before it means that its error group already had one.
         let rows = DB::query(conn, self.insert(sql, headers)).await?.rows;
         let (letter, others) = rows.split_last().ok_or(sqlx::Error::RowNotFound)?;
         let id = letter.number(0)?;
@@ -306,6 +328,7 @@ impl<'a> GiveUp<'a> {
             first_at: letter.number(2)?,
         };
 
+        // Give each claim a version if it has none, because pruners leave claims with a version alone.
         let unprunable = self.message.version.map_or(PINNED, ClaimedVersion::floor);
         for mut claim in claims {
             claim.tombstones.push(tombstone);
@@ -364,9 +387,12 @@ impl<'a> GiveUp<'a> {
             Why::Crashed => "crashed",
             Why::Waits | Why::Follows | Why::Copy => "waiting",
             Why::Put => "put",
+            // This message has not failed. It only waits for a process that has its handler, so report nothing.
             Why::HandedOver => return,
         };
         self.received.trail().stored_letter = Some(id);
+
+        // A `Service` logs the dead letter itself, and these events then get a lower level.
         let is_detail = self.received.trail().is_logged_by_service;
         telemetry::given_up(self.message, &letter, reason, attempts, is_detail);
         if is_first {

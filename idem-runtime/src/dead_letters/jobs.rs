@@ -20,6 +20,8 @@ pub(crate) const VERSION: i64 = 1;
 /// How long the record of a bulk replay or a bulk drop is kept after it last made progress.
 const KEPT_FOR: Duration = Duration::from_hours(30 * 24);
 
+/// Deletes the jobs (operators' bulk replays and drops) that have made no progress for `KEPT_FOR`. Stops without an
+/// error if their optional tables cannot be used.
 pub(crate) async fn prune<DB: Backend>(run: &Context<'_, DB>, pruned: &Pruned) -> Result<(), Error> {
     // Returns the numbers that a statement selects, or `None` if its table cannot be used.
     let execute = |table: &'static SideTable, statement: String| async move {
@@ -34,6 +36,7 @@ pub(crate) async fn prune<DB: Backend>(run: &Context<'_, DB>, pruned: &Pruned) -
     for job in execute(&JOBS, old).await?.unwrap_or_default() {
         let of_job = format!("FROM idem_job_letters WHERE job = {job}");
 
+        // Delete the job's list of dead letters in chunks, and the job itself last, so that a later run can resume.
         loop {
             let letters = execute(&JOB_LETTERS, format!("SELECT letter {of_job} LIMIT 500")).await?;
             let Some(letters) = letters else { return Ok(()) };

@@ -31,6 +31,7 @@ pub(crate) async fn prune<DB: Backend>(run: &Context<'_, DB>, pruned: &mut Prune
     Ok(())
 }
 
+/// Discards the consumer's dead letters that are older than the retention period `window`, and counts them in `pruned`.
 async fn discard_past<DB: Backend>(
     run: &Context<'_, DB>,
     consumer: &str,
@@ -48,6 +49,7 @@ async fn discard_past<DB: Backend>(
         past.clone()
     };
 
+    // Page through them by id. `discard_if` checks `past` again, because a letter may have changed meanwhile.
     let mut id = 0;
     loop {
         let select = format!("SELECT id FROM idem_dead_letters WHERE {due} AND id > {id} ORDER BY id LIMIT {limit}");

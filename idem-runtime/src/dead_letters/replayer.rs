@@ -144,6 +144,8 @@ impl<'h, DB: Backend> Replayer<'h, DB> {
         Fut: Future<Output = Result<T, E>> + Send + 'h,
         E: AsError<Kind>,
     {
+        // Erase the handler's types. Its future yields `None` after a success, and otherwise the classified failure and
+        // whether it was a conflict with another transaction.
         let deliver: Deliver<'h, DB> = Box::new(move |letter| {
             let received = letter.received.clone();
             let result = handler(letter);

@@ -197,15 +197,21 @@ impl<'a, T: 'a> Effect<'a, T> {
         Fut: Future<Output = Result<T, E>> + Send + 'a,
         E: Into<Failed>,
     {
+        // Encode the request as JSON, the form in which it is stored. `unfit` describes why a value cannot be
+        // converted.
         let request = match request {
             Some(request) => (codec.encode)(request).map_err(unfit),
             None => Ok(NO_REQUEST.to_owned()),
         };
 
+        // Decodes a stored request and encodes it again, which shows whether its type has changed and loses values.
         let reread: Reread<'a> = Box::new(move |stored| {
             let decoded = (codec.decode)(stored).map_err(unfit)?;
             (codec.encode)(&decoded).map_err(unfit)
         });
+
+        // Wrap the user's `call` so that it takes and returns JSON. It gets the stored request, which an earlier
+        // delivery may have written, and is told whether that equals the present one.
         let present = request.clone();
         let call: Invoke<'a, Json> = Box::new(move |KeyedRequest { key, request }| {
             Box::pin(async move {
@@ -213,6 +219,7 @@ impl<'a, T: 'a> Effect<'a, T> {
                 let request = (codec.decode)(&request).map_err(unfit);
                 let request = request.map_err(|why| Failed::rejected(format!("its stored request {why}")))?;
                 let value = call(Call::new(key, request, is_present)).await.map_err(Into::into)?;
+                // The call has succeeded even if its value cannot be encoded, so that error goes inside the `Ok`.
                 Ok(encode(&value).map_err(unfit))
             })
         });

@@ -170,7 +170,7 @@ mod tests {
 
     /// If a release derived another key for the same effect, the provider would charge again.
     #[test]
-    fn p13_a_tenants_keys_never_change() {
+    fn p13_a_key_derived_for_a_tenant_matches_its_pinned_value() {
         let tenant = Tenant::new("acme").ok();
         let consumer = "billing";
         let key = "42";

@@ -43,10 +43,13 @@ pub(crate) async fn mark_applied<DB: Backend>(run: &Context<'_, DB>) -> Result<O
         ledger.message_is_done()
     );
     while let Some(keys) = effects_where(run, &unmarked).await? {
+        // A key that starts with `|` is a business key, which gets a mark of its own.
         let mark = format!(
             "UPDATE idem_effects SET applied = CASE WHEN {is_unused} THEN {NOT_APPLIED} \
                WHEN message_id LIKE '|%' THEN {APPLIED_BUSINESS} ELSE {APPLIED} END WHERE {keys}"
         );
+
+        // A chunk that is not full was the last one.
         if autonomous::run_on(run.pool, &mark).await?.changed < run.chunk.min(LARGEST_CHUNK).into() {
             break;
         }
@@ -132,6 +135,8 @@ async fn remove_effects<DB: Backend>(
     condition: &str,
 ) -> Result<u64, PruneError> {
     let mut guard = ConnectionGuard::acquire(run.pool).await.map_err(PruneError::Database)?;
+
+    // If the archive is a table, create it if it is missing, before the transaction begins.
     let nesting = async {
         if archive.takes() == Takes::Copies && !autonomous::exists(&mut guard, &EFFECTS_ARCHIVE).await? {
             let after = guard.run(|conn| DB::after_create(conn, EFFECTS_ARCHIVE.name)).await;
@@ -144,6 +149,9 @@ async fn remove_effects<DB: Backend>(
     let nesting = nesting.await.map_err(PruneError::Database)?;
     let taken = take_effects::<DB>(guard.connection(), archive.takes(), condition).await;
     let mut session = Session::on(&mut guard, nesting);
+
+    // Write the rows to the archive's file, if it has one, and commit. If the file or the deletion fails, no COMMIT was
+    // sent, so roll back.
     let error = match taken {
         Ok((removed, lines)) => match archive.write_and_commit(lines, async { session.commit().await }).await {
             Err(error @ PruneError::Archive(_)) => error,

@@ -75,9 +75,13 @@ impl Statements {
         // Also look for rows under the message's own key, not only under its business key. A call that was made before
         // the handler had a business key is stored there.
         let own = sql.text(message.key.as_ref().map_or(message.identity().key, |own| own.as_str()));
+
+        // List the keys of the message's claims. Claims in the table that is partitioned by day are not covered.
         let plain = message.places().into_iter().filter(|claim| claim.day.is_none());
         let keys: Vec<String> = plain.map(|claim| sql.text(claim.key)).collect();
         let keys = or_null(if keys.is_empty() { None } else { Some(keys.join(", ")) });
+
+        // In a replay, statements only apply while no other worker has taken over the dead letter.
         let is_replay = letter.is_some();
         let letter = letter.map(|(id, revision)| {
             format!(" AND EXISTS (SELECT 1 FROM idem_dead_letters WHERE id = {id} AND revision = {revision})")
@@ -91,6 +95,7 @@ impl Statements {
             ""
         };
 
+        // A random number identifies this delivery as the holder of the lease. 0 would mean that nobody holds it.
         let owner = random_number().max(1);
         failpoints::leases(owner);
         // A replay does not compare fingerprints, because an operator may have corrected the payload on purpose.
@@ -116,6 +121,7 @@ impl Statements {
             owner,
             lease: provider.lease.as_millis(),
             window: provider.usable().map(|usable| usable.as_millis()),
+            // What each change adds to the row's fencing token. The token thus shows whether the effect had a `find`.
             step: if calls.find.is_some() { WITH_FIND } else { 1 },
             opening_state: LedgerState::Started,
             opening_error: None,
@@ -172,6 +178,8 @@ impl Statements {
         let window = or_null(self.window);
         let state = self.opening_state.name();
         let error = sql.text_or_null(self.opening_error);
+
+        // The fencing token starts at a value that shows whether the effect has a `find`.
         let token = if self.step == WITH_FIND { WITH_FIND } else { 0 };
         format!(
             "INSERT INTO idem_effects (consumer, message_id, effect, day, state, error, effect_key, request, fingerprint, \
@@ -224,6 +232,8 @@ impl Statements {
         let lease = self.lease;
         let state = self.opening_state.name();
         let error = sql.text_or_null(self.opening_error);
+
+        // Raise the fencing token, so that any other worker that read the row notices the change.
         let mut token = seen.token.saturating_add(self.step);
         let mut restart = String::new();
         let mut keep = String::new();
@@ -240,6 +250,8 @@ impl Statements {
                 or_null(self.window),
                 sql.now
             );
+
+            // Keep the old key in a row of its own, in case a late answer arrives for it.
             if *key != seen.key {
                 keep = format!("; {}", self.keep_replaced(seen));
             }
@@ -257,6 +269,8 @@ impl Statements {
         let sql = self.sql;
         let row = &self.row;
         let owner = self.owner;
+
+        // The new row's name is the effect's name and the old key. Shorten the former so that both fit the column.
         let end = self.name.floor_char_boundary(NAME_OF_REPLACED);
         let name = self.name.get(..end).unwrap_or_default();
         let error = old.result.as_ref().err().filter(|error| !error.is_empty());

@@ -42,10 +42,14 @@ impl Fence {
 
 /// Runs `read` in a transaction that is always rolled back. Fails the effect if `read` tries to write, because the
 /// write would be lost.
+///
+/// `read` is the user's function that builds the effect's request. The outer error is the library's. The inner result
+/// has the request, `None` if the call is to be skipped, or the effect's failure.
 pub(super) async fn read_only<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
     read: &dyn Reads<DB>,
 ) -> Result<Answer<Option<Json>>, Error> {
+    // Not every database refuses writes in this transaction, so also compare its count of changes, if it has one.
     let level = autonomous::begin_reading(guard).await?;
     let before = changes::<DB>(guard.connection()).await;
     let answer = read.read(guard.connection()).await;
@@ -57,10 +61,13 @@ pub(super) async fn read_only<DB: Backend>(
         return Ok(Err(Failed::rejected(why)));
     }
 
+    // The connection broke, which is not the message's fault, so make the failure transient.
     if !guard.is_usable() {
         let source = answer.map_or_else(|failed| failed.source, |_| "its connection has broken".into());
         return Ok(Err(Failed::rejected(Marked::transient(source))));
     }
+
+    // Let the guard see an error, which may call for a new connection.
     Ok(answer.inspect_err(|failed| guard.note_error(&*failed.source)))
 }
 

@@ -97,6 +97,7 @@ impl OtherRow {
 impl Record {
     pub(crate) const COLUMNS: &str = "state, effect_key, generation, owner, token, request, result, error, fingerprint, age, ends_at, max_age, seen_at";
 
+    /// Reads a row that has a nonce in column 0, then [`COLUMNS`](Self::COLUMNS), and the database's time in column 14.
     pub(crate) fn read(row: &dyn Row) -> sqlx::Result<Self> {
         let state = row.text(1)?;
         let mut known = [
@@ -112,6 +113,7 @@ impl Record {
         // test then waits neither for the lease to expire, nor for the call to become visible at the provider.
         let is_long_over = owner != 0 && failpoints::is_dead(owner);
         Ok(Self {
+            // Any other state counts as `Spoiled`, the cautious choice: a request may have acted.
             state: known
                 .find(|known| known.name() == state)
                 .unwrap_or(LedgerState::Spoiled),
@@ -120,6 +122,7 @@ impl Record {
             owner,
             token: row.number(5)?,
             request: row.text(6)?,
+            // The stored result or, if there is none, the stored error.
             result: row.optional_text(7)?.ok_or(row.text(8)?),
             content: Content::read(row.optional_text(9)?.as_deref()),
             // Add the time since `seen_at` to the stored age. That is normally almost zero, but a cluster may have

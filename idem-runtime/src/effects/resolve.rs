@@ -55,6 +55,9 @@ pub(crate) enum Resolution {
 }
 
 /// Gets the effect's result for this message, and calls the provider only if that cannot act twice.
+///
+/// `calls` has the effect's settings and the user's functions, and `slot` holds the delivery's connection. `http` is
+/// set in an HTTP endpoint. Instead of a result, the [`Resolution`] may say why no call is needed.
 pub(crate) fn resolve<'a, 'e: 'a, DB: Backend>(
     slot: &'a mut ConnectionSlot<'_, DB>,
     message: &'a MessageRequest<'a>,
@@ -65,6 +68,8 @@ pub(crate) fn resolve<'a, 'e: 'a, DB: Backend>(
     const NO_NAMESPACE: &str =
         "its key needs a namespace; call `idem::effects::set_namespace(\"shop-production\")` at start-up";
     Box::pin(async move {
+        // Prepare the SQL. The effect's row also stores what the call was made for: a payload that an operator
+        // corrected, or an HTTP client and its request.
         let mut statements = Statements::new(DB::SYNTAX, message, &calls, slot.letter());
         statements.content.correction = correction(slot).await?;
         statements.content.origin = http.as_ref().map(HttpRequest::origin).unwrap_or_default();
@@ -87,6 +92,8 @@ pub(crate) fn resolve<'a, 'e: 'a, DB: Backend>(
                 return Ok(Resolution::Claimed(claims));
             }
         };
+
+        // Note which schema or database is used, to warn if another one would produce the same idempotency keys.
         slot.note_store().await;
 
         // Wait for a concurrency permit before "started" is recorded. Otherwise a delivery that is cancelled while it
@@ -94,6 +101,7 @@ pub(crate) fn resolve<'a, 'e: 'a, DB: Backend>(
         let permits = calls.provider.concurrency.map(|most| names::permits(name, most));
         let _permit = match (permits.as_ref().and_then(|permits| permits.try_acquire(1)), &permits) {
             (None, Some(permits)) => {
+                // No permit is free. Give the connection back while waiting for one.
                 slot.release();
                 Some(permits.acquire(1).await)
             }
@@ -174,12 +182,15 @@ struct Resolver<'a, 'c, DB: Backend> {
 
 impl<DB: Backend> Resolver<'_, '_, DB> {
     /// Records the call as started and makes it. If an earlier delivery started it, decides whether to call again.
+    ///
+    /// Returns the call's result, or why no call is needed. Fails if another call could act twice.
     async fn with_ledger(&mut self, call: Invoke<'_, Json>, find: Option<Find<'_>>) -> Result<Resolution, Error> {
         let (requested, record) = match self.start().await? {
             Ok(started) => started,
             Err(resolved) => return Ok(resolved),
         };
 
+        // This delivery holds the row's lease, so it has just created the row, and this is the first call.
         if self.statements.holds(&record) {
             return self.call(call, record, requested, None).await;
         }
@@ -199,6 +210,7 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         };
 
         if let Some(Found::Done(result)) = &found {
+            // The earlier call did take effect, so store its result.
             return self.finish(record.key, result).await;
         } else if found.is_some() {
             failpoints::stage(Stage::NotFound).await;
@@ -214,6 +226,8 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
             }
         }
 
+        // Decide what is safe. If no earlier request can act any more, the user's `read` builds a new request, or skips
+        // the call.
         let next = next(&self.provider, &record, found.as_ref());
         if matches!(next, Next::Afresh | Next::NewKey)
             && let Some(skipped) = self.read_or_skip(Some(&record)).await?
@@ -221,13 +235,17 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
             return Ok(skipped);
         }
 
+        // `afresh` gets the key and request for a call that starts over. The key's `generation` counts its
+        // replacements.
         let mut afresh = None;
-        let mut window = None;
+        let mut repeats_until = None;
         match next {
+            // The provider remembers the key for the time `left`. Repeat the stored request, provided that neither a
+            // corrected payload nor a changed type has made it wrong.
             Next::Repeat(left) => {
                 self.check_payload(&record).await?;
                 self.check_request(&record)?;
-                window = Some(Deadline(requested, left));
+                repeats_until = Some(Deadline(requested, left));
             }
             Next::Afresh if self.can_keep_key(&record) => {
                 let key = record.key;
@@ -248,13 +266,15 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
                 return Err(Error::EffectTooOld { effect, key });
             }
         }
+
+        // Do not begin a call that a shutdown could cut off.
         self.require_time()?;
 
         // Take the lease, and call only if no other worker changed the row first.
         let take = self.statements.take(&record, afresh.as_ref());
         let requested = Moment::now();
         match self.change(&take).await? {
-            Some(record) if self.statements.holds(&record) => self.call(call, record, requested, window).await,
+            Some(record) if self.statements.holds(&record) => self.call(call, record, requested, repeats_until).await,
             other => self.overtaken(other).await,
         }
     }
@@ -275,16 +295,24 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
     /// The inner `Ok` has a time from just before the statement was sent, and the effect's row. The inner `Err` means
     /// that no call is needed.
     async fn start(&mut self) -> Result<Result<(Moment, Record), Resolution>, Error> {
+        // Wait for ten seconds if `in_flight` sets no limit.
         let wait = Request::Message(self.message).in_flight().milliseconds();
         let wait = Duration::from_millis(wait.unwrap_or(10_000).unsigned_abs().into());
         let deadline = Deadline(Moment::now(), wait);
+
+        // An effect with a `read` has no request until that has run.
         let mut has_request = self.read.is_none();
         let mut backoff = Retries::new(u32::MAX);
+
+        // `require_time` fails if a shutdown could cut the call off. In an HTTP endpoint, `reserve` binds the request's
+        // idempotency key to its content.
         self.require_time()?;
         self.reserve().await?;
 
         loop {
             self.require_time()?;
+
+            // Insert the row. Without a request, only update the age of a row that exists.
             let start = if has_request {
                 self.statements.start(&self.new_request(0))
             } else {
@@ -294,20 +322,25 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
             let requested = Moment::now();
             let Snapshot { record, claims, .. } = self.run(Change::First(&start)).await?;
             if !claims.is_empty() {
+                // The message was already processed or dead-lettered.
                 return Ok(Err(Resolution::Claimed(claims)));
             }
 
+            // Fail if the row was written for another HTTP client, or if its call may have acted for a message with
+            // another fingerprint.
             if let Some(record) = &record {
                 self.check_client(record)?;
                 self.statements.compare(record)?;
             }
 
+            // Return unless another worker is busy with the call. `lease` is how long it may still be.
             let lease = match record {
                 Some(record) if record.state == LedgerState::Done => return self.done(record).await.map(Err),
                 Some(record) => match self.wait_for_other(&record) {
                     Some(lease) => lease,
                     None => return Ok(Ok((requested, record))),
                 },
+                // No call was ever made, so run `read`. It either skips the call or supplies the request.
                 None if !has_request => {
                     if let Some(skipped) = self.read_or_skip(None).await? {
                         return Ok(Err(skipped));
@@ -323,6 +356,8 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
             if deadline.left().is_zero() {
                 return Err(Error::effect_in_flight(self.name, lease));
             }
+
+            // Give the connection back while waiting.
             self.slot.release();
             timeout(deadline.left(), backoff.wait()).await.ok();
             self.reserve().await?;
@@ -358,6 +393,7 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
     /// Asks the provider, through the user's `find`, whether the call with the row's idempotency key took effect.
     /// Returns `None` if `find` fails but the call can safely be repeated anyway.
     async fn find(&mut self, find: Find<'_>, record: &Record) -> Result<Option<Found<Json>>, Error> {
+        // Give the connection back while the provider is asked. `find` only needs the key, so the request is empty.
         self.slot.release();
         let started = Instant::now();
         let limit = Deadline(Moment::now(), self.provider.timeout);

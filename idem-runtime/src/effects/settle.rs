@@ -37,7 +37,8 @@ pub(crate) enum Answer {
     Undone(String),
 }
 
-/// Records the outcome for this key. If it is done or not done, also marks the message's dead letter for replay.
+/// Records what an operator or a webhook found out about the call with this idempotency key. If it is done or not done,
+/// also marks the message's dead letter for replay. Returns whether the row changed, or why it did not.
 pub(crate) async fn settle<DB: Backend>(
     conn: &mut DB::Connection,
     key: EffectKey,
@@ -54,6 +55,7 @@ pub(crate) async fn settle<DB: Backend>(
             );
             finish(&Ok(result), "", &condition)
         }
+        // Overwrite any stored result, and accept the call for a corrected payload that was refused before.
         Answer::Replace(result) => finish(&Ok(result), &format!(", {}", accept_refused()), &key.row()),
         // Record that the call did not happen. Also clear a leftover "undone" marker in `error`, which earlier releases
         // carry over to the effect's next idempotency key. `error` is assigned before `state`, because on MySQL an
@@ -77,6 +79,7 @@ pub(crate) async fn settle<DB: Backend>(
     Ok(match DB::query(conn, query).await?.rows.pop() {
         Some(row) if row.text(0)? == "done" => Settled::AlreadyDone,
         Some(row) if row.text(0)? == "declined" && row.text(1)? == UNDONE => Settled::AlreadyDone,
+        // The key is current, so a delivery's lease must have prevented the change.
         Some(row) if !is_replaced(&row.text(2)?) => Settled::InFlight,
         _ => Settled::NoSuchKey,
     })
@@ -84,6 +87,8 @@ pub(crate) async fn settle<DB: Backend>(
 
 /// Records that an operator undid a stranded effect, which is a call that happened although its message was never
 /// processed. Also cancels any pending replay of the message's dead letters, which would call the provider again.
+///
+/// `status` is the SQL expression for an effect's status.
 async fn undo<DB: Backend>(conn: &mut DB::Connection, key: EffectKey, status: &str) -> sqlx::Result<Settled> {
     lock::<DB>(conn, key).await?;
     let marked = lock_letters::<DB>(conn, key).await?;

@@ -61,10 +61,13 @@ impl<DB: Backend> Replayer<'_, DB> {
         lease: &Lease<'_, DB>,
         pass: &mut Pass,
     ) -> Result<Option<(String, End)>, Error> {
+        // Leave the dead letter untouched if the service does not allow this process to replay it now.
         if let Some(held) = self.held(id, handler, pass).await? {
             return Ok(Some(held));
         }
 
+        // Read the dead letter, and count a crash in advance, since a real one could not be recorded afterwards. This
+        // also raises its `revision`, by which later statements notice if another worker has taken over.
         let began = Instant::now();
         let Some(started) = self.start(id, lease).await? else {
             return Ok(None);
@@ -78,7 +81,7 @@ impl<DB: Backend> Replayer<'_, DB> {
         } = started;
         let original = contents.original.as_ref();
         let is_corrected = original.is_some_and(|original| original != contents.received.payload());
-        let ours = format!("id = {id} AND revision = {revision}");
+        let our_row = format!("id = {id} AND revision = {revision}");
         let (replaying, lane) = self.replaying(contents, revision, handler);
         let letter = &replaying.letter;
         let has_key = letter.key.is_some() || letter.business_key.is_some();
@@ -95,6 +98,7 @@ impl<DB: Backend> Replayer<'_, DB> {
             let error = format!("the process crashed or stopped during {MOST_CRASHES} replays in a row");
             End::Failed(error)
         } else {
+            // Let the health report show this wait. Allow more time after each crash, because a timeout counts as one.
             let reason = format!("the replay of letter {id} of `{consumer}` has not ended");
             let _wait = self.supervisor.wait(reason, Duration::ZERO);
             let limit = self.supervisor.timeout() * TIMEOUTS_OF_A_REPLAY * GROWTH.pow(crashes.saturating_sub(1));
@@ -132,22 +136,27 @@ impl<DB: Backend> Replayer<'_, DB> {
             *state = State::Replay;
         }
 
+        // Store the outcome. Each statement changes nothing if another worker has taken over.
         let is_ours = match &end {
             End::Done => {
-                let delete = format!("DELETE FROM idem_dead_letters WHERE {ours}");
+                let delete = format!("DELETE FROM idem_dead_letters WHERE {our_row}");
                 self.query(&delete).await?.changed > 0
             }
-            End::Failed(error) => self.unmark(id, &ours, error).await?,
-            End::Early(state, _) => self.postpone(&ours, *state).await?,
-            End::Postponed(_) | End::Blocked(_) | End::Outage(_) => self.postpone(&ours, State::Replay).await?,
+            End::Failed(error) => self.unmark(id, &our_row, error).await?,
+            End::Early(state, _) => self.postpone(&our_row, *state).await?,
+            End::Postponed(_) | End::Blocked(_) | End::Outage(_) => self.postpone(&our_row, State::Replay).await?,
+            // Write nothing, so that the crash that was counted in advance stays.
             End::Hung(_) => true,
         };
 
+        // Unblock the later dead letters of this key, unless this one has to be replayed before them.
         if let Some(lane) = lane
             && matches!(end, End::Done | End::Failed(_) | End::Early(..))
         {
             pass.held_lanes.remove(&lane);
         }
+
+        // Sleep for as long as the limit on replays per second requires.
         self.keep_rate(rate, began).await;
         if is_ours { Ok(Some((consumer, end))) } else { Ok(None) }
     }
@@ -219,11 +228,16 @@ impl<DB: Backend> Replayer<'_, DB> {
 
     /// Runs the user's closure, and classifies its result or its panic.
     async fn deliver(replaying: Replaying<DB>, handler: &ReplayHandler<'_, DB>) -> End {
+        // `caught` returns a panic as `Err`. The closure's own result is `None` after a success.
         match caught(false, || (handler.deliver)(replaying)).await {
             Ok(None) => End::Done,
             Ok(Some((failure, is_conflict))) => match failure.reason {
+                // An earlier version of the key is missing. If that is a dead letter, wait until it is replayed.
+                // Otherwise stay marked for replay.
                 Reason::Early if failure.is_behind_letter => End::Early(State::Waiting, failure.text),
                 Reason::Early => End::Early(State::Replay, failure.text),
+                // A wait with a known length, such as one for an effect, is normal. Any other wait for a transaction,
+                // or a conflict with one, is reported as blocked.
                 Reason::InFlight if failure.after.is_some() => End::Postponed(failure.text),
                 Reason::InFlight => End::Blocked(failure.text),
                 Reason::Failed if is_conflict => End::Blocked(failure.text),
@@ -232,6 +246,7 @@ impl<DB: Backend> Replayer<'_, DB> {
                 _ => End::Failed(failure.text),
             },
             Err(panic) => {
+                // A panic's message is a `String` or a `&str`.
                 let text = panic.downcast_ref::<String>().map(String::as_str);
                 let text = text.or_else(|| panic.downcast_ref().copied()).unwrap_or("no message");
                 End::Failed(format!("the handler panicked: {text}"))

@@ -130,7 +130,8 @@ impl<DB: Backend> Replayer<'_, DB> {
         self.replay_marked(&Shutdown::default()).await
     }
 
-    /// Makes one run over all handlers, and updates the health monitor.
+    /// Replays the marked dead letters of every handler once, and updates the health monitor. Returns the counts of the
+    /// replays, or the first error. One handler's error does not stop the others.
     async fn replay_marked(&self, shutdown: &Shutdown) -> Result<Replays, Error> {
         let mut run = RunTally::default();
         let mut result = Ok(());
@@ -142,12 +143,14 @@ impl<DB: Backend> Replayer<'_, DB> {
             result = result.and(replayed.inspect_err(telemetry::replayer_failed));
         }
 
+        // Finding nothing to replay proves little if this user cannot see the tables' rows, so check that too.
         let tables = [LETTERS.name, LEASES.name];
         if result.is_ok() {
             let seen = self.bounded(reach::check_pool(&self.pool, &tables, Step::Letters));
             result = seen.await.inspect_err(telemetry::replayer_failed);
         }
 
+        // An error or a stuck dead letter makes the run count as failed. One that only waits is reported separately.
         let error = result.as_ref().err().map(ToString::to_string);
         match error.or(run.stuck.into_values().next()) {
             Some(reason) => self.supervisor.failed(reason),
@@ -166,7 +169,9 @@ impl<DB: Backend> Replayer<'_, DB> {
         run: &mut RunTally,
         shutdown: &Shutdown,
     ) -> Result<(), Error> {
+        // `bounded` gives each step a timeout.
         if self.has_work(handler, run).await? {
+            // Fail if a newer release has changed the tables' format.
             self.bounded(format::check(&self.pool, Step::Letters)).await?;
             let name = format!("replay {name}");
             let taken = self.bounded(Lease::take(&self.pool, &name, self.lease, Error::at_letters));
@@ -211,6 +216,7 @@ impl<DB: Backend> Replayer<'_, DB> {
         run: &mut RunTally,
         shutdown: &Shutdown,
     ) -> Result<(), Error> {
+        // If an outage interrupted the last pass, go on with it instead of starting over.
         let interrupted = || handler.interrupted.lock().unwrap_or_else(PoisonError::into_inner);
         let resumed = interrupted().take();
 
@@ -226,6 +232,7 @@ impl<DB: Backend> Replayer<'_, DB> {
         loop {
             let ids = first_untried(&pass.tried, |after| self.marked(handler, after)).await?;
             if ids.is_empty() {
+                // The pass is over. Stop if it completed nothing, and otherwise begin another.
                 if done_before_pass.replace(run.replays.done) == Some(run.replays.done) {
                     return Ok(());
                 }
@@ -233,15 +240,18 @@ impl<DB: Backend> Replayer<'_, DB> {
             }
 
             for id in ids {
+                // Renew the lease if that is due, and stop if it is lost.
                 if shutdown.is_requested() || !self.bounded(lease.keep()).await? {
                     return Ok(());
                 }
                 pass.tried.insert(id);
                 let Some((consumer, end)) = self.replay(id, handler, lease, &mut pass).await? else {
+                    // Another worker has taken over this dead letter.
                     continue;
                 };
                 run.note(&consumer, id, &end);
                 match (end, run.stuck.get(&id)) {
+                    // It is no longer marked. Forget it, so that it is tried again if an operator marks it again.
                     (End::Done | End::Failed(_), _) => {
                         pass.tried.remove(&id);
                         self.supervisor.moved();
@@ -263,6 +273,7 @@ impl<DB: Backend> Replayer<'_, DB> {
     /// has its own subquery, which the index answers without sorting.
     async fn marked(&self, handler: &ReplayHandler<'_, DB>, after: i64) -> Result<Vec<i64>, Error> {
         let page = format!("ORDER BY id LIMIT {PAGE}");
+        // Leave out consumers whose replays the service holds back entirely.
         let is_open = |consumer: &&String| !self.holds.as_ref().is_some_and(|holds| holds.holds_all(consumer));
         let consumers: Vec<&String> = handler.consumers.iter().filter(is_open).collect();
         let of_consumer = |consumer: &String| {

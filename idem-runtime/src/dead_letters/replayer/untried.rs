@@ -26,11 +26,13 @@ where
         let end_of_full_page = ids.get(PAGE - 1).copied();
         ids.retain(|id| !tried.contains(id));
         if ids.is_empty() {
+            // All ids on this page were tried. Read the next page, if there can be one.
             let Some(end) = end_of_full_page else { return Ok(ids) };
             after = end;
         } else if after == 0 || ids == unconfirmed {
             return Ok(ids);
         } else {
+            // These ids are from a later page, so search again from the start to confirm them.
             unconfirmed = ids;
             after = 0;
         }
@@ -64,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn dead_letters_marked_for_replay_between_two_queries_are_returned_lowest_id_first() {
+    fn dead_letters_that_are_marked_between_two_queries_are_returned_in_order() {
         for last_tried in [2, 201, 500] {
             let tried: Vec<i64> = (2..=last_tried).collect();
             for queries_before in 0..4 {

@@ -63,7 +63,8 @@ impl Statements {
         }
     }
 
-    /// Makes one attempt of [`run`](Self::run).
+    /// Makes one attempt of [`run`](Self::run): commits `change`, if it has a statement, and reads the message's rows
+    /// in `idem_effects` (the ledger) and its claims, all in one round trip.
     async fn once<DB: Backend>(
         &self,
         slot: &mut ConnectionSlot<'_, DB>,
@@ -79,8 +80,10 @@ impl Statements {
         let first = next_nonce();
         let second = next_nonce();
         let ledger = match (change, DB::MAY_READ_LEDGER) {
+            // With `None`, only ask whether the ledger can be used.
             (Change::None, Some(may_read)) => format!("SELECT -{second} WHERE {may_read}"),
             (Change::None, None) => format!("SELECT -{second} FROM ({}) AS ledger", EFFECTS.find(sql)),
+            // Otherwise read this effect's row, and the message's other rows.
             _ => format!(
                 "SELECT {first}, {}, {} FROM idem_effects WHERE {row}; SELECT {second}, {} FROM idem_effects WHERE {others}",
                 Record::COLUMNS,
@@ -97,6 +100,8 @@ impl Statements {
         let queries = format!("{ledger}; SELECT -{first}, message_id, fingerprint, result {claims}");
         let statements = change + &sql.read(&queries);
         let result = failpoints::spared(autonomous::send(slot.outside_transaction().await?, statements)).await?;
+
+        // Sort the rows by the query that they answer.
         let seen = result.rows.iter().try_fold(Snapshot::default(), |mut seen, row| {
             match row.number(0)? {
                 found if found == first => seen.record = Some(Record::read(&**row)?),
@@ -112,6 +117,8 @@ impl Statements {
             }
             Ok(seen)
         });
+
+        // After an unexpected row, later answers on this connection cannot be trusted, so close it.
         seen.inspect_err(|_| slot.close()).map_err(Error::at_letters)
     }
 }

@@ -23,6 +23,8 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
     /// Calls the provider, while this delivery holds the lease on the effect's row. `requested` is when it asked for
     /// that lease. `repeats_until` is set if this call repeats an earlier request that may still take effect, and says
     /// until when the provider remembers their idempotency key.
+    ///
+    /// Stores the outcome in the row, and returns the call's result or its failure.
     pub(super) async fn call(
         &mut self,
         call: Invoke<'_, Json>,
@@ -38,6 +40,9 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         // repeated request stays "started", because the earlier one with the same idempotency key may still take
         // effect.
         let unchanged = repeats_until.map_or(LedgerState::Rejected, |_| LedgerState::Started);
+
+        // Do not call if another row of the message may be this same effect under another key, as after a rename.
+        // Release the lease, and keep that row from being pruned.
         if let Some((rival, error)) = self.rival() {
             let release = self.statements.release(unchanged, &error.to_string());
             self.change(&format!("{release}; {}", queries::reopen(rival))).await?;
@@ -51,6 +56,8 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         let timeout = Deadline(Moment::now(), self.provider.timeout);
         let sooner = window.filter(|window| window.left() < timeout.left());
         let limit = sooner.unwrap_or(timeout);
+
+        // Make the call, and renew the lease while it runs. `failpoints::stage` lets tests inject a crash.
         let started = Instant::now();
         let lease = Deadline(requested, self.provider.lease);
         let call = TimedCall::new(call(KeyedRequest { key, request }), limit, lease);
@@ -66,6 +73,7 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
             Err(failed) => failed,
         };
 
+        // The call failed. Choose the row's state by what the failure says about whether the provider acted.
         let state = match failed.kind {
             Kind::Rejected => unchanged,
             Kind::Unknown => LedgerState::Started,
@@ -74,6 +82,9 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         };
 
         let release = self.statements.release(state, &describe(&*failed.source));
+
+        // A call that may have acted cannot be repeated if the provider has stored an error under its key (`Spoiled`),
+        // or takes no keys.
         let cannot_repeat = state == LedgerState::Spoiled || state == LedgerState::Started && !self.provider.is_keyed();
 
         // Store the failure and release the lease. If another worker or a webhook has stored a result meanwhile, return
@@ -84,6 +95,7 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
             return self.done(record).await;
         }
 
+        // Without a `find` to ask the provider later, only an operator can settle the outcome.
         if cannot_repeat && !self.can_find {
             return Err(self.uncertain(key));
         }
@@ -104,15 +116,19 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         // Count the first third from when the lease was requested, because getting it may have taken long.
         let mut wait = Deadline(requested, lease / 3).left();
         loop {
+            // Hold no connection while waiting.
             self.slot.release();
             if let Ok(answer) = timeout(wait, call.answer()).await {
                 return answer;
             }
             wait = lease / 3;
+
+            // Renew the lease, and keep polling the call meanwhile.
             let sent = Moment::now();
             match call.beside(self.change(&renew)).await {
                 // Another worker took the lease, so end the call now.
                 Ok(Some(record)) if !self.statements.holds(&record) => call.set_lease(Deadline(sent, Duration::ZERO)),
+                // The row's fencing token has risen, so the renewal took effect.
                 Ok(Some(record)) if record.token > token => {
                     token = record.token;
                     call.set_lease(Deadline(sent, lease));
@@ -145,6 +161,7 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
                 // The result is missing although its commit was confirmed, as can happen in a cluster. Write it again.
                 Some(record) if record.key == key && !record.is_undone() && backoff.is_left() => backoff.wait().await,
                 _ => {
+                    // The row is gone, has another key, or was undone by an operator, or the retries are used up.
                     let failed = Failed::unknown("it was done, but the ledger did not take its result");
                     return Err(failed.into_error(self.name));
                 }
@@ -161,6 +178,7 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
             ));
         }
 
+        // Make no call if the message was already processed.
         let started = Instant::now();
         let limit = Deadline(Moment::now(), self.provider.timeout);
         let Snapshot { claims, has_ledger, .. } = self.run(Change::None).await?;
@@ -173,6 +191,9 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         if has_ledger && (self.run(Change::Look).await?.record.is_some() || self.rival().is_some()) {
             return self.with_ledger(call, None).await;
         }
+
+        // Call unless a shutdown could cut the call off, and hold no connection meanwhile. The key is always the first
+        // one (generation 0), so every delivery sends the same.
         self.require_time()?;
         self.slot.release();
         let first @ KeyedRequest { key, .. } = self.new_request(0);

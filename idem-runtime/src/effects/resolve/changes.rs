@@ -99,10 +99,13 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
     pub(super) fn rival(&self) -> Option<(EffectKey, Error)> {
         self.others.iter().find_map(|OtherRow { message, effect, key }| {
             let settle = format!("`idem effects settle {key}`");
+
+            // A name is unknown if neither the handler's attribute nor a call of `Delivery::effect` uses it.
             let is_unknown = |declared: &[&str]| {
                 !declared.contains(&effect.as_str()) && !names::is_noted(self.message.consumer, effect)
             };
 
+            // Each reason completes an error message which says that the effect was called.
             let reason = if is_replaced(effect) {
                 format!("under an earlier key; undo that call, and run {settle} with `--undone`")
             } else if self.declared.is_some_and(is_unknown) {

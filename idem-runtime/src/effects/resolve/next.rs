@@ -45,11 +45,18 @@ pub(crate) fn next<T>(provider: &Provider, record: &Record, found: Option<&Found
     // may lack the reference that `find` searches for at the provider.
     let found = found.filter(|found| record.was_sent_with_find() || !matches!(found, Found::NotSeen));
     let is_spoiled = record.state == LedgerState::Spoiled;
+
+    // `left` is how much longer the provider is sure to remember the idempotency key, or `None` if it takes no keys.
     let usable = provider.usable().min(record.max_age);
     let left = usable.map(|usable| usable.saturating_sub(record.age));
+
+    // Return at once if the state decides. Otherwise `settle` is how long after the last request the answer "not seen"
+    // can be trusted, or `None` if there is no such answer or time.
     let settle = match (record.state, found, left) {
+        // No request has acted. After `Declined` or `Never`, the key is used up.
         (LedgerState::Rejected, ..) => return Next::Afresh,
         (LedgerState::Declined, ..) | (_, Some(Found::Never), _) => return Next::NewKey,
+        // A request may have acted. Repeating it is safe only while the provider remembers the key.
         (LedgerState::Started, _, Some(left)) if !left.is_zero() => return Next::Repeat(left),
         (LedgerState::Started, None, Some(_)) => return Next::TooOld,
         (LedgerState::Started, Some(_), Some(_)) => provider.settle.or(Some(SETTLE)),
@@ -57,6 +64,7 @@ pub(crate) fn next<T>(provider: &Provider, record: &Record, found: Option<&Found
         (_, None, _) => None,
     };
 
+    // Subtract the time for which no request can have been sent.
     match settle.map(|settle| settle.saturating_sub(record.quiet_for())) {
         None => Next::Uncertain,
         // No earlier request can take effect any more, so call again. Use a new idempotency key if the provider has

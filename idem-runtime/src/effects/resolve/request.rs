@@ -66,6 +66,7 @@ impl HttpRequest {
         slot: &mut ConnectionSlot<'_, DB>,
         effect: &str,
     ) -> Result<(), Error> {
+        // The query returns the nonce, a number used only once, and then the reservation's content and declined answer.
         let nonce = next_nonce();
         let mut statements = DB::SYNTAX.read(&self.keys.read_reservation(nonce));
         if self.has_business_key() {
@@ -75,9 +76,11 @@ impl HttpRequest {
 
         let result = autonomous::send(slot.outside_transaction().await?, statements).await?;
         let Some(row) = result.rows.last() else {
+            // The key is not reserved.
             return Ok(());
         };
 
+        // Another number means that the connection returned the answer to another statement.
         if row.number(0).map_err(Error::at_letters)? != nonce {
             slot.close();
             return Err(Error::transaction_lost());
@@ -90,6 +93,7 @@ impl HttpRequest {
             return Err(Error::Mismatch);
         }
 
+        // Leave the stored answer of a declined request for the endpoint to send again.
         let declined = row.optional_text(2).map_err(Error::at_letters)?;
         if declined.is_some() {
             slot.with_http(|trail| trail.declined = declined);

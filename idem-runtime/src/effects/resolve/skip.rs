@@ -45,9 +45,15 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
 
     /// Records that the call was skipped. If an earlier call was made, its idempotency key is replaced by a new one. A
     /// late success of that call is then reported to operators as stranded: done, but used by no handler.
+    ///
+    /// `seen` is the effect's row, if it has one. Returns a `Fence`: a statement with which the handler's transaction
+    /// checks that no other delivery has started the call since.
     async fn skip(&mut self, seen: Option<&Record>) -> Result<Resolution, Error> {
+        // Make the statements below write a skip instead of a started call.
         NO_REQUEST.clone_into(&mut self.request);
         self.statements.skip_instead();
+
+        // Get the fencing token of a row that records the skip, and write that row unless an earlier delivery did.
         let token = if let Some(record) = seen.filter(|record| record.is_skipped()) {
             record.token
         } else {
@@ -58,10 +64,13 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
 
             match self.change(&change).await? {
                 Some(record) if record.is_skipped() => record.token,
+                // Another worker changed the row first.
                 other => return self.overtaken(other).await,
             }
         };
 
+        // Fail if another row of the message may be this same effect under another key, as after a rename. Also keep
+        // that row from being pruned.
         if let Some((rival, error)) = self.rival() {
             self.change(&queries::reopen(rival)).await?;
             return Err(error);
