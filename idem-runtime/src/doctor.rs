@@ -135,11 +135,14 @@ async fn report<DB: Backend>(
     outbox: Option<Purpose>,
     mut findings: Vec<Finding>,
 ) -> Result<Report, Error> {
+    // Start with the checks that need no database: the handlers, and their retention periods (windows).
     program::examine(windows, &mut findings);
     if let Err(invalid) = windows.check() {
         let remedy = "make `retain` longer, or correct `redelivery`";
         findings.push(Finding::error("windows", invalid.to_string(), remedy));
     }
+
+    // Warn if the server only imitates a supported database, and then run the checks that query it.
     let mut guard = ConnectionGuard::acquire(pool).await?;
     let engine = guard.run(|conn| engines::find::<DB>(conn)).await;
     let engine = engine.map_err(Error::database(Step::Doctor))?;
@@ -161,6 +164,8 @@ async fn examine<DB: Backend>(
     mut findings: Vec<Finding>,
 ) -> Result<Report, Error> {
     let failed = || Error::database(Step::Doctor);
+
+    // Read which format the tables have.
     let record = Record::read_guarded(&mut guard).await.map_err(failed())?;
     // Stop if a newer release migrated the tables. The other checks and their remedies only apply to the formats that
     // this release knows.
@@ -168,6 +173,8 @@ async fn examine<DB: Backend>(
         findings.insert(0, finding);
         return Ok(sorted(findings, &record));
     }
+
+    // Check the server and the tables of claims. `has_table` says whether `processed_messages` exists.
     let day_window = match windows.retain_of_days() {
         Some(Retain::For(window)) => Some(window),
         None | Some(Retain::Forever) => None,
@@ -175,9 +182,13 @@ async fn examine<DB: Backend>(
     let has_table = guard.run(|conn| DB::examine_all(conn, day_window, &mut findings)).await;
     let has_table = has_table.map_err(failed())?;
     findings.extend(search_path::archives(&mut guard).await.map_err(failed())?);
+
+    // Check the tables of the other features, such as dead letters and the outbox.
     let features = guard.run(|conn| examine_features(conn, pool, windows, has_table, outbox, &mut findings));
     features.await.map_err(failed())?;
     if has_table {
+        // Check for claims that should have been pruned or never will be. That depends on the retention periods that
+        // programs have recorded, and on whether there is an inbox, whose waiting messages keep claims longer.
         let mut windows = recorded::windows(&mut guard, windows).await?;
         let inbox = autonomous::run_if_possible(&mut guard, &INBOX_TABLE, "SELECT id FROM idem_inbox WHERE 1 = 0");
         windows.has_inbox = matches!(inbox.await, Ok(Some(_)));
@@ -185,6 +196,8 @@ async fn examine<DB: Backend>(
         age::<DB>(&mut guard, &windows, &recorded, &mut findings).await;
         weigh_growth(&mut guard, &mut findings).await;
     }
+
+    // Give the connection back first, because the check for a pooler opens its own.
     drop(guard);
     findings.extend(DB::find_pooler(&pool.connect_options()).await);
     Ok(sorted(findings, &record))
@@ -225,6 +238,8 @@ fn sorted(mut findings: Vec<Finding>, record: &Record) -> Report {
 }
 
 /// Checks idem's tables other than those of claims, and runs the checks of each feature whose tables can be read.
+///
+/// `has_table` says whether the table of claims exists. `outbox` says why the outbox is needed, if it is.
 async fn examine_features<DB: Backend>(
     conn: &mut DB::Connection,
     pool: &Pool<DB>,
@@ -233,6 +248,7 @@ async fn examine_features<DB: Backend>(
     outbox: Option<Purpose>,
     findings: &mut Vec<Finding>,
 ) -> sqlx::Result<()> {
+    // Check the outbox also if the caller did not ask for it, but it is in use.
     #[cfg(feature = "outbox")]
     let outbox = outbox.or(outbox::checks::purpose::<DB>(conn).await?);
     let tables = side_tables::examine::<DB>(conn, outbox, findings).await?;
@@ -243,6 +259,7 @@ async fn examine_features<DB: Backend>(
     if readable.contains(&INBOX_TABLE.name) {
         crate::inbox::checks::examine::<DB>(conn, findings).await?;
     }
+
     // The checks of dead letters and effects read the claims too, so skip them if the claims cannot be read. Another
     // finding then says why.
     let claims = "SELECT consumer, message_id, version, result FROM processed_messages WHERE 1 = 0";
@@ -255,12 +272,19 @@ async fn examine_features<DB: Backend>(
             has_effects |= effects::checks::examine::<DB>(conn, findings).await?;
         }
     }
+
+    // A lost commit could make an effect act twice, so findings about durability weigh more with effects.
     if has_effects {
         effects::checks::require_durability(findings);
     }
+
+    // Keys of effects and ids of events must differ between tenants. Note which schema or database this pool uses, so
+    // that `stores::shared` below can report a collision.
     if effects::checks::are_declared() || outbox.is_some() {
         stores::prepared::<DB>(conn, &Route::for_pool(pool)).await?;
     }
+
+    // Report what keeps handlers with `coalesce` from sharing transactions.
     findings.extend(groups::examine(conn, pool).await?);
     for shared in stores::shared() {
         findings.push(Finding::error("tenants", shared.what(), StoreCollision::REMEDY));
@@ -320,7 +344,8 @@ async fn weigh_growth<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, findings
     }
 }
 
-/// Finds claims that a pruner should have removed, and those that no pruner ever will.
+/// Finds claims that a pruner should have removed, and those that no pruner ever will. Also reports handlers that may
+/// have been renamed. `recorded` lists the consumers that have stored declarations.
 async fn age<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
     windows: &Windows,
@@ -341,6 +366,7 @@ async fn age<DB: Backend>(
             ));
         }
     };
+
     // When guessing whether a handler was renamed, ignore other programs' consumers that have stored declarations. The
     // check at startup already detects a rename of those.
     let unrecorded: Vec<String> = consumers
@@ -349,6 +375,7 @@ async fn age<DB: Backend>(
         .cloned()
         .collect();
     program::renamed(handlers(), &unrecorded, windows, findings);
+
     for consumer in windows.without_window(&consumers) {
         // Skip this program's own consumers, because `program::examine` has already reported their missing retention
         // period.
@@ -364,6 +391,7 @@ async fn age<DB: Backend>(
              claims, set `retain = \"forever\"`",
         ));
     }
+
     for due in due {
         let retain = windows.retain_of(&due.consumer).unwrap_or(Retain::Forever);
         let claims = counted(due.claims, "claim");

@@ -92,6 +92,7 @@ impl Record {
             return Ok(());
         }
 
+        // `self` is what was read from that table. Do nothing if it has this format or a newer one, or is unreadable.
         let (table, create) = match self {
             Self::Missing(table) => {
                 let create = format!("CREATE TABLE IF NOT EXISTS {table} (version integer NOT NULL PRIMARY KEY)");
@@ -101,6 +102,7 @@ impl Record {
             Self::Found(..) | Self::Unreadable => return Ok(()),
         };
 
+        // Write only after a query has checked that the write would be neither refused nor unsafe.
         let is_missing = create.is_some();
         let written = match DB::query(conn, DB::may_record_format(&table, is_missing)).await {
             Ok(allowed) if !allowed.rows.is_empty() => DB::record_format(conn, &table, create).await,

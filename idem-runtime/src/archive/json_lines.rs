@@ -65,6 +65,7 @@ impl JsonLines {
             TryLockError::Error(error) => error,
         })?;
 
+        // Repair the end of the file, so that the next chunk follows a complete one.
         let length = file.metadata()?.len();
         let end = if self.is_compressed {
             members::end(&mut file, length)?
@@ -73,6 +74,7 @@ impl JsonLines {
         };
         match end {
             End::Whole => {}
+            // Only the first `whole` bytes are intact.
             End::At(whole) => file.set_len(whole)?,
             End::Replaced(whole, bytes) => {
                 file.set_len(whole)?;

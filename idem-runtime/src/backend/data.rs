@@ -63,6 +63,9 @@ pub(crate) fn take(statements: &str, mut refer: impl FnMut(Value) -> String) -> 
     let malformed = || sqlx::Error::Encode("a statement has a NUL character".into());
     let mut result = String::new();
     let mut rest = statements;
+
+    // A placeholder stands between two `MARK`s. It has one letter for its kind, `t` for text, and then the value's
+    // bytes in hexadecimal.
     while let Some((before, marked)) = rest.split_once(MARK) {
         let (value, after) = marked.split_once(MARK).ok_or_else(malformed)?;
         let (kind, digits) = value.split_at_checked(1).ok_or_else(malformed)?;

@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn changing_the_password_keeps_the_pool_state_but_resets_cached_server_facts() {
+    fn changing_the_password_resets_only_what_the_pool_knows_about_its_server() {
         let pool = pool();
         let before = PoolState::for_pool(&pool);
         before.is_fit.store(true, Relaxed);

@@ -316,13 +316,18 @@ impl SideTable {
         self.create_with(sql.tables)
     }
 
+    /// Returns the statements that create this table and its indexes, in one database's dialect.
     fn create_with(&self, syntax: &TableSyntax) -> String {
         let table = self.name;
         let column = |(name, definition)| format!("{name:12} {definition}");
         let mut lines: Vec<String> = self.definitions(syntax).into_iter().map(column).collect();
+
+        // The definition of a serial column already makes it the primary key.
         if !self.columns.iter().any(|(_, kind, _)| matches!(kind, Type::Serial)) {
             lines.push(format!("PRIMARY KEY ({})", self.key));
         }
+
+        // An index is either a line of the CREATE TABLE, or a statement after it.
         let mut after = Vec::new();
         for (name, columns) in self.indexes {
             if syntax.has_inline_indexes {

@@ -25,7 +25,8 @@ pub(crate) struct Lease<'p, DB: Backend> {
 }
 
 impl<'p, DB: Backend> Lease<'p, DB> {
-    /// Takes the lease with this name. Returns `None` if someone else holds it.
+    /// Takes the lease with this name for the time `length`. Returns `None` if someone else holds it. `failed` converts
+    /// the database's errors.
     pub(crate) async fn take(
         pool: &'p Pool<DB>,
         name: &str,
@@ -41,6 +42,8 @@ impl<'p, DB: Backend> Lease<'p, DB> {
             return Ok(None);
         };
 
+        // Keep the SQL condition that the lease is still ours. It has the fencing token, which tells this tenure from
+        // later ones.
         let token = row.number(0).map_err(failed)?;
         let ours = is_held_by(sql, name, owner, token);
         Ok(Some(Self {

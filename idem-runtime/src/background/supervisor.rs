@@ -178,6 +178,8 @@ pub(crate) fn timed_out(step: Step, what: String) -> Error {
 ///
 /// Returns `None` once the work has not been woken for `limit`. Calls `waits` at the start of each wait.
 async fn unless_silent<T>(limit: Duration, work: impl Future<Output = T>, mut waits: impl FnMut()) -> Option<T> {
+    // Give the work its own waker, which sets `is_woken` and then wakes this task. That tells the work's wake-ups from
+    // the timer's. The flag starts as set, so that the work is polled a first time.
     let signal = Arc::new(Signal {
         is_woken: AtomicBool::new(true),
         task: Mutex::new(Waker::noop().clone()),
@@ -191,6 +193,7 @@ async fn unless_silent<T>(limit: Duration, work: impl Future<Output = T>, mut wa
             if let Poll::Ready(ended) = work.as_mut().poll(&mut Context::from_waker(&waker)) {
                 return Poll::Ready(Some(ended));
             }
+            // The work was woken and now waits for something else, so restart the timer.
             waits();
             timer.set(sleep(limit));
         }

@@ -19,8 +19,13 @@ pub(super) async fn examine<DB: Backend>(conn: &mut DB::Connection, pool: &Pool<
     if !handlers().any(|handler| handler.coalesces) {
         return Ok(Vec::new());
     }
+
+    // `refusals` are the obstacles (hazards) met at run time. `level` is the server's default isolation level.
     let (turn_limit, refusals) = queues::status(pool);
     let (level, mut hazards) = DB::examine_groups(conn, turn_limit).await?;
+
+    // A handler cannot share a transaction if it also takes a pool, or if its isolation level keeps one snapshot for
+    // the whole transaction.
     for handler in handlers().filter(|handler| handler.coalesces) {
         let subject = format!("the handler `{}`", handler.name);
         if handler.coalesces_with_pool {
@@ -36,6 +41,8 @@ pub(super) async fn examine<DB: Backend>(conn: &mut DB::Connection, pool: &Pool<
                 .hazard(format!("the consumer `{consumer}` ({})", hazard.subject)),
         );
     }
+
+    // Take out the obstacles of one kind at a time, and list the first few things that they concern.
     let mut findings = Vec::new();
     while let Some(kind) = hazards.first().map(|hazard| hazard.kind) {
         let subjects: BTreeSet<_> = hazards

@@ -17,6 +17,7 @@ pub(crate) async fn examine<DB: Backend>(
     outbox: Option<Purpose>,
     findings: &mut Vec<Finding>,
 ) -> sqlx::Result<Tables> {
+    // A `Purpose` says, for the findings, which features use a table and whether this program needs it.
     let handler = handlers().find(|handler| handler.needs_side_tables());
     let letters = Purpose {
         users: "attempts, dead letters and effects",
@@ -35,6 +36,8 @@ pub(crate) async fn examine<DB: Backend>(
             }
         }
     }
+
+    // The inbox is optional, so check it only if it exists.
     let inbox = Purpose {
         users: "inboxes",
         option: "--inbox",
@@ -50,6 +53,9 @@ pub(crate) async fn examine<DB: Backend>(
             tables.missing.push(table.name);
             continue;
         }
+
+        // Check the storage engine, and select all columns. Missing rights are reported below. After any other error,
+        // report the missing columns, or fail if none is missing.
         findings.extend(DB::examine_engine(conn, table.name).await?);
         match DB::query(conn, table.probe()).await {
             Ok(_) => tables.readable.push(table.name),
@@ -64,6 +70,8 @@ pub(crate) async fn examine<DB: Backend>(
             }
             findings.push(finding);
         }
+
+        // Check the user's rights, for which any column will do. The outbox's events are never updated.
         let (column, _) = table.definitions(DB::SYNTAX.tables).pop().unwrap_or_default();
         let wanted: &[&str] = if [OUTBOX.name, SENT.name].contains(&table.name) {
             &["SELECT", "INSERT", "DELETE"]
@@ -72,6 +80,7 @@ pub(crate) async fn examine<DB: Backend>(
         };
         findings.extend(rights::<DB>(conn, (table.name, column), wanted, purpose).await?);
     }
+
     if let Some((handler, missing)) = handler.zip(tables.missing_of(SIDE_TABLES)) {
         findings.push(Finding::error(
             "side-tables",
@@ -127,6 +136,7 @@ pub(crate) async fn rights<DB: Backend>(
     wanted: &[&str],
     purpose: Purpose,
 ) -> sqlx::Result<Option<Finding>> {
+    // `grantee` is the query for the user's name. A database without users has none.
     let Some(grantee) = DB::GRANTEE else { return Ok(None) };
     let mut missing = Vec::new();
     let statements = [

@@ -279,6 +279,7 @@ enum Origin<'e> {
 /// Finds the error in a source chain that decides whether the whole is transient, in the order that [`is_transient`]
 /// documents.
 fn origin<'e>(error: &'e (dyn StdError + 'static)) -> Origin<'e> {
+    // idem's own errors come first, wherever they are in the chain.
     for link in links(error) {
         if let Some(error) = Error::from_link(link) {
             return Origin::Delivery(error);
@@ -297,9 +298,13 @@ fn origin<'e>(error: &'e (dyn StdError + 'static)) -> Origin<'e> {
             .find_map(mark::type_verdict)
             .map_or(Origin::Sqlx(source), Origin::Marked);
     }
+
+    // Next comes what the user has said explicitly, by wrapping the error or through its type.
     if let Some(is_transient) = links(error).find_map(mark::verdict) {
         return Origin::Marked(is_transient);
     }
+
+    // Then an error of the database, and then a network error or a timeout. Anything else is the handler's own.
     in_the_database(error).unwrap_or_else(|| {
         if links(error).any(|link| is_transient_io(link) || is_elapsed(link)) {
             Origin::Network

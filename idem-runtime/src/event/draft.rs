@@ -177,19 +177,24 @@ impl Draft {
         Some(EventId::for_key(tenant, self.id_from.as_ref()?.as_str(), &self.name))
     }
 
+    /// Turns the event into its row in the outbox, under this id. Fails if the row is too large.
     pub(crate) fn into_row(mut self, id: &impl ToString) -> Result<EventRow, InvalidEvent> {
         let id = id.to_string();
+
+        // An event without a correlation id starts a new chain. A `tracestate` means nothing without a `traceparent`.
         self.or_header(CORRELATION_ID, Some(&id));
         if !self.headers.contains_key(TRACEPARENT) {
             self.headers.remove(TRACESTATE);
         }
 
+        // Round up, so that a delayed event is never sent early.
         let milliseconds = |time: SystemTime| {
             let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
             i64::try_from(since.as_nanos().div_ceil(1_000_000)).unwrap_or(i64::MAX)
         };
 
         let row = EventRow {
+            // An event without a key is ordered with no other, so its id stands in for the key.
             key_hash: key_hash(self.key.as_deref().unwrap_or(&id)),
             id,
             topic: self.topic.unwrap_or_else(|| self.name.clone()),

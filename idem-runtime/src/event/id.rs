@@ -104,7 +104,7 @@ mod tests {
     /// If a release derived other ids, receivers would apply events again. If it derived other hashes, a key's new
     /// events could overtake those that an older program wrote.
     #[test]
-    fn p14_ids_and_hashes_never_change() {
+    fn p14_derived_ids_and_hashes_match_their_pinned_values() {
         let id = id(["shipping", "42", "orders.shipped"], None, 0);
         assert_eq!(id.to_string(), "c0fa47d5-661a-87a4-89a1-733c649c9efa");
         assert_eq!(id.to_string().parse(), Ok(id));

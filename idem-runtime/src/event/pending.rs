@@ -65,7 +65,9 @@ impl Pending {
         event: Event,
     ) -> Result<EventId, InvalidEvent> {
         let mut draft = event.0?;
-        let whole = received;
+        let whole_delivery = received;
+
+        // Find the message that caused the event. In a batch, the event has to name it.
         let (key, version, cause) = match &self.origin {
             Origin::Message { action, version, name } => (action, *version, name),
             Origin::Batch(keys) => {
@@ -80,10 +82,12 @@ impl Pending {
             }
         };
 
-        if let Some(received) = received.or(whole) {
+        if let Some(received) = received.or(whole_delivery) {
             received.trail().has_published = true;
         }
 
+        // Unless the user gave a key for the id (`Event::id_from`), derive it from the message, the event's name, and
+        // how many events of that name the message has published. A redelivery thus produces the same ids.
         let counted = (key.clone(), draft.name.clone());
         let number = self.counts.get(&counted).copied().unwrap_or(0);
         let identity = Identity { consumer, key, version };
@@ -92,6 +96,8 @@ impl Pending {
             .id(tenant)
             .unwrap_or_else(|| EventId::for_message(tenant, identity, &draft.name, number));
 
+        // Fill in what the event does not set itself from the message: its cause, correlation id, trace and ordering
+        // key.
         let inherited = |name| headers::inherited(received, name);
         let cause = inherited(MESSAGE_ID).map_or_else(|| headers::from_key(cause), str::to_owned);
         draft.or_header(CAUSATION_ID, Some(&cause));
@@ -102,6 +108,7 @@ impl Pending {
             draft.key = inherited(EVENT_KEY).and_then(|key| label("key", key.to_owned()).ok());
         }
 
+        // Limit the total size of the delivery's events.
         let row = draft.into_row(&id)?;
         let bytes = self.bytes + row.bytes() + OVERHEAD;
         if bytes > MAX_PUBLISHED_BYTES {
@@ -110,6 +117,8 @@ impl Pending {
         self.bytes = bytes;
         self.rows.push(row);
         self.counts.insert(counted.clone(), number + 1);
+
+        // Remember which count was raised, to lower it again if a savepoint rolls the event back.
         self.counted.push(counted);
         Ok(id)
     }
@@ -188,6 +197,8 @@ fn trace_state(received: &Received) -> Option<String> {
         .filter(|entry| headers::is_value(entry))
         .take(MOST_ENTRIES)
         .collect();
+
+    // Count a comma after each entry but the last. Drop overlong entries first, and then those at the end.
     while entries.iter().map(|entry| entry.len() + 1).sum::<usize>() > MAX_INHERITED_BYTES + 1 {
         let long = entries.iter().rposition(|entry| entry.len() > LONG_ENTRY);
         entries.remove(long.unwrap_or(entries.len() - 1));

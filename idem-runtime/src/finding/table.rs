@@ -49,6 +49,8 @@ impl Finding {
         let has = |name: &&str| columns.iter().any(|column| column.eq_ignore_ascii_case(name));
         let mut missing = vec!["consumer", "message_id", "processed_at"];
         missing.retain(|name| !has(name));
+
+        // Word the advice for carrying the rows over. Exact SQL is only possible if the table has the two key columns.
         let copy = match missing[..] {
             [] => return None,
             ["processed_at"] => {

@@ -14,6 +14,7 @@ use crate::registry::retain::Retain;
 /// The most records that one statement deletes. With a list of a thousand ids, MariaDB would scan the table.
 const LARGEST_CHUNK: u32 = 500;
 
+/// Deletes the entries of `idem_history` that are older than `retain`, in chunks, and counts them in `pruned`.
 pub(crate) async fn prune<DB: Backend>(
     run: &Context<'_, DB>,
     retain: Retain,
@@ -24,6 +25,7 @@ pub(crate) async fn prune<DB: Backend>(
         return Ok(());
     }
 
+    // Only delete rows in this release's layout (`VERSION`).
     let window = i64::try_from(window.as_millis()).unwrap_or(i64::MAX);
     let mut due = format!(
         "version = {VERSION} AND acted_at < (SELECT {} - {window})",

@@ -133,6 +133,7 @@ impl Entry {
         )
     }
 
+    /// Reads a row of the query that [`select`](Self::select) builds.
     pub(crate) fn read(row: &dyn Row) -> sqlx::Result<Self> {
         let state = State::read(row, 5)?;
         let mut error = row.optional_text(8)?;
@@ -274,10 +275,13 @@ impl Filter {
             return Ok(Vec::new());
         }
 
+        // Without a bound on the rows that may be read, one query will do.
         let Some(most_read) = self.most_read else {
             return select(pool, Entry::select(sql, self, limit), Entry::read).await;
         };
 
+        // Otherwise read only the first rows of each queue and handler. Collect their ids, keep the lowest, and then
+        // fetch those rows.
         let mut positions = Vec::new();
         for table in self.first_rows(pool, most_read).await? {
             let query = format!("SELECT id FROM {table} WHERE {}", self.has_state(sql));

@@ -29,6 +29,8 @@ impl<DB: Backend> Queue<DB> {
     ) -> Result<bool, Error> {
         let now = DB::SYNTAX.now;
         let time = i64::try_from(milliseconds(time)).unwrap_or(i64::MAX);
+
+        // A time in the past means now.
         let due = format!("CASE WHEN {now} < {time} THEN {time} ELSE {now} END");
 
         // Find the rows without locking them, and then update each by its primary key. An UPDATE by `message_id` would
@@ -41,6 +43,7 @@ impl<DB: Backend> Queue<DB> {
             let mut positions = Vec::new();
             for row in DB::query(transaction, select).await?.rows {
                 if row.number(1)? == 0 {
+                    // This row is not delayed, or a process has already taken it.
                     return Ok(false);
                 }
                 positions.push(row.number(0)?);
@@ -52,9 +55,12 @@ impl<DB: Backend> Queue<DB> {
                      WHERE id = {position} AND {IS_UNTAKEN}"
                 );
                 if DB::query(transaction, update).await?.changed == 0 {
+                    // A process took the row after it was read.
                     return Ok(false);
                 }
             }
+
+            // Wake this process's inbox, because the message may now be due sooner.
             wake();
             Ok(!positions.is_empty())
         };

@@ -139,12 +139,15 @@ impl NewRow {
         // The values of the columns from `state` to `due_at`.
         let timing = match &self.timing {
             Timing::Now => format!("'{}', 1, 0, NULL, {now}, {now}, {now}", State::Ready.name()),
+            // A delayed message. A time in the past means now.
             Timing::At(time) => {
                 let due = format!("CASE WHEN {now} < {time} THEN {time} ELSE {now} END");
                 format!("'{}', 1, 0, NULL, {due}, {due}, {due}", State::Delayed.name())
             }
+            // A message that is stored for one handler to process later.
             Timing::After(wait, sent) => {
                 let sent = milliseconds(*sent).min(LONGEST.as_millis() * 2);
+                // If it has already waited in an inbox, its wait counts from when it was sent.
                 let since = if self.has_waited {
                     format!("CASE WHEN {sent} < {now} THEN {sent} ELSE {now} END")
                 } else {

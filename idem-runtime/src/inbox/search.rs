@@ -74,6 +74,9 @@ pub(super) enum Obstacle {
 
 impl Search {
     /// Finds up to `limit` due rows for each handler. The handlers' rows are interleaved in the result.
+    ///
+    /// To skip deleted rows in the index, a search starts at each handler's *floor*, a lower bound on the due time. Now
+    /// and then, a *sweep* searches without floors, to find rows that appeared below them.
     pub(super) async fn due<DB: Backend>(
         &mut self,
         queue: &Queue<DB>,
@@ -81,6 +84,8 @@ impl Search {
         limit: usize,
     ) -> Result<Vec<DueRow>, Error> {
         let began = Instant::now();
+
+        // If earlier searches kept finding a row that could not be leased, pass over locked rows for a while.
         let is_locked = self.locked_for() >= BRIEF_LOCK;
         self.skips_locked = is_locked && self.missed.as_ref().is_some_and(MissedRow::is_recent);
 
@@ -92,6 +97,7 @@ impl Search {
             self.floors.clear();
         }
 
+        // Read the database's clock and each handler's rows in one round trip.
         let mut selects = vec![format!("SELECT {}", DB::SYNTAX.now)];
         selects.extend(handlers.iter().map(|handler| self.select(queue, handler, limit)));
         let rows = run_by_index(&queue.pool, &[selects.join("; ")]).await?.rows;
@@ -102,6 +108,8 @@ impl Search {
         let (clock, rows) = rows.split_at(rows.len().min(1));
         let now = numbers(clock)?.pop().unwrap_or_default();
         let mut due = read(rows, |row| Ok((row.text(4)?, DueRow::read(row)?)))?;
+
+        // Move each floor to the handler's earliest due row, but keep it `MARGIN` behind the clock for late commits.
         for handler in handlers {
             let earliest = due.iter().find(|(name, _)| name == handler);
             let floor = earliest.map_or(now, |(_, row)| row.since).min(now - MARGIN);
@@ -148,13 +156,17 @@ impl Search {
 
     /// Notes the first row that the last search found but could not lease, for any reason other than a lack of room. If
     /// the same row is missed repeatedly, it is taken to be locked.
+    ///
+    /// `id` is `None` if no row was missed. Returns whether a lock is in the way, and whether it has lasted long.
     pub(super) fn note_miss(&mut self, id: Option<i64>) -> Obstacle {
+        // A search that passed over locked rows says nothing about them.
         if self.skips_locked {
             return Obstacle::None;
         }
 
         let now = Instant::now();
         let Some(missed) = self.missed.as_mut().filter(|missed| Some(missed.id) == id) else {
+            // This is not the row that was missed last time, so start over.
             self.missed = id.map(|id| MissedRow {
                 id,
                 first_found: now,

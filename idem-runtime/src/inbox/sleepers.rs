@@ -60,6 +60,7 @@ impl Sleepers {
         handlers: &[&str],
         pause: Duration,
     ) -> Result<(), Error> {
+        // Each cursor is the last id read for one handler. There are none left once all pages were read.
         if self.cursors.is_empty() {
             if self.searched.is_some_and(|at| at.elapsed() < pause) {
                 return Ok(());
@@ -67,6 +68,8 @@ impl Sleepers {
             self.cursors = handlers.iter().map(|handler| ((*handler).to_owned(), 0)).collect();
         }
 
+        // For each key (lane) in the page, select its first row's id if that has no due time, and then the handler, the
+        // highest id and the number of rows.
         let select = |(handler, cursor): (&String, &i64)| {
             format!(
                 "SELECT {}, handler, last_id, sleeping FROM ( \
@@ -84,8 +87,12 @@ impl Sleepers {
 
         let statements: Vec<String> = self.cursors.iter().map(select).collect();
         let rows = run_by_index(&queue.pool, &statements).await?.rows;
+
+        // Remember the first rows that were found, to wake them later.
         self.add(&rows)?;
         self.searched = Some(Instant::now());
+
+        // Advance the cursors. A handler whose page was not full is finished.
         let mut page_sizes: BTreeMap<String, i64> = BTreeMap::new();
         for (handler, last_id, sleeping) in read(&rows, |row| Ok((row.text(1)?, row.number(2)?, row.number(3)?)))? {
             if let Some(cursor) = self.cursors.get_mut(&handler) {

@@ -86,7 +86,9 @@ impl<DB: Backend> Subscription<DB> {
         unsettled.fold(self.search.locked_for().max(self.sleepers.locked_for()), Duration::max)
     }
 
-    /// Leases up to `room` rows of these handlers, and stops once they have `bytes`. Also returns whether more may be due.
+    /// Leases up to `room` due rows of these handlers, and stops once their sizes add up to `bytes`. With `is_ordered`,
+    /// it only leases the first row of each key. Returns the rows, and whether to call again at once because more may
+    /// be due.
     pub async fn take(
         &mut self,
         handlers: &[&str],
@@ -99,16 +101,22 @@ impl<DB: Backend> Subscription<DB> {
             return Ok((Vec::new(), false));
         }
 
+        // *Followers* are rows that wait behind an earlier row of their key. `lease_rows` clears their due times, which
+        // hides them from later searches. If the last search found mostly followers, read a full page to do that
+        // quickly.
         let room = room.min(MOST_IDS);
         let limit = if self.meets_followers { MOST_IDS } else { room };
         let due = self.search.due(&self.queue, handlers, limit).await?;
 
         // Leave out the rows that we already hold. They show up as due again if their lease could not be extended.
-        let (own, due): (Vec<DueRow>, Vec<DueRow>) = due.into_iter().partition(|row| self.held.contains_key(&row.id));
+        let (already_held, due): (Vec<DueRow>, Vec<DueRow>) =
+            due.into_iter().partition(|row| self.held.contains_key(&row.id));
         let (first, mut followers): (Vec<DueRow>, Vec<DueRow>) =
             due.iter().partition(|row| row.is_first || !is_ordered);
         followers.truncate(MOST_IDS);
         self.meets_followers = followers.len() > first.len();
+
+        // The row that exceeds the byte limit is still taken, so that a large one cannot get stuck.
         let fits = |row: &&DueRow| {
             let left = bytes;
             bytes = bytes.saturating_sub(row.bytes);
@@ -117,13 +125,18 @@ impl<DB: Backend> Subscription<DB> {
 
         let chosen: Vec<DueRow> = first.iter().take(room).take_while(fits).copied().collect();
         let (taken, has_sleepers) = self.lease_rows(&chosen, &followers).await?;
+
+        // More may be due if the page was full, if rows were left over, or if a key's first row has to be woken.
         let has_more = due.len() >= limit || taken.len() < first.len() || has_sleepers;
 
+        // A row that keeps showing up like this is probably locked by another transaction.
         let not_leased = chosen.iter().filter(|row| !self.held.contains_key(&row.id));
-        let missed = own.iter().chain(not_leased).chain(&followers).next();
+        let missed = already_held.iter().chain(not_leased).chain(&followers).next();
         let has_more = match self.search.note_miss(missed.map(|row| row.id)) {
             Obstacle::None => has_more,
+            // Another search would only find the same row, so do not spin on it.
             Obstacle::BriefLock => has_more && !taken.is_empty(),
+            // The next search passes over the locked row, and may find others.
             Obstacle::LastingLock => true,
         };
         Ok((taken, has_more))
@@ -132,6 +145,7 @@ impl<DB: Backend> Subscription<DB> {
     /// Leases the chosen rows, and clears the due times of the `followers`, which wait behind an earlier row of their
     /// key. Also returns whether the first row of one of those keys has no due time, and so has to be woken.
     async fn lease_rows(&mut self, chosen: &[DueRow], followers: &[DueRow]) -> Result<(Vec<Taken>, bool), Error> {
+        // These updates skip rows that another transaction has locked.
         let update = DB::INBOX.update_unlocked;
         let ids = |rows: &[DueRow]| (DB::INBOX.has_id)(&rows.iter().map(|row| row.id).collect::<Vec<_>>());
         let still_due = |rows: &[DueRow]| format!("{} AND due_at <= {}", ids(rows), DB::SYNTAX.now);
@@ -162,8 +176,12 @@ impl<DB: Backend> Subscription<DB> {
         // Count the rows as held before sending, so that `release` covers them even if the response is lost.
         self.held.extend(chosen.iter().map(|row| (row.id, *row)));
         let rows = run_by_index(&self.queue.pool, &statements).await?.rows;
+
+        // The result has one row for each of the followers' keys (`lanes`), and then the rows that were leased.
         let (sleepers, taken) = rows.split_at(lanes.len().min(rows.len()));
         let has_sleepers = self.sleepers.add(sleepers)?;
+
+        // Return the leased rows in the order of `chosen`. Any other was locked, or taken by another process.
         let read = read(taken, Taken::read)?.into_iter();
         let mut read: BTreeMap<i64, Taken> = read.map(|row| (row.position, row)).collect();
         let mut taken = Vec::new();
@@ -181,6 +199,7 @@ impl<DB: Backend> Subscription<DB> {
     ///
     /// Returns the positions that this subscription has let go of, which may be from earlier calls.
     pub async fn settle(&mut self, settled: &[Settled]) -> Result<Vec<i64>, Error> {
+        // Add these outcomes to those that earlier calls could not store. A row without a `wait` is done.
         for (id, wait) in settled {
             let Some(row) = self.held.get(id) else { continue };
             let settlement = Settlement {
@@ -199,6 +218,7 @@ impl<DB: Backend> Subscription<DB> {
         let mut done = Vec::new();
         let mut lanes = Vec::new();
         for Settlement { row, wait, .. } in self.settlements.values() {
+            // A row that is done, or no longer holds up its key, makes way for the next row of that key (its lane).
             if wait.as_ref().is_none_or(|wait| !wait.holds_key) {
                 lanes.extend(row.lane);
             }
@@ -214,6 +234,9 @@ impl<DB: Backend> Subscription<DB> {
         // they were locked, so a later call has to try again.
         let find_locked = |ids: String| format!("SELECT id FROM idem_inbox WHERE {} ORDER BY id", self.ours(&ids));
         changes.extend(id_lists::<DB>(self.settlements.keys().copied()).map(find_locked));
+
+        // In the same round trip, find the rows that are now first in their lanes but have no due time, to wake them
+        // later. That adds one row for each lane to the end of the result.
         let mut statements = vec![changes.join("; ")];
         statements.extend(firsts(&lanes, SLEEPER));
         let rows = run_by_index(&self.queue.pool, &statements).await?.rows;
@@ -228,6 +251,7 @@ impl<DB: Backend> Subscription<DB> {
                 continue;
             }
 
+            // A row that returns with its old due time may lie below where searches start, so make them start earlier.
             if settlement.wait.as_ref().is_some_and(keeps_its_place) {
                 self.search.lower_floors(settlement.row.since);
             }

@@ -38,7 +38,8 @@ pub struct Expression {
 #[doc(hidden)]
 #[allow(clippy::missing_errors_doc, reason = "each method fails if the database does")]
 impl<DB: Backend> Queue<DB> {
-    /// Reads the state of this type's schedules.
+    /// Reads the state of the schedules for the message type `kind`: the database's time, the last tick of each cron
+    /// expression, and the oldest scheduled message that is not processed yet.
     pub async fn ticks(&self, kind: &str) -> Result<Ticks, Error> {
         let sql = DB::SYNTAX;
         // Select the database's time, and the oldest scheduled message of this type that is still in the inbox. Such a
@@ -52,6 +53,9 @@ impl<DB: Backend> Queue<DB> {
             sql.text(&format!("{kind}@3")),
             self.is_in_queue()
         );
+
+        // Each cron expression has a row in `idem_leases`. Its `token` is the last tick, and its `ends_at` is when a
+        // process last ran it. The row's name is `prefix`, followed by the expression.
         let all = "SELECT name, token, ends_at FROM idem_leases WHERE name LIKE 'schedule %'".to_owned();
         let rows = run(&self.pool, &[head, all]).await?.rows;
         let prefix = self.schedule(&format!("{kind} "));

@@ -47,32 +47,39 @@ pub(super) fn tail(file: &mut File, length: u64, is_enough: impl Fn(&[u8]) -> bo
     }
 }
 
-/// Examines the end of an uncompressed archive. Fails if its last line was not written by a pruner.
+/// Examines the end of an uncompressed archive, and returns the repair that it needs before more is appended. Fails if
+/// its last line was not written by a pruner, whose lines all start with `LINE`.
 pub(super) fn end_of_lines(file: &mut File, length: u64) -> io::Result<End> {
+    // Read back as far as two line breaks, so that the tail has the last complete line and whatever follows it.
     let is_enough = |tail: &[u8]| tail.split(|byte| *byte == b'\n').count() > 2;
     let tail = tail(file, length, is_enough)?;
-    let (last, piece) = match tail.iter().rposition(|byte| *byte == b'\n') {
+    let (last_line, unfinished) = match tail.iter().rposition(|byte| *byte == b'\n') {
         Some(at) => {
             let before = tail[..at].iter().rposition(|byte| *byte == b'\n');
             (Some(&tail[before.map_or(0, |before| before + 1)..at]), &tail[at + 1..])
         }
         None => (None, tail.as_slice()),
     };
-    if last.is_some_and(|line| !line.starts_with(LINE)) {
+
+    if last_line.is_some_and(|line| !line.starts_with(LINE)) {
         return Err(foreign());
     }
-    if piece.is_empty() {
+    if unfinished.is_empty() {
         return Ok(End::Whole);
     }
-    let written = without_zeros(piece);
+
+    // Ignore trailing zeros, which a power failure can leave.
+    let written = without_zeros(unfinished);
     // Accept the unfinished last line only if it starts like a line that the pruner writes. A fragment that is shorter
     // than that prefix could come from any program, so it is accepted only after a complete line.
-    let is_ours = written.starts_with(LINE) || last.is_some() && LINE.starts_with(written);
+    let is_ours = written.starts_with(LINE) || last_line.is_some() && LINE.starts_with(written);
     if !is_ours {
         return Err(foreign());
     }
-    if serde_json::from_slice::<serde_json::Value>(piece).is_ok() {
+
+    // If the line is valid JSON, only its line break is missing. Otherwise it has to be cut off.
+    if serde_json::from_slice::<serde_json::Value>(unfinished).is_ok() {
         return Ok(End::LacksLineBreak);
     }
-    Ok(End::At(length - piece.len() as u64))
+    Ok(End::At(length - unfinished.len() as u64))
 }

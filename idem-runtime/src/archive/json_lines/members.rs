@@ -36,8 +36,12 @@ pub(crate) fn compress(lines: &[u8]) -> io::Result<Vec<u8>> {
     Ok(member)
 }
 
-/// Examines the end of a compressed archive. Fails if the file is damaged, or is not an archive.
+/// Examines the end of a compressed archive, and returns the repair that it needs before more is appended. Fails if the
+/// file is damaged, or is not an archive.
+///
+/// The file is a sequence of gzip *members*, each of which is a complete gzip stream.
 pub(crate) fn end(file: &mut File, length: u64) -> io::Result<End> {
+    // Read backwards until the header of the last member that a pruner wrote is found.
     let tail = tail(file, length, |tail| last(tail).is_some())?;
     let Some((start, header)) = last(&tail) else {
         // The file has no complete gzip header written by a pruner. Accept it only if it is empty, because it may
@@ -48,17 +52,21 @@ pub(crate) fn end(file: &mut File, length: u64) -> io::Result<End> {
             Err(foreign())
         };
     };
+
+    // Check that member, and get the bytes that follow it.
     let member = &tail[start..];
-    let from = length - member.len() as u64;
+    let member_start = length - member.len() as u64;
     let rest = match header {
         Header::WithLength => match after_member(member)? {
             Some(rest) => rest,
-            None => return Ok(End::At(from)),
+            // The member is unfinished, so cut it off. Its claims are still in the table.
+            None => return Ok(End::At(member_start)),
         },
+        // An older header records no length. If such a member does not decompress, keep its complete lines.
         Header::OfFormat1 => {
             let mut decoder = GzDecoder::new(member);
             if io::copy(&mut decoder, &mut io::sink()).is_err() {
-                return Ok(End::Replaced(from, whole_lines(member)?));
+                return Ok(End::Replaced(member_start, whole_lines(member)?));
             }
             decoder.into_inner()
         }
@@ -66,12 +74,14 @@ pub(crate) fn end(file: &mut File, length: u64) -> io::Result<End> {
     if rest.is_empty() {
         return Ok(End::Whole);
     }
+
     // Bytes follow the last complete member. If they are the start of a header, a pruner died while it wrote them.
     let begun = without_zeros(rest);
     let is_begun = |header: Header| begun.len() < header.length() && header.starts_with(begun);
     if Header::ALL.into_iter().any(is_begun) {
         return Ok(End::At(length - rest.len() as u64));
     }
+
     // Otherwise another tool appended to the file. Keep that data if it is valid gzip.
     let mut decoder = MultiGzDecoder::new(rest);
     io::copy(&mut decoder, &mut io::sink()).map_err(|_| damaged())?;
@@ -104,6 +114,9 @@ fn whole_lines(member: &[u8]) -> io::Result<Vec<u8>> {
     } else {
         member
     };
+
+    // Decompress as much as possible. A member that was merely cut off runs out of input, and yields JSON that is valid
+    // as far as it goes. Anything else is damage.
     let mut text = Vec::new();
     let ended = GzDecoder::new(written).read_to_end(&mut text);
     let is_cut_off = ended.is_err_and(|error| error.kind() == io::ErrorKind::UnexpectedEof);
@@ -112,6 +125,8 @@ fn whole_lines(member: &[u8]) -> io::Result<Vec<u8>> {
     if !is_cut_off || !is_json {
         return Err(damaged());
     }
+
+    // Keep everything up to the last line break.
     match text.iter().rposition(|byte| *byte == b'\n') {
         Some(last) => compress(&text[..=last]),
         None => Ok(Vec::new()),

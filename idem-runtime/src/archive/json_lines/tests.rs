@@ -144,7 +144,7 @@ fn a_truncated_first_chunk_is_repaired_without_losing_a_claim() {
 }
 
 #[test]
-fn a_file_that_is_no_archive_is_rejected_and_left_unchanged() {
+fn a_file_that_is_not_an_archive_is_rejected_and_left_unchanged() {
     let folder = Folder::new("foreign");
     let path = folder.0.join("claims");
     let other = b"{\"consumer\":\"a\"}\nnot a claim\n";
@@ -211,7 +211,7 @@ fn a_chunk_is_removed_from_the_file_if_its_delete_does_not_commit() {
 
 /// Damages each byte of the last chunk in turn, including its header.
 #[test]
-fn a_damaged_archive_is_left_alone() {
+fn a_damaged_archive_is_left_unchanged() {
     let folder = Folder::new("damaged");
     let path = folder.0.join("claims");
     let lines = JsonLines::new(path.clone(), true);
@@ -293,7 +293,7 @@ fn appending_fails_while_another_writer_holds_the_file_lock() {
 
 #[cfg(unix)]
 #[test]
-fn only_its_owner_may_read_a_new_archive() {
+fn a_new_archive_is_readable_only_by_its_owner() {
     use std::os::unix::fs::PermissionsExt as _;
 
     let path = std::env::temp_dir().join(format!("idem-private-{}.jsonl", std::process::id()));
