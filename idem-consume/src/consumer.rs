@@ -404,6 +404,7 @@ impl Consumer {
             return Err(Error::Settings(what.to_owned()));
         }
 
+        // Let the deliveries keep some of the pool's connections, and send every message to the one handler.
         let workers = Workers::new(pool, share(pool, None));
         let runner = self.runner(workers, always(handler), limit)?;
         let mut stop = std::pin::pin!(stop);
@@ -417,6 +418,8 @@ impl Consumer {
         if let Err(error @ Error::Letters(idem::Error::Letter(LetterError::NoTables(_)))) = probed {
             return Err(error);
         }
+
+        // `None` means that the stop brings no deadline other than the consumer's own grace period.
         runner.run(std::pin::pin!(stop.map(|_| None))).await
     }
 

@@ -39,13 +39,20 @@ use crate::delivery::decide::Step;
 /// Calls the message's handlers until the message can be acknowledged or dead-lettered, or is returned to the broker or
 /// the inbox for a later retry.
 pub(crate) async fn deliver<DB: Backend>(delivery: &mut Delivery<'_, DB>) -> Result<(), Interruption> {
+    // Wait for the earlier messages with the same ordering key.
     delivery.wait_for_turn().await?;
+
+    // The message cannot be given to any handler, for example because it has no id or matches no route.
     if let Some(reason) = delivery.unroutable.take() {
         return delivery.refuse(reason).await;
     }
+
+    // `decide::next` chooses each step from the state of every handler's call. This loop only carries the steps out.
     loop {
         match decide::next(&delivery.states(), &delivery.facts()) {
             Step::Call => delivery.call().await?,
+            // Store a copy in the inbox for each handler that has to wait long, so that the message itself need not
+            // wait.
             Step::Park(copies) => delivery.park(copies).await,
             Step::Sleep(delay) => {
                 delivery.begin_delay(delay);

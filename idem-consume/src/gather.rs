@@ -115,9 +115,13 @@ impl<T: Send + 'static, R: Send + 'static> Gatherer<T, R> {
         while requests.len() < self.bounds.most_requests
             && let Some((request, caller)) = queue.waiting.pop_front()
         {
+            // Skip a request whose caller has stopped waiting.
             if caller.is_closed() {
                 continue;
             }
+
+            // Leave a request that exceeds the byte limit for the next batch, unless it is the first, which would never
+            // fit.
             bytes += (self.bounds.bytes)(&request);
             if bytes > self.bounds.most_bytes && !requests.is_empty() {
                 queue.waiting.push_front((request, caller));

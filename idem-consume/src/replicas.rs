@@ -158,6 +158,7 @@ impl Peers {
 
     /// Builds this consumer's view from the status rows of all processes.
     pub(crate) fn view_of(&self, knowledge: &Arc<Knowledge>) -> View {
+        // Collect the routes of other versions of this consumer, once each. Skip those that equal our own.
         let mut others: Vec<Arc<Table>> = Vec::new();
         for process in &knowledge.others {
             for consumer in process
@@ -170,13 +171,16 @@ impl Peers {
                 }
             }
         }
+
         let pauses = || knowledge.pauses.iter().filter(|pause| pause.address == self.address);
         let previous = self.view();
         let is_new = |other: &Arc<Table>| previous.others.iter().all(|known| known.consumer != other.consumer);
         View {
             knowledge: Some(Arc::clone(knowledge)),
+            // Count each time that a new version appears, so that a session can tell that it has acted on older routes.
             generation: previous.generation + u64::from(others.iter().any(is_new)),
             others,
+            // A pause that names no handler applies to the whole consumer.
             is_paused: pauses().any(|pause| pause.handler.is_none()),
             paused_handlers: pauses().filter_map(|pause| pause.handler.clone()).collect(),
             error: None,
@@ -198,9 +202,12 @@ impl Peers {
         let types = (self.types)(message).unwrap_or_default();
         let mut owed = BTreeSet::new();
         for other in &view.others {
+            // `reading` describes how a version finds a message's type.
             let reading = &other.consumer.reading;
             let is_alike = *reading == self.own.consumer.reading;
             for theirs in &other.consumer.handlers {
+                // `here` has our functions that get this message under the same `consumer` name, or that are the same
+                // function under a new name.
                 let is_same = |own: &&Handler| own.consumer == theirs.consumer;
                 let here = self.own.matching(&types);
                 let here = here.filter(|own| is_same(own) || self.is_renamed(own, other, theirs));
@@ -274,6 +281,8 @@ impl Replicas for Peers {
         self.view.borrow().paused_handlers.contains(handler)
     }
 
+    /// Returns every handler of this process and of its live replicas, by its `consumer` name, and whether it is
+    /// running, paused or allowed to lag.
     fn handlers(&self) -> BTreeMap<String, Standing> {
         let view = self.view();
         let mut versions = vec![&self.own.consumer];

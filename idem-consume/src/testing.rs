@@ -173,6 +173,8 @@ struct Subscription {
 }
 
 impl Session for Subscription {
+    /// Waits for room in the memory budget, and then for the next unacknowledged message that this session has not
+    /// delivered.
     fn next(&mut self) -> BoxFuture<'_, Result<Incoming, Error>> {
         Box::pin(async {
             self.options.budget.wait_for_room().await;
@@ -193,6 +195,8 @@ impl Session for Subscription {
                 key: Some(stored.topic.clone().into_bytes()).filter(|key| !key.is_empty()),
                 origin: Origin::new(stored.topic, None),
                 attempt: 1,
+                // `fresh` is the number of the first message that no session has delivered. Compare with it, and
+                // advance it.
                 is_redelivered: number < self.queue.fresh.fetch_max(self.next, Relaxed),
                 sent: SystemTime::now(),
                 cancelled: self.options.cancelled.clone(),

@@ -54,7 +54,12 @@ pub(crate) fn open<S: Source>(
     prefetch: Option<u16>,
     options: SessionOptions,
 ) -> Box<dyn Session> {
+    // `intake` registers each fetched message in `unacked`, the table of messages whose deadlines are extended.
+    // `acknowledged` tells the heartbeat which of them are done.
     let (intake, acknowledged) = Intake::new(acker, prefetch, options);
+
+    // Both tasks reach the consumer through this channel, each with its own `Outlet`. `fail` sends an error on it,
+    // which ends the session.
     let (sender, incoming) = mpsc::unbounded_channel();
     let unacked = Arc::clone(&intake.unacked);
     let outlet = || Outlet {
@@ -78,6 +83,7 @@ pub(crate) fn open<S: Source>(
     });
 
     Box::new(Subscription {
+        // Dropping the session stops the extensions, so that the broker delivers its messages again.
         abandon: unacked.abandoned.clone().drop_guard(),
         unacked,
         incoming,
@@ -91,6 +97,8 @@ async fn fetch<S: Source>(mut source: S, intake: &Intake<S::Acker>, outlet: &Out
     let unacked = &intake.unacked;
     let cancelled = &intake.options().cancelled;
     loop {
+        // If an earlier request is still open, ask for nothing more, and only collect its answer. This happens even
+        // during a shutdown, or the broker would deliver to a request that nobody reads.
         let room = if source.is_asking() {
             0
         } else {
@@ -101,6 +109,8 @@ async fn fetch<S: Source>(mut source: S, intake: &Intake<S::Acker>, outlet: &Out
         };
 
         let messages = with_timeout("receive messages", source.fetch(room, intake)).await?;
+
+        // Fetches are made smaller after a failure. This one has worked, so let them grow again.
         if room > 0 && !messages.is_empty() {
             unacked.options.budget.grow_fetches();
         }

@@ -170,17 +170,24 @@ impl Status {
         status
     }
 
+    /// Returns the consumer's current health. Its `stall` is the most basic reason why the consumer is unhealthy, if
+    /// any.
     pub(crate) fn health(&self) -> Health {
         let notes = self.notes();
         let meters = &self.meters;
         let is_connected = meters.connected.get() == 1;
         let is_paused = self.paused.borrow().is_any();
+
+        // An impairment is a problem that some part of the consumer has reported. It lasts until that part drops it.
         let impairment = notes.impairments.iter().find_map(Weak::upgrade);
 
+        // `stall_after` is set only while the consumer runs.
         let stall = if let Some(stall_after) = notes.stall_after {
             if is_paused && meters.held.get() == 0 {
+                // A pause is deliberate, so it is healthy, unless a message is held up by a failure.
                 None
             } else if !is_connected {
+                // Quote the last error only if it has occurred since the connection was lost.
                 let cause = notes.last_error.as_ref().filter(|error| error.since >= notes.changed);
                 let cause = cause.map(|error| format!(": {}", error.reason)).unwrap_or_default();
                 let reason = format!("not connected to the broker{cause}");

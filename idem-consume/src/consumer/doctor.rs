@@ -136,6 +136,8 @@ pub(crate) fn findings(
         findings.push(Finding::new(Severity::Warning, "consumer", what, remedy));
     } else {
         for handler in own {
+            // Two of the checks use how long the broker keeps messages. If that time was observed and not configured,
+            // mark their findings as being about the past, so that they do not keep a service from starting.
             let is_past = info.is_observed;
             let mark_if_observed = |finding: Option<Finding>| finding.map(|finding| Finding { is_past, ..finding });
             findings.extend(mark_if_observed(window(handler, most_attempts, policy, info)));
@@ -149,7 +151,7 @@ pub(crate) fn findings(
 }
 
 /// Checks that the handler keeps its claims for longer than the broker may redeliver. A handler with a `version` always
-/// passes, because its claims are never pruned.
+/// passes, because its claims are never pruned. Returns a finding if the check fails.
 fn window(handler: &Handler, most_attempts: u32, policy: &Policy, info: &RedeliveryInfo) -> Option<Finding> {
     if handler.has_version {
         return None;
@@ -157,6 +159,8 @@ fn window(handler: &Handler, most_attempts: u32, policy: &Policy, info: &Redeliv
 
     let name = handler.name;
     let because = &info.because;
+
+    // The longest time for which the broker may redeliver a message. `None` means forever.
     let bound = info.redelivery.map(|time| {
         if !info.restarts {
             return time;
@@ -171,6 +175,8 @@ fn window(handler: &Handler, most_attempts: u32, policy: &Policy, info: &Redeliv
         time.saturating_add(delay).saturating_mul(delays).saturating_add(time)
     });
 
+    // Outlasting `retain` is an error, because the claim is gone by then. Outlasting only the declared `redelivery` is
+    // a warning.
     let redelivers_after = |time: Duration| bound.is_none_or(|bound| bound > time);
     let (severity, declared) = match (handler.retain, handler.redelivery) {
         (Some(Retain::Forever), _) => return None,

@@ -111,6 +111,7 @@ pub(crate) fn check_payload(
     headers: &Headers,
     opened: Option<&OpenEnvelope>,
 ) -> Option<Finding> {
+    // A CloudEvent's `id` is unique only together with its `source`, so warn if it is used alone.
     let inner = opened.map_or(payload, |opened| opened.payload(payload));
     if *id == Id::Field("/id") && (has_all(payload, CLOUD_EVENT) || has_all(inner, CLOUD_EVENT)) {
         return Some(without_source(consumer, id));
@@ -121,6 +122,8 @@ pub(crate) fn check_payload(
     if matches!(id, Id::With(_)) {
         return None;
     }
+
+    // Warn if the id can be read both from the envelope and from the message inside, with different results.
     let inner_id = opened?.inside(id, payload, headers).ok()?;
     let outer_id = id.value(payload, headers).ok()?;
     if inner_id == outer_id {

@@ -130,7 +130,10 @@ impl Progress {
     /// Returns the reason and the start of a stall, if messages have made no progress for `stall_after`.
     pub(crate) fn stall(&self, stall_after: Duration) -> Option<Condition> {
         let state = self.state();
+
         // Report a stall if a message in the process is overdue, and no other message was acknowledged meanwhile.
+        // `leaders` are the messages that do not wait for an earlier one of their key. Name the one that has got
+        // furthest, since it says most about the cause.
         let overdue = state
             .leaders()
             .filter(|entry| state.idle_since(entry).elapsed() >= stall_after);
@@ -202,7 +205,8 @@ impl ProgressState {
         self.messages.values().filter(|entry| entry.phase != Phase::Behind)
     }
 
-    /// Returns since when this message has been expected to move while the consumer acknowledged no message at all.
+    /// Returns the start of this message's time without progress: when it became due, or when the consumer last settled
+    /// any message, whichever is later.
     fn idle_since(&self, entry: &MessageProgress) -> Instant {
         self.last_settled.map_or(entry.due, |settled| settled.max(entry.due))
     }
@@ -323,7 +327,8 @@ impl ProgressHandle {
         state.doubt = None;
     }
 
-    /// Notes that the message was returned to the broker for `time`, because its failure may have been an outage.
+    /// Notes that the message was returned to the broker or the inbox for `time`, because its failure may have been an
+    /// outage. This does not count as progress.
     pub(crate) fn returned_in_doubt(&self, time: Duration) {
         /// How late a broker may deliver a message that is due.
         const SLACK: Duration = Duration::from_mins(1);
@@ -331,7 +336,8 @@ impl ProgressHandle {
         Postponement::extend(&mut self.progress.state().doubt, error, time.saturating_add(SLACK));
     }
 
-    /// Notes that the message was returned to the broker for `time`, for any reason but a suspected outage.
+    /// Notes that the message was returned to the broker or the inbox for `time`, for any reason but a suspected
+    /// outage. This does not count as progress.
     pub(crate) fn returned(&self, time: Duration) {
         let error = self.error();
         Postponement::extend(&mut self.progress.state().delayed, error, time);

@@ -116,11 +116,15 @@ impl<DB: Backend> Runner<DB> {
         let mut paused = self.status().paused.subscribe();
         let mut has_connected = false;
         loop {
+            // Wait until the consumer is not paused.
             tokio::select! {
                 biased;
                 _ = &mut stop => return Ok(()),
                 _ = paused.wait_for(|paused| !paused.is_any()) => {}
             }
+
+            // Consume until a stop or a pause. The connection (`open`) and the running deliveries (`work`) are kept out
+            // here, so that they outlive the cancelled future and can be closed gracefully.
             let mut work = Work::default();
             let mut open = None;
             let (is_stopped, deadline) = tokio::select! {
@@ -129,6 +133,7 @@ impl<DB: Backend> Runner<DB> {
                 _ = paused.wait_for(|paused| paused.is_any()) => (false, None),
                 error = self.stay_connected(&mut open, &mut work, &mut has_connected) => return Err(error),
             };
+
             self.close(open, work, deadline).await;
             if is_stopped {
                 return Ok(());
@@ -152,6 +157,9 @@ impl<DB: Backend> Runner<DB> {
         has_connected: &mut bool,
     ) -> Error {
         let mut pauses = 0;
+
+        // Without a connection, we cannot ask whether messages are waiting, so let the health check assume that they
+        // are.
         self.status().progress.suspect_backlog();
         loop {
             let error = match self.connect().await {
@@ -161,6 +169,8 @@ impl<DB: Backend> Runner<DB> {
                     let error = self.receive(open.insert(new), work).await;
                     self.status().progress.suspect_backlog();
                     *open = None;
+
+                    // The session has ended on purpose, for example to change its prefetch, so reconnect at once.
                     if error.is_resubscribe() {
                         continue;
                     }
@@ -170,6 +180,9 @@ impl<DB: Backend> Runner<DB> {
                     if since.elapsed() > Duration::from_secs(1) {
                         pauses = 0;
                     }
+
+                    // Make the consumer unhealthy after three such failures in a row. `receive` resets the count once a
+                    // connection has shown that it works.
                     work.early_failures = work.early_failures.saturating_add(1);
                     if work.early_failures >= 3 && work.impairment.is_none() {
                         let reason = format!("each connection to the broker soon fails: {}", describe(&error));
@@ -185,8 +198,12 @@ impl<DB: Backend> Runner<DB> {
         }
     }
 
+    /// Opens a session with the broker, within a deadline. Dropping the result cancels the session's messages, and
+    /// marks the consumer as disconnected.
     async fn connect(&self) -> Result<OpenSession<'_>, Error> {
         let status = self.status();
+
+        // Create the guard first, so that whatever the broker has started is cancelled even if connecting fails.
         let mut guard = SessionGuard {
             cancelled: CancellationToken::new(),
             status: None,
@@ -220,7 +237,11 @@ impl<DB: Backend> Runner<DB> {
         let opened = Instant::now();
 
         let (error_tx, mut error_rx) = mpsc::unbounded_channel();
+
+        // Through `link`, a delivery can end this connection with an error, which arrives on `error_rx`.
         let link = Arc::new(SessionLink::new(open.guard.cancelled.clone(), error_tx));
+
+        // Completes once the connection has shown that it works, which clears the record of earlier failed connections.
         let mut probation = pin!(self.probation(opened).fuse());
 
         let mut ticks = interval_at(opened + period / 10, period);
@@ -230,9 +251,9 @@ impl<DB: Backend> Runner<DB> {
         let mut probe: Fuse<BoxFuture<'_, Result<Result<u64, Error>, Elapsed>>> = Fuse::terminated();
         // The backlog request that is made while messages arrive. Its answer only feeds the metric, and an error is
         // ignored.
-        let mut count = Fuse::terminated();
+        let mut metric_request = Fuse::terminated();
         // Since when the broker has had messages for this consumer, while the process has had none.
-        let mut withheld = None;
+        let mut undelivered_since = None;
         // Whether no message arrived since the last tick.
         let mut is_quiet = true;
 
@@ -244,14 +265,18 @@ impl<DB: Backend> Runner<DB> {
                     work.early_failures = 0;
                     work.impairment = None;
                 }
+                // Ask for the backlog: as a probe if nothing has arrived since the last tick, and otherwise for the
+                // metric.
                 _ = ticks.tick() => {
                     if std::mem::replace(&mut is_quiet, true) && probe.is_terminated() {
                         probe = timeout(deadline / 2, open.session.backlog()).boxed().fuse();
-                    } else if probe.is_terminated() && count.is_terminated() {
-                        count = timeout(deadline / 2, open.session.backlog()).boxed().fuse();
+                    } else if probe.is_terminated() && metric_request.is_terminated() {
+                        metric_request = timeout(deadline / 2, open.session.backlog()).boxed().fuse();
                     }
                 }
-                backlog = &mut count, if !count.is_terminated() => {
+                // The metric also counts `withheld` messages, which the broker has but may not deliver yet, such as
+                // Kafka records behind an open transaction.
+                backlog = &mut metric_request, if !metric_request.is_terminated() => {
                     let backlog = backlog.ok().and_then(Result::ok);
                     self.status().set_backlog(backlog.map(|ready| ready.saturating_add(open.session.withheld())));
                 }
@@ -261,7 +286,7 @@ impl<DB: Backend> Runner<DB> {
                         Err(error) => return error,
                     }
                     // A message shows that the connection works, so cancel the backlog request that was testing it.
-                    withheld = None;
+                    undelivered_since = None;
                     is_quiet = false;
                     probe = Fuse::terminated();
                 }
@@ -273,10 +298,13 @@ impl<DB: Backend> Runner<DB> {
                         }
                         Err(error) => return error,
                     };
+
+                    // Tell the health check whether messages are waiting. Reconnect if the broker has had some for too
+                    // long, while this process has had none.
                     if has_backlog { progress.suspect_backlog() } else { progress.refute_backlog() }
                     if !has_backlog || !progress.is_empty() {
-                        withheld = None;
-                    } else if withheld.get_or_insert_with(Instant::now).elapsed() >= self.stall_after / 2 {
+                        undelivered_since = None;
+                    } else if undelivered_since.get_or_insert_with(Instant::now).elapsed() >= self.stall_after / 2 {
                         return Error::cannot("receive messages")("the broker has some, but delivers none");
                     }
                 }
@@ -306,6 +334,8 @@ impl<DB: Backend> Runner<DB> {
             origin::stamp(&mut incoming);
         }
 
+        // Open the envelope, and find the ordering key. For a copy from the inbox, `copy_place` has its key and its
+        // position there instead.
         let reader = Arc::clone(&self.reader);
         let opening = reader.open(&incoming.payload, &incoming.headers);
         let key = reader.lane(&incoming.payload, &incoming.headers, incoming.key.as_deref(), &opening);
@@ -315,6 +345,8 @@ impl<DB: Backend> Runner<DB> {
             self.inspect(&incoming, opened.as_deref(), key.as_deref(), &work.sample);
         }
 
+        // Register the message with the health check, and join its key's queue. The next message of the key waits until
+        // `key_permit` is dropped.
         let lane = key
             .as_ref()
             .map(|key| BuildHasherDefault::<DefaultHasher>::new().hash_one(key));
@@ -378,8 +410,12 @@ impl<DB: Backend> Runner<DB> {
 
         let end_of_grace = later(Instant::now(), self.grace);
         let end_of_grace = deadline.map_or(end_of_grace, |deadline| deadline.min(end_of_grace));
+
+        // Publish the deadline, so that handlers begin no external call that it would cut off.
         self.status().deadline.set(Some(end_of_grace));
         let drained = async { while work.deliveries.join_next().await.is_some() {} };
+
+        // Only a consumer in a service has a log of `failures`, and warns here.
         if timeout_at(end_of_grace, drained).await.is_err() && self.status().failures.get().is_some() {
             let consumer = &self.status().consumer;
             let deliveries = work.deliveries.len();
@@ -391,6 +427,8 @@ impl<DB: Backend> Runner<DB> {
             );
         }
 
+        // Abort the remaining deliveries, and close the connection. That gets a little time even if the grace period is
+        // over.
         let left = end_of_grace.saturating_duration_since(Instant::now());
         let closing = async {
             work.deliveries.shutdown().await;
@@ -406,6 +444,8 @@ impl<DB: Backend> Runner<DB> {
             self.status().report(&error);
         }
 
+        // The consumer may run again after a pause, so clear the deadline, and the health check's note that messages
+        // are waiting.
         self.status().deadline.set(None);
         self.status().progress.refute_backlog();
     }

@@ -168,40 +168,54 @@ impl Gate {
     }
 
     /// Waits until a delivery may start, and returns its permits. While its queue is paused, the delivery holds no
-    /// permit of the limit, because other consumers may share the limit.
+    /// permit of the limit, because other consumers may share the limit. `round` says whether this is the message's
+    /// first call in this process, and `has_failed` whether it has failed before, anywhere. The semaphores are never
+    /// closed, so the result is never `None`.
     pub(crate) async fn enter(&self, round: Round, has_failed: bool) -> Option<Permits<'_>> {
-        let share = if has_failed {
+        // Messages that have failed before get only half of the limit, because each may run until its timeout.
+        let failing_permit = if has_failed {
             Some(self.failing.acquire().await.ok()?)
         } else {
             None
         };
+
+        // First calls and retries queue separately, so that an outage can pause the retries alone. `front` bounds how
+        // many of a queue wait for the limit, so that consumers which share the limit get equal chances.
         let queue = if round == Round::First {
             &self.new
         } else {
             &self.retries
         };
         let front = Arc::clone(&queue.front).acquire_owned().await.ok()?;
+
+        // If deliveries share transactions, a larger limit also counts those that wait for one.
         let under_way = match &self.limit.under_way {
             Some(bound) => Arc::clone(bound).acquire_owned().await.ok(),
             None => None,
         };
         loop {
+            // Wait for the rate limit, and then for the concurrency limit.
             let permit = self.paced(self.limit.enter()).await?;
             // Subscribe before reading `closed_until`, so that no change is missed.
             let changed = queue.changed.notified();
             let Some(until) = queue.closed_until().filter(|until| *until > Instant::now()) else {
+                // The queue is not paused, so the delivery may start.
                 let pass = Pass {
                     permit: Some(permit),
                     front: Some(front),
                     under_way,
                 };
+
+                // Many redeliveries in a row have succeeded, so they are only a backlog, and may use the whole limit.
                 let is_catching_up = round == Round::First && self.recovered.load(Relaxed) >= self.limit.size;
                 if is_catching_up {
-                    drop(share);
+                    drop(failing_permit);
                     return Some((pass, None));
                 }
-                return Some((pass, share));
+                return Some((pass, failing_permit));
             };
+
+            // The queue is paused after an outage. Try again when the pause ends or changes.
             drop(permit);
             timeout_at(until, changed).await.ok();
         }

@@ -110,11 +110,15 @@ impl<DB: Backend> Delivery<'_, DB> {
         let Some(service) = self.shared.service.get() else {
             return Ok(());
         };
+
+        // Wait until we have recent knowledge of the other running versions' routes.
         self.unless_cancelled(self.until_known(Need::Routes)).await?;
         match service.replicas.turn_of_copy(&self.received, handler) {
             Turn::Ours => return Ok(()),
             Turn::Nobodys => self.send_acknowledgement().await,
             Turn::Theirs => {
+                // Stop fetching this handler's rows for a few seconds, so that the other version gets them. Returning
+                // the row counts as progress for the health check.
                 service.store.leave_to_others(handler);
                 self.tracked.settled();
                 let wait = Wait::for_other_version(RECHECK, self.count.attempt);

@@ -41,12 +41,18 @@ impl<DB: Backend> Delivery<'_, DB> {
         let gate = &*self.shared.gate;
         let is_follower = before.is_some();
         let has_failed = self.count.attempt > 1 || self.copy_for.is_some();
+
+        // Wait for the permits. A message that has failed before needs a second one, from a smaller limit.
         let permits = self.unless_cancelled(gate.enter(self.round, has_failed)).await?;
-        let (pass, share) = permits.ok_or(Interruption::Cancelled)?;
+        let (pass, failing_permit) = permits.ok_or(Interruption::Cancelled)?;
         self.until_unpaused().await?;
+
+        // A follower still counts as waiting behind the previous message in the health check.
         if !is_follower {
             self.tracked.enter(Phase::Running);
         }
+
+        // If the handler shares transactions, give it this message's position among those of its key.
         let order = self.key_permit.as_ref().zip(self.queue()).map(|(permit, queue)| {
             // Let the key's next message share this message's transaction only on the first try. A retry may well fail
             // again, which would cancel the next message's call too.
@@ -56,27 +62,35 @@ impl<DB: Backend> Delivery<'_, DB> {
             };
             (permit.position(before), invitation)
         });
+
+        // `place` holds the permits during the call, and tracks whether the call runs or waits for a shared
+        // transaction.
         let place = Place::new(&gate.limit, pass, order);
 
         let cancelled = self.cancelled.clone();
         tokio::select! {
             biased;
             () = self.call_due(&place) => {}
+            // The connection has ended. Drop the call, but only while it is queued for a shared transaction.
             () = cancelled.cancelled().then(|()| place.until(Stage::Queued)) => return Err(Interruption::Cancelled),
+            // The previous message did not succeed, so this call has to be made again in its turn.
             () = place.until(Stage::Withdrawn), if is_follower => return Err(Interruption::Withdrawn),
         }
 
-        let is_fine = |state| {
+        // Report the result to the gate, which lets redeliveries use the whole limit while they keep succeeding.
+        let has_not_failed = |state| {
             matches!(
                 state,
                 CallState::Done | CallState::Parked | CallState::Blocked(Blocker::Paused)
             )
         };
-        gate.called(has_failed, self.calls.iter().all(|call| is_fine(call.state())));
+        gate.called(has_failed, self.calls.iter().all(|call| has_not_failed(call.state())));
+
+        // Keep the permits until the message's calls have ended or it begins to wait.
         self.was_admitted = true;
         self.slot = Some(Slot {
             _place: place,
-            _share: share,
+            _share: failing_permit,
         });
         Ok(())
     }
@@ -94,11 +108,17 @@ impl<DB: Backend> Delivery<'_, DB> {
         }
     }
 
+    /// Calls the message's handler at `index` once, and records the result in that call's state, the metrics and the
+    /// log.
     async fn call_one(&mut self, index: usize, place: &Arc<Place>) {
         let target = Arc::clone(&self.calls[index].target);
+
+        // After the last handler, nothing needs the concurrency permit, so the next message may have it as soon as the
+        // commit starts.
         if target.releases_at_commit && index + 1 == self.calls.len() {
             place.release_at_commit();
         }
+
         let message = Message {
             id: Arc::clone(&self.id),
             received: self.received_by(&target),
@@ -109,6 +129,8 @@ impl<DB: Backend> Delivery<'_, DB> {
         self.note_call(&target, &judgement, &message);
         let call = &mut self.calls[index];
         call.end(judgement, message.received);
+
+        // With an inbox, outages are tracked for each handler. Let this result begin, prolong or end this handler's.
         if let Some(inbox) = self.shared.inbox()
             && let Some(handler) = target.consumer()
         {
@@ -166,6 +188,8 @@ impl<DB: Backend> Delivery<'_, DB> {
                 // Box the future, because otherwise this rare path would enlarge the task of every message.
                 Box::pin(self.judge_cancelled(handler, message, place, error)).await
             }
+            // The call was dropped because its database stopped answering or ended the transaction. `excuse` returns an
+            // error if the message cannot be at fault, which then costs no attempt. Otherwise treat it like a timeout.
             Err(AbortCause::Abandoned(why)) => match why.excuse() {
                 Some(error) => Judgement::from_result(message, &Err::<(), _>(error)),
                 None => Box::pin(self.judge_cancelled(handler, message, place, why.to_string())).await,
@@ -204,6 +228,7 @@ impl<DB: Backend> Delivery<'_, DB> {
         message: &Message<DB>,
         place: &Arc<Place>,
     ) -> Result<Judgement, AbortCause> {
+        // Pass on a shutdown's deadline, so that the handler begins no external call that it would cut off.
         message.stop_by(Arc::clone(&self.status().deadline) as _);
         let call = handler(message.clone(), Arc::clone(place));
         #[cfg(feature = "opentelemetry")]

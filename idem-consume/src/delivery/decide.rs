@@ -219,6 +219,7 @@ fn settle(calls: &[CallState]) -> Step {
 
 /// Combines the waits of all calls into one delay for the message. Returns `None` if no call has to wait.
 fn delay(calls: &[CallState], facts: &Facts) -> Option<Delay> {
+    // Among the calls that wait for one of these causes, finds the one with the longest wait: its index and that wait.
     let longest = |causes: &[Cause]| {
         let waits = calls.iter().enumerate().filter_map(|(call, state)| {
             let (cause, after) = own_delay(*state, facts)?;
@@ -238,6 +239,7 @@ fn delay(calls: &[CallState], facts: &Facts) -> Option<Delay> {
             call,
             cause: if has_outage { Cause::Outage } else { Cause::Pause },
             after,
+            // Make the consumer unhealthy at once.
             is_held: true,
             is_expected: false,
         });
@@ -252,7 +254,9 @@ fn delay(calls: &[CallState], facts: &Facts) -> Option<Delay> {
         call,
         cause,
         after,
+        // A failure that may still be the same outage keeps the consumer unhealthy.
         is_held: cause == Cause::Undecided && facts.was_held,
+        // Whether the wait is deliberate, so that the health check does not count it as time without progress.
         is_expected: match cause {
             Cause::Error => true,
             Cause::Undecided => false,
@@ -322,9 +326,14 @@ fn belongs_in_inbox(call: CallState, wait: Wait, facts: &Facts) -> bool {
     if !wait.holds_key {
         return true;
     }
+
+    // A failing database affects all messages, and the inbox too. So wait for its outage in the process, and move to
+    // the inbox after its other errors only for a long wait. Any other failure moves once its waits add up to
+    // `SHORT_WAIT`.
     let is_database = failure.culprit == Culprit::Database;
     match wait.reason {
         WaitReason::Outage => !is_database,
+        // Another delivery has the message, and usually finishes soon.
         WaitReason::InFlight => wait.after >= LONG_WAIT,
         _ => {
             if is_database {
@@ -346,6 +355,8 @@ fn waits(calls: &[CallState], facts: &Facts) -> impl Iterator<Item = (usize, Wai
     })
 }
 
+/// Returns the delay and the reason with which a message is stored in the inbox for a handler that `blocker` has kept
+/// from being called. This uses up no attempt, and the later messages of its key have to wait too.
 fn wait_of_blocked(blocker: Blocker, facts: &Facts) -> Wait {
     let is_copy = facts.inbox == Inbox::IsSource;
     let after = match blocker {
@@ -361,6 +372,7 @@ fn wait_of_blocked(blocker: Blocker, facts: &Facts) -> Wait {
         reason: match blocker {
             Blocker::EarlierCopy | Blocker::OtherHandler => WaitReason::Behind,
             Blocker::LookupFailed | Blocker::Outage => WaitReason::Outage,
+            // Nothing is wrong with the message, which can run as soon as the pause ends.
             Blocker::Paused => WaitReason::Ready,
         },
         after,
@@ -369,8 +381,13 @@ fn wait_of_blocked(blocker: Blocker, facts: &Facts) -> Wait {
     }
 }
 
+/// Returns the delay, the reason and the next attempt's number with which a message is stored in the inbox for a
+/// handler that has failed.
 fn wait_of_failed(failure: Failure, facts: &Facts) -> Wait {
     let is_row_missing = failure.culprit == Culprit::MissingRow;
+
+    // Let the later messages of the key go first if one of them may bring what this one lacks: an earlier `version` or,
+    // if the user allows that, a missing row.
     let is_overtaken = failure.kind == FailureKind::Early || (is_row_missing && facts.overtakes_missing_rows);
     // Check for `RowNotFound` before the kind of failure, because the circuit breaker reports a run of such errors as
     // an outage.
@@ -387,6 +404,7 @@ fn wait_of_failed(failure: Failure, facts: &Facts) -> Wait {
     Wait {
         reason,
         after: failure.after,
+        // Only an ordinary error uses up an attempt.
         attempt: facts
             .attempt
             .saturating_add(u32::from(failure.kind == FailureKind::Error)),
@@ -395,7 +413,8 @@ fn wait_of_failed(failure: Failure, facts: &Facts) -> Wait {
 }
 
 /// Decides whether the message waits at the broker, and for how long. The broker counts each return as a delivery, so a
-/// wait for an outage or for a concurrent delivery goes there only if it is long.
+/// wait for an outage or for a concurrent delivery goes there only if it is long. Returns `None` if the message stays
+/// in the process.
 fn return_to_broker(delay: Delay, facts: &Facts) -> Option<Step> {
     // Keep an ordered message in the process, because the later messages of its key would overtake it at the broker.
     if facts.order == Order::InLane && delay.cause != Cause::Early {
@@ -409,7 +428,10 @@ fn return_to_broker(delay: Delay, facts: &Facts) -> Option<Step> {
     // Recognize an external API's `Retry-After` by its length: the pauses that the consumer chooses itself are shorter
     // than this.
     let is_retry_after = after > long.saturating_add(2 * LONGEST_PAUSE);
+
+    // `least` is the shortest delay that is acceptable, and `best` is the one to ask for.
     let (least, best) = match delay.cause {
+        // The failure may still be an outage, so make room for other messages, whose results will tell.
         Cause::Undecided if delay.is_held => (after, to_make_room),
         Cause::Error | Cause::Undecided | Cause::Early => (after, after),
         Cause::Outage if is_retry_after => (after, after),

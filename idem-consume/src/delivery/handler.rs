@@ -113,6 +113,9 @@ where
             let received = message.received.clone();
             let watchdog = message.workers.watchdog().clone();
             let call = Box::pin(async { handler(message).await });
+
+            // The watchdog ends the call if its database is gone. `place` keeps the timeout from running while the call
+            // waits for a shared transaction, and frees its permit meanwhile.
             guarded(
                 &watchdog,
                 timeout,
@@ -124,7 +127,8 @@ where
     })
 }
 
-/// Wraps a closure that takes batches of up to `size` messages. `limit` bounds the batches that run at once.
+/// Wraps a closure that takes batches of up to `size` messages. `limit` bounds the batches that run at once. Returns a
+/// function that takes one message, adds it to the next batch, and returns that message's result.
 pub(crate) fn batched<DB, F, Fut, T, E, Kind>(
     handler: F,
     size: usize,
@@ -140,6 +144,9 @@ where
     Kind: 'static,
 {
     let handler = Arc::new(handler);
+
+    // Run one batch, with a verdict for each message. The whole batch is aborted by a panic, by the timeout, or by the
+    // watchdog if the database is gone.
     let handler: BatchFn<DB> = Arc::new(move |messages| {
         let handler = Arc::clone(&handler);
         let watchdog = messages.first().map(|message| message.workers.watchdog().clone());
@@ -157,12 +164,16 @@ where
             }
         })
     });
+
     let bounds = Bounds {
         most_requests: size,
         // A batch needs no limit in bytes, because the consumer's memory budget already bounds the messages.
         most_bytes: usize::MAX,
         bytes: |_| 0,
     };
+
+    // The gatherer collects single messages into batches. If a batch is aborted, `isolate` runs each of its messages
+    // alone.
     let gatherer = Gatherer::new(limit, bounds, move |messages, mut callers| {
         let handler = Arc::clone(&handler);
         async move {
@@ -174,6 +185,8 @@ where
             }
         }
     });
+
+    // A message gets no answer only if its batch's task has died, so treat that as a panic.
     Box::new(move |message, _| {
         let answer = gatherer.submit(message);
         answer

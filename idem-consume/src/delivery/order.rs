@@ -26,6 +26,9 @@ impl<DB: Backend> Delivery<'_, DB> {
         let Some(service) = self.shared.service.get().filter(|service| service.inbox.is_some()) else {
             return Ok(());
         };
+
+        // Find the ordering key. A message from the broker has it in its permit, and one from the inbox also has a
+        // position there. A message without a key waits for nothing.
         let (key, position) = match (&*self.key_permit, &self.copy_place) {
             (Some(permit), _) => (permit.key.clone(), None),
             (None, Some(place)) => (place.key.clone(), Some(place.position)),
@@ -50,12 +53,15 @@ impl<DB: Backend> Delivery<'_, DB> {
     /// Looks up, for each handler, the first message with this ordering key that waits in the inbox. Then blocks each
     /// of this message's calls that must not overtake such a waiting message.
     async fn block_by_lanes(&mut self, turn: KeyPosition<'_>) -> Result<(), String> {
+        // Every handler of any running version, and whether it is running, paused or allowed to lag.
         let standings = turn.service.replicas.handlers();
         // Skip the lookup if this message comes from the inbox and there is only one handler. The inbox itself delivers
         // one handler's messages of a key in order.
         if turn.position.is_some() && standings.len() == 1 {
             return Ok(());
         }
+
+        // A lane is one handler's queue of inbox rows with this key. Collect those that are not empty.
         let handlers: Vec<String> = standings.keys().cloned().collect();
         let firsts = turn.service.store.first_copies(&turn.key, &handlers).await?;
         let mut lanes = Vec::new();
@@ -68,6 +74,8 @@ impl<DB: Backend> Delivery<'_, DB> {
                 });
             }
         }
+
+        // If this message comes from the inbox, find the lane that it heads.
         let mut watched = lanes.iter().find(|lane| Some(lane.first.position) == turn.position);
         if turn.position.is_some() && watched.is_none() {
             // This message comes from the inbox, but is not first in any handler's queue for its key. So it has given
@@ -75,6 +83,7 @@ impl<DB: Backend> Delivery<'_, DB> {
             // it.
             return Ok(());
         }
+
         for call in self.calls.iter_mut().filter(|call| !call.state().has_ended()) {
             let Some(caller) = call.target.consumer() else { continue };
             match turn.lane_ahead(caller, &lanes).await? {
@@ -88,6 +97,7 @@ impl<DB: Backend> Delivery<'_, DB> {
                 None => {}
             }
         }
+
         // If this message comes from the inbox, register one handler's queue for this key, to be checked again once the
         // message's row is updated or deleted. If that queue has moved by then, the rows that wait for it are woken. A
         // blocked message registers the queue that blocks it. Any other message registers its own queue, for which
@@ -121,6 +131,9 @@ impl KeyPosition<'_> {
                 return Ok(Some(lane));
             }
         }
+
+        // Then search the other handlers' queues. A waiting message blocks the caller only if it was not routed to the
+        // caller too, because the handlers of one message never wait for each other.
         let is_in_the_way = |copy: &Received| !self.service.replicas.is_routed_to(copy, caller);
         for lane in lanes {
             if precedence(caller, self.position, lane) != Precedence::UnlessRoutedToBoth {

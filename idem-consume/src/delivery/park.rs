@@ -74,10 +74,16 @@ impl<DB: Backend> Delivery<'_, DB> {
             return Ok(false);
         };
 
+        // Wait for recent knowledge of the other versions' routes, and list the handlers that only they have.
         self.tracked.enter(Phase::Settling);
         self.until_known(Need::Routes).await;
         let mut recipients = self.recipients_in_order(&*service.replicas)?;
+
+        // `offered_to` marks a version whose routes we cannot evaluate, and which gets the message just in case. Any
+        // other recipient certainly has a route for it.
         let is_theirs = recipients.iter().any(|recipient| recipient.offered_to.is_none());
+
+        // Add our own paused handlers. Without an inbox, each gets a dead letter that is marked for replay.
         for call in &self.calls {
             if call.state() == CallState::Blocked(Blocker::Paused)
                 && let Some(handler) = call.target.consumer()
@@ -89,6 +95,8 @@ impl<DB: Backend> Delivery<'_, DB> {
                 });
             }
         }
+
+        // Store the message for each recipient, and retry until that succeeds.
         for recipient in &recipients {
             // Box the future, because otherwise this rare path would enlarge the task of every message.
             Box::pin(self.until_stored(|_| self.hand_over_once(&*service.store, recipient))).await?;

@@ -101,12 +101,17 @@ impl<DB: Backend> Delivery<'_, DB> {
             .await?;
         self.tracked.enter(Phase::Settling);
         let settlement = &self.shared.settlement;
+
+        // Store the letters from the last to the first. `store` returns `false` for one that is too large for the
+        // table, which leaves `left` above zero.
         while let Some(letter) = letters[..left.load(Relaxed)].last()
             && settlement.store(letter).await?
         {
             left.fetch_sub(1, Relaxed);
         }
         drop(permits);
+
+        // If a letter is not stored, forwarding succeeds only if the broker keeps the message.
         let letter = Letter {
             received: &self.received,
             reason,

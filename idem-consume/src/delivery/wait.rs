@@ -32,12 +32,16 @@ impl<DB: Backend> Delivery<'_, DB> {
             self.tracked.leave_lane();
         }
 
+        // Give the health check the handler's error, and the inbox's if it has refused the message.
         let own_error = self.calls[delay.call].error();
         let error = match self.inbox_error.take() {
             Some(inbox_error) if inbox_error != own_error => format!("{own_error}; {inbox_error}"),
             _ => own_error.to_owned(),
         };
         self.tracked.failed(&error);
+
+        // `hold` keeps the consumer unhealthy for as long as it exists. Keep an earlier one, so that its start time
+        // stays.
         if !delay.is_held {
             self.hold = None;
         } else if self.hold.is_none() {
@@ -76,22 +80,25 @@ impl<DB: Backend> Delivery<'_, DB> {
     }
 
     /// Puts a message that came from the inbox back there, with this wait and with the error of the call at index
-    /// `call`.
+    /// `call`. `is_in_doubt` says that the failure may be an outage. The health check is always told of the wait, but
+    /// only `settled` counts as progress.
     pub(super) fn return_to_inbox(&self, call: usize, wait: Wait, is_in_doubt: bool) {
         let call = &self.calls[call];
         self.tracked.failed(call.error());
         if call.state() == CallState::Blocked(Blocker::OtherHandler) {
-            // The message only waits for another handler. Do not count its return to the inbox as progress, because the
-            // health check would then miss that the other handler is stuck.
+            // The message only waits for another handler. Record the wait without calling `settled`, or the health
+            // check would miss that the other handler is stuck.
             self.tracked.returned(wait.after);
             self.upstream.handle.wait_again(wait, Some(call.error()));
             return;
         }
+
         if is_in_doubt {
-            // The failure may be an outage, so do not count the return to the inbox as progress. The consumer then
-            // becomes unhealthy if no other message succeeds.
+            // The failure may be an outage, so do not call `settled`. The consumer then becomes unhealthy if no
+            // other message succeeds.
             self.tracked.returned_in_doubt(wait.after);
         } else {
+            // This is an ordinary wait for a retry, so the consumer is working as it should.
             self.tracked.returned(wait.after);
             self.tracked.settled();
         }

@@ -89,26 +89,33 @@ impl<DB: Backend> CopyOrder<DB> {
     /// A long outage leaves many rows that block nobody. The search resumes at a bookmark, so that each new message
     /// does not read them all again.
     pub(crate) async fn finds(&self, search: Search<'_>) -> Result<bool, String> {
+        // A bookmark is the last row of this queue that is known not to block this caller. Ignore one that lies before
+        // the queue's first row.
         let lane = lane(self.lanes.queue.name(), search.lane_of, search.key);
-        let slot = (lane, search.caller);
-        let mut bookmark = self.bookmarks.lock().await.get(&slot).cloned();
+        let bookmark_key = (lane, search.caller);
+        let mut bookmark = self.bookmarks.lock().await.get(&bookmark_key).cloned();
         bookmark = bookmark.filter(|bookmark| bookmark.position >= search.first);
-        let mut limit = 2;
+
+        // Start with a small page, because each row comes with its payload, and the first often decides.
+        let mut page_size = 2;
         loop {
+            // Hold the lock while reading, so that all searches together take one connection.
             let mut bookmarks = self.bookmarks.lock().await;
             let from = bookmark.as_ref().map_or(search.first, |bookmark| bookmark.position);
-            let page = bounded(self.lanes.queue.read_lane(lane, from, limit)).await?;
-            let is_last_page = page.len() < limit;
+            let page = bounded(self.lanes.queue.read_lane(lane, from, page_size)).await?;
+            let is_last_page = page.len() < page_size;
             let mut rows = page.into_iter();
             if let Some(passed) = &bookmark
                 && !rows.next().is_some_and(|row| passed.is_of(&row))
             {
                 // The bookmarked row is gone, so the bookmark cannot be trusted. Start again from the queue's first
                 // row.
-                bookmarks.remove(&slot);
+                bookmarks.remove(&bookmark_key);
                 bookmark = None;
                 continue;
             }
+
+            // Stop at the first row that blocks the caller, or on reaching the position of the caller's own message.
             let mut answer = None;
             for row in rows {
                 if search.before.is_some_and(|before| row.position >= before) {
@@ -125,16 +132,20 @@ impl<DB: Backend> CopyOrder<DB> {
                 }
                 bookmark = Some(passed);
             }
+
+            // Save the progress for the next search. Bookmarks are only a cache, so drop them all if there are too
+            // many.
             if let Some(bookmark) = &bookmark {
                 if bookmarks.len() >= MOST_BOOKMARKS {
                     bookmarks.clear();
                 }
-                bookmarks.insert(slot, bookmark.clone());
+                bookmarks.insert(bookmark_key, bookmark.clone());
             }
+
             match answer {
                 Some(answer) => return Ok(answer),
                 None if is_last_page => return Ok(false),
-                None => limit = (limit * 4).min(LARGEST_PAGE),
+                None => page_size = (page_size * 4).min(LARGEST_PAGE),
             }
         }
     }
@@ -163,6 +174,9 @@ impl<DB: Backend> CopyOrder<DB> {
         };
         let lookups: Vec<Lookup> = watches.iter().map(lookup).collect();
         let firsts = self.lanes.firsts(&lookups).await?;
+
+        // `watch.first` was the first row of the handler `lane_of` when the check was registered. If another row is
+        // first now, collect the first row of every other handler for that key.
         let mut positions = Vec::new();
         for watch in &watches {
             let first_of = |handler: &String| self.lanes.first(&firsts, handler, &watch.key);
@@ -205,6 +219,8 @@ impl<DB: Backend> CopyLanes<DB> {
     /// other keys' deleted rows.
     async fn firsts(&self, lookups: &[Lookup]) -> Result<Firsts, idem::Error> {
         loop {
+            // `used` has the handlers that were ever seen with rows. Ask for their queues by key, and for the rest by
+            // name.
             let mut lanes = Vec::new();
             let mut unused = BTreeSet::new();
             {
@@ -221,6 +237,8 @@ impl<DB: Backend> CopyLanes<DB> {
             }
             let unused: Vec<&str> = unused.into_iter().collect();
             let occupied = self.queue.look_up(&lanes, &unused).await?;
+
+            // If any of the rest turns out to have rows, add it to `used`, and ask again, now by key.
             if occupied.handlers.is_empty() {
                 return Ok(occupied.lanes.into_iter().collect());
             }

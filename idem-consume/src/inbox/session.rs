@@ -57,14 +57,20 @@ impl<DB: Backend> Source<DB> {
 }
 
 impl<DB: Backend> Broker for Source<DB> {
+    /// Starts the background task that leases rows from the inbox table, and returns the session through which the
+    /// consumer receives them.
     fn connect(&self, options: SessionOptions) -> BoxFuture<'_, Result<Box<dyn Session>, Error>> {
         Box::pin(async move {
+            // The lock waits for the previous task to end. Release the rows that it still had leased, and drop the
+            // wake-up checks that were registered for them.
             let mut subscription = Arc::clone(&self.subscription).lock_owned().await;
             let held = subscription.get_or_insert_with(|| Subscription::new(self.queue.clone(), options.lease));
             held.release().await.map_err(Error::cannot(READ))?;
             if let Some(waits) = &self.waits {
                 waits.order.forget_watches();
             }
+
+            // Leased rows go to the consumer through the first channel, and their results come back through the second.
             let (deliveries, incoming) = mpsc::unbounded_channel();
             let (commands, received) = mpsc::unbounded_channel();
             let has_backlog = Arc::default();
@@ -77,11 +83,15 @@ impl<DB: Backend> Broker for Source<DB> {
                 has_backlog: Arc::clone(&has_backlog),
                 lock_notice: None,
             };
+
             let mut task = JoinSet::new();
             let waits = self.waits.clone();
             task.spawn(async move {
                 let closing = pump.options.cancelled.clone();
                 let pumping = pump.run(subscription, received);
+
+                // If this session reads messages that wait for a retry, also count and monitor those rows until it
+                // closes.
                 let Some(waits) = waits else { return pumping.await };
                 let watching = waits.watch(&closing).map(Ok);
                 try_join(pumping, watching).await.map(drop)
@@ -171,67 +181,86 @@ struct Pump<DB: Backend> {
 }
 
 impl<DB: Backend> Pump<DB> {
-    /// Alternates between querying the table and waiting for results or new rows, until the consumer tells the task to
-    /// end.
+    /// Polls the inbox table for the consumer, until the consumer closes the session or a query fails. Each cycle
+    /// writes the results of finished rows and leases new rows, and then waits for more results or for the next poll.
+    /// `subscription` holds the leased rows. `commands` brings each row's result, or `None` to close the session.
     async fn run(
         mut self,
         mut subscription: OwnedMutexGuard<Option<Subscription<DB>>>,
         mut commands: mpsc::UnboundedReceiver<Command>,
     ) -> Result<(), Error> {
+        // `connect` has always created the subscription by now.
         let Some(subscription) = &mut *subscription else {
             return Ok(());
         };
+
         let waits = self.waits.clone();
         // Poll less often if this task fetches messages that wait for a retry, which are less urgent than new ones.
-        let slowness = if waits.is_some() { 4 } else { 1 };
-        let mut moved = Instant::now();
-        let mut settled = Vec::new();
+        let interval_factor = if waits.is_some() { 4 } else { 1 };
+        let mut last_activity = Instant::now();
+        let mut results = Vec::new();
         let mut pause = SHORTEST_PAUSE;
         loop {
-            let mut written = match &waits {
+            // Listen for rows that this process inserts. Start before the query, so that none is missed in between.
+            let mut row_inserted = match &waits {
                 Some(waits) => waits.stored.notified().boxed(),
                 None => listen().boxed(),
             };
-            let round = timeout(DEADLINE, self.round(subscription, &settled)).await;
-            let has_taken = round.map_err(Error::cannot(READ))?.map_err(Error::cannot(READ))?;
-            let has_moved = has_taken || !settled.is_empty();
-            pause = if has_moved {
-                moved = Instant::now();
+
+            // Write the results, extend the leases, and lease new rows, which go straight to the consumer.
+            let round = timeout(DEADLINE, self.round(subscription, &results)).await;
+            let has_leased = round.map_err(Error::cannot(READ))?.map_err(Error::cannot(READ))?;
+
+            // Poll again soon if anything has happened. Otherwise double the pause, up to a limit that grows with the
+            // idle time.
+            let is_active = has_leased || !results.is_empty();
+            pause = if is_active {
+                last_activity = Instant::now();
                 SHORTEST_PAUSE
             } else {
-                let longest = poll_interval(moved.elapsed()) * slowness;
+                let longest = poll_interval(last_activity.elapsed()) * interval_factor;
                 // Cap the pause at a fraction of the lease, so that leases are extended in time.
-                let share = if subscription.held() > 0 { 6 } else { 3 };
-                longest.min(self.options.lease / share).min(pause * 2)
+                let polls_per_lease = if subscription.held() > 0 { 6 } else { 3 };
+                longest.min(self.options.lease / polls_per_lease).min(pause * 2)
             };
-            settled.clear();
+            results.clear();
 
-            // Collect results until half of the leased rows have one, a new row is announced, or the pause ends.
+            // Choose when to poll next. Without room for more rows, there is no hurry. With room, poll after the pause,
+            // or at once if the last query left due rows behind. `linger` is how long a result may wait for others to
+            // be written with; it is longer while messages finish very quickly.
             let has_room = self.room() > 0;
             let linger = if self.window.is_rushed() { RUSHED_LINGER } else { LINGER };
-            let mut end = Instant::now();
+            let mut next_poll = Instant::now();
             if !has_room {
-                end += pause.max(linger);
+                next_poll += pause.max(linger);
             } else if !self.has_backlog.load(Relaxed) {
-                end += pause;
+                next_poll += pause;
             }
-            while settled.is_empty() || 2 * settled.len() < subscription.held() || !commands.is_empty() {
+
+            // Collect results until half of the leased rows have one and no more are queued, a row is inserted, or it
+            // is time to poll.
+            while results.is_empty() || 2 * results.len() < subscription.held() || !commands.is_empty() {
                 tokio::select! {
                     biased;
                     command = commands.recv() => {
-                        let Some(next) = command.flatten() else {
-                            self.settle(subscription, &settled).await.map_err(Error::cannot(READ))?;
+                        let Some(result) = command.flatten() else {
+                            // The session is closing. Write the last results, and release the remaining rows.
+                            self.settle(subscription, &results).await.map_err(Error::cannot(READ))?;
                             return subscription.release().await.map_err(Error::cannot(READ));
                         };
-                        self.window.note_settled(next.0);
-                        settled.push(next);
-                        end = end.min(Instant::now() + linger);
+
+                        // The window learns from the row's duration how many rows to lease at once.
+                        self.window.note_settled(result.0);
+                        results.push(result);
+                        next_poll = next_poll.min(Instant::now() + linger);
                     }
-                    () = &mut written, if has_room => {
+                    () = &mut row_inserted, if has_room => {
+                        // The insert may not have committed yet. If the next poll finds nothing, this doubles to the
+                        // shortest pause.
                         pause = SHORTEST_PAUSE / 2;
                         break;
                     }
-                    () = sleep_until(end) => break,
+                    () = sleep_until(next_poll) => break,
                 }
             }
         }
@@ -268,17 +297,25 @@ impl<DB: Backend> Pump<DB> {
     /// Writes the results, extends the leases, and leases new rows if there is room. Returns whether any row was
     /// leased.
     async fn round(&mut self, subscription: &mut Subscription<DB>, settled: &[Settled]) -> Result<bool, idem::Error> {
+        // A row that waits for a retry names its handler. A message that was sent to the inbox has the empty name.
         let mut handlers = self.waits.as_ref().map_or(vec![""], |waits| waits.handlers.clone());
         self.settle(subscription, settled).await?;
         subscription.keep(&handlers).await?;
+
+        // Make the consumer unhealthy if another transaction has kept a row locked for too long.
         self.report_lock(subscription.locked_for());
+
+        // Lease nothing for a handler that is paused, has an outage, or is left to another version of the service.
         if let Some(waits) = &self.waits {
             handlers.retain(|handler| waits.takes_copies_of(handler));
         }
+
         let room = self.room();
         if room == 0 {
             return Ok(false);
         }
+
+        // Lease the rows, and send them to the consumer. The window times each, to decide how many to lease in future.
         let is_ordered = self.options.is_ordered || self.waits.is_some();
         let bytes = self.options.budget.fetch_bytes();
         let (taken, has_more) = subscription.take(&handlers, is_ordered, room, bytes).await?;

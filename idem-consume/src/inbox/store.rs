@@ -48,7 +48,8 @@ impl<DB: Backend> DatabaseStore<DB> {
     }
 
     /// Stores the message for a handler that this process does not call: as an inbox row if the handler has an inbox
-    /// and the message fits, and otherwise as a dead letter that is marked for replay.
+    /// and the message fits, and otherwise as a dead letter that is marked for replay. `offered_to` is set if the
+    /// handler's version reads messages in another way, and names that way.
     async fn hand_over(
         &self,
         parcel: &Parcel<'_>,
@@ -69,6 +70,8 @@ impl<DB: Backend> DatabaseStore<DB> {
                 return Queue::new(&self.pool, &self.consumer).put(&[copy]).await;
             }
         }
+
+        // Name the consumer that received the message, and have the replay call every function of the handler.
         let mut letter = Received::new(parcel.message.payload()).read_from_database(self.reads_inbox);
         for (name, value) in headers {
             letter = letter.header(name, value);

@@ -176,12 +176,16 @@ impl<DB: Backend> Waits<DB> {
             if let Err(error) = counted.and_then(|counted| counted.map_err(Error::cannot(COUNT))) {
                 self.status.report(&error);
             }
+
+            // Rows that were written while the clock was ahead do not look due, so the health has to show them.
             if let Ok(Ok(has_postdated_rows)) = timeout(DEADLINE, self.queue.has_postdated_rows(&self.handlers)).await {
                 self.note_postdated_rows(has_postdated_rows);
             }
             // Ignore an error from this query. Some servers hide other clients' transactions, and then only the warning
             // about an old snapshot is lost.
             if let Ok(Ok(oldest)) = timeout(DEADLINE, self.queue.oldest_snapshot()).await {
+                // Warn once the same snapshot has been the oldest for four leases, since it keeps finished rows from
+                // being removed.
                 if oldest != snapshot {
                     snapshot = oldest;
                     snapshot_since = Instant::now();
@@ -189,8 +193,9 @@ impl<DB: Backend> Waits<DB> {
                     self.warn_of_snapshot();
                 }
             }
-            // A stop interrupts only this pause, never a query. Dropping a query may close its connection, which would
-            // destroy an in-memory database.
+
+            // Pause for ten times as long as the queries took, within bounds. A stop interrupts only this pause, never
+            // a query. Dropping a query may close its connection, which would destroy an in-memory database.
             let pause = (began.elapsed() * 10).clamp(EVERY, DEADLINE);
             timeout(pause, stop.cancelled()).await.ok();
         }
@@ -220,6 +225,7 @@ impl<DB: Backend> Waits<DB> {
     /// Refreshes the number of waiting rows from the table, since other processes store and remove rows too. Warns of
     /// rows for a handler that no known version of the service has.
     async fn count(&self) -> Result<(), idem::Error> {
+        // Count the rows of each handler, and separate this process's handlers from the others.
         let all = self.queue.copies().await?.into_iter();
         let (copies, foreign): (Vec<_>, Vec<_>) = all.partition(|(name, _)| self.handlers.contains(&&**name));
         let consumer = &self.status.consumer;
@@ -232,12 +238,17 @@ impl<DB: Backend> Waits<DB> {
             let remedy = "run a release that has the handler, or drop them with `idem inbox drop`";
             self.status.warn(Some(Finding::warning("inbox", what, remedy)));
         }
+
+        // If the inbox is below its limit again, stop reporting it as full.
         let mut state = self.state();
         state.copies = copies.iter().map(|(_, count)| count).sum();
         self.status.meters.waiting.set_to(state.copies);
         if state.copies < self.settings.max_messages {
             state.full = None;
         }
+
+        // Only a call ends a handler's outage, and none may come if it has no waiting rows. So end those outages here,
+        // once their pause is over.
         let has_copies = |handler: &str| copies.iter().any(|(name, _)| name == handler);
         self.outages.end_idle(has_copies);
         Ok(())

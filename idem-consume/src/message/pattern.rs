@@ -45,8 +45,9 @@ impl Pattern {
         Err(format!("the pattern `{}` {fault}", self.text))
     }
 
-    /// Whether the message type `kind` matches. This uses dynamic programming instead of backtracking, so the time is
-    /// at worst proportional to the product of the two lengths, whatever a producer sends.
+    /// Whether the message type `kind` matches this pattern, in which `*` stands for one word, `>` for one or more, and
+    /// `#` for any number. This uses dynamic programming instead of backtracking, so the time is at worst proportional
+    /// to the product of the two lengths, whatever a producer sends.
     pub(crate) fn matches(&self, kind: &str) -> bool {
         if self.text == "#" {
             return true;
@@ -66,9 +67,14 @@ impl Pattern {
             // Whether `wanted` can consume the type's current word.
             let mut is_taken = false;
             for ((separator, word), end) in split(kind, &self.separators).zip(&mut ends) {
+                // A word fits if the same separator precedes it, and `wanted` is a wildcard or that word.
                 let fits = (separator.is_none() || separator == wanted_separator)
                     && (takes_many || wanted == "*" || wanted == word);
+
+                // `wanted` either begins at this word, or continues from the previous one.
                 is_taken = (can_start && fits) || (takes_many && is_taken);
+
+                // Read the old value before replacing it. `#` may match no word, so it keeps an earlier match.
                 can_start = *end;
                 *end = is_taken || (wanted == "#" && *end);
             }

@@ -139,14 +139,18 @@ impl Reader {
     /// Reads a message's id, or returns why it has none. `headers` must include the `idem-origin-…` headers. The id
     /// depends on the message alone, so all replicas agree on it.
     pub(crate) fn id(&self, payload: &[u8], headers: &Headers, opening: &Opening) -> Result<String, String> {
+        // `opening` is the result of opening the message's envelope, and `Ok(None)` if it has none.
         let opened = match opening {
             Ok(Some(opened)) => opened,
             Ok(None) => return self.id.read(payload, headers),
             // Under `switch_id`, a broken envelope hides which `Id` applies. Return no id, because the dead letter
             // would keep a wrong one even after the envelope is corrected.
             Err(fault) if self.switch.is_some() => return Err(fault.clone()),
+            // The envelope is broken, but the outer message may still have the id.
             Err(fault) => return self.id.value(payload, headers).map_err(|_| fault.clone()),
         };
+
+        // Under `switch_id`, messages from the given time on use the new `Id`.
         let id = match &self.switch {
             Some(switch) if opened.time >= Some(switch.from) => &switch.id,
             _ => &self.id,

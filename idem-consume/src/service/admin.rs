@@ -141,6 +141,8 @@ enum Question {
 /// Answers `/healthz` or `/readyz`. Both get the same JSON body, and only the status depends on the question.
 fn health(monitors: &Monitors, question: Question) -> Response {
     let monitors = lock(monitors).clone();
+
+    // A process without any service is neither healthy nor ready.
     let mut is_healthy = !monitors.is_empty();
     let mut is_ready = !monitors.is_empty();
     let services = monitors.iter().map(|(monitor, options)| {
@@ -150,15 +152,20 @@ fn health(monitors: &Monitors, question: Question) -> Response {
         } else {
             *options
         };
+
+        // A service that answers requests stays ready while it is unhealthy. Otherwise one provider's outage would take
+        // every replica off the load balancer.
         let serves = options.is_ready_once_started
             || monitor.is_ready_once_started()
             || health.parts.iter().any(|part| part.name == server::PART);
         is_healthy &= health.is_healthy();
         is_ready &= health.is_healthy() || serves && monitor.has_started();
+
         let parts: Vec<Value> = health.parts.iter().map(|state| part(state, options)).collect();
         let findings: Vec<&str> = health.findings.iter().map(|finding| options.show(finding)).collect();
         json!({"name": health.name, "healthy": health.is_healthy(), "parts": parts, "findings": findings})
     });
+
     let services: Vec<Value> = services.collect();
     let body = json!({"healthy": is_healthy, "ready": is_ready, "services": services});
     let is_ok = match question {

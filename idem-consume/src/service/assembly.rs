@@ -54,12 +54,17 @@ pub(super) struct Assembly<DB: Backend, S> {
 }
 
 impl<DB: Backend, S: Send + Sync + 'static> Assembly<DB, S> {
+    /// Builds all parts of a service from its routers and settings, without starting any: the consumers' loops, the
+    /// schedules, and the reporter that tells other replicas about this process.
     pub(super) fn new(
         routers: Vec<Router<DB, S>>,
         settings: &Settings<DB>,
         context: Arc<Context<S>>,
     ) -> Result<Self, Error> {
+        // Describe the handlers and routes, for startup to compare with those that the database has recorded.
         let mut program = declarations::program(&routers, settings)?;
+
+        // Let deliveries use the pool's connections except for a reserve, which is left to the rest of the program.
         let connections = share(&settings.pool, settings.reserve);
         let workers = Workers::with_quota(&settings.pool, settings.workers, Some(connections));
         let ConsumerLoops {
@@ -91,12 +96,16 @@ impl<DB: Backend, S: Send + Sync + 'static> Assembly<DB, S> {
     /// not answer in time is checked later, by its own loop.
     pub(super) async fn prepare(&self, settings: &Settings<DB>) -> Result<(), Error> {
         let record = prepare_database(settings, &self.loops, &self.program).await?;
+
+        // Note which database server this is, so that a failover can be detected, and compare its clock with ours.
         self.workers.watchdog().note_server().await;
         clock::compare(&settings.pool, &settings.monitor).await;
         #[cfg(feature = "webhooks")]
         if let Some(webhooks) = &self.webhooks {
             webhooks.check().await;
         }
+
+        // Only settings that cannot work fail the start. A broker's timeout or outage does not.
         let checks = self
             .loops
             .iter()
@@ -168,15 +177,18 @@ struct ConsumerLoops<DB: Backend, S> {
     reported: Vec<ReportedConsumer>,
 }
 
-/// Builds a loop for each consumer.
+/// Builds a loop for each consumer, and a second one for each that lets messages wait in the inbox. Also returns their
+/// routes, and what the process reports about them to its replicas. Fails if the settings conflict.
 fn build<DB: Backend, S: Send + Sync + 'static>(
     consumers: Vec<Router<DB, S>>,
     settings: &Settings<DB>,
     workers: &Workers<DB>,
     context: &Arc<Context<S>>,
 ) -> Result<ConsumerLoops<DB, S>, Error> {
-    let alone = Limit::for_connections(share(&settings.pool, settings.reserve));
-    let coalesced = alone.with_groups();
+    // All consumers share one concurrency limit by default, with a permit for each connection that deliveries may use.
+    // The second form shares those permits, but also admits deliveries that wait for a shared transaction.
+    let default_limit = Limit::for_connections(share(&settings.pool, settings.reserve));
+    let limit_with_groups = default_limit.with_groups();
 
     let mut loops = Vec::new();
     let mut waiting = Vec::new();
@@ -202,14 +214,19 @@ fn build<DB: Backend, S: Send + Sync + 'static>(
         // Register the consumer's metrics now. When the consumer was created, the admin server had not yet installed
         // the metrics recorder.
         consumer.status.meters.register(&routes.name);
+
+        // Turn on the log of failures, and show the consumer as stalled until it runs.
         consumer.status.failures.get_or_init(FailureLog::default);
         consumer.status.meters.stalled.set(true);
         consumer.reader = routes.reader.clone();
+
+        // A CloudEvent's `id` is unique only together with its `source`, so warn if it is used alone.
         let id = routes.reader.newest_id();
         if routes.envelope == Some(Envelope::CloudEvents) && *id == Id::Field("/id") {
             consumer.status.warn(Some(hazards::without_source(&routes.name, id)));
         }
 
+        // A consumer's grace period has to end within the service's.
         let grace = time_for_work(settings.grace).min(consumer.grace.unwrap_or(Duration::MAX));
         consumer.grace = Some(grace);
         let handlers = routes.entries.iter().map(|entry| entry.declared);
@@ -217,15 +234,18 @@ fn build<DB: Backend, S: Send + Sync + 'static>(
 
         let limit = match consumer.limit.take() {
             Some(limit) => limit,
-            None if routes.entries.iter().any(RouteEntry::has_queue) => coalesced.clone(),
-            None => alone.clone(),
+            None if routes.entries.iter().any(RouteEntry::has_queue) => limit_with_groups.clone(),
+            None => default_limit.clone(),
         };
         let routes = Arc::new(routes);
         let waits = consumer.waiting.clone();
         let peers = Arc::new(routes.peers(&settings.monitor.health().name, &consumer));
         let mut statuses = vec![Arc::clone(&consumer.status)];
-        let route = || routes.for_loop(context, workers, alone.size);
+        let route = || routes.for_loop(context, workers, default_limit.size);
         let runner = consumer.runner(workers.clone(), route(), limit)?;
+
+        // Connect the consumer to its replicas. With an inbox, also build the loop that delivers the messages that wait
+        // there. Without one, warn.
         if let Some(waits) = waits {
             let handlers: BTreeSet<_> = routes.entries.iter().map(|entry| entry.declared.consumer).collect();
             let handlers = handlers.into_iter().collect();

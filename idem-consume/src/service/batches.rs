@@ -56,22 +56,31 @@ impl<DB: Backend> Batcher<DB> {
         })
     }
 
-    /// Delivers a message, in a batch if others are waiting.
+    /// Delivers a message, in a batch if others are waiting, and otherwise alone. Returns whether the handler ran for
+    /// it, which it does not for a duplicate.
     pub(super) async fn deliver(self: Arc<Self>, member: Member) -> Result<HandlerRun, HandlerError> {
         let BatchMessage { content, received } = &*member;
+
+        // Wait in the handler's queue. The queue calls `start` for each batch that it forms, which then runs in its own
+        // task.
         let start = |batch| drop(tokio::spawn(Arc::clone(&self).run(batch)));
         let joined = self
             .queue
             .join((received, self.workers.pool()), Arc::clone(&member), start);
         match joined.await.map_err(HandlerError::new)? {
+            // A batch with this message has committed.
             Joined::Done { is_fresh } => Ok(HandlerRun {
                 has_run: is_fresh,
                 fresh: Vec::new(),
             }),
+            // There was no batch, or it did not commit, so call the handler with this message alone.
             Joined::Alone(place) => {
                 received.mark_as_whole_batch();
                 let delivering = (self.deliver)(received, (content, &[]));
                 let ran = delivering.map_err(|(_, error)| HandlerError::new(error))?.await?;
+
+                // Let the next message of the same key run. After an error, `place` is dropped instead, and that
+                // message has to wait for its turn again.
                 place.succeeded();
                 Ok(ran)
             }
@@ -79,11 +88,12 @@ impl<DB: Backend> Batcher<DB> {
     }
 
     /// Delivers one batch. Messages that an extractor refuses, or that have to run alone, are taken out, and the rest
-    /// is tried again.
+    /// is tried again. Unless the batch commits, each message's own call then delivers it alone.
     async fn run(self: Arc<Self>, mut batch: Gathered<DB, Member>) {
         // Never run a batch of one: if it failed, the message would be charged two attempts, one here and one when it
         // is retried by itself.
         while batch.messages().len() > 1 {
+            // Run the extractors on all messages.
             let delivering = match self.begin(&batch) {
                 Ok(delivering) => delivering,
                 Err(refused) => {
@@ -91,6 +101,9 @@ impl<DB: Backend> Batcher<DB> {
                     continue;
                 }
             };
+
+            // Run the handler, and check regularly whether all messages were cancelled, in which case the batch is
+            // dropped.
             let mut guarded = Box::pin(guarded(self.workers.watchdog(), self.timeout, sleep, delivering));
             let result = loop {
                 match timeout(INTERVAL, &mut guarded).await {
@@ -100,14 +113,18 @@ impl<DB: Backend> Batcher<DB> {
                 }
             };
             match result {
+                // `fresh` lists the messages that were not duplicates.
                 Ok(Ok(ran)) => return batch.committed(ran.fresh),
                 Ok(Err(_)) if batch.messages().any(|member| member.received.runs_alone()) => {
                     batch.exclude(|member| member.received.runs_alone());
                 }
                 Ok(Err(error)) => return batch.failed(error.as_error()),
+                // The handler has panicked or timed out, or its database is gone.
                 Err(_) => return,
             }
         }
+
+        // Too few messages are left for a batch.
         batch.dissolve();
     }
 

@@ -192,7 +192,10 @@ impl Drop for OpenRequest {
 
 /// Middleware that gives a request's body a timeout, and answers 408 if the request failed because of that timeout.
 async fn time_request(ConnectInfo(peer): ConnectInfo<Peer>, mut request: Request, next: Next) -> Response {
+    // Handlers expect the plain address as `ConnectInfo`.
     request.extensions_mut().insert(ConnectInfo(peer.address));
+
+    // While `open` exists, the connection does not take incoming bytes for the start of a new request.
     let open = Arc::new(OpenRequest::new(peer));
     let is_http2 = request.version() == Version::HTTP_2;
     let leaves_http1 = is_http2 || request.method() == Method::CONNECT;
@@ -209,6 +212,8 @@ async fn time_request(ConnectInfo(peer): ConnectInfo<Peer>, mut request: Request
         });
     }
     let response = next.run(request).await;
+
+    // From now on, bytes between requests are not HTTP/1 headers, so they must not start the timeout for headers.
     if leaves_http1 || response.status() == StatusCode::SWITCHING_PROTOCOLS {
         open.peer.activity().has_left_http1 = true;
     }
@@ -234,9 +239,12 @@ impl HttpBody for TimedBody {
     type Data = Bytes;
     type Error = axum::Error;
 
+    /// Polls the inner body, and fails once the client has used up its `patience`: an allowance of time that waiting
+    /// spends, and that each received byte refills.
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let this = self.get_mut();
         let Poll::Ready(frame) = Pin::new(&mut this.body).poll_frame(cx) else {
+            // No data is ready. Start a timer for the remaining allowance, unless one runs, and fail when it fires.
             let begin_waiting = || (Instant::now(), alarm(this.patience, &this.request.peer.closing));
             let (_, end) = this.wait.get_or_insert_with(begin_waiting);
             ready!(end.as_mut().poll(cx));
@@ -245,6 +253,8 @@ impl HttpBody for TimedBody {
             let error = io::Error::from(io::ErrorKind::TimedOut);
             return Poll::Ready(Some(Err(axum::Error::new(error))));
         };
+
+        // The wait is over. Subtract its length, and add time for the bytes that have arrived.
         if let Some((since, _)) = this.wait.take() {
             this.patience = this.patience.saturating_sub(since.elapsed());
         }

@@ -86,7 +86,9 @@ impl RouteBy {
         }
     }
 
-    /// The types of a message. A message without any has the empty type.
+    /// Returns the types of a message, which routes are matched against. With `AnyName`, these are all names that the
+    /// message carries, or the empty type if it has none. Otherwise there is exactly one, and the error says why it
+    /// cannot be read.
     pub(super) fn types(&self, outer: &Received, opened: Option<&OpenEnvelope>) -> Result<Vec<String>, String> {
         let message = inner(outer, opened);
         let place = match self {
@@ -102,6 +104,8 @@ impl RouteBy {
                 let named = named.chain(own).filter_map(|name| str::from_utf8(name).ok());
                 types.extend(message.topic().into_iter().chain(named).map(str::to_owned));
                 types.dedup();
+
+                // Add the empty type if there is no other.
                 types.resize(types.len().max(1), String::new());
                 return Ok(types);
             }
@@ -110,6 +114,8 @@ impl RouteBy {
             Self::Field(pointer) => Id::Field(pointer),
             Self::With(read) => Id::With(read.clone()),
         };
+
+        // The type is read in the same ways as an id, so reuse that code, and correct the name in its error.
         let kind = place.value(message.payload(), message.headers());
         let kind = kind.map_err(|fault| fault.replace("Id::", "RouteBy::"));
         Ok(vec![kind.map_err(|fault| {

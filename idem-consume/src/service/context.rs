@@ -38,7 +38,10 @@ impl<S> Context<S> {
         reader: &Reader,
         message: &Message<DB>,
     ) -> Result<HandlerRun, HandlerError> {
+        // The service logs failures itself, so keep the runtime from warning of them too.
         message.mark_as_logged();
+
+        // Open the envelope, unless that was done already. Extractors see the message inside it.
         let opening = match message.opened.clone() {
             None => reader.open(message.payload(), message.headers()),
             kept => Ok(kept),
@@ -49,6 +52,8 @@ impl<S> Context<S> {
         let own_inbox = self.own_inbox.clone();
         let content = Content { id, inner, own_inbox };
 
+        // Build the future that runs the handler. If an extractor refuses the message, the future returns that error,
+        // so that the hooks see it too.
         let delivery = match batcher {
             Some(batcher) => {
                 let member = Arc::new(BatchMessage {
@@ -62,9 +67,12 @@ impl<S> Context<S> {
         };
         let result = hook::run(&self.hooks, name, content, message, delivery).await;
 
+        // Make the service unhealthy if the handler has published an event that nothing will send.
         if !self.has_relay && message.has_published() {
             self.monitor.lacks_relay();
         }
+
+        // Warn if the error shows that the handler has ended its own transaction.
         self.inspect(name, &result);
         result
     }

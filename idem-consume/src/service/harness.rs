@@ -126,6 +126,8 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
         Box::pin(Self::prepare(service))
     }
 
+    /// Builds the harness from the function that makes the service, creates the tables, and runs the service once until
+    /// it is idle. Panics if any of that fails.
     async fn prepare(service: impl Fn() -> Service<DB, S> + Send + Sync + 'static) -> Self {
         let Service {
             state,
@@ -133,12 +135,19 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
             mut settings,
         } = require("start", service().connect_own_inbox());
         let pool = settings.pool.clone();
+
+        // Mark the service as a test's, and set its namespace and tenant.
         settings.settles = true;
         require("name its store", name_the_store(&settings));
+
+        // Keep one connection open, because an in-memory database ends with its last one.
         let keeper = open_for_test(&pool).await;
         require("create its tables", DeadLetters::new(&pool).migrate().await);
         require("create its tables", Outbox::new(&pool).migrate().await);
         require("create its tables", Queue::new(&pool, "").migrate().await);
+
+        // Remember each consumer's in-memory broker. The service is built anew for each run, and has to get the same
+        // ones.
         let consumers = routers.iter().map(|router| {
             let name = &router.routes.name;
             let broker: &dyn Any = &*router.consumer.broker;
@@ -148,6 +157,7 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
             (name.clone(), broker)
         });
         let consumers: Vec<_> = consumers.collect();
+
         let routes: Vec<_> = routers.iter().map(|router| &router.routes).collect();
         let schedules = Schedule::all(&pool, &routes, &settings.schedules);
         let mut harness = Self {
@@ -296,16 +306,20 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
         Received::new([]).on(&self.pool)
     }
 
-    /// Starts the service, and stops it once nothing is due.
+    /// Starts the service, and stops it once nothing is due. Panics if it is still busy after `PATIENCE`.
     async fn run(&mut self) {
         let service = self.next_service();
         let monitor = service.monitor();
         let workload = &self.workload;
         let end = Instant::now() + PATIENCE;
         let mut failure = None;
+
+        // The service stops when this future completes.
         let settled = async {
             loop {
                 sleep(PAUSE).await;
+
+                // The agenda says whether any broker or table has work that is due.
                 let agenda = workload.agenda().await;
                 let has_started = monitor.has_started();
                 let health = monitor.health();
@@ -335,12 +349,16 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
         // Turn off the check `inbox-lag`, because skipping ahead in time makes the inbox's messages look overdue.
         let mut service = service.pruner(None).without_migrations().waive("inbox-lag");
         service.state = self.state.clone();
+
+        // Let retries wait in the inbox, where `advance` can move their times.
         for (router, (_, broker)) in service.routers.iter_mut().zip(&self.consumers) {
             router.consumer.waiting.get_or_insert_with(Waiting::new);
             if let Some(broker) = broker {
                 router.consumer.broker = Box::new(broker.clone());
             }
         }
+
+        // Always run a relay, and have it keep sent events in the outbox, where the test reads them.
         if matches!(service.settings.events, Events::Elsewhere) {
             service = service.publish_to(InMemory::new());
         }
@@ -348,9 +366,14 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
         if let Events::Relay(relay) = std::mem::replace(&mut settings.events, Events::Nobody) {
             settings.events = relay.keeping_sent().map_or(Events::Nobody, Events::Relay);
         }
+
+        // Carry over the previous run's findings, without logging them again.
         for finding in &self.findings {
             settings.monitor.add_finding(finding.clone(), false);
         }
+
+        // Do not record the handlers in the database, run schedules, or open ports. The harness sends ticks and
+        // requests itself.
         settings.declares = false;
         settings.schedules.clear();
         settings.server = None;

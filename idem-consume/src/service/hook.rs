@@ -138,9 +138,13 @@ pub(super) async fn run(
                 delivery,
             };
             let finished = hook(call).await;
+
+            // A panic of the handler was caught so that the hook could see it. Let it continue now.
             if let Some(panic) = finished.panic {
                 resume_unwind(panic);
             }
+
+            // Refuse a result that belongs to another call, which could acknowledge a message that was never handled.
             if !Arc::ptr_eq(&finished.about, &about) {
                 return Err(HandlerError::new(Marked::transient(ANOTHER)));
             }

@@ -60,6 +60,9 @@ impl IdChange {
         // which would look unsafe.
         let has_claims = self.has_claims(&Operator::new(pool)).await.map_err(Error::at_check)?;
         let recorded = self.stored(pool).await?.and_then(|claim| claim.version);
+
+        // `recorded` and `self.from` are the times from which the stored and the current settings use the new id. A
+        // difference is unsafe once the earlier of the two has passed, if any message was processed.
         let first_affected = recorded.map_or(self.from, |recorded| recorded.min(self.from));
         let is_unsafe = has_claims && recorded != Some(self.from) && first_affected <= now();
         if !is_unsafe {

@@ -166,7 +166,8 @@ pub(super) fn time_for_work(grace: Duration) -> Duration {
     grace.saturating_sub((grace / 20).min(Duration::from_secs(1)))
 }
 
-/// Runs a loop until it returns `Ok`. After a failure or a panic, reports that and runs the loop again.
+/// Runs a loop until it returns `Ok`. After a failure or a panic, reports that and runs the loop again. Returns an
+/// error only if the loop's settings cannot work, which ends the service.
 async fn supervise(work: &impl Loop, part: &PartHandle, stop: &Stop) -> Result<(), Error> {
     let mut pauses = 0;
     loop {
@@ -174,6 +175,8 @@ async fn supervise(work: &impl Loop, part: &PartHandle, stop: &Stop) -> Result<(
         let ended = if let Ok(ended) = timeout(PROBATION, &mut running).await {
             ended
         } else {
+            // The loop has run for `PROBATION` without failing. Clear its earlier failure from the health, and reset
+            // the backoff.
             part.runs();
             pauses = 0;
             running.await

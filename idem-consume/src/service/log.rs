@@ -57,6 +57,9 @@ pub(super) async fn health(monitor: &Monitor) -> Infallible {
             if let Some(stall) = &state.stall {
                 let seen = stalled.entry(part.clone()).or_default();
                 *seen = seen.saturating_add(1);
+
+                // Log only at the second check in a row, so that a brief stall stays quiet, and a long one is logged
+                // once.
                 if *seen == 2 {
                     let reason = one_line(shown(&stall.reason));
                     announce!(WARN, "the service is unhealthy", service, part, reason);

@@ -96,6 +96,8 @@ pub(super) struct Replays<DB: Backend> {
 }
 
 impl<DB: Backend> Replays<DB> {
+    /// Builds the replayer, which sends the dead letters that are marked for replay through these routes again. `peers`
+    /// has each router's replicas, in the same order.
     pub(super) fn new<S: Send + Sync + 'static>(
         settings: &Settings<DB>,
         routes: Vec<Arc<Routes<DB, S>>>,
@@ -105,15 +107,21 @@ impl<DB: Backend> Replays<DB> {
     ) -> Self {
         let consumers: BTreeSet<&str> = routes.iter().flat_map(|routes| routes.consumers()).collect();
         let consumers = consumers.into_iter().map(str::to_owned).collect();
+
+        // `holds` postpones a letter whose handler is paused, or that only another version can replay.
         let holds = ReplayHolds {
             consumers: routes.iter().cloned().zip(peers).collect(),
         };
         let shared = Arc::new((routes.clone(), context, watchdog, FailureLog::default()));
 
+        // Give each letter the retry policy and the ordering key that its consumer would use.
         let policy_and_lane = move |letter: &Replaying<DB>| match Routes::for_letter(routes.iter(), letter) {
             Some(routes) => (Some(routes.policy.clone()), routes.lane(letter)),
             None => (None, None),
         };
+
+        // `run` fills in `stop` later. Each replay gets its deadline, so that it begins no external call that a
+        // shutdown would cut off.
         let stop = Arc::new(OnceLock::<Stop>::new());
         let replay_stop = Arc::clone(&stop);
         let replay = move |letter: Replaying<DB>| {
@@ -123,6 +131,8 @@ impl<DB: Backend> Replays<DB> {
             let shared = Arc::clone(&shared);
             async move {
                 let (routes, context, watchdog, failures) = &*shared;
+
+                // This calls the function `replay`, and not this closure. Log a failure under the letter's key or id.
                 replay(&letter, routes, context, watchdog).await.inspect_err(|error| {
                     let letter = letter.letter();
                     let id = letter
@@ -135,6 +145,7 @@ impl<DB: Backend> Replays<DB> {
                 })
             }
         };
+
         let replayer = DeadLetters::worker(&settings.pool)
             .every(settings.replay_every)
             .holding(holds);
@@ -162,21 +173,30 @@ impl<DB: Backend, S> Holds<DB> for ReplayHolds<DB, S> {
         owners.all(|(_, peers)| peers.view().pauses(consumer))
     }
 
+    /// Returns why this dead letter must not be replayed here and now, or `None` if it may be.
     fn holds(&self, letter: &Replaying<DB>) -> Option<String> {
         const THEIRS: &str = "another version of the service has to replay it";
         let consumer = letter.letter().consumer.as_str();
         let Some(routes) = Routes::for_letter(self.consumers.iter().map(|(routes, _)| routes), letter) else {
+            // No consumer of this process has the letter's routes. Leave it to another process that has its consumer.
+            // If there is none, let the replay go ahead and fail.
             let name = origin::text(letter, origin::LOOP).unwrap_or(consumer);
             let is_theirs = self.consumers.iter().any(|(_, peers)| peers.view().knows_of(name));
             return if is_theirs { Some(THEIRS.to_owned()) } else { None };
         };
+
+        // `view` is what this process last read about the consumer's replicas and pauses.
         let (_, peers) = self.consumers.iter().find(|(own, _)| own.name == routes.name)?;
         let view = peers.view();
+
+        // A letter with this header is for one handler, and any other is for all handlers of its type. `is_called` says
+        // whether the replay would call a given paused handler.
         let handler = origin::text(letter, origin::HANDLER).map(|_| consumer);
         let is_called = |paused: &String| match handler {
             Some(handler) => handler == paused,
             None => peers.leads_to(letter, Some(paused)) == Some(true),
         };
+
         let why = if !view.is_current() {
             "the process cannot tell whether it is paused"
         } else if view.is_paused || view.paused_handlers.iter().any(is_called) {

@@ -210,17 +210,25 @@ impl<DB: Backend, S> Service<DB, S> {
                 inbox.name()
             )));
         }
+
+        // Let `/readyz` succeed from the start until the stop, whatever the health is.
         self.settings.monitor.set_ready_once_started();
+
+        // Check that each named webhook has a route for its messages, and add the webhooks to the server.
         #[cfg(feature = "webhooks")]
         if let Some(router) = self.routers.iter().find(|router| router.is_own) {
             super::webhooks::require_routes(&self.settings, &router.routes)?;
         }
         #[cfg(feature = "webhooks")]
         super::webhooks::mount(&mut self.settings, &inbox)?;
+
+        // Let the application's HTTP handlers extract the inbox.
         #[cfg(feature = "serve")]
         if let Some((_, router)) = &mut self.settings.server {
             *router = std::mem::take(router).layer(axum::Extension(inbox.clone()));
         }
+
+        // Without another publisher, the service's events go to its own inbox.
         if matches!(self.settings.events, Events::Nobody) {
             self.settings.default_publisher = Some(inbox.name().to_owned());
             self = self.publish_to(inbox);

@@ -77,17 +77,23 @@ struct Contact {
 }
 
 impl<DB: Backend> Reporter<DB> {
+    /// Creates the reporter, which regularly writes this process's status row and reads those of its replicas. Nothing
+    /// is written yet.
     pub(super) fn new(settings: &Settings<DB>, consumers: Vec<ReportedConsumer>) -> Self {
         let routes = consumers
             .iter()
             .map(|consumer| consumer.peers.own.consumer.clone())
             .collect();
         let member = Member::new(&settings.pool, &settings.monitor.health().name, routes);
+
+        // These fields are the same in every report. Without a version from the user, show a short hash of the routes.
         let mut identity = Report::default();
         identity.host = host();
         identity.pid = std::process::id();
         let hash = || format!("routes {:06x}", member.routes_hash() & 0xff_ffff);
         identity.version = clipped(&settings.version.clone().unwrap_or_else(hash));
+
+        // `contact` has the time of the last successful report, and the last error. Count from now until there is one.
         let contact = Contact {
             at: SystemTime::now(),
             instant: Instant::now(),
@@ -159,6 +165,8 @@ impl<DB: Backend> Reporter<DB> {
                 .map_err(|error| describe(&error)),
             Err(_) => Err("the database did not respond in time".to_owned()),
         };
+
+        // Record the time of this success, or the error, for the health check.
         match &answer {
             Ok(_) => {
                 let mut contact = lock(&self.contact);
@@ -172,6 +180,8 @@ impl<DB: Backend> Reporter<DB> {
         }
 
         for consumer in &self.consumers {
+            // If nothing was read, derive the view from the old one. After an error, it keeps the old rows until they
+            // expire. Without the tables, it forgets the replicas.
             let view = match &answer {
                 Ok(Some(knowledge)) => consumer.peers.view_of(knowledge),
                 Ok(None) => consumer.peers.view().unrefreshed(None),

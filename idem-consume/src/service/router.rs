@@ -134,6 +134,8 @@ impl<DB: Backend, S> Router<DB, S> {
         self
     }
 
+    /// Routes the messages that match `pattern` to `handler`. Fails if that is not an `#[idempotent]` function, or if
+    /// its parameters do not fit its attribute.
     fn add_route<H, P, Kind>(&mut self, pattern: Pattern, handler: H) -> Result<(), String>
     where
         H: Handler<DB, P, Kind>,
@@ -141,6 +143,8 @@ impl<DB: Backend, S> Router<DB, S> {
     {
         let declared = declared::<H>()?;
         let takes_batches = takes_batches(declared, P::SCOPES)?;
+
+        // A handler that is already routed only gains a pattern, so that a message which matches both calls it once.
         let entries = &mut self.routes.entries;
         if let Some(entry) = entries.iter_mut().find(|entry| std::ptr::eq(entry.declared, declared)) {
             entry.patterns.push(pattern);

@@ -224,6 +224,7 @@ impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
         workers: &Workers<DB>,
         transactions: usize,
     ) -> Route<DB> {
+        // Builds the queue that collects a batch handler's messages, with the function that delivers one batch.
         let batcher = |entry: &RouteEntry<DB, S>| {
             let context = Arc::clone(context);
             let call = Arc::clone(&entry.call);
@@ -238,6 +239,8 @@ impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
             Batcher::new(queue, workers, self.timeout, Box::new(deliver))
         };
 
+        // Builds what the consumer calls for one handler: a function that runs it within the service's hooks, warns if
+        // it skips most messages as duplicates, and turns its result into a verdict.
         let target = |entry: &RouteEntry<DB, S>| {
             let call = Arc::clone(&entry.call);
             let batcher = if entry.takes_batches {
@@ -260,7 +263,10 @@ impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
             Arc::new(Target {
                 handler: single(handler, self.timeout),
                 declared: Some(entry.declared),
+                // Whether a key's next message may join this one's transaction.
                 takes_followers: entry.takes_followers(),
+                // Let the next message start as soon as this commit does, unless a hook may have more to do afterwards,
+                // or that message's timeout would run while it waits for the connection.
                 releases_at_commit: context.hooks.is_empty() && self.timeout.is_none(),
             })
         };
@@ -270,6 +276,7 @@ impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
         let monitor = context.monitor.clone();
         let sample = Sample::default();
         Box::new(move |received, opened| {
+            // On a sample of the messages, warn of a payload that looks like an envelope which nobody opens.
             if opened.is_none()
                 && sample.takes_next()
                 && let Some(finding) = hazards::unopened(&routes.name, received.payload())
@@ -343,6 +350,9 @@ impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
         if entries.is_empty() {
             return Err(permanent(UNROUTED.to_owned()));
         }
+
+        // Refuse a letter that is so old that the handler's claim may have been pruned, since it could take effect
+        // twice.
         if entries.iter().any(|entry| may_be_forgotten(letter, entry.declared)) {
             return Err(permanent(FORGOTTEN.to_owned()));
         }

@@ -76,6 +76,8 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
         })
     }
 
+    /// Runs the service until `stop` completes, with its admin server and console if it has them. Those start first, so
+    /// that they answer while the service is still starting.
     async fn run_with_admin(self, stop: impl Future<Output = StopCause>) -> Result<(), Error> {
         let monitor = self.monitor();
         #[cfg(feature = "admin")]
@@ -86,9 +88,13 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
         let admin = admin.transpose()?;
         #[cfg(feature = "console")]
         super::console::mount(&self.settings, admin.as_ref())?;
+
         let _running = RunningGuard(monitor.clone());
         monitor.set_idle(Some("the service is starting"));
         let ended = Box::pin(self.start_and_run(stop)).await;
+
+        // Only a service that was stopped on purpose leaves the admin server's list. One that has failed stays, so that
+        // other services on that server do not make the process look healthy.
         #[cfg(feature = "admin")]
         if let Some(admin) = admin
             && ended.is_ok()
@@ -98,9 +104,13 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
         ended
     }
 
+    /// Takes the service through its life: checks the database and the brokers, starts the loops, waits for `stop` or a
+    /// fatal error, and shuts down within the grace period.
     async fn start_and_run(self, stop: impl Future<Output = StopCause>) -> Result<(), Error> {
         let mut settings = self.settings;
         let mut stop = pin!(stop);
+
+        // Set the namespace and the tenant, which go into the keys of effects and the ids of events.
         name_the_store(&settings)?;
         let context = Arc::new(Context {
             state: self.state,
@@ -111,6 +121,9 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
             expects_duplicates: settings.waived.iter().any(|check| check == super::duplicates::CHECK),
         });
         let assembly = Assembly::new(self.routers, &settings, context)?;
+
+        // Open the port before the checks, which may wait for the database. Until they pass, only safe methods such as
+        // GET are served.
         #[cfg(feature = "serve")]
         let server = match settings.server.take() {
             Some((listen, router)) => Some(Server::start(listen, router, &settings.monitor).await?),
@@ -135,6 +148,8 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
             let grace = super::lifecycle::time_for_work(settings.grace);
             super::assembly::warn_of_long_calls(endpoints, grace, &settings.monitor);
         }
+
+        // The health now shows the service as running.
         settings.monitor.set_idle(None);
         #[cfg(feature = "serve")]
         let address = server.as_ref().and_then(|server| server.address);
@@ -142,6 +157,8 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
         let address = None;
         log::started(&settings.monitor, &version, address, &routes);
 
+        // Run until the stop, or until the service cannot go on: its pool was closed, or a loop has found settings that
+        // cannot work. Meanwhile, log each change of health.
         let ended = tokio::select! {
             cause = &mut stop => Ok(cause),
             () = settings.pool.close_event() => Err(Error::Settings(POOL_CLOSED.to_owned())),
@@ -151,11 +168,15 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
 
         settings.monitor.set_idle(Some("the service is stopping"));
         tracing::info!(target: "idem", service, grace = write(settings.grace), "the service is stopping");
+
+        // Begin to drain the requests first. The loops get what is left of the grace period.
         #[cfg(feature = "serve")]
         if let Some(server) = &server {
             let cause = *ended.as_ref().unwrap_or(&StopCause::Failed);
             settings.grace = server.drain(settings.grace, cause).await;
         }
+
+        // `stop` returns `false` if a loop had to be aborted.
         if running.stop(settings.grace).await {
             tracing::info!(target: "idem", service, "the service has stopped");
         } else {

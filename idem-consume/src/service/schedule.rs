@@ -108,6 +108,8 @@ impl<DB: Backend> Schedule<DB> {
         all.iter().map(|own| Self::new(pool, routes, own, all)).collect()
     }
 
+    /// Creates the schedule that `own` describes. `all` has every schedule of the service. Fails if the cron expression
+    /// is invalid, or unless exactly one inbox has a route for the schedule's message type.
     fn new<S>(
         pool: &Pool<DB>,
         routes: &[impl Deref<Target = Routes<DB, S>>],
@@ -129,6 +131,8 @@ impl<DB: Backend> Schedule<DB> {
                 "exactly one inbox needs a route for it, as in `.on(\"{kind}\", handler)`"
             )));
         };
+
+        // The expression becomes part of a row's name in the database, so limit its length.
         let stored = |settings: &ScheduleSettings| settings.cron[..settings.cron.floor_char_boundary(400)].to_owned();
         let schedule = Self {
             queue: Queue::new(pool, &inbox.name),
@@ -158,18 +162,27 @@ impl<DB: Backend> Schedule<DB> {
         )?)
     }
 
-    /// Adds the message of a tick that is due, and returns the time until the next one.
+    /// Adds the message of a tick that is due, and returns how long to sleep: until the next tick, or not at all if one
+    /// was due.
     async fn tick(&self) -> Result<Duration, BoxedError> {
+        // Read the database's clock and the stored ticks. Ticks up to `last` are already dealt with.
         let ticks = self.queue.ticks(&self.kind).await?;
         let now = ticks.now;
         let name = self.name_with(&self.cron);
         let last = edits::last_tick(&ticks, &self.cron, &self.current);
         let next = self.times.next(now);
+
+        // If `last` is so far in the future that it would swallow the next tick, the clock has gone back.
         if last > now + LONGEST_SLEEP && next.as_ref().is_ok_and(|next| *next <= last) {
             return Err(clock_has_gone_back(last, now)?.into());
         }
+
+        // Record that a process runs this expression, and show in the health whether its handler is behind.
         self.queue.watch_schedule(&name, last).await?;
         self.report_delay(&ticks);
+
+        // Only the latest due tick gets a message. `schedule_unless_busy` skips even that while an earlier one is
+        // unfinished.
         if let Some(tick) = self.times.due(last, now)? {
             if self.skips(&ticks) {
                 self.queue.skip_ticks(&name, tick.try_into()?).await?;
@@ -178,6 +191,8 @@ impl<DB: Backend> Schedule<DB> {
             }
             return Ok(Duration::ZERO);
         }
+
+        // Mark the ticks of removed expressions as skipped, or a rollback of the deploy would send them as missed ones.
         for (cron, tick) in edits::obsolete_ticks(&ticks, &self.current) {
             self.queue.skip_ticks(&self.name_with(cron), tick).await?;
         }
@@ -190,6 +205,7 @@ impl<DB: Backend> Schedule<DB> {
 
     /// Notes in the health whether the handlers are behind the schedule, and logs a warning when they fall behind.
     fn report_delay(&self, ticks: &Ticks) {
+        // The handlers are behind if a tick's message is still in the inbox when the following tick is due.
         let delay = unfinished(ticks).and_then(|tick| {
             let next = self.times.next(tick.try_into().ok()?).ok()?;
             if next > ticks.now {
@@ -203,6 +219,8 @@ impl<DB: Backend> Schedule<DB> {
             let reason = format!("the tick of {tick} is unfinished, so {consequence}");
             Some(Condition::new(reason, next))
         });
+
+        // Log only when the delay begins.
         if let Some(delay) = &delay
             && self.delay.borrow().is_none()
         {

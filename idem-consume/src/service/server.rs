@@ -93,6 +93,7 @@ impl idem::failures::Deadline for RunningRequest {
 }
 
 impl Server {
+    /// Opens the port, unless `listen` already has a listener, and spawns the task that serves `router` on it.
     pub(super) async fn start(listen: Listen, router: axum::Router, monitor: &Monitor) -> Result<Self, Error> {
         let listener = match listen {
             Listen::On(listener) => listener,
@@ -107,6 +108,9 @@ impl Server {
         if let Some(address) = address {
             tracing::info!(target: "idem", %address, "the service listens");
         }
+
+        // This channel carries no values. The serving task and each running request hold a receiver, so it closes once
+        // all have ended, which a shutdown waits for.
         let (running, counted) = watch::channel(());
         let requests = Requests {
             monitor: monitor.clone(),
@@ -114,6 +118,8 @@ impl Server {
             cancelled: CancellationToken::new(),
             running,
         };
+
+        // `closing` only closes the port. Its parent, `cancelled`, also aborts the running requests.
         let closing = requests.cancelled.child_token();
         let router = router.layer(from_fn_with_state(requests.clone(), admit));
         let serving = connections::serve(listener, router, closing.clone());
@@ -164,10 +170,14 @@ impl Server {
 /// period ends.
 async fn admit(State(requests): State<Requests>, mut request: Request, next: Next) -> Response {
     let unavailable = |why| (StatusCode::SERVICE_UNAVAILABLE, [(header::RETRY_AFTER, "1")], why).into_response();
+
+    // A deadline is set only once the shutdown has begun.
     let is_starting = !requests.monitor.has_started() && requests.deadline.get().is_none();
     if is_starting && !request.method().is_safe() {
         return unavailable("the service has not started yet");
     }
+
+    // A shutdown waits for as long as this extension exists, and handlers read its deadline from it.
     let running: Arc<dyn idem::failures::Deadline> = Arc::new(RunningRequest {
         deadline: Arc::clone(&requests.deadline),
         _counted: requests.running.subscribe(),

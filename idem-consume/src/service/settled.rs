@@ -45,6 +45,9 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
                 sleep(PAUSE).await;
             }
         };
+
+        // An in-memory database ends with its last connection, and the stop may cost the pool its own. So keep an extra
+        // one open until the pool has a connection again.
         let keeper = open_for_test(&pool).await;
         let ended = service.for_test().run_until(settled).await;
         drop(pool.acquire().await);

@@ -124,7 +124,8 @@ enum Preparation {
     Unchecked(String),
 }
 
-/// Migrates and checks the database, and waits for as long as it is unavailable.
+/// Migrates and checks the database, and waits for as long as it is unavailable. Returns whether the handlers could be
+/// recorded there, and compared with an earlier record.
 pub(super) async fn prepare_database<DB: Backend>(
     settings: &Settings<DB>,
     loops: &[CheckedLoop<DB>],
@@ -142,12 +143,16 @@ pub(super) async fn prepare_database<DB: Backend>(
             check_default_relay(settings).await?;
             declare(settings, loops, program).await.map(Preparation::Done)
         };
+
+        // Try again if the database is unavailable, if a check could not run, or after a timeout. Any other error fails
+        // the start.
         let reason = match timeout(limit, Box::pin(prepared)).await {
             Ok(Err(Error::Database(error))) if is_away(&error) => describe(&error),
             Ok(Err(error)) => return Err(error),
             Ok(Ok(Preparation::Unchecked(reason))) => reason,
             Ok(Ok(Preparation::Done(record))) => return Ok(record),
             Err(_) => {
+                // A migration may be building an index on a large table, so allow the next try twice as long.
                 limit = limit.saturating_mul(2);
                 "the database did not respond in time".to_owned()
             }
@@ -199,6 +204,8 @@ async fn try_database<DB: Backend>(settings: &Settings<DB>) -> Result<Option<Str
     {
         return Err(Error::Settings(format!("the service failed to start:\n{pooler}")));
     }
+
+    // The check for a pooler could not run, so have the caller try again, unless the user has waived it.
     let unchecked = findings.iter().find(|finding| finding.check == "pooler-unchecked");
     if let Some(unchecked) = unchecked
         && !judge.waives(unchecked.check)
@@ -207,6 +214,9 @@ async fn try_database<DB: Backend>(settings: &Settings<DB>) -> Result<Option<Str
             "{unchecked}\n  to start anyway: `waive(\"pooler-unchecked\")`"
         )));
     }
+
+    // Fail on any remaining error that is not waived, and show the other findings in the health. Errors about past
+    // events are only warnings, since refusing to start would not fix them.
     let severity = |finding: &idem::doctor::Finding| match finding.check {
         // Downgrade the finding about dead letters that wait for a replay to a note, because this service is about to
         // replay them.
@@ -222,6 +232,8 @@ async fn try_database<DB: Backend>(settings: &Settings<DB>) -> Result<Option<Str
     // Query the tables of dead letters and events directly, because the doctor reports a missing table only if a
     // handler declares that it needs it.
     letters.show(0).await.map_err(Error::Database)?;
+
+    // The outbox has to exist only if the service publishes. If it does not publish, no events may be waiting there.
     match (outbox.list(&Filter::all(), 1).await, publishes) {
         (Ok(events), false) if !events.is_empty() => Err(Error::Settings(format!(
             "events are waiting in the outbox, but {NO_RELAY}"
@@ -252,6 +264,8 @@ async fn check_default_relay<DB: Backend>(settings: &Settings<DB>) -> Result<(),
     let Some(inbox) = &settings.default_publisher else {
         return Ok(());
     };
+
+    // Skip the check in a test.
     if settings.settles {
         return Ok(());
     }
@@ -279,6 +293,8 @@ async fn check_memory<DB: Backend>(settings: &Settings<DB>, loops: &[CheckedLoop
         .iter()
         .any(|checked| checked.runner.reader.system == testing::SYSTEM)
         || matches!(&settings.events, Events::Relay(relay) if relay.is_in_memory());
+
+    // `settles` is set in a test, where losing messages at a stop does no harm.
     if !is_in_memory || settings.settles {
         return Ok(());
     }
@@ -302,7 +318,7 @@ async fn check_memory<DB: Backend>(settings: &Settings<DB>, loops: &[CheckedLoop
 
 /// Refuses changes to the handlers that could repeat or lose a message, and records the handlers' keys and routes in
 /// the database. This comes after the other checks of the database, so that a program which fails those records
-/// nothing.
+/// nothing. Returns whether they could be recorded, and whether there was an earlier record to compare them with.
 async fn declare<DB: Backend>(
     settings: &Settings<DB>,
     loops: &[CheckedLoop<DB>],
@@ -312,6 +328,8 @@ async fn declare<DB: Backend>(
         return Ok(RecordState::Missing);
     }
     let pool = &settings.pool;
+
+    // Check that no handler with processed messages now reads their ids in another way.
     let id_changes: Vec<IdChange> = loops.iter().flat_map(CheckedLoop::id_changes).collect();
     let mut findings = Vec::new();
     for change in &id_changes {
@@ -328,6 +346,7 @@ async fn declare<DB: Backend>(
             .map(|(_, finding)| (finding.check, Severity::Error, finding)),
     )?;
 
+    // Compare and record the handlers. If the tables for that cannot be used, store at least the changes of ids.
     if !declarations::record(program, settings).await? {
         for change in &id_changes {
             change.record(pool).await?;
@@ -392,6 +411,8 @@ impl<DB: Backend> CheckedLoop<DB> {
         Ok(())
     }
 
+    /// Reads the broker's settings, and compares them with the handlers'. Fails on a finding that is an error and is
+    /// not waived, and shows the others in the health.
     async fn examine(&self) -> Result<(), Error> {
         let Runner {
             broker, reader, shared, ..
@@ -405,6 +426,8 @@ impl<DB: Backend> CheckedLoop<DB> {
             self.declared.get_or_try_init(|| self.runner.declare()).await?;
             info = examine(&**broker, order).await;
         }
+
+        // If the settings cannot be read, fail, unless the user has waived this check.
         let info = match info {
             Err(error) if self.judge.waives("broker") => {
                 self.judge.monitor.add_finding(describe(&error), false);
@@ -416,6 +439,8 @@ impl<DB: Backend> CheckedLoop<DB> {
             }
             info => info?,
         };
+
+        // One handler's retry redelivers the message to all, so the comparison needs the highest `attempts` among them.
         let name = &shared.settlement.status.consumer;
         let attempts = self
             .handlers

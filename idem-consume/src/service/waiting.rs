@@ -64,7 +64,12 @@ impl<DB: Backend> WaitingLoop<DB> {
         let queue = Queue::new(pool, &status.consumer);
         let waits = Waits::new(queue.clone(), settings, handlers, Arc::clone(status), Arc::clone(peers));
         let waits = Arc::new(waits);
+
+        // From now on, the first loop's deliveries can store messages in the inbox.
         attach(first, peers, Some(Arc::clone(&waits)));
+
+        // The second loop reads the inbox as its broker. It shares the first loop's connections and concurrency limit,
+        // but has its own memory budget and health.
         Self(Runner {
             broker: Box::new(Source::new(queue, Some(waits))),
             reader: Arc::clone(&first.reader),

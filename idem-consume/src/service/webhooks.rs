@@ -106,11 +106,14 @@ pub(super) struct Watcher<DB: Backend> {
 }
 
 impl<DB: Backend> Watcher<DB> {
-    /// Returns `None` if the pool has no webhook route.
+    /// Creates the loop that watches the pool's webhook routes. Returns `None` if there are none.
     pub(super) fn new<S>(settings: &Settings<DB>, all_routes: &[Arc<Routes<DB, S>>]) -> Option<Self> {
         if Traffic::all(&settings.pool).is_empty() {
             return None;
         }
+
+        // Collect the inboxes that this service reads, and those that its schedules or its relay write to. The checks
+        // warn of a webhook whose inbox nobody reads, or that shares its inbox without having a name.
         let mut consumed = BTreeSet::new();
         let mut written = BTreeSet::new();
         for routes in all_routes.iter().filter(|routes| routes.reader.system == INBOX) {

@@ -195,6 +195,7 @@ struct Run {
     result: Result<(), String>,
 }
 
+/// Runs one simulation in paused time. Returns its trace, and the first violation of an invariant, if any.
 #[expect(clippy::expect_used, reason = "it is a test")]
 fn run(program: Program, seed: u64, safeguards: Safeguards) -> Run {
     let mut builder = tokio::runtime::Builder::new_current_thread();
@@ -205,6 +206,7 @@ fn run(program: Program, seed: u64, safeguards: Safeguards) -> Run {
         if program == Program::Service {
             world.state().add_service(seed);
             if world.state().ledger().has_inbox {
+                // Start with inbox rows that no route leads to, and add a status for the loop that reads the inbox.
                 Inbox::add_strays(&world);
                 statuses.push(Arc::new(Status::new("copies".to_owned())));
             }
@@ -233,6 +235,8 @@ async fn simulate(world: &World, statuses: &[Arc<Status>], safeguards: Safeguard
                 let stop = pin!(world.next(Fault::Restart).map(|()| None));
                 runner.run(stop).await
             }));
+
+            // After a stop, the loops have the grace period and two seconds for closing the connection.
             let stopped = world.next(Fault::Restart);
             let overdue = async {
                 stopped.await;
@@ -336,6 +340,8 @@ async fn observe(world: &World, statuses: &[Arc<Status>]) -> Result<(), String> 
                 .paused
                 .send_if_modified(|old| std::mem::replace(&mut old.here, is_paused) != is_paused);
         }
+
+        // Fail on any violation that was recorded meanwhile, and add each change of health to the trace.
         let mut state = world.state();
         state.violation.clone().map_or(Ok(()), Err)?;
         let report = report(statuses);

@@ -141,6 +141,7 @@ impl<A: Acker> Unacked<A> {
     /// Runs the heartbeat: extends the ack deadlines periodically, and sends acknowledgements in batches. Errors go to
     /// `fail`. Acknowledgements are still sent after the connection has failed, since each can prevent a duplicate.
     pub(super) async fn heartbeat(&self, mut acknowledged: mpsc::UnboundedReceiver<u64>, fail: impl Fn(Error)) {
+        // Extend three times per deadline, so that one slow request does not let it run out.
         let period = self.acker.ack_deadline() / 3;
         let mut due = std::pin::pin!(sleep_until(Instant::now() + period));
         loop {
@@ -174,10 +175,15 @@ impl<A: Acker> Unacked<A> {
     /// Acknowledges the message numbered `first`, together with those that arrive on `more` within `LINGER`.
     async fn acknowledge(&self, first: u64, more: &mut mpsc::UnboundedReceiver<u64>) -> Result<(), Error> {
         let mut numbers = vec![first];
+
+        // Stop waiting at a quarter of the prefetch, or once all held messages are in the batch. Until they are
+        // acknowledged, they keep new messages from being fetched.
         let batch_size = self.receipts().len().min(self.prefetch / 4);
         let gather =
             async { while numbers.len() < batch_size && more.recv_many(&mut numbers, batch_size).await > 0 {} };
         timeout(LINGER, gather).await.ok();
+
+        // Also take whatever else is queued by now.
         numbers.extend(std::iter::from_fn(|| more.try_recv().ok()));
 
         let receipt_of = |number| self.receipts().get(number).cloned();

@@ -119,10 +119,14 @@ pub(super) async fn cut<DB: Backend>(trial: &Trial<'_, impl Fixture, DB>) -> Che
     require_return(trial, running, 2).await
 }
 
+/// Checks that the messages of a key succeed in order, even across a restart. Message `n` has the key `n % 3`. A broker
+/// that promises no order passes at once.
 pub(super) async fn order<DB: Backend>(trial: &Trial<'_, impl Fixture, DB>) -> CheckResult {
     if !trial.fixture.broker(&trial.queue).capabilities().order {
         return Ok(());
     }
+
+    // Let message 0 hang. The later messages of its key must wait, while the other two keys finish.
     trial.publish((0..15).map(sample)).await?;
     let first_hangs: Script = |number, _| if number == 0 { Act::Hang } else { Act::Succeed };
     let mut running = trial.start(Order::Key, WIDE, first_hangs);
@@ -132,6 +136,7 @@ pub(super) async fn order<DB: Backend>(trial: &Trial<'_, impl Fixture, DB>) -> C
     let mut calls = trial.stop(running).await?;
     require_order(&calls)?;
 
+    // Publish more, and restart. The messages that were held up must come again, ahead of the new ones of their key.
     trial.publish((15..30).map(sample)).await?;
     let mut running = trial.start(Order::Key, WIDE, SUCCEED);
     let is_done =
@@ -153,8 +158,13 @@ fn require_order(calls: &[ClosureCall]) -> CheckResult {
     Ok(())
 }
 
+/// Checks that a failing message is retried without holding up later ones, and becomes a dead letter only after all its
+/// attempts.
 pub(super) async fn failure<DB: Backend>(trial: &Trial<'_, impl Fixture, DB>) -> CheckResult {
     trial.publish([sample(1)]).await?;
+
+    // Message 1 always fails; `before` counts its earlier calls. The first call fails at once. Later ones fail only
+    // after message 5 has arrived, so message 1 is still unfinished while the others are delivered.
     let mut running = trial.start(Order::Any, WIDE, |number, before| match (number, before) {
         (1, 0) => Act::FailAfter(1),
         (1, _) => Act::FailAfter(5),
@@ -169,6 +179,7 @@ pub(super) async fn failure<DB: Backend>(trial: &Trial<'_, impl Fixture, DB>) ->
         .until(&mut running, "messages behind a failing one", is_done)
         .await?;
 
+    // Wait until message 1 has used up its attempts.
     let letters = DeadLetters::new(trial.pool);
     let own = Filter::all().consumer(&trial.queue);
     let stored = async {
@@ -185,9 +196,13 @@ pub(super) async fn failure<DB: Backend>(trial: &Trial<'_, impl Fixture, DB>) ->
     let is_tried = count(&calls, 1) >= ATTEMPTS as usize;
     require(is_tried, "a message was dead-lettered before its last attempt")?;
     require_intact(&calls)?;
+
+    // Nothing may come again, not even the dead-lettered message.
     require_empty(trial).await
 }
 
+/// Checks that a rejected message which is too large for the table of dead letters is not lost: the broker has to
+/// forward it to its own dead-letter destination, or deliver it again. A broker that carries no such message passes.
 pub(super) async fn oversized<DB: Backend>(trial: &Trial<'_, impl Fixture, DB>) -> CheckResult {
     if trial.fixture.largest_payload() <= MAX_LETTER_BYTES {
         return Ok(());
@@ -196,6 +211,8 @@ pub(super) async fn oversized<DB: Backend>(trial: &Trial<'_, impl Fixture, DB>) 
     large.payload = vec![b'x'; MAX_LETTER_BYTES + 1];
     trial.publish([large.clone()]).await?;
     let mut running = trial.start(Order::Any, WIDE, |_, _| Act::Reject);
+
+    // Wait until the consumer has either let go of the message, or holds it because it cannot store the dead letter.
     let is_decided = |consumer: &RunningConsumer| {
         let is_seen = consumer.has_seen([0], 1);
         let health = consumer.control.health();
@@ -208,6 +225,8 @@ pub(super) async fn oversized<DB: Backend>(trial: &Trial<'_, impl Fixture, DB>) 
     if forwarded.await??.contains(&large.payload) {
         return require_empty(trial).await;
     }
+
+    // The message was not forwarded, so a new consumer has to receive it.
     let mut running = trial.start(Order::Any, WIDE, SUCCEED);
     let what = "a dead letter that was neither stored nor forwarded to come again";
     trial

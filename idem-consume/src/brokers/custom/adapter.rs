@@ -83,10 +83,14 @@ struct SessionRef<S> {
 }
 
 impl<S: Session> SessionAdapter<S> {
+    /// Wraps a user's session, and spawns the task that receives its messages and queues them in `arrivals`.
     fn start(session: S, options: SessionOptions) -> Self {
         let session = Arc::new(session);
         let ended = CancellationToken::new();
         let (sender, arrivals) = mpsc::unbounded_channel();
+
+        // Each message gets this reference, to be acknowledged through. It is weak, so that a message which is still
+        // running does not keep an ended session alive.
         let session_ref = Arc::new(SessionRef {
             session: Arc::downgrade(&session),
             ended: ended.clone(),
@@ -97,6 +101,9 @@ impl<S: Session> SessionAdapter<S> {
         let source = Arc::clone(&session);
         task.spawn(async move {
             let receiving = AssertUnwindSafe(receive(&*source, &session_ref, &options)).catch_unwind();
+
+            // `receive` never succeeds, so it was cancelled, has failed, or has panicked. Pass a failure on to the
+            // consumer, which then reconnects.
             let error = match options.cancelled.run_until_cancelled(receiving).await {
                 None => return,
                 Some(Ok(Err(error))) => error,

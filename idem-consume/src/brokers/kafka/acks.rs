@@ -112,12 +112,14 @@ impl Settle for AckHandle {
 
 /// Copies a dead letter to its topic. `Ok` means that the record's offset may be committed.
 async fn produce(common: &Common, key: Option<&[u8]>, letter: Letter<'_>) -> Result<(), Error> {
+    // Without a topic for dead letters, succeed only if the letter is stored in the database.
     let Some((producer, topic)) = &common.dead_letters else {
         let error = "a dead letter is too large for the table, and stops its partition; \
                      name a topic for it with `copy_dead_letters`";
         return letter.require_stored(error);
     };
 
+    // Keep the record's own headers, and add one with the reason.
     let own = letter.received.headers().iter();
     let own = own.map(|(name, value)| (name.as_str(), value.as_slice()));
     let mut headers = OwnedHeaders::new();
@@ -128,6 +130,8 @@ async fn produce(common: &Common, key: Option<&[u8]>, letter: Letter<'_>) -> Res
 
     let mut record = FutureRecord::to(topic).headers(headers);
     record.key = key;
+
+    // A Kafka tombstone has no payload at all, which differs from an empty one.
     if !origin::is_tombstone(letter.received) {
         record = record.payload(letter.received.payload());
     }

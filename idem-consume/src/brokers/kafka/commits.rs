@@ -34,6 +34,9 @@ pub(super) fn run(client: &BaseConsumer<impl ConsumerContext>, state: &MemberSta
         }
 
         let _commits = state.lock_commits();
+
+        // Set the deadline before the commit, so that one which hangs also makes the consumer unhealthy. A success
+        // clears it, and a failure only replaces its reason.
         let silence = "cannot commit an offset: the group's coordinator is not responding";
         faults.set_deadline(Operation::Commit, TOLERANCE, silence);
         match commit(client, state, |_| true) {
@@ -45,6 +48,8 @@ pub(super) fn run(client: &BaseConsumer<impl ConsumerContext>, state: &MemberSta
             }
         }
         last_commit = Instant::now();
+
+        // Wake the polling thread, because committed records make room for more to start.
         state.common.announce_room();
     }
 }
@@ -56,6 +61,8 @@ pub(super) fn commit(
     state: &MemberState,
     is_chosen: impl Fn(i32) -> bool,
 ) -> Result<(), Error> {
+    // For each partition with something to commit: its number, how many records are finished, and the offset after
+    // them.
     let mut due = Vec::new();
     for (&number, partition) in state.partitions().iter_mut().filter(|(number, _)| is_chosen(**number)) {
         due.extend(partition.committable().map(|done| (number, done)));
@@ -70,6 +77,9 @@ pub(super) fn commit(
         .iter()
         .map(|&(number, (_, offset))| (number, Offset::Offset(offset)));
     let mut list = state.list(offsets).map_err(Error::cannot(ACTION))?;
+
+    // A group that began at the topic's end keeps a label in each commit's metadata. A commit without it would erase
+    // it.
     if let Some(start) = &state.start {
         start.label(&mut list);
     }
@@ -83,6 +93,7 @@ pub(super) fn commit(
         list = stored.map_err(Error::cannot(ACTION))?;
     }
 
+    // Mark the records as committed wherever the broker has the offset. The other partitions are tried again next time.
     let mut partitions = state.partitions();
     let mut result = Ok(());
     for (number, (records, offset)) in due {

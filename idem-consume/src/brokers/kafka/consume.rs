@@ -22,11 +22,14 @@ use crate::error::Error;
 /// How long closing waits for the member while no broker answers.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Creates the consumer client, and starts the thread that polls it.
+/// Creates the consumer client, and starts the thread that polls it. If a new group starts at the topic's end, `ends`
+/// remembers those end offsets across failed sessions.
 pub(super) fn open(settings: &Settings, ends: &Ends, options: &SessionOptions) -> Result<Box<dyn Session>, Error> {
     let with_producer = |topic| settings.create(settings.tokens()).map(|producer| (producer, topic));
     let dead_letters = settings.dead_letters.clone().map(with_producer);
     let config = settings.consumer(options.budget.limit());
+
+    // This state is shared by the client's threads and by the handles that acknowledge records.
     let common = Common {
         ahead: settings.ahead,
         budget: options.budget.clone(),
@@ -51,6 +54,7 @@ pub(super) fn open(settings: &Settings, ends: &Ends, options: &SessionOptions) -
     let (sender, incoming) = mpsc::unbounded_channel();
     let (result_tx, ended) = oneshot::channel();
     let polling = thread::Builder::new().name("idem-kafka".to_owned()).spawn(move || {
+        // This thread parks while it is idle, so have the client wake it when something arrives.
         let poller = thread::current();
         client.set_nonempty_callback(move || poller.unpark());
         let result = client.context().run(&client, sender);

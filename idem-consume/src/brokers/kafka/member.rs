@@ -102,16 +102,20 @@ impl Member {
             let prober = named("idem-probe").spawn_scoped(scope, || probe::run(client, state, &self.settings));
             let prober = prober.map_err(Error::cannot("start a thread"))?;
 
+            // Poll until a stop is requested, a poll fails, or one of the other two threads ends.
             let mut served = Ok(());
             let mut last_tick = Instant::now();
             while served.is_ok() && !(state.stop.is_cancelled() || prober.is_finished() || committer.is_finished()) {
                 let was_down = state.faults.is_down();
                 served = self.serve(client, &incoming, &mut last_tick);
+
+                // All brokers have just become unreachable, so probe them now, instead of at the next interval.
                 if state.faults.is_down() && !was_down {
                     prober.thread().unpark();
                 }
             }
 
+            // Stop the other threads. If the probe has already ended, its error may be why the loop did.
             let is_stopped = state.stop.is_cancelled();
             state.stop.cancel();
             committer.thread().unpark();
@@ -145,10 +149,13 @@ impl Member {
         last_tick: &mut Instant,
     ) -> Result<(), Error> {
         let round = self.poll(client)?;
+
+        // A rebalance callback cannot return an error, so it leaves it here.
         if let Some(error) = self.failure.lock().unwrap_or_else(PoisonError::into_inner).take() {
             return Err(error);
         }
 
+        // Every `TICK`, move the offsets past trailing transaction markers, and look for stuck partitions.
         let is_tick = last_tick.elapsed() >= TICK;
         if is_tick {
             *last_tick = Instant::now();
@@ -156,24 +163,29 @@ impl Member {
             self.look_for_stalls();
         }
 
+        // Visit all partitions at a tick, and after whatever may affect them all: room was freed, the memory budget has
+        // filled up, or the broker has denied access.
         let has_new_room = self.state.common.has_new_room.swap(false, Acquire);
         let mut partitions = self.state.partitions();
-        let visited = if is_tick || has_new_room || round.is_full || round.is_forbidden {
+        let to_visit = if is_tick || has_new_room || round.is_full || round.is_forbidden {
             partitions.keys().copied().collect()
         } else {
             round.received
         };
 
+        // `shares` divides the memory budget among the partitions. One that exceeds its part is paused.
         let shares = self.state.shares(&partitions);
         let mut pausing = Vec::new();
         let mut resuming = Vec::new();
-        for number in visited {
+        for number in to_visit {
             let Some(partition) = partitions.get_mut(&number) else {
                 continue;
             };
             while let Some(record) = partition.start() {
                 incoming.send(Ok(record)).ok();
             }
+
+            // Compare whether the partition is paused with whether it should be.
             match (partition.is_paused(), partition.decide_pause(shares)) {
                 (false, true) => pausing.push(number),
                 (true, false) => resuming.push(number),
@@ -190,6 +202,8 @@ impl Member {
 
         self.pause(client, &pausing, true)?;
         self.pause(client, &resuming, false)?;
+
+        // Show in the health any fault that has lasted too long.
         self.state.faults.review();
         if round.is_idle {
             thread::park_timeout(TICK);
@@ -198,7 +212,7 @@ impl Member {
     }
 
     /// Moves up to 256 records from the client's queue to their partitions. Stops early at a record that fills its
-    /// partition's share of the budget.
+    /// partition's share of the budget. Returns which partitions got records, and why the polling ended.
     fn poll(&self, client: &Client) -> Result<PollRound, Error> {
         let state = &self.state;
         let mut round = PollRound::default();
@@ -206,19 +220,27 @@ impl Member {
         for _ in 0..256 {
             match client.poll(Duration::ZERO) {
                 None => {
+                    // The client also returns `None` after it has run a callback. The queue is empty only if none ran.
                     round.is_idle = !self.was_called.swap(false, Relaxed);
                     break;
                 }
                 Some(Ok(message)) => {
                     let mut partitions = state.partitions();
                     let number = message.partition();
+
+                    // Drop a record of a partition that this member does not own.
                     let Some(partition) = partitions.get_mut(&number) else {
                         continue;
                     };
+
+                    // The offsets have gone back, so the topic was recreated or truncated. Report that, and never
+                    // commit the old log's offsets.
                     if let Some(next) = partition.next().filter(|next| message.offset() < *next) {
                         state.report_rewind(number, next, message.offset());
                         partition.forget_offsets();
                     }
+
+                    // Queue the record, and count its bytes against the budget.
                     shares.used += partition.push(&message);
                     round.received.insert(number);
                     if !shares.admit(partition.held()) {
@@ -232,6 +254,7 @@ impl Member {
                     }
                 }
                 Some(Err(error @ KafkaError::MessageConsumptionFatal(_))) => return Err(Error::cannot(RECEIVE)(error)),
+                // The client retries after any other error by itself, so only report it.
                 Some(Err(error)) => {
                     round.is_forbidden |= error.rdkafka_error_code() == Some(Code::TopicAuthorizationFailed);
                     note_error(state, &self.tokens, error);
@@ -279,6 +302,9 @@ impl Member {
                 });
             }
         }
+
+        // Show each kind of stall in the health without delay, or clear it. `explain` updates the reason of one that is
+        // already shown.
         let faults = &self.state.faults;
         for (operation, reason) in [
             (Operation::Advance, behind_record),
@@ -431,6 +457,8 @@ fn note_error(state: &MemberState, tokens: &Tokens, error: KafkaError) {
     let error = Error::cannot(RECEIVE)(tokens.explain(error));
     state.common.status.report(&error);
     let error = describe(&error);
+
+    // If the consumer is still trying to join its group, show this error as the reason.
     faults.explain(Operation::Join, format!("{NOT_JOINED}: {error}"));
     let remedy = match code {
         Some(Code::AllBrokersDown) => return faults.set_down(true),
@@ -446,6 +474,8 @@ fn note_error(state: &MemberState, tokens: &Tokens, error: KafkaError) {
         }
         _ => return,
     };
+
+    // This error needs an operator, so make the consumer unhealthy without delay.
     let reason = format!("{error}; {remedy}");
     faults.set_deadline(Operation::Receive, Duration::ZERO, &reason);
     faults.explain(Operation::Receive, reason);

@@ -134,6 +134,8 @@ impl Partition {
     /// Marks the next waiting record as started, and returns it for delivery. Returns `None` if no record waits, or the
     /// partition has reached its limit of uncommitted records.
     pub(super) fn start(&mut self) -> Option<Incoming> {
+        // The window lists the records that have started and are not committed. It numbers them from 0 in each
+        // assignment.
         let mut window = self.assignment.window();
         let ahead = self.assignment.common.ahead;
         if window.len() >= ahead {

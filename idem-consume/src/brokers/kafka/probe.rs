@@ -38,14 +38,19 @@ pub(super) fn run(
     let mut missing_since = None;
 
     while !state.stop.is_cancelled() {
+        // Make the consumer unhealthy unless a probe succeeds in time. Allow extra time, because a request may queue
+        // behind a fetch that the broker holds open.
         faults.set_deadline(Operation::Probe, TOLERANCE + 2 * settings.fetch_wait(), &silence);
         let found = ask(client, state, settings, &mut ends);
         match found.map_err(Error::cannot(&action)) {
+            // The topic exists.
             Ok(true) => {
                 was_found = true;
                 missing_since = None;
                 faults.clear(Operation::Probe);
             }
+            // The topic is missing, but not for long yet. The broker may just have started, or not have heard of a new
+            // topic.
             Ok(false) if missing_since.get_or_insert_with(Instant::now).elapsed() < GONE => {}
             Ok(false) => {
                 if was_found {
@@ -61,6 +66,8 @@ pub(super) fn run(
                 faults.explain(Operation::Probe, describe(&error));
             }
         }
+
+        // Show in the health any fault that has lasted too long.
         faults.review();
         if !state.stop.is_cancelled() {
             thread::park_timeout(EVERY);
@@ -84,10 +91,14 @@ fn ask(
     if !has_topic(&metadata?)? {
         return Ok(false);
     }
+
+    // If a new group starts at the topic's end, fetch that end now, because joining the group can take many seconds.
     if let Some(start) = &state.start {
         start.note_ends(client)?;
     }
 
+    // Fetch the end offset of each assigned partition. `note_end` compares it with the previous one in `ends`, and
+    // reports a loss if it has moved back.
     let own = state.list(state.partitions().keys().map(|&number| (number, Offset::End)))?;
     if own.count() > 0 && !state.stop.is_cancelled() {
         for end in client.offsets_for_times(own, timeout)?.elements() {

@@ -85,7 +85,8 @@ impl Start {
         }
     }
 
-    /// Commits the missing starting offsets, and returns the group's offsets as the broker has them afterwards.
+    /// For a group that starts at the topic's end, commits the end offset of each partition that has no offset yet.
+    /// Returns which partitions still have none afterwards, and how many the topic had when the group started.
     fn commit_missing(&self, client: &BaseConsumer<impl ConsumerContext>) -> KafkaResult<Offsets> {
         let offsets = self.read_offsets(client, self.count_partitions(client)?)?;
         if offsets.missing.is_empty() {
@@ -108,6 +109,9 @@ impl Start {
                 list.add_partition_offset(&self.topic, number, Offset::Offset(end))?;
             }
         }
+
+        // Record the number of partitions in the commit's metadata, so that one which is added later can be recognized,
+        // and read from its beginning.
         set_label(&mut list, offsets.initial_partitions);
         client.commit(&list, CommitMode::Sync)?;
         // Read the offsets back, because a commit of several partitions succeeds if any of them does.

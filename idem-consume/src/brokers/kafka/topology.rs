@@ -57,6 +57,8 @@ pub(super) async fn on_a_thread<T: Send + 'static>(
     result_rx.await.map_err(Error::cannot("ask Kafka"))?
 }
 
+/// Makes sure that the consumer's topic and its dead-letter topic, if any, exist. A missing one is created if the user
+/// called `declare`, and is an error otherwise.
 async fn declare(admin: &Admin) -> Result<(), Error> {
     let settings = &admin.settings;
     for topic in std::iter::once(&settings.topic).chain(&settings.dead_letters) {
@@ -69,6 +71,8 @@ async fn declare(admin: &Admin) -> Result<(), Error> {
                 let remedy = "that is not possible with `oauth`, so create it yourself";
                 let client = admin.client()?.ok_or_else(|| Error::cannot(&action)(remedy))?;
                 let created = client.create_topics([&new], &options()).await;
+
+                // Another process may have created the topic meanwhile, which is no error.
                 match created.map_err(Error::cannot(&action))?.pop() {
                     Some(Err((_, code))) if code != RDKafkaErrorCode::TopicAlreadyExists => {
                         return Err(Error::cannot(action)(code));

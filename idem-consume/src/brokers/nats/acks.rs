@@ -175,6 +175,8 @@ impl Acks {
         let own = own.filter(|(name, _)| !name.starts_with("Nats-") && *name != Letter::REASON);
         for (name, value) in own.chain([(Letter::REASON, letter.reason.as_bytes())]) {
             let value = HeaderValue::from_lossy(&String::from_utf8_lossy(value));
+
+            // Four more bytes for the `: ` and the line break.
             let header_size = name.len() + value.as_str().len() + 4;
             match name.parse::<HeaderName>() {
                 Ok(name) if size + header_size <= self.watch.client.max_payload() => {
@@ -197,6 +199,8 @@ impl Acks {
         } else {
             self.watch.context.publish_with_headers(subject, headers, payload).await
         };
+
+        // The message is sent. Now wait for the stream to confirm that it has stored it.
         let stored = sent.map_err(Error::cannot(&action))?.await;
         stored.map(drop).map_err(Error::cannot(action))
     }

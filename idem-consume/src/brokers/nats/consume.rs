@@ -30,6 +30,8 @@ const SUBJECT: &str = "idem-subject";
 /// How many requests in a row may stay without an answer. A cluster loses one request when it elects a leader.
 const SILENCES: u32 = 3;
 
+/// Connects to NATS, and returns a session that reads the durable consumer. Also spawns a task that watches for lost
+/// and stuck messages. `history` is what this process remembers from its earlier connections.
 pub(super) async fn open(
     topology: &Topology,
     prefetch: Option<u16>,
@@ -54,24 +56,31 @@ pub(super) async fn open(
     // Check for lost messages before the first fetch, because the first delivery moves the durable consumer past any
     // messages that have expired.
     let stream = watch.look_for_losses().await.ok().flatten();
+
+    // Nack the messages that an earlier connection left unacknowledged, so that they come again at once.
     watch.take_back(&durable, options.is_ordered).await?;
+
     let mut watching = JoinSet::new();
     let watcher = Arc::clone(&watch);
     let is_answered = stream.is_some();
     watching.spawn(async move { watcher.run(is_answered).await });
 
+    // Subscribe to the server's notices about messages that it has given up on.
     let name = &topology.stream;
     let consumer = &topology.durable;
     let advisory_subject = format!("$JS.EVENT.ADVISORY.CONSUMER.MAX_DELIVERIES.{name}.{consumer}");
     let advisories = client.subscribe(advisory_subject).await;
+
     // `BackOff` replaces `AckWait` with a separate time for each delivery, so both the shortest and the longest matter.
     let waits = || config.backoff.iter().copied();
+
     // An ordered consumer starts as a standby: it waits until no other process is active, and collects all pending
     // messages before it runs any (see `takeover.rs`). That is not needed with a `MaxAckPending` of 1, where the server
     // keeps the order itself.
     let guards_order = options.is_ordered && config.max_ack_pending != 1;
     let is_standby = Arc::new(AtomicBool::new(guards_order));
 
+    // `reader` fetches the messages, and `acks` acknowledges them and extends their deadlines.
     let reader = StreamReader {
         pull: Pull::new(&client, topology, config).await?,
         advisories: advisories.map_err(Error::cannot("subscribe to advisories"))?,
@@ -143,7 +152,10 @@ enum Mode {
 impl Source for StreamReader {
     type Acker = Acks;
 
+    /// Returns the next messages, at most `room`, in the stream's order. An ordered consumer that is still starting
+    /// returns none at first, and then all pending ones at once.
     async fn fetch(&mut self, room: usize, intake: &Intake<Acks>) -> Result<Vec<Incoming>, Error> {
+        // Each advisory names a message that the server has given up on. Report it as lost, and stop expecting it.
         while let Some(Some(advisory)) = self.advisories.next().now_or_never() {
             let advisory: Value = serde_json::from_slice(&advisory.payload).unwrap_or_default();
             let action = format!("get message {} of the stream again", advisory["stream_seq"]);
@@ -160,6 +172,7 @@ impl Source for StreamReader {
         let size = Size {
             messages: room,
             bytes: intake.options().budget.fetch_bytes(),
+            // Under `MaxDeliver`, send no byte limit: NATS 2.9 counts a redelivery that exceeds it as delivered.
             spares_redeliveries: self.has_max_deliver,
         };
         let mut messages = self.receive(size, intake).await?;
@@ -179,7 +192,8 @@ impl StreamReader {
         Ok(self.watch.topology.durable(&self.watch.context).await?.info)
     }
 
-    /// Returns the messages that have arrived, each with its sequence in the stream.
+    /// Pulls up to `size`, and returns the messages that have arrived, each with its sequence in the stream. Returns
+    /// none after a reconnection or an unanswered request, and fails if several requests in a row are unanswered.
     async fn receive(&mut self, size: Size, intake: &Intake<Acks>) -> Result<Vec<(u64, Incoming)>, Error> {
         match self.pull.next(size).await? {
             // Fail if the server has made deliveries that never arrived, since an ordered consumer must not skip them.
@@ -190,7 +204,11 @@ impl StreamReader {
                 return Err(out_of_order());
             }
             Answer::Messages(messages) => {
+                // Note that a message which is due could have arrived by now. The check for overdue messages relies on
+                // that.
                 self.watch.history().ledger.listen();
+
+                // The server has answered, with messages or by ending the request.
                 if !messages.is_empty() || !self.pull.is_open() {
                     self.silences = 0;
                 }
@@ -207,6 +225,7 @@ impl StreamReader {
         }
 
         // Ask for the consumer's info, which fails if the silence came from a deleted consumer or a dead connection.
+        // Keep the server's count of deliveries, which the next call compares with the last one that arrived.
         self.announced = self.info().await?.delivered.consumer_sequence;
         if self.silences >= SILENCES {
             let why = "the server is not responding; allow the user to publish to `$JS.API.CONSUMER.MSG.NEXT.>`";
@@ -218,6 +237,7 @@ impl StreamReader {
     /// Runs one step of an ordered consumer's start. Returns no messages while another process is active or some
     /// pending messages are missing, and finally returns all pending messages at once, in order.
     async fn take_over(&mut self, intake: &Intake<Acks>) -> Result<Vec<Incoming>, Error> {
+        // Collect the answer to an open request before deciding anything. `Ask(0)` then sends no new one.
         let step = if self.pull.is_open() {
             TakeoverStep::Ask(0)
         } else {
@@ -230,6 +250,7 @@ impl StreamReader {
                 let size = Size {
                     messages,
                     bytes: intake.options().budget.largest_fetch(),
+                    // Send no byte limit: NATS 2.9 would hold back a redelivery that exceeds it.
                     spares_redeliveries: true,
                 };
                 let messages = self.receive(size, intake).await?;
@@ -237,6 +258,7 @@ impl StreamReader {
                     collection.hold(messages);
                 }
             }
+            // All pending messages are here. Release them, and stop showing the wait in the health.
             TakeoverStep::Start => {
                 if let Mode::Collecting(collection) = &mut self.mode {
                     ready = collection.finish();
@@ -259,9 +281,14 @@ impl StreamReader {
             && let Some(since) = standby.is_alone_since(&info)
             && !self.watch.knows_unreadable()
         {
+            // From here on, every delivery has to come to this process. The earlier process's messages are all due once
+            // the longest `AckWait` has passed since its last activity.
             self.delivery = Some(info.delivered.consumer_sequence);
             self.mode = Mode::Collecting(Collection::new(&info, since + self.longest_ack_wait));
         }
+
+        // Tell the health check whether we wait for pending messages, which must not take long. Standing by for another
+        // active process is normal, and does not count.
         match &mut self.mode {
             Mode::Collecting(collection) => {
                 self.watch.note_takeover(true);
@@ -280,6 +307,9 @@ impl StreamReader {
         let context = self.watch.context.clone();
         let message = jetstream::Message { message, context };
         let info = message.info().map_err(Error::cannot(ACTION))?;
+
+        // `self.delivery` is set only with an order. The server numbers its deliveries to all processes in one
+        // sequence, so a gap means that a message went elsewhere or was lost.
         if let Some(last) = &mut self.delivery {
             *last += 1;
             if info.consumer_sequence != *last {
@@ -287,6 +317,7 @@ impl StreamReader {
             }
         }
 
+        // Record the message as pending here, and report any that the stream removed before they were read.
         self.watch.note_arrival(&info);
         if let Some(gap) = self.frontier.as_mut().and_then(|frontier| frontier.advance(&info)) {
             self.watch.report(&gap);

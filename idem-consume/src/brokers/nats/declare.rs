@@ -57,6 +57,8 @@ impl Topology {
         let action = format!("declare the consumer `{}`", self.durable);
         let consumer = consumer.await.map_err(Error::cannot(action))?;
 
+        // An existing stream or consumer keeps its settings. Each of the three values below is `Some` only if it was
+        // declared and differs from the server's.
         let stream = &stream.cached_info().config;
         let consumer = &consumer.cached_info().config;
         status.warn(self.too_few_replicas(client, stream));

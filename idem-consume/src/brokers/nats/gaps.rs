@@ -24,18 +24,21 @@ impl Gap {
     /// Fetch `stream` before `durable`. Otherwise messages that were read and removed between the two requests would
     /// look lost.
     pub(super) fn ahead(stream: &stream::Info, durable: &Durable) -> Option<Self> {
+        // The gap runs from the first unread sequence to just before the oldest one that the stream still has.
         let first = position(durable)?.saturating_add(1);
         let end = stream.state.first_sequence;
         let count = end.checked_sub(first).filter(|count| *count > 0)?;
         let last = end - 1;
 
         if takes_all(Some(stream), durable) {
+            // The consumer reads every subject, so each removed message is lost.
             Some(Self {
                 first,
                 last,
                 count: Some(count),
             })
         } else if stream.config.retention == RetentionPolicy::Limits {
+            // The consumer has a filter, and we cannot tell how many of the removed messages matched it.
             Some(Self {
                 first,
                 last,
@@ -89,15 +92,24 @@ impl Frontier {
 
     /// Records the delivery `to`, and returns the messages that the server has skipped since the previous one, if any.
     pub(super) fn advance(&mut self, to: &message::Info<'_>) -> Option<Gap> {
+        // A redelivery uses up a consumer sequence, but does not move forward in the stream.
         if to.delivered > 1 {
             self.consumer_sequence = self.consumer_sequence.saturating_add(1);
             return None;
         }
 
-        let from = std::mem::replace(&mut self.stream_sequence, to.stream_sequence);
-        let before = std::mem::replace(&mut self.consumer_sequence, to.consumer_sequence);
-        let deliveries = to.consumer_sequence.checked_sub(before).filter(|count| *count > 0)?;
-        let skipped = to.stream_sequence.checked_sub(from)?.checked_sub(deliveries)?;
+        // Each delivery, to any process, advances the consumer sequence by one. If the stream sequence has advanced
+        // further, the difference was skipped.
+        let previous_in_stream = std::mem::replace(&mut self.stream_sequence, to.stream_sequence);
+        let previous_delivery = std::mem::replace(&mut self.consumer_sequence, to.consumer_sequence);
+        let deliveries = to
+            .consumer_sequence
+            .checked_sub(previous_delivery)
+            .filter(|count| *count > 0)?;
+        let skipped = to
+            .stream_sequence
+            .checked_sub(previous_in_stream)?
+            .checked_sub(deliveries)?;
 
         // Do not report a gap before a message that was published before the durable consumer was created. Such a gap
         // may always have been there.
@@ -106,7 +118,7 @@ impl Frontier {
             return None;
         }
         Some(Gap {
-            first: from + 1,
+            first: previous_in_stream + 1,
             last: to.stream_sequence - 1,
             count: Some(skipped),
         })

@@ -16,13 +16,18 @@ use crate::error::Error;
 pub(super) async fn examine(topology: &Topology) -> Result<RedeliveryInfo, Error> {
     let (client, context) = topology.connect().await?;
     let stream = topology.stream(&context).await?;
+
+    // `subjects` is set if the user called `declare`. Only then may the durable consumer be missing.
     let durable = if topology.subjects.is_some() {
         topology.find_durable(&context).await?
     } else {
         Some(topology.durable(&context).await?)
     };
+
+    // Look for messages that the stream has removed before the consumer read them.
     let gap = stream.as_ref().zip(durable.as_ref());
     let gap = gap.and_then(|(stream, durable)| Gap::ahead(stream, durable));
+
     let is_missing = durable.is_none();
     let config = stream.map(|stream| stream.config);
     let config = config.or_else(|| topology.declared_stream(&client)).unwrap_or_default();
@@ -53,6 +58,7 @@ pub(super) async fn examine(topology: &Topology) -> Result<RedeliveryInfo, Error
             "limit the age of messages to the handler's `redelivery`: with `Stream::max_age` if `declare` is yet to \
              create the stream, and otherwise with `nats stream edit --max-age`",
         ),
+        // `MaxDeliver` includes the first delivery, and this field counts only redeliveries.
         delivery_limit: max_deliver(&consumer).map(|deliveries| deliveries - 1),
         losses,
         ..RedeliveryInfo::default()

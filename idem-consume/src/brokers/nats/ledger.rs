@@ -137,6 +137,8 @@ impl Ledger {
     /// This judges the state at the previous call, because the server's current consumer sequence includes deliveries
     /// that are still on their way here.
     pub(super) fn withheld(&mut self, info: &Info, patience: Duration) -> Option<u64> {
+        // Store the server's count of deliveries and the time of our last pull, and take those of the previous call. If
+        // the server had made more deliveries than arrived here, `count_deliveries` sets `elsewhere` to now.
         let current = (info.delivered.consumer_sequence, self.listened?);
         let (deliveries, listened) = self.checked.replace(current)?;
         self.count_deliveries(deliveries);
@@ -147,14 +149,18 @@ impl Ledger {
             PendingState::Held | PendingState::Acknowledging => true,
         });
 
-        let limit = listened.checked_sub(patience)?;
+        // Split the messages that we returned to the server into those that are long overdue and the rest.
+        let overdue_before = listened.checked_sub(patience)?;
         let due = self.messages.iter().filter_map(|(sequence, state)| match state {
             PendingState::Due(due) => Some((*sequence, *due)),
             PendingState::Held | PendingState::Acknowledging => None,
         });
-        let (overdue, delayed): (Vec<_>, Vec<_>) = due.partition(|(_, due)| *due <= limit);
+        let (overdue, delayed): (Vec<_>, Vec<_>) = due.partition(|(_, due)| *due <= overdue_before);
         let (sequence, _) = overdue.first()?;
-        let is_withheld = self.redelivered <= Some(limit) && info.num_ack_pending > delayed.len();
+
+        // Blame the server only if it has redelivered nothing since, and still counts more pending messages than those
+        // that are not overdue yet.
+        let is_withheld = self.redelivered <= Some(overdue_before) && info.num_ack_pending > delayed.len();
         if is_withheld { Some(*sequence) } else { None }
     }
 

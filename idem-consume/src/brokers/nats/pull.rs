@@ -89,9 +89,13 @@ pub(super) enum Answer {
 }
 
 impl Pull {
+    /// Subscribes to a new reply subject, and notes the durable consumer's limits for pull requests. Sends no request
+    /// yet.
     pub(super) async fn new(client: &Client, topology: &Topology, config: &Config) -> Result<Self, Error> {
         let inbox = client.new_inbox();
         let answers = client.subscribe(inbox.clone()).await;
+
+        // In the server's configuration, a limit of zero or less means that there is none.
         let limit = |limit: i64| {
             usize::try_from(limit)
                 .ok()
@@ -125,6 +129,8 @@ impl Pull {
             self.ask(size).await?;
         }
         let Ok(first) = timeout(EXPIRES / 2, self.answers.next()).await else {
+            // Nothing has arrived. If the client has reconnected, or the server has been silent for too long, the
+            // request is lost, so close it. Otherwise it stays open for the next call.
             let answer = if self.client.statistics().connects.load(Relaxed) != self.connects {
                 Answer::Reconnected
             } else if self.client.connection_state() != State::Connected {
@@ -138,6 +144,7 @@ impl Pull {
             return Ok(answer);
         };
 
+        // Take the first answer, and all others that are already there.
         self.heard = Instant::now();
         let mut messages = Vec::new();
         let mut next = Some(first);
@@ -159,6 +166,9 @@ impl Pull {
     /// Sends a pull request for at most `size`, and for less if recent messages arrived slowly.
     async fn ask(&mut self, size: Size) -> Result<(), Error> {
         let largest = self.client.max_payload().max(1);
+
+        // If the next message alone exceeded the last request's byte limit, ask for just that one. If the request may
+        // have no byte limit (`spares_redeliveries`), ask for only as many as would fit at the server's largest size.
         let messages = if std::mem::take(&mut self.is_oversized) {
             1
         } else if size.spares_redeliveries {
@@ -185,6 +195,7 @@ impl Pull {
             request["max_bytes"] = bytes.into();
         }
 
+        // Remember what was asked for, and when, so that `next` can tell when the request is used up or lost.
         self.open = Some(Request {
             messages,
             bytes,

@@ -88,16 +88,21 @@ impl Collection {
         }
     }
 
-    /// Decides the next step. Call this only while no pull request is open.
+    /// Decides the next step of an ordered consumer that collects the messages which an earlier process left pending:
+    /// start once it holds them all, and otherwise ask for more or wait. Call this only while no pull request is open.
     pub(super) fn step(&mut self, info: &Info) -> Result<TakeoverStep, Error> {
         let missing = info.num_ack_pending.saturating_sub(self.held.len());
         if missing == 0 {
             return Ok(TakeoverStep::Start);
         }
 
+        // `request` has the time of the last request, and whether it brought only pending messages (`None` if it
+        // brought nothing).
         let count = match self.request {
             // The server is redelivering the pending messages, so ask for all the rest.
             Some((_, Some(true))) => missing,
+            // We asked after all of the earlier process's ack deadlines had run out, and the pending messages still did
+            // not come. Give up, which ends the connection.
             Some((asked, _)) if asked >= self.due => return Err(out_of_order()),
             // The server sent a new message, so wait: the other process may still return the pending ones. The pauses
             // double, because each request can bring another new message.

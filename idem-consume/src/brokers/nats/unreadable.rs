@@ -25,6 +25,8 @@ pub(super) async fn after(
     durable: &Durable,
 ) -> Result<BTreeMap<u64, String>, Error> {
     let mut found = BTreeMap::new();
+
+    // The server looks messages up by subject, so search each filter in turn. `>` matches every subject.
     let all = [">".to_owned()];
     let filters = if durable.filters.is_empty() {
         &all[..]
@@ -34,6 +36,8 @@ pub(super) async fn after(
     let delivered = durable.info.delivered.stream_sequence;
     for filter in filters {
         let mut last = sequence;
+
+        // Examine only a few messages, since each costs a request.
         let mut left = GLANCE;
         while last < delivered && left > 0 {
             let request = json!({ "seq": last + 1, "next_by_subj": filter });
@@ -48,6 +52,8 @@ pub(super) async fn after(
             let headers = message["message"]["hdrs"].as_str();
             if let Some(fault) = headers.and_then(|headers| fault(&STANDARD.decode(headers).ok()?)) {
                 found.insert(next, fault);
+
+                // The producer has probably sent more like this one, so search further.
                 left = SEARCH;
             }
         }

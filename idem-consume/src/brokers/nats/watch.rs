@@ -79,13 +79,19 @@ impl Watch {
         let mut is_dropped = false;
         let mut last_loss_check = Instant::now();
         loop {
+            // While the health shows a problem, also check whether it has gone.
             if searches || self.history().impairment.is_some() {
                 self.look_for_unreadable(searches, is_dropped).await.ok();
             }
             self.look_for_withheld().await.ok();
 
+            // Sleep until the next period, or until the connection is lost, which an unparsable message may have
+            // caused.
             is_dropped = timeout(PERIOD, self.dropped.notified()).await.is_ok();
             searches = is_dropped;
+
+            // If the server refused the last check for losses, the user may lack the permission. Ask rarely then,
+            // because the server logs each denial.
             if is_answered || last_loss_check.elapsed() >= PERIOD_UNANSWERED {
                 is_answered = self.look_for_losses().await.is_ok();
                 last_loss_check = Instant::now();
@@ -169,6 +175,8 @@ impl Watch {
     /// Updates the list of messages that the client cannot parse, and the health. New ones are looked for only if
     /// `searches` is set. `is_dropped` says that the connection was just lost.
     async fn look_for_unreadable(&self, searches: bool, is_dropped: bool) -> Result<(), Error> {
+        // All messages up to `floor` are acknowledged, so forget those. `drops` counts the connections that were lost
+        // while the floor stood still, so reset it once the floor moves or nothing is pending.
         let durable = self.topology.durable(&self.context).await?;
         let floor = durable.info.ack_floor.stream_sequence;
         let is_pending = durable.info.num_ack_pending > 0;
@@ -181,15 +189,20 @@ impl Watch {
             }
         }
 
-        let found = if searches && is_pending {
+        let searched = if searches && is_pending {
             self.search(&durable).await
         } else {
             Ok(())
         };
-        if found.is_err() && is_dropped {
+
+        // The connection was lost, and we could not search for the cause. After several such losses, the health points
+        // to the first message after the floor.
+        if searched.is_err() && is_dropped {
             self.history().drops += 1;
         }
         self.update_health();
+
+        // Stop tracking the unparsable messages that an operator has deleted from the stream.
         self.forget_deleted(&durable).await
     }
 
@@ -306,6 +319,9 @@ impl Watch {
                 format!("message {sequence} of the stream `{stream}` is due, but is not delivered again; {UNSTICK}")
             }),
         };
+
+        // The consumer is unhealthy for as long as the guard from `impair` exists. Replace it only if the reason has
+        // changed, so that the problem keeps its start time.
         if history.impairment.as_ref().map(|(reason, _)| reason) != reason.as_ref() {
             history.impairment = reason.map(|reason| (reason.clone(), self.status.impair(reason)));
         }

@@ -30,7 +30,8 @@ const PREFIX: usize = 7;
 const END: u8 = 0xce;
 /// The class and method of `basic.deliver`.
 const DELIVER: [u8; 4] = [0, 60, 0, 60];
-/// The broker's frames have 128 KiB unless its operator chooses more.
+/// The largest frame that is accepted: 128 MiB. That is far above the broker's default of 128 KiB, which an operator
+/// may raise. A larger size is taken as a sign that the server does not speak AMQP.
 const LARGEST_FRAME: usize = 128 << 20;
 
 /// The state that the frame filter shares with the session: the stripped metadata, and the bytes in use.
@@ -176,12 +177,15 @@ struct FrameFilter {
 }
 
 impl FrameFilter {
-    /// The next frame for lapin, or `None` at the end of the connection.
+    /// Returns the next AMQP frame for lapin, or `None` at the end of the connection. A delivery's routing key and
+    /// properties are moved to `self.buffer` first, because lapin ends the connection if it cannot parse them.
     async fn next(&mut self) -> io::Result<Option<Vec<u8>>> {
         let malformed = || io::Error::other("RabbitMQ has sent a malformed delivery");
         while let Some(frame) = self.read().await? {
             let payload = &frame[PREFIX..frame.len() - 1];
             let rewritten = match frame[0] {
+                // A delivery begins. Wait until the memory budget has room for it. If the session is closing, drop all
+                // its frames instead.
                 METHOD if payload.starts_with(&DELIVER) => {
                     self.discards = !self.buffer.admit().await;
                     if self.discards {
@@ -193,6 +197,8 @@ impl FrameFilter {
                 HEADER => self.strip_properties(payload).ok_or_else(malformed)?,
                 _ => return Ok(Some(frame)),
             };
+
+            // Rebuild the frame: its kind and channel, the new size, the new payload, and the end marker.
             let size = u32::try_from(rewritten.len()).map_err(|_| malformed())?;
             return Ok(Some([&frame[..3], &size.to_be_bytes(), &rewritten, &[END]].concat()));
         }

@@ -55,6 +55,7 @@ pub(super) async fn open(
     wanted: u16,
     options: SessionOptions,
 ) -> Result<Box<dyn Session>, Error> {
+    // Read the socket through a filter, which stops reading while the received messages exceed the memory budget.
     let buffer = ReceiveBuffer::new(options.budget.limit());
     let filtering = Arc::clone(&buffer);
     let connection = topology
@@ -140,6 +141,7 @@ async fn prepare(
         }
     }
 
+    // Fail if the lookup did, unless the queue is only missing and we are about to declare it.
     if !(topology.declares && is_missing(&found)) {
         found?;
     }
@@ -182,6 +184,7 @@ struct Subscription {
 }
 
 impl Session for Subscription {
+    /// Waits for the next message. Fails if the connection ends, or has to be replaced to change the prefetch.
     fn next(&mut self) -> BoxFuture<'_, Result<Incoming, Error>> {
         Box::pin(async {
             loop {
@@ -192,19 +195,25 @@ impl Session for Subscription {
                 }
                 tokio::select! {
                     biased;
+                    // A message was being republished to reset its delivery count. If that has failed, deliver the
+                    // original after all.
                     Some(renewed) = self.renewals.next() => if let Some((raw, error)) = renewed {
                         self.options.status.report(&error);
                         return Ok(raw.incoming(&self.options));
                     },
+                    // `arrive` returns `None` if it has begun to republish the message in that way.
                     delivery = self.deliveries.next() => if let Some(raw) = self.arrive(delivery)? {
                         return Ok(raw.incoming(&self.options));
                     },
+                    // Reading has been stopped for lack of memory for a while, so the prefetch is too large. Reconnect
+                    // with a smaller one, or warn once.
                     () = self.buffer.full_for(LONGEST_FULL), if !self.has_warned => self.overflow()?,
                 }
             }
         })
     }
 
+    /// Returns how many messages wait in the queue for this consumer, as far as that can be told.
     fn backlog(&self) -> BoxFuture<'static, Result<u64, Error>> {
         let topology = Arc::clone(&self.topology);
         let history = Arc::clone(&self.history);
@@ -223,6 +232,8 @@ impl Session for Subscription {
             let ready = find(&channel, topology.queue("")?).await?.message_count();
             // Restore the bindings, because deleting an exchange removes them without any notification.
             topology.bind(&channel).await?;
+
+            // Messages reach the queue, so stop reporting that it was recreated without bindings.
             if ready > 0 {
                 history.set_unbound(None);
             }
@@ -257,8 +268,12 @@ impl Subscription {
         };
 
         let delivery = delivery.map_err(Error::cannot(RECEIVE))?;
+
+        // Get the routing key and the properties, which our frame filter has hidden from lapin.
         let metadata = self.buffer.take(delivery.delivery_tag);
         let metadata = metadata.ok_or_else(|| Error::cannot(RECEIVE)("a delivery has come without its properties"))?;
+
+        // This is the connection's first message. It shows that the queue is bound, so clear any report that it is not.
         if !std::mem::replace(&mut self.has_received, true) {
             self.history.has_received.store(true, Relaxed);
             self.history.set_unbound(None);

@@ -104,6 +104,7 @@ pub(super) fn copy(original: &BasicProperties, more: Vec<(&str, AMQPValue)>) -> 
         headers.insert(name.into(), value);
     }
 
+    // Delivery mode 2 means persistent.
     let mut copy = BasicProperties::default().with_headers(headers).with_delivery_mode(2);
     let texts: [(_, Set); 7] = [
         (original.message_id(), BasicProperties::with_message_id),

@@ -11,10 +11,15 @@ use super::topology::{BROKERS_LIMIT, Topology, channel, find, is_missing};
 use crate::consumer::doctor::{Finding, RedeliveryInfo};
 use crate::error::{Error, describe};
 
+/// Finds out for the doctor how long and how often the queue may redeliver a message, and what could lose one.
 pub(super) async fn examine(topology: &Topology) -> Result<RedeliveryInfo, Error> {
     let connection = topology.servers.connect(identity, |_: &str| ()).await;
     let connection = connection.map_err(Error::cannot("connect to RabbitMQ"))?;
     let found = find(&channel(&connection).await?, topology.queue("")?).await;
+
+    // AMQP cannot read a queue's arguments, but the broker refuses a declaration that differs from them. So declare the
+    // existing queue with the arguments that the user has stated, and trust them if that succeeds. A queue that we have
+    // yet to create will get them anyway.
     let mut info = if topology.declares && is_missing(&found) {
         stated(topology)
     } else {
@@ -25,6 +30,7 @@ pub(super) async fn examine(topology: &Topology) -> Result<RedeliveryInfo, Error
         }
     };
 
+    // Test the dead-letter queue in the same way. `Ok(false)` means that it lacks our high delivery limit.
     let has_dead = find(&channel(&connection).await?, topology.dead()?).await.is_ok();
     if has_dead && matches!(topology.declare_dead(&connection).await, Ok(false)) {
         let what = format!(

@@ -43,10 +43,13 @@ pub(super) fn parse(bytes: &[u8]) -> BasicProperties {
     })
 }
 
+/// Parses the properties of an AMQP content header. Returns `None` if they are truncated.
 fn fields(mut cursor: Cursor<'_>) -> Option<BasicProperties> {
     let flags = u16::from_be_bytes(cursor.array()?);
     let mut properties = BasicProperties::default();
     let mut headers = FieldTable::default();
+
+    // Each flag, from the highest bit down, says whether the next of `FIELDS` is present.
     for (field, bit) in FIELDS.iter().zip((0..16).rev()) {
         let is_present = flags & (1 << bit) != 0;
         if !is_present {
@@ -57,6 +60,7 @@ fn fields(mut cursor: Cursor<'_>) -> Option<BasicProperties> {
                 let bytes = cursor.short()?;
                 match str::from_utf8(bytes) {
                     Ok(text) => properties = set(properties, text.into()),
+                    // lapin's properties only take UTF-8, so keep these bytes in a header.
                     Err(_) => keep_raw(&mut headers, name, bytes),
                 }
             }

@@ -77,6 +77,8 @@ impl Publisher {
         let asked = Instant::now();
         let mut state = self.state.lock().await;
 
+        // Fail at once if a call got no answer while we waited for the lock, or if the broker blocks publishers because
+        // it is short of memory or disk space.
         let failure_ahead = state.failure.clone().filter(|(time, _)| *time > asked);
         let alarm = state.connection.as_ref().and_then(Connection::alarm);
         if let Some(why) = alarm.or(failure_ahead.map(|(_, why)| why)) {
@@ -86,7 +88,9 @@ impl Publisher {
         let sent = timeout(REQUEST_TIMEOUT, self.send(&mut state, queue, payload, properties)).await;
         let why = match sent.map_err(Error::cannot("get an answer")).flatten() {
             Ok(Confirmation::Ack(None)) => return Ok(()),
+            // The broker has returned the message, because no queue took it.
             Ok(Confirmation::Ack(Some(_))) => "it does not exist".to_owned(),
+            // The broker has refused the message with a nack.
             Ok(_) => "it is full or has no leader".to_owned(),
             Err(error) => {
                 let failed_at = Instant::now();
@@ -98,6 +102,8 @@ impl Publisher {
         Err(Error::cannot(action)(why))
     }
 
+    /// Publishes one message directly to `queue`, and returns the broker's confirm. Connects first if there is no
+    /// usable channel.
     async fn send(
         &self,
         state: &mut PublisherState,
@@ -105,12 +111,15 @@ impl Publisher {
         payload: &[u8],
         properties: BasicProperties,
     ) -> Result<Confirmation, Error> {
+        // Take the channel out of `state`, so that it is not reused if this call fails or is cancelled.
         let idle = state.channel.take().filter(|channel| channel.status().connected());
         let (connection, channel) = match state.connection.take().zip(idle) {
             Some(open) => open,
             None => self.connect().await?,
         };
         let connection = state.connection.insert(connection);
+
+        // With `mandatory`, the broker returns the message if the queue does not exist, instead of dropping it.
         let options = BasicPublishOptions {
             mandatory: true,
             ..BasicPublishOptions::default()
@@ -121,10 +130,14 @@ impl Publisher {
                 .await?
                 .await
         };
+
+        // Stop waiting if the broker keeps blocking publishers because it is short of memory or disk space.
         let confirmation = tokio::select! {
             confirmed = confirmed => confirmed.map_err(Error::cannot("get an answer"))?,
             alarm = connection.lasting_alarm() => return Err(Error::cannot("get an answer")(alarm)),
         };
+
+        // Do not reuse the channel after a nack: on RabbitMQ 3, it may never look for the queue's new leader.
         if confirmation.is_ack() {
             state.channel = Some(channel);
         }

@@ -39,12 +39,17 @@ const BACKLOG: &str = concat!(include_str!("position.lua"), include_str!("backlo
 /// of its content.
 type StreamEntry = (String, Vec<Vec<u8>>, u32, String);
 
+/// Connects to Redis, joins the consumer group under a new name, and returns a session that reads its entries. Creates
+/// the group if it is missing and the user called `declare`.
 pub(super) async fn open(
     group: &ConsumerGroup,
     prefetch: Option<u16>,
     options: SessionOptions,
 ) -> Result<Box<dyn Session>, Error> {
+    // With an order, our Lua scripts inspect this many pending entries: one more than this consumer can hold.
     let depth = usize::from(options.prefetch(prefetch)) + 1;
+
+    // The names of all this consumer's connections share a prefix, so that it can recognize its earlier ones.
     let family = format!("{PREFIX}{:016x}-", group.family);
     let member = GroupMember {
         depth: if options.is_ordered { depth } else { 0 },
@@ -57,6 +62,8 @@ pub(super) async fn open(
     // Check for the group before creating it, because a server that is out of memory refuses `XGROUP CREATE` even for a
     // group that exists.
     let is_new = !group.exists(&mut connection).await?;
+
+    // The group existed at the previous connection, and is gone now.
     if group.was_seen.swap(!is_new, Relaxed) && is_new {
         options.status.report_loss(format!(
             "the stream `{}` or its group `{}` was deleted; if it was the stream, have the entries sent again that it \
@@ -68,6 +75,7 @@ pub(super) async fn open(
         if group.declares {
             group.create(&mut connection).await?;
         } else {
+            // We may not create the group, so this fails unless it has appeared meanwhile.
             group.find(&mut connection).await?;
         }
         group.was_seen.store(true, Relaxed);
@@ -126,6 +134,8 @@ struct StreamReader {
 impl Source for StreamReader {
     type Acker = GroupMember;
 
+    /// Takes up to `room` entries: first those that have been pending for too long, then new ones. Reports entries that
+    /// were removed before they were handled. If there is none to take, waits briefly and returns an empty list.
     async fn fetch(&mut self, room: usize, intake: &Intake<GroupMember>) -> Result<Vec<Incoming>, Error> {
         const ACTION: &str = "read from Redis";
         let member = &self.member;
@@ -155,6 +165,8 @@ impl Source for StreamReader {
         }
 
         let status = &intake.options().status;
+
+        // Every read may show the same loss again, so report it only once for each position.
         if unread > 0 && self.reported.as_ref() != Some(&read_to) {
             status.report_loss(format!("after {read_to}, {}; {REMEDY}", describe_unread(unread)));
         }

@@ -17,7 +17,8 @@ const UNREAD: &str = concat!(include_str!("position.lua"), include_str!("unread.
 pub(super) const REMEDY: &str = "publish them again; then raise the producers' `MAXLEN`, or trim by age with `MINID`";
 
 /// Inspects the stream and the server. Trimming has to be inferred from its traces, which exist since Redis 7, because
-/// `MAXLEN` is an argument of the producer's commands and not a setting.
+/// `MAXLEN` is an argument of the producer's commands and not a setting. `trimmed_after` is the age at which the user
+/// says that entries are trimmed.
 pub(super) async fn examine(group: &ConsumerGroup, trimmed_after: Option<Duration>) -> Result<RedeliveryInfo, Error> {
     const ACTION: &str = "ask Redis about the stream";
     let mut connection = connection(&group.connect().await?).await?;
@@ -32,6 +33,8 @@ pub(super) async fn examine(group: &ConsumerGroup, trimmed_after: Option<Duratio
         ask.query_async(&mut connection).await.map_err(Error::cannot(ACTION))?
     };
 
+    // Find the age of the oldest entry, rounded up to a second, from the time in its id. Also count the entries that
+    // were ever removed.
     let first = get::<(String, Value)>(&stream, "first-entry").map(|(id, _)| id);
     let oldest = first.as_ref().and_then(|id| added(id).elapsed().ok());
     let oldest = oldest.map(|age| Duration::from_secs(age.as_secs() + 1));
@@ -52,8 +55,10 @@ pub(super) async fn examine(group: &ConsumerGroup, trimmed_after: Option<Duratio
     let seen = if removed > 0 { oldest } else { None };
     Ok(RedeliveryInfo {
         holds_early_versions: true,
+        // If an entry is older than the user has stated, trust the entry.
         redelivery: trimmed_after.map(|age| age.max(oldest.unwrap_or_default())),
         expiry: trimmed_after.or(seen),
+        // Whether one of these ages comes from the stream's content, and not from the user's setting.
         is_observed: trimmed_after.map_or(seen.is_some(), |age| Some(age) < oldest),
         because: match (trimmed_after, seen) {
             (Some(age), _) => format!("`trimmed_after` is {}", write(age)),

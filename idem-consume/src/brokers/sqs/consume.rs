@@ -25,6 +25,8 @@ const GROUP: &str = "idem-group";
 /// The attribute in which `idem-outbox` sends the headers that cannot have their own, as a JSON object.
 const PACKED: &str = "idem-headers";
 
+/// Finds or declares the queue, and returns a session that reads it. SQS hides each received message for `visibility`,
+/// which the session keeps extending.
 pub(super) async fn open(
     topology: &Topology,
     visibility: Duration,
@@ -36,6 +38,8 @@ pub(super) async fn open(
     } else {
         topology.find().await?
     };
+
+    // Read the queue's attributes, and report a loss if it was recreated since the last connection.
     let info = topology.watch(&url, &options.status).await?;
     let queue = QueueClient {
         url,
@@ -46,6 +50,8 @@ pub(super) async fn open(
         visibility,
         status: Arc::clone(&options.status),
     };
+
+    // The same client both fetches and acknowledges.
     Ok(ack_deadline::open(queue.clone(), queue, prefetch, options))
 }
 
@@ -76,6 +82,7 @@ struct Receipt {
 impl Source for QueueClient {
     type Acker = Self;
 
+    /// Long-polls SQS once, and returns up to `room` messages.
     async fn fetch(&mut self, room: usize, intake: &Intake<Self>) -> Result<Vec<Incoming>, Error> {
         // Keep the long poll well below the 20 seconds that SQS allows, and shorter still while we hold messages. A
         // shutdown waits for the poll's answer before it gives messages back, and may have only two seconds for both.
@@ -92,6 +99,9 @@ impl Source for QueueClient {
         let answer = Box::pin(request.send()).await;
         let messages = answer.map_err(Error::cannot("receive from SQS"))?.messages;
         let messages = messages.unwrap_or_default();
+
+        // Record whether the poll was empty, and count each message as in flight. The estimate of the backlog uses
+        // both.
         self.activity.note_poll(messages.is_empty());
         let receive = |message| incoming(message, &self.url, asked, self.activity.count(), intake);
         Ok(messages.into_iter().map(receive).collect())
@@ -119,6 +129,8 @@ fn incoming(
         None => value.string_value().unwrap_or_default().into(),
     };
     let headers = attributes.iter().map(|(name, value)| (name.clone(), bytes(value)));
+
+    // `idem-outbox` packs the headers that cannot have their own attribute into one JSON object. Unpack them.
     let packed = attributes.get(PACKED).map(bytes).unwrap_or_default();
     let packed: HashMap<String, String> = serde_json::from_slice(&packed).unwrap_or_default();
     let headers = headers.chain(packed.into_iter().map(|(name, value)| (name, value.into())));
@@ -163,6 +175,7 @@ impl Acker for QueueClient {
         Ok(self.activity.backlog(is_fifo, info.visible, info.in_flight))
     }
 
+    /// Deletes these messages from the queue, in batches. Fails only if a whole request does.
     async fn acknowledge(&self, receipts: &[Arc<Receipt>]) -> Result<(), Error> {
         const ACTION: &str = "delete messages from SQS";
         let entries = receipts.iter().enumerate().map(|(number, receipt)| {
@@ -176,6 +189,9 @@ impl Acker for QueueClient {
             request.set_entries(Some(entries.to_vec())).send()
         });
         let answers = complete_all(requests.collect()).await.map_err(Error::cannot(ACTION))?;
+
+        // SQS can refuse single entries of a batch. Those messages will be delivered again, so only count and report
+        // them.
         let failed: Vec<_> = answers.into_iter().flat_map(|answer| answer.failed).collect();
         for _ in &failed {
             self.status.lose_acknowledgement();
@@ -194,6 +210,7 @@ impl Acker for QueueClient {
         receipt.receives < self.receives
     }
 
+    /// Makes these messages visible again after the delay `after`. Returns `false` if SQS refused that for any of them.
     async fn nack(&self, receipts: &[Arc<Receipt>], after: Duration) -> Result<bool, Error> {
         const ACTION: &str = "change the visibility of messages";
         let entries = receipts.iter().enumerate().filter_map(|(number, receipt)| {
@@ -216,12 +233,15 @@ impl Acker for QueueClient {
         Ok(failed.is_empty())
     }
 
+    /// Sends a copy of a dead letter to the dead-letter queue. Without such a queue, succeeds only if the letter is
+    /// stored in the database.
     async fn forward(&self, receipt: &Receipt, letter: Letter<'_>) -> Result<(), Error> {
         const ACTION: &str = "send a dead letter to SQS";
         let Some(dead) = &self.dead else {
             return letter.without_route("copy_dead_letters()");
         };
 
+        // A FIFO queue needs a deduplication id. Use the original's message id, so that a retry adds no second copy.
         let deduplication_id = if self.topology.is_fifo() {
             receipt.id.clone()
         } else {

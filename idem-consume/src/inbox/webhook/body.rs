@@ -43,6 +43,7 @@ impl BodyBudget {
         let mut bytes = Vec::new();
         let mut share: Option<SemaphorePermit<'_>> = None;
         while let Some(frame) = body.frame().await {
+            // Skip a frame without data, such as trailers.
             let Ok(chunk) = frame.map_err(|_| incomplete())?.into_data() else {
                 continue;
             };
@@ -50,6 +51,9 @@ impl BodyBudget {
             if length > limit {
                 return Err(too_large(limit));
             }
+
+            // The budget has one permit for each KiB. The first `FREE_BYTES` cost none, so small bodies always get
+            // through. `take` refuses the request if the budget is used up.
             let needed = length.saturating_sub(FREE_BYTES).div_ceil(KIB);
             let held = share.as_ref().map_or(0, SemaphorePermit::num_permits);
             if needed > held {

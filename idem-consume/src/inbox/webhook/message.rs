@@ -30,6 +30,9 @@ impl<'a> RequestBody<'a> {
     }
 }
 
+/// Converts one verified message of a webhook request to a row for `inbox`. Its payload is the request's body, unless
+/// the verifier has set another. The sender's name, if any, precedes its type and its id. The error says why the
+/// message cannot be stored.
 pub(super) fn row(webhook: &Webhook, inbox: &str, message: Verified, body: &RequestBody<'_>) -> Result<NewRow, String> {
     if message.id.is_empty() || message.kind.is_empty() {
         return Err("the id or the type of a message is empty".to_owned());
@@ -46,11 +49,15 @@ pub(super) fn row(webhook: &Webhook, inbox: &str, message: Verified, body: &Requ
     // Create the event without a payload, and add the payload to the row at the end, because an event's payload is
     // limited to what brokers accept.
     let mut event = Event::bytes(kind, payload.content_type, []);
+
+    // For a sender without a name, keep the topic that earlier releases gave this message, since routes may rely on it.
     if sender.is_none()
         && let Some(topic) = message.released_kind
     {
         event = event.topic(topic);
     }
+
+    // Take the ordering key from the verifier, or else from the field of the payload that the webhook names.
     let key_in_payload = || Id::Field(webhook.key?).value(&payload.bytes, &[]).ok();
     if let Some(key) = message.key.or_else(key_in_payload) {
         event = event.key(key);

@@ -76,6 +76,7 @@ impl<DB: Backend> Endpoint<DB> {
         }
     }
 
+    /// Handles one webhook request. If it is refused, counts and logs that, and answers with the matching status.
     async fn respond(&self, request: Request) -> Response {
         if let Some(path) = request.extensions().get::<MatchedPath>() {
             self.traffic.note_path(path.as_str());
@@ -102,16 +103,19 @@ impl<DB: Backend> Endpoint<DB> {
         (status, refusal.why).into_response()
     }
 
-    /// Reads and verifies a request, and commits its messages to the inbox.
+    /// Reads and verifies a request, and commits its messages to the inbox. Returns the response for the sender.
     async fn receive(&self, request: Request) -> Result<Response, Refusal> {
         let (head, body) = request.into_parts();
         self.check_head(&head)?;
         let upload = self.bodies.read(body, self.webhook.max_bytes).await?;
         let acceptance = self.verify(&head, &upload.bytes).await?;
+
+        // Drop a Stripe event of the unwanted mode, test or live. Answer with a success, so that it is not sent again.
         if self.is_other_mode(&upload.bytes) {
             self.traffic.count(Outcome::OtherMode);
             return Ok(StatusCode::NO_CONTENT.into_response());
         }
+
         let body = RequestBody::new(&head.headers, &upload.bytes);
         let mut rows = Vec::new();
         for verified in acceptance.messages {
@@ -138,6 +142,8 @@ impl<DB: Backend> Endpoint<DB> {
         }
     }
 
+    /// Checks that the request is authentic, with a built-in sender's signature scheme or with the user's own function.
+    /// Returns the messages in it.
     async fn verify(&self, head: &Parts, body: &Bytes) -> Result<Acceptance, Refusal> {
         let verifier = match &self.webhook.check {
             Check::Signed(sender, keys) => {

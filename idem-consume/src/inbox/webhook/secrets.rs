@@ -25,6 +25,8 @@ pub(super) fn keys(sender: Sender, secret: &str) -> Result<Vec<Vec<u8>>, &'stati
     Ok(keys)
 }
 
+/// Decodes a Standard Webhooks secret, and returns every signing key that a sender may have derived from it. The error
+/// says what is wrong with the secret.
 fn standard_keys(secret: &str) -> Result<Vec<Vec<u8>>, &'static str> {
     let secret = secret.trim().trim_matches(QUOTES);
     let encoded = without_prefix(secret);

@@ -44,6 +44,8 @@ impl Sender {
         self.signed(headers).map(drop).ok_or_else(no_signature)
     }
 
+    /// Checks that one of `keys` has signed the request and that its signed time, if any, is within `tolerance` of now.
+    /// Returns the message's id and type.
     pub(super) fn verify(
         self,
         keys: &[Vec<u8>],

@@ -158,6 +158,7 @@ impl Traffic {
 
     /// Counts a refusal, and logs it at a bounded rate.
     pub(super) fn refuse(&self, refusal: &Refusal) {
+        // `count` returns `None` if this line has to be suppressed, and otherwise how many were since the last one.
         let Some(omitted) = self.count(refusal.outcome) else {
             return;
         };

@@ -29,12 +29,19 @@ pub(super) fn last_tick(ticks: &Ticks, cron: &str, current: &[String]) -> System
     let latest = parsed(ticks)
         .filter(|(stored, _)| active_at(stored) <= ticks.now + LONGEST_SLEEP)
         .max_by_key(|(stored, _)| active_at(stored));
+
+    // Without any usable row, continue from this expression's own last tick, or start now.
     let Some((latest, times)) = latest else {
         return own.map_or(ticks.now, |own| own.last);
     };
+
+    // The expression is new, so it takes over where the most recent one stopped.
     let Some(own) = own else {
         return covered_until(latest, &times, ticks.now);
     };
+
+    // The expression has run before. It has been restored if one that we no longer have was active clearly later. The
+    // margin allows for a running schedule noting its activity only every `LONGEST_SLEEP`.
     let was_replaced = !current.contains(&latest.cron) && active_at(latest) > active_at(own) + 2 * LONGEST_SLEEP;
     if was_replaced {
         own.last.max(covered_until(latest, &times, ticks.now))

@@ -76,6 +76,8 @@ struct Subscription {
 }
 
 impl Subscription {
+    /// Delivers the first message that is ready, unless this connection already holds its prefetch. Records a violation
+    /// if the process then holds too many bytes.
     fn take(&self) -> Option<Incoming> {
         let holder = Some(self.connection.number);
         let mut state = self.connection.world.state();
@@ -86,6 +88,8 @@ impl Subscription {
         let message = &mut state.messages[number];
         message.holder = holder;
         message.delivered = Instant::now();
+
+        // Every byte of the payload is the message's number, by which the handlers recognize it.
         let payload = vec![u8::try_from(number).ok()?; message.size];
         let key = message.key;
         let attempt = message.attempt;

@@ -93,6 +93,8 @@ impl Inbox {
 }
 
 impl Store for Inbox {
+    /// Stores a message for one handler, subject to the current faults: as an inbox row if it waits for one of our
+    /// handlers, and otherwise in the list of messages that were handed over.
     fn put<'a>(&'a self, parcel: Parcel<'a>) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(async move {
             let number = number_of(parcel.message);
@@ -113,6 +115,8 @@ impl Store for Inbox {
             }
             let mut state = self.world.state();
             let own_handler = [BILL, MAIL, STATS].into_iter().find(|own| own == handler);
+
+            // One test turns this off, to show that the simulation notices lost messages.
             if self.safeguards.stores_messages {
                 match (purpose, own_handler) {
                     (Purpose::Wait { wait, .. }, Some(handler)) => state.ledger().add_copy(CopyRow {
@@ -128,6 +132,8 @@ impl Store for Inbox {
                     _ => state.ledger().handed_over.push((number, (*handler).to_owned())),
                 }
             }
+
+            // The row is stored, but the caller does not learn that.
             if state.has(Fault::AnswersLost) {
                 return Err("the connection was lost".to_owned());
             }

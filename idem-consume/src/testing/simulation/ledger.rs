@@ -110,6 +110,8 @@ impl Script {
     /// Draws a random script. Its delays lie on both sides of each threshold that decides where a message waits.
     fn random(random: &mut fastrand::Rng) -> Self {
         let mut failures = Vec::new();
+
+        // Add runs of failures, each with a chance of 22%. `again` is a retry after so many milliseconds.
         while random.u8(..100) < 22 {
             let (verdict, culprit, times) = match random.u8(..12) {
                 0 => (again(0, Reason::Failed), Culprit::Other, 1),
@@ -133,6 +135,8 @@ impl Script {
             };
             failures.extend(std::iter::repeat_n((verdict, culprit), times));
         }
+
+        // After those failures, 4% of the calls fail for good, 3% store their own dead letter, and the rest succeed.
         let end = match random.u8(..100) {
             ..4 => Verdict::DeadLetter {
                 reason: Reason::Permanent,

@@ -29,6 +29,8 @@ static HANDLERS: [Declared; 3] = [
 type Queue = Batches<Postgres, usize>;
 
 impl World {
+    /// Returns the simulated service's routing function, which finds a message's handlers by its type. It fails for
+    /// `Audited`, which only the other version has a route for.
     pub(super) fn routes(&self, pool: &PgPool) -> Route<Postgres> {
         let queue = Arc::new(Queue::new(STATS, pool, 1));
         let target = |declared: &'static Declared| {
@@ -62,6 +64,7 @@ impl World {
         self.state().ledger().topics[number_of(message)]
     }
 
+    /// Simulates one call of a handler, and returns its scripted result. Records a violation if the handler is paused.
     async fn call(self, handler: &'static str, queue: Arc<Queue>, message: Message<Postgres>) -> Judgement {
         let number = number_of(&message);
         let is_paused = self.has_paused(handler);
@@ -75,11 +78,15 @@ impl World {
         // `STATS` takes batches. Use the runtime's real queue for them, so that messages join and leave a batch as they
         // do in a real service.
         let start = |batch| drop(tokio::spawn(self.clone().run_batch(batch)));
+
+        // The guard adds a line to the trace if the consumer drops this call while it is queued.
         let mut call = WithdrawalGuard(Some((self.clone(), number)));
         let joined = queue.join((&message, message.workers.pool()), number, start).await;
         call.0 = None;
         match joined {
+            // A batch with this message has committed.
             Ok(Joined::Done { .. }) => Judgement::from_result(&message, &Ok::<(), idem::Error>(())),
+            // The message has to run by itself. Its success lets the next message of its key run.
             Ok(Joined::Alone(place)) => {
                 self.work().await;
                 let judgement = self.state().run_call(number, handler, message.delivery_count());
@@ -88,6 +95,7 @@ impl World {
                 }
                 judgement
             }
+            // The previous message of the key has failed, so the consumer should have dropped this call.
             Err(error) => {
                 self.state()
                     .require(false, || format!("the loop has kept a withdrawn call for {number}"));

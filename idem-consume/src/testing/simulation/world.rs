@@ -105,6 +105,7 @@ pub(super) struct WorldState {
 }
 
 impl World {
+    /// Draws a world from the seed: 100 messages with eight keys, and six periods of faults. Odd seeds have an order.
     pub(super) fn new(seed: u64) -> Self {
         use Fault::*;
         const FAULTS: [Fault; 8] = [
@@ -195,13 +196,19 @@ impl World {
     pub(super) async fn handle(self, message: Message<Postgres>) -> Result<Judgement, AbortCause> {
         let number = number_of(&message);
         let attempt = message.delivery_count();
+
+        // Check the concurrency limits. Messages that have failed before get half of the permits, unless `PERMITS` of
+        // them have succeeded since the last failure, which `recovered` counts.
         let is_catching_up = self.state().recovered >= PERMITS;
         let _running = RunningCall::start(&self, number, attempt > 1 && !is_catching_up);
+
+        // Take some time, and hang for as long as the database is silent.
         let kind = self.state().messages[number].kind;
         sleep(Duration::from_millis(if kind == Kind::Flaky { 3000 } else { 100 })).await;
         while self.state().has(Fault::DatabaseSilent) {
             sleep(Duration::from_secs(1)).await;
         }
+
         let mut state = self.state();
         let suspension = (state.start + SUSPENSION).saturating_duration_since(Instant::now());
         let again = |after, reason| Verdict::Redeliver { after, reason };
@@ -222,6 +229,7 @@ impl World {
                 }
             }
         };
+
         state.recovered = match verdict.reason() {
             Reason::Done => state.recovered + usize::from(attempt > 1),
             _ => 0,
@@ -364,6 +372,8 @@ impl WorldState {
         match found {
             Some((number, message)) if !is_excused(message) => Err(format!("message {number} is unsettled")),
             Some((_, first)) => {
+                // With an order, the first unsettled message is suspended. A later one is blocked if the broker has not
+                // delivered it, or if an earlier unsettled message has its key.
                 let mut keys = vec![first.key];
                 Ok(unsettled.any(|(_, message)| {
                     let is_behind = message.holder.is_none() || keys.contains(&message.key);

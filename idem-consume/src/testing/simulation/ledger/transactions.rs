@@ -16,6 +16,8 @@ impl WorldState {
         use Fault::{AnswersLost, Deploy, HandlerPaused, InboxFull, MailDown, ReportsFail};
         use Topic::{Audited, Ignored, Paid, Refunded, Viewed};
         let mut random = fastrand::Rng::with_seed(!seed);
+
+        // Keep three of the general faults, and add each of a service's own with a chance of two in three.
         self.faults.truncate(3);
         for fault in [MailDown, InboxFull, AnswersLost, HandlerPaused, Deploy, ReportsFail] {
             if random.u8(..3) > 0 {
@@ -24,7 +26,11 @@ impl WorldState {
                     .push((fault, from..from + Duration::from_secs(random.u64(1..240))));
             }
         }
+
+        // Vary for how long the broker can take a message back.
         self.longest_delay = [Duration::MAX, Duration::MAX, Duration::from_secs(5), Duration::ZERO][random.usize(..4)];
+
+        // Give each message a type, and each of its handlers a script of results.
         let mut topics = Vec::new();
         let mut calls = BTreeMap::new();
         for (number, message) in self.messages.iter_mut().enumerate() {
@@ -87,6 +93,8 @@ impl WorldState {
         }
     }
 
+    /// Returns the result of the handler's next call for this message: an outage if a fault says so, and otherwise the
+    /// next entry of its script.
     fn next_verdict(&mut self, number: usize, handler: &'static str) -> (Verdict, Culprit) {
         if self.has(Fault::DatabaseDown) {
             return (again(5000, Reason::Outage), Culprit::Database);
@@ -98,6 +106,7 @@ impl WorldState {
             .get_mut(&(number, handler))
             .filter(|call| !call.is_finished)
         else {
+            // The handler has already finished this message, so it is a duplicate.
             return (DONE, Culprit::Other);
         };
         if is_provider_down {
@@ -105,6 +114,8 @@ impl WorldState {
         }
         let (verdict, culprit) = call.failures.pop().unwrap_or((call.end, Culprit::Other));
         call.has_failed_for_good = matches!(verdict, Verdict::DeadLetter { .. });
+
+        // Note whether this failure lets later messages of the key go first, so that the check of the order allows it.
         let overtakes_missing_rows = ledger.has_inbox && ledger.overtakes_missing_rows;
         if verdict.reason() == Reason::Early || (culprit == Culprit::MissingRow && overtakes_missing_rows) {
             call.may_be_overtaken = true;
@@ -119,6 +130,8 @@ impl WorldState {
             self.ledger().unrouted.push(number);
             return;
         };
+
+        // Look for an earlier message of the key that should have finished first, for another handler or for this one.
         let overtaken_other = self.overtaken_handler(number, handler);
         let Some(ledger) = &mut self.service else { return };
         let key = self.messages[number].key;
@@ -127,6 +140,8 @@ impl WorldState {
         let Some(call) = ledger.calls.get_mut(&(number, handler)) else {
             return;
         };
+
+        // Either is a violation, unless this call is a duplicate or the consumer has no order.
         let was_finished = std::mem::replace(&mut call.is_finished, true);
         self.require(was_finished || !self.is_ordered || overtaken.is_none(), || {
             format!("message {number} is out of order for `{handler}`: {overtaken:?} is unfinished")
