@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_flood_of_failures_is_counted_instead_of_logged() {
+    async fn failures_beyond_the_first_ten_in_a_period_are_counted_instead_of_logged() {
         let log = Limiter::default();
         assert_eq!((0..1000).filter_map(|_| log.admit()).count(), 10);
         tokio::time::advance(PERIOD).await;

@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn handlers_that_only_another_version_routes_a_message_to_are_listed_as_recipients() {
+    fn a_handler_is_a_recipient_if_only_another_version_routes_the_message_to_it() {
         for (other, expected) in [
             ("bill:bill:paid mail:mail:*", "mail"),
             ("bill:bill:paid mail:mail:sent", ""),

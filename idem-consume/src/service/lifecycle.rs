@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn p16_a_loop_that_ignores_its_deadline_does_not_delay_the_stop() {
+    async fn p16_a_loop_that_ignores_its_deadline_is_aborted_when_the_grace_period_ends() {
         assert_eq!(
             stop_within_two_minutes(3600).await,
             (false, 120, vec![("consumer", 0, 119)])

@@ -50,12 +50,12 @@ enum Program {
 }
 
 #[test]
-fn p16_under_faults_a_consumer_finishes_all_messages_in_order_and_reports_stalls() {
+fn p16_a_consumer_keeps_its_guarantees_under_random_broker_and_database_faults() {
     assert_holds(Program::Consumer);
 }
 
 #[test]
-fn p19_p20_each_handler_of_a_service_gets_its_messages_in_order() {
+fn p19_p20_under_random_faults_each_handler_of_a_service_gets_all_its_messages_in_order() {
     let traces = assert_holds(Program::Service);
     // Check that each of these events occurs in the trace of some seed. Otherwise the invariants could hold only
     // because the simulation never reached that code.
@@ -89,7 +89,7 @@ fn p19_p20_each_handler_of_a_service_gets_its_messages_in_order() {
 }
 
 #[test]
-fn a_seed_gives_the_same_trace_each_time() {
+fn running_the_simulation_twice_with_the_same_seed_gives_the_same_trace() {
     for program in [Program::Consumer, Program::Service] {
         for seed in 0..6 {
             let is_same = run(program, seed, SHIPPED).trace == run(program, seed, SHIPPED).trace;
@@ -99,19 +99,19 @@ fn a_seed_gives_the_same_trace_each_time() {
 }
 
 #[test]
-fn without_request_timeouts_messages_stay_unacknowledged() {
+fn the_simulation_detects_stuck_messages_when_requests_never_time_out() {
     let deadline = NEVER;
     assert_violates(Program::Consumer, Safeguards { deadline, ..SHIPPED }, "is unsettled");
 }
 
 #[test]
-fn if_long_waits_stay_in_the_process_messages_stay_unacknowledged() {
+fn the_simulation_detects_stuck_messages_when_the_consumer_never_returns_a_long_wait_to_the_broker() {
     let long_wait = NEVER;
     assert_violates(Program::Consumer, Safeguards { long_wait, ..SHIPPED }, "is unsettled");
 }
 
 #[test]
-fn without_the_memory_limit_the_process_holds_too_many_bytes() {
+fn the_simulation_detects_excessive_memory_use_when_the_memory_limit_is_disabled() {
     let budget = usize::MAX;
     assert_violates(
         Program::Consumer,
@@ -121,7 +121,7 @@ fn without_the_memory_limit_the_process_holds_too_many_bytes() {
 }
 
 #[test]
-fn without_stall_detection_a_stuck_consumer_reports_itself_healthy() {
+fn the_simulation_detects_a_wrong_health_report_when_the_consumer_ignores_stalls() {
     let stall_after = NEVER;
     for program in [Program::Consumer, Program::Service] {
         assert_violates(program, Safeguards { stall_after, ..SHIPPED }, "healthy, although");
@@ -129,7 +129,7 @@ fn without_stall_detection_a_stuck_consumer_reports_itself_healthy() {
 }
 
 #[test]
-fn if_the_database_drops_waiting_messages_they_are_reported_as_lost() {
+fn the_simulation_detects_lost_messages_when_the_database_discards_what_it_should_store() {
     let safeguards = Safeguards {
         stores_messages: false,
         ..SHIPPED
@@ -138,7 +138,7 @@ fn if_the_database_drops_waiting_messages_they_are_reported_as_lost() {
 }
 
 #[test]
-fn without_the_inbox_lookup_messages_overtake_those_that_wait_there() {
+fn the_simulation_detects_reordering_when_deliveries_ignore_earlier_messages_in_the_inbox() {
     let safeguards = Safeguards {
         finds_copies: false,
         ..SHIPPED
@@ -147,7 +147,7 @@ fn without_the_inbox_lookup_messages_overtake_those_that_wait_there() {
 }
 
 #[test]
-fn without_the_lookup_of_other_handlers_waiting_messages_one_handler_overtakes_another() {
+fn the_simulation_detects_reordering_when_a_handler_ignores_messages_that_wait_for_another_handler() {
     let safeguards = Safeguards {
         searches_lanes: false,
         ..SHIPPED

@@ -123,7 +123,7 @@ async fn stop_after(held: Duration, broker: &SlowBroker, prefetch: u16) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shutdown_ends_by_returning_all_unacknowledged_messages_in_order_in_one_request() {
+async fn the_last_request_of_a_shutdown_returns_all_unacknowledged_messages_in_order() {
     for latency in [10, 400, 1000, 2500].map(Duration::from_millis) {
         for held in (0..40).map(|tenths| PERIOD * tenths / 10) {
             let broker = SlowBroker {

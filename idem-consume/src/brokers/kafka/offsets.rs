@@ -168,7 +168,7 @@ mod tests {
     use super::{Lag, Window};
 
     #[test]
-    fn the_lag_counts_unread_records_but_not_offset_holes_at_the_end() {
+    fn the_lag_is_zero_once_all_records_are_read_even_if_the_end_offset_is_higher() {
         let mut lag = Lag::default();
         lag.note_end(10);
         assert_eq!(lag.offsets(), 10);

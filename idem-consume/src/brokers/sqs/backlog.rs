@@ -59,7 +59,7 @@ mod tests {
     use super::Activity;
 
     #[test]
-    fn after_an_empty_poll_the_backlog_is_zero_despite_the_queues_count() {
+    fn after_an_empty_poll_the_backlog_is_zero_even_if_sqs_reports_waiting_messages() {
         let activity = Activity::default();
         activity.note_poll(false);
         assert_eq!(activity.backlog(false, 7, 100), 7);

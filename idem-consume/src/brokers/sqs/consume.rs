@@ -294,7 +294,7 @@ mod tests {
     use std::time::Duration;
 
     #[tokio::test(start_paused = true)]
-    async fn a_failed_batch_does_not_cancel_the_others() {
+    async fn when_one_request_fails_the_concurrent_requests_still_complete() {
         let completed = &Cell::new(0);
         let requests = (0..3).map(|batch| async move {
             tokio::time::sleep(Duration::from_secs(batch)).await;

@@ -236,7 +236,7 @@ fn a_new_message_always_waits_for_earlier_inbox_rows_of_the_same_handler_and_key
 
 #[test]
 #[rustfmt::skip]
-fn a_message_waits_for_another_handlers_earlier_retry_unless_it_is_paused_lagging_or_missing_a_row() {
+fn a_message_waits_for_an_earlier_retry_of_another_handler_unless_that_handler_is_paused_lags_or_found_no_row() {
     for (position, other, expected) in [
         (None, lane("mail", Standing::Running, 5, false), Precedence::UnlessRoutedToBoth),
         (Some(6), lane("mail", Standing::Running, 5, false), Precedence::UnlessRoutedToBoth),

@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn a_daily_tick_comes_once_on_the_days_that_the_clocks_change() -> Result<(), BoxedError> {
+    fn a_daily_schedule_ticks_once_on_a_day_when_daylight_saving_time_changes() -> Result<(), BoxedError> {
         const CRON: &str = "CRON_TZ=Europe/Berlin 30 2 * * *";
         // In spring, the clocks skip 02:30, so the tick comes at 03:00 local time.
         let tick = due(CRON, "2030-03-30T01:30:00Z", "2030-03-31T12:00:00Z")?;
@@ -86,7 +86,8 @@ mod tests {
     }
 
     #[test]
-    fn each_time_of_a_list_comes_once_on_the_days_that_the_clocks_change() -> Result<(), BoxedError> {
+    fn a_schedule_with_several_fixed_hours_ticks_once_for_each_when_daylight_saving_time_changes()
+    -> Result<(), BoxedError> {
         for cron in [
             "CRON_TZ=Europe/Berlin 0 2,14 * * *",
             "CRON_TZ=Europe/Berlin 0 1-2 * * *",
