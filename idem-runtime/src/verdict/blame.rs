@@ -41,7 +41,11 @@ impl Failure {
         Self::new(error, Error::find_certain(error), policy)
     }
 
+    /// Classifies an error: whether it costs the message an attempt (`reason`), and what it shows about the external
+    /// service that the handler calls (`symptom`). `library` is idem's own error, if `error` contains one.
     fn new(error: &(dyn StdError + 'static), library: Option<&Error>, policy: &Policy) -> Self {
+        // Search the error and its sources (`links`) for a cause that idem attached, and for a mark that classifies the
+        // error, such as one from `Marked::declined`. Then look for a rule of the policy that matches it.
         let cause = links(error).find_map(downcast::<Cause>);
         let mark = links(error).find_map(Mark::from_link);
         let rule = policy.rule(error);
@@ -49,6 +53,7 @@ impl Failure {
         // First look for causes that are never the message's fault, and so cost it no attempt. The user's rules in the
         // policy cannot override these.
         let excuse = if cause.is_some_and(Cause::is_of_order) {
+            // The message overtook another one, or an earlier version of its key is dead-lettered.
             Some(Reason::Early)
         } else if cause.is_some_and(Cause::is_of_unknown_form)
             || matches!(stale(error), Some(Stale::Plan | Stale::Unnamed))
@@ -58,9 +63,11 @@ impl Failure {
             // `Outage` would be wrong, because it pauses the consumer's other messages.
             Some(Reason::InFlight)
         } else {
+            // Some of idem's own errors, such as a lost connection before the handler ran, are no message's fault.
             library.and_then(excuse)
         };
 
+        // Find out what the error shows about the external service. The circuit breaker needs that.
         let says = mark.and_then(|mark| mark.says);
         let is_declined = matches!(library, Some(Error::EffectFailed { is_declined: true, .. }));
         let symptom = if is_declined || says == Some(Says::Declined) {
@@ -73,6 +80,7 @@ impl Failure {
             Symptom::Unclear
         };
 
+        // Unless the failure is excused, the policy's rule decides. Without a rule, the error itself does.
         let reason = excuse.unwrap_or_else(|| match rule {
             Some(Rule::GiveUp) => Reason::Permanent,
             None if !is_transient(error) => Reason::Permanent,
@@ -80,6 +88,7 @@ impl Failure {
             // outage.
             Some(Rule::Outage) | None if matches!(symptom, Symptom::Declined | Symptom::Panicked) => Reason::Failed,
             Some(Rule::Outage) => Reason::Outage,
+            // The error is marked as an outage, or a connection pool has timed out or is closed.
             None if says == Some(Says::Outage) || links(error).any(is_of_a_pool) => Reason::Outage,
             Some(Rule::Retry | Rule::RetryAfter(_)) | None => Reason::Failed,
         });
@@ -142,6 +151,8 @@ pub(crate) fn excuse(error: &Error) -> Option<Reason> {
             step: Step::Execute | Step::Store | Step::Commit,
             ..
         } => None,
+        // After a deadlock or a serialization failure, another delivery was in the way. Any other transient error means
+        // that the database is unavailable.
         other => {
             if is_conflict(other) {
                 Some(Reason::InFlight)

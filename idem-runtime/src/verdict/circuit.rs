@@ -119,17 +119,27 @@ impl Circuit {
         }
     }
 
-    /// Notes a transient failure of the message with this hash.
+    /// Records a transient failure of the message with the hash `id`, and decides whether it counts as an attempt or
+    /// may be due to an outage of the external service that the handler calls. Returns that ruling, and how it changes
+    /// the message's count of attempts.
+    ///
+    /// A failure is normally *presumed* to be the message's fault. Once an outage is suspected, the message is *in
+    /// doubt*. Its failures then count only if they are *proven*: several new messages have just succeeded in a row.
     pub(crate) fn failed(&mut self, id: u64, symptom: Symptom, limits: Limits, now: Instant) -> (Ruling, Charge) {
         let is_unreachable = symptom == Symptom::Unreachable;
         let known = self.failing.remove(&id);
         let mut message = known.unwrap_or(Message::new(now));
+
+        // True for the message's first failure, and if any message has succeeded since its previous one.
         let follows_success = known.is_none_or(|known| known.successes != self.successes);
+        // Count the message's failures since that success, plus one if it was already failing before it.
         message.rounds = match known {
             None => 1,
             Some(_) if follows_success => 2,
             Some(known) => known.rounds.saturating_add(1),
         };
+
+        // A new message has failed, which ends the run of new messages that succeeded.
         if known.is_none() {
             self.streak = 0;
         }
@@ -138,12 +148,21 @@ impl Circuit {
         let has_company = is_unreachable && self.has_unreachable(limits.threshold - 1, now);
         let is_proven = follows_success && self.streak >= PROOF && !has_company;
         let waited = now.saturating_duration_since(message.first);
+
+        // Do not wait for proof forever, or a message that always fails would never become a dead letter.
         let must_count = is_proven || waited >= limits.proof_timeout;
 
+        // Suspect an outage if there are enough recent signs of one, such as messages that failed and then succeeded.
         message.is_in_doubt |= has_company || self.signs(now) >= limits.threshold;
+
+        // Count the messages that have failed since the last success, each once. Leave out those that are believed to
+        // be at fault themselves.
         if follows_success && !must_count && (known.is_none() || message.is_in_doubt) {
             self.in_a_row = self.in_a_row.saturating_add(1);
         }
+
+        // Enough messages have failed in a row to open the circuit. Record that as enough signs of an outage, so that
+        // the service is still distrusted for a while after the next success.
         if self.is_open(limits) {
             self.add_signs(limits.threshold, now);
             message.is_in_doubt = true;
@@ -154,11 +173,15 @@ impl Circuit {
         // retrying such a call does no harm.
         let needs_proof = message.is_in_doubt || is_unreachable && message.proven == 0;
         let counts = must_count || !needs_proof;
+
+        // The failures that were counted without proof may have been due to the outage, so refund their attempts.
         let given_back = if message.is_in_doubt {
             std::mem::take(&mut message.presumed)
         } else {
             0
         };
+
+        // Store the message's new state.
         message.failures = message.failures.saturating_add(1);
         message.proven = message.proven.saturating_add(must_count.into());
         message.presumed = message.presumed.saturating_add((counts && !must_count).into());
@@ -171,10 +194,14 @@ impl Circuit {
         let ruling = if counts {
             Ruling::Counts
         } else if self.is_open(limits) && !message.makes_room() {
+            // The consumer holds on to the message during the outage. Now and then (`makes_room`) it is returned to the
+            // broker instead, so that new messages, whose success would close the circuit, can get in.
             Ruling::Outage
         } else {
             Ruling::Undecided
         };
+
+        // The broker counts every delivery. If some of those were not attempts, report the true count.
         let counted = message.proven.saturating_add(message.presumed);
         let differs_from_broker = counted < message.failures || self.excused.contains(&id);
         let charge = Charge {

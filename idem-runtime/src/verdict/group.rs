@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn error_pattern_replaces_values_but_keeps_names_and_http_statuses() {
+    fn the_pattern_of_an_error_hides_its_values_but_keeps_names_and_http_statuses() {
         for (error, expected) in [
             ("no account 17 for ann@example.org", "no account ? for ?"),
             ("order 0193b6a2-beef-7000 isn't Ann's", "order ? isn't Ann's"),

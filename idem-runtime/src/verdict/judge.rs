@@ -23,18 +23,29 @@ pub(crate) struct Standing {
 }
 
 impl Policy {
-    /// Reports a failure to the circuit breaker. If that suspects an outage, it changes `failure.reason`.
+    /// Decides whether a failure counts as one of the message's attempts, and reports it to the consumer's circuit
+    /// breaker, which watches for outages of the external service that the handler calls. `message` is a hash that
+    /// identifies the message.
+    ///
+    /// Returns what to add to the message's attempts, and how long it has waited for an outage to end; by default,
+    /// nothing and no wait. If the breaker suspects an outage, this also changes `failure.reason`.
     pub(crate) fn charge(&self, consumer: &str, message: u64, failure: &mut Failure, now: Instant) -> Charge {
         let mut charge = Charge::default();
         match (failure.reason, failure.symptom) {
+            // The error itself shows an outage, so it costs no attempt. The outage's duration so far sets the pause
+            // before the next try.
             (Reason::Outage, _) => {
                 charge.waited = Some(self.breaker.met_outage(consumer, &failure.text, now).min(LONGEST_PAUSE));
             }
+            // The external service answered, and declined the call. That costs the message an attempt, but it also
+            // shows that the service is up, so the breaker counts it as a success.
             (Reason::Failed | Reason::Permanent, Symptom::Declined) => {
                 self.breaker.succeeded(consumer, message, now);
                 charge.attempts = 1;
             }
+            // A panic or a permanent error costs an attempt, and tells the breaker nothing about the service.
             (Reason::Failed, Symptom::Panicked) | (Reason::Permanent, _) => charge.attempts = 1,
+            // Either the message or the service may be at fault. The breaker decides, from how other messages fare.
             (Reason::Failed, _) => {
                 let (ruling, breaker_charge) =
                     self.breaker
@@ -46,13 +57,19 @@ impl Policy {
                     Ruling::Outage => Reason::Outage,
                 };
             }
+            // The delivery only has to wait for an external call that is still running. The broker counts it all the
+            // same, so tell the breaker to leave it out of this message's attempts.
             (Reason::InFlight, _) if failure.after.is_some() => self.breaker.excuse(consumer, message, now),
+            // The message conflicted with another delivery, or came before an earlier version. Neither is its fault.
             _ => {}
         }
         charge
     }
 
     /// Decides whether the message becomes a dead letter, and otherwise how long it waits for its redelivery.
+    ///
+    /// `charge` is the result of [`charge`](Self::charge) for this failure. `standing` has the message's age, its
+    /// failures so far, and their limit.
     pub(crate) fn judge(&self, failure: &Failure, charge: Charge, standing: Standing) -> Verdict {
         let reason = match failure.reason {
             Reason::Failed if standing.failures >= standing.limit => Reason::Exhausted,
@@ -71,9 +88,13 @@ impl Policy {
         let pause = pause.unwrap_or_default();
         let delay = match reason {
             Reason::Permanent | Reason::Exhausted | Reason::TooOld => return Verdict::DeadLetter { reason },
+            // The failure counted as an attempt, so the backoff grows with the number of failures.
             Reason::Failed => self.delay(standing.failures).max(pause),
+            // The failure did not count, so the backoff does not grow.
             _ => pause.max(self.first_delay),
         };
+
+        // A delay that the error or a rule asks for replaces the computed one.
         let after = failure.after.unwrap_or_else(|| self.with_jitter(delay));
         Verdict::Redeliver { after, reason }
     }

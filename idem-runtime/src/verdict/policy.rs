@@ -274,6 +274,8 @@ impl Policy {
         (self.attempts, self.longest_delay)
     }
 
+    /// Returns the first of the user's rules that matches the error. If none does, the rules of
+    /// [`patient`](Self::patient) apply, if they are turned on.
     pub(crate) fn rule(&self, error: &(dyn StdError + 'static)) -> Option<Rule> {
         if let Some(rule) = self.rules.iter().find_map(|rule| rule(error)) {
             return Some(rule);
@@ -282,6 +284,8 @@ impl Policy {
             return None;
         }
 
+        // Retry if a row is missing, because another message may still write it. Treat a missing table as an outage,
+        // because a migration may still create it.
         let patient_rule = |error: &sqlx::Error| {
             if matches!(error, sqlx::Error::RowNotFound) {
                 return Some(Rule::Retry);
@@ -293,6 +297,8 @@ impl Policy {
                 None
             }
         };
+
+        // Try these rules on each `sqlx::Error` among the error and its sources.
         links(error).filter_map(downcast).find_map(patient_rule)
     }
 

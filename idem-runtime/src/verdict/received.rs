@@ -316,13 +316,17 @@ impl Received {
         self.decide(result, |_| Some(self.notes().last()?.judged.as_ref()?.1))
     }
 
-    /// Computes the verdict. On a failure, `reached` returns the verdict of a handler with `attempts`, if there is one.
+    /// Turns a handler's result into a verdict, and reports it to the circuit breaker and the metrics. A handler with
+    /// `attempts` has already judged its own failure: `reached` returns that verdict, if there is one.
     fn decide<T: Handled, E: AsError<Kind>, Kind>(
         &self,
         result: &Result<T, E>,
         reached: impl FnOnce(&Failure) -> Option<Verdict>,
     ) -> Verdict {
         let policy = &self.0.policy;
+
+        // Identify the message by the consumer and the key of the last handler that was called with it. If none was
+        // called, use a hash of the payload.
         let noted = self.notes().last().map(|note| (note.consumer.clone(), note.message));
         let (consumer, message) = noted.unwrap_or_else(|| (String::new(), hash(self.payload())));
         let verdict = match result {
@@ -333,6 +337,8 @@ impl Received {
             Err(error) => {
                 let mut failure = Failure::from_error(error.as_error(), policy);
                 reached(&failure).unwrap_or_else(|| {
+                    // Nobody has judged this failure yet. Count the message's failures by the broker's deliveries,
+                    // unless the circuit breaker knows that fewer of them were attempts.
                     let charge = policy.charge(&consumer, message, &mut failure, Instant::now());
                     let failures = self.delivery_count().min(charge.counted.unwrap_or(u32::MAX));
                     let standing = Standing {

@@ -123,12 +123,17 @@ impl Scenario {
 
     /// Simulates a consumer that holds a failed message during an outage, and otherwise returns it to the broker. The
     /// broker sends the oldest message first, which is the worst order for finding out whether the provider is up.
+    ///
+    /// Each field of `worst` is raised to this run's result, if that is worse. `buried` counts the healthy messages
+    /// that became dead letters.
     fn run(self, policy: &Policy, random: &mut Random, worst: &mut Measures) {
         let start = Instant::now();
         let mut arrived = Duration::ZERO;
         let mut buried = 0;
         let mut messages = Vec::new();
         let mut due = BinaryHeap::new();
+
+        // Generate the messages. `due` orders the coming deliveries by their simulated time.
         for number in 0..self.messages {
             arrived += Duration::from_millis(random.below(2 * self.gap).into());
             due.push(Reverse((arrived, messages.len())));
@@ -140,6 +145,8 @@ impl Scenario {
             });
         }
 
+        // `held` has the messages that the consumer holds during an outage. While they fill its prefetch, the others
+        // wait at the broker, in `queued`.
         let mut held = BTreeSet::new();
         let mut queued = BTreeSet::new();
         let half = messages.len() / 2;
@@ -151,6 +158,7 @@ impl Scenario {
             let message = &mut messages[id];
             match self.call(policy, random, id as u64, message, now, start + now) {
                 Verdict::Redeliver { after, reason } => {
+                    // Apply a jitter of up to 50%, and allow 20 ms for the redelivery.
                     let after = after * (100 - random.below(51)) / 100;
                     due.push(Reverse((now + after + Duration::from_millis(20), id)));
                     if reason == Reason::Outage {
@@ -172,6 +180,8 @@ impl Scenario {
         worst.buried = worst.buried.max(buried);
     }
 
+    /// Simulates one delivery of a message, and returns the policy's verdict. `time` is how long the scenario has run,
+    /// and `now` is the same moment as an `Instant`.
     fn call(
         self,
         policy: &Policy,
@@ -183,6 +193,8 @@ impl Scenario {
     ) -> Verdict {
         message.calls += 1;
         assert!(message.calls < 10 * MOST_CALLS, "the message is never settled");
+
+        // Fail if the provider is down for this call, or if the message is one that always fails.
         let error = if random.below(100) < (self.down)(time.as_secs()) {
             unclear(random)
         } else if message.is_poison {
@@ -191,6 +203,8 @@ impl Scenario {
             policy.breaker.succeeded("billing", id, now);
             return Verdict::Acknowledge { reason: Reason::Done };
         };
+
+        // Count and judge the failure, as a handler with `attempts` does.
         let mut failure = Failure::from_error(&error, policy);
         let charge = policy.charge("billing", id, &mut failure, now);
         message.failures = u32::try_from(i64::from(message.failures) + charge.attempts).unwrap_or_default();
@@ -208,7 +222,7 @@ fn during(is_so: bool, percent: u32) -> u32 {
 }
 
 #[test]
-fn p15_no_outage_dead_letters_a_healthy_message() {
+fn p15_healthy_messages_do_not_become_dead_letters_during_an_outage() {
     for (name, scenario) in [
         ("total", BUSY.down(|second| during((60..300).contains(&second), 100))),
         ("nine in ten", BUSY.down(|_| 90)),
@@ -283,7 +297,7 @@ fn p16_healthy_messages_are_processed_when_poison_messages_fill_the_prefetch() {
 /// The circuit breaker needs three failing messages to suspect an outage. Before that, it cannot tell the first two
 /// from messages that always fail.
 #[test]
-fn an_outage_dead_letters_at_most_two_messages_that_use_up_their_attempts_before_a_third_arrives() {
+fn an_outage_causes_two_dead_letters_when_messages_are_too_rare_to_open_the_circuit_in_time() {
     let slow = IDLE.every(120_000).down(|second| during(second < 7200, 100));
     assert_eq!(slow.measure("slow", Policy::new).buried, 2);
 }
