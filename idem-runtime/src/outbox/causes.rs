@@ -51,6 +51,7 @@ impl<DB: Backend> Outbox<DB> {
         version: Option<i64>,
         processed_at: SystemTime,
     ) -> Result<Caused, Error> {
+        // Start a little before the message was processed, in both the outbox and the copies of sent events.
         let since = milliseconds(processed_at).saturating_sub(SLACK.as_millis());
         let first = self.first_position(since).await?;
         let waiting = format!("FROM outbox WHERE position >= {first} ORDER BY position");
@@ -82,6 +83,8 @@ impl<DB: Backend> Outbox<DB> {
             return Ok((Vec::new(), false));
         }
 
+        // An event's id is derived from the message, the event's name and a counter. Compute the first `MOST` ids that
+        // the message could have produced for each name.
         let tenant = Route::for_pool(&self.pool).tenant;
         let mut ids = Vec::new();
         for (name, _) in &names {
@@ -89,6 +92,7 @@ impl<DB: Backend> Outbox<DB> {
             ids.extend((0..MOST as usize).map(|number| format!("'{}'", id(number))));
         }
 
+        // Also match the events whose `causation-id` header is the message's key. `replace` tests for that substring.
         let header = format!("\"{CAUSATION_ID}\":{}", serde_json::Value::from(identity.key));
         let headers = "/*! CAST( */ o.headers /*! AS BINARY) */";
         let query = format!(
@@ -97,6 +101,8 @@ impl<DB: Backend> Outbox<DB> {
             DB::SYNTAX.text(&header)
         );
         let positions = self.select(&query, |row| row.number(0)).await?;
+
+        // Events may be missing if the subquery, the list of names or the result was cut off by its limit.
         let rows: u32 = names.iter().map(|(_, rows)| rows).sum();
         let is_partial = rows == EXAMINED || names.len().max(positions.len()) == MOST as usize;
         Ok((positions, is_partial))

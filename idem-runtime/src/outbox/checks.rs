@@ -62,12 +62,15 @@ pub(crate) async fn examine<DB: Backend>(
     Ok(())
 }
 
+/// Adds the doctor's findings about the outbox: missing tables, unsafe settings, and events that are late or have
+/// failed.
 async fn examine_own<DB: Backend>(
     conn: &mut DB::Connection,
     tables: &Tables,
     purpose: Purpose,
     findings: &mut Vec<Finding>,
 ) -> sqlx::Result<()> {
+    // A setting that may lose commits is worse with an outbox, so raise the earlier findings about those to errors.
     for finding in findings.iter_mut().filter(|finding| finding.loses_commits) {
         finding.severity = Severity::Error;
         finding.what += "; it may also undo a delivery whose events have already been sent";
@@ -88,6 +91,7 @@ async fn examine_own<DB: Backend>(
         findings.extend(DB::examine_outbox(conn, purpose).await?);
     }
 
+    // Warn about events that have waited too long, and about refused and dead-lettered ones.
     if [OUTBOX.name, BLOCKS.name, LEASES.name].into_iter().all(is_readable) {
         for row in DB::query(conn, Status::select(DB::SYNTAX)).await?.rows {
             let status = Status::read(&*row)?;

@@ -107,6 +107,7 @@ impl Filter {
             None => (WITH_BLOCKS, "1 = 1".to_owned()),
         };
 
+        // If asked, keep only the events that hold up later events of their key. A sent event never does.
         let state = match (self.holds_key, self.state) {
             (false, _) => state,
             (true, Some(State::Sent)) => "1 = 0".to_owned(),

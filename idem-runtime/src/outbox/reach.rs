@@ -105,12 +105,15 @@ pub(super) async fn watch<DB: Backend>(
 
     loop {
         let started = Instant::now();
-        let look = async {
+
+        // Fail with `Error::Unfit` if this relay cannot see all of its own outbox, or if another schema has due events
+        // and no relay.
+        let check = async {
             check_own(pool).await?;
             require_none(unrelayed(&schemas_without_relay(pool).await?).into_iter().collect())
         };
 
-        match timeout(deadline, look).await {
+        match timeout(deadline, check).await {
             Ok(Ok(())) => monitor.clear(UNSEEN),
             Ok(Err(error @ Error::Unfit { .. })) => {
                 monitor.obstruct(UNSEEN, error.to_string(), Duration::ZERO);

@@ -170,6 +170,9 @@ impl<DB: Backend, P: Publisher> Relay<DB, P> {
     pub async fn run(&self, stop: impl Future<Output = ()> + Send) -> Result<(), Error> {
         let pool = &self.outbox.pool;
         let notified = Wakeup::new();
+
+        // If the database has notifications, exchange them with other processes, so that their events wake this relay
+        // at once, and the other way round.
         let notifications = async {
             if self.settings.notifications
                 && let Some(listen) = DB::NOTIFICATIONS.map(|notifications| notifications.listen)
@@ -190,6 +193,7 @@ impl<DB: Backend, P: Publisher> Relay<DB, P> {
             sleep(self.settings.grace).await;
         };
 
+        // Keep checking for events that no relay can read, such as those in another tenant's schema.
         let unseen = reach::watch(
             pool,
             &self.monitor,

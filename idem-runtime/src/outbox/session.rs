@@ -64,6 +64,7 @@ impl<'p, DB: Backend> Session<'p, DB> {
             held = None;
         }
 
+        // Reuse the connection of the previous query. `until` is how long the session may keep it between rounds.
         let (mut connection, until) = match held {
             Some(held) => held,
             None => self.connect().await?,
@@ -81,8 +82,10 @@ impl<'p, DB: Backend> Session<'p, DB> {
             Ok((result, guard.is_usable()))
         };
 
+        // After a timeout, the connection is in the middle of a request, and cannot be used again.
         let answer = self.in_time(purpose, queried).await;
         let (result, is_usable) = answer.unwrap_or_else(|late| (Err(late), false));
+        // Whatever broke this connection has probably broken the pool's idle ones too.
         if !is_usable {
             checkout::close_idle(self.pool);
         }

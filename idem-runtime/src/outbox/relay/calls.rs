@@ -58,6 +58,7 @@ impl Calls {
     /// It holds new calls back, and waits for the running ones to end. If a wait times out, the call runs concurrently
     /// with the others after all.
     pub(super) async fn alone<T>(&self, call: impl Future<Output = T>) -> CallReport<T> {
+        // Only one such call runs at a time. The lock holds the earliest time at which the next one may start.
         let Ok(mut next_turn) = timeout(TURN_TIMEOUT, self.turns.lock()).await else {
             return self.together(call).await;
         };
@@ -67,6 +68,8 @@ impl Calls {
         }
 
         let started = Instant::now();
+
+        // Create the call without starting it yet, and keep new calls from starting until `held` is dropped.
         let mut call = pin!(self.make(call));
         let held = self.hold();
 
@@ -84,6 +87,8 @@ impl Calls {
         *next_turn = Some(Instant::now() + started.elapsed());
         drop(held);
         drop(next_turn);
+
+        // After a timeout, start or finish the call now, alongside the others.
         match called {
             Some(called) => called,
             None => call.await,

@@ -78,14 +78,18 @@ pub(super) async fn fetch<DB: Backend>(
 ) -> Result<EventPage, Error> {
     let mut events = session.select(purpose, &by_index::<DB>(select), read).await?;
     let found = events.len();
-    let mut total = 0;
+
+    // Keep the events that fit, and note those that were too large for the query to return their content.
+    let mut total_bytes = 0;
     let mut large = Vec::new();
     events.retain_mut(|(queued, _)| {
-        let is_first = total == 0;
+        let is_first = total_bytes == 0;
         let is_large = queued.bytes > size.part();
+
+        // Count each event as at least this size, so that at most `WINDOW` events fit into memory.
         queued.bytes = queued.bytes.max(settings.max_bytes / WINDOW);
-        total = queued.bytes.saturating_add(total);
-        let fits = is_first || total <= size.bytes;
+        total_bytes = queued.bytes.saturating_add(total_bytes);
+        let fits = is_first || total_bytes <= size.bytes;
         if fits && is_large {
             large.push(queued.position);
         }
@@ -135,12 +139,15 @@ fn read(row: &dyn Row) -> sqlx::Result<(QueuedEvent, Option<Fate>)> {
     // `retried_at` is only set if the position has a row in `idem_outbox_blocks`. If there is such a row but no event,
     // the event was deleted.
     let is_gone = retried_at.is_some() && event.id().is_empty();
+
+    // An event without such a row is being read for the first time. If it is not due yet, it has to be postponed.
     let later = not_before.filter(|time| retried_at.is_none() && *time > now);
     let queued = QueuedEvent {
         position: row.number(0)?,
         key_hash: row.number(1)?,
         is_blocked: retried_at.is_some(),
         is_retry: row.number(8)? == 1,
+        // Whether the key's later events wait for this one. They do not wait for an event with `not_before`.
         holds: match retried_at {
             Some(_) => row.optional_number(5)?.is_some(),
             None => not_before.is_none(),

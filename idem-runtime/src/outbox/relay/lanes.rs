@@ -98,6 +98,7 @@ impl<'r> Lanes<'r> {
     /// Queues an event for sending. If its outcome (`fate`) is already known, queues that to be written to the database
     /// instead.
     pub(super) fn push(&mut self, queued: QueuedEvent, fate: Option<Fate>) {
+        // An earlier event of this key has just failed, and this one must not overtake it. It is read again later.
         if queued.is_in_lane() && self.stopped.contains(&queued.key_hash) {
             return;
         }
@@ -121,11 +122,14 @@ impl<'r> Lanes<'r> {
             return;
         }
 
+        // An event that was postponed, or has `not_before`, does not queue behind the other events of its key.
         if !queued.is_in_lane() {
             self.ready.insert(queued.position, queued);
             return;
         }
 
+        // Send one event of a key at a time. If the key has an entry, an earlier event is ready or being sent, so queue
+        // behind it. Otherwise this event goes first.
         match self.behind.entry(queued.key_hash) {
             Entry::Occupied(mut lane) => {
                 lane.get_mut().bytes += queued.bytes;
@@ -220,17 +224,22 @@ impl<'r> Lanes<'r> {
             let Poll::Ready(Some((queued, fate))) = self.sending.poll_next_unpin(context) else {
                 break;
             };
+
+            // A call has ended, so free the slots that it held as a retry or during an outage.
             self.share.release(&queued);
+            // The broker accepts events of this topic again, so stop postponing its waiting events without a call.
             if matches!(fate, Fate::Confirmed)
                 && let Some(waiting) = self.waiting.get_mut(queued.event.topic())
             {
                 waiting.is_stuck = false;
             }
+            // Queue the outcome to be written to the database. After a success, the key's next event becomes ready.
             self.end(queued, fate);
         }
 
-        let waits = !self.ready.is_empty() || self.waiting.values().any(|topic| !topic.events.is_empty());
-        let is_crowded = waits || !self.has_room() || self.share.is_short();
+        // Tell the calls that keep retrying during an outage whether other events need their slots or their memory.
+        let has_waiting_events = !self.ready.is_empty() || self.waiting.values().any(|topic| !topic.events.is_empty());
+        let is_crowded = has_waiting_events || !self.has_room() || self.share.is_short();
         self.outages.set_crowded(is_crowded);
     }
 
@@ -240,6 +249,7 @@ impl<'r> Lanes<'r> {
             && let Some((position, mut queued)) = self.ready.pop_first()
         {
             if queued.is_retry {
+                // Failing events may use only a share of the concurrent calls, so a retry needs a slot from that share.
                 if self.take_share(&mut queued) {
                     self.sending.push((self.send)(queued));
                 } else {
@@ -259,8 +269,11 @@ impl<'r> Lanes<'r> {
     /// Starts calls for the events of topics with an outage, within their share of the concurrent calls. If such a
     /// topic's calls hang and its events fill the memory, the events are postponed without a call.
     fn start_waiting(&mut self) {
+        // Take the queues out of `self`, so that the closure can call its methods. The closure returns whether to keep
+        // the topic's queue.
         let mut waiting = std::mem::take(&mut self.waiting);
         waiting.retain(|topic, OutageQueue { events, is_stuck }| {
+            // The topic's outage is over, so its events can be sent like any others.
             if !self.outages.has(topic) {
                 self.ready
                     .extend(events.drain(..).map(|(queued, _)| (queued.position, queued)));
@@ -274,10 +287,13 @@ impl<'r> Lanes<'r> {
                     && !self.has_room()
                     && (self.share.is_full() || self.outages.is_slow(topic))
                 {
+                    // The event has waited too long, memory is short, and no call will end soon. Postpone it to free
+                    // its memory. The topic's next events are then postponed without waiting as long.
                     *is_stuck = true;
                     let fate = queued.postponed(self.outages.error(topic).unwrap_or_default());
                     self.end(queued, fate);
                 } else {
+                    // No slot is free, so the event keeps waiting.
                     events.push_front((queued, since));
                     break;
                 }

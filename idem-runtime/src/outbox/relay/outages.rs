@@ -34,7 +34,9 @@ struct Outage {
     is_slow: bool,
 }
 
-/// While this guard lives, it counts an event's slots for concurrent calls as held during a long outage.
+/// Lets one event keep retrying during a long outage, although other events are waiting. Only a few slots for
+/// concurrent calls may be used that way. The `usize` is how many of them the event has, and dropping the guard gives
+/// those back.
 pub(super) struct LingerGuard<'o>(&'o Outages, usize);
 
 impl Drop for LingerGuard<'_> {

@@ -75,24 +75,31 @@ impl<'r, DB: Backend> Progress<'r, DB> {
             return Ok(());
         }
 
+        // Look for a stall: first whether the watched event, which should be sent next, has waited too long, and then
+        // whether the broker keeps refusing a whole topic.
         let mut checked = self.look(ranges, lanes).await;
         if checked.is_ok() {
             checked = self.look_at_refusals(lanes).await;
         }
 
+        // Search for the next event to watch. That query may be slow, so it gets at most `1 / SHARE` of the time. Go by
+        // the faster of the last two searches, because a slow one may only have waited for a connection.
         if checked.is_ok() && started >= self.next_search {
             checked = lanes.during(self.search(ranges, watermark)).await;
-            let before = std::mem::replace(&mut self.took, started.elapsed());
-            self.next_search = started + before.min(self.took) * SHARE;
+            let previous_duration = std::mem::replace(&mut self.took, started.elapsed());
+            self.next_search = started + previous_duration.min(self.took) * SHARE;
             if checked.is_ok() {
                 self.monitor.clear(CHECK);
             }
         }
 
+        // A failed check becomes a stall if no check succeeds within `tolerance`.
         if let Err(error) = &checked {
             let reason = format!("the relay cannot check its progress: {}", group::describe(error));
             self.monitor.obstruct(CHECK, reason, self.tolerance);
         }
+
+        // Check ten times within `tolerance`, and at least every three seconds.
         self.next_look = Instant::now() + (self.tolerance / 10).min(Duration::from_secs(3));
         checked
     }
@@ -100,6 +107,7 @@ impl<'r, DB: Backend> Progress<'r, DB> {
     /// Checks whether the watched event is still waiting, and reports a stall once it has waited too long.
     async fn look(&mut self, ranges: &Ranges<'_, DB>, lanes: &mut Lanes<'_>) -> Result<(), Error> {
         if let Some((watched, since)) = &self.watched {
+            // Read the event again. The query finds it only if it is ready to be sent, or waits only for the broker.
             let select = in_turn::<DB>(&format!("o.position = {}", watched.position));
             let found = self.session.select("check its progress", &select, waiting);
             let found = lanes.during(found).await?.pop();
@@ -127,7 +135,7 @@ impl<'r, DB: Backend> Progress<'r, DB> {
     /// Looks for a topic whose events are refused again and again, while none is confirmed. Only the table knows whether
     /// they still wait: they may have been discarded, dead-lettered, or sent by another relay.
     async fn look_at_refusals(&self, lanes: &mut Lanes<'_>) -> Result<(), Error> {
-        let mut waiting = Vec::new();
+        let mut waiting_topics = Vec::new();
         if lanes.outages.has_refusals() {
             let select = by_index::<DB>(&format!(
                 "SELECT DISTINCT {} FROM idem_outbox_blocks b JOIN outbox o ON o.position = b.position \
@@ -135,10 +143,12 @@ impl<'r, DB: Backend> Progress<'r, DB> {
                 Outgoing::TOPIC
             ));
             let topics = self.session.select("find refused topics", &select, |row| row.text(0));
-            waiting = lanes.during(topics).await?;
+            waiting_topics = lanes.during(topics).await?;
         }
 
-        match lanes.outages.longest_refused(&waiting) {
+        // Among the topics that still have failed events, take the one that has had only refusals for the longest time.
+        // Report a stall if that exceeds the tolerance.
+        match lanes.outages.longest_refused(&waiting_topics) {
             Some((topic, since, error)) if since.elapsed() >= self.tolerance => {
                 let reason = format!("no event for the topic `{topic}` is sent: {error}");
                 self.monitor.obstruct(REFUSED, reason, Duration::ZERO);
@@ -151,14 +161,18 @@ impl<'r, DB: Backend> Progress<'r, DB> {
     /// Picks an event to watch if there is none, and reports the deliberate waits, such as backoff, to the monitor.
     async fn search(&mut self, ranges: &Ranges<'_, DB>, watermark: &Watermark) -> Result<(), Error> {
         if self.watched.is_none() {
+            // Watch the first event that is ready to be sent.
             let select = in_turn::<DB>("1 = 1");
             let first = self.session.select("find the first event", &select, waiting).await?;
             self.watched = first.into_iter().next().map(|first| (first, Instant::now()));
             if self.watched.is_some() {
+                // Tell the monitor when the wait began. With an endless tolerance, this is no stall yet: `look` decides
+                // that.
                 self.monitor.obstruct(EVENT, String::new(), Duration::MAX);
             }
         }
 
+        // Count the events that are postponed on purpose. The three columns match the three `kinds`.
         let select = "SELECT count(CASE WHEN due_at IS NULL THEN holds END), count(CASE WHEN attempts > 0 THEN due_at END), \
              count(CASE WHEN error IS NULL THEN due_at END) FROM idem_outbox_blocks";
         let read = |row: &dyn Row| Ok([row.number(0)?, row.number(1)?, row.number(2)?]);
@@ -175,6 +189,7 @@ impl<'r, DB: Backend> Progress<'r, DB> {
             waits.push("this relay cannot reach the broker, and leaves its keys to the others for a while".to_owned());
         }
 
+        // The watermark is the position up to which no more events can commit. Cursors cannot move past it.
         let is_held = watermark
             .held_since
             .is_some_and(|since| since.elapsed() >= self.tolerance);

@@ -77,12 +77,18 @@ impl<'r, DB: Backend> Ranges<'r, DB> {
     /// Extends this relay's leases on key ranges, and takes free ranges until it has its equal share.
     pub(super) async fn keep(&mut self) -> Result<(), Error> {
         let started = Instant::now();
+
+        // Do nothing if the leases were checked a moment ago.
         if self.looked.is_some_and(|at| started - at < self.interval()) {
             return Ok(());
         }
 
+        // A relay that cannot reach the broker withdraws (`absent`). It returns after `ABSENCE` times the length of a
+        // lease, or as soon as no other relay is left.
         let is_away = |since: &Instant| self.others > 0 && since.elapsed() < self.length * ABSENCE;
         self.absent = self.absent.filter(is_away);
+
+        // After a third of a lease's length, extend the leases, and the row that announces this relay to the others.
         let renews = self.absent.is_none() && self.renewed.is_none_or(|at| started - at >= self.length / 3);
         let mut changes = Vec::new();
         if renews {
@@ -90,17 +96,21 @@ impl<'r, DB: Backend> Ranges<'r, DB> {
             changes.push(self.be_present(self.length));
         }
 
+        // Apply the changes, and read all relays' leases in the same round trip.
         let listed = self.change("renew its leases", changes).await?;
         if renews {
             self.renewed = Some(started);
-            let count = self.held.len();
+
+            // Forget the ranges that another relay has taken over.
+            let held_before = self.held.len();
             let owner = self.owner;
             let is_ours =
                 |range, token| find(&listed, range).is_some_and(|lease| lease.owner == owner && lease.token == token);
             self.held.retain(|range, token| is_ours(*range, *token));
-            self.has_lost |= self.held.len() < count;
+            self.has_lost |= self.held.len() < held_before;
         }
 
+        // Divide the ranges equally among the running relays. A relay that has withdrawn wants none.
         let is_other =
             |lease: &&LeaseRow| lease.is_live && lease.name.starts_with(RELAY_LEASE) && lease.name != self.presence;
         self.others = listed.iter().filter(is_other).count();

@@ -97,23 +97,35 @@ impl<'r, DB: Backend> Reader<'r, DB> {
 
     /// Reads more events into the in-memory queues of their keys. Returns whether there is more to read right away.
     pub(super) async fn read(&mut self, ranges: &Ranges<'_, DB>, lanes: &mut Lanes<'_>) -> Result<bool, Error> {
+        // Read nothing without keys or without room in memory. If an event has appeared behind a cursor
+        // (`has_gone_back`), ask for another round at once, in which the caller starts reading from the beginning.
         if ranges.is_empty() || !lanes.has_room() || self.has_gone_back {
             return Ok(self.has_gone_back);
         }
+
+        // Update the position up to which no more events can commit. `lanes.during` keeps sending while a query runs.
         lanes.during(self.watermark.advance(self.session)).await?;
+
+        // Read when the newest postponed event was published, unless that is known. Queries need it to tell a postponed
+        // event from a newer one that reuses its position.
         if self.newest_blocked == i64::MAX {
             let select = "SELECT max((SELECT o.published_at FROM outbox o WHERE o.position = b.position)) FROM idem_outbox_blocks b";
             let newest = self.session.select("read its blocks", select, |row| row.number(0));
             self.newest_blocked = lanes.during(newest).await?.pop().unwrap_or(0);
         }
 
+        // Run the three reads: of postponed events that are due, of keys that have fallen behind the main cursor, and
+        // of the events after that cursor (`front`). Each returns whether it has more. The last one may make more keys
+        // fall behind, so skip it while too many have.
         let read = async {
             let due = self.due(ranges, lanes).await?;
             let lagging = self.lagging(lanes).await?;
-            let reads_on = self.lagging.len() <= WINDOW && !self.has_gone_back;
-            Ok::<_, Error>(reads_on && self.front(ranges, lanes).await? || due || lagging)
+            let may_read_front = self.lagging.len() <= WINDOW && !self.has_gone_back;
+            Ok::<_, Error>(may_read_front && self.front(ranges, lanes).await? || due || lagging)
         }
         .await;
+
+        // Ask for more next time after a success. Ask for less after a failure, which may have been a timeout.
         match read {
             Ok(_) => self.size.grow(self.settings),
             Err(_) => self.size.shrink(self.watermark.position - self.front),
@@ -134,12 +146,18 @@ impl<'r, DB: Backend> Reader<'r, DB> {
     /// Reads the next events in the order of their positions, and advances the main cursor `front`. Returns whether
     /// there is more to read right away.
     async fn front(&mut self, ranges: &Ranges<'_, DB>, lanes: &mut Lanes<'_>) -> Result<bool, Error> {
+        // If the memory is full, read nothing now.
         let Some(size) = self.size(lanes) else { return Ok(true) };
+
+        // Scan at most `size.span` positions, for unread events of this relay's keys.
         let after = self.front;
-        let last = self.front.saturating_add(size.span);
+        let span_end = self.front.saturating_add(size.span);
         let columns = event_columns::<DB>(size);
-        let select = self.in_turn(ranges, lanes, after, last, &columns, size.events);
+        let select = self.in_turn(ranges, lanes, after, span_end, &columns, size.events);
         let EventPage { events, is_cut } = self.fetch("read events", &select, size, lanes).await?;
+
+        // If the database has reused old positions, an earlier event may lie behind the cursor, and these events would
+        // overtake it. If there is one, drop them: the caller starts again from the beginning.
         if !events.is_empty() && after > 0 {
             self.look_behind("look behind its cursor", after - LOOK_BEHIND, ranges, lanes)
                 .await?;
@@ -149,13 +167,18 @@ impl<'r, DB: Backend> Reader<'r, DB> {
             return Ok(true);
         }
 
+        // Advance the cursor to the last event of a full page, and otherwise to the end of the scanned span. It stops
+        // short of positions at which an open transaction may still commit an event.
         let is_full = is_cut || events.len() == size.events;
-        let reached = if is_full { last_of(&events) } else { last };
+        let reached = if is_full { last_of(&events) } else { span_end };
         self.front = self.advanced(after, reached);
         for (queued, fate) in events {
             let key = queued.key_hash;
             let cursor = queued.floor;
             let retried_at = 0;
+
+            // A key with a long queue must not fill the memory. Leave its events in the table, and give the key its own
+            // cursor in `lagging`, from which they are read later.
             let is_long = lanes.length(key) >= self.settings.max_bytes / LANES;
             if queued.is_in_lane() && (is_long || self.lagging.contains_key(&key)) {
                 self.lagging.entry(key).or_insert(Lag { cursor, retried_at });
@@ -163,7 +186,7 @@ impl<'r, DB: Backend> Reader<'r, DB> {
                 lanes.push(queued, fate);
             }
         }
-        Ok(is_full || last < self.watermark.position)
+        Ok(is_full || span_end < self.watermark.position)
     }
 
     /// Looks for an unread event between the position `after` and the main cursor. There is none unless the database
@@ -209,26 +232,37 @@ impl<'r, DB: Backend> Reader<'r, DB> {
     /// Reads the postponed events whose rows in `idem_outbox_blocks` are due, except retries that would get no slot for
     /// a call. Returns whether there is more to read right away.
     async fn due(&mut self, ranges: &Ranges<'_, DB>, lanes: &mut Lanes<'_>) -> Result<bool, Error> {
+        // If the memory is full, read nothing now.
         let Some(size) = self.size(lanes) else { return Ok(true) };
+
+        // Slots are free again for retries that earlier reads left in the table, so search from the beginning.
         if std::mem::take(&mut lanes.share.has_reopened) {
             self.read_due = None;
         }
 
         let now = DB::SYNTAX.now;
         let started = Instant::now();
-        let is_short = lanes.share.is_short();
+
+        // Skip this read if a recent one found all that was due, or if retries lack slots and the pause after the last
+        // read is not over. Also skip it while many keys have fallen behind, because a postponed event that is sent
+        // adds its key to those.
+        let lacks_slots = lanes.share.is_short();
         let is_recent = self.read_due.is_some_and(|at| at.elapsed() < DUE_INTERVAL);
-        let rests = is_recent && !self.has_more_due || is_short && started < self.rests_until;
-        if rests || self.lagging.len() > WINDOW / 2 {
+        let should_pause = is_recent && !self.has_more_due || lacks_slots && started < self.rests_until;
+        if should_pause || self.lagging.len() > WINDOW / 2 {
             return Ok(false);
         }
 
         // Search only the rows of `idem_outbox_blocks` that became due after the last read, less ten seconds. Older
         // ones have been handled and deleted, and scanning deleted rows is slow. A row that took longer to commit is
         // found by the periodic full search (`Run::sweep`).
-        let since = self
+        let look_back = self
             .read_due
             .map_or(Duration::MAX, |at| at.elapsed() + Duration::from_secs(10));
+
+        // Build the SQL condition for the retries to leave out: all if no slot is free, and otherwise those of topics
+        // that have used up their share. A topic that has just freed a slot while none was free (`yielding`) is left
+        // out once, so that other topics get a turn. The next read then starts from the beginning, to find it again.
         let yielding = lanes.share.yielding.take();
         lanes.share.has_reopened = yielding.is_some();
         let closed = lanes.share.closed_topics().chain(yielding.as_deref());
@@ -249,11 +283,14 @@ impl<'r, DB: Backend> Reader<'r, DB> {
              AND (b.error IS NULL OR o.position IS NULL OR NOT ({has_no_permit})) ORDER BY b.due_at LIMIT {limit}",
             size.columns::<DB>(),
             self.belongs("b"),
-            millis(since),
+            millis(look_back),
             ranges.include("b"),
             one_of("b.position + 0", lanes.known_after(0, |known| known.is_blocked)),
         );
         let EventPage { events, is_cut } = self.fetch("read the events that are due", &select, size, lanes).await?;
+
+        // If the page was not full, all due events are read. While retries lack slots, the query has to skip them and
+        // may be slow, so the next read then waits until five times this one's duration has passed.
         self.has_more_due = is_cut || events.len() == limit;
         if !self.has_more_due {
             (self.read_due, self.rests_until) = (Some(started), started + started.elapsed() * 5);
@@ -268,13 +305,19 @@ impl<'r, DB: Backend> Reader<'r, DB> {
     /// Reads more events for the keys that have fallen behind the main cursor, if their queues have room. A key that
     /// has caught up returns to the main read. Returns whether there is more to read right away.
     async fn lagging(&mut self, lanes: &mut Lanes<'_>) -> Result<bool, Error> {
+        // If the memory is full, read nothing now.
         let Some(size) = self.size(lanes) else { return Ok(true) };
+
+        // Choose the keys whose queues are at most half full, and that have not just failed. Prefer those that are
+        // furthest behind.
         let mut keys: Vec<(i64, Lag)> = self.lagging.iter().map(|(key, lag)| (*key, *lag)).collect();
-        let short = self.settings.max_bytes / LANES / 2;
-        keys.retain(|(key, _)| lanes.length(*key) <= short && !lanes.stopped.contains(key));
+        let refill_below = self.settings.max_bytes / LANES / 2;
+        keys.retain(|(key, _)| lanes.length(*key) <= refill_below && !lanes.stopped.contains(key));
         let has_more = keys.len() > LAGGING_KEYS.min(size.events);
         keys.sort_unstable_by_key(|(_, lag)| lag.cursor);
         keys.truncate(LAGGING_KEYS.min(size.events));
+
+        // Divide the read's events equally among the keys. The division fails if there is no key.
         let Some(limit) = size.events.checked_div(keys.len()).map(|part| part.min(WINDOW / LANES)) else {
             return Ok(false);
         };
@@ -292,6 +335,9 @@ impl<'r, DB: Backend> Reader<'r, DB> {
         });
         let select = selects.collect::<Vec<String>>().join("; ");
         let EventPage { events, is_cut } = self.fetch("read the events of keys", &select, size, lanes).await?;
+
+        // Group the events by key. Each query began a little before its key's cursor. An unread event there means that
+        // the database has reused old positions, and the caller has to start again from the beginning.
         let mut by_key: HashMap<i64, Vec<_>> = HashMap::new();
         for event in events {
             let cursor = self.lagging.get(&event.0.key_hash).map_or(0, |lag| lag.cursor);
@@ -303,6 +349,7 @@ impl<'r, DB: Backend> Reader<'r, DB> {
             return Ok(true);
         }
 
+        // A key has caught up if it got fewer events than it asked for, and none were left out for lack of memory.
         for (key, mut lag) in keys {
             let events = by_key.remove(&key).unwrap_or_default();
             if events.len() < limit && !is_cut {
@@ -312,6 +359,7 @@ impl<'r, DB: Backend> Reader<'r, DB> {
                 self.lagging.insert(key, lag);
             }
 
+            // If an operator retried the event that held this key up, the age of these events counts from then.
             for (mut queued, fate) in events {
                 queued.retried_at = lag.retried_at;
                 lanes.push(queued, fate);
@@ -337,13 +385,19 @@ impl<'r, DB: Backend> Reader<'r, DB> {
     ) -> Result<EventPage, Error> {
         let fetching = fetch(self.session, self.settings, purpose, select, size);
         let mut fetched = lanes.during(fetching).await?;
+
+        // Not all events fitted into memory, so ask only for as many next time.
         if fetched.is_cut {
             self.size.events = fetched.events.len().max(1);
         }
 
+        // A postponed event (`is_blocked`) was noted when it was first read.
         for (queued, _) in fetched.events.iter_mut().filter(|(queued, _)| !queued.is_blocked) {
+            // If this event fails, its key is later read again from here. No later event of the key can lie below it.
             queued.floor = self.watermark.position.min(queued.position - 1);
             self.watermark.saw(queued.position);
+
+            // The query leaves out the events in memory. So if this position is known, the database has reused it.
             self.has_gone_back |= lanes.known.contains_key(&queued.position);
         }
         Ok(fetched)

@@ -31,12 +31,17 @@ pub(super) async fn record<DB: Backend>(
     let settings = reader.settings;
 
     // Record only the events that have ended so far. More are appended while the statements run.
-    let count = lanes.ended.len();
+    let ended_count = lanes.ended.len();
+
+    // Build the statements that delete the confirmed events from the outbox.
     let confirmed = lanes.ended.iter().filter(|(_, fate)| matches!(fate, Fate::Confirmed));
     let confirmed: Vec<&QueuedEvent> = confirmed.map(|(queued, _)| queued).collect();
     let removals = confirmed.chunks(PAGE).map(|page| remove::<DB>(settings, page));
     let sent = confirmed.len() as u64;
     let removal = removals.collect::<Vec<_>>().join("; ");
+
+    // Collect the events whose row in `idem_outbox_blocks` has to change: those that had one, and those that were not
+    // confirmed. Group them by their range of keys, because each range has its own lease.
     let mut changes: BTreeMap<i64, Vec<&EndedEvent>> = BTreeMap::new();
     for ended @ (queued, fate) in &lanes.ended {
         if queued.is_blocked || !matches!(fate, Fate::Confirmed) {
@@ -45,6 +50,7 @@ pub(super) async fn record<DB: Backend>(
         }
     }
 
+    // Build each range's statements, unless this relay has lost its lease.
     let changes = changes.into_values().filter_map(|ended| {
         let key_hash = ended.first()?.0.key_hash;
         let ours = ranges.lease_of(key_hash)?;
@@ -59,6 +65,7 @@ pub(super) async fn record<DB: Backend>(
         lanes.during(session.execute("delete events", &removal)).await?;
     }
 
+    // The statements end by selecting 1 if the lease is still this relay's. Otherwise they have changed nothing.
     for (key_hash, statements) in changes {
         let changing = session.select("change blocks", &statements, |row| row.number(0));
         let is_ours = lanes.during(changing).await?;
@@ -68,19 +75,23 @@ pub(super) async fn record<DB: Backend>(
     }
 
     // The table is up to date. Now remove the recorded events from memory, and update their keys.
-    let later = lanes.ended.split_off(count);
+    let later = lanes.ended.split_off(ended_count);
     for (queued, fate) in std::mem::replace(&mut lanes.ended, later) {
+        // A deleted event was never entered in memory, and another event may have its position by now.
         if !matches!(fate, Fate::Gone) {
             lanes.forget(queued.position);
         }
 
+        // The failure stopped the key in memory until it was recorded. From now on, the table decides whether it waits.
         let has_failed = matches!(fate, Fate::Failed { .. });
         if has_failed && queued.is_in_lane() {
             lanes.stopped.remove(&queued.key_hash);
         }
 
+        // Compare whether the event held up its key's later events until now, and whether it still does.
         let has_held = queued.holds && (queued.is_blocked || has_failed);
         if holds(settings, &queued, &fate) {
+            // The key's later events have to wait, so there is nothing to read for it.
             reader.lagging.remove(&queued.key_hash);
         } else if has_held {
             // This event no longer holds up its key, but the main read has skipped the key's later events meanwhile.
@@ -116,12 +127,15 @@ fn remove<DB: Backend>(settings: &Settings, confirmed: &[&QueuedEvent]) -> Strin
 fn change_blocks<DB: Backend>(settings: &Settings, ours: &str, ended: &[&EndedEvent]) -> String {
     let lease = format!("FROM idem_leases WHERE {ours}");
     let mut statements = vec![format!("SELECT 0 {lease} {}", DB::SYNTAX.for_update)];
+
+    // Delete the events' old rows. Every change selects from the lease, so it does nothing if the lease is lost.
     for page in ended.chunks(PAGE) {
         let positions = one_of("position", page.iter().map(|(queued, _)| queued.position));
         let blocks = format!("{positions} AND EXISTS (SELECT 1 {lease})");
         statements.push((DB::OUTBOX.delete)("idem_outbox_blocks", &blocks));
     }
 
+    // Insert a new row for each event that stays in the outbox. One without a due time is a dead letter.
     for (queued, fate) in ended {
         let (due_at, error) = match fate {
             Fate::Confirmed | Fate::Gone => continue,
@@ -132,6 +146,7 @@ fn change_blocks<DB: Backend>(settings: &Settings, ours: &str, ended: &[&EndedEv
             }
         };
 
+        // The column `holds` names the key whose later events have to wait for this one.
         let held_key = if holds(settings, queued, fate) {
             Some(queued.key_hash)
         } else {

@@ -75,7 +75,8 @@ impl<'r, DB: Backend> Run<'r, DB> {
         }
     }
 
-    /// Runs rounds until `stop` completes, and then hands back the leases. Fails only if the pool is closed.
+    /// Runs rounds of reading, sending and recording until `stop` completes, and then hands back the leases. `notified`
+    /// signals events that other processes have published. Fails only if the pool is closed.
     pub(super) async fn until(
         mut self,
         stop: impl Future<Output = ()> + Clone + Unpin,
@@ -84,20 +85,23 @@ impl<'r, DB: Backend> Run<'r, DB> {
     ) -> Result<(), Error> {
         let mut schedule = Schedule::start("relay", self.session.pool, Duration::from_secs(1));
         let tolerance = self.settings.stall_after;
-        let mut failure = None;
+        let mut last_error = None;
         let mut progress = Progress::new(self.session, monitor, tolerance);
-        let mut busy = Instant::now();
+        let mut last_busy = Instant::now();
         while stop.clone().now_or_never().is_none() {
+            // Listen before the round, so that an event which is published during it still ends the wait below.
             let woken = select(wakeup::listen(), notified.listen());
             let started = Instant::now();
 
             // Start the health monitor's stall timer before querying the database. If a query hangs, this loop gets no
             // chance to report that.
-            let reason = failure.take();
+            let reason = last_error.take();
             let reason = reason.unwrap_or_else(|| "the database is not responding to the relay".to_owned());
             monitor.obstruct(DATABASE, reason, tolerance);
             let round = self.round().await;
             let took = started.elapsed();
+
+            // Update the relay's health, and let the connection go back to the pool until the next round.
             let watermark = &self.reader.watermark;
             if round.is_ok()
                 && let Err(error) = progress.check(&self.ranges, watermark, &mut self.lanes).await
@@ -108,25 +112,32 @@ impl<'r, DB: Backend> Run<'r, DB> {
             match round {
                 Ok(has_more) => {
                     monitor.clear(DATABASE);
+
+                    // If the broker has been unreachable for long, leave this relay's keys to the other relays.
                     self.step_aside_in_an_outage();
                     if has_more || !self.lanes.is_empty() || !self.reader.lagging.is_empty() {
-                        busy = Instant::now();
+                        last_busy = Instant::now();
                     }
                     if !has_more {
-                        let every = self.settings.poll_interval(busy.elapsed());
+                        // Poll less often the longer the relay has been idle.
+                        let every = self.settings.poll_interval(last_busy.elapsed());
                         // Wait for at least ten times as long as the last round of queries took, so that an idle relay
                         // does not keep a slow database busy. Still wake up in time to renew the leases.
                         let poll = pin!(sleep(every.max(took * 10).min(self.ranges.interval())));
+
+                        // Let a few events gather. Then keep sending until a call ends, or the relay is stopped, woken
+                        // or due to poll.
                         self.lanes.during(sleep(GATHER)).await;
                         self.wait(select(stop.clone(), select(woken, poll))).await;
                     }
                 }
+                // With a closed pool, `schedule.next` returns the error instead of pausing.
                 Err(error) if self.session.pool.is_closed() => return schedule.next(Err::<(), _>(error)).await,
                 Err(error) => {
                     self.settings.report(&error);
                     let reason = group::describe(&error);
                     monitor.obstruct(DATABASE, reason.clone(), tolerance);
-                    failure = Some(reason);
+                    last_error = Some(reason);
                     // Back off after the error, and keep sending meanwhile. The pause's result is ignored: if the pool
                     // is closed, the next round fails and ends the loop.
                     let pause = pin!(schedule.next(Err::<(), _>(error)));
@@ -135,6 +146,7 @@ impl<'r, DB: Backend> Run<'r, DB> {
             }
         }
 
+        // Wait for the calls in flight, record their outcomes, and hand back the leases.
         if let Err(error) = self.end().await {
             self.settings.report(&error);
         }
@@ -145,16 +157,25 @@ impl<'r, DB: Backend> Run<'r, DB> {
     pub(super) async fn flush(mut self) -> Result<u64, Error> {
         let flushed = async {
             loop {
+                // Make each round search all postponed events for those that are due.
                 self.reader.read_due = None;
                 let was_empty = self.lanes.is_empty();
                 let has_more = self.round().await?;
                 let is_idle = !has_more && self.lanes.is_empty();
+
+                // This round recorded the last events in memory, or some keys are still behind the main cursor. Either
+                // may lead to more events, so run another round at once.
                 if is_idle && !(was_empty && self.reader.lagging.is_empty()) {
                     continue;
                 }
+
+                // Nothing is left, unless events were postponed because the broker was unavailable.
                 if is_idle && !self.awaits_broker().await? {
                     return Ok(());
                 }
+
+                // Let the connection go back to the pool. With nothing to read, send until a call ends or the leases
+                // need a check.
                 self.session.rest();
                 if !has_more {
                     self.wait(sleep(self.ranges.interval())).await;
@@ -162,6 +183,7 @@ impl<'r, DB: Backend> Run<'r, DB> {
             }
         };
 
+        // Hand back the leases even after an error.
         let flushed: Result<(), Error> = flushed.await;
         flushed.and(self.end().await).map(|()| self.sent)
     }
@@ -187,12 +209,19 @@ impl<'r, DB: Backend> Run<'r, DB> {
     /// Runs one round: renews the leases, records the events that ended, and reads more. Returns whether there is more
     /// to read right away.
     async fn round(&mut self) -> Result<bool, Error> {
+        // Forget the outages of topics that have not failed for a while. A relay without keys makes no calls, so it
+        // also forgets that the whole broker was unavailable.
         self.lanes.outages.expire(self.settings.outage_memory());
         if self.ranges.is_empty() {
             self.lanes.outages.end_total();
         }
+
+        // Renew the leases on this relay's ranges of keys, and write the outcomes of the finished calls.
         self.lanes.during(self.ranges.keep()).await?;
         self.record().await?;
+
+        // Some keys now belong to another relay, or are about to. Finish the calls in flight and drop all other events
+        // from memory, so that two relays do not send the same key.
         if self.ranges.has_lost || self.ranges.has_too_many() {
             self.drain(DRAIN_TIMEOUT).await?;
             self.ranges.has_lost = false;
@@ -200,6 +229,7 @@ impl<'r, DB: Backend> Run<'r, DB> {
             return Ok(true);
         }
 
+        // An event has appeared behind a cursor, because the database reused old positions. Start from the beginning.
         if self.reader.has_gone_back {
             self.drain(DRAIN_TIMEOUT).await?;
             telemetry::found_by_sweep();
@@ -207,11 +237,14 @@ impl<'r, DB: Backend> Run<'r, DB> {
             self.reader.has_gone_back = false;
         }
 
+        // The cursor has skipped the events of the keys that this relay just gained, so rewind it. `i64::MAX` makes the
+        // reader look up again when its newest postponed event was published.
         if std::mem::take(&mut self.ranges.has_gained) {
             self.reader.rewind();
             self.reader.newest_blocked = i64::MAX;
         }
 
+        // Now and then, search the whole table for overlooked events.
         let swept = self.sweep_if_due().await;
         let session = self.session;
         let lanes = &mut self.lanes;

@@ -107,18 +107,23 @@ impl<P: Publisher> Sender<'_, P> {
     /// Sends the event, and returns it with the outcome. While the broker is unavailable, it retries for a few seconds.
     pub(super) async fn send(self: Arc<Self>, mut queued: QueuedEvent) -> (QueuedEvent, Fate) {
         let started = Instant::now();
-        let mut pauses = 0;
+        let mut outage_retries = 0;
         let mut lingering = None;
         let settings = self.settings;
         let outages = &self.outages;
         let mut first_panic = None;
+
+        // The loop breaks with an error, and with the pause before the next attempt. No pause means a dead letter.
         let (error, pause) = loop {
+            // Give up on an event that cannot be sent at all, such as one that is too old.
             if let Some(error) = unfit(&queued.event, queued.age(), settings.max_age) {
                 break (error, None);
             }
 
             let called = Instant::now();
             let result = self.call(&queued.event, &mut first_panic).await;
+
+            // The broker has answered, so it is not unavailable for all events.
             if !matches!(result, Err(SendError::Outage(_))) {
                 outages.end_total();
             }
@@ -129,6 +134,7 @@ impl<P: Publisher> Sender<'_, P> {
                     telemetry::confirmed(queued.age());
                     return (queued, Fate::Confirmed);
                 }
+                // The broker refused this event, which costs it an attempt. `complain` is the user's error callback.
                 Err(SendError::Refused(error)) => {
                     (settings.complain)(&error);
                     let pause = settings.backoff.delay(queued.attempts);
@@ -138,6 +144,8 @@ impl<P: Publisher> Sender<'_, P> {
                     }
                     break (stored(&error), Some(pause));
                 }
+                // The refusal may have been meant for another event that was in flight, so back off without counting
+                // it.
                 Err(SendError::Unproven(error)) => {
                     (settings.complain)(&error);
                     let pause = settings.backoff.delay(queued.attempts);
@@ -148,33 +156,38 @@ impl<P: Publisher> Sender<'_, P> {
                     settings.report_outage(&error);
                     let error = stored(&error);
                     let limit = settings.outage_timeout();
+
+                    // Record the failure, and whether it was slow, like a timeout. The result is how long the topic's
+                    // outage has lasted.
                     let outage = outages.failed(queued.event.topic(), &error, called.elapsed() >= limit / 5);
                     // If the outage is long and other events are waiting, let only a few events keep retrying here. The
                     // rest are postponed, which frees their slots for concurrent calls (permits). A first try is
                     // postponed at once, and a retry after a moment, which limits the rate of calls to a broker that is
                     // down.
-                    let is_pressed = outage >= limit && outages.is_crowded();
-                    if is_pressed && lingering.is_none() {
+                    let is_in_the_way = outage >= limit && outages.is_crowded();
+                    if is_in_the_way && lingering.is_none() {
+                        // Ask to be one of those few. Together, they may hold an eighth of the slots.
                         lingering = outages.linger(queued.permits.max(1), settings.concurrency.min(WINDOW) / 8);
                     }
-                    let must_make_room = is_pressed && lingering.is_none();
-                    let stay = if !must_make_room {
+                    let must_make_room = is_in_the_way && lingering.is_none();
+                    let retry_for = if !must_make_room {
                         STAY
                     } else if queued.is_retry {
                         limit / 5
                     } else {
                         Duration::ZERO
                     };
-                    if started.elapsed() >= stay {
+                    if started.elapsed() >= retry_for {
                         let fate = queued.postponed(error);
                         return (queued, fate);
                     }
                 }
             }
-            sleep(OUTAGE_BACKOFF.delay(pauses)).await;
-            pauses = pauses.saturating_add(1);
+            sleep(OUTAGE_BACKOFF.delay(outage_retries)).await;
+            outage_retries = outage_retries.saturating_add(1);
         };
 
+        // Let the health check know about a repeated refusal, so that it notices a topic that only gets refusals.
         if queued.is_retry && pause.is_some() {
             outages.refused_again(queued.event.topic(), &error);
         }

@@ -62,26 +62,36 @@ impl Share {
         true
     }
 
+    /// Takes back the permits (slots for concurrent calls) of an event whose call has ended. Sets `has_reopened` if
+    /// there is room again for retries that were left in the table, so that the reader looks for them.
     pub(super) fn release(&mut self, queued: &QueuedEvent) {
+        // Only failing events hold permits.
         if queued.permits == 0 {
             return;
         }
+
+        // If no permit was free, other retries may be waiting. The next read skips this topic, so that they get a turn.
         self.has_reopened |= self.is_full();
         if self.is_full() && queued.is_retry {
             self.yielding = Some(queued.event.topic().to_owned());
         }
         self.free += queued.permits;
-        let name = account_of(queued);
-        let Some(account) = self.accounts.get_mut(&name) else {
+
+        // Each topic has one account for its retries, and one for its first tries.
+        let account_key = account_of(queued);
+        let Some(account) = self.accounts.get_mut(&account_key) else {
             return;
         };
         account.permits -= queued.permits;
+
+        // An account is closed when it is denied a permit. Reopen it only once there is room for several, so that the
+        // read is worth its cost.
         if account.permits * 2 <= self.free {
             self.has_reopened |= std::mem::take(&mut account.is_closed) && queued.is_retry;
         }
 
         if account.permits == 0 {
-            self.accounts.remove(&name);
+            self.accounts.remove(&account_key);
         }
     }
 

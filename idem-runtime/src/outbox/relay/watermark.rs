@@ -61,8 +61,13 @@ impl Watermark {
             return Ok(());
         };
 
+        // List the open transactions that may be publishing. Only they can still commit an event below `seen`.
         let writers = (sql.names)(session.select("find the writers", sql.select, sql.read).await?);
+
+        // An earlier call chose a position to advance to, and the transactions that have to end first.
         if let Some((next, awaited)) = &mut self.next {
+            // Stop waiting for those that have ended. A transaction that is prepared for a two-phase commit loses its
+            // name (`renamed`), so while there is one, any of them may still be open.
             if sql.renamed.is_none_or(|name| !writers.contains(name)) {
                 awaited.retain(|writer| writers.contains(writer));
             }
@@ -73,6 +78,8 @@ impl Watermark {
             self.position = *next;
         }
 
+        // Advance to the highest position that was seen: at once if nobody is publishing, and otherwise in a later
+        // call, when these transactions have ended.
         if writers.is_empty() {
             self.position = self.seen;
             self.held_since = None;
