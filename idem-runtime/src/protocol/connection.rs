@@ -108,6 +108,8 @@ impl<DB: Backend> Drop for ConnectionGuard<'_, DB> {
 }
 
 impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
+    /// Cleans up when the guard is dropped in the middle of a delivery, or after an error. It cannot wait, so it either
+    /// marks the connection to be closed, or queues statements that sqlx sends with the connection's next use.
     fn clean_up(&mut self) {
         // Close a connection that was borrowed from a shared worker: it may be set up to send BEGIN with the claim,
         // which only that worker can undo. Also close a *stale* connection, on which an error has shown that it needs
@@ -137,9 +139,13 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
         }
         // The connection stays open, so queue a rollback and restore the session's settings.
         let (conn, cleanup) = self.split();
+
+        // `outer` is the transaction depth before the delivery began. It is set while there is something to roll back.
         if let Some(outer) = cleanup.outer {
             DB::drop_delivery(conn, &mut cleanup.tx_state, outer);
         }
+
+        // Allow writes outside a transaction again, and restore the lock timeout that the claim replaced.
         DB::start_lifting_write_guard(conn, &mut cleanup.tx_state);
         if let Some(limit) = cleanup.limit {
             DB::start_lifting_limit(conn, limit);

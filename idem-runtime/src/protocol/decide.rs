@@ -92,7 +92,8 @@ struct Claimer<'a, DB: Backend> {
 }
 
 impl<DB: Backend> Claimer<'_, DB> {
-    /// Claims a message without a version. It is fresh only if all of its claims are new.
+    /// Claims a message without a version, under its own key and its business key. Returns `Fresh` only if all of its
+    /// claims are new, and otherwise `Duplicate`, with what is known about the earlier delivery.
     async fn decide_message(&mut self, message: &MessageRequest<'_>) -> Result<Decision, Error> {
         let claims = message.places();
         let fingerprint = message.fingerprint.as_ref();
@@ -104,6 +105,7 @@ impl<DB: Backend> Claimer<'_, DB> {
         let are_new = &mut are_new[..claims.len()];
         match (plain, fingerprint) {
             ([], _) => {}
+            // A single claim without a fingerprint has a cheaper statement.
             ([claim], None) => {
                 let is_new = DB::insert(self.conn, self.options, self.tx_state, claim.key).await;
                 are_new[0] = is_new.map_err(Error::at_claim)?;
@@ -113,6 +115,8 @@ impl<DB: Backend> Claimer<'_, DB> {
                 copy(&self.insert(&rows).await?, are_new);
             }
         }
+
+        // A message has at most one claim by day.
         if let [claim] = by_day {
             let mut claimed = plain.iter().zip(&*are_new);
             let is_known = claimed.any(|(known, is_new)| known.key == claim.key && !is_new);
@@ -139,15 +143,17 @@ impl<DB: Backend> Claimer<'_, DB> {
             is_kept: is_new(message.key.as_ref()),
             has_new_action: is_new(message.business_key.as_ref()),
         };
-        let is_second = earlier.is_kept && message.business_key.is_some();
-        if fingerprint.is_some() || message.replays || message.has_letters || is_second {
+
+        // `is_kept` means that the message's own key is new, so only its business key can have made it a duplicate.
+        let is_business_duplicate = earlier.is_kept && message.business_key.is_some();
+        if fingerprint.is_some() || message.replays || message.has_letters || is_business_duplicate {
             // Read the stored claims. The result may include claims that this delivery has just inserted, which does no
             // harm: their fingerprints match, and they have no stored value yet.
             let mut stored = self.read(plain).await?;
             let given_up = stored.iter().filter(|claim| !tombstones(claim).is_empty());
             // Fail if the message is new, but another message with the same business key became a dead letter. Nobody
             // has done the work for that business key, so this message must not be acknowledged as a duplicate.
-            if is_second && given_up.map(|claim| claim.key.as_str()).eq([message.identity().key]) {
+            if is_business_duplicate && given_up.map(|claim| claim.key.as_str()).eq([message.identity().key]) {
                 return Err(LetterError::ActionGivenUp.into());
             }
             stored.extend(self.read(by_day).await?);
@@ -214,6 +220,9 @@ impl<DB: Backend> Claimer<'_, DB> {
             if let Some(fingerprint) = fingerprint {
                 fingerprints.insert(key, fingerprint);
             }
+
+            // A message with a day is claimed in the table that is partitioned by day. While its handler is moving
+            // there (`from_plain`), it is claimed in the plain table too, which may have its earlier claim.
             if message.day.is_none() || request.from_plain {
                 plain.push(row(ClaimKey { day: None, key }, fingerprint));
             }
@@ -222,6 +231,7 @@ impl<DB: Backend> Claimer<'_, DB> {
                 by_day.push(row(ClaimKey { day, key }, fingerprint));
             }
         }
+
         let mut known = HashSet::new();
         self.claim_in(&plain, request.has_letters, &fingerprints, &mut known)
             .await?;
@@ -232,7 +242,8 @@ impl<DB: Backend> Claimer<'_, DB> {
         Ok(known)
     }
 
-    /// Claims in one of the tables, and collects the keys that were already there.
+    /// Inserts claims into one of the tables, and adds the keys that were already there to `known`. Fails if one of
+    /// those has another fingerprint or, if the handler stores dead letters (`has_letters`), belongs to one.
     async fn claim_in<'m>(
         &mut self,
         rows: &[Row<'m>],
@@ -245,16 +256,20 @@ impl<DB: Backend> Claimer<'_, DB> {
         }
         let are_new = self.insert(rows).await?;
         let claims = rows.iter().map(|row| row.place).zip(are_new);
-        let old: Vec<ClaimKey<'m>> = claims.filter(|(_, is_new)| !*is_new).map(|(claim, _)| claim).collect();
-        let is_asked = |claim: &&ClaimKey<'m>| has_letters || fingerprints.contains_key(claim.key);
-        let asked: Vec<ClaimKey<'m>> = old.iter().filter(is_asked).copied().collect();
-        for claim in &self.read(&asked).await? {
+        let existing: Vec<ClaimKey<'m>> = claims.filter(|(_, is_new)| !*is_new).map(|(claim, _)| claim).collect();
+
+        // Read an existing claim only if there is something to check in it.
+        let needs_check = |claim: &&ClaimKey<'m>| has_letters || fingerprints.contains_key(claim.key);
+        let to_check: Vec<ClaimKey<'m>> = existing.iter().filter(needs_check).copied().collect();
+        for claim in &self.read(&to_check).await? {
             compare(claim, fingerprints.get(claim.key.as_str()).copied())?;
+
+            // A tombstone marks a message that was dead-lettered or discarded. It has to be delivered by itself.
             if has_letters && !tombstones(claim).is_empty() {
                 return Err(BatchRequest::NEEDS_SPLIT);
             }
         }
-        known.extend(old.iter().map(|claim| claim.key));
+        known.extend(existing.iter().map(|claim| claim.key));
         Ok(())
     }
 
@@ -288,7 +303,8 @@ fn copy(from: &[bool], to: &mut [bool]) {
     to.iter_mut().zip(from).for_each(|(to, from)| *to = *from);
 }
 
-/// Checks a duplicate against its claims, and returns the stored value if the duplicate asks for it.
+/// Checks a duplicate against its stored claims. Fails if its content differs from the earlier message's, or if that
+/// message was given up. Otherwise returns the stored value, if the handler has `replay`.
 pub(crate) fn earlier_value(
     message: &MessageRequest<'_>,
     mut stored: Vec<StoredClaim>,
@@ -300,6 +316,9 @@ pub(crate) fn earlier_value(
     if stored.iter().any(|claim| is_own(claim) && claim.result.is_some()) {
         stored.retain(is_own);
     }
+
+    // If the request has its own comparison, and that can judge the stored value, it decides whether the content is the
+    // same. Otherwise compare the fingerprints.
     for claim in &stored {
         let by_value = || message.comparison?.is_same(claim.result.as_deref()?);
         match by_value() {
@@ -308,6 +327,8 @@ pub(crate) fn earlier_value(
             None => compare(claim, message.fingerprint.as_ref())?,
         }
     }
+
+    // A tombstone marks a message that was dead-lettered or discarded.
     if let Some(tombstone) = stored.iter().flat_map(tombstones).next() {
         return Err(Error::given_up(tombstone));
     }
@@ -376,7 +397,7 @@ fn no_days() -> sqlx::Error {
     )
 }
 
-/// Explains a missing partition.
+/// Returns the error that explains why a message's day has no partition. `here` is today by this machine's clock.
 ///
 /// Partitions are created in the order of their days, each only once. So a missing day up to the last one created was
 /// removed, along with its claims.
@@ -399,18 +420,22 @@ fn why_no_day(missing: NoDay, here: Option<Day>) -> Error {
     // Report a day as expired only if a partition exists for today or earlier. Otherwise its partition did not expire
     // normally: if all partitions are in the future, the database's clock was ahead when the others were dropped, and
     // if there are none, someone dropped them.
-    let is_row_ahead = oldest.is_none_or(|oldest| oldest > today.number());
+    let lacks_current_partitions = oldest.is_none_or(|oldest| oldest > today.number());
     if was_made {
         let next = next.and_then(Day::from_number).unwrap_or(today);
-        return if day < today && !is_row_ahead {
+        return if day < today && !lacks_current_partitions {
             Error::Expired { day, oldest: next }
         } else {
             no_day(day, MissingDay::Removed)
         };
     }
+
+    // The day was never created. If it is tomorrow at the latest, it should have been.
     if day.number() <= today.number() + 1 {
         return no_day(day, MissingDay::NotMade);
     }
+
+    // The day is further ahead by the database's clock, but not by this machine's.
     if here.is_some_and(|here| day.number() <= here.number() + 1) {
         return no_day(day, MissingDay::ClocksDiffer { today });
     }
@@ -431,7 +456,7 @@ mod tests {
 
     /// Partitions exist for the days from 100 to 120 except 105, and today is 113.
     #[test]
-    fn missing_partition_is_explained_by_its_day_and_both_clocks() {
+    fn the_error_for_a_day_without_a_partition_says_why_the_partition_is_missing() {
         let of = |day: i32, today: i32, here: i32| {
             let there = |known: &i32| *known != 105;
             let missing = NoDay {

@@ -125,7 +125,11 @@ impl<'c, DB: Backend> Driver<'c, DB> {
         Ok(None)
     }
 
-    /// Connects, begins a transaction and claims. Returns `Err` if there is no body to run.
+    /// Connects, begins a transaction and claims the message. Returns the open transaction if the message is new, and
+    /// otherwise why there is no body to run: a duplicate, a stale version or an error.
+    ///
+    /// `taken` is what the source provided: a connection attempt, or a cached answer. `held_as` says whether the body
+    /// needs a `sqlx::Transaction` or only a connection.
     pub(crate) async fn start<'l>(
         &'l mut self,
         taken: SourceAnswer<'_, 'c, DB>,
@@ -133,9 +137,13 @@ impl<'c, DB: Backend> Driver<'c, DB> {
         mut trace: Trace,
         held_as: Hold,
     ) -> Result<Fresh<'l, DB>, EarlyExit> {
+        // The source's in-memory cache already knows the message, so no connection is needed.
         if let SourceAnswer::Known(decision) = taken {
             return Err(EarlyExit::Skipped(decision, trace));
         }
+
+        // Whether `retries` may repeat the delivery after an error. It may not inside the caller's transaction, or if
+        // the connection has to be closed.
         let mut may_run_again = false;
         let started = trace.within(async {
             self.connect(taken).await?;
@@ -152,6 +160,8 @@ impl<'c, DB: Backend> Driver<'c, DB> {
                 return Err(EarlyExit::Failed { error, may_run_again });
             }
         };
+
+        // Run the body if the message is new, or if any message of a batch is. For a batch, `messages` says which.
         let messages = match decision {
             Decision::Fresh => Vec::new(),
             Decision::FreshOf(messages) if messages.contains(&true) => messages,
@@ -163,6 +173,8 @@ impl<'c, DB: Backend> Driver<'c, DB> {
             }
         };
         trace.claimed(&messages);
+
+        // In the replay of a dead letter, let the replayer know that a handler found the message to be new.
         if let Some(replayed) = received.as_ref().filter(|received| received.0.letter.is_some()) {
             replayed.trail().was_fresh = true;
         }
@@ -187,6 +199,9 @@ type ClaimedTransaction<'l, DB> = (
 );
 
 /// Begins a transaction and claims. The future is boxed, because it is large and a cached duplicate never needs it.
+///
+/// Returns the transaction, the state for cleaning it up, its nesting level, and the claim's own result. The outer
+/// `Err` means that no transaction was begun.
 fn claim<'a, 'l: 'a, DB: Backend>(
     guard: &'l mut ConnectionGuard<'_, DB>,
     request: Request<'a>,
@@ -195,16 +210,21 @@ fn claim<'a, 'l: 'a, DB: Backend>(
 ) -> BoxFuture<'a, Result<ClaimedTransaction<'l, DB>, Error>> {
     Box::pin(async move {
         let (level, (mut held, cleanup)) = if held_as == Hold::Transaction {
+            // The handler wants a `sqlx::Transaction`, so sqlx has to begin it. Until `_watch` is dropped, the pool's
+            // watchdog gives up on a server that does not answer.
             let _watch = Watch::claim(guard.watched_pool(), request.wait());
             let level = prepare(guard, request).await?;
             let begun = guard.begin_transaction(level.outer, level.begin::<DB>(request)).await;
             (level, begun.map_err(Error::at_begin)?)
         } else {
+            // The handler only needs a connection, so BEGIN may be sent together with the claim.
             let level = begin(guard, request).await?;
             let (conn, cleanup) = guard.split();
             (level, (TransactionHandle::Connection(conn), cleanup))
         };
         let mut session = Session::new(held.connection(), cleanup, level);
+
+        // Register the callback with which the source's cache remembers the message once it is committed.
         session.armed.on_commit(on_commit);
         let decision = session.claim(request).await;
         Ok((held, cleanup, level, decision))
@@ -219,20 +239,26 @@ pub(crate) async fn begin<DB: Backend>(
     begin_with(guard, request, None).await
 }
 
-/// Like [`begin`], with a statement in place of the request's own BEGIN.
+/// Begins the delivery's transaction, or a savepoint in the caller's, and returns its nesting level. `statement`
+/// replaces the request's own BEGIN.
 async fn begin_with<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
     request: Request<'_>,
     statement: Option<SqlStr>,
 ) -> Result<Nesting, Error> {
+    // The connection's previous delivery has already sent this one's BEGIN and claim, together with its own COMMIT.
     if guard.adopt_chained_claim() {
         return Ok(Nesting::on(guard, 0));
     }
+
+    // On a worker's connection, send nothing yet: BEGIN goes out in the same round trip as the claim.
     if guard.can_pipeline() {
         guard.pipeline_begin(request.isolation());
         guard.take_shortcut(request);
         return Ok(Nesting::on(guard, 0));
     }
+
+    // Until `_watch` is dropped, the pool's watchdog gives up on a server that does not answer.
     let _watch = Watch::claim(guard.watched_pool(), request.wait());
     let level = prepare(guard, request).await?;
     // Only the first try sends a special BEGIN: that of the cheaper transaction checks (the shortcut), or the caller's
@@ -247,6 +273,8 @@ async fn begin_with<DB: Backend>(
         let Err(error) = guard.begin(level.outer, statement).await else {
             return Ok(level);
         };
+
+        // BEGIN has failed, so clean up. Try again only if the server objected to the shortcut.
         let mut armed = Session::on(guard, level).armed;
         let begins_again = DB::leave_shortcut(armed.parts().1, &error);
         armed.after_failed_begin().await;
@@ -277,7 +305,8 @@ pub(crate) async fn begin_outer<DB: Backend>(
     begin_outer_with(guard, DB::begin_outer(isolation)).await
 }
 
-/// Like [`begin_outer`], with this statement as its BEGIN.
+/// Begins an outer transaction, which deliveries can then join, with `statement` as its BEGIN. Returns its nesting
+/// level. Fails if the connection already has a transaction.
 pub(crate) async fn begin_outer_with<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
     statement: SqlStr,
@@ -286,13 +315,19 @@ pub(crate) async fn begin_outer_with<DB: Backend>(
         return Err(Error::outer_transaction());
     }
     let level = Nesting::on(guard, 0);
+
+    // Until `_watch` is dropped, the pool's watchdog gives up on a server that does not answer.
     let _watch = guard.watch_statement();
     let mut begun = guard.begin(0, Some(statement)).await;
     let mut armed = Session::on(guard, level).armed;
+
+    // Record the transaction's identity, so that the check before COMMIT can tell whether it was lost.
     if begun.is_ok() {
         let (conn, tx_state) = armed.parts();
         begun = DB::capture_state(conn, tx_state).await;
     }
+
+    // Let the watchdog check that the server still has the transaction. After an error, undo whatever was begun.
     match &begun {
         Ok(()) => armed.watch_transaction(level.pool),
         Err(error) => {
@@ -305,6 +340,8 @@ pub(crate) async fn begin_outer_with<DB: Backend>(
 
 /// Prepares the connection for BEGIN or SAVEPOINT: finds out whether the caller has a transaction open, fails if the
 /// delivery must not join that transaction, and sets the timeout for the claim's lock waits.
+///
+/// Returns the level at which the delivery's transaction is nested.
 async fn prepare<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, request: Request<'_>) -> Result<Nesting, Error> {
     let outer = settled_depth::<DB>(guard.connection()).await?;
     if outer > 0 && guard.is_of_pool() {
@@ -313,10 +350,15 @@ async fn prepare<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, request: Requ
         guard.close();
         return Err(Error::outer_transaction());
     }
+
+    // Fail if the caller's transaction is gone: the server has ended it without sqlx noticing, or the delivery is meant
+    // to join one and none is open.
     let is_dead = outer > 0 && !DB::is_alive(guard.connection()).await;
     if is_dead || guard.joins && outer == 0 {
         return Err(Error::outer_transaction());
     }
+
+    // A savepoint cannot have an isolation level of its own.
     if outer > 0 && DB::HAS_LEVELS && request.isolation().is_some() {
         return Err(Error::Isolation);
     }

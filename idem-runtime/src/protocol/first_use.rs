@@ -19,7 +19,8 @@ use crate::error::step::Step;
 use crate::finding::{Finding, Report};
 use crate::protocol::connection::ConnectionGuard;
 
-/// Checks the pool, unless it passed before. Call this only for databases that have several storage engines.
+/// Fails if the table of claims uses a storage engine without transactions. Once a pool has passed, it is not checked
+/// again. Call this only for databases that have several storage engines.
 pub(crate) async fn check<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, pool: &PoolState) -> Result<(), Error> {
     if pool.is_fit.load(Relaxed) {
         return Ok(());

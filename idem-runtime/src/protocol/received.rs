@@ -237,7 +237,10 @@ impl<'c, S: Source<'c>> Source<'c> for On<S> {
         carrying(self.source.connect_chained(request), self.received)
     }
 
+    /// Notes which messages the handler is about to claim, so that their verdicts can be found afterwards. Then returns
+    /// what the wrapped source's cache knows about the request.
     fn look_up(&self, request: Request<'_>) -> Cached {
+        // Tell the consumer's loop, which admitted this message, that its delivery has started.
         if let Some(admission) = self.received.admission() {
             admission.delivery_starts();
         }
@@ -259,6 +262,8 @@ impl<'c, S: Source<'c>> Source<'c> for On<S> {
                 self.received.trail().called.push((consumer, key, fingerprint));
             }
         }
+
+        // Bypass the cache in the replay of a dead letter, which has to reach the database to record its progress.
         match self.received.0.letter {
             Some(_) => Cached::Unknown(None),
             None => self.source.look_up(request),

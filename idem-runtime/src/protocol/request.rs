@@ -116,7 +116,8 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// An empty buffer for the events of the message, or of the fresh messages of a batch. Boxed, to keep futures
+    /// Creates an empty buffer for the events that the handler publishes. It holds the keys from which their ids are
+    /// derived: the message's, or those of the batch's messages for which `fresh` is true. It is boxed to keep futures
     /// small.
     #[cfg(feature = "outbox")]
     pub(crate) fn pending(self, fresh: &[bool], route: crate::backend::route::Route) -> Box<Pending> {

@@ -108,16 +108,20 @@ impl<'s, DB: Backend> Session<'s, DB> {
         Self::new(conn, cleanup, level)
     }
 
-    /// Inserts the claim, which is the transaction's first statement. Unless the message is new, this method also ends
-    /// the transaction.
+    /// Inserts the claim, which is the transaction's first statement, and returns whether the message is new. Unless it
+    /// is, this method also ends the transaction.
     pub(crate) async fn claim(&mut self, request: Request<'_>) -> Result<Decision, Error> {
+        // Until `_watch` is dropped, the pool's watchdog gives up on a server that does not answer.
         let _watch = Watch::claim(self.level.pool, request.wait());
         let decision = self.decide(request).await;
-        let lifted = self.armed.lift_limit().await;
-        let is_lifted = lifted.is_ok();
-        let decision = match (decision, lifted) {
+
+        // Restore the session's own lock timeout, which was replaced for the claim.
+        let restored = self.armed.lift_limit().await;
+        let is_restored = restored.is_ok();
+        let decision = match (decision, restored) {
             (Ok(_), Err(error)) => Err(Error::at_claim(error)),
             (Ok(decision), Ok(())) if decision.is_fresh() => {
+                // The body is going to run. Make the database refuse its writes if it loses this transaction.
                 let (conn, tx_state) = self.armed.parts();
                 let guarded = DB::guard_writes(conn, tx_state).await;
                 guarded.map(|()| decision).map_err(Error::at_claim)
@@ -126,11 +130,15 @@ impl<'s, DB: Backend> Session<'s, DB> {
         };
         #[cfg(feature = "testing")]
         let decision = failpoints::claimed::<DB>(self.armed.conn, request, decision).await;
+
+        // Some errors show that the connection has to be replaced.
         if let Err(error) = &decision {
             self.armed.note_error(error);
         }
         match &decision {
+            // The transaction stays open. Let the watchdog check that the server still has it.
             Ok(decision) if decision.is_fresh() => self.armed.watch_transaction(self.level.pool),
+            // The connection is lost, so a ROLLBACK could only fail or block.
             Err(error) if error.is_disconnected() => self.armed.abandon(error.is_out_of_step()).await,
             // The handler does not run, but commit in two cases: the message is a duplicate only by its business key,
             // so the new claim of its own key is kept; or this is a replay, which has recorded its progress in the dead
@@ -142,7 +150,9 @@ impl<'s, DB: Backend> Session<'s, DB> {
                 self.armed.roll_back_claim().await;
             }
         }
-        self.armed.close_if(!is_lifted);
+
+        // Do not let a connection with the claim's lock timeout be used again.
+        self.armed.close_if(!is_restored);
         decision
     }
 
@@ -153,11 +163,16 @@ impl<'s, DB: Backend> Session<'s, DB> {
     async fn decide(&mut self, request: Request<'_>) -> Result<Decision, Error> {
         let mut options = request.options(self.level.persistent, !self.level.is_outermost());
         let (conn, tx_state) = self.armed.parts();
+
+        // The replay of a dead letter also has to lock and update that letter, so it has its own steps.
         if let Some(replay) = self.level.replay {
             return Box::pin(replay::claim::<DB>(conn, tx_state, request, options, replay)).await;
         }
         let started = Instant::now();
         let mut retries = None;
+
+        // Only start again in the delivery's own transaction. A rollback of the caller's transaction, or of a shared
+        // one, would undo other work.
         let claims_again = self.level.is_outermost() && !self.level.is_group;
         loop {
             let error = match decide::decide::<DB>(conn, tx_state, request, options).await {
@@ -175,6 +190,8 @@ impl<'s, DB: Backend> Session<'s, DB> {
             }
             drop(error);
             Trace::claims_again(request.consumer());
+
+            // Roll back, and pause before the next try.
             DB::claim_again(conn, tx_state, options)
                 .await
                 .map_err(Error::at_begin)?;
@@ -243,6 +260,8 @@ impl<'s, DB: Backend> Session<'s, DB> {
         claim: ClaimKey<'_>,
         value: Option<Result<String, InvalidValue>>,
     ) -> Result<(), Error> {
+        // If the body ran under a savepoint of its own, check that it left no other one open, and release it. The
+        // expected depth of 2 is the shared transaction and that savepoint.
         if options.nests {
             DB::settle(self.armed.conn).await.map_err(Error::at_seal)?;
             self.expect_depth(2)?;
@@ -276,7 +295,7 @@ impl<'s, DB: Backend> Session<'s, DB> {
         DB::commit_probe(self.armed.parts().1)
     }
 
-    /// Stores the body's value with its claims, for `replay`.
+    /// Writes the body's value into the claims with these keys, so that a duplicate can return it (`replay`).
     async fn store(
         &mut self,
         consumer: &str,
@@ -296,9 +315,13 @@ impl<'s, DB: Backend> Session<'s, DB> {
             joins: !self.level.is_outermost(),
             is_batch: false,
         };
+
+        // Check that the body left no nested transaction open, and that this is still the claim's transaction.
         self.check_depth().await?;
         let (conn, tx_state) = self.armed.parts();
         DB::prove(conn, tx_state).await.map_err(Error::at_seal)?;
+
+        // The keys of the plain table come first. Each table needs its own UPDATE.
         let (plain, by_day) = keys.split_at(keys.partition_point(|key| key.day.is_none()));
         let mut rows = 0;
         for keys in [plain, by_day] {
@@ -351,6 +374,8 @@ impl<'s, DB: Backend> Session<'s, DB> {
         Ok(())
     }
 
+    /// Writes the events and runs the *seal*, the check that the transaction still holds the claim. Then commits, or
+    /// releases the savepoint in a caller's transaction.
     async fn seal_and_commit(&mut self) -> Result<(), Error> {
         let is_outermost = self.level.is_outermost();
         #[cfg(feature = "testing")]
@@ -361,6 +386,9 @@ impl<'s, DB: Backend> Session<'s, DB> {
         if DB::COUNTS_HERE || !is_outermost {
             self.check_depth().await?;
         }
+
+        // Choose how to convert an error of the seal. The INSERT of the events may be sent together with it, so with
+        // events, the error may be that INSERT's.
         let at_seal: fn(sqlx::Error) -> Error = Error::at_seal;
         #[cfg(feature = "outbox")]
         let at_seal = match self.events {
@@ -369,6 +397,7 @@ impl<'s, DB: Backend> Session<'s, DB> {
                 .map(|()| Error::at_seal_with_events)?,
             None => at_seal,
         };
+
         if !is_outermost {
             let (conn, tx_state) = self.armed.parts();
             return DB::seal_and_release(conn, tx_state).await.map_err(at_seal);
@@ -411,15 +440,20 @@ impl<'s, DB: Backend> Session<'s, DB> {
         self.events = Some(events).filter(|events| !events.rows.is_empty() || events.is_in_doubt);
     }
 
+    /// Inserts the delivery's events into the outbox, or queues that INSERT to be sent with the commit.
     async fn publish(&mut self, events: &Pending) -> Result<(), Error> {
         use crate::codes::{self, ErrorClass};
         use crate::error::step::Step;
         use crate::protocol::stores::Deriving;
 
+        // Fail if it is unknown whether a savepoint that published some of these events was rolled back.
         if events.is_in_doubt {
             return Err(Error::transaction_lost());
         }
         let (conn, tx_state) = self.armed.parts();
+
+        // Event ids are derived from the tenant and the message. The first time, check whether another schema or
+        // database is in use under the same tenant, and warn if so: its events could get the same ids.
         let deriving = Deriving {
             route: &events.route,
             path: DB::path(tx_state),

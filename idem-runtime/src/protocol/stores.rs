@@ -67,6 +67,8 @@ impl Deriving<'_> {
         if !DB::SYNTAX.is_embedded || self.route.pool.is_some() {
             self.known().insert(self.key());
         }
+
+        // Add the store to the process's bounded list. If it is new there, and its tenant now has several, warn once.
         let mut stores = stores();
         let tenant = &self.route.tenant;
         if let Some(store) = store

@@ -55,11 +55,15 @@ impl<T> Waitlist<T> {
         }
     }
 
-    /// Waits until the quota has room, or until another delivery has made the claim, whichever comes first.
+    /// Waits for a permit to take a connection from the pool. Meanwhile `claim` is on a list, from which a delivery
+    /// that commits may take it, insert it in the same round trip, and pass its connection on. Returns the permit or
+    /// that connection, whichever comes first.
     pub(crate) async fn wait(&self, claim: NextClaim) -> Turn<T> {
         if let Some(place) = self.quota.try_take() {
             return Turn::Place(place);
         }
+
+        // Put the claim on the list, and count this delivery as waiting until `waiter` is dropped.
         let ticket = Ticket::new(self, claim);
         let waiter = Waiter::count_in(&self.waiters);
         let chained = match select(pin!(ticket.mailbox.receive()), pin!(self.quota.take())).await {
@@ -69,6 +73,8 @@ impl<T> Waitlist<T> {
             }
             Either::Right((place, chained)) => {
                 drop(waiter);
+
+                // Use the permit if the claim can still be taken off the list.
                 if ticket.leave() {
                     return Turn::Place(place);
                 }
@@ -79,6 +85,8 @@ impl<T> Waitlist<T> {
                 chained.await
             }
         };
+
+        // `None` means that the other delivery could not make the claim, so wait for a permit after all.
         match chained {
             Some(connection) => Turn::Chained(connection),
             None => Turn::Place(self.quota.take().await),

@@ -79,11 +79,14 @@ impl Abandoned {
 }
 
 impl Watchdog {
+    /// Creates the watchdog of a pool. It gets a function that asks the server about a transaction, on a new connection
+    /// outside the pool.
     pub(crate) fn new<DB: Backend>(pool: &Pool<DB>) -> Self {
         let own = pool.clone();
         let probe = move |transaction: ProbeTarget| -> Probing {
             let options = own.connect_options();
             Box::pin(async move {
+                // SQLite has no server to ask.
                 if !DB::CLOSES {
                     return Ok(None);
                 }
@@ -121,6 +124,9 @@ impl Watchdog {
             waits: Mutex::default(),
         });
         let mut work = pin!(work);
+
+        // While the work is being polled, a thread-local points to `watched`, so that its deliveries can register what
+        // they wait for. The previous value is restored after each poll.
         let work = poll_fn(|context| {
             let _outer = RestoreCurrent(CURRENT.replace(Some(Arc::clone(&watched))));
             work.as_mut().poll(context)
@@ -150,8 +156,10 @@ impl Watchdog {
                 continue;
             };
             let abandoned = match awaited {
+                // A statement has had no answer within its deadline.
                 WaitTarget::Answer(deadline, abandoned) if since.elapsed() >= deadline => Some(abandoned),
                 WaitTarget::Answer(..) => None,
+                // A transaction has no deadline. Once it has been open for a while, ask the server what became of it.
                 WaitTarget::Transaction(_) if since.elapsed() < SILENCE => None,
                 WaitTarget::Transaction(id) => {
                     let probed = self.probe(Some((id, since.elapsed()))).await;
@@ -159,7 +167,9 @@ impl Watchdog {
                         // The delivery ended its transaction while the server was being asked, so ignore the answer.
                         continue;
                     }
-                    probed.and_then(|(fate, met)| judge(fate, met > since))
+
+                    // Give up if the transaction has ended, or its server was replaced. A failed probe proves nothing.
+                    probed.and_then(|(fate, server_first_seen)| judge(fate, server_first_seen > since))
                 }
             };
             if abandoned.is_some() {

@@ -87,18 +87,26 @@ impl<DB: Backend> Exchange<DB> {
     ///
     /// If the database fails. The handler's answer must not be sent then, but the request can be repeated.
     pub async fn conclude(&self, ending: Ending) -> Result<Conclusion, Error> {
+        // Keep other requests for the same action waiting until this function has stored the outcome.
         let _turn = lock(&self.turn).take();
+        // Take the notes that the delivery made. Without keys, it stored nothing that has to be checked.
         let trail = self.received.trail().http.take().unwrap_or_default();
         let Some(keys) = self.keys.get() else {
             return Ok(Conclusion::Unchanged);
         };
+
+        // A provider declined an earlier request with this key, so repeat that answer.
         if let Some(answer) = &trail.declined {
             return Ok(Conclusion::Declined(answer.clone()));
         }
+
+        // A provider declined this request. Store the answer for its repetitions.
         if let (Ending::Declined(answer), Some(ledger)) = (&ending, &trail.ledger) {
             self.run(&keys.decline(&ledger.content, answer)).await?;
             return Ok(Conclusion::Unchanged);
         }
+
+        // The remaining checks are about the business key, which requests of different clients may share.
         if keys.business.is_none() {
             return Ok(Conclusion::Unchanged);
         }
@@ -107,12 +115,16 @@ impl<DB: Backend> Exchange<DB> {
             other_client(keys)
         } else {
             match ending {
+                // If the response is a stored one, make sure that it belongs to this client.
                 Ending::Success => self.check_replay(keys, &trail).await?,
                 // The handler returned an error status, but its call to a provider may have charged the client. Keep
                 // the business key claimed, or a request with a new idempotency key could charge the client again.
                 Ending::Refusal if self.has_called(keys, &trail).await? => self.check_replay(keys, &trail).await?,
+                // Nothing was charged, so free the business key for another try.
                 Ending::Refusal | Ending::PaymentRequired => self.end_refusal(keys, &trail).await?,
+                // Either this client reused its key, or another client used the business key for other content.
                 Ending::Mismatch => self.explain_mismatch(keys, &trail).await?,
+                // The business key was taken, but no response was found. It may have been freed in between.
                 Ending::Failure if trail.has_new_claim && trail.replayed.is_none() => {
                     self.explain_silence(keys).await?
                 }
@@ -120,6 +132,9 @@ impl<DB: Backend> Exchange<DB> {
             }
         };
 
+        // Delete the row that reserved the key for this request's content. If the request may still be repeated, keep
+        // the row as long as a call to a provider may have taken effect. Ignore a failure, because the pruner removes
+        // the row later.
         if let Some(ledger) = &trail.ledger
             && trail.has_reservation
         {
@@ -162,11 +177,14 @@ impl<DB: Backend> Exchange<DB> {
     /// the process dies between that commit and this cleanup, the next request with the business key deletes the claim.
     async fn end_refusal(&self, keys: &RequestKeys, trail: &HttpTrail) -> Result<Conclusion, Error> {
         match &trail.replayed {
+            // The handler ran for this request. Free the business key, if it still holds this request's response.
             None => {
                 let response = self.response(&keys.own_response()).await?;
                 self.free_action(keys, trail, response.as_deref()).await?;
                 Ok(Conclusion::Unchanged)
             }
+            // This request has a new key, but got the stored error response of an earlier request that still held the
+            // business key. Delete both claims, and tell the client to repeat the request.
             Some(response) if trail.has_new_claim => {
                 // Keep the business key claimed if an earlier release of idem recorded a call to a provider under it.
                 // Those releases kept the key after an error response, and a program may have relied on that to prevent
@@ -178,6 +196,7 @@ impl<DB: Backend> Exchange<DB> {
                 self.free_action(keys, trail, Some(response)).await?;
                 Ok(Conclusion::Repeat)
             }
+            // This request repeats an earlier one. Send the stored response, if it belongs to this client.
             Some(_) => self.check_replay(keys, trail).await,
         }
     }

@@ -59,7 +59,9 @@ pub(crate) async fn discard_if<DB: Backend>(
     tx.end(done, Error::at_letters).await
 }
 
-/// Like [`discard_if`], in an open transaction.
+/// Discards the dead letter with this id in an open transaction, if it still meets the SQL `condition`. The letter is
+/// deleted or archived, as `then` says, and its claims are marked as discarded, so that late copies of the message are
+/// still refused. The outcome is counted in `discarded`.
 pub(crate) async fn discard_in<DB: Backend>(
     conn: &mut DB::Connection,
     id: i64,
@@ -85,24 +87,32 @@ pub(crate) async fn discard_in<DB: Backend>(
         let Some(mut claim) = LockedClaim::find::<DB>(conn, &letter.consumer, key).await? else {
             continue;
         };
+
+        // Take this dead letter's tombstone out of the claim.
         let Some(tombstone) = claim.take(letter.version) else {
             continue;
         };
+
+        // Another dead letter shares this key and version, so the claim stays dead-lettered.
         if claim.has_letter(letter.version) {
             claim.save::<DB>(conn).await?;
             continue;
         }
         match letter.version {
+            // Under `gapless`, only the next version can be skipped, and an earlier one is still missing.
             Some(version) if letter.is_gapless && claim.version < version.checked_sub(1) => {
                 discarded.out_of_turn += 1;
                 return Ok(());
             }
+            // Skip this version, so that the next one may run.
             Some(_) if letter.is_gapless => claim.version = claim.version.max(letter.version),
             Some(_) => {}
             // Clear the placeholder version that kept the pruner from removing the claim while the dead letter existed.
             // The claim now expires like any other.
             None => claim.version = None,
         }
+
+        // Put the tombstone back as "discarded", and replay the next version's dead letter if it waited for this one.
         claim.tombstones.retain(|earlier| earlier.version != letter.version);
         claim.tombstones.push(Tombstone {
             is_discarded: true,
@@ -111,6 +121,7 @@ pub(crate) async fn discard_in<DB: Backend>(
         claim.save::<DB>(conn).await?;
         letter.wake_successor::<DB>(conn, &claim).await?;
     }
+
     discarded.letters += 1;
     let end = match then {
         Then::Delete => "DELETE FROM idem_dead_letters",

@@ -46,9 +46,13 @@ impl LockedLetter {
         let Some(row) = DB::query(conn, select).await?.rows.pop() else {
             return Ok(None);
         };
+
+        // Sort the keys, so that everyone locks their claims in the same order.
         let business_key = row.optional_text(2)?;
         let mut keys: Vec<String> = row.optional_text(1)?.into_iter().chain(business_key.clone()).collect();
         keys.sort();
+
+        // The column `headers` also stores how far earlier replays got.
         let (headers, progress) = Progress::decode(&row.optional_bytes(9)?.unwrap_or_default());
         Ok(Some(Self {
             id,
@@ -58,6 +62,7 @@ impl LockedLetter {
             version: row.optional_number(3)?,
             is_gapless: row.number(4)? != 0,
             is_archived: row.text(5)? == "archived",
+            // `crashes` is raised when a replay starts, and reset when it ends.
             is_replaying: row.text(5)? == "replay" && row.number(7)? > 0,
             age: span(row.number(8)?),
             progress,
@@ -78,14 +83,19 @@ impl LockedLetter {
         conn: &mut DB::Connection,
         claim: &LockedClaim,
     ) -> sqlx::Result<()> {
+        // Find the lowest later version that has a tombstone, the marker of a dead letter, in the key's claim.
         let versions = claim.tombstones.iter().filter_map(|tombstone| tombstone.version);
         let next = versions.filter(|version| Some(*version) > self.version).min();
         if !self.is_gapless {
             return Ok(());
         }
+
+        // A message with a version has exactly one key.
         let (Some(next), [key]) = (next, self.keys.as_slice()) else {
             return Ok(());
         };
+
+        // The next dead letter inherits this one's limit on the rate of replays, if there is one.
         let update = format!(
             "UPDATE idem_dead_letters SET {MARK}, rate = {} \
              WHERE consumer = {} AND message_id = {} AND version = {next} AND state IN ('waiting', 'replay')",

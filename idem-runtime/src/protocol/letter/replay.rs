@@ -38,6 +38,7 @@ impl Replay {
     /// Checks whether a handler other than the one that stored the dead letter may run. It is called when neither a
     /// claim nor the dead letter's progress says that this handler has processed the message.
     fn permits(self, letter: &LockedLetter, request: Request<'_>) -> Result<(), LetterError> {
+        // A dead letter without keys belongs to no particular handler, so any may run.
         if letter.keys.is_empty() {
             return Ok(());
         }
@@ -47,7 +48,9 @@ impl Replay {
             return Err(LetterError::OtherMessage);
         }
         let consumer = request.consumer();
-        let is_pruned = !matches!(request, Request::Message(message) if message.version.is_some());
+
+        // The claim of a version is never pruned.
+        let may_be_pruned = !matches!(request, Request::Message(message) if message.version.is_some());
         // Refuse if the dead letter is older than this handler's retention period: the handler may have processed the
         // message, and its claim may have been pruned since. If the handler declares no retention, but may have run in
         // the original delivery, assume one hour, which is also the default time after which a failing message is
@@ -58,7 +61,7 @@ impl Replay {
             None
         };
         let window = (self.claims_last)(consumer).or(default_window);
-        if is_pruned && window.is_some_and(|window| letter.age >= window) {
+        if may_be_pruned && window.is_some_and(|window| letter.age >= window) {
             let consumer = consumer.to_owned();
             return Err(LetterError::Forgotten { consumer });
         }
@@ -66,7 +69,8 @@ impl Replay {
     }
 }
 
-/// Claims within a replay. After `Ok`, the transaction must be committed even if there is no body to run.
+/// Claims a message while its dead letter is being replayed, and records the progress in that letter. Returns whether
+/// the handler has to run. After `Ok`, the transaction must be committed even if it does not.
 pub(crate) async fn claim<DB: Backend>(
     conn: &mut DB::Connection,
     tx_state: &mut DB::TxState,
@@ -74,12 +78,18 @@ pub(crate) async fn claim<DB: Backend>(
     mut options: ClaimOptions<'_>,
     replay: Replay,
 ) -> Result<Decision, Error> {
+    // Other statements precede the claim here. Some databases then have to claim as if in a caller's transaction.
     if DB::REPLAY_JOINS {
         DB::capture_state(conn, tx_state).await.map_err(Error::at_begin)?;
         options.joins = true;
     }
+
+    // Lock the dead letter. If its revision has changed, an operator or another replay has taken it over.
     let letter = LockedLetter::find::<DB>(conn, replay.id, &format!("revision = {}", replay.revision)).await;
     let mut letter = letter.map_err(Error::at_letters)?.ok_or(LetterError::Superseded)?;
+
+    // A replay may call several handlers. The one that stored the dead letter (`is_own`) left tombstones on its claims,
+    // which refuse the message. Remove them, unless an earlier replay got past this handler and so already did.
     let is_own = is_for(&letter, request);
     let has_tombstones = is_own && letter.progress.passed_in.is_none();
     if has_tombstones && !release::<DB>(conn, &letter).await.map_err(Error::at_letters)? {
@@ -104,13 +114,18 @@ pub(crate) async fn claim<DB: Backend>(
         && earlier.has_new_action
         && let Some(key) = request.business_key()
     {
+        // The tombstones were just removed, so the message should have been new.
         if has_tombstones {
             return Err(LetterError::ClaimChanged.into());
         }
         let removed = LockedClaim::remove::<DB>(conn, request.consumer(), key).await;
         removed.map_err(Error::at_letters)?;
     }
+
+    // Note that this handler has processed the message. If an earlier replay noted that, it becomes a duplicate.
     record(&mut letter, request, &mut decision, is_own && !has_tombstones);
+
+    // Any other handler may run only after the letter's own, and only if its claim cannot have been pruned.
     if is_own {
         letter.progress.passed_in = Some(replay.revision);
     } else if decision.is_fresh() {
@@ -122,6 +137,8 @@ pub(crate) async fn claim<DB: Backend>(
 
 /// Records in the dead letter's progress that this handler has processed the message. If the progress already says so,
 /// changes a fresh decision to a duplicate: the claim could only be inserted because the earlier one was pruned.
+///
+/// `is_done` says that the handler is known to have processed the message, whatever the progress lists.
 fn record(letter: &mut LockedLetter, request: Request<'_>, decision: &mut Decision, is_done: bool) {
     match (request, &mut *decision) {
         (Request::Message(message), _) => {
