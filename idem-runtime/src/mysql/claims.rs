@@ -46,18 +46,24 @@ impl Claims for MySql {
         })
     }
 
+    /// Inserts one claim, and returns whether it is new. Also saves what the check before COMMIT needs in `tx_state`.
     async fn insert(
         conn: &mut MySqlConnection,
         options: ClaimOptions<'_>,
         tx_state: &mut TxState,
         key: &str,
     ) -> sqlx::Result<bool> {
+        // The INSERT sets its "last insert id" to one of these two unique numbers. That tells whether the claim is new,
+        // and proves that the result is not left over from a cancelled statement.
         let fresh = next_nonce();
         let duplicate = next_nonce();
         let insert = insert(options, key, fresh, duplicate);
         let is_fresh = format!("LAST_INSERT_ID() = {fresh}");
         let (result, nonce) = claim(conn, options, tx_state, &insert, &is_fresh, true).await?;
         let is_fresh = is_first(result.statement(CLAIM)?, fresh, duplicate)?;
+
+        // `mark` names the savepoint that was set after the claim. `proof` is an SQL condition that finds the claim,
+        // with which a commit on a cluster is verified.
         let claimed = ClaimResult {
             mark: nonce,
             is_fresh,
@@ -87,7 +93,8 @@ impl Claims for MySql {
         Ok(InsertOutcome::New(fresh))
     }
 
-    /// Uses an upsert if the version may be the first of its key. Any other version can only update an existing claim.
+    /// Raises the key's stored version to `version`, and returns `false` if it may not follow the stored one. Uses an
+    /// upsert if the version may be the first of its key. Any other version can only update an existing claim.
     async fn advance(
         conn: &mut MySqlConnection,
         options: ClaimOptions<'_>,
@@ -97,6 +104,7 @@ impl Claims for MySql {
     ) -> sqlx::Result<bool> {
         let is_fresh;
         let (result, nonce) = if version.may_be_first() {
+            // The upsert reports what it did by setting its "last insert id" to one of these unique numbers.
             let nonces = VersionNonces {
                 inserted: next_nonce(),
                 updated: next_nonce(),
@@ -123,6 +131,9 @@ impl Claims for MySql {
             is_fresh = affects_rows(result.statement(CLAIM)?, applied)? > 0;
             (result, nonce)
         };
+
+        // Save what the check before COMMIT needs. `mark` names the savepoint that was set after the claim, and `proof`
+        // is an SQL condition that finds the claim.
         let claimed = ClaimResult {
             mark: nonce,
             is_fresh,
@@ -152,6 +163,7 @@ impl Claims for MySql {
         look_up(conn, options, columns, &keys(claim_keys), stored).await
     }
 
+    /// Writes the body's value into the claims with these keys, and returns how many rows were updated.
     async fn store(
         conn: &mut MySqlConnection,
         options: ClaimOptions<'_>,
@@ -162,6 +174,7 @@ impl Claims for MySql {
         let mut rows = 0;
         // Update the claims one by one, since a search for several keys may lock other rows that it passes.
         for key in keys(claim_keys) {
+            // The UPDATE returns this unique number as its "last insert id", which proves that the result is its own.
             let nonce = next_nonce();
             let done = sqlx::query(STORE)
                 .persistent(options.persistent)
@@ -198,6 +211,8 @@ async fn insert_few(
     tx_state: &mut TxState,
     rows: &[Row<'_>],
 ) -> sqlx::Result<Vec<bool>> {
+    // Each row shifts the id left by one bit. If the row exists, the `ON DUPLICATE KEY UPDATE` clause sets that bit,
+    // and changes nothing else.
     let first = next_nonce();
     let head = insert_rows(options, rows, |index| match index {
         0 => format!("{first} << 1"),
@@ -208,6 +223,8 @@ async fn insert_few(
     );
     let all_are_new = format!("LAST_INSERT_ID() = {first} << {}", rows.len());
     let (result, nonce) = claim(conn, options, tx_state, &insert, &all_are_new, false).await?;
+
+    // If the id does not start with the nonce, this result is left over from a cancelled statement.
     let bits = result.statement(CLAIM)?.last_insert_id();
     if bits >> rows.len() != first {
         return Err(desynced());
@@ -215,6 +232,9 @@ async fn insert_few(
     let fresh: Vec<bool> = (1..=rows.len())
         .map(|position| bits >> (rows.len() - position) & 1 == 0)
         .collect();
+
+    // Save what the check before COMMIT needs. `mark` names the savepoint that was set after the claim, and `proof` is
+    // an SQL condition that finds the first claim.
     let claimed = ClaimResult {
         mark: nonce,
         is_fresh: fresh.iter().all(|&is_fresh| is_fresh),
@@ -234,19 +254,20 @@ async fn insert_chunk(
     rows: &[Row<'_>],
 ) -> sqlx::Result<Vec<bool>> {
     let inserted = next_nonce();
-    let met = next_nonce();
+    let existed = next_nonce();
     let head = insert_rows(options, rows, |_| inserted.to_string());
     let insert =
-        format!("{head} repeats = IF(LAST_INSERT_ID({met}) > 0, COALESCE(processed_messages.repeats, 0) + 1, 0)");
+        format!("{head} repeats = IF(LAST_INSERT_ID({existed}) > 0, COALESCE(processed_messages.repeats, 0) + 1, 0)");
     let all_are_new = format!("ROW_COUNT() = {}", rows.len());
     let (result, nonce) = claim(conn, options, tx_state, &insert, &all_are_new, false).await?;
     let done = result.statement(CLAIM)?;
     // Check that the result belongs to this INSERT, and is not left over from a cancelled statement. Its "last insert
     // id" must be one of the two unique numbers that the INSERT sets.
-    is_first(done, inserted, met)?;
+    is_first(done, inserted, existed)?;
     // MySQL counts an updated row twice, so the count equals the number of rows only if all were inserted.
     let are_new = usize::try_from(done.rows_affected()).ok() == Some(rows.len());
 
+    // Save what the check before COMMIT needs. `mark` names the savepoint that was set after the claim.
     let claimed = ClaimResult {
         mark: nonce,
         is_fresh: are_new,
@@ -289,6 +310,8 @@ async fn look_up<T>(
         if rows.len() != keys.len() || rows.iter().any(|row| row.try_get("number").ok() != Some(nonce)) {
             return Err(desynced());
         }
+
+        // The query returns a row for every key. `found` is NULL if the key has no claim.
         for row in &rows {
             if matches!(row.try_get::<Option<Vec<u8>>, _>("found"), Ok(Some(_))) {
                 found.push(read(row)?);
@@ -347,7 +370,7 @@ async fn claim(
     let nonce = next_nonce();
     let start = tx_state.begin();
     // Count the statements that begin the transaction, so that their results can be removed below.
-    let mut before = start.matches(';').count();
+    let mut begin_statements = start.matches(';').count();
     let begin = |asks_for_cluster| before_claim(nonce, options.joins, options.in_flight, asks_for_cluster);
     let end = after_claim(is_fresh, nonce, options, is_one);
 
@@ -363,22 +386,26 @@ async fn claim(
         // already begun, so BEGIN is not sent again.
         if let Some(shortcut) = shortcut
             && lacks_galera
-            && result.done.len() == before
+            && result.done.len() == begin_statements
         {
             shortcut.refuse();
             result = query(conn, format!("{}{claim}{end}", begin(false))).await;
-            before = 0;
+            begin_statements = 0;
         }
-        let result = result.whole(nonce, before + 5)?;
+
+        // Expect five more statements: two before the claim, the claim itself, and two after it. Then refuse a cluster
+        // with several primaries, on which a claim does not exclude other nodes.
+        let result = result.whole(nonce, begin_statements + 5)?;
         primaries::check_claim(conn, result.first(nonce)?).await?;
         Ok(result)
     };
 
     match claimed.await {
         Ok(mut result) => {
-            result.done.drain(..before);
+            result.done.drain(..begin_statements);
             Ok((result, nonce))
         }
+        // The connection still works, so remove the write guard again.
         Err(error @ (sqlx::Error::Database(_) | sqlx::Error::Configuration(_))) => {
             tx_state.lift(conn, options).await?;
             Err(error)

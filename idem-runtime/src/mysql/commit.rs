@@ -20,13 +20,15 @@ use crate::mysql::tx_state::{SETTINGS, Settings, TxState};
 /// as the handler left them.
 pub(super) async fn commit(conn: &mut MySqlConnection, tx_state: &TxState) -> Result<Settings, CommitFailure> {
     let nonce = next_nonce();
+
+    // The claim saves what the checks need. Without that, nothing can be verified.
     let Some(captured) = &tx_state.captured else {
         return Err(CommitFailure::Seal(desynced()));
     };
     let events = tx_state.events.as_ref().map(|statement| format!("{statement}; "));
     // Count the first statements: the SELECT that identifies this result by a nonce, the INSERT of the events if there
     // are any, and the seal, which fails if the claim's transaction was lost.
-    let sealing = 2 + usize::from(events.is_some());
+    let seal_statements = 2 + usize::from(events.is_some());
     let events = events.unwrap_or_default();
     let seal = format!(
         "SELECT CAST({nonce} AS UNSIGNED), {SETTINGS}; {events}{}",
@@ -37,23 +39,27 @@ pub(super) async fn commit(conn: &mut MySqlConnection, tx_state: &TxState) -> Re
     // On a server outside any cluster, a successful COMMIT can be trusted. So send it in the same round trip as the
     // checks, and do not verify it afterwards.
     if captured.is_standalone && tx_state.group.is_none() {
+        // `back` appends a SET that restores the session's settings. So two statements follow the seal.
         let restore = tx_state.back("COMMIT AND NO CHAIN NO RELEASE; ");
         let result = send(conn, tx_state, format!("{seal}{restore}, {autocommit}")).await?;
-        return committed(result, nonce, sealing, 2).map(|(now, _)| now);
+        return committed(result, nonce, seal_statements, 2).map(|(now, _)| now);
     }
 
+    // A transaction that several deliveries share (`group`) is an XA transaction, which needs XA END first.
     let (end, commit) = match &tx_state.group {
         Some(GroupXid { xid, .. }) => (format!("; XA END {xid}"), format!("XA COMMIT {xid} ONE PHASE")),
         None => (String::new(), "COMMIT".to_owned()),
     };
-    let before = sealing + 1 + usize::from(tx_state.group.is_some());
+
+    // Here the SET that restores the session's settings precedes the COMMIT. Three statements make up `commit`.
+    let before_commit = seal_statements + 1 + usize::from(tx_state.group.is_some());
     let seal = tx_state.back(&seal) + &end;
     let commit = format!("{commit}; SET {autocommit}; SELECT CAST({nonce} AS UNSIGNED)");
 
     // In a cluster, a COMMIT that follows other statements in one round trip can report success for an aborted
     // transaction. If no single claim can be read back to verify the commit, send COMMIT as a separate command.
     let Some(proof) = &captured.proof else {
-        let sealed = send(conn, tx_state, seal).await?.whole(nonce, before);
+        let sealed = send(conn, tx_state, seal).await?.whole(nonce, before_commit);
         let now = sealed.and_then(|sealed| Settings::new(sealed.first(nonce)?));
         let now = now.map_err(CommitFailure::Seal)?;
         let committed = query(conn, commit).await.whole(nonce, 3);
@@ -63,7 +69,9 @@ pub(super) async fn commit(conn: &mut MySqlConnection, tx_state: &TxState) -> Re
     // Otherwise send everything in one round trip, and verify the commit by reading the claim back after it.
     let schema = captured.session.schema();
     let text = format!("{seal}; {commit}, EXISTS (SELECT 1 FROM {schema}processed_messages WHERE {proof})");
-    let (now, result) = committed(send(conn, tx_state, text).await?, nonce, before, 3)?;
+    let (now, result) = committed(send(conn, tx_state, text).await?, nonce, before_commit, 3)?;
+
+    // The second row has the nonce, and whether the claim exists. If it does not, the cluster aborted the transaction.
     match result.rows.get(1).filter(|row| row.try_get(0).ok() == Some(nonce)) {
         Some(row) if row.try_get::<i64, _>(1).ok() == Some(1) => Ok(now),
         Some(_) => Err(CommitFailure::Lost),

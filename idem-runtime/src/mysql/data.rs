@@ -39,6 +39,8 @@ pub(super) async fn query(conn: &mut MySqlConnection, statements: String) -> Que
     // and that error stops the following statements before they commit the wrong data.
     let check = format!("SET @idem_data = ~0 + (IFNULL(@idem_data, 0) <> {nonce})");
     let mut result = query::query(conn, format!("{check}; {statements}")).await;
+
+    // Hide the check's result from the caller, who counts only its own statements.
     if !result.done.is_empty() {
         result.done.remove(0);
     }

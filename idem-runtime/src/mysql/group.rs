@@ -69,9 +69,13 @@ pub(crate) const LIFT_LIMITS: &str = ", SESSION wait_timeout = @idem_idle, SESSI
     SESSION /*M!100100 max_statement_time *//*!50720 max_execution_time */ = @idem_time";
 
 impl GroupXid {
-    /// `level` is empty, or a statement that sets the isolation level.
+    /// Prepares the statements that begin a transaction which several deliveries share. It is an XA transaction,
+    /// because a handler cannot commit one by accident. `level` is empty, or a statement that sets the isolation level.
     pub(crate) fn new(options: GroupOptions, level: &str) -> Self {
         let xid = format!("'idem-{}'", random_number());
+
+        // Limit how long the session may be idle, wait for a lock, or run a statement. Its own timeouts are saved in
+        // user variables, to be restored afterwards. Only MariaDB runs `/*M! … */`, and only MySQL `/*!50720 … */`.
         let seconds = options.backstop().as_secs();
         let begin = format!(
             "ROLLBACK AND NO CHAIN NO RELEASE; \
@@ -92,7 +96,9 @@ impl GroupXid {
         }
     }
 
-    /// Checks the isolation level and the database's tables before the first body runs, and reads the initial counters.
+    /// Checks a shared transaction before its first body runs, and returns an objection if sharing is unsafe. On
+    /// MariaDB, it also reads the session's counters, which later reveal whether a body has changed the session or
+    /// ignored a failed statement.
     pub(crate) async fn begin_turns(
         &mut self,
         conn: &mut MySqlConnection,
@@ -101,9 +107,13 @@ impl GroupXid {
     ) -> sqlx::Result<Option<Objection>> {
         let (level, is_mariadb) = session(conn).await?;
         let level = self.options.isolation.map_or(level, |own| format!("{own:?}"));
+
+        // With one snapshot for the whole transaction, later bodies would not see what others have committed since.
         if MySql::keeps_snapshot(&level) {
             return Ok(Some(Objection::Hazard(Kind::ISOLATION.hazard(level))));
         }
+
+        // Searching the catalog for unsafe tables is slow, so do it only now and then.
         if opening.survey.is_due() {
             if let Some(hazard) = tables(conn).await?.pop() {
                 return Ok(Some(Objection::Hazard(hazard)));
@@ -111,6 +121,7 @@ impl GroupXid {
             opening.survey.finish();
         }
 
+        // Keep a query for one of the claims, with which later checks see that the transaction was not rolled back.
         let consumer = constant(opening.consumer.as_bytes());
         let key = constant(opening.key.as_bytes());
         self.claim = format!(
@@ -177,7 +188,9 @@ impl GroupXid {
     }
 }
 
-/// Reads the counters, and then runs the statement `then`. Returns `None` if the server does not report the counters.
+/// Reads how often the session has run SET, USE or ROLLBACK TO (`changes`), and how many of its statements were rolled
+/// back (`failures`). The subquery `claim` adds a claim's time, and the statement `then` runs afterwards. Returns
+/// `None` if the server does not report all four counters.
 async fn counts(conn: &mut MySqlConnection, claim: &str, then: &str) -> sqlx::Result<Option<Counts>> {
     let nonce = next_nonce();
     let select = format!(

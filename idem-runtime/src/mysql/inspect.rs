@@ -74,12 +74,16 @@ impl Inspect for MySql {
         Ok(has_table)
     }
 
+    /// Checks the definition of `processed_messages`, and adds what is wrong to `findings`. Returns whether that table
+    /// exists and is idem's.
     async fn examine_claims(conn: &mut MySqlConnection, findings: &mut Vec<Finding>) -> sqlx::Result<bool> {
         let columns = sqlx::query(COLUMNS).persistent(false).fetch_all(&mut *conn).await?;
         if columns.is_empty() {
             findings.push(Finding::no_table(" in the database, or the user may not see it"));
             return Ok(false);
         }
+
+        // Only a view has no storage engine.
         let engine = engine(conn).await?;
         if engine.as_deref() == Some("") {
             findings.push(Finding::view("processed_messages"));
@@ -87,10 +91,13 @@ impl Inspect for MySql {
         }
         let columns = columns.iter().map(Column::from_row).collect::<Result<Vec<_>, _>>()?;
         let names: Vec<String> = columns.iter().map(|column| column.name.clone()).collect();
+
+        // A table that lacks the basic columns belongs to another program, so further checks would only mislead.
         if let Some(foreign) = Finding::foreign(&names) {
             findings.push(foreign);
             return Ok(false);
         }
+
         columns::examine(&columns, findings);
         indexes(conn, findings).await?;
         if let Some(engine) = engine
@@ -99,6 +106,8 @@ impl Inspect for MySql {
             findings.push(Finding::engine(&engine));
         }
         triggers(conn, findings).await?;
+
+        // Report a cluster in which several nodes accept writes.
         findings.extend(primaries(conn).await?);
         Ok(true)
     }
@@ -158,8 +167,11 @@ async fn engines(conn: &mut MySqlConnection, findings: &mut Vec<Finding>) -> sql
     Ok(())
 }
 
+/// Reports the settings of the session and the server that endanger claims, or keep the pruner from working.
 async fn session(conn: &mut MySqlConnection, findings: &mut Vec<Finding>) -> sqlx::Result<()> {
     let row = sqlx::query(SESSION).persistent(false).fetch_one(&mut *conn).await?;
+
+    // Column 6 is how many seconds the session's clock differs from the server's.
     if row.try_get::<i64, _>(6)? > 1 {
         findings.push(Finding::error(
             "clock",
@@ -167,10 +179,13 @@ async fn session(conn: &mut MySqlConnection, findings: &mut Vec<Finding>) -> sql
             "`SET timestamp = DEFAULT`",
         ));
     }
+
+    // A client on another machine can disappear without closing its connections, so check the timeouts for that.
     let host: String = row.try_get(7)?;
     if !["localhost", "127.0.0.1", "::1"].contains(&host.as_str()) {
         findings.extend(lost_machines::find(conn).await?);
     }
+
     let autocommit: i64 = row.try_get(0)?;
     let flush: i64 = row.try_get(1)?;
     let read_only: i64 = row.try_get(2)?;
@@ -194,6 +209,7 @@ async fn session(conn: &mut MySqlConnection, findings: &mut Vec<Finding>) -> sql
             "connect to the primary; if this is the primary, `SET GLOBAL read_only = 0`",
         ));
     }
+
     let version: String = row.try_get(3)?;
     if !knows_skip_locked(&version) {
         findings.push(Finding::warning(
@@ -202,6 +218,7 @@ async fn session(conn: &mut MySqlConnection, findings: &mut Vec<Finding>) -> sql
             "upgrade to MySQL 8.0 or MariaDB 10.6, or remove old claims by other means, while no consumer runs",
         ));
     }
+
     let binlog_format: String = row.try_get(4)?;
     let log_bin: i64 = row.try_get(5)?;
     if log_bin != 0 && binlog_format.eq_ignore_ascii_case("STATEMENT") {

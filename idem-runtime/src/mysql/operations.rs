@@ -36,11 +36,15 @@ impl Operations for MySql {
         }),
     };
 
+    /// Counts each consumer's claims. With `estimate`, it asks the query planner for the numbers instead, which reads
+    /// almost no rows.
     async fn claims_by_consumer(pool: &MySqlPool, table: Table, estimate: Option<Size>) -> sqlx::Result<Vec<Consumer>> {
         let operator = Operator::new(pool);
         if estimate.is_none() {
             return operator.count(table, "", 1.0).await;
         }
+
+        // The figures about times need the index on `processed_at`. Without it, they are left out.
         let has_index = operator.row(Self::OPERATOR_SQL.shape).await?.number(1)? != 0;
         let mut consumers = Vec::new();
         for name in operator.consumers(table, usize::MAX).await? {

@@ -14,6 +14,8 @@ impl Probe for MySql {
         tx_state.captured.as_ref()?.id.clone()
     }
 
+    /// Identifies the server, and finds out what became of `transaction`, which is given with its age. The transaction
+    /// is identified by its session, so it counts as open while that session exists.
     async fn probe(
         conn: &mut MySqlConnection,
         transaction: Option<(&TransactionId, Duration)>,
@@ -36,8 +38,11 @@ impl Probe for MySql {
         let is_cluster = status("wsrep_cluster_size") > 1;
         let fate = match transaction {
             None => Fate::Unknown,
+            // The transaction is on another node of the cluster, whose sessions cannot be seen from here.
             Some((id, _)) if id.server != name && is_cluster => Fate::Unknown,
+            // The server was replaced, or has restarted since the transaction began.
             Some((id, age)) if id.server != name || status("Uptime") + 1 < age.as_secs() => Fate::Orphaned,
+            // The session is still in the process list.
             Some(_) if first.number(1)? == 1 => Fate::Open,
             Some(_) => Fate::Ended,
         };

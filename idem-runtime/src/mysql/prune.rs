@@ -125,6 +125,9 @@ impl Prune for MySql {
     async fn plan_pruning(conn: &mut MySqlConnection, scope: Scope<'_>, _: u32) -> sqlx::Result<Vec<ConsumerClaims>> {
         const TYPE: &str = "SELECT CAST(data_type AS CHAR) FROM information_schema.columns \
              WHERE table_schema = DATABASE() AND table_name = 'processed_messages' AND column_name = 'processed_at'";
+
+        // Refuse to prune unless `processed_at` is a `timestamp`, because another type would not compare correctly with
+        // the database's clock.
         let query = sqlx::query_scalar(TYPE).persistent(false);
         let kind: String = query.fetch_one(&mut *conn).await?;
         check_type(&kind, "timestamp")?;
@@ -137,6 +140,8 @@ impl Prune for MySql {
             let Some(oldest) = oldest else { continue };
             let whole = oldest.split('.').next().map(str::parse::<i64>);
             let oldest_second = whole.and_then(Result::ok).unwrap_or_default();
+
+            // Message keys and business keys have separate retention periods. `None` keeps them forever.
             for ClaimWindow {
                 seconds,
                 are_business_keys,
@@ -189,11 +194,14 @@ impl Prune for MySql {
         sqlx::raw_sql(UNLOCK).execute(conn).await.map(drop)
     }
 
+    /// Removes the consumer's next `chunk.claims` expired claims, and moves the cursor in `portion` past them. Returns
+    /// what was removed, and whether that was the last chunk.
     async fn take_chunk(
         conn: &mut MySqlConnection,
         portion: &mut ConsumerClaims,
         chunk: Chunk<'_>,
     ) -> sqlx::Result<ChunkResult> {
+        // Find the oldest expired claims after the cursor, which is a time and a key. This query locks nothing.
         let (time, key) = portion.after.take().unwrap_or_else(|| ("0".to_owned(), Vec::new()));
         let oldest = bind(OLDEST, chunk.bounds, portion)
             .bind(time.clone())
@@ -211,6 +219,8 @@ impl Prune for MySql {
             is_done: oldest.len() < usize::try_from(chunk.claims).unwrap_or(usize::MAX),
             ..ChunkResult::default()
         };
+
+        // Lock and delete those claims by their keys.
         for keys in found.chunks(KEYS_OF_A_STATEMENT) {
             take_keys(conn, portion, keys, chunk.takes, &mut taken).await?;
         }
@@ -230,6 +240,9 @@ fn bind(sql: &str, bounds: &Bounds, portion: &ConsumerClaims) -> sqlx::query::Qu
 }
 
 /// Locks the claims that are still past the retention period and not locked by anybody else, and removes them.
+///
+/// `archive` says whether the claims are also copied to the archive's table, or returned as rows. The results are added
+/// to `taken`.
 async fn take_keys(
     conn: &mut MySqlConnection,
     portion: &ConsumerClaims,
@@ -254,6 +267,8 @@ async fn take_keys(
         .push_bind(cutoff)
         .push(" FOR UPDATE SKIP LOCKED");
     let rows = lock.build().persistent(false).fetch_all(&mut *conn).await?;
+
+    // Note if claims were skipped, so that the next run searches this part of the table again.
     taken.has_locked |= rows.len() < keys.len();
     let keys: Vec<Vec<u8>> = rows.iter().map(|row| row.try_get(0)).collect::<Result<_, _>>()?;
     if keys.is_empty() {
@@ -267,6 +282,8 @@ async fn take_keys(
     };
     for statement in statements {
         let mut statement = by_keys(statement, consumer, &keys);
+
+        // The statement's text depends on the number of keys, so keep only the one for a full list prepared.
         let is_full = keys.len() == KEYS_OF_A_STATEMENT;
         let statement = statement.build().persistent(is_full);
         statement.execute(&mut *conn).await?;

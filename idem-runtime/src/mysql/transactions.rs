@@ -106,11 +106,13 @@ impl Transactions for MySql {
         tx_state.group.as_mut().ok_or_else(desynced)?.stop_waiting(conn).await
     }
 
+    /// Checks that the transaction still holds the claim (the seal), commits it, and restores the session's settings.
     async fn seal_and_commit(
         conn: &mut MySqlConnection,
         tx_state: &mut TxState,
         _returns_to_pool: bool,
     ) -> Result<(), CommitFailure> {
+        // In the usual case, the claim has turned `autocommit` off, and the transaction is still open.
         if tx_state.is_manual() {
             // Once `commit` succeeds, a failure to restore the session does not fail the delivery. But the connection
             // is closed then, so that it cannot go on to claim in another database.
@@ -209,6 +211,9 @@ impl Transactions for MySql {
 
     /// Rolls a delivery back, and restores the session's settings. In the delivery's own transaction, it also sends
     /// UNLOCK TABLES, because the locks of a handler's LOCK TABLES would otherwise remain.
+    ///
+    /// `outer` is sqlx's transaction depth before the delivery began, which is 0 unless it joined a caller's
+    /// transaction.
     async fn undo(conn: &mut MySqlConnection, tx_state: &mut TxState, outer: usize, _: bool) -> sqlx::Result<()> {
         if outer == 0 {
             tx_state.restore_after(conn, &tx_state.rollback()).await?;
@@ -239,10 +244,13 @@ impl Transactions for MySql {
                 Self::lower_depth(conn, outer).await
             }
             Err(error) => Err(error),
+            // The handler left nested transactions open, whose savepoints the rollback has removed. Recreate them, so
+            // that sqlx can roll back level by level.
             Ok(()) if nesting::depth::<Self>(conn) > outer + 1 => {
                 set_levels(conn, outer).await?;
                 transactions::roll_back_to::<Self>(conn, outer).await
             }
+            // Only sqlx's depth is left to lower, so queue that rollback without waiting.
             Ok(()) => {
                 Self::drop_to(conn, outer);
                 Ok(())
@@ -313,6 +321,8 @@ impl Transactions for MySql {
         true
     }
 
+    /// Runs `statement` in the caller's transaction. Returns `false`, and writes nothing, if that transaction has
+    /// ended.
     #[cfg(feature = "outbox")]
     async fn write_if_open(conn: &mut MySqlConnection, statement: String) -> sqlx::Result<bool> {
         /// Detects an open transaction on MySQL, which has no `@@in_transaction` but refuses SET TRANSACTION while one
@@ -323,19 +333,24 @@ impl Transactions for MySql {
         const TRANSACTION_IN_PROGRESS: u16 = 1568;
         const READ_ONLY_TRANSACTION: u16 = 1792;
         let nonce = next_nonce();
+
+        // Send the users' data ahead as parameters, so that it never appears in the statement's text.
         let statement = stage(conn, statement, nonce).await?;
+
+        // Ask whether a transaction is open. MariaDB answers in the second column, and MySQL by refusing `PROOF`, in
+        // which case only the first of the three statements completes.
         let select = format!(
             "SELECT CAST({nonce} AS UNSIGNED), CAST(/*M!100000 @@in_transaction + */ 0 AS UNSIGNED), \
              CAST(@@autocommit AS UNSIGNED); {PROOF}"
         );
         let mut result = query(conn, select).await;
-        let is_refused = result
+        let is_open_on_mysql = result
             .error
             .take_if(|error| has_number(error, TRANSACTION_IN_PROGRESS))
             .is_some();
-        let result = result.whole(nonce, if is_refused { 1 } else { 3 })?;
+        let result = result.whole(nonce, if is_open_on_mysql { 1 } else { 3 })?;
         let row = result.first(nonce)?;
-        if !is_refused && row.try_get::<u64, _>(1)? == 0 {
+        if !is_open_on_mysql && row.try_get::<u64, _>(1)? == 0 {
             return Ok(false);
         }
         let is_manual = row.try_get::<u64, _>(2)? == 0;

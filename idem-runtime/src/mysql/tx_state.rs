@@ -107,7 +107,10 @@ impl TxState {
     /// Restores the session's settings after a claim that failed, and so removes the write guard, which keeps the
     /// session read-only outside the transaction. The delivery's own transaction is rolled back as well.
     pub(crate) async fn lift(&self, conn: &mut MySqlConnection, options: ClaimOptions<'_>) -> sqlx::Result<()> {
+        // This assignment restores the lock timeout, if the claim changed it.
         let lift = lift_limit(options.in_flight);
+
+        // Leave the caller's transaction and its settings alone.
         if options.joins {
             let text = format!("SET @idem_joins = NULL{lift}");
             return MySql::run(conn, AssertSqlSafe(text)).await;
@@ -154,6 +157,7 @@ impl TxState {
         let is_fresh = claimed.is_fresh;
         match &mut self.captured {
             Some(captured) => {
+                // The check before COMMIT releases the savepoint of the latest claim, which `mark` names.
                 captured.mark = mark;
                 captured.is_guarded |= is_fresh;
                 captured.is_manual |= !options.joins && is_fresh;
@@ -162,7 +166,10 @@ impl TxState {
                 self.captured = Some(CapturedState {
                     mark,
                     session: Settings::new(row)?,
+                    // A new claim leaves the session read-only outside this transaction. A caller's transaction needs
+                    // no such guard.
                     is_guarded: options.joins || is_fresh,
+                    // `autocommit` stays off, unless the delivery's only claim was a duplicate.
                     is_manual: !options.joins && (is_fresh || !claimed.is_one),
                     proof: claimed.proof,
                     is_standalone: row
@@ -369,12 +376,16 @@ async fn restore(conn: &mut MySqlConnection, before: &Settings, now: &Settings) 
             _ => "SET ROLE NONE".to_owned(),
         });
     }
+
+    // The handler has stopped the session's clock with `SET timestamp`, which would give later claims an old time.
     if now.is_frozen {
         statements.push("SET SESSION timestamp = DEFAULT".to_owned());
     }
     if statements.is_empty() {
         return Ok(());
     }
+
+    // Select a unique number first, to prove that the result is not left over from a cancelled statement.
     let count = statements.len();
     let nonce = next_nonce();
     let text = format!("SELECT CAST({nonce} AS UNSIGNED); {}", statements.join("; "));

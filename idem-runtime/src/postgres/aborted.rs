@@ -50,12 +50,16 @@ async fn abort_again(conn: &mut PgConnection, outer: usize) -> sqlx::Result<()> 
             return Err(error);
         }
     }
+
+    // Close the levels above `outer`, or reopen the one that sqlx has rolled back.
     while nesting::depth::<Postgres>(conn) > outer {
         nesting::rollback::<Postgres>(conn).await?;
     }
     if nesting::depth::<Postgres>(conn) < outer {
         nesting::begin::<Postgres>(conn, None).await?;
     }
+
+    // `ABORT` divides by zero, so it has to fail: with that error, or because the transaction is already aborted.
     match sqlx::raw_sql(ABORT).execute(conn).await {
         Err(error)
             if matches!(

@@ -32,7 +32,8 @@ pub(crate) struct BareClaim {
 }
 
 impl BareClaim {
-    /// Adds BEGIN and the claim to the packet.
+    /// Adds BEGIN and a plain INSERT of the claim to the packet, for a worker's connection whose session settings are
+    /// `known`. Returns what is needed to read the INSERT's result once the packet is sent.
     pub(crate) fn add(
         packet: &mut Packet<'_>,
         pipelined: PipelinedBegin<KeptSession>,
@@ -50,6 +51,8 @@ impl BareClaim {
         // run.
         packet.prepare(&known.seal);
         packet.execute(&INSERT, &[format!("'{nonce}'"), quote(consumer), quote(key)]);
+
+        // Give the handler's body the session's own lock timeout again.
         packet.push(&known.restore_lock_timeout);
         Self {
             nonce,

@@ -43,6 +43,8 @@ pub(super) async fn commits_in_one_phase(conn: &mut PgConnection) -> sqlx::Resul
     Ok(examine(conn).await?.iter().any(|finding| finding.check == "two-phase"))
 }
 
+/// Builds the doctor's finding for the table `name` on a Citus cluster. `place` says what is wrong with it: it is
+/// distributed, it is or would be on a worker node, or it lacks the trigger for two-phase commits.
 fn finding(name: &str, place: &str) -> Finding {
     match place {
         "distributed" => Finding::distributed(name),

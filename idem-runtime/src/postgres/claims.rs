@@ -122,7 +122,8 @@ impl Claims for Postgres {
         are_new(&row.await?, rows).map(InsertOutcome::New)
     }
 
-    /// Uses an upsert if the version may be the first of its key. Any other version can only update an existing claim.
+    /// Raises the key's stored version to `version`, and returns `false` if it may not follow the stored one. Uses an
+    /// upsert if the version may be the first of its key. Any other version can only update an existing claim.
     async fn advance(
         conn: &mut PgConnection,
         options: ClaimOptions<'_>,
@@ -135,12 +136,17 @@ impl Claims for Postgres {
         } else {
             &UPDATE_VERSION
         };
+
+        // `floor` stands in for the stored version if the key has none. `lowest` is the lowest stored version that this
+        // one may follow: its predecessor under `gapless`, and otherwise any.
         let values = vec![
             Value::Text(key.to_owned()),
             Value::Number(version.number),
             Value::Number(version.floor()),
             Value::Number(version.lowest()),
         ];
+
+        // The version was applied if the statement changed its row.
         is_one(&claiming.run(conn, options, tx_state, 1, values).await?)
     }
 
@@ -161,6 +167,8 @@ impl Claims for Postgres {
         stored(&query.fetch_all(conn).await?, nonce, claim_keys.len())
     }
 
+    /// Writes the body's value into the claims with these keys, and returns how many rows were updated. The keys all
+    /// belong to one table.
     async fn store(
         conn: &mut PgConnection,
         options: ClaimOptions<'_>,
@@ -185,6 +193,8 @@ impl Claims for Postgres {
                 keys.join(", ")
             )
         };
+
+        // Send the value ahead as a parameter, so that users' data never appears in the statement's text.
         let update = Box::pin(stage(conn, update)).await?;
         // Send the seal (the check that this is still the claim's transaction) in front of the UPDATE. If the handler
         // has ended the transaction, the seal fails and the UPDATE does not run. The seal also restores the session

@@ -23,12 +23,15 @@ pub(crate) async fn seal_and_commit(
     tx_state: &mut TxState,
     next_claim: &mut (dyn FnMut() -> Option<NextClaim> + Send),
 ) -> Result<Option<TxState>, CommitFailure> {
-    // Do not remember the session of a connection on which sqlx keeps no prepared statements. Programs turn those off
-    // for a pooler, where a duplicate could not safely read its claim after `bare_claim::roll_back_duplicate`.
+    // `Examined` means that the worker will remember this session's settings after the commit, and use a cheaper claim
+    // from then on. That claim needs a second transaction to read a duplicate, which is unsafe behind a pooler. A
+    // disabled statement cache suggests a pooler, so fall back to `General`, which remembers nothing.
     if matches!(tx_state.sealing, Sealing::Examined(_)) && conn.cached_statements_size() == 0 {
         tx_state.sealing = Sealing::General;
     }
 
+    // Build the packet, which is sent in one round trip: the seal, the INSERT of the events, and COMMIT. The seal
+    // selects `nonce`, a unique number that proves that the result belongs to this packet.
     let nonce = next_nonce();
     let session = tx_state.pipelined.as_ref().map(|pipelined| &pipelined.session);
     let mut packet = Packet::new(session);
@@ -36,6 +39,7 @@ pub(crate) async fn seal_and_commit(
     if let Some(events) = tx_state.after_seal.take() {
         match Box::pin(events.stage(conn, &mut packet)).await {
             Ok(()) => {}
+            // The session's prepared statements are not the expected ones, as happens behind a pooler.
             Err(error) if is_disagreement(&error) => return Err(CommitFailure::Unprepared(error)),
             Err(error) => return Err(CommitFailure::Seal(error)),
         }
@@ -50,6 +54,7 @@ pub(crate) async fn seal_and_commit(
         "COMMIT AND CHAIN"
     });
 
+    // Append the BEGIN and the claim of a delivery that is waiting for a connection, which saves it a round trip.
     let mut chained = None;
     if let (Some(session), Sealing::Known(known)) = (session, &tx_state.sealing)
         && let Some(next) = next_claim()
@@ -63,6 +68,9 @@ pub(crate) async fn seal_and_commit(
     }
 
     let mut result = packet.send(conn).await;
+
+    // If unexpected prepared statements stopped the packet before its COMMIT, the message is not at fault. Make the
+    // pool stop using its prepared seal for a while.
     let is_before_commit = result.done.len() < before_commit;
     if let Some(error) = result.error.take_if(|error| is_before_commit && is_disagreement(error)) {
         if let Sealing::Pooled { shortcut, .. } = &tx_state.sealing {
@@ -80,6 +88,7 @@ pub(crate) async fn seal_and_commit(
     }
     committed(&mut result, nonce, before_commit)?;
 
+    // The commit has succeeded, so the worker can rely on the session's settings from now on.
     if let (Some(session), Sealing::Examined(known)) = (session, std::mem::take(&mut tx_state.sealing)) {
         session.remember(*known);
     }
@@ -110,14 +119,22 @@ pub(crate) fn begin(isolation: Option<Isolation>) -> &'static str {
     }
 }
 
-/// Adds the check that has to pass before COMMIT. Its first statement selects the nonce.
+/// Adds the *seal* to the packet: the check before COMMIT, which fails unless the transaction still holds the claim. It
+/// also restores the session's settings. The claim has chosen the cheapest form that this connection allows.
+///
+/// The first statement of each form selects `nonce`, a unique number by which the caller recognises the result.
 fn add_seal(packet: &mut Packet<'_>, tx_state: &TxState, nonce: i64) {
+    // A shared transaction has an open cursor that makes any COMMIT fail. Closing that cursor serves as the seal,
+    // because it fails in any other transaction.
     if tx_state.group.is_some() {
         return group::lift_guard(packet, nonce);
     }
     match &tx_state.sealing {
+        // The default: pass the transaction's id and the settings to restore as arguments.
         Sealing::General => packet.execute(&SEAL, &tx_state.seal(nonce)),
+        // The same check on a pool's connection, as a statement that stays prepared there.
         Sealing::Pooled { is_prepared, .. } => shortcut::seal(packet, *is_prepared, &tx_state.seal(nonce)),
+        // A worker's connection whose settings the claim has just read. The worker remembers them after the commit.
         Sealing::Examined(_) => {
             packet.execute(&SEAL, &tx_state.seal(nonce));
             // Shorten the TCP keepalives for the whole session, so that later claims on this worker's connection need
@@ -126,6 +143,8 @@ fn add_seal(packet: &mut Packet<'_>, tx_state: &TxState, nonce: i64) {
                 packet.push(statement);
             }
         }
+        // A worker's connection whose settings are remembered. Its seal has them built in, and only needs the
+        // transaction's id. No transaction has the id -1, so the seal fails if the id is unknown.
         Sealing::Known(known) => {
             let xid = tx_state.xid().unwrap_or(-1);
             packet.execute(&known.seal, &[format!("'{nonce}'"), format!("'{xid}'")]);

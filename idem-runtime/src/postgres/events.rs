@@ -41,6 +41,7 @@ impl EventInsert {
 
         let sql = Postgres::SYNTAX;
         match events {
+            // The prepared INSERT takes a single event. Anything else is sent as text.
             [event] if may_prepare && event.headers.is_ascii() => Self::Prepared {
                 constants: vec![
                     format!("'{}'", event.key_hash),

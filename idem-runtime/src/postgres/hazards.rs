@@ -120,11 +120,15 @@ fn obstacle(name: &str) -> Option<Kind> {
 /// Checks the session before the first body of a shared transaction runs, and records the settings to restore after
 /// each body. Its queries select no nonce to prove that the results are their own, because the claim has just proved
 /// that no earlier result is left on the connection.
+///
+/// Returns an objection if the session makes it unsafe to share a transaction.
 pub(crate) async fn before_turns(
     conn: &mut PgConnection,
     group: &mut GroupState,
     survey: &Survey,
 ) -> sqlx::Result<Option<Objection>> {
+    // List the settings that a body may change: a fixed list, and those that the database's functions use. Searching
+    // the catalog for the latter is slow, so `survey` caches them.
     let mut names: Vec<String> = SETTINGS.split(' ').chain(SEALED).map(str::to_owned).collect();
     if survey.is_due() {
         let select = sqlx::query_scalar(SETTINGS_OF_FUNCTIONS.as_str()).persistent(false);
@@ -135,13 +139,19 @@ pub(crate) async fn before_turns(
     names.extend(survey.settings().iter().cloned());
     let select = sqlx::query_as(VALUES).persistent(group.options.persistent);
     let settings: Vec<(String, String, bool)> = select.bind(names).bind(SEALED).fetch_all(conn).await?;
-    for (name, value, is_set) in settings {
+    for (name, value, may_select_tenant) in settings {
+        // With one snapshot for the whole transaction, later bodies would not see what others have committed since.
         if name == "transaction_isolation" && Postgres::keeps_snapshot(&value) {
             return Ok(Some(Objection::Hazard(Kind::ISOLATION.hazard(value))));
         }
-        if is_set && !group.options.has_tenant {
+
+        // The session has changed a setting that could select a tenant, so deliveries of different tenants might end up
+        // in one transaction.
+        if may_select_tenant && !group.options.has_tenant {
             return Ok(Some(Objection::Hazard(Kind::SESSION.hazard(name))));
         }
+
+        // The settings in `SEALED` are restored by the check before COMMIT instead.
         if !SEALED.contains(&name.as_str()) {
             group.settings.push(name);
             group.values.push(value);
@@ -180,6 +190,8 @@ pub(crate) async fn examine(conn: &mut PgConnection, turn_limit: Duration) -> sq
         AND relnamespace IN (SELECT oid FROM pg_namespace WHERE nspname = ANY (current_schemas(false)))";
     const SERVER: &str = "SELECT current_setting('default_transaction_isolation'), setting::int8 FROM pg_settings WHERE name = 'deadlock_timeout'";
     let mut hazards = Vec::new();
+
+    // Report the hazards that forbid sharing a transaction (`obstacle`), and triggers whose behaviour it changes.
     for row in Postgres::query(conn, hazards_of(TABLES)).await?.rows {
         let name = row.text(0)?;
         if let Some(kind) = obstacle(&name) {

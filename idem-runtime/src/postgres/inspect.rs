@@ -77,6 +77,8 @@ impl Inspect for Postgres {
         hazards::examine(conn, turn_limit).await
     }
 
+    /// Adds the doctor's findings about the session and the tables of claims. Returns whether `processed_messages`
+    /// exists. `day_window` is how long daily partitions are kept, unless that is forever.
     async fn examine_all(
         conn: &mut PgConnection,
         day_window: Option<Duration>,
@@ -105,6 +107,8 @@ impl Inspect for Postgres {
         Ok(has_table)
     }
 
+    /// Checks the database's encoding and the definitions of both tables of claims. Returns whether
+    /// `processed_messages` exists and is idem's.
     async fn examine_claims(conn: &mut PgConnection, findings: &mut Vec<Finding>) -> sqlx::Result<bool> {
         let encoding: String = scalar(conn, "SELECT getdatabaseencoding()::text", &[]).await?;
         // Accept `SQL_ASCII` besides UTF-8, because it stores bytes unchanged, and so keeps different keys different.
@@ -115,14 +119,19 @@ impl Inspect for Postgres {
         let has_table = is_in_search_path(conn, "processed_messages", findings).await?;
         if has_table {
             let names: Vec<String> = scalars(conn, NAMES, &[]).await?;
+
+            // A table that lacks the basic columns belongs to another program, so further checks would only mislead.
             if let Some(foreign) = Finding::foreign(&names) {
                 findings.push(foreign);
                 return Ok(false);
             }
+
+            // Check the table's definition, that it has the columns of this release, and what refers to it.
             table(conn, "processed_messages", &["consumer", "message_id"], findings).await?;
             columns(Self::run(conn, SELECT_COLUMNS).await, findings)?;
             neighbours(conn, findings).await?;
         } else if !findings.iter().any(|finding| finding.check == "search-path") {
+            // Report the table as missing only if no finding has explained why it cannot be found.
             findings.push(Finding::no_table(" in the search path"));
         }
         if is_in_search_path(conn, "processed_messages_by_day", findings).await? {
@@ -181,6 +190,7 @@ async fn is_in_search_path(conn: &mut PgConnection, name: &str, findings: &mut V
     Ok(is_found)
 }
 
+/// Reports the session's settings that may lose commits, cause retries, or prevent writes.
 async fn session(conn: &mut PgConnection, findings: &mut Vec<Finding>) -> sqlx::Result<()> {
     let (synchronous_commit, fsync, isolation, standby, read_only): (String, String, String, bool, String) =
         row(conn, SESSION, &[]).await?;

@@ -44,6 +44,8 @@ impl Operations for sqlx::Postgres {
         limit_waits: None,
     };
 
+    /// Counts each consumer's claims, ordered by the consumer's name. If `estimate` has the table's size, the counts
+    /// are extrapolated from a sample of about `SAMPLE` rows.
     async fn claims_by_consumer(pool: &PgPool, table: Table, estimate: Option<Size>) -> sqlx::Result<Vec<Consumer>> {
         let operator = Operator::new(pool);
         let Some(size) = estimate else {

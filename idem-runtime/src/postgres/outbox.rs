@@ -89,7 +89,8 @@ fn without_relay(schemas: &[String], due_for: u32) -> String {
     format!("{BOUND}; {}", selects.collect::<Vec<_>>().join("; "))
 }
 
-/// Listens on a connection outside the user's pool, until that connection fails or goes silent.
+/// Listens for published events on a connection outside the user's pool, and notifies `wakeup` of each. It only ever
+/// returns `None`, when that connection fails or does not answer within `deadline`.
 async fn listen(pool: &PgPool, wakeup: &Event, deadline: Duration) -> Option<Infallible> {
     let options = (*pool.connect_options()).clone();
     // Never listen behind a pooler, where notifications would go to whichever client has the session. If the test for a
@@ -97,15 +98,19 @@ async fn listen(pool: &PgPool, wakeup: &Event, deadline: Duration) -> Option<Inf
     if pooler::is_present(&options).await.ok()? {
         return std::future::pending().await;
     }
-    let own = PgPoolOptions::new().max_lifetime(None).idle_timeout(None);
-    let own = own.acquire_timeout(deadline).connect_lazy_with(options);
-    let mut listener = PgListener::connect_with(&own).await.ok()?;
+    let listener_pool = PgPoolOptions::new().max_lifetime(None).idle_timeout(None);
+    let listener_pool = listener_pool.acquire_timeout(deadline).connect_lazy_with(options);
+    let mut listener = PgListener::connect_with(&listener_pool).await.ok()?;
     loop {
         // Repeat LISTEN as a heartbeat. The server ignores the repetition, but its answer distinguishes a quiet channel
         // from a dead connection.
         let listen = listener.execute(AssertSqlSafe("LISTEN idem_outbox"));
         timeout(deadline, listen).await.ok()?.ok()?;
+
+        // Wake all relays, because events may have been published while nobody listened.
         wakeup.notify(usize::MAX);
+
+        // Pass notifications on until the channel has been quiet for a while. Return if the connection is lost.
         while let Ok(received) = timeout(3 * deadline, listener.try_recv()).await {
             received.ok()??;
             wakeup.notify(usize::MAX);

@@ -179,6 +179,8 @@ impl Days {
         }
         let mut pruned = Pruned::default();
         let mut guard = self.connect().await.map_err(PruneError::Database)?;
+
+        // Refuse tables that a newer release has migrated. Then raise the retention periods to those in the database.
         let known = format::check_on(&mut guard, Step::Days).await;
         known.map_err(PruneError::Database)?;
         let windows = self.windows_in_force(&mut guard).await.map_err(PruneError::Database)?;

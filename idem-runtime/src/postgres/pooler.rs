@@ -45,6 +45,8 @@ pub(super) async fn is_present(options: &PgConnectOptions) -> sqlx::Result<bool>
     Ok(observe(options, false).await?.is_pooled())
 }
 
+/// Tests whether there is a connection pooler in front of the server, and whether prepared statements work through it.
+/// Returns the doctor's finding, or `None` if the connection is direct.
 pub(super) async fn examine(options: &PgConnectOptions) -> Option<Finding> {
     match observe(options, true).await {
         Err(error) => Some(Finding::warning(

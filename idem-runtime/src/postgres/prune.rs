@@ -163,12 +163,17 @@ impl Prune for Postgres {
         Ok(())
     }
 
+    /// Deletes the expired claims in a range of the table's pages, and returns how many. One statement covers the whole
+    /// range, so the result is always `is_done`.
     async fn take_chunk(conn: &mut PgConnection, pages: &mut Pages, chunk: Chunk<'_>) -> sqlx::Result<ChunkResult> {
+        // Choose by what the archive needs: nothing, copies in its table, or the rows themselves for a file.
         let sql = match chunk.takes {
             Takes::Nothing => TAKE,
             Takes::Copies => TAKE_COPIES,
             Takes::Rows => TAKE_ROWS,
         };
+
+        // A position encodes a page and a row within it. Format it as PostgreSQL's physical row address.
         let ctid = |position: i64| format!("({},{})", position / ROWS_OF_A_PAGE, position % ROWS_OF_A_PAGE);
         let taking = bind(sql, chunk.bounds).bind(ctid(pages.first)).bind(ctid(pages.end));
         let rows = taking.fetch_all(conn).await?;
@@ -176,6 +181,8 @@ impl Prune for Postgres {
             is_done: true,
             ..ChunkResult::default()
         };
+
+        // `TAKE_ROWS` returns the claims, and the other statements only their counts. A business key starts with `|`.
         if chunk.takes == Takes::Rows {
             taken.rows = rows.iter().map(|row| removed(row, false)).collect::<Result<_, _>>()?;
             let business_keys = taken.rows.iter().filter(|row| row.message_id.starts_with('|'));
@@ -204,6 +211,8 @@ impl Prune for Postgres {
         let Some((index, pages_of_a_range)) = rows::<(i64, i64)>(conn, FIND, &[]).await?.pop() else {
             return Ok(());
         };
+
+        // List the index's ranges that overlap the pruned pages, each once, and then the first page of each.
         let pages_of_a_range = pages_of_a_range.max(1);
         let range = |position: i64| position / ROWS_OF_A_PAGE / pages_of_a_range;
         let mut ranges: Vec<i64> = Vec::new();

@@ -98,10 +98,13 @@ struct ClaimReport<'r> {
 }
 
 impl<'r> ClaimReport<'r> {
-    /// Parses the report. Returns `None` in the cases that only the full checks can handle or explain: an encoding that
-    /// may change keys, a line break in a name, or a claim that Citus wrote on another node.
+    /// Parses what the claim reports about itself and its session: one text, with a value on each line. Returns `None`
+    /// in the cases that only the full checks can handle or explain: an encoding that may change keys, a line break in
+    /// a name, or a claim that Citus wrote on another node.
     fn read(row: &'r PgRow) -> Option<Self> {
         let lines: Vec<&str> = row.try_get::<&str, _>(1).ok()?.split('\n').collect();
+
+        // The two literals are the encodings of the database and of the client.
         let [count, xid, "UTF8" | "SQL_ASCII", "UTF8", detail, user, role, path, _] = lines[..] else {
             return None;
         };
@@ -167,13 +170,18 @@ pub(crate) async fn claim(
     consumer: &str,
     key: &str,
 ) -> sqlx::Result<Option<bool>> {
+    // The connection's previous delivery has already inserted this claim, in the round trip of its COMMIT.
     if let Some(chained) = tx_state.chained.take() {
         let is_own = chained.consumer == consumer && chained.key == key;
         return if is_own { Ok(Some(true)) } else { Err(desynced()) };
     }
+
     let Some((shortcut, isolation)) = tx_state.shortcut.take() else {
         return Ok(None);
     };
+
+    // A worker's connection (`pipelined`) remembers its session's settings after its first commit. If they are known, a
+    // plain INSERT is enough. Otherwise the claim also has to report them.
     let is_pipelined = tx_state.pipelined.is_some();
     let known = tx_state
         .pipelined
@@ -188,6 +196,7 @@ pub(crate) async fn claim(
     // Box the future, so that its size is not added to this function's future. A delivery whose claim another delivery
     // already made returns above, and never needs it.
     let Ok(claimed) = Box::pin(timeout(DEADLINE, claiming)).await else {
+        // The claim met a wait that its lock timeout does not cover. Make the pool avoid the shortcut for a while.
         shortcut.refuse();
         return Err(io::Error::new(io::ErrorKind::TimedOut, "the claim has had no answer for ten seconds").into());
     };
@@ -200,6 +209,8 @@ pub(crate) async fn claim(
         Err(error) if objects(&shortcut, &error) || is_pipelined && is_disagreement(&error) => {}
         Err(error) => return Err(error),
     }
+
+    // Roll back, and prepare a new transaction for the ordinary claim.
     start_again(conn, tx_state, isolation).await?;
     Ok(None)
 }
@@ -222,10 +233,15 @@ async fn claim_in_known_session(
     if let Some(error) = result.error {
         return Err(error);
     }
+
+    // The INSERT returns no row for a duplicate. An empty result could also be left over from another statement, so the
+    // rollback checks that the connection is in step.
     let Some(row) = result.rows.first() else {
         bare_claim::roll_back_duplicate(conn, tx_state).await?;
         return Ok(Some(false));
     };
+
+    // The claim cannot be used if a pooler ran it in another session, or Citus wrote it on another node.
     let Some(claimed) = claim.read(row)? else {
         return Ok(None);
     };
@@ -242,6 +258,7 @@ async fn claim_with_report(
     consumer: &str,
     key: &str,
 ) -> sqlx::Result<Option<bool>> {
+    // A worker's connection (`pipelined`) sends BEGIN with the claim. On a pool's connection, BEGIN was already sent.
     let nonce = next_nonce();
     let row = if let Some(pipelined) = &tx_state.pipelined {
         begin_and_claim(conn, pipelined, nonce, consumer, key).await?
@@ -249,6 +266,8 @@ async fn claim_with_report(
         let claim = sqlx::query(POOLED_CLAIM.sql.as_str()).bind(nonce).bind(consumer);
         claim.bind(key).fetch_optional(&mut *conn).await?
     };
+
+    // The row must repeat the unique number `nonce`. Otherwise it is left over from a cancelled statement.
     let row = row.ok_or_else(desynced)?;
     check(&row, nonce)?;
     let Some(report) = ClaimReport::read(&row) else {
@@ -258,6 +277,7 @@ async fn claim_with_report(
     // Choose the form of the seal, the check before COMMIT. The default form stays for a duplicate, which does not
     // commit, and for a connection that keeps no prepared statements.
     if let Some(pipelined) = &tx_state.pipelined {
+        // Let the worker remember these settings after the commit, unless it has found itself behind a pooler.
         if report.is_fresh
             && !pipelined.session.is_abandoned()
             && let Some(examined) = report.examined_session()
@@ -265,11 +285,14 @@ async fn claim_with_report(
             tx_state.sealing = Sealing::Examined(Box::new(examined));
         }
     } else if report.xid.is_some() && conn.cached_statements_size() > 0 {
+        // Use a seal that stays prepared on this connection. `detail` says whether it is prepared already.
         tx_state.sealing = Sealing::Pooled {
             shortcut: shortcut.clone(),
             is_prepared: report.detail == "t",
         };
     }
+
+    // Save the transaction's id and the settings, which the seal checks and restores.
     tx_state.set_alone(nonce, report.xid, report.settings);
     Ok(Some(report.is_fresh))
 }

@@ -74,12 +74,17 @@ impl Delivery<'_> {
         let message = self.request()?;
         let request = Request::Message(message);
         let effect = Effect::new(effect).inspect_err(|error| Trace::refused(message.consumer, error))?;
+
         let mut trace = Trace::start(request);
         let mut driver = Driver::new();
+
+        // The source's in-memory cache may already know the message, so that no connection is needed.
         let taken = driver.look_up(source, request, Begin::Separate);
         if let SourceAnswer::Known(decision) = taken {
             return Ok(Outcome::from_decision(&decision, None, trace)?);
         }
+
+        // Connect, and try the claim and the effect as one statement.
         let tried = trace.within(async {
             driver.connect(taken).await?;
             let guard = driver.slot.guard().await?;
@@ -87,6 +92,7 @@ impl Delivery<'_> {
         });
         match tried.await {
             Ok((StatementResult::Applied(rows), _)) => {
+                // Let the source's cache remember the message.
                 if let Some(on_commit) = driver.on_commit.take() {
                     on_commit();
                 }
@@ -98,6 +104,7 @@ impl Delivery<'_> {
                 None,
                 trace,
             )?),
+            // The statement could not be used, or has changed nothing. Run an ordinary transaction instead.
             Ok((StatementResult::Nothing, persistent)) => {
                 let started = Box::pin(start_with(&mut driver, SourceAnswer::Nothing, request, trace)).await?;
                 Box::pin(effect.after_claim(started, persistent)).await
@@ -159,12 +166,16 @@ impl Effect {
         guard: &mut ConnectionGuard<'_, Postgres>,
         message: &MessageRequest<'_>,
     ) -> Result<StatementResult, Error> {
+        // The statement commits by itself, so it cannot be part of a transaction or of a dead letter's replay. It also
+        // has to be kept prepared, and to have a value for each of the effect's parameters.
         let is_alone = !guard.joins && guard.letter().is_none() && nesting::depth::<Postgres>(guard.connection()) == 0;
         // The test kit needs an ordinary transaction, because it injects its faults between the transaction's steps.
         let fits = is_alone && guard.persistent && self.persistent && !failpoints::is_watched() && !self.lacks_values();
         if !fits {
             return Ok(StatementResult::Nothing);
         }
+
+        // It supports no option besides the key, such as a fingerprint or a version.
         let Some(key) = plain_key(message) else {
             return Ok(StatementResult::Nothing);
         };
@@ -174,18 +185,20 @@ impl Effect {
         // connection usable go in the inner one.
         let done = guard.run(|conn| async move {
             match run(conn, message.consumer, key, &effect, arguments).await {
+                // The statement may have committed before the connection was lost.
                 Err(error) if codes::classify(&error) == ErrorClass::Disconnected => Err(Error::CommitUnknown(error)),
                 Err(error) if is_refused(&error) => {
                     let text = format!("`execute` needs a single INSERT, UPDATE or DELETE without RETURNING: {error}");
                     Ok(Err(Error::database(Step::Execute)(sqlx::Error::InvalidArgument(text))))
                 }
+                // Any other error has rolled the statement back, so leave the outcome to an ordinary transaction.
                 done => Ok(Ok(done.unwrap_or(StatementResult::Nothing))),
             }
         });
         done.await?
     }
 
-    /// Runs the effect as the body of an ordinary delivery.
+    /// Runs the effect as the body of an ordinary delivery, whose claim has ended with `started`, and commits it.
     async fn after_claim(
         self,
         started: ClaimResult<'_, Postgres>,
@@ -195,6 +208,8 @@ impl Effect {
             ClaimResult::Fresh(claim, _) => claim,
             ClaimResult::Ended(decision, trace) => return Ok(Outcome::from_decision(&decision, None, trace)?),
         };
+
+        // The claim is known to be new, so the effect's `{fresh}` is simply true.
         let query = sqlx::query_with(AssertSqlSafe(self.with_condition("(true)")), self.arguments);
         let query = query.persistent(persistent && self.persistent);
         match claim.trace.share().within(query.execute(&mut *claim)).await {

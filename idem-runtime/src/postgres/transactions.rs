@@ -86,11 +86,14 @@ impl Transactions for Postgres {
         tx_state.search_path()
     }
 
+    /// Checks that the transaction still holds the claim (the seal), and commits it. `returns_to_pool` says that the
+    /// connection goes back to its pool right afterwards.
     async fn seal_and_commit(
         conn: &mut PgConnection,
         tx_state: &mut TxState,
         returns_to_pool: bool,
     ) -> Result<(), CommitFailure> {
+        // The closure offers no other delivery's claim to be sent along with this COMMIT.
         commit::seal_and_commit(conn, tx_state, &mut || None).await?;
         // sqlx has not seen the COMMIT, so send a ROLLBACK through sqlx to reset its transaction depth. Skip that on a
         // pipelined connection, where sqlx has to keep counting one transaction so that the next BEGIN can be sent with
@@ -176,15 +179,19 @@ impl Transactions for Postgres {
         release(conn, packet, nonce).await
     }
 
+    /// Rolls a delivery back after its body ran. `outer` is sqlx's transaction depth before the delivery began, which
+    /// is 0 unless it joined a caller's transaction.
     async fn undo(
         conn: &mut PgConnection,
         tx_state: &mut TxState,
         outer: usize,
         returns_to_pool: bool,
     ) -> sqlx::Result<()> {
+        // First close the nested transactions that the body left open.
         while nesting::depth::<Self>(conn) > outer + 1 {
             nesting::rollback::<Self>(conn).await?;
         }
+
         let is_open = nesting::depth::<Self>(conn) > outer;
         if outer == 0 {
             roll_back_own(conn, tx_state, is_open, returns_to_pool).await
@@ -358,12 +365,16 @@ async fn release(conn: &mut PgConnection, mut packet: Packet<'_>, nonce: i64) ->
 
 /// Rolls the delivery's own transaction back, and proves that the connection is in sync: the body may have left a
 /// result behind. Restores the session too, since no rollback undoes a SET that the body has committed by hand.
+///
+/// `is_open` says whether sqlx still counts the transaction as open.
 async fn roll_back_own(
     conn: &mut PgConnection,
     tx_state: &TxState,
     is_open: bool,
     returns_to_pool: bool,
 ) -> sqlx::Result<()> {
+    // One SELECT returns the unique number `nonce` as that proof, and restores the settings. After a shared
+    // transaction, `unlock` also releases the session's advisory locks.
     let nonce = next_nonce();
     let unlock = if tx_state.group.is_some() { group::UNLOCK } else { "" };
     let select = format!("SELECT {nonce}::pg_catalog.int8{}{unlock}", tx_state.restoring());

@@ -130,7 +130,9 @@ impl TxState {
         }
     }
 
-    /// Captures the state from a claim's result, which begins with [`COLUMNS`] columns for it.
+    /// Saves what the check before COMMIT needs from a claim's row: the transaction's id and the session's settings.
+    /// They are in its first [`COLUMNS`] columns. Fails if the row does not start with `nonce`, or has other columns,
+    /// because it is then left over from a cancelled statement.
     pub(crate) fn capture(&mut self, row: &PgRow, nonce: i64) -> sqlx::Result<()> {
         check(row, nonce)?;
         let wrong = |_| desynced();

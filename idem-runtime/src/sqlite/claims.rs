@@ -102,6 +102,7 @@ impl Claims for Sqlite {
         Ok(done.rows_affected() == 1)
     }
 
+    /// Inserts several claims, and returns whether each is new. The INSERT returns the keys of only the new ones.
     async fn insert_many(
         conn: &mut SqliteConnection,
         options: ClaimOptions<'_>,
@@ -141,7 +142,8 @@ impl Claims for Sqlite {
         Ok(InsertOutcome::New(are_new.collect()))
     }
 
-    /// Uses an upsert if the version may be the first of its key. Any other version can only update an existing claim.
+    /// Raises the key's stored version to `version`, and returns `false` if it may not follow the stored one. Uses an
+    /// upsert if the version may be the first of its key. Any other version can only update an existing claim.
     async fn advance(
         conn: &mut SqliteConnection,
         options: ClaimOptions<'_>,
@@ -154,6 +156,9 @@ impl Claims for Sqlite {
         } else {
             UPDATE_VERSION
         };
+
+        // `floor` stands in for the stored version if the key has none. `lowest` is the lowest stored version that this
+        // one may follow: its predecessor under `gapless`, and otherwise any.
         let done = sqlx::query(statement)
             .persistent(options.persistent)
             .bind(options.consumer)
@@ -166,6 +171,7 @@ impl Claims for Sqlite {
         Ok(done.rows_affected() == 1)
     }
 
+    /// Reads the consumer's claims with these keys. Keys without a claim are left out.
     async fn read(
         conn: &mut SqliteConnection,
         options: ClaimOptions<'_>,
@@ -178,6 +184,8 @@ impl Claims for Sqlite {
             );
             select.push_bind(options.consumer);
             push_keys(&mut select, claim_keys);
+
+            // The statement's text depends on the number of keys, so keep only the short ones prepared.
             let rows = select
                 .build()
                 .persistent(options.persistent && claim_keys.len() <= ROWS_KEPT)

@@ -67,6 +67,8 @@ impl Inspect for Sqlite {
         Ok((String::new(), group::deferred_keys(conn).await?))
     }
 
+    /// Adds the doctor's findings about the database's settings and the table of claims. Returns whether that table
+    /// exists.
     async fn examine_all(
         conn: &mut SqliteConnection,
         _: Option<Duration>,
@@ -78,9 +80,13 @@ impl Inspect for Sqlite {
             if !sqlx::query_scalar::<_, bool>(HAS_INDEX).fetch_one(&mut *conn).await? {
                 findings.push(Finding::no_index("(consumer, processed_at)", MIGRATE));
             }
+
+            // Check that the table has the columns of this release, that its times can be read, and what refers to it.
             columns(Self::run(conn, SELECT_COLUMNS).await, findings)?;
             findings.extend(Self::examine_times(conn).await?);
             references(conn, findings).await?;
+
+            // Test whether the file can be written, unless a finding already says that writes are refused.
             if findings.iter().all(|finding| finding.check != "rights") {
                 writing(conn, findings).await;
             }
@@ -88,6 +94,8 @@ impl Inspect for Sqlite {
         Ok(has_table)
     }
 
+    /// Checks the definition of `processed_messages`, and adds what is wrong to `findings`. Returns whether that table
+    /// exists and is idem's.
     async fn examine_claims(conn: &mut SqliteConnection, findings: &mut Vec<Finding>) -> sqlx::Result<bool> {
         // Read the table's columns. Here and in idem's other statements, the names of its columns are not quoted,
         // because SQLite takes the quoted name of a missing column for a string.
@@ -99,6 +107,8 @@ impl Inspect for Sqlite {
             findings.push(Finding::no_table(""));
             return Ok(false);
         }
+
+        // Report a temporary table, and tables of the same name in attached databases.
         search_path(conn, findings).await?;
         let views = "SELECT min(type = 'view') FROM pragma_table_list('processed_messages')";
         if sqlx::query_scalar(views).fetch_one(&mut *conn).await? {
@@ -106,10 +116,13 @@ impl Inspect for Sqlite {
             return Ok(false);
         }
         let names: Vec<String> = columns.iter().map(|column| column.name.clone()).collect();
+
+        // A table that lacks the basic columns belongs to another program, so further checks would only mislead.
         if let Some(foreign) = Finding::foreign(&names) {
             findings.push(foreign);
             return Ok(false);
         }
+
         keys_and_columns(conn, &columns, findings).await?;
         collations(conn, findings).await?;
         triggers(conn, findings).await?;
@@ -132,7 +145,8 @@ impl Inspect for Sqlite {
     }
 }
 
-/// Checks the primary key, the other columns and the unique indexes.
+/// Checks the primary key, the other columns and the unique indexes. SQLite cannot alter a column or a key, so the
+/// remedy is usually to recreate the table (`ANEW`).
 async fn keys_and_columns(
     conn: &mut SqliteConnection,
     columns: &[Column],
@@ -190,7 +204,7 @@ fn keeps_text(kind: &str) -> bool {
     !is_number && (is_text || kind.is_empty() || kind.contains("BLOB"))
 }
 
-/// Checks the columns outside the key.
+/// Checks the columns outside the key. SQLite cannot alter a column, so the remedy is to recreate the table (`ANEW`).
 async fn other_columns(
     conn: &mut SqliteConnection,
     columns: &[Column],
@@ -229,6 +243,7 @@ async fn other_columns(
                 !not_null && (!is_strict || kind.eq_ignore_ascii_case("blob") || kind.eq_ignore_ascii_case("any"))
             }
             "result" => !not_null && keeps_text(kind) && !(is_strict && kind.eq_ignore_ascii_case("blob")),
+            // A claim's INSERT must be able to leave out any other column. A wrong primary key is reported elsewhere.
             _ => key_position > 0 || !not_null || !default.is_empty(),
         };
         if !is_right {
@@ -299,6 +314,8 @@ async fn triggers(conn: &mut SqliteConnection, findings: &mut Vec<Finding>) -> s
     let mut before = Vec::new();
     let mut after = Vec::new();
     for (name, sql) in triggers {
+        // Look only at the words before `ON table`. A trigger on DELETE cannot change or skip a new claim, so it is as
+        // harmless as an AFTER trigger.
         let head = sql.to_uppercase();
         let mut head = head.split_whitespace().take_while(|word| *word != "ON");
         if head.any(|word| word == "AFTER" || word == "DELETE") {

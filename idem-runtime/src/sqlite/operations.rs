@@ -49,10 +49,14 @@ async fn count(pool: &SqlitePool, name: String) -> sqlx::Result<Consumer> {
     loop {
         let query = sqlx::query(AssertSqlSafe(select.clone())).bind(&name).bind(&last);
         let row = query.fetch_one(pool).await?;
+
+        // The first column is the page's highest key, after which the next page starts. It is NULL for an empty page.
         let Some(key) = row.try_get(0)? else {
             return Ok(Consumer { name, ..total });
         };
         last = key;
+
+        // Decode the page's counts, with a scale of 1 because they are exact, and add them to the total.
         let part = consumer(&row, 1.0)?;
         let add = |sum: Option<u64>, more: Option<u64>| Some(sum.unwrap_or(0) + more?);
         total = Consumer {

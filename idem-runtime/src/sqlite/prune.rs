@@ -130,7 +130,10 @@ impl Prune for Sqlite {
         Ok(due)
     }
 
+    /// Lists the consumers that have claims to prune, each with its cutoff time. Message keys and business keys have
+    /// separate retention periods, so a consumer may be listed twice.
     async fn plan_pruning(conn: &mut SqliteConnection, scope: Scope<'_>, _: u32) -> sqlx::Result<Vec<ConsumerClaims>> {
+        // If the table's default uses local time, claims may seem older than they are. `margin` allows for that.
         let margin: f64 = sqlx::query_scalar(MARGIN).fetch_one(&mut *conn).await?;
         let mut portions = Vec::new();
         for consumer in scope.consumers {
@@ -139,6 +142,7 @@ impl Prune for Sqlite {
                 are_business_keys,
             } in scope.bounds.windows_for(consumer)
             {
+                // Claims without a retention period are kept forever.
                 let Some(seconds) = seconds else { continue };
                 let query = sqlx::query_scalar("SELECT strftime('%Y-%m-%d %H:%M:%f', 'now', ?)");
                 let query = query.bind(format!("-{:.3} seconds", seconds + margin));
@@ -173,11 +177,14 @@ impl Prune for Sqlite {
         Ok(())
     }
 
+    /// Removes the consumer's next `chunk.claims` expired claims, and moves the cursor in `portion` past them. Returns
+    /// what was removed, and whether that was the last chunk.
     async fn take_chunk(
         conn: &mut SqliteConnection,
         portion: &mut ConsumerClaims,
         chunk: Chunk<'_>,
     ) -> sqlx::Result<ChunkResult> {
+        // The cursor is a time and a key. `next` binds a statement to the chunk of claims that follows it.
         let from = portion.after.take().unwrap_or_default();
         let next = |sql, portion: &ConsumerClaims| {
             let key = String::from_utf8_lossy(&from.1).into_owned();
@@ -194,6 +201,8 @@ impl Prune for Sqlite {
             let key: Option<String> = row.try_get(1)?;
             portion.after = last.zip(key.map(String::into_bytes));
         }
+
+        // The archive needs either copies in its table, or the deleted rows themselves for a file.
         if chunk.takes == Takes::Copies {
             next(COPY, portion).execute(&mut *conn).await?;
         }
@@ -207,6 +216,8 @@ impl Prune for Sqlite {
         if portion.are_business_keys {
             taken.business_keys = taken.claims;
         }
+
+        // The deleted rows come back in no particular order, so take the highest as the new cursor.
         let mut last = from.clone();
         for row in rows {
             let processed_at: String = row.try_get(0)?;

@@ -24,8 +24,8 @@ impl Schema for Sqlite {
         Ok(())
     }
 
-    /// Looks for each column before adding it, because SQLite has no "IF NOT EXISTS" for that. BEGIN IMMEDIATE keeps
-    /// other processes out meanwhile.
+    /// Creates the table of claims, or adds the columns and the index that it lacks. It looks for each column before
+    /// adding it, because SQLite has no "IF NOT EXISTS" for that. BEGIN IMMEDIATE keeps other processes out meanwhile.
     async fn upgrade_claims(conn: &mut SqliteConnection) -> sqlx::Result<()> {
         let is_outermost = nesting::depth::<Sqlite>(conn) == 0;
         let begin = if is_outermost {
@@ -38,6 +38,8 @@ impl Schema for Sqlite {
         // claims.
         let database = found(&mut transaction, "processed_messages").await?;
         let database = database.into_iter().next();
+
+        // Choose a name for the pruner's index that is not taken. `put_into` writes it into a statement.
         let index = index::OF_CLAIMS.on_sqlite(&mut transaction).await?;
         if database.is_none() {
             sqlx::raw_sql(AssertSqlSafe(index.put_into(sql::SQLITE)))

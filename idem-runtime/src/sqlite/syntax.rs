@@ -38,7 +38,8 @@ impl Query for Sqlite {
         through_gate: |_, value| value.to_owned(),
     };
 
-    /// Binds the data directly, since SQLite takes parameters for several statements at once.
+    /// Runs one or more statements, and returns their rows and how many rows they changed. Users' data that is marked
+    /// in `sql` is taken out and bound as parameters, which SQLite accepts for several statements at once.
     fn query(conn: &mut SqliteConnection, sql: String) -> BoxFuture<'_, sqlx::Result<QueryResult>> {
         Box::pin(async move {
             let mut values = Vec::new();

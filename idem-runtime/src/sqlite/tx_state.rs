@@ -142,14 +142,21 @@ impl WriteGuard {
         if let Some(write_guard) = guards.get(&address).and_then(Weak::upgrade) {
             return Ok(write_guard);
         }
+
+        // This connection has no guard yet. Forget those of closed connections, and create one.
         guards.retain(|_, write_guard| write_guard.strong_count() > 0);
         let write_guard = Arc::new(WriteGuard::default());
         guards.insert(address, Arc::downgrade(&write_guard));
+
+        // The hook returns whether to allow a commit, which it does only while no delivery is running.
         let hook = Arc::downgrade(&write_guard);
         handle.set_commit_hook(move || {
             let is_closed = |write_guard: Arc<Self>| write_guard.deliveries.load(Ordering::Acquire) > 0;
             !hook.upgrade().is_some_and(is_closed)
         });
+
+        // The collation lets SQL end a delivery's ban on commits, by comparing two texts with it. That way, a queued
+        // statement can do so at the right moment.
         let opened = Arc::clone(&write_guard);
         handle.create_collation("idem_fence", move |one, other| {
             opened.open();

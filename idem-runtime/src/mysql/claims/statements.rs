@@ -27,6 +27,8 @@ fn bounded(keyword: &str, options: ClaimOptions<'_>, claims: usize) -> String {
             (seconds, rows)
         }
     };
+
+    // Only MariaDB runs the `/*M! … */` comment, and only MySQL reads the `/*+ … */` hint.
     format!(
         "/*M!100100 SET STATEMENT {GUARD_OF_CLAIM}, lock_wait_timeout = LEAST(@@lock_wait_timeout, {table}){rows} FOR */ \
          {keyword} /*+ SET_VAR(lock_wait_timeout = {}) */ ",
@@ -74,6 +76,8 @@ pub(super) struct VersionNonces {
 
 /// Returns the statement that inserts a key's first version, or raises its stored version. MySQL runs assignments from
 /// left to right, so `version` is assigned last, and both conditions see the stored version.
+///
+/// The statement reports what it did by setting its "last insert id" to one of the unique numbers in `nonces`.
 pub(super) fn insert_version(
     options: ClaimOptions<'_>,
     key: &str,
@@ -89,6 +93,8 @@ pub(super) fn insert_version(
     let consumer = constant(options.consumer.as_bytes());
     let key = constant(key.as_bytes());
     let new = version.number;
+
+    // The SQL condition that the new version may follow the stored one, and was not dead-lettered or discarded.
     let follows = may_follow(version);
     format!(
         "{insert}INTO processed_messages (consumer, message_id, version) \

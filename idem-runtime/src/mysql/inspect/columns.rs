@@ -53,6 +53,7 @@ impl Column {
             },
             "result" => self.kind == "mediumblob" || self.kind == "longblob",
             "repeats" => is_unsigned && (self.kind == "int" || self.kind == "bigint"),
+            // A column that idem does not know needs a value from elsewhere. `-` stands for "no default".
             _ => {
                 return self.may_be_null
                     || self.default != "-"
@@ -75,6 +76,8 @@ impl Column {
     }
 }
 
+/// Checks the type of each column of `processed_messages`. The key's columns and `processed_at` get findings of their
+/// own. All other wrong columns share one finding, with one ALTER TABLE that corrects them.
 pub(super) fn examine(columns: &[Column], findings: &mut Vec<Finding>) {
     let mut others = Vec::new();
     let mut alter = Vec::new();

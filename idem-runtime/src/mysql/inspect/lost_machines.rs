@@ -23,16 +23,19 @@ pub(crate) async fn find(conn: &mut MySqlConnection) -> sqlx::Result<Option<Find
 /// Returns a note if these settings let a lost machine's transactions stay open for more than five minutes. A setting
 /// of 0 means the operating system's default, or never.
 fn gone_machine(settings: &HashMap<String, i64>) -> Option<Finding> {
-    let set = |name: &str, otherwise: i64| {
+    let setting_or = |name: &str, otherwise: i64| {
         let value = settings.get(name).copied().filter(|value| *value > 0);
         value.unwrap_or(otherwise)
     };
-    let keepalive =
-        set("tcp_keepalive_time", 7200) + set("tcp_keepalive_interval", 75) * set("tcp_keepalive_probes", 9);
+
+    // Compute how many seconds TCP needs to notice a dead peer, with Linux's defaults for what is not set. Any of the
+    // server's idle timeouts may end the session sooner.
+    let keepalive = setting_or("tcp_keepalive_time", 7200)
+        + setting_or("tcp_keepalive_interval", 75) * setting_or("tcp_keepalive_probes", 9);
     let seconds = keepalive
-        .min(set("wait_timeout", i64::MAX))
-        .min(set("idle_transaction_timeout", i64::MAX))
-        .min(set("idle_write_transaction_timeout", i64::MAX));
+        .min(setting_or("wait_timeout", i64::MAX))
+        .min(setting_or("idle_transaction_timeout", i64::MAX))
+        .min(setting_or("idle_write_transaction_timeout", i64::MAX));
     if seconds <= 5 * 60 {
         return None;
     }
@@ -59,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_doctor_reports_timeouts_that_let_a_lost_machine_keep_its_claims() {
+    fn the_doctor_reports_timeouts_that_are_too_long_to_free_the_claims_of_a_lost_machine() {
         let settings = |settings: &[(&str, i64)]| {
             let settings = settings.iter().map(|(name, value)| ((*name).to_owned(), *value));
             gone_machine(&settings.collect())

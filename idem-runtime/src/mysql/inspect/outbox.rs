@@ -9,6 +9,8 @@ use crate::codes;
 use crate::doctor::side_tables::{is_missing, rights};
 use crate::finding::Finding;
 
+/// Returns the doctor's findings about the outbox on MySQL: several servers that assign its positions, and faults of
+/// `idem_outbox_gates`. Publishers lock that table's two rows, from which the relay learns who may still commit.
 pub(super) async fn examine(conn: &mut MySqlConnection, purpose: Purpose) -> sqlx::Result<Vec<Finding>> {
     const TABLE: &str = "idem_outbox_gates";
     let mut findings = Vec::from_iter(servers(conn).await?);
@@ -18,6 +20,7 @@ pub(super) async fn examine(conn: &mut MySqlConnection, purpose: Purpose) -> sql
     findings.extend(rights::<MySql>(conn, (TABLE, "gate"), &["SELECT", "UPDATE"], purpose).await?);
     let is_whole = match MySql::query(conn, format!("SELECT 1 FROM {TABLE} WHERE gate IN (0, 1)")).await {
         Ok(result) => result.rows.len() == 2,
+        // A missing right is already reported above.
         Err(error) if codes::is_denied(&error) => true,
         Err(error) if is_missing(&error) => false,
         Err(error) => return Err(error),

@@ -29,16 +29,23 @@ pub(super) async fn indexes(conn: &mut MySqlConnection, findings: &mut Vec<Findi
         let column: String = part.try_get(1)?;
         let prefix: Option<i64> = part.try_get(2)?;
         let non_unique: i64 = part.try_get(3)?;
+
+        // The pruner can use an index that has `processed_at` as its first or second column.
         has_index |= column == "processed_at" && part.try_get::<i64, _>(4)? <= 2;
+
+        // If the pruner's index turns out to be missing although its name is in use, `migrate` cannot create it.
         if index.eq_ignore_ascii_case("processed_messages_processed_at") {
             remedy = NAME_IS_TAKEN;
         }
+
+        // A key column of which only a prefix is indexed is listed with that length, so that it fails the test below.
         if index == "PRIMARY" {
             key.push(prefix.map_or_else(|| column.clone(), |bytes| format!("{column}({bytes})")));
         } else if non_unique == 0 && !unique.contains(&index) {
             unique.push(index);
         }
     }
+
     key.sort();
     if key != ["consumer", "message_id"] {
         findings.push(Finding::error(

@@ -56,6 +56,8 @@ pub(super) const READ_BY_DAY: &str = "SELECT $1::int8, asked.message_id, claim.m
       ON claim.consumer = $2 AND claim.message_id = asked.message_id AND claim.day = date '1970-01-01' + asked.number";
 
 /// Inserts claims into the table that is partitioned by day. A day is sent as a number, so no date library is needed.
+///
+/// Returns whether each claim is new or, if a claim's day has no partition, which days have one.
 pub(super) async fn insert_by_day(
     conn: &mut PgConnection,
     options: ClaimOptions<'_>,
@@ -64,6 +66,9 @@ pub(super) async fn insert_by_day(
     values: Vec<Value>,
 ) -> sqlx::Result<InsertOutcome> {
     let row = INSERT_BY_DAY.run(conn, options, tx_state, rows.len(), values).await?;
+
+    // After the `COLUMNS` columns of the transaction's state, the row has the new keys, the first day without a
+    // partition, an array that describes the existing partitions, and today's date.
     let day_at = |index| row.try_get::<Option<i32>, _>(COLUMNS + index);
     let first_missing_day = day_at(1)?;
     let today = day_at(3)?;

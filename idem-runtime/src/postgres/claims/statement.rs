@@ -58,7 +58,8 @@ impl Claiming {
         ))
     }
 
-    /// Runs the statement, captures the transaction state, and returns the result's row.
+    /// Runs this claiming statement with `values` as its parameters, and returns its row. The row also describes the
+    /// transaction, which is saved in `tx_state` for the check before COMMIT. `claims` is the number of claims.
     pub(super) async fn run(
         &'static self,
         conn: &mut PgConnection,
@@ -80,6 +81,7 @@ impl Claiming {
                 .bind(options.consumer.to_owned());
             let query = values.into_iter().fold(query, |query, value| value.bind(query));
             match query.fetch_one(conn).await {
+                // The statement always returns a row, so this result belongs to an earlier, cancelled statement.
                 Err(sqlx::Error::RowNotFound) => return Err(desynced()),
                 row => row?,
             }
@@ -88,7 +90,8 @@ impl Claiming {
         Ok(row)
     }
 
-    /// Sends the claim as plain text, in one packet with the statement that sets its timeouts.
+    /// Sends the claim as plain text, in one packet with the statement that sets its timeouts, and returns the claim's
+    /// row.
     pub(super) async fn bounded(
         &'static self,
         conn: &mut PgConnection,
@@ -105,18 +108,24 @@ impl Claiming {
             claims,
         };
         let result = match &tx_state.pipelined {
+            // This is the first claim on a worker's connection, so BEGIN has not been sent yet, and goes in front.
             Some(pipelined) if !tx_state.is_set() => {
                 let group = tx_state.group.as_ref().map(|group| group.options);
                 self.begin_and_claim(conn, pipelined, wait, group, &constants).await
             }
             _ => {
                 let mut text = format!("{}; {}", wait::bound(wait), self.0.with(&constants));
+
+                // In a caller's transaction, set a savepoint after the claim. Whatever undoes the claim also removes
+                // it.
                 if options.joins {
                     let _ = write!(text, "; SAVEPOINT {}", tx_state::savepoint(nonce));
                 }
                 query(conn, text).await
             }
         };
+
+        // The first row comes from the statement that sets the timeouts, and the second from the claim.
         match result.error {
             Some(error) => Err(error),
             None => result.rows.into_iter().nth(1).ok_or_else(desynced),
@@ -143,6 +152,8 @@ impl Claiming {
             // both statements or neither. If a pooler switches sessions, the claim then fails, before the handler's
             // body has run.
             packet.prepare(&tx_state::SEAL);
+
+            // Set the timeouts. A shared transaction has its own, and is also protected against a handler's COMMIT.
             match group {
                 Some(options) => {
                     for statement in group::guard(options) {

@@ -18,6 +18,8 @@ const CREATE: &str = "let an `idem::Pruner` run, which creates days ahead, or ca
 const OTHER_PARTITIONS: &str = "SELECT string_agg(quote_ident(relname), ', ') FROM pg_inherits JOIN pg_class ON pg_class.oid = inhrelid \
     WHERE inhparent = 'processed_messages_by_day'::regclass AND (relname !~ $1 OR pg_get_expr(relpartbound, pg_class.oid) = 'DEFAULT')";
 
+/// Checks the table of claims that is partitioned by day: that it exists if a handler needs it, that this user can
+/// maintain it, and that it has the right partitions. `window` is how long they are kept, unless that is forever.
 pub(super) async fn examine(
     conn: &mut PgConnection,
     window: Option<Duration>,
@@ -34,6 +36,7 @@ pub(super) async fn examine(
         }
         return Ok(());
     }
+
     let others: Option<String> = scalar(conn, OTHER_PARTITIONS, &[text(NAMES)]).await?;
     if let Some(others) = others {
         findings.push(Finding::error(
@@ -42,6 +45,7 @@ pub(super) async fn examine(
             each(&others, |other| format!("ALTER TABLE processed_messages_by_day DETACH PARTITION {other}")),
         ));
     }
+
     let select = "SELECT pg_has_role(relowner, 'USAGE') AND has_schema_privilege(relnamespace, 'CREATE') FROM pg_class WHERE oid = 'processed_messages_by_day'::regclass";
     let may_create: bool = scalar(conn, select, &[]).await?;
     if !may_create {
@@ -52,6 +56,8 @@ pub(super) async fn examine(
             "let the pruner connect as the owner",
         ));
     }
+
+    // Report days that are missing, and then days that should have been dropped.
     order(&gaps(conn).await?, findings);
     let days = list(conn).await?;
     age(&days, window, findings);

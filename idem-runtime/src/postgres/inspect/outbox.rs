@@ -5,6 +5,7 @@ use sqlx::{PgConnection, Postgres};
 use crate::backend::query::Query as _;
 use crate::finding::Finding;
 
+/// Returns the doctor's findings about the outbox's table: a sequence that caches positions, and an unlogged table.
 pub(super) async fn examine(conn: &mut PgConnection) -> sqlx::Result<Vec<Finding>> {
     let mut findings = Vec::new();
     let cached = "SELECT seqrelid::regclass::text, seqcache FROM pg_catalog.pg_sequence \

@@ -55,12 +55,16 @@ pub(super) async fn table(
 ) -> sqlx::Result<()> {
     let row = fetch(conn, TABLE, &[text(name)]).await?.pop();
     let row = row.ok_or(sqlx::Error::RowNotFound)?;
+
+    // Column 15 says whether this is a real table, and not a view.
     if !row.try_get::<bool, _>(15)? {
         findings.push(Finding::view(name));
         return Ok(());
     }
     primary_key(&row, name, key, findings)?;
     columns(&row, name, findings)?;
+
+    // Column 2 says whether `processed_at` has an index, which the pruner needs.
     if name == "processed_messages" && !row.try_get::<bool, _>(2)? {
         let index = index::OF_CLAIMS.on_postgres(conn).await?.chosen;
         let remedy = format!(
@@ -69,6 +73,8 @@ pub(super) async fn table(
         );
         findings.push(Finding::no_index("`processed_at`", remedy));
     }
+
+    // Column 3 is `relpersistence`, where `u` means unlogged.
     if row.try_get::<String, _>(3)? == "u" {
         findings.push(Finding::error(
             "durability",
@@ -79,15 +85,19 @@ pub(super) async fn table(
     who_may_write(&row, name, findings)
 }
 
+/// Checks that the table's primary key has exactly the columns `key`, in any order, and is not deferrable. `row` is the
+/// result of [`TABLE`].
 fn primary_key(row: &PgRow, name: &str, key: &[&str], findings: &mut Vec<Finding>) -> sqlx::Result<()> {
     let mut primary: Vec<String> = row.try_get::<Option<_>, _>(0)?.unwrap_or_default();
     let shown = primary.join(", ");
     primary.sort();
     let mut wanted = key.to_vec();
     wanted.sort_unstable();
+
+    // Build the remedy, which first drops the current primary key if there is one.
     let constraint: Option<String> = row.try_get(17)?;
     let drop = constraint.map(|constraint| format!("DROP CONSTRAINT {constraint}, "));
-    let key_anew = format!(
+    let replace_key = format!(
         "`ALTER TABLE {name} {}ADD PRIMARY KEY ({})`",
         drop.unwrap_or_default(),
         key.join(", ")
@@ -96,25 +106,31 @@ fn primary_key(row: &PgRow, name: &str, key: &[&str], findings: &mut Vec<Finding
         findings.push(Finding::error(
             "primary-key",
             format!("the primary key of `{name}` is ({shown}), not ({}): with fewer columns, messages are merged; with more, such as a time of arrival, redeliveries are not recognised", key.join(", ")),
-            format!("{key_anew}, for which no two claims may have the same key: keep the oldest"),
+            format!("{replace_key}, for which no two claims may have the same key: keep the oldest"),
         ));
     }
+
+    // Column 9 says whether the primary key is deferrable.
     if row.try_get(9)? {
         findings.push(Finding::error(
             "primary-key",
             format!(
                 "the primary key of `{name}` is deferrable, so nothing can be claimed with it: every delivery fails"
             ),
-            key_anew,
+            replace_key,
         ));
     }
     Ok(())
 }
 
+/// Checks the table's columns and unique indexes. `row` is the result of [`TABLE`].
 fn columns(row: &PgRow, name: &str, findings: &mut Vec<Finding>) -> sqlx::Result<()> {
+    // Columns that have the wrong type, or that a claim's INSERT cannot leave out.
     if let Some(columns) = row.try_get::<Option<String>, _>(10)? {
         findings.push(Finding::other_columns(name, &columns, alter_columns(name, &columns)));
     }
+
+    // Whether the default of `processed_at` is the start of the transaction.
     if row.try_get(14)? {
         findings.push(Finding::warning(
             "columns",
@@ -122,6 +138,8 @@ fn columns(row: &PgRow, name: &str, findings: &mut Vec<Finding>) -> sqlx::Result
             format!("{MIGRATE} as the table's owner; or `ALTER TABLE {name} ALTER COLUMN processed_at SET DEFAULT clock_timestamp()`"),
         ));
     }
+
+    // Key columns whose type or collation may make different keys equal. Each entry starts with the column's name.
     let columns: Vec<String> = row.try_get::<Option<_>, _>(1)?.unwrap_or_default();
     if !columns.is_empty() {
         let names: Vec<&str> = columns.iter().filter_map(|column| column.split(' ').next()).collect();
@@ -136,9 +154,13 @@ fn columns(row: &PgRow, name: &str, findings: &mut Vec<Finding>) -> sqlx::Result
             }),
         ));
     }
+
+    // Unique indexes besides the primary key. Column 18 has the statements that drop them.
     if let Some(indexes) = row.try_get::<Option<String>, _>(7)? {
         findings.push(Finding::unique(&indexes, row.try_get::<String, _>(18)?));
     }
+
+    // The type of `processed_at`.
     let kind: Option<String> = row.try_get(8)?;
     if let Some(kind) = kind.filter(|kind| kind != "timestamptz") {
         // The remedy names the time zone because sqlx's sessions are in UTC, and the operator's session may not be.
@@ -152,8 +174,9 @@ fn columns(row: &PgRow, name: &str, findings: &mut Vec<Finding>) -> sqlx::Result
     Ok(())
 }
 
-/// Checks row-level security, rules, triggers and rights.
+/// Checks row-level security, rules, triggers and rights. `row` is the result of [`TABLE`].
 fn who_may_write(row: &PgRow, name: &str, findings: &mut Vec<Finding>) -> sqlx::Result<()> {
+    // Column 13 says whether row-level security applies to this user, and column 4 whether it is on at all.
     if row.try_get(13)? {
         findings.push(Finding::error(
             "row-security",
@@ -167,6 +190,7 @@ fn who_may_write(row: &PgRow, name: &str, findings: &mut Vec<Finding>) -> sqlx::
             format!("`ALTER TABLE {name} DISABLE ROW LEVEL SECURITY`"),
         ));
     }
+
     if let Some(rules) = row.try_get::<Option<String>, _>(11)? {
         findings.push(Finding::error(
             "triggers",
@@ -174,6 +198,8 @@ fn who_may_write(row: &PgRow, name: &str, findings: &mut Vec<Finding>) -> sqlx::
             each(&rules, |rule| format!("DROP RULE {rule} ON {name}")),
         ));
     }
+
+    // Column 12 lists the BEFORE triggers that can change or skip a claim, and column 5 all other triggers.
     let drop = |trigger: &str| format!("DROP TRIGGER {trigger} ON {name}");
     if let Some(triggers) = row.try_get::<Option<String>, _>(12)? {
         findings.push(Finding::triggers_before(name, &triggers, drop));
@@ -181,6 +207,8 @@ fn who_may_write(row: &PgRow, name: &str, findings: &mut Vec<Finding>) -> sqlx::
     if let Some(triggers) = row.try_get::<Option<String>, _>(5)? {
         findings.push(Finding::triggers(name, &triggers, drop));
     }
+
+    // Column 6 lists the rights that the user lacks.
     let rights: Vec<String> = row.try_get::<Option<_>, _>(6)?.unwrap_or_default();
     if !rights.is_empty() {
         let what = format!("the user lacks {} on `{name}`", rights.join(", "));

@@ -77,6 +77,9 @@ struct DayRange {
 /// Creates the partitioned table and its missing partitions, and returns how many partitions it created. Each one is
 /// created as a table and then attached, because that, unlike `CREATE TABLE … PARTITION OF`, does not block consumers:
 /// <https://www.postgresql.org/docs/current/ddl-partitioning.html>
+///
+/// The first partitions reach back as far as `retain`, and the last is `ahead` days from today. `again` is the first
+/// day to create although it has existed before.
 pub(crate) async fn create(
     conn: &mut PgConnection,
     retain: Option<Retain>,
@@ -91,6 +94,8 @@ pub(crate) async fn create(
         ahead: ahead.min(FARTHEST).into(),
         again,
     };
+
+    // Create at most `DAYS_AT_ONCE` partitions in each transaction. A smaller batch is the last one.
     let mut created = 0;
     loop {
         nesting::begin::<Postgres>(conn, Some(SqlStr::from_static(BEGIN))).await?;
@@ -119,10 +124,15 @@ async fn create_in_transaction(conn: &mut PgConnection, wanted: DayRange) -> sql
     // advisory lock would be worse: a session that waits for it in a SELECT holds a snapshot, and detaching a partition
     // may have to wait for that snapshot.
     const LOCK: &str = "LOCK TABLE processed_messages_by_day IN SHARE UPDATE EXCLUSIVE MODE";
+
+    // Create the partitioned table if it is missing, and withhold it from the roles of a web API.
     if found(conn, TABLE).await?.is_empty() {
         let revoke = web_roles::revoke(conn, TABLE).await?;
         run(conn, format!("{CREATE}{revoke}")).await?;
     }
+
+    // Avoid the lock if there is nothing to do. Otherwise look again once it is held, because another process may have
+    // been faster.
     if missing(conn, wanted).await?.is_empty() && wanted.again.is_none() {
         return Ok(0);
     }
@@ -131,20 +141,23 @@ async fn create_in_transaction(conn: &mut PgConnection, wanted: DayRange) -> sql
     let missing = missing(conn, wanted).await?;
     for day in &missing {
         let NewPartition { table, from, to, .. } = day;
-        let before = if day.is_there {
+
+        // A detached table only has to be attached again. Remove its comment, which may mark it to be dropped.
+        let prepare_table = if day.is_there {
             format!("COMMENT ON TABLE {table} IS NULL")
         } else {
             let revoke = web_roles::revoke(conn, table).await?;
             format!("CREATE TABLE {table} (LIKE processed_messages_by_day INCLUDING ALL){revoke}")
         };
         let attach = format!(
-            "{before}; ALTER TABLE processed_messages_by_day ATTACH PARTITION {table} FOR VALUES FROM ('{from}') TO ('{to}')"
+            "{prepare_table}; ALTER TABLE processed_messages_by_day ATTACH PARTITION {table} FOR VALUES FROM ('{from}') TO ('{to}')"
         );
         run(conn, attach).await?;
     }
 
     let created = u32::try_from(missing.len()).unwrap_or(u32::MAX);
     let last = if created < DAYS_AT_ONCE {
+        // This was the last batch, so all days up to `ahead` have now been created.
         let query = sqlx::query_scalar(LAST).persistent(false);
         let query = query.bind(wanted.ahead).bind(wanted.again.is_some());
         Some(query.fetch_one(&mut *conn).await?)
@@ -176,6 +189,7 @@ struct NewPartition {
     is_there: bool,
 }
 
+/// Returns the next days of `wanted` that need a partition.
 async fn missing(conn: &mut PgConnection, wanted: DayRange) -> sqlx::Result<Vec<NewPartition>> {
     let query = sqlx::query(MISSING)
         .persistent(false)

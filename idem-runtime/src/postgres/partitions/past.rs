@@ -29,21 +29,22 @@ pub(crate) const CONSUMERS: &str = "WITH RECURSIVE found AS (\
 /// Whether this day's partition is past the retention period of every consumer with claims in it. A consumer without a
 /// retention period keeps the partition, and is added to `pruned.without_window`.
 async fn is_over(conn: &mut PgConnection, table: &Table, windows: &Windows, pruned: &mut Pruned) -> sqlx::Result<bool> {
+    // `age` is the number of seconds since the day ended, so this day is not over yet.
     if table.age <= 0.0 {
         return Ok(false);
     }
     let is_past = |retain: Retain| retain.seconds().is_some_and(|seconds| table.age > seconds);
     // If the retention period of the whole table has not passed, return before querying the partition. The caller may
     // only be checking for work, under a role that may not read the partitions.
-    let known = windows.retain_of_days();
-    if known.is_some_and(|retain| !is_past(retain)) {
+    let table_retention = windows.retain_of_days();
+    if table_retention.is_some_and(|retain| !is_past(retain)) {
         return Ok(false);
     }
     let consumers = CONSUMERS.replace("processed_messages", &table.name);
     let consumers: Vec<String> = scalars(conn, &consumers, &[]).await?;
     // The partition must also be past the retention period of each consumer with claims in it. If the table as a whole
     // has no retention period, an empty partition is kept, because nothing says when it expires.
-    let is_past_for_others = known.is_some() || !consumers.is_empty();
+    let is_past_for_others = table_retention.is_some() || !consumers.is_empty();
     let mut of_consumers = consumers.iter().filter_map(|name| windows.retain_of(name));
     if !is_past_for_others || !of_consumers.all(is_past) {
         return Ok(false);
@@ -108,12 +109,16 @@ pub(crate) async fn drop_past<S: Sink>(
     let last = tables.iter().rposition(|table| table.public.is_attached);
     for (position, table) in tables.iter().enumerate() {
         let is_archived = archive.takes() != Takes::Nothing;
+
+        // `is_dropped` is false if another process is working on this partition. The rest is then left to it.
         let is_dropped = match detach_if_over(conn, table, windows, Some(position) == last, is_archived, pruned).await {
             Ok(true) => match drop_table(conn, &table.name, archive, pruned).await? {
                 Ok(is_dropped) => is_dropped,
                 Err(error) => return Ok(Err(error)),
             },
+            // This day is kept, so all later days are too.
             Ok(false) if table.public.is_attached => break,
+            // Skip a detached table that has to stay, such as one that waits to be archived.
             Ok(false) => continue,
             // Another process has detached or dropped the partition meanwhile. The codes are undefined_table,
             // object_not_in_prerequisite_state, and deadlock_detected if both processes detach at once.
@@ -126,6 +131,8 @@ pub(crate) async fn drop_past<S: Sink>(
         }
         pruned.days_dropped += 1;
     }
+
+    // Restore the session's own lock timeout.
     if let Some(own) = own_timeout {
         run(
             conn,
@@ -138,6 +145,8 @@ pub(crate) async fn drop_past<S: Sink>(
 
 /// Detaches this day's partition if it is past all retention periods. Returns whether it is now detached and may be
 /// dropped.
+///
+/// The newest partition (`is_last`) always stays. `is_archived` says whether the caller archives the claims.
 async fn detach_if_over(
     conn: &mut PgConnection,
     table: &Table,
@@ -156,9 +165,14 @@ async fn detach_if_over(
     if !is_over(conn, table, windows, pruned).await? || is_last {
         return Ok(false);
     }
+
+    // An already detached table may be dropped only if a pruner marked it. If that pruner meant to archive its claims,
+    // only a caller with an archive may continue.
     if !table.public.is_attached {
         return Ok(table.is_marked && (is_archived || !table.public.awaits_archive));
     }
+
+    // Mark the table before detaching it, so that the next run can drop it if this one is interrupted.
     let mark = if is_archived { MARK_ARCHIVE } else { MARK };
     run(conn, format!("COMMENT ON TABLE {name} IS '{mark}'")).await?;
     // A concurrent detach waits for the transactions that may still use the partition, but blocks no other transaction:
@@ -175,6 +189,8 @@ fn has_code(error: &sqlx::Error, codes: &[&str]) -> bool {
 /// Drops a table that is no longer in use, after moving its claims to the archive. The claims are moved in steps, so
 /// that an interruption does not archive all of them again. Each step locks the table, so that no other process drops
 /// it meanwhile. Returns `false` if another process is working on the table.
+///
+/// The inner error is the archive's.
 async fn drop_table<S: Sink>(
     conn: &mut PgConnection,
     name: &str,
@@ -191,10 +207,14 @@ async fn drop_table<S: Sink>(
             let is_of_others = has_code(&error, &["55P03", "42P01"]);
             return if is_of_others { Ok(Ok(false)) } else { Err(error) };
         }
+
+        // Move the next claims to the archive. Once none is left, or if there is no archive, drop the table.
         let (moved, rows) = move_claims(conn, name, archive.takes()).await?;
         if moved == 0 {
             run(conn, format!("DROP TABLE {name}")).await?;
         }
+
+        // The archive runs the COMMIT, so that it can write its rows first. Repeat until the table is dropped.
         let commit = async { nesting::commit::<Postgres>(conn).await };
         match archive.commit(rows, commit).await {
             Ok(()) if moved > 0 => pruned.archived += moved,

@@ -61,6 +61,8 @@ pub(crate) struct Table {
     pub(crate) is_marked: bool,
 }
 
+/// Lists the daily partitions from the oldest on, including those that a pruner has detached but not yet dropped. The
+/// pruner marks these with a table comment (`mark`).
 pub(crate) async fn list(conn: &mut PgConnection) -> sqlx::Result<Vec<Table>> {
     let rows = fetch(conn, LIST, &[MARK, MARK_ARCHIVE, NAMES].map(text)).await?;
     rows.into_iter()

@@ -12,7 +12,7 @@ async fn journals(conn: &mut SqliteConnection, findings: &mut Vec<Finding>) -> s
     let select = "SELECT list.name, coalesce(list.file, ''), journal.journal_mode FROM pragma_database_list AS list, pragma_journal_mode AS journal \
         WHERE journal.schema = list.name AND list.name <> 'temp'";
     let journals: Vec<(String, String, String)> = sqlx::query_as(select).fetch_all(conn).await?;
-    let is_shared = journals.iter().filter(|(_, file, _)| !file.is_empty()).count() > 1;
+    let has_several_files = journals.iter().filter(|(_, file, _)| !file.is_empty()).count() > 1;
     for (name, file, journal) in journals {
         if journal == "off" {
             findings.push(Finding::no_journal(&format!("`{name}`")));
@@ -21,7 +21,7 @@ async fn journals(conn: &mut SqliteConnection, findings: &mut Vec<Finding>) -> s
                 format!("the journal of the database `{name}` is in memory: a process that is killed during a COMMIT leaves the file corrupt, with half of a delivery in it"),
                 "connect with `.journal_mode(SqliteJournalMode::Wal)`",
             ));
-        } else if journal == "wal" && name != "main" && is_shared {
+        } else if journal == "wal" && name != "main" && has_several_files {
             findings.push(Finding::warning(
                 "durability",
                 format!("the attached database `{name}` is in WAL mode, in which it commits separately from the claims: a crash between the two commits keeps one without the other"),
@@ -32,10 +32,13 @@ async fn journals(conn: &mut SqliteConnection, findings: &mut Vec<Finding>) -> s
     Ok(())
 }
 
+/// Reports the settings with which a crash may lose commits, and a connection that accepts no writes.
 pub(crate) async fn durability(conn: &mut SqliteConnection, findings: &mut Vec<Finding>) -> sqlx::Result<()> {
     let synchronous: i64 = sqlx::query_scalar("PRAGMA synchronous").fetch_one(&mut *conn).await?;
     let journal: String = sqlx::query_scalar("PRAGMA journal_mode").fetch_one(&mut *conn).await?;
     journals(conn, findings).await?;
+
+    // 0 is OFF. 1 is NORMAL, which in WAL mode does not sync the log at each commit.
     let is_unsafe = synchronous == 0 || synchronous == 1 && journal == "wal";
     if is_unsafe {
         findings.push(Finding::lost_commits(
