@@ -148,6 +148,8 @@ impl<DB: Backend> Operator<DB> {
                 consumers => break consumers?,
             }
         };
+
+        // Prefer the sum of the consumers' counts. If one is unknown, use the database's own estimate.
         let known: Option<u64> = consumers.iter().map(|consumer| consumer.rows).sum();
         Ok(Status {
             table,
@@ -201,11 +203,15 @@ impl<DB: Backend> Operator<DB> {
         rates::read(&self.pool, table, self.consumers(table, limit).await?, minutes).await
     }
 
+    /// Reads the claims that meet an SQL condition, oldest first.
     async fn claims(&self, table: Table, condition: &str) -> sqlx::Result<Vec<Claim>> {
+        // Only the plain table has versions, and only the other one has days.
         let columns = match table {
             Table::Plain => "version, NULL",
             Table::ByDay => "NULL, CAST(day AS text)",
         };
+
+        // `time` expands to two columns, so `fingerprint` is column 2.
         let select = format!(
             "SELECT {}, fingerprint, result, {columns}, consumer, message_id FROM {} WHERE {condition} ORDER BY processed_at",
             Self::time("processed_at"),
@@ -225,6 +231,8 @@ impl<DB: Backend> Operator<DB> {
                 result: lossy(row, 3)?,
                 unprocessed: Vec::new(),
             };
+
+            // Correct the state if `result` marks the message as dead-lettered or discarded.
             Ok(claim.with_tombstones())
         };
         self.select(&select, read).await
@@ -290,7 +298,9 @@ impl<DB: Backend> Operator<DB> {
         self.select(&select, |row| consumer(row, scale)).await
     }
 
-    /// Builds the SQL aggregates that [`consumer`] expects in the columns after the consumer's name.
+    /// Builds the SQL aggregates that [`consumer`] expects in the columns after the consumer's name. They count all
+    /// claims, business keys, keys with versions, dead-lettered and discarded messages, and the claims of the last hour
+    /// and day. The oldest and the newest time follow.
     pub(crate) fn counts(table: Table) -> String {
         // Count a claim as an aggregate (a key with versions) only if its `version` is real. A dead-lettered claim
         // without a version gets a placeholder there, which keeps pruners from removing it. Its `result` then starts

@@ -110,11 +110,16 @@ impl Claim {
             attempts: tombstone.attempts,
         });
         self.unprocessed = unprocessed.collect();
+
+        // The claim counts as discarded only if none of its messages is still a dead letter.
         self.state = state(tombstones.iter().all(|tombstone| tombstone.is_discarded));
         self.result = None;
         // Hide a `version` of `i64::MIN` or `PINNED`. Both are placeholders that idem stores for a dead-lettered claim,
         // and not versions that a message had.
         self.version.take_if(|version| [i64::MIN, PINNED].contains(version));
+
+        // While a version is dead-lettered, the stored one may never have been applied. So show only which may run
+        // next.
         if self.state == State::GivenUp {
             self.next_version = self.version.take().map(|version| version + 1);
         }

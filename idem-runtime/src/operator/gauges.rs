@@ -20,6 +20,8 @@ use crate::telemetry::catalog::{EFFECTS_UNSETTLED, INBOX_MESSAGES, INBOX_OVERDUE
 /// If the database fails.
 pub async fn measure<DB: Backend>(pool: &Pool<DB>) -> Result<(), Error> {
     let value = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
+
+    // Count the external calls that need an operator, by status.
     let effects = Ledger::new(pool).needing_attention().await?;
     for (status, name) in [
         (Status::Unanswered, "unanswered"),
@@ -35,6 +37,7 @@ pub async fn measure<DB: Backend>(pool: &Pool<DB>) -> Result<(), Error> {
         EFFECTS_UNSETTLED.series(&[name]).gauge().set(value(count));
     }
 
+    // Find how long the inbox's most overdue message has waited, leaving out paused ones.
     let inbox = Filter::all()
         .reading_at_most(Filter::OVERVIEW_ROWS)
         .groups(pool)
@@ -44,6 +47,8 @@ pub async fn measure<DB: Backend>(pool: &Pool<DB>) -> Result<(), Error> {
     let overdue = inbox.iter().filter(is_due).map(|group| group.overdue).max();
     INBOX_OVERDUE.series(&[]).gauge().set(overdue.unwrap_or_default());
 
+    // Count the work that no process is doing: messages without a handler, interrupted jobs, consumers without a
+    // process, and processes that have stopped reporting.
     let letters = DeadLetters::new(pool).backlog(10_000).await?;
     let jobs = Actions::new(pool, "").open_jobs().await?;
     let interrupted = jobs.iter().filter(|job| job.state == JobState::Interrupted);

@@ -32,6 +32,8 @@ pub(super) async fn read<DB: Backend>(
         // yesterday on.
         Table::ByDay => "AND day >= current_date - 1",
     };
+
+    // Count by consumer and by minute of age. A `result` that starts with `!` marks a message that was given up.
     let select = format!(
         "SELECT consumer, age - age % 60, count(*), count(CASE WHEN result LIKE '!%' THEN 1 END) \
          FROM (SELECT consumer, result, {} AS age FROM {} \
@@ -54,6 +56,8 @@ pub(super) async fn read<DB: Backend>(
         let Some(rate) = rates.iter_mut().find(|rate| rate.consumer == consumer) else {
             continue;
         };
+
+        // Each list ends with the current minute.
         for (column, counts) in [(2, &mut rate.claims), (3, &mut rate.given_up)] {
             if let Some(count) = counts.iter_mut().nth_back(minutes_ago as usize) {
                 *count += row.number(column)?.unsigned_abs();

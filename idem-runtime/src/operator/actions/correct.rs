@@ -98,6 +98,9 @@ impl<DB: Backend> Actions<DB> {
                 .because(format!("there is no dead letter {id}"), remedy)
                 .into());
         };
+
+        // A correction ends in a replay, so object if the letter's state allows none. Also find out whether the replay
+        // would repeat an effect that was undone, such as a refunded charge.
         LetterAction::Replay(None).check(Some(planned.state))?;
         let has_undone = !self.undone_among(&Filter::all().ids([id])).await?.is_empty();
         Ok(CorrectionPlan {
@@ -131,6 +134,8 @@ impl<DB: Backend> Actions<DB> {
         } else if insists {
             return Ok(());
         }
+
+        // If the original or the current payload looks like JSON, expect JSON again, unless the new one is binary.
         if plan.payloads().into_iter().any(is_meant_as_json)
             && (str::from_utf8(payload).is_ok() || is_meant_as_json(payload))
             && let Err(error) = parse(payload)
@@ -155,6 +160,9 @@ impl<DB: Backend> Actions<DB> {
         insists: bool,
     ) -> Result<Applied, ActionError> {
         self.check_correction(plan, payload, insists).await?;
+
+        // Correct the letter, and record that in the operators' history, in one transaction. The outer error is the
+        // database's, and the inner one is an objection.
         let recorder = self.recorder(Step::Letters).await?;
         let mut tx = Transaction::begin(&self.pool).await?;
         let corrected = correct::<DB>(tx.connection(), plan, payload, &recorder).await;
@@ -190,6 +198,8 @@ impl<DB: Backend> Actions<DB> {
         let records = self.records(&condition, MOST_COMPARED).await?.into_iter().flatten();
         corrections
             .extend(records.map(|record| (record.letter.unwrap_or_default(), record.replaced, record.replacement)));
+
+        // Each entry is a letter's id, its old payload and its new one. Keep those that got the same new payload.
         corrections.retain(|(_, _, new)| new.as_deref() == Some(payload));
         let own = plan.payloads();
         let is_same_message = corrections

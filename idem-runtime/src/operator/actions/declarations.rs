@@ -130,17 +130,28 @@ impl<DB: Backend> Actions<DB> {
         let recorder = self.recorder(Step::Declarations).await?;
         loop {
             let stored = self.stored().await?;
+
+            // Plan again from the stored declarations, and object if the result differs from what the operator
+            // confirmed.
             if self::plan(&stored, &plan.namespace, plan.from.as_deref()).ok().as_ref() != Some(plan) {
                 return Err(changed("record of declarations").into());
             }
+
+            // Give the records to the new namespace. `moves` has the old and the new address of each consumer.
             let mut next = stored.clone();
             let moves = give(plan, &mut next);
+
+            // Adopting from another namespace means that this database is a copy, which must not repeat the original's
+            // work.
             let mut statements = Vec::new();
             if plan.from.is_some() {
                 statements = self.pause_copied_work(plan, &moves).await?;
             }
             let subject = Subject::named(&name(&plan.namespace));
             statements.extend(recorder.statement(DB::SYNTAX, Action::Adopt, &[subject]));
+
+            // Write the records and run the statements in one transaction. If another process has changed the records
+            // in the meantime, nothing is written, and the loop reads them again.
             if stored.replace(&self.pool, &next, &statements).await? {
                 return Ok(Applied::new(recorder.is_active));
             }
@@ -175,6 +186,8 @@ impl<DB: Backend> Actions<DB> {
                 return Err(ObjectionKind::Conflict.because(what, remedy).into());
             }
         }
+
+        // Return only the old namespace's processes, with or without a tenant after its name.
         replicas
             .processes
             .retain(|process| tenant_suffix(&process.service, from).is_some());
@@ -183,6 +196,8 @@ impl<DB: Backend> Actions<DB> {
 
     /// Builds the statements that keep a copied database from repeating the original's work. They pause the adopted
     /// consumers, delete the rows of the original's processes, and dead-letter the events that wait in the outbox.
+    ///
+    /// `moves` has the old and the new address of each adopted consumer.
     async fn pause_copied_work(
         &self,
         plan: &AdoptionPlan,
@@ -194,6 +209,8 @@ impl<DB: Backend> Actions<DB> {
         if let Some(replicas) = self.replicas_unless_running(plan).await? {
             let ids = replicas.processes.iter().map(|process| process.id);
             statements.push(format!("DELETE FROM idem_processes WHERE {}", one_of("id", ids)));
+
+            // Carry each consumer's pauses over to its new address, and also pause it as a whole.
             for (from, to) in moves {
                 statements.push(copy_pauses::<DB>(from, to));
                 let address = replicas::Address::new(&to.service, &to.name, &to.queue);
@@ -230,6 +247,8 @@ fn plan(stored: &Snapshot, namespace: &str, from: Option<&str>) -> Result<Adopti
             ObjectionKind::Invalid.because(what, "name the namespace that the program passes to `Service::new`")
         );
     }
+
+    // List the namespaces that own or use a handler or the outbox.
     let known: BTreeSet<&str> = stored.records.values().flat_map(users).collect();
     let known = Vec::from_iter(known);
     let mut owners = stored.records.values().filter_map(|record| record.owner.as_ref());
@@ -244,6 +263,8 @@ fn plan(stored: &Snapshot, namespace: &str, from: Option<&str>) -> Result<Adopti
         (None, [only]) if *only != namespace && is_confirmed => Some(*only),
         _ => from,
     };
+
+    // Without another namespace to adopt from, `namespace` becomes the owner of what it already uses.
     let source = from.unwrap_or(namespace);
     if !known.contains(&source) {
         let what = format!(
@@ -255,6 +276,8 @@ fn plan(stored: &Snapshot, namespace: &str, from: Option<&str>) -> Result<Adopti
             "start the service first; or, in a copy of a database, name the original with `--from`",
         ));
     }
+
+    // The outbox has a record like a handler's, under the name `OUTBOX`.
     let used = stored
         .records
         .iter()
@@ -280,15 +303,20 @@ fn users(record: &ConsumerRecord) -> Vec<&str> {
     namespaces.map(String::as_str).collect()
 }
 
-/// Rewrites the records for their new owner. Returns the old and the new address of each consumer that it moved.
+/// Rewrites the stored declarations so that the plan's namespace owns what the old one used. Returns the old and the
+/// new address of each consumer that it moved.
 fn give(plan: &AdoptionPlan, stored: &mut Snapshot) -> BTreeSet<(Address, Address)> {
     let source = plan.from.as_deref().unwrap_or(&plan.namespace);
     let mut moves = BTreeSet::new();
     for record in stored.records.values_mut() {
+        // Take over the records that the old namespace uses, and drop what other namespaces declared in them.
         if users(record).contains(&source) {
             record.owner = Some(Owner::confirmed(&plan.namespace));
             record.entries.retain(|entry| entry.namespace == source);
         }
+
+        // Rename the namespace in its declarations and in their routes. A service's name may end in a tenant, which
+        // stays.
         for entry in record.entries.iter_mut().filter(|entry| entry.namespace == source) {
             entry.namespace.clone_from(&plan.namespace);
             let Some(route) = &mut entry.declaration.route else {

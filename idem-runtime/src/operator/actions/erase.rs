@@ -65,6 +65,7 @@ impl<DB: Backend> Actions<DB> {
     ///
     /// It objects if any of this work is unfinished, or an effect is unsettled.
     pub async fn plan_erasure(&self, keys: &[String], consumer: Option<&str>) -> Result<ErasurePlan, ActionError> {
+        // A stored business key starts with `|`. Remove that, because the search tries each key in all its forms.
         let keys: Vec<&str> = keys.iter().map(|key| key.strip_prefix('|').unwrap_or(key)).collect();
         if !(1..=MOST_KEYS).contains(&keys.len()) || keys.iter().any(|key| !(1..=MAX_KEY_BYTES).contains(&key.len())) {
             let what = format!("an erasure takes 1 to {MOST_KEYS} keys, each of 1 to {MAX_KEY_BYTES} bytes");
@@ -73,6 +74,7 @@ impl<DB: Backend> Actions<DB> {
                 .into());
         }
 
+        // Build the queries for the tables that exist, and object if they find unfinished work.
         let search = Search::new(&self.pool, &keys, consumer).await?;
         let mut unfinished = Vec::new();
         for query in &search.unfinished {
@@ -81,6 +83,7 @@ impl<DB: Backend> Actions<DB> {
         }
         refuse_unfinished(&unfinished)?;
 
+        // Count the rows that the erasure would change in each table.
         let mut found = Vec::new();
         for place in &search.places {
             let rows = autonomous::run_on(&self.pool, &place.count()).await?.rows;
@@ -117,6 +120,7 @@ async fn erase<DB: Backend>(
     plan: &ErasurePlan,
     recorder: &Recorder<'_>,
 ) -> sqlx::Result<Result<Vec<(&'static str, u64)>, Objection>> {
+    // Lock the messages' effects, so that no delivery restarts one between the check and the erasure.
     if let Some(lock) = &plan.search.lock {
         DB::query(conn, lock.clone()).await?;
     }
@@ -135,6 +139,8 @@ async fn erase<DB: Backend>(
             erased.push((place.kind, rows));
         }
     }
+
+    // Record the erasure in the operators' history.
     if !erased.is_empty() {
         recorder.write::<DB>(conn, Action::Erase, &plan.subjects).await?;
     }

@@ -130,21 +130,27 @@ impl<DB: Backend> Actions<DB> {
     ) -> Result<EventPlan, ActionError> {
         action.check(filter.state)?;
         let outbox = Outbox::new(&self.pool);
+
+        // Only failed events can be retried, and only sent ones resent. A resend notes the newest sent position, so
+        // that it can skip events that are sent again after this plan.
         let (filter, newest_sent) = match action {
             EventAction::Retry => (filter.clone().failed(), 0),
             EventAction::Drop => (filter.clone(), 0),
             EventAction::Resend => (filter.clone().state(State::Sent), outbox.last_position(true).await?),
         };
         let mut plan = EventPlan::restore(action, Vec::new(), newest_sent);
+
+        // Read the events page by page, and count them by topic and state.
         let mut groups: BTreeMap<(String, &str), (State, u64)> = BTreeMap::new();
-        let mut known = HashSet::new();
+        let mut listed = HashSet::new();
         let mut after = 0;
         while !plan.has_more {
             let page = outbox.briefs(&filter.clone().after(after), PAGE).await?;
             let Some(last) = page.last() else { break };
             after = last.position;
             for event in page {
-                if action == EventAction::Resend && !known.insert(event.identity()) {
+                // An event that was sent several times has several rows. List it only once.
+                if action == EventAction::Resend && !listed.insert(event.identity()) {
                     continue;
                 }
                 plan.has_more = plan.events.len() == limit;
@@ -184,6 +190,8 @@ impl<DB: Backend> Actions<DB> {
             let mut tx = Transaction::begin(&self.pool).await?;
             let changed = change::<DB>(tx.connection(), plan, chunk, &recorder).await;
             let items = tx.end(changed, Error::at_outbox).await?;
+
+            // Wake this process's relays, because events may have become due.
             wakeup::wake();
             progress(&items);
             applied.items.extend(items);
@@ -216,6 +224,8 @@ async fn change<DB: Backend>(
         )
         .await?;
     }
+
+    // Read the events again, and keep those whose state is still the planned one.
     let rows = DB::query(conn, Brief::select(sql, &filter, CHUNK)).await?.rows;
     let mut unchanged: Vec<Brief> = rows
         .iter()
@@ -234,11 +244,13 @@ async fn change<DB: Backend>(
             Action::DropEvent
         }
         EventAction::Resend => {
+            // This skips events that are already in the outbox, or were sent again since the plan.
             done = changes::resend::<DB>(conn, &unchanged, plan.newest_sent).await?;
             Action::ResendEvent
         }
     };
 
+    // Record each changed event in the operators' history.
     let subject = |event: &Brief| Subject {
         previous_state: Some(event.state.name().to_owned()),
         ..Subject::message(None, &event.id)

@@ -109,6 +109,8 @@ impl<DB: Backend> Actions<DB> {
                     .await
                     .map_err(failed)?;
                 refuse_given_up(&now)?;
+
+                // A key may have claims on several days, so look only for this claim's day.
                 let is_gone = now.iter().all(|other| other.day != claim.day);
                 disposition = if is_gone {
                     Disposition::Already

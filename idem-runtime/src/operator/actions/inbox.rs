@@ -116,6 +116,8 @@ async fn change<DB: Backend>(
     recorder: &Recorder<'_>,
 ) -> sqlx::Result<Vec<(i64, Disposition)>> {
     let sql = DB::SYNTAX;
+
+    // Lock the rows. Keep those that were not tried again since the plan, and whose state allows the action.
     let filter = Filter::all().positions(chunk.iter().map(|(position, _)| *position));
     let lock = format!("{} {}", Entry::select(sql, &filter, CHUNK), sql.for_update);
     let rows = DB::query(conn, lock).await?.rows;
@@ -130,6 +132,7 @@ async fn change<DB: Backend>(
     let rows = one_of("id", unchanged.iter().map(|entry| entry.position));
     let now = sql.now;
     let (statement, kind) = match action {
+        // Make the messages due now.
         InboxAction::Run => (
             format!(
                 "UPDATE idem_inbox SET due_at = {now}, \
@@ -141,6 +144,7 @@ async fn change<DB: Backend>(
     };
     DB::query(conn, statement).await?;
 
+    // Record each changed row in the operators' history.
     let subject = |entry: &&Entry| Subject {
         consumer: entry.handler.clone(),
         key: Some(entry.id.clone()),
@@ -150,6 +154,7 @@ async fn change<DB: Backend>(
     let subjects: Vec<Subject> = unchanged.iter().map(subject).collect();
     recorder.write::<DB>(conn, kind, &subjects).await?;
 
+    // A row that was skipped has probably run in the meantime. That is what `Run` asked for, but not `Drop`.
     let if_spared = match action {
         InboxAction::Run => Disposition::Already,
         InboxAction::Drop => Disposition::Changed,

@@ -88,6 +88,8 @@ impl<DB: Backend> Actions<DB> {
             if DB::query(tx.connection(), statement).await?.changed == 0 {
                 return Ok(Disposition::Already);
             }
+
+            // A history record holds an old and a new value. Store the operator's reason as the new one.
             let data = [&[], why.as_bytes()];
             recorder
                 .write_with::<DB>(tx.connection(), action, &subject, data)

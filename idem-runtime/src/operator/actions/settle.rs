@@ -170,6 +170,7 @@ impl SettlementPlan {
     /// Describes what this settlement means for the effect and its message, in whole sentences.
     #[must_use]
     pub fn consequences(&self, settlement: &Settlement) -> Vec<String> {
+        // Settling marks only the dead letters that this effect's consumer stored under the message's keys.
         let is_own = |letter: &Letter| {
             letter.consumer == self.entry.consumer && (letter.key.is_some() || letter.business_key.is_some())
         };
@@ -297,6 +298,8 @@ impl<DB: Backend> Actions<DB> {
 /// Locks the effect and its dead letters, and settles the effect unless it changed after the plan was made.
 ///
 /// `result` is the settlement's result as JSON, and `status` is the SQL expression for a row's status.
+///
+/// The inner error is an objection, after which nothing has changed.
 async fn settle_unchanged<DB: Backend>(
     conn: &mut DB::Connection,
     plan: &SettlementPlan,
@@ -308,6 +311,9 @@ async fn settle_unchanged<DB: Backend>(
     let entry = &plan.entry;
     lock::<DB>(conn, entry.key).await?;
     let marked = lock_letters::<DB>(conn, entry.key).await?;
+
+    // Object if the effect's stamp, a digest of its row, differs from the plan's. Also refuse "undone" while one of the
+    // message's dead letters is marked for replay.
     let row = DB::query(conn, query(entry.key, &status)).await?.rows.pop();
     let seen = row.map(|row| read(&*row)).transpose()?.map(|(_, stamp)| stamp);
     let allowed = plan.confirm(&seen.unwrap_or_default());
@@ -321,10 +327,13 @@ async fn settle_unchanged<DB: Backend>(
         Settlement::NotDone => (Answer::NotDone, Action::SettleNotDone),
         Settlement::Undone => (Answer::Undone(status), Action::SettleUndone),
     };
+
+    // Any other result means that the effect was no longer in a state that allows this settlement.
     if settle::<DB>(conn, entry.key, answer).await? != Settled::Now {
         return Ok(Err(changed("effect")));
     }
 
+    // Record the settlement in the operators' history, with the old result and the new one.
     let subject = Subject {
         effect: Some(entry.key.to_string()),
         previous_state: Some(entry.status.to_string()),

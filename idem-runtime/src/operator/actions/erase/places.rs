@@ -131,11 +131,15 @@ impl<DB: Backend> ErasureTarget<'_, DB> {
 }
 
 impl Search {
+    /// Builds the statements that erase the messages with these keys from every table that exists, and the queries that
+    /// find their unfinished work. It changes nothing yet.
     pub(super) async fn new<DB: Backend>(
         pool: &Pool<DB>,
         keys: &[&str],
         consumer: Option<&str>,
     ) -> Result<Self, Error> {
+        // Each key may be stored as a message's key, as a business key (`|key`), or as an HTTP request's reservation
+        // (`key|`).
         let stored = keys
             .iter()
             .flat_map(|key| [(*key).to_owned(), format!("|{key}"), format!("{key}|")]);
@@ -151,6 +155,8 @@ impl Search {
         search.effects(&wanted).await?;
         search.events(&wanted).await?;
         search.inbox(&wanted).await?;
+
+        // Keep the records of operators' changes, but clear the payloads in them.
         if wanted.exists("idem_history").await? {
             let records = wanted.restrict_to_consumer(&Actions::<DB>::has_key(&wanted.stored));
             let condition = format!("{records} AND (length(replaced) > 0 OR length(replacement) > 0)");
@@ -173,6 +179,8 @@ impl Search {
         });
     }
 
+    /// Adds the statements that clear the messages' stored results and delete their last errors. Also adds a query for
+    /// messages that are still being retried, which block the erasure.
     async fn claims<DB: Backend>(&mut self, wanted: &ErasureTarget<'_, DB>) -> Result<(), Error> {
         for (kind, table) in [
             ("stored result", "processed_messages"),
@@ -190,6 +198,8 @@ impl Search {
                 );
             }
         }
+
+        // An error may be stored under the id that the message arrived with, instead of its key.
         if let Some(rows) = wanted.rows_in("idem_errors").await? {
             let ids = one_of("received_id", wanted.keys.iter().map(|key| DB::SYNTAX.text(key)));
             let consumer = wanted
@@ -210,10 +220,14 @@ impl Search {
         Ok(())
     }
 
+    /// Adds the statement that deletes the messages' archived dead letters. Also adds a query for their other dead
+    /// letters, which block the erasure.
     async fn letters<DB: Backend>(&mut self, wanted: &ErasureTarget<'_, DB>) -> Result<(), Error> {
         if !wanted.exists("idem_dead_letters").await? {
             return Ok(());
         }
+
+        // Match a dead letter by the id that its message arrived with, or by its keys.
         let ids = wanted.keys.iter().map(|key| has_id(DB::SYNTAX, &DB::SYNTAX.text(key)));
         let conditions: Vec<String> = ids.chain([Actions::<DB>::has_key(&wanted.stored)]).collect();
         let letters = wanted.restrict_to_consumer(&conditions.join(" OR "));
@@ -232,10 +246,14 @@ impl Search {
         Ok(())
     }
 
+    /// Adds the statements that clear the requests and results of the messages' external calls (effects), including
+    /// archived ones. Also adds a query for unsettled effects, which block the erasure, and a statement that locks the
+    /// rows meanwhile.
     async fn effects<DB: Backend>(&mut self, wanted: &ErasureTarget<'_, DB>) -> Result<(), Error> {
         const HAS_DATA: &str = "(request IS NOT NULL OR result IS NOT NULL)";
         const NO_DATA: &str = "request = NULL, result = NULL";
         if let Some(rows) = wanted.rows_in("idem_effects").await? {
+            // This is the SQL expression for an effect's status.
             let status = Ledger::new(wanted.pool).status().await?;
             self.lock = Some(format!(
                 "SELECT 1 FROM idem_effects WHERE {rows} {}",

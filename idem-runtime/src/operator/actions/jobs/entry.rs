@@ -78,9 +78,12 @@ impl JobState {
 }
 
 impl Job {
+    /// Decodes a row of `idem_jobs`.
     fn read(row: &dyn Row) -> sqlx::Result<Self> {
         let idle = span(row.number(5)?);
         let error = row.optional_text(8)?;
+
+        // A job that is stored as running counts as interrupted if it has failed, or has made no progress for a while.
         let unfinished_state = if error.is_some() || idle > SILENT_FOR {
             JobState::Interrupted
         } else {
@@ -92,6 +95,7 @@ impl Job {
             action: match row.text(1)?.as_str() {
                 "drop" => LetterAction::Drop,
                 "archive" => LetterAction::Archive,
+                // A rate of 0 means no limit.
                 _ => LetterAction::Replay(Some(row.count(2)?).filter(|rate| *rate > 0)),
             },
             who: row.text(3)?,
@@ -176,6 +180,10 @@ impl<DB: Backend> Actions<DB> {
         // jobs.
         let later =
             "SELECT 1 FROM idem_job_letters AS n WHERE n.letter = j.letter AND n.job > j.job AND n.last_at = j.last_at";
+
+        // The job stores each letter's outcome, but `marked` (for replay) is not final. A marked letter that is gone
+        // was replayed, one that was archived since was discarded, and one that lost its mark has failed again. For a
+        // letter that a later job took over (`superseded`), that job's outcome decides.
         let query = format!(
             "SELECT fate, count(*) FROM (SELECT CASE WHEN j.outcome = 'superseded' THEN \
                  CASE WHEN EXISTS ({later} AND n.outcome = 'done') THEN 'discarded' \
@@ -198,6 +206,7 @@ impl<DB: Backend> Actions<DB> {
                 "discarded" => &mut progress.discarded,
                 "unmarked" => &mut progress.unmarked,
                 "out_of_turn" => &mut progress.out_of_turn,
+                // These letters are listed by their ids instead of being counted.
                 "undone" => {
                     let ids = "SELECT letter FROM idem_job_letters WHERE outcome = 'undone'";
                     let ids = format!("{ids} AND job = {id} ORDER BY letter");

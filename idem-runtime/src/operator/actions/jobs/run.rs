@@ -50,10 +50,13 @@ impl JobRun {
     ) -> sqlx::Result<()> {
         let mut by_outcome: BTreeMap<&str, Vec<i64>> = BTreeMap::new();
         for (letter, disposition) in items {
+            // A replay job only marks its letters. A replayer runs them later, so they are not done yet.
             let is_marked = self.is_replay && *disposition == Disposition::Done;
             let outcome = if is_marked { "marked" } else { disposition.name() };
             by_outcome.entry(outcome).or_default().push(*letter);
         }
+
+        // Take the changed letters away from earlier jobs that marked them, so that stopping those cannot undo this.
         let changed = items
             .iter()
             .filter(|(_, disposition)| *disposition == Disposition::Done);
@@ -135,6 +138,7 @@ impl<DB: Backend> Actions<DB> {
         let id = id.map_err(Error::at_letters)?;
         drop(guard);
 
+        // Store the list. A letter that is already marked for replay is taken away from earlier jobs that marked it.
         for chunk in letters.chunks(CHUNK) {
             let row = |(planned, outcome): &(&PlannedLetter, &str)| {
                 let letter = planned.id;
@@ -152,6 +156,7 @@ impl<DB: Backend> Actions<DB> {
             autonomous::run_on(&self.pool, &insert).await?;
         }
 
+        // The list is complete, so make the job visible.
         let has_work = letters.iter().any(|(_, outcome)| *outcome == "pending");
         let state = if has_work { "running" } else { "applied" };
         let ready = format!(
@@ -189,6 +194,8 @@ impl<DB: Backend> Actions<DB> {
             "SELECT letter, version, state, last_at, stamp FROM idem_job_letters WHERE job = {id} AND outcome = 'pending'"
         );
         let read = |row: &dyn Row| {
+            // The stored text is a digest of the letter. If its producer sent other payloads, `x` and their number
+            // follow.
             let full_stamp = row.text(4)?;
             let (stamp, copies) = full_stamp.split_once('x').unwrap_or((&full_stamp, "0"));
             Ok(PlannedLetter {

@@ -39,6 +39,8 @@ impl<DB: Backend> Actions<DB> {
         // ids were cancelled first, it would replay later dead letters of the same keys out of order.
         let marked = format!("SELECT j.letter {} ORDER BY j.letter DESC", marked_by(id));
         let marked = || select(&self.pool, &marked, |row| row.number(0));
+
+        // The job has finished and no replay is pending, so there is nothing to stop.
         if job.state == JobState::Applied && marked().await?.is_empty() {
             return Ok(applied);
         }
@@ -48,6 +50,7 @@ impl<DB: Backend> Actions<DB> {
         );
         autonomous::run_on(&self.pool, &stop).await?;
 
+        // Unmark the letters. Those that a replayer is working on are skipped, so repeat until none was skipped.
         for _ in 0..ROUNDS {
             let marked = marked().await?;
             let unmarked_before = applied.items.len();
@@ -97,6 +100,9 @@ async fn unmark<DB: Backend>(
     let rows = DB::query(conn, idle).await?.rows;
     let idle: sqlx::Result<Vec<_>> = rows.iter().map(|row| Ok((row.number(0)?, row.text(1)?))).collect();
     let idle = idle?;
+
+    // Raise `revision`, so that a replayer which has read the letter no longer matches it. `id > 0` is for MySQL's
+    // `sql_safe_updates`.
     for state in ["dead", "waiting"] {
         let letters = one_of(
             "id",
@@ -112,6 +118,7 @@ async fn unmark<DB: Backend>(
         .await?;
     }
 
+    // Record the change in the job's list, and in the operators' history.
     let ids: Vec<i64> = idle.into_iter().map(|(id, _)| id).collect();
     DB::query(conn, set_outcome(job, &ids, "unmarked")).await?;
     let subjects = locked.into_iter().filter(|(letter, _)| ids.contains(&letter.id));

@@ -87,6 +87,9 @@ impl<DB: Backend> Actions<DB> {
         let recorder = self.recorder(Step::Letters).await?;
         let mut applied = Applied::new(recorder.is_active);
         let is_replay = matches!(plan.action, LetterAction::Replay(_));
+
+        // A replay skips letters with an effect that was undone, unless the operator named a single letter. This is the
+        // SQL condition that finds them.
         let has_undone = if is_replay && !plan.names_one {
             Some(mark::undone_condition(&self.pool).await?)
         } else {
@@ -104,6 +107,7 @@ impl<DB: Backend> Actions<DB> {
             let mut tx = Transaction::begin(&self.pool).await?;
             let conn = tx.connection();
             let step = async {
+                // Lock the job's row for this step. That fails if the job was stopped or taken over.
                 if let Some(run) = run
                     && !run.hold::<DB>(conn).await?
                 {
@@ -120,6 +124,8 @@ impl<DB: Backend> Actions<DB> {
                     };
                     items.push((letter.id, disposition));
                 }
+
+                // Store the outcomes in the job's list, in the same transaction.
                 if let Some(run) = run {
                     run.note::<DB>(conn, &items).await?;
                 }
@@ -173,7 +179,9 @@ async fn mark_chunk<DB: Backend>(
     let mut subjects = Vec::new();
     for planned in chunk {
         let disposition = match locked.remove(&planned.id) {
+            // The letter no longer exists.
             None => Disposition::Changed,
+            // Its state or its content (`word`) differs from the plan. It may be marked already.
             Some((now, _)) if now.word() != planned.word() => spared(LetterAction::Replay(rate), &now),
             Some(_) if undone.contains(&planned.id) => Disposition::Undone,
             Some((_, subject)) => {
@@ -184,6 +192,7 @@ async fn mark_chunk<DB: Backend>(
         items.push((planned.id, disposition));
     }
 
+    // Mark the letters, and record that in the operators' history.
     let marked = one_of("id", subjects.iter().filter_map(|subject| subject.letter));
     DB::query(conn, mark::statement(&marked, rate.map(|rate| rate.max(1)))).await?;
     recorder.write::<DB>(conn, Action::Replay, &subjects).await?;
@@ -197,7 +206,8 @@ async fn has_new_copy<DB: Backend>(conn: &mut DB::Connection, planned: &PlannedL
     Ok(counted.map_or(Ok(0), |row| row.count(1))? > planned.copies)
 }
 
-/// Drops or archives one dead letter, unless it changed after the plan was made.
+/// Drops or archives one dead letter, unless it changed after the plan was made, and returns what became of it.
+/// `skipped` collects the versioned keys of which this action has already discarded a version.
 async fn discard<DB: Backend>(
     conn: &mut DB::Connection,
     planned: &PlannedLetter,
@@ -212,6 +222,8 @@ async fn discard<DB: Backend>(
     // When a version is discarded, the next version's dead letter changes from `Waiting` to `Replay`. If this same
     // action caused that change, still treat the dead letter as unchanged since the plan.
     let was_woken = (planned.state, now.state) == (State::Waiting, State::Replay) && skipped.contains(&aggregate);
+
+    // The stamp is a digest that changes when the letter fails again or is corrected.
     if now.stamp != planned.stamp || now.state != planned.state && !was_woken {
         return Ok(spared(action, &now));
     }
@@ -222,6 +234,8 @@ async fn discard<DB: Backend>(
     };
     let mut discarded = Discarded::default();
     discard_in::<DB>(conn, planned.id, "1 = 1", then, &mut discarded).await?;
+
+    // The letter stays if an earlier version has to go first (`gapless`), or if its replay has just succeeded.
     if discarded.out_of_turn > 0 {
         return Ok(Disposition::OutOfTurn);
     } else if discarded.letters == 0 {

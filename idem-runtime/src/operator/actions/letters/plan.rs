@@ -193,18 +193,20 @@ impl LetterPlan {
     ///
     /// Returns an [`Objection`] if more letters remain than were confirmed.
     pub fn confirm(&mut self, count: u64, seen: &str) -> Result<(), Objection> {
-        let words: HashSet<&str> = seen.split('.').filter(|word| !word.is_empty()).collect();
-        let ids = words.iter().filter_map(|word| word.split('-').next()?.parse().ok());
+        // The snapshot has one token for each letter, of the form `id-state-digest`. The tokens are joined by dots.
+        let tokens: HashSet<&str> = seen.split('.').filter(|word| !word.is_empty()).collect();
+        let ids = tokens.iter().filter_map(|word| word.split('-').next()?.parse().ok());
         let last: i64 = ids.max().unwrap_or(0);
         // `seen` may list fewer dead letters than the `count` that the operator confirmed. In that case, treat those
         // with ids above the last listed one as confirmed too.
-        let is_partial = (words.len() as u64) < count;
-        let is_confirmed = |letter: &PlannedLetter| is_partial && letter.id > last || words.contains(&*letter.word());
+        let is_partial = (tokens.len() as u64) < count;
+        let is_confirmed = |letter: &PlannedLetter| is_partial && letter.id > last || tokens.contains(&*letter.word());
         let (confirmed, spared): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.letters).into_iter().partition(is_confirmed);
         self.letters = confirmed;
         self.spared = spared;
 
+        // The remaining confirmed letters no longer match the filter.
         self.vanished = count.saturating_sub(self.selected() + self.spared.len() as u64);
         if self.selected() > count {
             let what = "more dead letters match than you have confirmed";
@@ -232,6 +234,8 @@ impl<DB: Backend> Actions<DB> {
         limit: usize,
     ) -> Result<LetterPlan, ActionError> {
         action.check(filter.state)?;
+
+        // Read the letters page by page. A short page is the last one, or has reached the limit.
         let mut letters: Vec<PlannedLetter> = Vec::new();
         let last_id = |letters: &[PlannedLetter]| letters.last().map_or(0, |letter| letter.id);
         loop {
@@ -252,8 +256,11 @@ impl<DB: Backend> Actions<DB> {
         let planned = filter.clone().up_to(last_id(&letters));
         let mut plan = LetterPlan::new(action, letters, planned.names_one);
         if let LetterAction::Replay(_) = action {
+            // Find the letters whose replay would repeat an effect that was undone.
             plan.undone = self.undone_among(&planned).await?;
         } else {
+            // Before letters are discarded, find what to warn about: other payloads that their producers sent since
+            // (`copies`), and effects that nothing will undo.
             let selected = format!(
                 "SELECT id FROM idem_dead_letters WHERE {}",
                 filter.condition(DB::SYNTAX)
@@ -263,6 +270,8 @@ impl<DB: Backend> Actions<DB> {
                 letter.copies = copies.get(&letter.id).copied().unwrap_or(0);
             }
             plan.resent = copies.into_keys().collect();
+
+            // Discarding needs no right to read the effects, so a failure only becomes a warning.
             match DeadLetters::new(&self.pool).effects(&planned).await {
                 Ok(effects) => plan.effects = effects,
                 Err(error) => plan.unread = Some(error.to_string()),

@@ -76,14 +76,16 @@ pub(crate) async fn lock<DB: Backend>(
         format!("SELECT {} {letters} {}", PlannedLetter::COLUMNS, DB::SYNTAX.for_update),
     )
     .await?;
-    let named = DB::query(conn, format!("SELECT {} {letters}", Letter::COLUMNS)).await?;
+
+    // Read the columns that the history needs. Both queries are sorted by id, so their rows match.
+    let details = DB::query(conn, format!("SELECT {} {letters}", Letter::COLUMNS)).await?;
     let mut found = Vec::new();
-    for (locked, named) in locked.rows.iter().zip(&named.rows) {
-        let letter = Letter::read(&**named)?;
+    for (locked, details) in locked.rows.iter().zip(&details.rows) {
+        let letter = Letter::read(&**details)?;
         let subject = Subject {
             consumer: Some(letter.consumer),
             key: letter.key.or(letter.message_id),
-            business_key: named.optional_text(3)?,
+            business_key: details.optional_text(3)?,
             letter: Some(letter.id),
             effect: None,
             previous_state: Some(letter.state.to_string()),
