@@ -144,6 +144,8 @@ impl Commits {
             Request::Message(message) if !message.replays && !failpoints::is_watched() => message,
             _ => return Cached::Unknown(None),
         };
+
+        // Describe this delivery as it would be remembered.
         let commit = Commit {
             fingerprint: message.fingerprint.map(|digest| digest.bytes),
             day: message.day,
@@ -151,6 +153,9 @@ impl Commits {
             started: Instant::now(),
             generation: self.generation.load(Ordering::SeqCst),
         };
+
+        // Use a cached commit only if it is from after the last call of `forget` (the same `generation`), has not
+        // expired, and shows this message to be a duplicate or a stale version.
         let id = BorrowedId(message.consumer, message.key.as_ref(), message.business_key.as_ref());
         if let Some(earlier) = self.cache.get(&id)
             && earlier.generation == commit.generation

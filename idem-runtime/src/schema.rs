@@ -153,8 +153,12 @@ async fn migrate_on<DB: Backend>(conn: &mut DB::Connection, route: &Route) -> Re
     migrated.map_err(|error| engines::explain(engine, error))
 }
 
+/// Creates or upgrades the tables that this program's handlers need, and records their format. Fails if the table of
+/// claims is unfit for use.
 async fn migrate_tables<DB: Backend>(conn: &mut DB::Connection, route: &Route) -> Result<(), Error> {
     let failed = || Error::database(Step::Migrate);
+
+    // Refuse tables that a newer release has migrated to a format that this one does not know.
     let recorded = Record::read_retrying::<DB>(conn).await.map_err(failed())?;
     recorded.require_known()?;
     // Create or upgrade the table of claims if a test query on it fails. A lock timeout is returned instead, because it
@@ -165,15 +169,25 @@ async fn migrate_tables<DB: Backend>(conn: &mut DB::Connection, route: &Route) -
         }
         upgrade::<DB>(conn).await?;
     }
+
+    // Replace the column defaults of older releases, and create the first daily partitions if a handler needs them.
     DB::upgrade_defaults(conn).await.map_err(failed())?;
     DB::create_first_days(conn).await.map_err(Error::database(Step::Days))?;
+
+    // Fail if the table of claims still has a fault, such as a wrong primary key.
     require_none(unfit::<DB>(conn).await.map_err(failed())?)?;
+
+    // Create the tables for attempts, dead letters and effects only if a handler uses them.
     if handlers().any(Handler::needs_side_tables) {
         create_with_history::<DB>(conn, SIDE_TABLES, Step::MigrateLetters).await?;
     }
+
+    // Remember this schema or database, so that two which would derive the same keys for effects can be reported.
     if crate::effects::checks::are_declared() {
         stores::prepared::<DB>(conn, route).await.map_err(failed())?;
     }
+
+    // Set up two-phase commits on a cluster that needs them, and record the tables' new format.
     make_commits_atomic::<DB>(conn).await.map_err(failed())?;
     recorded.raise::<DB>(conn).await.map_err(failed())
 }
@@ -274,6 +288,8 @@ async fn create_beside_claims<DB: Backend>(
     step: Step,
 ) -> Result<(), Error> {
     let failed = || Error::database(step);
+
+    // Find the schema of the claims table. If there is no such table, do nothing.
     let (Record::Missing(neighbour) | Record::Found(neighbour, _)) = DB::locate_format(conn).await.map_err(failed())?
     else {
         return Ok(());

@@ -88,6 +88,7 @@ mod enabled {
 
     #[diagnostic::do_not_recommend]
     impl<T: Serialize + DeserializeOwned> Replay for T {
+        /// Serializes the value as JSON. Fails if that is too long, or would not read back as the same value.
         fn encode(&self) -> Result<String, InvalidValue> {
             let json = serde_json::to_string(self).map_err(|error| InvalidValue::Encode {
                 reason: error.to_string(),

@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dead_letter_markers_parse_back_but_a_json_string_is_not_read_as_one() {
+    fn tombstones_are_parsed_from_their_stored_form_but_not_from_a_json_string() {
         let stored = "!:given_up:5:1700000000000!-3:discarded:0:1";
         let all = Tombstone::all(stored.as_bytes());
         assert_eq!((all[0].version, all[1].version), (None, Some(-3)));

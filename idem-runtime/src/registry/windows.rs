@@ -259,8 +259,9 @@ impl Windows {
         windows
     }
 
-    /// Raises a consumer's retention periods to at least those stored in the database. A period that was set by name
-    /// stays, and is noted in `below_record`. What has no period gets none, so it is still kept forever.
+    /// Raises a consumer's retention periods to at least those stored in the database (`recorded`). A period that the
+    /// program set for this consumer by name stays, and is noted in `below_record`. What has no period gets none, so it
+    /// is still kept forever.
     pub(crate) fn raise(&mut self, consumer: &str, recorded: RecordedWindows) {
         for (kind, recorded) in [
             (WindowKind::Claims, recorded.retain),
@@ -277,6 +278,8 @@ impl Windows {
             // Choose the shortest period that is allowed. If none is stored, nobody has accepted the handler's own
             // period yet, so use the default period, or else "forever".
             let least = recorded.or(default).unwrap_or(Retain::Forever);
+
+            // The period is already long enough.
             if window.longer(least) == window {
                 continue;
             }

@@ -117,7 +117,8 @@ impl<DB: Backend> Member<DB> {
         key_hash(&self.routes)
     }
 
-    /// Writes the process's row, and reads what it has to know. Returns `None` if the tables are missing, or forbidden.
+    /// Writes this process's heartbeat, and reads the other processes' routes and the pauses. Returns `None` if the
+    /// tables are missing, or this user may not use them.
     pub async fn report(&self, presence: Presence, report: &Report) -> Result<Option<Knowledge>, Error> {
         let mut guard = ConnectionGuard::acquire(&self.pool).await?;
         let exchange = self.exchange(&mut guard, presence, report);
@@ -131,6 +132,7 @@ impl<DB: Backend> Member<DB> {
         };
 
         match exchanged {
+            // The tables were dropped, or the rights to them revoked. Make the next report look for them again.
             Err(Error::Database { source, .. }) if is_unusable(&source) => {
                 self.has_tables.store(false, Relaxed);
                 Ok(None)
@@ -139,6 +141,8 @@ impl<DB: Backend> Member<DB> {
         }
     }
 
+    /// Writes this process's row, and reads the other processes and the service's pauses, all in one round trip.
+    /// Returns `None` if the tables are missing.
     async fn exchange(
         &self,
         guard: &mut ConnectionGuard<'_, DB>,
@@ -169,6 +173,9 @@ impl<DB: Backend> Member<DB> {
         ];
         let asked = Moment::now();
         let result = run(guard, &statements).await?;
+
+        // Without a write, the result is valid only if this process's row is recent enough for the others to see it.
+        // Otherwise fail as if the report had timed out.
         if only_reads && read(&result, OWN_ROW, |_| Ok(()))?.is_empty() {
             return Err(late());
         }

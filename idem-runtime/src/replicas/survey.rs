@@ -121,8 +121,8 @@ impl Replicas {
             .collect()
     }
 
-    /// The waiting copies and the marked letters that no live process has a handler for. If no process is live, nothing
-    /// is known about handlers, and this is empty.
+    /// Counts, for each handler that no live process runs, the messages that wait for it: in the inbox, or as dead
+    /// letters that are marked for replay. If no process is live, nothing is known about handlers, and this is empty.
     #[must_use]
     pub fn unhandled(&self, inbox: &[Group], letters: &[Backlog]) -> Vec<Unhandled> {
         if self.live().next().is_none() {
@@ -130,6 +130,8 @@ impl Replicas {
         }
 
         let consumers = || self.live().flat_map(|process| &process.consumers);
+
+        // The key is a handler's name, and whether the messages are in the inbox.
         let mut found: BTreeMap<(&String, bool), u64> = BTreeMap::new();
         for group in inbox {
             if let Some(name) = &group.handler
@@ -184,6 +186,8 @@ impl Summary {
     /// Adds up the reports of the `processes` that ran this consumer, and its rows in the inbox.
     fn new(address: Address, processes: &[&Process], inbox: &[Group], all: &Replicas) -> Self {
         let live = || processes.iter().filter(|process| process.presence.is_live());
+
+        // Count how many live processes run each of the consumer's handlers.
         let mut handlers = BTreeMap::new();
         for process in live() {
             let consumer = process
@@ -197,6 +201,7 @@ impl Summary {
             }
         }
 
+        // Collect the figures that the live processes reported for this consumer.
         let loads = live().flat_map(|process| &process.report.loads);
         let loads: Vec<&Load> = loads.filter(|load| load.consumer == address.consumer).collect();
         let sum = |of: fn(&Load) -> u64| loads.iter().map(|load| of(load)).fold(0, u64::saturating_add);
@@ -207,6 +212,7 @@ impl Summary {
             Some(handler) => {
                 handlers.is_empty() || handlers.contains_key(handler) || all.lacks_process(&group.queue, Some(handler))
             }
+            // These are ordinary messages of the inbox. Delayed ones are not a backlog yet.
             None => is_inbox && group.state != State::Delayed,
         };
 
@@ -215,7 +221,7 @@ impl Summary {
         // Each process normally reports the broker's whole backlog, so take the largest figure. Add the figures up only
         // if each process reports just its own partitions.
         let at_broker = loads.iter().filter_map(|load| load.backlog);
-        let outside = if is_inbox {
+        let broker_backlog = if is_inbox {
             Some(0)
         } else if loads.iter().any(|load| load.is_partial) {
             at_broker.reduce(u64::saturating_add)
@@ -223,8 +229,10 @@ impl Summary {
             at_broker.max()
         };
 
-        let held = if is_inbox { 0 } else { sum(|load| load.unsettled) };
-        let stored: u64 = groups.iter().map(|group| group.messages).sum();
+        // Add the messages that processes hold, and those in the inbox. If the inbox is the broker, its rows already
+        // include the former.
+        let in_processes = if is_inbox { 0 } else { sum(|load| load.unsettled) };
+        let inbox_messages: u64 = groups.iter().map(|group| group.messages).sum();
         let ages = loads
             .iter()
             .filter_map(|load| load.oldest_seconds.map(Duration::from_secs));
@@ -235,7 +243,7 @@ impl Summary {
                 .map(|process| process.silence)
                 .min()
                 .unwrap_or_default(),
-            backlog: outside.map(|outside| outside.saturating_add(held).saturating_add(stored)),
+            backlog: broker_backlog.map(|backlog| backlog.saturating_add(in_processes).saturating_add(inbox_messages)),
             oldest: ages.chain(groups.iter().map(|group| group.oldest)).max(),
             succeeded: sum(|load| load.succeeded),
             failed: sum(|load| load.failed),

@@ -69,6 +69,8 @@ pub(crate) fn removed(claims: u64) {
     PRUNER_REMOVED.series(&[]).counter().increment(claims);
 }
 
+/// Logs the result of a pruner's run, and warns about retention periods that are too short and claims that could not be
+/// removed.
 #[cfg(feature = "tracing")]
 fn log(pruned: &Pruned) {
     if pruned.is_busy {
@@ -91,6 +93,7 @@ fn log(pruned: &Pruned) {
         tracing::warn!(target: "idem", consumers = ?pruned.below_record, "the pruner's window is shorter than the recorded one");
     }
     if pruned.refused > 0 {
+        // The database's error may quote a key, so log it only if keys may be shown.
         let refusal = if shows_keys() { pruned.refusal.as_deref() } else { None };
         tracing::warn!(target: "idem", claims = pruned.refused, refusal, "the database refuses to remove claims");
     }

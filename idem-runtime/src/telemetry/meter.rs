@@ -42,6 +42,8 @@ impl Meter {
         self.committing = Some(Instant::now());
     }
 
+    /// Records a finished delivery in the metrics: its outcome, the durations of its claim, body and commit, and its
+    /// total duration. A failed delivery's total is labelled with the kind of its error.
     pub(crate) fn end(&self, ending: Ending, failure: Option<ErrorFields<'_>>, started: Instant, now: Instant) {
         self.count(ending);
         let series = self.consumer.by(ending);

@@ -110,8 +110,8 @@ impl<'p, DB: Backend, V> Bench<'p, DB, V> {
         self.deliver_with(None, None).await
     }
 
-    /// Delivers once. `injection` is the index of a failpoint, and the failure to inject there. `cancel_at` is the
-    /// number of the await point at which to drop the delivery.
+    /// Delivers once, and returns the result with what was observed. `injection` is the index of a failpoint, and the
+    /// failure to inject there. `cancel_at` is the number of the await point at which to drop the delivery.
     pub(crate) async fn deliver_with(
         &mut self,
         injection: Option<(usize, Injection)>,
@@ -123,6 +123,8 @@ impl<'p, DB: Backend, V> Bench<'p, DB, V> {
         self.most_waits = self.most_waits.max(watched.waits);
         // Drop the delivery's future now. If it has not finished, this is what cancels it.
         drop(watched);
+
+        // Remember the claims and tables that this delivery touched, for the cleanup and for later steps.
         let seen = watch.seen();
         self.claims.extend(seen.claims.iter().cloned());
         self.side_tables.extend(&seen.side_tables);

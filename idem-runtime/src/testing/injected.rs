@@ -24,12 +24,14 @@ impl<DB: Backend, V: PartialEq + Debug> Steps<'_, DB, V> {
     /// the proof has to stop.
     pub(crate) async fn injected(&mut self, baseline: &Baseline<V>) -> Option<()> {
         for (at, point) in baseline.seen.points.iter().enumerate() {
+            // A delivery may pass several failpoints of one kind. From the second on, the step's name includes a
+            // number.
             let is_alike = |other: &&Point| match (*other, point) {
                 (Point::BeforeCommit { .. }, Point::BeforeCommit { .. }) => true,
                 (other, _) => other == point,
             };
             let number = 1 + baseline.seen.points[..at].iter().filter(is_alike).count();
-            let which = if number == 1 {
+            let suffix = if number == 1 {
                 String::new()
             } else {
                 format!(" {number}")
@@ -48,10 +50,11 @@ impl<DB: Backend, V: PartialEq + Debug> Steps<'_, DB, V> {
                 Point::Committed => &[(Injection::Fail, "failed after commit")],
             };
             for (injection, name) in injections {
+                // SQLite has no connection to a server that could be killed.
                 if *injection == Injection::Kill && DB::SYNTAX.is_embedded {
                     continue;
                 }
-                self.step(format!("{name}{which} and redelivered")).await?;
+                self.step(format!("{name}{suffix} and redelivered")).await?;
                 let delivery = self.bench.deliver_with(Some((at, *injection)), None).await;
                 match &delivery.result {
                     // The handler panicked by itself. Report that separately, because a panic has no error that could
@@ -59,12 +62,15 @@ impl<DB: Backend, V: PartialEq + Debug> Steps<'_, DB, V> {
                     Err(failure @ Failure::Panicked(_)) if *injection != Injection::Panic => {
                         self.report.found(failure.to_string(), advice::PANICS);
                     }
+                    // An injected failure is temporary, so an error that calls it permanent would lose the message.
                     Err(failure) if *injection != Injection::Panic && !failure.is_transient() => {
                         let judged = format!("the error is not transient: {failure}");
                         self.report.found(judged, advice::JUDGED);
                     }
                     Ok(()) | Err(_) => {}
                 }
+
+                // Redeliver the message unless it was acknowledged, and compare the final state with the baseline.
                 self.settled(baseline, delivery).await?;
             }
         }
@@ -72,7 +78,7 @@ impl<DB: Backend, V: PartialEq + Debug> Steps<'_, DB, V> {
     }
 
     /// Runs a step for each await point, in which the delivery's future is dropped there and the message is
-    /// redelivered.
+    /// redelivered. Returns `None` if the proof has to stop.
     pub(crate) async fn cancelled(&mut self, baseline: &Baseline<V>) -> Option<()> {
         // Deliver a few times to find the highest number of await points. It varies, because a result that is ready at
         // once causes no wait.
@@ -93,6 +99,8 @@ impl<DB: Backend, V: PartialEq + Debug> Steps<'_, DB, V> {
                 self.start_afresh().await?;
                 delivery = self.bench.deliver_with(None, Some(wait)).await;
             }
+
+            // Redeliver the message unless it was acknowledged, and compare the final state with the baseline.
             let is_cancelled = delivery.is_cancelled;
             let findings_before = self.report.findings.len();
             self.settled(baseline, delivery).await?;
@@ -100,6 +108,8 @@ impl<DB: Backend, V: PartialEq + Debug> Steps<'_, DB, V> {
             if !is_cancelled && self.report.findings.len() == findings_before {
                 self.report.steps.pop();
             }
+
+            // Try each of the first `EACH_WAIT` await points, and then skip more and more.
             wait += 1 + wait / EACH_WAIT;
         }
         Some(())
@@ -124,7 +134,10 @@ impl<DB: Backend, V: PartialEq + Debug> Steps<'_, DB, V> {
         }
     }
 
+    /// Runs a step for each write of each handler's body, in which the database refuses that write. This finds handlers
+    /// that ignore the error. Returns `None` if the proof has to stop.
     async fn each_refused(&mut self, baseline: &Baseline<V>) -> Option<()> {
+        // A body starts right after its claim, so inject the refusal at those failpoints.
         let points = baseline.seen.points.iter().enumerate();
         let claims = points.filter(|(_, point)| **point == Point::Claimed);
         for (at, _) in claims {
@@ -142,10 +155,14 @@ impl<DB: Backend, V: PartialEq + Debug> Steps<'_, DB, V> {
                     break;
                 }
                 match &delivery.result {
+                    // The body ignored the error, and went on in an aborted transaction.
                     Err(failure) if failure.is_aborted() => {
                         self.report.found(failure.to_string(), advice::DROPPED);
                     }
+                    // The body passed the error on. Redeliver the message, and compare the final state with the
+                    // baseline.
                     Err(_) => self.settled(baseline, delivery).await?,
+                    // The delivery succeeded without the write. That is a finding unless the state is still the same.
                     Ok(()) => self.compare(baseline, advice::DROPPED).await?,
                 }
             }

@@ -129,6 +129,7 @@ impl fmt::Display for Violation {
 
 /// Describes how two states differ, from their `Debug` output, as in `credits: 10 -> 20`.
 pub(crate) fn difference(before: &impl fmt::Debug, after: &impl fmt::Debug) -> String {
+    // Pretty-printing puts each field on its own line. A tuple is split into its elements, which are compared apart.
     let old_text = format!("{before:#?}");
     let new_text = format!("{after:#?}");
     let old = elements(&old_text);
@@ -141,6 +142,8 @@ pub(crate) fn difference(before: &impl fmt::Debug, after: &impl fmt::Debug) -> S
         } else {
             String::new()
         };
+
+        // The lines cannot be paired, so show both states in full.
         if old_lines.len() != new_lines.len() {
             changes.push(format!("{element}{before:?} -> {after:?}"));
             continue;
@@ -171,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn difference_of_two_states_names_the_changed_field_or_element() {
+    fn the_difference_between_two_states_names_the_field_or_element_that_changed() {
         #[derive(Debug)]
         #[allow(dead_code, reason = "they are printed")]
         struct State {

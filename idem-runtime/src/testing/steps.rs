@@ -32,6 +32,8 @@ pub(crate) struct Baseline<V> {
 }
 
 impl<DB: Backend, V: PartialEq + Debug> Steps<'_, DB, V> {
+    /// Runs all steps of the proof, and returns its findings. `at_once` is the number of concurrent deliveries to test,
+    /// and `refuses` says whether to also make the database refuse each write.
     pub(crate) async fn run(mut self, at_once: usize, refuses: bool) -> Evidence {
         // On SQLite, hold an extra connection for the whole proof. sqlx closes a connection when its `acquire()` is
         // cancelled, which could lose an in-memory database. If connecting fails, the first step fails too and says
@@ -70,8 +72,11 @@ impl<DB: Backend, V: PartialEq + Debug> Steps<'_, DB, V> {
 
     /// Establishes the baseline that the later steps are compared with. It delivers twice, each time from a fresh
     /// start, because the first delivery may meet the claims of an earlier, interrupted proof.
+    ///
+    /// Returns the state after one delivery, and what that delivery did. Returns `None`, after recording a finding, if
+    /// the handler does not even work without faults.
     async fn establish_baseline(&mut self) -> Option<Baseline<V>> {
-        let taken = self.bench.least_taken().await;
+        let connections_in_use = self.bench.least_taken().await;
         self.step("delivered once").await?;
         let before = self.state().await?;
         let started = Instant::now();
@@ -93,11 +98,14 @@ impl<DB: Backend, V: PartialEq + Debug> Steps<'_, DB, V> {
         self.succeeds(&first)?;
         let after = self.state().await?;
 
+        // Each step begins by resetting the state, which has to give the same state each time.
         self.step("delivered once more, from a fresh start").await?;
         let again = self.state().await?;
         if again != before {
             return self.stop(difference(&before, &again), advice::FRESH);
         }
+
+        // The same message has to succeed again, under the same keys.
         let second = self.bench.deliver().await;
         self.succeeds(&second)?;
         if second.seen.claims != first.seen.claims {
@@ -111,6 +119,8 @@ impl<DB: Backend, V: PartialEq + Debug> Steps<'_, DB, V> {
         if !second.seen.points.contains(&Point::Claimed) {
             return self.stop("no message was claimed", advice::NO_CLAIM);
         }
+
+        // If both deliveries ran the handler, they must have had the same effect, and there must be one.
         let state = self.state().await?;
         if first.seen.points.contains(&Point::Claimed) && state != after {
             return self.stop(difference(&after, &state), advice::MEMORY);
@@ -119,7 +129,7 @@ impl<DB: Backend, V: PartialEq + Debug> Steps<'_, DB, V> {
             let what = format!("it returned Ok but had no effect: {state:?}");
             return self.stop(what, advice::NO_EFFECT);
         }
-        if !self.bench.all_come_back(taken).await {
+        if !self.bench.all_come_back(connections_in_use).await {
             return self.stop("a connection does not come back to the pool", advice::LEAK);
         }
         Some(Baseline {
@@ -166,14 +176,21 @@ impl<DB: Backend, V: PartialEq + Debug> Steps<'_, DB, V> {
     }
 
     /// Redelivers the message unless it was acknowledged, as a broker does, and compares the state.
+    ///
+    /// A difference from the baseline is recorded as a finding. Returns `None` if the proof has to stop.
     pub(crate) async fn settled(&mut self, baseline: &Baseline<V>, delivery: DeliveryResult) -> Option<()> {
         match delivery.result {
             Err(Failure::TimedOut(limit)) => return self.stop_after_timeout(limit),
+            // The message was acknowledged, so its effect has to be there already.
             Ok(()) if !delivery.is_cancelled => return self.compare(baseline, advice::LOST).await,
             _ => {}
         }
+
+        // `stage` is how far the failed delivery's external call got, if it made one.
         let stage = delivery.seen.last_stage();
         let again = self.redelivered().await?;
+
+        // The provider had answered the call, so the effect's `find` should have found it.
         if stage == Some(Stage::Answered) && again.points.contains(&Point::Effect(Stage::NotFound)) {
             self.report.found("`find` does not find the call", advice::FIND);
         }
@@ -183,6 +200,9 @@ impl<DB: Backend, V: PartialEq + Debug> Steps<'_, DB, V> {
             self.report.leaves_uncertain();
             return Some(());
         }
+
+        // Choose the advice for a difference: an interrupted call was probably made twice, and otherwise the handler
+        // probably acts outside its transaction.
         match stage {
             Some(Stage::Started | Stage::Answered) => self.compare(baseline, advice::CALLED_AGAIN).await,
             _ => self.compare(baseline, advice::OUTSIDE).await,

@@ -200,6 +200,7 @@ impl Watch {
     /// stops refusing writes.
     async fn at(&self, conn: &mut dyn Injector, point: Point) -> Result<(), Error> {
         match self.pass(point) {
+            // There is nothing to inject here. For `Die`, the delivery's future is dropped from outside.
             None | Some(Injection::Die) => {}
             Some(Injection::Fail) if point == Point::Committed => {
                 return Err(Error::CommitUnknown(injected()));
@@ -213,6 +214,8 @@ impl Watch {
                     self.lock().cannot_refuse = Some(error.to_string());
                     return Err(Error::database(Step::Begin)(error));
                 }
+
+                // Note how many claims are open, to recognise below when this handler is about to commit.
                 let mut seen = self.lock();
                 seen.refusing = Some(seen.open);
             }
@@ -220,6 +223,8 @@ impl Watch {
         let Point::BeforeCommit { is_outermost } = point else {
             return Ok(());
         };
+
+        // In a delivery without a fault, find out which tables the body writes to. Later steps refuse writes to those.
         if self.learns() {
             let tables = conn.written().await;
             let tables = tables.map_err(Error::database(Step::Commit))?;
@@ -265,7 +270,10 @@ pub(crate) enum RunEnd {
 impl Future for WatchedDelivery<'_> {
     type Output = RunEnd;
 
+    /// Polls the delivery with the failpoints turned on, and counts its await points. Ends early with `Cancelled` at
+    /// the chosen await point, or if the delivery is to die as if its process had crashed.
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        // The failpoints find their watcher in a thread-local, so set that for this poll only.
         let watcher: Arc<dyn Watcher + Send + Sync> = Arc::clone(&self.watch) as _;
         let outer = failpoints::replace(Some(watcher));
         let polled = catch_unwind(AssertUnwindSafe(|| self.future.as_mut().poll(context)));
@@ -275,6 +283,7 @@ impl Future for WatchedDelivery<'_> {
         match polled {
             Ok(Poll::Ready(output)) => Poll::Ready(RunEnd::Returned(output)),
             Ok(Poll::Pending) if is_killed => Poll::Ready(RunEnd::Cancelled),
+            // This wait does not count as an await point at which to cancel.
             Ok(Poll::Pending) if is_spared => Poll::Pending,
             Ok(Poll::Pending) => {
                 self.waits += 1;

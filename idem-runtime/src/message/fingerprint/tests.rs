@@ -157,7 +157,7 @@ fn different_contents_get_different_fingerprints() {
 
 /// A pre-serialized `Part` is encoded exactly as its content would be.
 #[test]
-fn pre_serialized_parts_encode_like_the_original_values() {
+fn a_part_that_is_serialized_in_advance_is_encoded_like_its_original_value() {
     use crate::message::form::part::Part;
     fn part(content: impl Serialize) -> Part {
         Part {
@@ -226,7 +226,7 @@ fn compare(content: impl Serialize, stored: &[u8]) -> Comparison {
 }
 
 #[test]
-fn p17_padded_fingerprints_are_compared_and_unknown_encodings_are_reported() {
+fn p17_a_stored_fingerprint_can_be_compared_if_it_is_padded_but_not_if_its_encoding_is_unknown() {
     assert_eq!(compare(1, &bytes(1)), Comparison::Same);
     assert_eq!(compare(1, &bytes(2)), Comparison::Different);
     let padded = [&bytes(1)[..], &[0]].concat();
@@ -240,7 +240,7 @@ fn p17_padded_fingerprints_are_compared_and_unknown_encodings_are_reported() {
 }
 
 #[test]
-fn p17_a_format_1_fingerprint_is_compared_as_the_hash_of_sorted_json() {
+fn p17_a_fingerprint_in_the_first_format_is_compared_with_the_hash_of_the_sorted_json() {
     use sha2::{Digest as _, Sha256};
     let stored = Sha256::digest(r#"[{"amount":100,"currency":"Eur"},{"10":null,"9":"a\"b"},1.5]"#);
     let content = |currency| (money(currency), BTreeMap::from([(9, Some("a\"b")), (10, None)]), 1.5);

@@ -41,6 +41,8 @@ fn digits(text: &str) -> Option<String> {
     if !all.bytes().all(|digit| digit.is_ascii_digit()) {
         return None;
     }
+
+    // Drop the decimal point and the trailing zeros, and adjust the exponent for both.
     let significant = all.trim_end_matches('0');
     let places = i64::try_from(fraction.len()).ok()?;
     let zeros = i64::try_from(all.len() - significant.len()).ok()?;

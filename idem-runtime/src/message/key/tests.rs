@@ -29,7 +29,7 @@ fn simple_keys_are_stored_as_readable_text() {
 
 /// A key's type is not stored, so bytes, a number and a string with the same text are equal, as the docs of `Key` say.
 #[test]
-fn p7_values_of_different_types_with_the_same_text_are_one_key() {
+fn p7_values_that_have_the_same_text_give_the_same_key_whatever_their_types() {
     assert_eq!(stored([0x61_u8]), stored("61"));
     assert_eq!(stored(61), stored("61"));
     assert_ne!(stored(("order", 61)), stored(("payment", 61)));

@@ -148,7 +148,7 @@ fn p2_a_set_is_accepted_although_its_order_changes_in_a_round_trip() {
 
 /// Pins down the changes that the check before storing a value cannot detect, which the docs of `Replay` list.
 #[test]
-fn limit_skipped_fields_and_identical_untagged_variants_change_undetected() {
+fn limit_the_round_trip_check_misses_fields_that_serde_skips_and_variants_with_the_same_json() {
     #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
     struct Skips {
         #[serde(skip)]

@@ -74,6 +74,7 @@ impl fmt::Display for Day {
 impl FromStr for Day {
     type Err = InvalidTime;
 
+    /// Parses a date such as `2026-11-30`, from 1970 to 9999.
     fn from_str(text: &str) -> Result<Self, InvalidTime> {
         let numbers: Vec<i32> = text.split('-').flat_map(str::parse).collect();
         let &[year @ 1970..=9999, month @ 1..=12, day @ 1..=31] = numbers.as_slice() else {
@@ -85,6 +86,9 @@ impl FromStr for Day {
         } else {
             (year - 1, month + 9)
         };
+
+        // Count the days since 0000-03-01. `(153 * month + 2) / 5` is the number of days in the months before this one,
+        // and 1970-01-01 is day 719,468.
         let days = 365 * year + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + day - 1;
         let found = Self::from_number(days - 719_468).ok_or(InvalidTime::OutOfRange)?;
         // A date that does not exist, such as the 31st of June, prints differently from its input, and is rejected
@@ -118,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unix_times_convert_to_calendar_dates_that_parse_back() {
+    fn a_unix_time_becomes_a_date_whose_text_parses_to_the_same_day() {
         for (seconds, day) in [
             (0, "1970-01-01"),
             (86_399, "1970-01-01"),

@@ -68,7 +68,7 @@ fn the_error_for_a_short_retention_period_names_the_consumer_and_both_periods() 
 }
 
 #[test]
-fn daily_partitions_are_kept_for_their_handlers_retention_period_or_else_the_default() {
+fn daily_partitions_use_the_retention_period_of_their_handlers_or_else_the_default() {
     let windows = Windows::new();
     assert_eq!(windows.retain_of_days(), None);
     let windows = windows.window("billing", 7 * DAY).default_window(3 * DAY);
@@ -92,7 +92,7 @@ fn daily_partitions_are_kept_for_their_handlers_retention_period_or_else_the_def
 /// Dropping a daily partition removes the claims of every consumer that has some in it.
 #[cfg(feature = "postgres")]
 #[test]
-fn partition_retention_is_rejected_unless_it_exceeds_each_consumers_redelivery_period() {
+fn keeping_partitions_no_longer_than_a_consumer_may_get_redeliveries_is_rejected() {
     let windows = Windows::new().redelivery("billing", 4 * DAY);
     let windows = windows.redelivery("mail", 9 * DAY);
     let by_day = Windows {

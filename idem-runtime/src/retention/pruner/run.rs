@@ -16,6 +16,8 @@ use crate::{attempts, dead_letters, effects, format, history, reach};
 
 impl<DB: Backend> Pruner<DB> {
     /// Makes one run over all tables, and adds what it removed to `pruned`.
+    ///
+    /// If another pruner turns out to be running, this sets `pruned.is_busy`, and skips the remaining steps.
     pub(super) async fn prune(&self, pruned: &mut Pruned) -> Result<(), PruneError> {
         let on_progress = |pruned: &Pruned| {
             self.supervisor.moved();
@@ -28,6 +30,7 @@ impl<DB: Backend> Pruner<DB> {
         let created = created.await.map_err(PruneError::at_days);
         pruned.days_created += created.as_ref().unwrap_or(&0);
 
+        // Check that pruning is safe, and get the retention periods (`windows`) that are in force.
         self.windows.check()?;
         let windows = self.check_tables(&mut guard).await?;
         pruned.below_record = windows.below_record.iter().cloned().collect();
@@ -43,6 +46,8 @@ impl<DB: Backend> Pruner<DB> {
         // completed. Once their claims were deleted, they would look like calls whose messages were never processed.
         let ledger = reach::check(&mut guard, &[EFFECTS.name], Step::Prune).await;
         ledger.map_err(PruneError::Database)?;
+
+        // Divide the expired claims into portions, and continue each search where the previous run ended it.
         let portions = self.plan(&mut guard, &bounds, pruned).await;
         let mut portions = ended(&mut guard, portions).await.map_err(failed)?;
         self.memory
@@ -53,8 +58,13 @@ impl<DB: Backend> Pruner<DB> {
         // Prune the attempt counts before the claims, because a message's claim is what shows that its count is
         // obsolete.
         let attempts = Box::pin(attempts::prune::prune(run, pruned)).await;
+
+        // Mark the external calls of processed messages as applied, while their claims still show that. `ledger` is
+        // `None` if there is no table of effects.
         let ledger = Box::pin(effects::prune::mark_applied(run)).await;
         let ledger = ledger.map_err(PruneError::Database)?;
+
+        // Delete the claims. Then maintain the index, and drop the expired daily partitions.
         self.take_chunks(run, &bounds, &portions, pruned).await?;
         self.tidy(&windows, &portions, pruned).await?;
 
@@ -122,7 +132,8 @@ impl<DB: Backend> Pruner<DB> {
         windows.map_err(PruneError::Database)
     }
 
-    /// Creates the archive's table if it is missing, and decides what to search in which order.
+    /// Creates the archive's table if it is missing, and divides the expired claims into *portions*, the parts of the
+    /// table to work through in order. Also notes in `pruned` which consumers have no retention period.
     async fn plan(
         &self,
         guard: &mut ConnectionGuard<'_, DB>,
@@ -138,6 +149,7 @@ impl<DB: Backend> Pruner<DB> {
             pruned.without_window = self.windows.without_window(consumers);
             let portions = match bounds.shortest() {
                 Some(_) => DB::plan_pruning(conn, Scope { bounds, consumers }, self.full_chunk(bounds).claims).await?,
+                // No retention period is finite, so nothing can expire.
                 None => Vec::new(),
             };
             nesting::commit::<DB>(conn).await.map(|()| portions)

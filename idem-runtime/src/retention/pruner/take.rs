@@ -25,6 +25,8 @@ impl<DB: Backend> Pruner<DB> {
         pruned: &mut Pruned,
     ) -> Result<(), PruneError> {
         let full = self.full_chunk(bounds);
+
+        // This is a stack, so reverse the portions to take them in order.
         let mut waiting: Vec<_> = portions.iter().rev().cloned().collect();
         while let Some(mut portion) = waiting.pop() {
             let mut chunk = full;
@@ -35,6 +37,9 @@ impl<DB: Backend> Pruner<DB> {
                 let before = portion.clone();
                 let mut guard = self.connect().await?;
                 let taken = self.take_chunk(&mut guard, &mut portion, chunk).await;
+
+                // The database refused to delete some claim of this chunk, for example because of a foreign key. Halve
+                // the range. `Passed` and `Found` mean that only this claim was left, so count it as refused.
                 if let Some(refusal) = taken.as_ref().err().and_then(refusal) {
                     is_whole = false;
                     let narrowed = portion.narrow(before, &mut chunk.claims);
@@ -46,13 +51,18 @@ impl<DB: Backend> Pruner<DB> {
                     drop(guard);
                     run.pause().await;
                     match narrowed {
+                        // Go on with the smaller chunk, or with the claims after the refused one.
                         Narrowing::Again | Narrowing::Passed => {}
+                        // Go on with the first half of the portion, and take the second half afterwards.
                         Narrowing::Rest(rest) => waiting.push(rest),
+                        // The portion had nothing but the refused claim.
                         Narrowing::Found => break,
                     }
                     continue;
                 }
 
+                // Return any other error, after cleaning up the connection. `None` means that another pruner is
+                // running.
                 let taken = ended(&mut guard, taken).await?;
                 drop(guard);
                 let Some(taken) = taken else {
@@ -69,6 +79,7 @@ impl<DB: Backend> Pruner<DB> {
                 }
                 is_whole &= !taken.has_locked;
                 if taken.is_done {
+                    // If nothing was left behind, the next run can start its search where this one ended.
                     if is_whole && let Some(portion) = portion.as_consumer_claims() {
                         self.memory.record(portion);
                     }
@@ -97,9 +108,13 @@ impl<DB: Backend> Pruner<DB> {
                 Err(error) if refusal(&error).is_none() => return Err(error),
                 taken => taken,
             };
+
+            // Nothing was committed if the DELETE was refused, or if another pruner holds the lock.
             if !matches!(taken, Ok(Some(_))) {
                 nesting::rollback::<DB>(conn).await.map_err(failed)?;
             }
+
+            // Release the pruners' lock, unless this pruner never got it.
             if !matches!(taken, Ok(None)) {
                 DB::unlock_pruning(conn).await.map_err(failed)?;
             }
