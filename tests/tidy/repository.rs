@@ -185,7 +185,7 @@ fn locked(file: &str) -> BTreeMap<String, (BTreeSet<String>, BTreeSet<String>)> 
 
 /// The suites run on two versions of sqlx, and everything else is the same.
 #[test]
-fn the_alternative_lock_file_differs_only_by_pinning_the_oldest_sqlx() {
+fn the_lock_file_for_the_oldest_sqlx_differs_from_cargo_lock_only_in_sqlx() {
     let (newest, oldest) = (locked("Cargo.lock"), locked(".ci/oldest.lock"));
     let versions_of_sqlx = |lock: &BTreeMap<String, (BTreeSet<String>, _)>| lock["sqlx"].0.clone();
     let wanted = read("Cargo.toml");

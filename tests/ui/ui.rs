@@ -5,7 +5,7 @@
 use std::{fs, io};
 
 #[test]
-fn messages() {
+fn invalid_programs_fail_to_compile_with_the_expected_errors() {
     let cases = trybuild::TestCases::new();
     for group in ["args", "effects", "service", "signature", "types"] {
         cases.compile_fail(format!("{group}/*.rs"));

@@ -89,7 +89,7 @@ async fn exhausts_another_pool(tx: &mut SqliteConnection, id: &str) -> sqlx::Res
 
 /// Under `attempts` the library knows which errors are the body's, so the policy's rules still decide about those.
 #[tokio::test]
-async fn p17_a_retry_policy_rule_applies_to_errors_from_a_pool_used_inside_the_handler() {
+async fn p17_a_retry_rule_applies_when_the_handlers_own_query_times_out_on_another_pool() {
     let database = Fixture::<Sqlite>::new().await;
     let pool = database.pool(2).await;
     idem::migrate(&pool).await.unwrap();

@@ -14,7 +14,7 @@ use crate::program::{Db, Seen};
 use crate::side_program::effects::{self, Bank, Script};
 
 on_each_database! {
-    p17_every_delivery_api_can_compare_a_fingerprint_stored_in_format_1
+    p17_each_way_to_deliver_detects_changed_content_against_a_fingerprint_stored_in_format_1
     p17_a_stored_fingerprint_in_an_unknown_format_causes_a_transient_error
     p17_a_stored_fingerprint_in_an_unknown_format_does_not_dead_letter_the_message
     p17_an_external_call_is_not_made_if_its_stored_fingerprint_has_an_unknown_format
@@ -69,7 +69,7 @@ async fn every_way<DB: Db>(pool: &Pool<DB>, cents: i64) -> Vec<Result<bool, Erro
     results
 }
 
-async fn p17_every_delivery_api_can_compare_a_fingerprint_stored_in_format_1<DB: Inspect>() {
+async fn p17_each_way_to_deliver_detects_changed_content_against_a_fingerprint_stored_in_format_1<DB: Inspect>() {
     let database = Database::<DB>::of(1).await;
     idem::migrate(&database.pool).await.unwrap();
     let same = every_way(&database.pool, CENTS).await;

@@ -16,7 +16,7 @@ use crate::side_program::letters::{self, Body};
 
 on_each_database! {
     p17_concurrent_migrations_all_succeed_and_record_the_format_version
-    p17_a_newer_format_version_blocks_every_operation_that_deletes_or_rewrites_data
+    p17_migrate_pruning_and_operator_changes_are_refused_on_a_database_upgraded_by_a_newer_release
     p17_migrate_does_not_commit_the_callers_open_transaction
     p17_an_unrelated_table_named_idem_format_is_ignored
 }
@@ -71,7 +71,7 @@ async fn p17_concurrent_migrations_all_succeed_and_record_the_format_version<DB:
     }
 }
 
-async fn p17_a_newer_format_version_blocks_every_operation_that_deletes_or_rewrites_data<DB: Inspect>() {
+async fn p17_migrate_pruning_and_operator_changes_are_refused_on_a_database_upgraded_by_a_newer_release<DB: Inspect>() {
     let database = Database::<DB>::of(NEWEST).await;
     let (pool, newer) = (&database.pool, NEWEST + 1);
     idem::migrate(pool).await.unwrap();

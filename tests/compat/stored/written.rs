@@ -13,10 +13,10 @@ use crate::program::{self, archives};
 use crate::side_program;
 
 on_each_database! {
-    p17_the_current_code_writes_the_same_data_as_the_newest_format_snapshot
+    p17_the_current_code_writes_the_same_data_as_the_checked_in_dump_of_the_newest_format
 }
 
-async fn p17_the_current_code_writes_the_same_data_as_the_newest_format_snapshot<DB: Inspect>() {
+async fn p17_the_current_code_writes_the_same_data_as_the_checked_in_dump_of_the_newest_format<DB: Inspect>() {
     let (today, folder) = (Database::<DB>::empty().await, tempfile::tempdir().unwrap());
     program::write(&today.pool, folder.path()).await;
     side_program::write(&today.pool, folder.path()).await;

@@ -81,7 +81,7 @@ async fn the_around_hook_receives_handler_panics_and_payload_decoding_errors() {
 }
 
 #[tokio::test]
-async fn p3_a_delivery_fails_if_the_around_hook_returns_another_calls_result() {
+async fn p3_a_delivery_fails_if_the_around_hook_returns_the_result_of_an_earlier_delivery() {
     static KEPT: Mutex<Option<Finished>> = Mutex::new(None);
     let world = World::new().await;
     let swapping = |it: &World| {

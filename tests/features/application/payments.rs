@@ -249,7 +249,7 @@ async fn p13_a_4xx_response_after_a_successful_charge_does_not_allow_a_second_ch
 }
 
 #[tokio::test]
-async fn p13_a_charge_made_by_an_earlier_release_overrides_the_stored_decline_for_its_key() {
+async fn p13_a_key_with_both_a_stored_decline_and_a_successful_charge_gets_the_success_response() {
     let (world, _app, api) = start().await;
     world.bank.set(Fault::BadCard);
     assert_eq!(api.status("/ann/1001/charge", "k1").await, 402);
@@ -264,7 +264,7 @@ async fn p13_a_charge_made_by_an_earlier_release_overrides_the_stored_decline_fo
 }
 
 #[tokio::test]
-async fn a_declined_payment_can_be_retried_after_a_crash_left_its_business_key_taken() {
+async fn a_declined_payment_can_be_retried_after_a_crash_left_its_invoice_marked_as_processed() {
     let (world, _app, api) = start().await;
     world.bank.set(Fault::BadCard);
     assert_eq!(api.status("/ann/1001/attempt", "k1").await, 402);
@@ -282,7 +282,7 @@ async fn a_declined_payment_can_be_retried_after_a_crash_left_its_business_key_t
 }
 
 #[tokio::test]
-async fn p13_two_racing_replicas_run_the_handler_once_for_each_declined_call() {
+async fn p13_when_two_replicas_race_on_a_declined_payment_each_provider_call_runs_the_handler_once() {
     let (world, _app, api) = start().await;
     let other = Replica::new(&world).await;
     world.bank.set(Fault::BadCard);
@@ -454,7 +454,7 @@ async fn reported(tx: &mut Tx<'_, Db>, event: &str, invoice: &str) -> anyhow::Re
 }
 
 #[tokio::test]
-async fn p13_a_charge_confirmed_by_webhook_is_returned_only_to_the_client_that_requested_it() {
+async fn p13_when_a_webhook_confirms_an_unanswered_charge_only_the_original_client_gets_its_result() {
     let (world, _app, api) = start().await;
     lose_an_answer(&world, &api).await;
     assert!(reported(&world.pool, "evt-1", "1001").await.unwrap().is_processed());

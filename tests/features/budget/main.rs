@@ -112,7 +112,7 @@ impl Backlog {
 }
 
 #[tokio::test]
-async fn a_plain_delivery_in_a_backlog_adds_one_round_trip_to_its_handlers_statements() {
+async fn a_message_in_a_backlog_costs_one_round_trip_more_than_its_handlers_statements() {
     let setup = Setup {
         has_proxy: true,
         ..Setup::default()
@@ -123,7 +123,7 @@ async fn a_plain_delivery_in_a_backlog_adds_one_round_trip_to_its_handlers_state
 
 /// The first events are inserted by plain SQL, and the later ones by a prepared statement.
 #[tokio::test]
-async fn an_event_adds_one_round_trip_and_is_stored_in_the_same_form_by_every_delivery() {
+async fn publishing_an_event_adds_one_round_trip_to_a_delivery() {
     let setup = Setup {
         has_proxy: true,
         has_events: true,
@@ -141,7 +141,7 @@ async fn an_event_adds_one_round_trip_and_is_stored_in_the_same_form_by_every_de
 
 /// The next message's claim then needs a round trip of its own.
 #[tokio::test]
-async fn p18_under_the_programs_own_limit_a_message_starts_only_after_the_previous_commit() {
+async fn p18_a_custom_concurrency_limit_adds_one_round_trip_to_each_delivery() {
     let setup = Setup {
         has_proxy: true,
         has_own_limit: true,

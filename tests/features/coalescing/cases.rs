@@ -47,7 +47,7 @@ async fn p2_a_repeated_message_in_a_shared_transaction_is_skipped_only_if_the_or
 }
 
 #[tokio::test]
-async fn p1_each_message_in_a_shared_transaction_applies_once_even_if_another_handler_misbehaves() {
+async fn p1_a_handler_that_corrupts_a_shared_transaction_neither_loses_nor_repeats_any_message() {
     let world = World::new(1).await;
     let misdeeds = MISDEEDS.iter().chain(OWN_MISDEEDS).map(|sql| Act::Sql(sql));
     for act in misdeeds.chain([Act::PanicOnce]) {
@@ -389,7 +389,7 @@ async fn p1_shared_transactions_work_on_the_pipelined_connections_of_workers() {
 }
 
 #[tokio::test]
-async fn p18_calls_rerun_after_a_timed_out_shared_transaction_do_not_fail_as_in_flight() {
+async fn p18_deliveries_rerun_after_their_shared_transaction_times_out_are_not_blocked_by_their_old_claims() {
     #[idempotent(key = "id", consumer = "billing", coalesce = "id % 3", in_flight = "fail")]
     async fn impatient(#[tx] tx: &mut Conn, world: &World, id: usize) -> anyhow::Result<i64> {
         let act = if id == 0 { Act::Sql(SLOW_QUERY) } else { Act::Pay };

@@ -113,7 +113,7 @@ async fn p18_queued_calls_time_out_together_when_the_pool_is_exhausted() {
 }
 
 #[tokio::test]
-async fn p18_a_handler_that_reads_through_the_pool_sees_the_writes_of_earlier_calls() {
+async fn p18_a_coalescing_handler_that_queries_the_pool_sees_the_writes_of_earlier_deliveries() {
     #[idempotent(key = "id", consumer = "readers", coalesce = "lane", allow_pool)]
     async fn reads(#[tx] tx: &mut Conn, pool: &Pool<Db>, id: u8, lane: u8) -> anyhow::Result<()> {
         let earlier: i64 = sqlx::query_scalar("SELECT count(*) FROM effects")

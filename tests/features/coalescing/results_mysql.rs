@@ -63,7 +63,7 @@ async fn p18_a_shared_transaction_does_not_deadlock_with_a_transfer_that_locks_r
 }
 
 #[tokio::test]
-async fn p18_a_handler_that_ignores_errors_still_waits_for_its_row_lock() {
+async fn p18_in_a_shared_transaction_a_handler_that_ignores_errors_still_waits_for_a_locked_row() {
     #[idempotent(key = "id", consumer = "scripts", coalesce = "lane")]
     async fn careless(#[tx] tx: &mut Conn, id: u8, lane: u8, sql: &str) -> anyhow::Result<bool> {
         Ok(run(tx, sql).await.is_ok())
@@ -109,7 +109,7 @@ async fn p18_a_myisam_table_is_written_once_even_if_another_queued_message_fails
 
 /// Only MariaDB has system-versioned tables.
 #[tokio::test]
-async fn p18_a_history_table_gets_the_same_versions_with_and_without_coalesce() {
+async fn p18_a_system_versioned_table_gets_the_same_row_versions_with_and_without_coalesce() {
     for stamp in ["bigint unsigned", "timestamp(6)"] {
         let schema = format!(
             "CREATE TABLE prices (n int /*M!100304 , since {stamp} AS ROW START, till {stamp} AS ROW END, \

@@ -100,7 +100,7 @@ fn counting(fixture: &Fixture<Postgres>, connections: u32) -> (PgPool, Arc<Atomi
 }
 
 #[tokio::test]
-async fn a_backlog_reuses_connections_between_deliveries_unless_workers_are_turned_off() {
+async fn a_consumer_keeps_its_connections_between_deliveries_unless_configured_with_zero_workers() {
     let (fixture, _) = database().await;
     let (pool, checkouts) = counting(&fixture, 4);
     work_off(&pool, "single", 400, Some(0)).await;
@@ -204,7 +204,7 @@ async fn p13_an_external_call_holds_no_database_connection_while_it_runs() {
 }
 
 #[tokio::test]
-async fn workers_on_the_same_pool_share_one_limit_on_reserved_connections() {
+async fn two_worker_sets_on_one_pool_share_the_limit_on_connections_kept_between_deliveries() {
     let (fixture, _) = database().await;
     let (pool, checkouts) = counting(&fixture, 3);
     let [one, other] = [(); 2].map(|()| Workers::new(&pool, 1));

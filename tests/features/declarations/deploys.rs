@@ -144,7 +144,7 @@ async fn p21_changing_the_provider_is_refused_while_an_external_call_is_unfinish
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_renaming_an_external_call_that_uses_no_ledger_is_refused_at_startup() {
+async fn p21_renaming_an_external_call_marked_no_ledger_is_refused_at_startup() {
     let said = deploy_with_an_unfinished_call("effect-name").await;
     assert_has(
         &said,
@@ -254,7 +254,7 @@ async fn p21_harmless_changes_deploy_without_warnings() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_a_deploy_that_adds_a_handler_starts_with_one_warning_about_splitting_handlers() {
+async fn p21_adding_a_handler_is_allowed_with_one_warning_that_it_may_repeat_existing_work() {
     let shop = Shop::new("addition").await;
     let said = rolling_deploy(&shop).await;
     shop.assert_once("mail", 60).await;
@@ -304,7 +304,7 @@ async fn p21_an_unsafe_change_starts_without_a_rebuild_once_an_operator_accepts_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_two_processes_that_run_different_handlers_of_one_binary_start_in_any_order() {
+async fn p21_two_processes_that_run_different_handlers_of_one_binary_restart_without_warnings() {
     let mut shop = Shop::new("mail").await;
     let mail = shop.start(AFTER);
     shop.deliver(0..5).await;

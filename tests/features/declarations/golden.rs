@@ -88,7 +88,7 @@ async fn p17_an_unchanged_handler_still_matches_its_declaration_stored_in_format
 }
 
 #[tokio::test]
-async fn p17_the_names_used_to_accept_unsafe_changes_are_stable_across_releases() {
+async fn p17_the_ids_by_which_operators_accept_unsafe_changes_are_stable_across_releases() {
     let (_fixture, pool) = store().await;
     let book = || handler("book").window("retain", days(90));
     service(&[book(), handler("mail")]).start(&pool).await.unwrap();

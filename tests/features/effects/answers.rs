@@ -26,7 +26,7 @@ async fn a_declined_call_is_retried_with_a_new_idempotency_key() {
 }
 
 #[tokio::test]
-async fn p13_a_late_rejection_of_one_call_does_not_erase_another_workers_unanswered_retry() {
+async fn p13_an_unanswered_retry_stays_recorded_when_the_original_calls_rejection_arrives_late() {
     let world = World::new(Keyed).await;
     let (delivery, bank) = (Delivery::of("billing", "m1"), &world.bank);
     let slow = Effect::<usize>::new("charge", KEYED, &5, |_| async {
@@ -53,7 +53,7 @@ async fn p13_only_one_of_several_concurrent_retries_calls_the_provider() {
 }
 
 #[tokio::test]
-async fn a_call_with_an_unknown_outcome_is_retried_only_once_a_lookup_proves_it_failed() {
+async fn a_call_with_an_unknown_outcome_is_retried_only_once_the_provider_confirms_it_failed() {
     let mut world = World::new(Keyed).await;
     assert_eq!(
         (world.deliver_after(Step::Spoil).await, world.deliver().await),
@@ -66,7 +66,7 @@ async fn a_call_with_an_unknown_outcome_is_retried_only_once_a_lookup_proves_it_
 }
 
 #[tokio::test]
-async fn p13_a_call_that_a_lookup_cannot_find_is_retried_only_after_the_providers_settle_time() {
+async fn p13_a_call_unknown_to_the_provider_is_retried_only_once_it_can_no_longer_take_effect() {
     const SETTLE: Duration = Duration::from_hours(3);
     for (provider, keys) in [
         (ONCE.settles_within(SETTLE), 1),
@@ -190,7 +190,7 @@ async fn a_long_call_keeps_renewing_its_lease_until_it_finishes_or_times_out() {
 }
 
 #[tokio::test]
-async fn p13_an_unanswered_call_is_not_retried_after_its_provider_is_redeclared_as_idempotent() {
+async fn p13_an_unanswered_call_is_not_retried_just_because_a_later_deploy_declares_its_provider_idempotent() {
     let mut world = World::new(Once).await;
     world.deliver_after(Step::LoseAnswer).await;
     world.column = Keyed;

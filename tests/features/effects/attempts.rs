@@ -57,7 +57,7 @@ async fn p15_a_message_whose_external_call_keeps_crashing_is_dead_lettered() {
 
 /// The first renewal is due a third of the lease after the lease was asked for, not after it was granted.
 #[tokio::test]
-async fn a_leases_first_renewal_is_timed_from_its_request_rather_than_its_grant() {
+async fn time_spent_waiting_to_acquire_a_lease_counts_towards_its_first_renewal() {
     const THIRD: Duration = Duration::from_mins(1);
     const LOCKED: Duration = Duration::from_millis(600);
     let (world, is_locked) = (World::new(Once).await, tokio::sync::Notify::new());

@@ -28,13 +28,13 @@ cells! {
     p13_a_call_interrupted_by_a_crash_is_retried_only_if_the_provider_is_idempotent
     p13_a_call_whose_response_is_lost_charges_once
     p13_a_crash_before_the_answer_is_stored_charges_once
-    p13_an_answer_that_comes_after_the_lease_ended_charges_once
+    p13_the_customer_is_charged_once_if_the_provider_responds_after_the_workers_lease_expires
     p13_a_redelivery_after_a_crash_in_the_handler_reuses_the_calls_stored_result
     p13_a_redelivery_after_a_rollback_reuses_the_calls_stored_result
     p13_a_redelivery_after_a_lost_commit_response_makes_no_call
-    p13_a_takeover_from_a_worker_that_is_still_calling_charges_once
-    p13_a_first_request_that_arrives_after_a_takeover_charges_once
-    p13_a_rejected_retry_keeps_the_key_and_request_of_the_unanswered_call
+    p13_the_customer_is_charged_once_if_a_second_worker_takes_over_a_running_call
+    p13_the_customer_is_charged_once_if_a_delayed_request_arrives_after_another_worker_took_over
+    p13_an_unanswered_call_is_resent_unchanged_even_after_one_of_its_retries_was_rejected
     p13_a_worker_that_is_frozen_past_its_lease_sends_no_request
     p13_a_call_is_not_repeated_after_the_providers_idempotency_key_expires
 }
@@ -77,7 +77,7 @@ async fn after_a_charge_without_a_result(world: &World) {
     assert_eq!((world.deliver().await, world.tally().await), expected);
 }
 
-async fn p13_an_answer_that_comes_after_the_lease_ended_charges_once(world: World) {
+async fn p13_the_customer_is_charged_once_if_the_provider_responds_after_the_workers_lease_expires(world: World) {
     let first = world.hold(Step::DelayAnswer, world.deliver()).await;
     world.pass(LEASE).await;
     let (answered_again, found) = ((Charged(1), Duplicate, [2, 1, 1, 1]), (Charged(1), Duplicate, [1; 4]));
@@ -123,7 +123,7 @@ async fn p13_a_redelivery_after_a_lost_commit_response_makes_no_call(world: Worl
     );
 }
 
-async fn p13_a_takeover_from_a_worker_that_is_still_calling_charges_once(world: World) {
+async fn p13_the_customer_is_charged_once_if_a_second_worker_takes_over_a_running_call(world: World) {
     let first = world.hold(Step::DelayRequest, world.deliver()).await;
     world.pass(LEASE).await;
     let (same_key, late_success) = ((Charged(1), Duplicate, [2, 1, 1, 1]), (Uncertain, Charged(1), [1; 4]));
@@ -131,7 +131,7 @@ async fn p13_a_takeover_from_a_worker_that_is_still_calling_charges_once(world: 
     assert_eq!((world.deliver().await, first.await, world.tally().await), expected);
 }
 
-async fn p13_a_first_request_that_arrives_after_a_takeover_charges_once(world: World) {
+async fn p13_the_customer_is_charged_once_if_a_delayed_request_arrives_after_another_worker_took_over(world: World) {
     drop(world.hold(Step::DelayRequest, world.deliver()).await);
     world.pass(LEASE).await;
     let second = world.deliver().await;
@@ -144,7 +144,7 @@ async fn p13_a_first_request_that_arrives_after_a_takeover_charges_once(world: W
     );
 }
 
-async fn p13_a_rejected_retry_keeps_the_key_and_request_of_the_unanswered_call(world: World) {
+async fn p13_an_unanswered_call_is_resent_unchanged_even_after_one_of_its_retries_was_rejected(world: World) {
     let first = world.hold(Step::DelayRequest, world.deliver()).await;
     world.pass(LEASE).await;
     assert_eq!(

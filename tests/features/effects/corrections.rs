@@ -119,7 +119,7 @@ async fn a_corrected_payload_is_sent_once_the_original_call_is_marked_not_done_o
 }
 
 #[tokio::test]
-async fn replacing_a_calls_result_unblocks_only_the_last_refused_payload_correction() {
+async fn after_an_operator_replaces_a_calls_result_only_the_latest_corrected_payload_can_be_replayed() {
     let letter = Letter::after(Step::Answer, Handler::Stamped).await;
     let (ledger, key) = (Ledger::new(&letter.0.pool), letter.0.key());
     for corrected in ["500", "5"] {
@@ -137,7 +137,7 @@ async fn a_corrected_payload_is_replayed_if_its_provider_request_is_unchanged() 
 }
 
 #[tokio::test]
-async fn a_dead_letter_replay_resends_the_request_that_was_stored_for_its_payload() {
+async fn replaying_a_dead_letter_resends_the_stored_provider_request_instead_of_building_a_new_one() {
     let letter = Letter::after(Step::LoseAnswer, Handler::Stamped).await;
     assert_eq!((&*letter.replay(None).await, letter.0.tally().await), ("", [2, 1, 1, 1]));
 

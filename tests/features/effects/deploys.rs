@@ -43,7 +43,7 @@ impl World {
 }
 
 #[tokio::test]
-async fn p13_an_empty_lookup_permits_a_retry_only_if_every_earlier_attempt_declared_the_lookup() {
+async fn p13_a_call_not_found_at_the_provider_is_retried_only_if_every_attempt_had_a_find_hook() {
     use Search::{Absent, SeesNothing};
     for (provider, searches, expected) in [
         (KEYED, &[Absent][..], (TooOld, 1)),
@@ -64,7 +64,7 @@ async fn p13_an_empty_lookup_permits_a_retry_only_if_every_earlier_attempt_decla
 }
 
 #[tokio::test]
-async fn p17_an_empty_lookup_does_not_permit_retrying_a_call_sent_by_an_earlier_release() {
+async fn p17_a_call_sent_by_an_earlier_release_is_not_retried_when_the_provider_cannot_find_it() {
     // An earlier release starts the token at 0, and adds 1 each time it takes the lease or gives it back.
     for token in ["0", "1", "token + 2"] {
         let world = World::new(Keyed).await;
@@ -76,7 +76,7 @@ async fn p17_an_empty_lookup_does_not_permit_retrying_a_call_sent_by_an_earlier_
 }
 
 #[tokio::test]
-async fn an_empty_lookup_permits_a_retry_if_the_attempts_without_a_lookup_were_rejected() {
+async fn a_call_not_found_at_the_provider_is_retried_if_attempts_predating_its_find_hook_were_rejected() {
     let world = World::new(Keyed).await;
     assert_eq!(world.deliver_after(Step::Reject).await, Rejected);
     drop(world.hold(Step::DelayRequest, world.call(KEYED, Search::SeesNothing)).await);
@@ -85,7 +85,7 @@ async fn an_empty_lookup_permits_a_retry_if_the_attempts_without_a_lookup_were_r
 }
 
 #[tokio::test]
-async fn a_failing_lookup_does_not_block_a_retry_while_the_idempotency_key_is_valid() {
+async fn a_call_is_retried_despite_a_failing_find_hook_while_its_idempotency_key_is_valid() {
     for (provider, time, expected) in [
         (KEYED, LEASE, (Charged(1), [2, 1, 1, 0])),
         (KEYED, DAY, (Unknown, [1, 1, 1, 0])),
@@ -100,7 +100,7 @@ async fn a_failing_lookup_does_not_block_a_retry_while_the_idempotency_key_is_va
 
 /// The status in the ledger agrees.
 #[tokio::test]
-async fn p13_the_shorter_idempotency_key_lifetime_applies_after_a_provider_is_redeclared() {
+async fn p13_when_a_deploy_changes_the_idempotency_key_lifetime_unanswered_calls_use_the_shorter_one() {
     let hour = Provider::keyed(Duration::from_hours(1));
     for (before, after, expected) in [
         (KEYED, hour, (TooOld, "too_old")),
@@ -212,7 +212,7 @@ programs! {
 }
 
 #[tokio::test]
-async fn p13_an_unfinished_call_blocks_its_message_after_a_rename_or_a_new_business_key() {
+async fn p13_a_message_fails_if_a_deploy_changed_its_unfinished_calls_name_or_business_key() {
     for is_done in [false, true] {
         let world = World::new(Keyed).await;
         world.bank.then(Step::LoseAnswer);
@@ -243,7 +243,7 @@ async fn a_renamed_external_call_runs_once_the_old_call_is_marked_as_undone() {
 }
 
 #[tokio::test]
-async fn p13_a_renamed_external_call_is_still_refused_after_a_crash_during_the_rename_check() {
+async fn p13_a_renamed_external_call_stays_refused_after_a_crash_left_it_recorded_as_started() {
     let world = World::new(Keyed).await;
     world.bank.then(Step::LoseAnswer);
     debits(&world.pool, "m1", &world.bank).await.unwrap_err();
@@ -267,7 +267,7 @@ async fn adding_or_reordering_external_calls_does_not_repeat_a_charge() {
 }
 
 #[tokio::test]
-async fn a_call_made_without_the_attribute_is_not_mistaken_for_a_renamed_call() {
+async fn a_call_made_through_the_delivery_api_does_not_block_the_handlers_differently_named_call() {
     let world = World::new(Keyed).await;
     let effect = Effect::new("reservation", KEYED, &(), async |_| anyhow::Ok(()));
     Delivery::of("billing", "m1").effect(&world.pool, effect).await.unwrap();
@@ -284,7 +284,7 @@ async fn p13_a_retried_call_uses_its_stored_idempotency_key_after_the_namespace_
 }
 
 #[tokio::test]
-async fn p13_an_unfinished_call_keeps_its_ledger_row_after_the_handler_switches_to_no_ledger() {
+async fn p13_an_unanswered_call_is_retried_with_its_stored_key_after_the_handler_switches_to_no_ledger() {
     #[idempotent(key = "id", consumer = "switch", redelivery = "12h", retain = "2d")]
     async fn cheap(
         #[tx] tx: &mut Conn,

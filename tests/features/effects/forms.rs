@@ -178,7 +178,7 @@ async fn a_call_that_keeps_being_rejected_uses_up_the_messages_attempts() {
 
 /// A replay of its dead letter is refused.
 #[tokio::test]
-async fn a_call_with_no_ledger_reuses_its_idempotency_key_on_redelivery() {
+async fn an_external_call_marked_no_ledger_reuses_its_idempotency_key_on_redelivery() {
     #[idempotent(key = "id", consumer = "cheap", redelivery = "12h", retain = "2d")]
     async fn bill(
         #[tx] tx: &mut Conn,

@@ -7,7 +7,7 @@ use super::costs::plain;
 use super::world::*;
 
 #[tokio::test]
-async fn recording_a_call_as_started_does_not_wait_for_an_uncommitted_claim() {
+async fn an_external_call_can_start_while_its_message_has_an_uncommitted_claim() {
     let world = World::new(Once).await;
     let other = world.fixture.pool(1).await;
     let _running = idem::claim(&other, "billing", "m1").await.unwrap();
@@ -15,7 +15,7 @@ async fn recording_a_call_as_started_does_not_wait_for_an_uncommitted_claim() {
 }
 
 #[tokio::test]
-async fn recording_a_call_as_started_does_not_block_the_claim_of_another_message() {
+async fn recording_the_start_of_an_external_call_does_not_block_other_messages() {
     let world = World::new(Once).await;
     // Keeps "started" open after it has read the claims.
     world

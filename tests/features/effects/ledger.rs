@@ -53,7 +53,7 @@ impl World {
 }
 
 #[tokio::test]
-async fn the_ledger_status_of_a_call_matches_the_outcome_of_delivering_its_message() {
+async fn the_ledger_reports_the_right_status_at_each_stage_of_an_external_call() {
     let world = World::new(Keyed).await;
     assert_eq!(world.deliver_after(Step::Reject).await, Rejected);
     assert_eq!(world.status().await, Status::NotDone);

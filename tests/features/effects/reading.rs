@@ -157,7 +157,7 @@ async fn p13_the_read_hook_does_not_run_again_after_a_call_that_may_have_succeed
 }
 
 #[tokio::test]
-async fn p13_a_call_that_may_have_succeeded_cannot_be_skipped_even_if_its_retry_was_rejected() {
+async fn p13_a_call_that_may_have_succeeded_is_retried_until_answered_even_if_no_longer_needed() {
     let shop = Shop::new(Keyed).await;
     for step in [Step::LoseAnswer, Step::Reject] {
         shop.world.bank.then(step);
@@ -189,7 +189,7 @@ async fn p13_the_read_hook_runs_again_once_the_earlier_call_is_known_to_have_fai
 }
 
 #[tokio::test]
-async fn p13_the_read_hook_builds_a_new_request_once_a_lost_calls_settle_time_has_passed() {
+async fn p13_a_lost_calls_request_is_rebuilt_only_once_the_call_can_no_longer_take_effect() {
     const SETTLING: Provider = ONCE.settles_within(DAY);
     handlers! { settling SETTLING () () find; }
     let shop = Shop::new(Once).await;
@@ -266,7 +266,7 @@ async fn p13_a_worker_that_dies_in_or_after_the_read_hook_does_not_block_the_red
 
 /// Its status is `stranded`.
 #[tokio::test]
-async fn p13_a_call_that_succeeds_after_its_message_skipped_it_is_flagged_in_the_ledger() {
+async fn p13_a_call_that_succeeds_after_its_message_was_processed_without_it_is_marked_stranded() {
     let shop = Shop::new(Once).await;
     let late = shop.world.hold(Step::DelayRequest, shop.deliver(DUE, SUCCEED)).await;
     shop.world.pass(LEASE).await;

@@ -58,7 +58,7 @@ async fn p13_a_late_provider_response_does_not_mark_an_undone_call_as_done() {
 }
 
 #[tokio::test]
-async fn marking_a_call_as_done_overrides_marking_it_as_not_done() {
+async fn an_operator_can_mark_a_call_as_done_after_marking_it_as_not_done() {
     let world = World::new(Once).await;
     world.deliver_with(&world.pool, 5, FAIL).await;
     world.refund().await;
@@ -71,7 +71,7 @@ async fn marking_a_call_as_done_overrides_marking_it_as_not_done() {
 }
 
 #[tokio::test]
-async fn replaced_idempotency_keys_stay_in_the_ledger_until_the_latest_key_is_pruned() {
+async fn a_calls_earlier_idempotency_keys_stay_in_the_ledger_until_the_call_is_pruned() {
     let world = World::new(Keyed).await;
     for step in [Step::Decline, Step::Decline, Step::LoseAnswer] {
         world.deliver_after(step).await;
@@ -93,7 +93,7 @@ async fn replaced_idempotency_keys_stay_in_the_ledger_until_the_latest_key_is_pr
 }
 
 #[tokio::test]
-async fn p13_a_charge_under_a_replaced_idempotency_key_stays_flagged_until_it_is_refunded() {
+async fn p13_a_charge_confirmed_under_a_calls_earlier_idempotency_key_is_not_pruned_until_refunded() {
     for is_processed in [false, true] {
         let world = World::new(Keyed).await;
         world.deliver_after(Step::LoseAnswer).await;

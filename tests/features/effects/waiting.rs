@@ -92,7 +92,7 @@ impl Broker {
 }
 
 #[tokio::test]
-async fn p16_polling_the_provider_completes_a_lost_call_without_waiting_out_the_settle_time() {
+async fn p16_an_unanswered_call_completes_as_soon_as_polling_finds_it_at_the_provider() {
     let mut broker = Broker::after_a_500(true).await;
     let mut waited = Duration::ZERO;
     for _ in 0..3 {

@@ -241,7 +241,7 @@ async fn handlers_with_the_time_argument_compile_and_return_an_error_without_a_s
 }
 
 #[tokio::test]
-async fn registered_handlers_process_messages_wherever_they_are_defined() -> anyhow::Result<()> {
+async fn handlers_work_as_nested_generic_or_macro_generated_functions_and_as_methods() -> anyhow::Result<()> {
     #[idempotent(key = "id", consumer = "listed_nested", retain = "forever")]
     async fn nested(tx: &mut SqliteConnection, id: u8) -> Answer {
         add(tx, i64::from(id)).await

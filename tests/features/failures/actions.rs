@@ -50,7 +50,7 @@ async fn p15_a_second_message_with_a_dead_lettered_business_key_is_dead_lettered
 }
 
 #[tokio::test]
-async fn p2_a_second_dead_letter_for_an_applied_business_key_is_not_applied_after_pruning() {
+async fn p2_replay_does_not_apply_a_business_key_twice_even_after_its_claim_was_pruned() {
     let world = World::new().await;
     deliver(&world, "m1", 5, "refuse").await;
     deliver(&world, "m2", 5, "panic").await;
@@ -101,7 +101,7 @@ async fn a_message_whose_business_key_is_dead_lettered_is_not_skipped_as_a_dupli
 }
 
 #[tokio::test]
-async fn replaying_a_keyless_dead_letter_skips_a_message_that_was_processed_meanwhile() {
+async fn replaying_a_dead_letter_without_a_key_skips_its_message_if_already_processed() {
     let world = World::new().await;
     deliver(&world, "m1", 5, "succeed").await;
     let received = world.received("[\"m1\", 5]").header("idem-id", "m1");
@@ -144,7 +144,7 @@ async fn messages_without_an_id_are_told_apart_from_redeliveries_by_their_payloa
 }
 
 #[tokio::test]
-async fn p13_a_valid_card_dead_lettered_behind_a_declined_card_is_charged_once_on_replay() {
+async fn p13_when_a_declined_and_a_valid_card_for_one_order_are_replayed_only_one_is_charged() {
     fn authorise(card: &str) -> std::future::Ready<Result<String, Failed>> {
         let answer = (card == "good").then(|| card.to_owned());
         std::future::ready(answer.ok_or_else(|| Failed::declined("no funds")))

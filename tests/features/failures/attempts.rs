@@ -22,7 +22,7 @@ async fn p15_a_message_that_keeps_failing_becomes_exactly_one_dead_letter() {
 }
 
 #[tokio::test]
-async fn a_redelivery_succeeds_if_the_process_stopped_between_counting_a_failure_and_the_nack() {
+async fn a_successful_redelivery_clears_the_failure_count_left_by_a_process_that_stopped() {
     let world = World::new().await;
     bill(world.received("").on(&world.pool), "m1", "fail")
         .await

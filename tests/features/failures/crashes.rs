@@ -102,7 +102,7 @@ async fn killing_the_process_repeatedly_during_slow_handlers_creates_no_dead_let
 
 /// The first such crash goes uncounted.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_message_is_dead_lettered_if_the_process_keeps_crashing_before_counting_its_failure() {
+async fn a_message_whose_failure_always_crashes_the_process_is_eventually_dead_lettered() {
     let world = World::new().await;
     let mut queue = vec!["m1=fail".to_owned()];
     assert!(!consume(&world, "first", &mut queue));

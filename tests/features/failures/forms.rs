@@ -100,7 +100,7 @@ async fn a_handler_with_its_own_pool_and_error_type_can_be_dead_lettered_and_rep
 }
 
 #[tokio::test]
-async fn one_consumers_dead_letter_does_not_acknowledge_a_message_that_another_consumer_failed() {
+async fn a_message_dead_lettered_by_one_handler_is_still_retried_if_another_handler_fails() {
     let world = World::new().await;
     let received = world.received("m1");
     bill(received.on(&world.pool), "m1", "refuse").await.unwrap_err();

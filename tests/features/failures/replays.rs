@@ -69,7 +69,7 @@ async fn a_dead_letters_payload_can_be_corrected_as_long_as_its_key_stays_the_sa
 }
 
 #[tokio::test]
-async fn a_dead_letter_is_kept_unless_the_replay_passes_it_to_its_own_handler() {
+async fn a_dead_letter_is_kept_if_its_replay_has_no_handler_or_bypasses_letter_source() {
     let world = World::new().await;
     world.bury("m1").await;
     world.mark().await;
@@ -127,7 +127,7 @@ async fn two_replay_workers_share_one_rate_limit() {
 }
 
 #[tokio::test]
-async fn a_keyless_dead_letter_is_kept_until_every_message_in_it_is_processed() {
+async fn a_dead_letter_containing_several_messages_is_kept_until_all_of_them_are_processed() {
     let world = World::new().await;
     world
         .letters

@@ -165,7 +165,7 @@ async fn two_handlers_that_both_fail_permanently_get_separate_dead_letters() {
 }
 
 #[tokio::test]
-async fn p2_a_replay_refuses_to_run_another_handler_before_the_one_that_failed() {
+async fn p2_a_replay_does_not_rerun_an_earlier_handler_whose_claim_was_pruned() {
     let world = World::new().await;
     // The letter does not know that `bill` is done, like those of earlier releases.
     world.deliver("m1", OK).await;
@@ -181,7 +181,7 @@ async fn p2_a_replay_refuses_to_run_another_handler_before_the_one_that_failed()
 }
 
 #[tokio::test]
-async fn p2_a_payload_correction_cannot_change_the_key_once_a_handler_has_completed() {
+async fn p2_a_corrected_payload_with_a_different_key_is_refused_once_one_handler_has_succeeded() {
     let world = World::new().await;
     deliver(&world, ["refuse", OK, OK]).await;
     replay(&world, [OK, "refuse", OK]).await;
@@ -218,7 +218,7 @@ async fn p2_a_replay_refuses_to_run_a_later_handler_whose_claim_may_have_been_pr
 
 /// These handlers declare no `retain`, so their claims may have been pruned at any time.
 #[tokio::test]
-async fn p2_an_old_dead_letters_replay_runs_later_handlers_only_if_they_never_got_the_message() {
+async fn p2_an_old_dead_letters_replay_runs_the_remaining_handlers_only_if_they_never_got_the_message() {
     for (goes_on, replays) in [(false, [1, 0, 0]), (true, [0, 1, 0])] {
         let world = World::new().await;
         let received = || world.received("m1").header("bytes", [0, 255]);

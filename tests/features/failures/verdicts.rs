@@ -98,7 +98,7 @@ fn the_retry_decision_depends_on_the_error_the_policy_and_the_messages_age() {
 }
 
 #[test]
-fn a_give_up_rule_does_not_apply_to_a_message_that_is_in_flight() {
+fn a_message_that_another_worker_is_processing_is_not_dead_lettered_by_a_retry_rule() {
     let policy = Policy::new().on::<sqlx::Error>(|_| Some(Rule::GiveUp));
     assert_eq!(
         verdict(&policy, "m1", 99, idem::Error::InFlight(sqlx::Error::RowNotFound)).reason(),
@@ -140,7 +140,7 @@ fn succeed(policy: &Policy, payload: &str) {
 }
 
 #[test]
-fn p15_deliveries_that_the_broker_counted_during_an_outage_do_not_use_up_attempts() {
+fn p15_redeliveries_during_an_outage_do_not_use_up_a_messages_attempts() {
     let policy = Policy::new().attempts(3);
     let fail = |id, attempt| verdict(&policy, id, attempt, Marked::transient("busy")).reason();
     for attempt in 1..=20 {
@@ -179,7 +179,7 @@ async fn the_circuit_breaker_tracks_only_the_thousand_most_recently_failing_cons
 }
 
 #[test]
-fn p15_a_failure_is_not_counted_yet_if_other_messages_just_recovered_on_retry() {
+fn p15_a_failure_does_not_count_as_an_attempt_right_after_other_messages_succeeded_on_retry() {
     let policy = Policy::new();
     let fail = |id| verdict(&policy, id, 1, Marked::transient("busy")).reason();
     for id in ["m1", "m2", "m3"] {

@@ -31,7 +31,7 @@ async fn mail(tx: &mut PgConnection, id: &str) -> Result<(), sqlx::Error> {
 }
 
 #[tokio::test]
-async fn each_remaining_doctor_finding_disappears_after_its_suggested_fix() {
+async fn each_doctor_finding_that_no_other_suite_covers_disappears_after_its_suggested_fix() {
     let mut walked = BTreeSet::new();
     walked.extend(wrong_handlers().await);
     walked.insert(renamed_consumer().await);

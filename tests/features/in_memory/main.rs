@@ -110,7 +110,7 @@ async fn a_message_with_a_missing_or_malformed_id_is_dead_lettered() {
 }
 
 #[tokio::test]
-async fn the_consumers_closure_can_replay_a_dead_letter_only_if_it_has_a_message_id() {
+async fn replay_through_message_of_letter_fails_for_a_dead_letter_without_a_message_id() {
     let (_database, pool) = database().await;
     let (broker, table) = (InMemory::new(), DeadLetters::new(&pool));
     broker.publish("garbled", "{");

@@ -40,7 +40,7 @@ async fn replay(pool: &PgPool, broken: &'static str) -> u64 {
 }
 
 #[tokio::test]
-async fn p15_a_replayed_dead_letter_is_kept_until_every_handler_in_the_closure_succeeds() {
+async fn p15_a_replayed_dead_letter_is_kept_until_all_of_its_handlers_succeed() {
     for broken in ["bill", "decode", "ship"] {
         let (_database, pool) = database().await;
         let broker = InMemory::new();

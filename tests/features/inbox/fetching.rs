@@ -343,7 +343,7 @@ async fn p19_startup_does_not_scan_a_large_backlog_of_delayed_messages() {
 }
 
 #[tokio::test]
-async fn p19_the_scan_for_rows_without_a_due_time_covers_a_large_table_in_pages() {
+async fn p19_a_message_without_a_due_time_is_found_without_scanning_the_whole_inbox_at_once() {
     let world = World::new().await;
     let first = format!("'', 7, 0, 'failed', {FAR_AHEAD}, {LONG_AGO}");
     world.fill(1, &first).await;
@@ -371,7 +371,7 @@ async fn p19_the_scan_for_rows_without_a_due_time_covers_a_large_table_in_pages(
 }
 
 #[tokio::test]
-async fn p19_the_pruner_keeps_claims_while_any_kind_of_older_inbox_row_is_waiting() {
+async fn p19_the_pruner_keeps_a_claim_while_an_older_message_in_any_state_is_in_the_inbox() {
     let world = World::new().await;
     world.send("book", ["a"]).await;
     world.finish([world.start()]).await;

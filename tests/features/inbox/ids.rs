@@ -252,7 +252,7 @@ async fn p16_a_schedule_whose_last_tick_is_in_the_future_is_unhealthy_until_it_i
 }
 
 #[tokio::test]
-async fn p19_messages_stored_while_the_clock_was_ahead_are_reported_and_can_be_released_in_order() {
+async fn p19_messages_queued_while_the_database_clock_was_ahead_are_reported_and_run_in_order_on_request() {
     let world = World::new().await;
     world.send("book", ["k/0", "k/1"]).await;
     let fast = format!("UPDATE idem_inbox SET due_at = due_at + {DAY}, waits_from = waits_from + {DAY}");
@@ -323,7 +323,7 @@ async fn multiply(world: &World, doublings: u32) {
 }
 
 #[tokio::test]
-async fn p18_customising_the_waiting_options_does_not_cap_the_size_of_the_inbox() {
+async fn p18_setting_a_custom_inbox_lease_does_not_limit_the_size_of_the_inbox() {
     // The limit does not depend on the database, and this one is the quickest to fill.
     if DATABASE != "SQLite" {
         return;

@@ -66,7 +66,7 @@ async fn p19_a_message_waits_while_another_handler_retries_an_earlier_message_wi
 }
 
 #[tokio::test]
-async fn p19_handlers_wait_for_each_other_only_on_earlier_messages_that_they_do_not_both_receive() {
+async fn p19_a_failing_handler_blocks_another_only_with_earlier_messages_that_the_other_does_not_receive() {
     for world in World::both().await {
         world.script.fail("mail", Fault::Later);
         // These are more copies than the first two pages of a search hold.
@@ -94,7 +94,7 @@ async fn p19_handlers_wait_for_each_other_only_on_earlier_messages_that_they_do_
 
 /// It still waits for their earlier messages.
 #[tokio::test]
-async fn p19_a_failing_on_lagging_handler_does_not_block_other_handlers() {
+async fn p19_a_failing_handler_registered_with_on_lagging_does_not_block_other_handlers() {
     for world in World::both().await {
         world.script.fail("mail k/", Fault::Later);
         world.script.fail("book other/0", Fault::Later);
@@ -166,7 +166,7 @@ async fn p19_a_blocked_key_continues_once_the_failing_handler_is_paused_or_remov
 }
 
 #[tokio::test]
-async fn p19_a_message_waits_for_its_keys_earlier_message_whose_handler_only_a_newer_version_has() {
+async fn p19_an_old_replica_keeps_a_keys_order_behind_a_message_that_only_new_replicas_handle() {
     let world = World::new().await;
     world.script.fail("end", Fault::Later);
     let start = |routes: &dyn Fn(idem_consume::Consumer) -> Router<Db, Script>| {

@@ -269,7 +269,7 @@ async fn p21_adding_a_webhook_sender_is_accepted_but_renaming_one_is_refused() {
 }
 
 #[tokio::test]
-async fn p21_removing_a_webhook_senders_name_is_refused_even_with_a_wildcard_route() {
+async fn p21_making_a_named_webhook_sender_unnamed_is_refused_even_with_a_wildcard_route() {
     let world = World::new().await;
     let service = |webhook| {
         short(&world)
@@ -284,7 +284,7 @@ async fn p21_removing_a_webhook_senders_name_is_refused_even_with_a_wildcard_rou
 }
 
 #[tokio::test]
-async fn p14_startup_is_refused_if_the_default_relay_would_take_events_of_another_process() {
+async fn p14_a_service_refuses_to_start_its_default_relay_while_another_process_relays_the_outbox() {
     let world = World::new().await;
     let consumer = Consumer::new("events", InMemory::new(), Id::Producer);
     let other_role = Running::start(world.service(consumer.on("mail", mail)).publish_to(InMemory::new()));

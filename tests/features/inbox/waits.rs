@@ -19,7 +19,7 @@ async fn act(world: &World, action: InboxAction, filter: Filter) -> u64 {
 }
 
 #[tokio::test]
-async fn p19_an_outage_of_an_on_lagging_mail_handler_does_not_delay_payments() {
+async fn p19_an_outage_of_a_handler_registered_with_on_lagging_does_not_delay_other_handlers() {
     for world in World::both().await {
         world.script.fail("mail", Fault::Outage);
         world
@@ -48,7 +48,7 @@ async fn p19_an_outage_of_an_on_lagging_mail_handler_does_not_delay_payments() {
 }
 
 #[tokio::test]
-async fn p19_a_provider_that_hangs_after_its_outage_gets_one_call_at_a_time() {
+async fn p19_a_handler_that_hangs_after_an_outage_does_not_block_other_handlers() {
     // SQLite has one writer, so a handler that hangs in its transaction stops all others.
     if <Db as sqlx::Database>::NAME == "SQLite" {
         return;

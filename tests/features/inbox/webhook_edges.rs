@@ -305,7 +305,7 @@ async fn p19_named_webhook_senders_have_separate_ids_and_message_types() {
 }
 
 #[tokio::test]
-async fn p18_an_unnamed_webhook_sender_causes_a_warning_only_if_its_inbox_has_another_source() {
+async fn p18_an_unnamed_webhook_sender_causes_a_warning_only_if_other_producers_share_its_inbox() {
     let world = World::new().await;
     let count = async |service| {
         let running = Running::start(service);

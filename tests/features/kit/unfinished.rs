@@ -63,7 +63,7 @@ async fn writes_to_no_table(#[tx] tx: &mut Connection, id: &str) -> Result<(), s
 
 /// The other databases undo only that statement.
 #[tokio::test]
-async fn the_test_kit_detects_an_ignored_always_failing_statement_on_postgres_only() {
+async fn the_test_kit_reports_an_ignored_sql_error_only_on_postgres_where_it_aborts_the_transaction() {
     let (fixture, pool) = database().await;
     let report = proof(&pool)
         .deliver(async |pool| writes_to_no_table(pool, "evt-1").await)
@@ -187,7 +187,7 @@ async fn outer(#[tx] tx: &mut Connection, id: &str) -> Result<(), sqlx::Error> {
 
 /// The inner handler ends before the outer one.
 #[tokio::test]
-async fn the_test_kit_detects_an_error_that_is_ignored_after_a_nested_handler() {
+async fn the_test_kit_detects_an_outer_handler_that_ignores_an_error_after_calling_another_handler() {
     let (_fixture, pool) = database().await;
     let report = proof(&pool).deliver(async |pool| outer(pool, "evt-1").await).await;
     let found = lines(&report);

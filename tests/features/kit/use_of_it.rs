@@ -115,7 +115,7 @@ async fn the_test_kit_reports_a_delivery_that_never_ends() {
 
 #[tokio::test]
 #[should_panic(expected = "the handler is not safe to redeliver: 1 finding in 2 steps")]
-async fn assert_panics_if_the_test_kit_found_a_problem() {
+async fn asserting_on_a_test_kit_report_panics_if_it_has_a_finding() {
     let (_fixture, pool) = database().await;
     Proof::new(&pool)
         .state(effect)

@@ -147,7 +147,7 @@ async fn missing_tables_and_a_redelivered_dead_letter_each_log_one_event() {
 }
 
 #[tokio::test]
-async fn a_timeout_while_a_possibly_crashing_message_runs_in_isolation_logs_one_event() {
+async fn timing_out_behind_a_message_that_is_retried_in_isolation_logs_one_event() {
     in_own_process(async || {
         let (watch, _fixture, pool) = set_up().await;
         let (received, is_alone) = (Received::new("").redelivered(true), Notify::new());
@@ -171,7 +171,7 @@ async fn a_timeout_while_a_possibly_crashing_message_runs_in_isolation_logs_one_
 }
 
 #[tokio::test]
-async fn the_background_loops_gauge_counts_a_loop_until_it_is_dropped() {
+async fn the_gauge_of_background_loops_falls_to_zero_when_the_replay_worker_is_dropped() {
     let (watch, _fixture, pool) = set_up().await;
     drop_tables(&pool).await;
     let failed = Notify::new();

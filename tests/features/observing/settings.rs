@@ -75,7 +75,7 @@ async fn hide_keys_removes_keys_from_log_events_about_dead_letters() {
 }
 
 #[tokio::test]
-async fn consumers_beyond_the_limit_share_one_metric_label() {
+async fn consumers_beyond_the_cardinality_limit_share_one_metric_label() {
     in_own_process(async || {
         let (watch, _fixture, pool) = set_up().await;
         pool.close().await;

@@ -46,7 +46,7 @@ async fn p14_a_refused_event_does_not_use_up_the_attempts_of_the_events_batched_
 
 /// Other keys are not held up meanwhile.
 #[tokio::test]
-async fn p16_a_refusal_is_not_counted_against_an_event_until_it_can_be_retried_by_itself() {
+async fn p16_a_refused_event_uses_up_no_attempt_while_another_send_is_unconfirmed() {
     let world = World::new().await;
     world.publish("a1 b1").await;
     world.broker.answer(|text| match text {

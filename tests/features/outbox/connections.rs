@@ -69,7 +69,7 @@ async fn p16_the_relay_retries_a_failed_read_with_a_smaller_batch() {
 }
 
 #[tokio::test]
-async fn the_relays_health_reports_an_open_transaction_that_holds_back_its_cursor() {
+async fn the_relays_health_reports_that_it_is_waiting_for_an_uncommitted_event() {
     let world = World::new().await;
     let relay = start(world.relay().stall_after(SHORT));
     let mut open = world.pool.begin().await.unwrap();

@@ -95,7 +95,7 @@ async fn p14_a_relay_that_has_lost_its_lease_does_not_send_newer_events_out_of_o
 }
 
 #[tokio::test]
-async fn p14_an_event_dead_lettered_by_one_relay_unblocks_its_key_if_another_relay_sends_it() {
+async fn p14_a_dead_lettered_event_stops_blocking_its_key_once_the_previous_relays_send_is_confirmed() {
     let world = World::new().await;
     world.publish("a1").await;
     let mut old = Frozen::while_sending(&world).await;

@@ -20,7 +20,7 @@ async fn p14_a_keys_events_stay_in_order_when_the_outbox_is_truncated_under_a_ru
 }
 
 #[tokio::test]
-async fn p14_a_new_event_is_sent_even_if_it_reuses_an_in_flight_events_position() {
+async fn p14_after_a_truncate_an_event_reusing_an_unconfirmed_events_row_id_is_sent() {
     let world = World::new().await;
     world.publish("b1 c1").await;
     world.broker.answer_to("c1", Answer::Delay);
@@ -34,7 +34,7 @@ async fn p14_a_new_event_is_sent_even_if_it_reuses_an_in_flight_events_position(
 }
 
 #[tokio::test]
-async fn p14_a_new_event_is_sent_even_if_it_reuses_a_dead_or_delayed_events_position() {
+async fn p14_after_a_truncate_an_event_reusing_a_dead_or_delayed_events_row_id_is_sent() {
     let world = World::new().await;
     let next_hour = SystemTime::now() + HOUR;
     world.publish_all([event("a-dead"), event("b-later").not_before(next_hour), event("c-later").not_before(next_hour)]).await;

@@ -81,7 +81,7 @@ async fn p14_a_blocked_key_resumes_in_order_once_its_dead_letter_is_retried_or_d
 }
 
 #[tokio::test]
-async fn a_dead_letter_does_not_block_its_key_if_its_topic_has_the_go_on_option() {
+async fn a_dead_lettered_event_does_not_block_its_key_if_its_topic_is_configured_to_continue() {
     let world = World::new().await;
     let events = [event("a1").topic("mail"), event("a2"), event("b1"), event("b2")];
     world.publish_all(events).await;

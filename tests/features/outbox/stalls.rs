@@ -177,7 +177,7 @@ async fn p16_the_relay_never_reads_ahead_more_than_its_byte_limit() {
 }
 
 #[tokio::test]
-async fn p16_a_standby_relay_is_unhealthy_while_events_wait_under_an_inactive_relays_lease() {
+async fn p16_a_standby_relay_is_unhealthy_while_the_lease_holder_leaves_events_unsent() {
     let world = World::new().await;
     world.relay().flush().await.unwrap();
     world.run("UPDATE idem_leases SET ends_at = ends_at + 3600000").await;

@@ -40,7 +40,7 @@ async fn p20_a_second_handler_added_in_a_rolling_deploy_gets_every_message() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p20_during_a_deploy_a_new_type_reaches_its_handler_and_leaves_no_dead_letter() {
+async fn p20_a_message_type_added_in_a_rolling_deploy_reaches_its_handler_without_dead_letters() {
     both(["paid:first", "paid:first sent:second"], "sent", "second", 1).await;
 }
 
@@ -56,7 +56,7 @@ async fn p20_a_previously_ignored_type_reaches_its_handler_during_a_rolling_depl
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p20_a_version_that_routes_by_another_field_gets_its_messages_during_a_rolling_deploy() {
+async fn p20_a_rolling_deploy_that_changes_the_routing_field_loses_no_message_for_the_new_handler() {
     both(
         ["ignore paid:first", "ignore by-field even:second"],
         "sent",
@@ -99,7 +99,7 @@ async fn p20_a_replica_that_resumes_after_a_freeze_loses_no_message_for_a_newly_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p20_messages_for_a_rolled_back_handler_are_kept_and_shown_as_unhandled() {
+async fn p20_messages_for_a_handler_removed_by_a_rollback_are_kept_and_shown_as_unhandled() {
     for waits in [true, false] {
         let world = World::new(waits).await;
         let _old = [world.start("paid:first"), world.start("paid:first")];
@@ -170,7 +170,7 @@ async fn p12_a_dead_letter_older_than_the_retention_window_is_not_replayed_autom
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p20_a_service_with_the_same_names_on_another_queue_is_not_treated_as_a_replica() {
+async fn p20_a_service_with_the_same_consumer_name_on_another_queue_is_not_treated_as_a_replica() {
     let mut world = World::new(true).await;
     let _own = world.start("paid:first");
     world.settings.push(("QUEUE", "other".to_owned()));

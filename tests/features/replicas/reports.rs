@@ -6,7 +6,7 @@ use idem_tests::consuming::until;
 use super::world::{World, stop};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p20_replica_status_reports_show_an_outages_cause_and_backlog() {
+async fn p20_replicas_report_the_cause_of_an_outage_and_the_size_of_the_backlog() {
     for waits in [true, false] {
         let world = World::new(waits).await;
         let _all = [(); 3].map(|()| world.start("paid:mail"));
@@ -68,7 +68,7 @@ async fn p17_a_service_runs_with_a_warning_while_the_replica_tables_are_missing(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p20_a_heartbeat_renews_the_lease_during_a_slow_commit_only_if_its_row_is_recent() {
+async fn p20_a_heartbeat_blocked_by_a_slow_commit_succeeds_only_if_the_last_one_is_recent() {
     let world = World::new(false).await;
     let pool = world.fixture.pool(2).await;
     let member = Member::new(&pool, "test", Vec::new());

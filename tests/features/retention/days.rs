@@ -86,7 +86,7 @@ async fn p12_a_manually_detached_partition_is_neither_dropped_nor_recreated() {
 
 /// Even if everything else fails or another pruner is at work, there is a partition for the next days' messages.
 #[tokio::test]
-async fn partitions_are_created_even_if_pruning_fails_or_another_pruner_works() {
+async fn partitions_are_created_even_if_pruning_fails_or_another_pruner_holds_the_lock() {
     let (_fixture, pool) = table(2).await;
     Days::new(&pool).retain(WEEK).ahead(0).create().await.unwrap();
     super::pruner::claim(&pool, "billing", "old", 30.0 * 86_400.0).await;
@@ -157,7 +157,7 @@ async fn the_sessions_statement_timeout_does_not_apply_to_the_pruner() {
 
 /// During a migration, a message that the plain table knows is a duplicate, however old it is.
 #[tokio::test]
-async fn p2_an_old_message_recorded_in_the_unpartitioned_table_is_a_duplicate_rather_than_expired() {
+async fn p2_an_expired_message_with_a_claim_in_the_unpartitioned_table_is_a_duplicate() {
     let (_fixture, pool) = table(2).await;
     Days::new(&pool).retain(WEEK).create().await.unwrap();
     let nothing = async |_: &mut Conn| Ok::<_, Error>(());

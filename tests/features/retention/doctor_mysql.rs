@@ -181,7 +181,7 @@ async fn doctor_finds_each_fault_of_the_claims_table() {
     }
     walked.extend(super::strangers::walk().await);
     walked.extend(crate::servers::walk_mariadb().await);
-    walked.extend(rights_that_are_missing_are_named().await);
+    walked.extend(doctor_names_the_missing_privileges().await);
     findings::assert_all(findings::Suite::MySql, &walked);
 }
 
@@ -254,7 +254,7 @@ async fn following_the_doctors_remedies_leaves_existing_claims_intact() {
     }
 }
 
-async fn rights_that_are_missing_are_named() -> Vec<findings::Place> {
+async fn doctor_names_the_missing_privileges() -> Vec<findings::Place> {
     let mut walked = Vec::new();
     for (granted, severity, missing) in [
         ("SELECT", Severity::Error, "INSERT, UPDATE, DELETE"),

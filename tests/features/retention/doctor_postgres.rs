@@ -233,13 +233,13 @@ async fn doctor_finds_each_fault_of_the_claims_table() {
         walked.insert(finding.place());
     }
     walked.extend(super::strangers::walk().await);
-    walked.extend(rights_that_are_missing_are_named().await);
-    walked.extend(tables_that_statements_do_not_find_are_found().await);
-    walked.extend(p3_policies_that_hide_claims_are_found().await);
+    walked.extend(doctor_names_the_missing_privileges().await);
+    walked.extend(doctor_reports_an_inaccessible_or_shadowed_claims_table().await);
+    walked.extend(p3_doctor_reports_row_level_security_that_hides_claims().await);
     walked.extend(crate::servers::walk_postgres().await);
     walked.extend(walk_windows().await);
     walked.insert(walk_random_keys().await);
-    walked.insert(a_count_that_fails_is_a_finding().await);
+    walked.insert(doctor_reports_that_it_cannot_count_overdue_claims().await);
     findings::assert_all(findings::Suite::Postgres, &walked);
 }
 
@@ -258,7 +258,7 @@ async fn doctor_reports_a_case_insensitive_collation_of_the_key() {
     assert!(finding.what.contains("folding"), "{finding}");
 }
 
-async fn rights_that_are_missing_are_named() -> Vec<findings::Place> {
+async fn doctor_names_the_missing_privileges() -> Vec<findings::Place> {
     let mut walked = Vec::new();
     for (granted, severity, missing) in [
         ("SELECT", Severity::Error, "INSERT, UPDATE, DELETE"),
@@ -395,7 +395,7 @@ async fn doctor_reports_missing_daily_partitions_and_a_default_partition() {
     assert!(default.findings[0].what.contains("everything_else"), "{default}");
 }
 
-async fn a_count_that_fails_is_a_finding() -> findings::Place {
+async fn doctor_reports_that_it_cannot_count_overdue_claims() -> findings::Place {
     let (_fixture, pool) = table(1).await;
     sqlx::raw_sql("ALTER TABLE processed_messages RENAME processed_at TO at; ALTER TABLE processed_messages ADD processed_at text")
         .execute(&pool)
@@ -417,7 +417,7 @@ async fn a_count_that_fails_is_a_finding() -> findings::Place {
 }
 
 /// One table is in a schema that the user may not use; then there are two.
-async fn tables_that_statements_do_not_find_are_found() -> Vec<findings::Place> {
+async fn doctor_reports_an_inaccessible_or_shadowed_claims_table() -> Vec<findings::Place> {
     let mut walked = Vec::new();
     let (fixture, pool) = table(1).await;
     let (schema, role) = (fixture.name(), format!("{}_role", fixture.name()));
@@ -503,7 +503,7 @@ async fn following_the_doctors_remedies_leaves_existing_claims_intact() {
 }
 
 /// Row-level security applies to some users, and hides claims from them.
-async fn p3_policies_that_hide_claims_are_found() -> Vec<findings::Place> {
+async fn p3_doctor_reports_row_level_security_that_hides_claims() -> Vec<findings::Place> {
     let mut walked = Vec::new();
     let (fixture, pool) = table(1).await;
     let (role, schema) = (format!("{}_role", fixture.name()), fixture.name());

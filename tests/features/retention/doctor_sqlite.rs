@@ -225,9 +225,9 @@ async fn doctor_finds_each_fault_of_the_claims_table() {
         walked.insert(finding.place());
     }
     walked.extend(super::strangers::walk().await);
-    walked.extend(p1_an_attached_database_that_commits_apart_is_found().await);
-    walked.extend(a_file_that_cannot_be_written_is_found().await);
-    walked.extend(foreign_keys_and_tables_in_front_are_found().await);
+    walked.extend(p1_doctor_reports_an_attached_database_in_wal_mode().await);
+    walked.extend(doctor_reports_a_read_only_database_file().await);
+    walked.extend(doctor_reports_foreign_keys_to_claims_and_a_shadowing_temp_table().await);
     findings::assert_all(findings::Suite::Sqlite, &walked);
 }
 
@@ -248,7 +248,7 @@ async fn doctor_accepts_a_correct_table_and_reports_overdue_claims() {
 }
 
 /// In WAL mode, two files commit one after the other.
-async fn p1_an_attached_database_that_commits_apart_is_found() -> Vec<findings::Place> {
+async fn p1_doctor_reports_an_attached_database_in_wal_mode() -> Vec<findings::Place> {
     let mut walked = Vec::new();
     let (fixture, pool) = table(1).await;
     let other = fixture
@@ -268,7 +268,7 @@ async fn p1_an_attached_database_that_commits_apart_is_found() -> Vec<findings::
 }
 
 /// This is reported before the first delivery.
-async fn a_file_that_cannot_be_written_is_found() -> Vec<findings::Place> {
+async fn doctor_reports_a_read_only_database_file() -> Vec<findings::Place> {
     let mut walked = Vec::new();
     let (fixture, _pool) = table(1).await;
     let options: SqliteConnectOptions = fixture.url.parse().unwrap();
@@ -287,7 +287,7 @@ async fn a_file_that_cannot_be_written_is_found() -> Vec<findings::Place> {
 }
 
 /// SQLite cannot drop a foreign key, so the remedy is in words.
-async fn foreign_keys_and_tables_in_front_are_found() -> Vec<findings::Place> {
+async fn doctor_reports_foreign_keys_to_claims_and_a_shadowing_temp_table() -> Vec<findings::Place> {
     let mut walked = Vec::new();
     let (_fixture, pool) = table(1).await;
     let find = async |sql: &'static str, what: &str| {

@@ -211,7 +211,7 @@ async fn p18_a_batch_handler_that_commits_manually_causes_a_warning() {
 }
 
 #[tokio::test]
-async fn a_batch_handler_whose_parameters_would_mix_up_messages_is_refused() {
+async fn startup_is_refused_for_a_batch_handler_with_invalid_parameters_or_attribute_arguments() {
     #[idempotent(each = "id in ids", key = "id.0", consumer = "mixed", retain = "forever")]
     async fn mixed(tx: &mut PgConnection, ids: Vec<MessageId>, _first: Json<Payload>) -> anyhow::Result<()> {
         write(tx, &ids.len().to_string()).await

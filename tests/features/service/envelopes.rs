@@ -56,7 +56,7 @@ async fn p18_the_message_id_can_be_read_from_the_message_inside_an_envelope() {
 }
 
 #[tokio::test]
-async fn p17_an_id_field_of_the_envelope_is_never_read_from_the_inner_message() {
+async fn p17_a_message_whose_envelope_lacks_the_id_field_is_dead_lettered_even_if_its_payload_has_it() {
     let test = Test::new().await;
     let inner = json!({"id": "x", "MessageId": "x", "messageId": "x"});
     for (envelope, pointer) in ALL.into_iter().zip(["/MessageId", "/id", "/messageId"]) {
@@ -72,7 +72,7 @@ async fn p17_an_id_field_of_the_envelope_is_never_read_from_the_inner_message() 
 }
 
 #[tokio::test]
-async fn p18_a_replayed_dead_letter_that_had_no_id_is_deduplicated_against_a_redelivery() {
+async fn p18_after_the_id_setting_is_fixed_a_replayed_dead_letter_and_its_redelivery_apply_once() {
     let test = Test::new().await;
     let routes = |pointer| {
         test.consumer_by(Id::Field(pointer))

@@ -10,7 +10,7 @@ fn all_three(consumer: Consumer) -> Routes {
 }
 
 #[tokio::test]
-async fn p1_a_failing_handler_does_not_make_the_messages_other_handlers_skip_or_repeat() {
+async fn p1_each_other_handler_of_a_message_runs_once_when_one_handler_fails_and_is_replayed() {
     for (failing, consumer) in [("audit", "audit"), ("bill", "billing")] {
         for (fault, calls) in [
             (Fault::Permanent, 1..=1),

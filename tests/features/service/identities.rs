@@ -43,7 +43,7 @@ async fn p18_a_cloud_event_is_identified_by_source_and_id_in_every_mode() {
 }
 
 #[tokio::test]
-async fn p18_with_switch_id_the_envelopes_time_selects_the_old_or_the_new_id() {
+async fn p18_messages_dated_before_an_id_switchover_use_the_old_id_and_later_ones_the_new() {
     for (envelope, prefix) in ALL.into_iter().zip(["", "/shop ", ""]) {
         let test = Test::new().await;
         for (id, time) in [("1", JUST_BEFORE), ("2", SWITCH), ("3", "soon")] {
@@ -124,7 +124,7 @@ async fn p18_switching_the_id_source_in_a_rolling_deploy_repeats_no_message_or_e
 }
 
 #[tokio::test]
-async fn p18_a_dead_letter_with_a_corrected_envelope_is_recognised_as_a_duplicate() {
+async fn p18_a_dead_letter_corrected_into_a_copy_of_a_processed_message_is_not_applied_again() {
     let test = Test::new().await;
     let routes = || {
         let routes = test.consumer_by(Id::Field("/id")).on("Paid", bill);

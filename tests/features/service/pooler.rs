@@ -53,7 +53,7 @@ async fn make_room(monitor: Monitor, other: PgConnection) {
 }
 
 #[tokio::test]
-async fn p18_startup_refuses_an_unsafe_pooler_even_if_the_first_check_could_not_connect() {
+async fn p18_startup_waits_for_a_full_pooler_and_then_fails_if_it_loses_prepared_statements() {
     let crowded = crowded("unsafe-pooler", "").await;
     let started = make_room(crowded.service.monitor(), crowded.other);
     let refusal = crowded.service.run_until(started).await.unwrap_err().to_string();
@@ -61,14 +61,14 @@ async fn p18_startup_refuses_an_unsafe_pooler_even_if_the_first_check_could_not_
 }
 
 #[tokio::test]
-async fn p16_startup_succeeds_behind_a_safe_pooler_once_the_retried_check_can_connect() {
+async fn p16_startup_waits_for_a_full_pooler_and_then_succeeds_if_the_statement_cache_is_off() {
     let crowded = crowded("safe-pooler", "&statement-cache-capacity=0").await;
     let started = make_room(crowded.service.monitor(), crowded.other);
     crowded.service.run_until(started).await.unwrap();
 }
 
 #[tokio::test]
-async fn p17_waiving_the_pooler_check_lets_a_service_start_behind_a_full_pooler() {
+async fn p17_startup_does_not_wait_for_a_full_pooler_if_pooler_detection_is_waived() {
     let crowded = crowded("waived-pooler", "&statement-cache-capacity=0").await;
     let service = crowded.service.waive("pooler-unchecked");
     let monitor = service.monitor();

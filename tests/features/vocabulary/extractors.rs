@@ -193,7 +193,7 @@ async fn a_batch_handler_accepts_axums_json_and_state_extractors() {
 }
 
 #[tokio::test]
-async fn an_optional_payload_that_is_empty_or_wrong_becomes_a_dead_letter() {
+async fn an_empty_or_invalid_payload_is_dead_lettered_even_if_its_extractor_is_optional() {
     #[idempotent(key = "id", consumer = "options")]
     async fn note(
         tx: &mut Tx<Postgres>,

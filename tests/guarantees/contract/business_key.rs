@@ -67,7 +67,7 @@ async fn p2_a_message_with_a_known_id_or_a_known_business_key_is_a_duplicate() {
 
 /// This also holds on a held connection, and in an outer transaction that is rolled back.
 #[tokio::test]
-async fn p1_a_new_id_for_a_known_business_key_is_saved_only_if_its_transaction_commits() {
+async fn p1_a_duplicate_by_business_key_records_its_new_message_id_only_if_the_transaction_commits() {
     for way in WAYS {
         let test = Test::new(2).await;
         let _ = deliver(way, &test.pool, None, "A", Body::Succeeds).await.unwrap();

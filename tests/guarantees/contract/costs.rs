@@ -83,7 +83,7 @@ async fn beyond(make: impl Fn(&'static str) -> Delivery<'static>) -> (usize, usi
 }
 
 #[tokio::test]
-async fn an_option_adds_round_trips_only_to_deliveries_that_use_it() {
+async fn each_delivery_option_adds_the_expected_number_of_round_trips() {
     let plain = |id| db::of("billing", id);
     assert_eq!(beyond(plain).await, (MORE, MORE));
     let business = beyond(|id| db::with_business_key("billing", id, id)).await;

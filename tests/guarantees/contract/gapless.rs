@@ -144,7 +144,7 @@ async fn p2_a_new_gapless_key_accepts_only_the_declared_first_version() {
 }
 
 #[tokio::test]
-async fn p2_a_gapless_key_claimed_without_a_version_still_expects_the_first_version() {
+async fn p2_gapless_versions_must_start_at_the_first_even_if_the_key_has_an_unversioned_claim() {
     let test = Test::new(1).await;
     for way in WAYS {
         for first in [1, 0, -3] {

@@ -121,7 +121,7 @@ fn p4_marking_an_error_transient_or_permanent_overrides_the_classification_of_it
 /// A mark around a whole function, or a match arm for all other variants, must not send a message in flight to the dead
 /// letters.
 #[test]
-fn p4_marking_a_library_error_does_not_change_whether_it_is_transient() {
+fn p4_wrapping_an_idem_error_as_transient_or_permanent_does_not_change_its_classification() {
     let lost = || idem::Error::CommitUnknown(sqlx::Error::WorkerCrashed);
     assert_verdict(true, || Careless::Delivery(lost()));
     assert_verdict(true, || Marked::permanent(lost()));

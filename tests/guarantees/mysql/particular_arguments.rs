@@ -15,7 +15,7 @@ impl Test {
 }
 
 #[tokio::test]
-async fn p2_the_repeats_column_distinguishes_new_claims_from_existing_ones() {
+async fn p2_a_batch_increments_the_repeats_column_only_for_messages_that_were_already_claimed() {
     let test = Test::new(1).await;
     let _ = on_connection(&test.pool, "single", Body::Succeeds).await.unwrap();
     for round in 0..6_i64 {

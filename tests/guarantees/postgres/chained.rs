@@ -83,7 +83,7 @@ impl Chain {
 }
 
 #[tokio::test]
-async fn p1_both_messages_take_effect_once_when_a_claim_follows_a_commit() {
+async fn p1_pipelining_a_commit_with_the_next_messages_claim_applies_both_messages_once() {
     let chain = Chain::new().await;
     let scenario = async |first: &str, second: &str| {
         let outcomes = tokio::join!(chain.process(first), chain.process(second));
@@ -98,7 +98,7 @@ async fn p1_both_messages_take_effect_once_when_a_claim_follows_a_commit() {
 }
 
 #[tokio::test]
-async fn p2_a_second_delivery_of_the_committing_message_is_a_duplicate() {
+async fn p2_a_claim_pipelined_behind_the_commit_of_the_same_message_is_a_duplicate() {
     let chain = Chain::new().await;
     let scenario = async |first: &str, _: &str| {
         let again = on_connection(chain.workers.clone(), first, Body::Panics);
@@ -111,7 +111,7 @@ async fn p2_a_second_delivery_of_the_committing_message_is_a_duplicate() {
 }
 
 #[tokio::test]
-async fn p9_a_commit_is_reported_while_the_next_message_waits_for_another_process() {
+async fn p9_a_commit_returns_while_the_claim_pipelined_behind_it_waits_for_a_lock() {
     let chain = Chain::new().await;
     let scenario = async |first: &str, second: &str| {
         let claim = format!("INSERT INTO processed_messages (consumer, message_id) VALUES ('billing', '{second}')");
@@ -130,7 +130,7 @@ async fn p9_a_commit_is_reported_while_the_next_message_waits_for_another_proces
 }
 
 #[tokio::test]
-async fn p3_a_commit_is_reported_although_the_next_claim_fails() {
+async fn p3_a_commit_succeeds_even_if_the_claim_pipelined_behind_it_fails() {
     let chain = Chain::new().await;
     let refuse = "ALTER TABLE processed_messages ADD CHECK (message_id NOT LIKE 'second%')";
     chain.aside(refuse).await;
@@ -154,7 +154,7 @@ async fn misbehaves(#[tx] tx: &mut Conn, message: &str, statements: &str) -> Res
 }
 
 #[tokio::test]
-async fn p4_the_next_message_is_processed_although_the_commit_before_it_fails() {
+async fn p4_a_message_is_processed_even_if_the_commit_pipelined_before_its_claim_fails() {
     let chain = Chain::new().await;
     chain
         .aside("CREATE TABLE late (n int UNIQUE DEFERRABLE INITIALLY DEFERRED)")
@@ -174,7 +174,7 @@ async fn p4_the_next_message_is_processed_although_the_commit_before_it_fails() 
 }
 
 #[tokio::test]
-async fn p1_a_chained_claim_is_rolled_back_when_its_handler_fails() {
+async fn p1_a_claim_pipelined_behind_a_commit_is_rolled_back_when_its_handler_fails() {
     let chain = Chain::new().await;
     let scenario = async |first: &str, second: &str| {
         let failing = on_connection(chain.workers.clone(), second, Body::Fails);
@@ -188,7 +188,7 @@ async fn p1_a_chained_claim_is_rolled_back_when_its_handler_fails() {
 }
 
 #[tokio::test]
-async fn p5_a_chained_claim_is_rolled_back_when_its_delivery_is_dropped() {
+async fn p5_a_claim_pipelined_behind_a_commit_is_rolled_back_when_its_delivery_is_dropped() {
     let chain = Chain::new().await;
     let scenario = async |first: &str, second: &str| {
         let mut committing = pin!(chain.process(first));
@@ -208,7 +208,7 @@ async fn p5_a_chained_claim_is_rolled_back_when_its_delivery_is_dropped() {
 }
 
 #[tokio::test]
-async fn p4_both_messages_take_effect_once_when_the_answer_to_commit_and_claim_is_lost() {
+async fn p4_losing_the_response_to_a_pipelined_commit_and_claim_still_applies_both_messages_once() {
     let chain = Chain::new().await;
     let scenario = async |first: &str, second: &str| {
         chain.proxy.cut_answer_to(CHAINED);
@@ -233,7 +233,7 @@ async fn settings(#[tx] tx: &mut Conn, message: &str) -> Result<String, Fail> {
 }
 
 #[tokio::test]
-async fn p18_a_chained_handler_gets_its_own_isolation_level_and_the_sessions_settings() {
+async fn p18_a_handler_whose_claim_was_pipelined_inherits_no_settings_from_the_previous_handler() {
     let chain = Chain::new().await;
     let scenario = async |first: &str, second: &str| {
         let changes = "SET LOCAL lock_timeout = '1s'; SET search_path = pg_catalog";
@@ -248,7 +248,7 @@ async fn p18_a_chained_handler_gets_its_own_isolation_level_and_the_sessions_set
 
 /// A handler that takes a `Transaction` cannot be chained, so it waits for the connection in the ordinary way.
 #[tokio::test]
-async fn p16_chained_claims_do_not_overtake_a_delivery_that_cannot_be_chained() {
+async fn p16_pipelined_claims_do_not_overtake_a_delivery_that_is_waiting_for_the_connection() {
     let chain = Chain::new().await;
     chain.warm_up(0).await;
     let ordinary = on_transaction(chain.workers.clone(), "second", Body::Succeeds);
@@ -263,7 +263,7 @@ async fn p16_chained_claims_do_not_overtake_a_delivery_that_cannot_be_chained() 
 }
 
 #[tokio::test]
-async fn p11_connections_return_to_the_pool_with_their_own_keepalives() {
+async fn p11_workers_restore_tcp_keepalive_settings_before_returning_connections_to_the_pool() {
     let chain = Chain::new().await;
     let keepalives = "SELECT current_setting('tcp_keepalives_idle')::int8";
     let before = chain.test.number(keepalives).await;

@@ -68,7 +68,7 @@ async fn p2_racing_single_statement_deliveries_apply_each_message_once() {
 }
 
 #[tokio::test]
-async fn p2_a_statement_with_side_effects_outside_its_claim_condition_is_not_applied_twice() {
+async fn p2_a_duplicate_has_no_effect_even_if_its_statement_writes_outside_the_fresh_condition() {
     const ESCAPES: &str = "CREATE TABLE watched (message text); \
         CREATE FUNCTION write(text) RETURNS bool LANGUAGE sql AS 'INSERT INTO effects VALUES ($1) RETURNING true'; \
         CREATE FUNCTION watch() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM write(TG_WHEN); RETURN NULL; END'; \
@@ -191,7 +191,7 @@ async fn p5_a_cancelled_execute_is_applied_exactly_once_after_a_retry() {
 }
 
 #[tokio::test]
-async fn p9_the_users_statement_runs_with_the_sessions_own_lock_timeout() {
+async fn p9_a_single_statement_delivery_runs_with_the_sessions_lock_timeout() {
     const WAIT: &str = "INSERT INTO effects SELECT $1 || current_setting('lock_timeout') WHERE {fresh}";
     let test = Test::new(1).await;
     sqlx::raw_sql(db::SET_OWN_WAIT).execute(&test.pool).await.unwrap();

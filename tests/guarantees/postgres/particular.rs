@@ -158,7 +158,7 @@ async fn reads_lock_timeout(#[tx] tx: &mut Conn, message: &str) -> Result<String
 
 /// The time limit applies to the claim alone: the body has the session's setting, and the session keeps it.
 #[tokio::test]
-async fn p9_the_claims_lock_timeout_reaches_neither_the_body_nor_the_session() {
+async fn p9_the_claims_lock_timeout_does_not_apply_to_the_handler_or_stay_on_the_session() {
     let test = Test::new(1).await;
     let outcome = reads_lock_timeout(&test.pool, "evt-1").await.unwrap();
     assert_eq!(outcome, Outcome::Processed("0".into()));
@@ -245,7 +245,7 @@ async fn p9_the_loser_of_a_race_under_repeatable_read_gets_a_duplicate() {
 }
 
 #[tokio::test]
-async fn a_delivery_through_unprepared_leaves_no_prepared_statement() {
+async fn a_delivery_on_a_pool_wrapped_in_unprepared_creates_no_prepared_statement() {
     let test = Test::new(1).await;
     let statements = "SELECT count(*) FROM pg_prepared_statements WHERE statement LIKE '%processed_messages%'";
     let count = || {
@@ -369,7 +369,7 @@ async fn p9_tcp_keepalive_is_shortened_only_while_a_claim_is_held() {
 
 /// An overtaken version is claimed again, and its body still has the session's own time limits.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p9_the_claims_lock_timeout_is_reset_when_a_version_is_claimed_again() {
+async fn p9_handlers_see_the_sessions_own_timeouts_when_versions_of_one_key_race() {
     const WORKERS: i64 = 8;
     let test = Test::new(8).await;
     let workers = (0..WORKERS).map(|worker| {

@@ -68,7 +68,7 @@ async fn p1_the_connection_is_usable_after_the_caller_rolls_back_an_aborted_tran
 
 /// The body rolls back further than its claim, so the delivery gives the caller's connection up.
 #[tokio::test]
-async fn p6_a_delivery_dropped_while_it_discards_its_connection_leaves_the_pool_clean() {
+async fn p6_cancelling_a_delivery_whose_handler_rolled_back_past_its_claim_leaves_the_pool_clean() {
     let test = Test::new(1).await;
     let acts = [Act::Runs("ROLLBACK TO SAVEPOINT _sqlx_savepoint_1")];
     // How much of an answer has arrived by a poll varies.

@@ -76,7 +76,7 @@ async fn the_server_reuses_the_plans_of_prepared_claims() {
 }
 
 #[tokio::test]
-async fn a_worker_reuses_the_pre_commit_check_already_prepared_on_its_connection() {
+async fn a_worker_reuses_statements_that_an_earlier_delivery_prepared_on_its_connection() {
     let (test, proxy) = watched("SELECT").await;
     process(&test.pool, "on the pool").await;
     let mut worker = Worker::new(&test.pool);
@@ -87,7 +87,7 @@ async fn a_worker_reuses_the_pre_commit_check_already_prepared_on_its_connection
 }
 
 #[tokio::test]
-async fn a_table_lock_denied_by_column_level_grants_is_attempted_only_once() {
+async fn a_role_without_the_privilege_to_lock_the_claims_table_tries_the_lock_only_once() {
     let grants = "DO $$ BEGIN CREATE ROLE NAME; EXCEPTION WHEN duplicate_object THEN END $$; \
         GRANT USAGE ON SCHEMA NAME TO NAME; GRANT ALL ON effects TO NAME; GRANT ALL ON ALL SEQUENCES IN SCHEMA NAME TO NAME; \
         GRANT SELECT, INSERT (consumer, message_id, processed_at) ON processed_messages TO NAME; SET ROLE NAME";
@@ -139,7 +139,7 @@ async fn a_worker_restores_a_search_path_that_looks_like_sql_after_each_handler(
 
 /// Such a program is probably behind a pooler, which may change the session between any two transactions.
 #[tokio::test]
-async fn a_worker_examines_its_session_for_every_message_if_sqlx_keeps_no_prepared_statements() {
+async fn a_worker_rechecks_its_session_for_every_message_if_no_query_is_prepared() {
     #[idempotent(key = "message", consumer = "billing")]
     async fn unprepared(#[tx] tx: &mut Conn, message: u32) -> Result<(), Fail> {
         Ok(run(tx, "SELECT").await?)
@@ -155,7 +155,7 @@ async fn a_worker_examines_its_session_for_every_message_if_sqlx_keeps_no_prepar
 
 /// The proxy makes the server report another process, as a pooler does that has switched sessions.
 #[tokio::test]
-async fn a_worker_stops_relying_on_its_session_when_a_claim_reaches_another_one() {
+async fn a_worker_rechecks_its_session_for_every_message_once_the_backend_pid_changes() {
     let (test, proxy) = watched("SELECT").await;
     proxy.replace("assigned(), pg_backend_pid()", "assigned(), 0               ");
     let mut worker = Worker::new(&test.pool);
@@ -175,7 +175,7 @@ async fn settings(#[tx] tx: &mut Conn, message: &str) -> Result<String, Fail> {
 }
 
 #[tokio::test]
-async fn the_handler_sees_the_same_session_settings_when_the_claim_uses_its_slow_path() {
+async fn the_handler_sees_the_same_session_settings_whether_or_not_its_claim_waited_for_a_lock() {
     let claim = "BEGIN; INSERT INTO processed_messages (consumer, message_id) VALUES ('billing', 'evt-1')";
     for (on_worker, is_warm) in [(false, false), (true, false), (true, true)] {
         for obstacle in [None, Some(claim), Some(db::LOCK_TABLE)] {
@@ -262,7 +262,7 @@ async fn p11_deliveries_succeed_when_pool_hooks_deallocate_prepared_statements()
 }
 
 #[tokio::test]
-async fn p11_a_new_message_succeeds_after_deallocate_all_followed_by_a_duplicate() {
+async fn p11_deliveries_succeed_after_deallocate_all_even_if_the_first_one_is_a_duplicate() {
     let (test, _proxy) = watched("SELECT").await;
     for message in ["evt-1", "evt-2"] {
         process(&test.pool, message).await;
@@ -284,7 +284,7 @@ async fn deallocates(#[tx] tx: &mut Conn, message: &str) -> Result<(), Fail> {
 }
 
 #[tokio::test]
-async fn a_handler_that_deallocates_the_pre_commit_check_fails_only_its_first_delivery() {
+async fn a_handler_that_deallocates_prepared_statements_fails_only_its_first_delivery() {
     let (test, _proxy) = watched("SELECT").await;
     process(&test.pool, "warm").await;
     let error = deallocates(&test.pool, "evt-1").await.unwrap_err();

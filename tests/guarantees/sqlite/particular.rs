@@ -182,7 +182,7 @@ async fn p8_a_claims_table_with_the_wrong_primary_key_is_refused() {
 
 /// A delivery that is dropped while it finds this out must not revive the transaction.
 #[tokio::test]
-async fn p5_a_cancelled_delivery_does_not_make_a_rolled_back_outer_transaction_committable() {
+async fn p5_committing_a_rolled_back_outer_transaction_fails_even_after_a_cancelled_delivery_in_it() {
     let test = Test::new(1).await;
     let table = "CREATE TABLE one (id integer PRIMARY KEY); INSERT INTO one VALUES (1)";
     sqlx::raw_sql(table).execute(&test.pool).await.unwrap();

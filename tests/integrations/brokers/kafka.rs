@@ -27,7 +27,7 @@ pub(crate) fn in_one_partition(count: usize) -> Vec<Sent> {
 
 /// The other tests rely on this. Otherwise a busy machine would cause redeliveries that they do not expect.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_consumer_frozen_for_five_seconds_gets_no_redelivery_with_the_test_settings() {
+async fn the_test_settings_let_a_consumer_freeze_for_five_seconds_without_a_redelivery() {
     let world = World::new(Kind::Kafka).await;
     let mut worker = world.worker().await;
     let messages = [sent("slow", Act::WaitInside)];

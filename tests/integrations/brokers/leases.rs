@@ -47,7 +47,9 @@ pub(crate) async fn shutdown_returns_unfinished_messages_at_once_but_keeps_a_fai
     assert_eq!(first.said("start later").len() + second.said("start later").len(), 1);
 }
 
-pub(crate) async fn p15_a_failing_message_is_dead_lettered_even_after_the_brokers_last_delivery(mut world: World) {
+pub(crate) async fn p15_a_failing_message_gets_all_its_attempts_even_if_the_brokers_delivery_limit_is_lower(
+    mut world: World,
+) {
     world.setup.delivery_limit = 0;
     let mut worker = world.worker().await;
     world.publish(&[sent("poison", Act::Poison)]).await;

@@ -93,21 +93,21 @@ on_every_broker! {
 }
 
 on_every_broker! { delays_on_rabbitmq, Rabbit,
-    contract::p16_poison_that_fills_the_prefetch_does_not_block_new_messages
+    contract::p16_poison_messages_that_fill_the_prefetch_do_not_block_new_messages
 }
 
 on_every_broker! { leases_on_nats, Nats,
-    contract::p16_poison_that_fills_the_prefetch_does_not_block_new_messages
+    contract::p16_poison_messages_that_fill_the_prefetch_do_not_block_new_messages
     leases::messages_held_longer_than_the_ack_deadline_are_not_redelivered
     leases::shutdown_returns_unfinished_messages_at_once_but_keeps_a_failed_messages_delay
-    leases::p15_a_failing_message_is_dead_lettered_even_after_the_brokers_last_delivery
+    leases::p15_a_failing_message_gets_all_its_attempts_even_if_the_brokers_delivery_limit_is_lower
     leases::messages_of_one_key_stay_in_order_after_a_consumer_crash
     leases::startup_fails_if_the_queue_or_stream_is_missing_and_not_declared
     leases::p18_doctor_warns_when_key_ordering_is_combined_with_a_gapless_handler
 }
 
 on_every_broker! { leases_on_redis, Redis,
-    contract::p16_poison_that_fills_the_prefetch_does_not_block_new_messages
+    contract::p16_poison_messages_that_fill_the_prefetch_do_not_block_new_messages
     leases::messages_held_longer_than_the_ack_deadline_are_not_redelivered
     leases::shutdown_returns_unfinished_messages_at_once_but_keeps_a_failed_messages_delay
     leases::messages_of_one_key_stay_in_order_after_a_consumer_crash
@@ -116,10 +116,10 @@ on_every_broker! { leases_on_redis, Redis,
 }
 
 on_every_broker! { leases_on_sqs, Sqs,
-    contract::p16_poison_that_fills_the_prefetch_does_not_block_new_messages
+    contract::p16_poison_messages_that_fill_the_prefetch_do_not_block_new_messages
     leases::messages_held_longer_than_the_ack_deadline_are_not_redelivered
     leases::shutdown_returns_unfinished_messages_at_once_but_keeps_a_failed_messages_delay
-    leases::p15_a_failing_message_is_dead_lettered_even_after_the_brokers_last_delivery
+    leases::p15_a_failing_message_gets_all_its_attempts_even_if_the_brokers_delivery_limit_is_lower
     leases::startup_fails_if_the_queue_or_stream_is_missing_and_not_declared
     leases::p18_doctor_warns_when_key_ordering_is_combined_with_a_gapless_handler
 }

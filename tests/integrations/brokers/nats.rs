@@ -76,7 +76,7 @@ async fn a_dead_letter_is_republished_whatever_its_headers_and_size() {
 
 /// With `Id::Producer`, the id is the producer's own.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn position_based_message_ids_stay_unique_after_the_stream_is_recreated() {
+async fn ids_derived_from_the_stream_sequence_stay_unique_after_the_stream_is_recreated() {
     let world = World::new(Kind::Nats).await;
     let mut headers = HeaderMap::new();
     headers.insert("Nats-Msg-Id", "own");

@@ -8,7 +8,7 @@ on_each_database! {
     p21_prune_shortens_a_declared_retention_window_only_for_an_explicitly_named_consumer
     p21_accepting_a_handler_change_applies_its_new_retention_window
     p21_adopt_takes_over_a_copied_database_with_its_consumers_paused
-    status_summarises_the_many_entries_of_a_crash_looping_process
+    status_lists_only_a_few_of_many_unresponsive_processes
 }
 
 const CHANGE: &str = "billing:0123456789ab";
@@ -87,7 +87,7 @@ async fn p21_adopt_takes_over_a_copied_database_with_its_consumers_paused(db: Db
     db.line("resume orders").done();
 }
 
-async fn status_summarises_the_many_entries_of_a_crash_looping_process(db: Db) {
+async fn status_lists_only_a_few_of_many_unresponsive_processes(db: Db) {
     db.line("migrate --letters").done();
     let seen = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() - 20_000;
     let rows: Vec<String> = (0..300)

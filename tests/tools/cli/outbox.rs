@@ -12,7 +12,7 @@ use crate::dead::program::{has, with_pool};
 on_each_database! {
     outbox_events_can_be_counted_listed_and_shown
     outbox_retry_and_resend_make_the_relay_send_events_again
-    outbox_drop_skips_events_that_the_prompt_did_not_cover
+    outbox_drop_skips_events_that_changed_state_during_the_confirmation_prompt
 }
 
 impl Db {
@@ -132,7 +132,7 @@ async fn outbox_retry_and_resend_make_the_relay_send_events_again(db: Db) {
     assert_eq!(db.positions(""), [3]);
 }
 
-async fn outbox_drop_skips_events_that_the_prompt_did_not_cover(db: Db) {
+async fn outbox_drop_skips_events_that_changed_state_during_the_confirmation_prompt(db: Db) {
     db.line("migrate --outbox").done();
     let events = [
         ("mail", "7", "a"),

@@ -95,7 +95,7 @@ async fn a_frozen_process_does_not_resume_a_job_that_another_process_took_over()
 }
 
 #[tokio::test]
-async fn stopping_a_replay_job_skips_dead_letters_that_are_running_or_were_marked_again() {
+async fn stopping_a_replay_job_leaves_running_or_requeued_dead_letters_marked_for_replay() {
     let (store, actions) = planned(REPLAY, 5).await;
     actions.run_job(1, |_| {}).await.unwrap();
     has(&store.idem("dead replay 2").done(), &["idem dead stop 2"]);
@@ -158,7 +158,7 @@ async fn book(tx: &mut Tx<'_, Db>, account: &str, version: i64, is_fixed: bool) 
 }
 
 #[tokio::test]
-async fn stopping_a_replay_returns_an_out_of_order_dead_letter_to_waiting() {
+async fn a_dead_letter_waits_for_its_previous_version_again_after_its_replay_is_stopped() {
     let store = Store::<Db>::new().await;
     for version in [1, 2] {
         let received = Received::new(version.to_string());

@@ -38,10 +38,10 @@ through_both! {
     a_drop_skips_dead_letters_that_change_during_its_confirmation
     p13_an_external_call_cannot_be_marked_undone_while_its_dead_letter_awaits_replay
     p13_a_bulk_replay_skips_and_lists_dead_letters_whose_charge_was_refunded
-    only_one_of_two_conflicting_resolutions_of_an_external_call_is_applied
+    resolving_an_external_call_is_refused_if_another_operator_resolved_it_meanwhile
     repeating_a_resend_does_not_queue_an_event_twice
     a_dead_letter_is_kept_if_its_corrected_payload_duplicates_another_message
-    a_corrected_payload_resent_by_the_producer_is_stored_with_the_dead_letter
+    a_dead_letter_also_shows_different_payloads_that_were_later_sent_with_its_key
     a_drop_warns_when_the_producer_has_resent_a_dead_letter_with_another_payload
     a_payload_correction_is_validated_and_recorded_in_the_history
     erasing_a_messages_data_still_prevents_it_from_running_again
@@ -178,7 +178,10 @@ async fn p13_a_bulk_replay_skips_and_lists_dead_letters_whose_charge_was_refunde
     assert_eq!(store.states().await, ["1 replay", "2 replay", "3 dead"]);
 }
 
-async fn only_one_of_two_conflicting_resolutions_of_an_external_call_is_applied(store: &Store<Db>, front: &Front) {
+async fn resolving_an_external_call_is_refused_if_another_operator_resolved_it_meanwhile(
+    store: &Store<Db>,
+    front: &Front,
+) {
     for (message, answers, status) in [
         ("a", ["not done", "done"], None),
         ("b", ["done", "not done"], Some("1")),
@@ -294,7 +297,10 @@ async fn deliver(store: &Store<Db>, payload: &str) {
     assert_eq!(received.verdict(&result), Verdict::Acknowledge { reason });
 }
 
-async fn a_corrected_payload_resent_by_the_producer_is_stored_with_the_dead_letter(store: &Store<Db>, front: &Front) {
+async fn a_dead_letter_also_shows_different_payloads_that_were_later_sent_with_its_key(
+    store: &Store<Db>,
+    front: &Front,
+) {
     for payload in ["[-100]", "[-100]", "[4711]", "[4711]"] {
         deliver(store, payload).await;
     }

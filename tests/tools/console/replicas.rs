@@ -42,7 +42,7 @@ fn report(change: fn(&mut Part, Note)) -> Report {
 }
 
 #[tokio::test]
-async fn p20_the_overview_reports_healthy_only_when_a_process_is_reporting() {
+async fn p20_the_overview_and_status_say_whether_processes_are_absent_stalled_or_stopped() {
     let fixture = Fixture::<Postgres>::new().await;
     let pool = fixture.pool(3).await;
     DeadLetters::new(&pool).migrate().await.unwrap();

@@ -50,7 +50,7 @@ async fn the_console_resists_html_injection_and_cross_origin_requests_in_a_brows
     let [pages, questions] = fill(&store, MARKUP, MARKUP).await;
     let site = Site::of(Console::new(&store.pool).name(MARKUP)).await;
     let browser = Browser::open(&format!("{}/letters/1", site.origin)).await;
-    the_token_is_asked_for(&browser).await;
+    signing_in_needs_the_right_token(&browser).await;
     markup_stays_text(&browser, &site, &[&pages[..], &questions].concat()).await;
     another_origin_changes_nothing(&browser, &site).await;
     let read_only = Site::of(Console::new(&store.pool).read_only()).await;
@@ -61,7 +61,7 @@ async fn the_console_resists_html_injection_and_cross_origin_requests_in_a_brows
     browser.close().await;
 }
 
-async fn the_token_is_asked_for(browser: &Browser) {
+async fn signing_in_needs_the_right_token(browser: &Browser) {
     browser.sees("Sign in").await;
     browser.enter("token", &format!("wrong{ENTER}")).await;
     browser.sees("That token is wrong").await;

@@ -109,7 +109,7 @@ async fn p20_an_outage_is_reported_as_one_problem_with_the_same_counts_on_every_
 
 /// Two of the switches apply to a whole process, so the next test runs this one in processes of their own.
 #[tokio::test]
-async fn health_routes_and_console_hide_data_as_the_environment_variable_selects() {
+async fn the_health_route_and_console_hide_message_data_according_to_the_hiding_option() {
     let Ok(switch) = std::env::var("IDEM_TEST_HIDE") else {
         return;
     };
@@ -133,12 +133,12 @@ async fn health_routes_and_console_hide_data_as_the_environment_variable_selects
 }
 
 #[test]
-fn only_the_process_wide_hiding_switches_also_hide_data_in_the_logs() {
+fn logs_hide_message_data_under_the_global_options_but_not_under_the_consoles_option() {
     for (switch, is_logged) in [("none", true), ("all", false), ("keys", false), ("console", true)] {
         let mut command = std::process::Command::new(std::env::current_exe().unwrap());
         let command = command.args([
             "--exact",
-            "waiting::health_routes_and_console_hide_data_as_the_environment_variable_selects",
+            "waiting::the_health_route_and_console_hide_message_data_according_to_the_hiding_option",
         ]);
         let output = command.env("IDEM_TEST_HIDE", switch).output().unwrap();
         assert!(output.status.success(), "{switch}: {output:?}");
@@ -199,7 +199,7 @@ async fn status_falls_back_to_an_estimate_if_its_count_query_is_cancelled() {
 }
 
 #[tokio::test]
-async fn p16_status_flags_a_message_postdated_by_a_fast_clock_until_it_is_released() {
+async fn p16_status_flags_a_message_queued_while_the_clock_was_ahead_until_an_operator_runs_it() {
     let store = store().await;
     send(&store, "card", tomorrow()).await;
     store.execute("UPDATE idem_inbox SET state = 'ready'").await;

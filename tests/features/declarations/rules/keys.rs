@@ -129,7 +129,7 @@ async fn p21_changing_a_key_is_refused_if_a_dead_letter_or_unfinished_call_may_e
 }
 
 #[tokio::test]
-async fn p21_accepting_a_change_covers_any_earlier_version_but_no_later_change() {
+async fn p21_accepting_a_new_key_works_whatever_the_old_key_was_but_not_for_further_changes() {
     let store = Store::new().await;
     let version = |key| service(&[book().with("key", key)]);
     store.begin_with(&[book().with("key", "Json.b")]).await;
@@ -164,7 +164,7 @@ async fn p21_handlers_sharing_a_consumer_are_matched_across_deploys_by_message_t
 }
 
 #[tokio::test]
-async fn p21_a_program_without_routes_may_rename_a_function_but_not_change_its_key() {
+async fn p21_a_program_without_a_service_may_rename_a_handler_function_but_not_change_its_key() {
     let store = Store::new().await;
     store.start(&plain_program(&[book()])).await;
     store.claim("book", "1").await;
@@ -178,7 +178,7 @@ async fn p21_a_program_without_routes_may_rename_a_function_but_not_change_its_k
 }
 
 #[tokio::test]
-async fn p21_adding_a_tenant_name_is_refused_only_if_an_external_call_uses_no_ledger() {
+async fn p21_adding_a_tenant_name_is_refused_only_if_an_external_call_is_marked_no_ledger() {
     let store = Store::new().await;
     for (book, starts) in [
         (book().effect("charge", "STRIPE"), true),
@@ -193,7 +193,7 @@ async fn p21_adding_a_tenant_name_is_refused_only_if_an_external_call_uses_no_le
 
 /// It makes no difference that the old version was the last to start.
 #[tokio::test]
-async fn p21_the_old_message_id_source_is_refused_once_the_switch_id_time_has_passed() {
+async fn p21_a_version_with_the_old_message_id_source_cannot_start_after_the_scheduled_switchover() {
     let store = Store::new().await;
     let old = service(&[book().envelope()]);
     store.begin_with(&[book().switch(4_000_000_000)]).await;
@@ -217,7 +217,7 @@ async fn p21_moving_a_handler_to_a_consumer_with_another_message_id_source_is_re
 }
 
 #[tokio::test]
-async fn p21_two_processes_with_different_keys_for_one_consumer_restart_without_warnings() {
+async fn p21_two_processes_whose_handlers_share_a_consumer_name_but_not_a_key_restart_without_warnings() {
     let store = Store::new().await;
     let other = || book().named("other").with("key", "Json.id").from("events");
     let roles = [service(&[book(), other().on("")]), service(&[book().on(""), other()])];
@@ -228,7 +228,7 @@ async fn p21_two_processes_with_different_keys_for_one_consumer_restart_without_
 }
 
 #[tokio::test]
-async fn p21_renaming_a_tenant_is_refused_if_an_external_call_uses_no_ledger() {
+async fn p21_renaming_a_tenant_is_refused_if_an_external_call_is_marked_no_ledger() {
     let store = Store::new().await;
     let for_tenant = |tenant: &str| {
         let mut program = service(&[book().effect_without_ledger("charge")]);

@@ -104,7 +104,7 @@ async fn p21_a_new_handler_is_refused_if_it_replaces_a_handler_removed_in_an_ear
 }
 
 #[tokio::test]
-async fn p21_a_removed_handler_may_replace_its_successor_only_if_its_code_is_unchanged() {
+async fn p21_swapping_a_removed_handler_back_in_for_another_is_allowed_only_if_its_code_is_unchanged() {
     let store = Store::new().await;
     store.begin_with(&[book(), mail()]).await;
     store.start(&service(&[mail()])).await;
@@ -113,7 +113,7 @@ async fn p21_a_removed_handler_may_replace_its_successor_only_if_its_code_is_unc
 }
 
 #[tokio::test]
-async fn p21_a_handler_split_is_detected_against_running_replicas_rather_than_a_stopped_canary() {
+async fn p21_splitting_a_handler_is_refused_even_if_a_stopped_canary_already_ran_the_edited_half() {
     let store = Store::new().await;
     store.begin_with(&[book()]).await;
     let _old = store.run(&service(&[book()])).await;
@@ -156,7 +156,7 @@ async fn p21_splitting_a_handler_across_two_processes_is_refused_whichever_start
 }
 
 #[tokio::test]
-async fn p21_renaming_or_splitting_a_handler_is_also_refused_in_a_program_without_routes() {
+async fn p21_renaming_or_splitting_a_handler_is_also_refused_in_a_program_without_a_service() {
     let store = Store::new().await;
     let on_orders = |sketch: Sketch| sketch.with("message_type", "Order");
     for (new, starts) in [
@@ -200,7 +200,7 @@ async fn p21_rolling_back_to_a_version_that_had_a_since_removed_handler_is_allow
 }
 
 #[tokio::test]
-async fn p21_merging_in_a_handler_that_another_process_runs_is_refused() {
+async fn p21_merging_two_handlers_is_refused_even_if_they_ran_in_different_processes() {
     let store = Store::new().await;
     store.begin_with(&[book(), mail().on("")]).await;
     store.start(&service(&[book().on(""), mail().from("mails")])).await;

@@ -34,7 +34,7 @@ async fn p21_startup_is_refused_if_another_namespace_owns_the_handler_or_the_out
 }
 
 #[tokio::test]
-async fn p17_two_namespaces_on_an_upgraded_database_get_warnings_until_an_owner_is_chosen() {
+async fn p17_two_namespaces_already_sharing_a_database_only_get_warnings_until_one_adopts_it() {
     let store = Store::new().await;
     store.claim("mail", "1").await;
     let [production, crm] = ["production", "crm"].map(|namespace| {
@@ -59,7 +59,7 @@ async fn p17_two_namespaces_on_an_upgraded_database_get_warnings_until_an_owner_
 }
 
 #[tokio::test]
-async fn p17_handlers_that_already_ran_under_an_earlier_release_are_not_refused_as_new() {
+async fn p17_handlers_that_ran_before_declarations_were_recorded_start_without_warnings() {
     let store = Store::new().await;
     let mut consumer = Consumer::default();
     consumer.name = "orders".to_owned();

@@ -77,7 +77,7 @@ async fn p21_shortening_a_retention_window_needs_no_acceptance_while_there_are_n
 }
 
 #[tokio::test]
-async fn p21_a_pruners_per_consumer_retention_window_overrides_the_stored_window_with_a_warning() {
+async fn p21_a_shorter_retention_window_set_on_the_pruner_overrides_the_handlers_and_is_reported() {
     let store = Store::new().await;
     store.begin_with(&[book(Retain::Forever)]).await;
     store.age_claims().await;

@@ -64,7 +64,7 @@ async fn deliver_all(program: Program, pool: &Pool<Db>, events: &[Event]) -> Vec
 
 /// Any two successive versions in a deployment, in both directions, recognise each other's claims.
 #[tokio::test]
-async fn p2_successive_steps_of_the_migration_to_partitions_recognise_each_others_claims() {
+async fn p2_each_step_of_migrating_to_partitions_detects_duplicates_processed_by_the_adjacent_steps() {
     let clocked = Clocked::with_days("2126-11-30", 2, 1, 1).await;
     for (first, second) in [
         (Program::Plain, Program::Moving),

@@ -33,7 +33,7 @@ async fn p1_a_repeated_request_gets_the_first_response_without_its_cookie() {
 }
 
 #[tokio::test]
-async fn p17_the_deprecated_layer_commits_and_stores_a_4xx_response() {
+async fn p17_the_deprecated_idempotency_layer_commits_and_stores_a_4xx_response() {
     let server = Server::start().await;
     let request = server.request_through(deprecated_layer(&server.pool), "k1").await;
     let refusal = request.with("status", "402").send().await;
@@ -172,7 +172,7 @@ async fn p3_a_failed_request_is_rolled_back_and_its_response_is_not_stored() {
 }
 
 #[tokio::test]
-async fn p5_the_deprecated_layer_rolls_back_a_request_whose_client_disconnects() {
+async fn p5_the_deprecated_idempotency_layer_rolls_back_a_request_whose_client_disconnects() {
     let server = Server::start().await;
     let request = server.request_through(deprecated_layer(&server.pool), "k1").await;
     let first = tokio::spawn(request.with("then", "pause").send());

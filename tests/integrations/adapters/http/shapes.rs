@@ -67,7 +67,7 @@ async fn p18_two_nested_layers_with_different_settings_fail_the_request_with_500
 
 #[tokio::test]
 #[allow(deprecated, reason = "released programs call it")]
-async fn p17_two_nested_deprecated_layers_with_different_consumers_still_work() {
+async fn p17_nesting_two_deprecated_idempotency_layers_still_replays_the_first_response() {
     let server = Server::start().await;
     let outer = IdempotencyLayer::new(&server.pool, "other", client);
     let request = server

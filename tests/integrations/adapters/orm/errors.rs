@@ -291,7 +291,7 @@ async fn bypassing(#[tx] _: &mut Connection, id: &str, world: &World) -> Result<
 }
 
 #[tokio::test]
-async fn p17_a_handler_with_a_compile_warning_about_bypassing_its_transaction_still_runs() {
+async fn p17_a_handler_that_could_bypass_its_transaction_still_compiles_and_runs() {
     let world = World::new(2).await;
     assert!(bypassing(world.pool(), "m1", &world).await.unwrap().is_processed());
 }

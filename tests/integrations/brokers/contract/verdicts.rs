@@ -166,7 +166,7 @@ pub(crate) async fn p15_a_database_outage_does_not_dead_letter_any_message(mut w
 }
 
 /// Only for brokers that can deliver a message later.
-pub(crate) async fn p16_poison_that_fills_the_prefetch_does_not_block_new_messages(mut world: World) {
+pub(crate) async fn p16_poison_messages_that_fill_the_prefetch_do_not_block_new_messages(mut world: World) {
     world.setup.window = 4;
     world.declare().await;
     let good = many("m", 5, Act::Pay);

@@ -91,7 +91,7 @@ async fn ignore(tx: &mut sqlx::PgConnection, MessageId(id): MessageId) -> anyhow
 
 /// librdkafka's own cluster cannot describe a topic's configuration.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_service_that_cannot_read_its_topics_config_suggests_waiving_the_check() {
+async fn startup_suggests_a_waiver_if_the_topics_configuration_cannot_be_read() {
     let (world, kafka) = (World::new(Kind::Kafka).await, MockKafka::new(1, 1).await);
     let tenant = idem::Tenant::new(&world.setup.name).unwrap();
     let service = || {

@@ -32,7 +32,7 @@ async fn a_late_ack_does_not_acknowledge_a_message_in_a_recreated_stream() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_late_nak_does_not_delay_a_message_of_a_recreated_durable() {
+async fn a_message_is_redelivered_promptly_after_its_durable_consumer_is_recreated_mid_delivery() {
     let mut world = World::new(Kind::Nats).await;
     (world.setup.window, world.setup.limit, world.setup.session) = (2, 1, Duration::from_hours(24));
     let mut first = world.worker().await;
@@ -114,7 +114,7 @@ async fn messages_removed_before_they_are_read_are_reported_as_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn publishing_to_an_interest_stream_is_refused_until_it_has_a_consumer() {
+async fn publishing_to_a_stream_with_interest_retention_is_refused_until_it_has_a_consumer() {
     let world = World::new(Kind::Nats).await;
     let (name, outbox) = (&world.setup.name, Outbox::new(&world.pool));
     outbox.migrate().await.unwrap();

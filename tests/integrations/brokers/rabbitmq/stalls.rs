@@ -93,7 +93,7 @@ async fn messages_of_one_key_stay_in_order_across_a_consumer_restart() {
 
 /// Both consumers see the same backlog, but it is only the active one's.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p16_only_the_active_consumer_reports_a_backlog_behind_a_full_prefetch_as_a_stall() {
+async fn p16_a_blocked_queue_makes_the_active_consumer_unhealthy_but_not_the_standby() {
     let world = World::new(Kind::Rabbit).await;
     let consumer = |seconds| {
         let queue = world.setup.queue().prefetch(1).single_active_consumer();

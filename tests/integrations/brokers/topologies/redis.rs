@@ -94,7 +94,7 @@ async fn a_sentinel_url_supports_credentials_and_a_database_number() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_user_without_dangerous_commands_can_connect_through_a_sentinel_url() {
+async fn a_redis_user_denied_the_dangerous_acl_category_can_connect_through_a_sentinel_url() {
     let primary = block_in_place(MessageServer::redis);
     let sentinel = block_in_place(|| MessageServer::sentinel(&primary, ""));
     let rights = ("SETUSER", "app", "on", ">secret", "~*", "+@all", "-@dangerous");

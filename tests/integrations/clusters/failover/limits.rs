@@ -27,7 +27,7 @@ async fn limit_failover_to_an_asynchronous_standby_loses_acknowledged_messages()
 /// The limit: a primary that restarts shows commits that its standby lacks, and a duplicate writes nothing that would
 /// wait for the standby.
 #[tokio::test]
-async fn limit_a_duplicate_is_acknowledged_before_the_standby_has_its_claim() {
+async fn limit_a_message_acknowledged_as_a_duplicate_is_lost_if_failover_precedes_its_replication() {
     let mut cluster = Cluster::synchronous().await;
     let workers = pool(&cluster.primary.url("postgres"), 2).await;
     let monitor = pool(&cluster.primary.url("postgres"), 1).await;

@@ -50,7 +50,7 @@ async fn receipt(tx: &mut MySqlConnection, message: i64, number: i64) -> Result<
 
 /// Every node returns the value that was committed on one of them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p2_every_node_replays_the_committed_value() {
+async fn p2_duplicates_on_every_node_return_the_value_that_the_first_delivery_committed() {
     let cluster = turn().await;
     let pools = cluster.tables(4).await;
     let mut values = Vec::new();

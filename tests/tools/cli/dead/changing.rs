@@ -12,7 +12,7 @@ on_each_database! {
     replay_marks_dead_letters_for_the_replay_worker
     archived_dead_letters_can_only_be_read_or_dropped
     a_confirmed_drop_skips_dead_letters_that_arrived_after_the_prompt
-    drop_skips_a_gapless_dead_letter_whose_previous_version_is_still_dead
+    drop_skips_a_dead_letter_while_an_earlier_version_of_its_key_is_dead_lettered
 }
 
 async fn dead_letter_commands_change_nothing_without_a_clear_selection(db: Db) {
@@ -92,7 +92,7 @@ async fn a_confirmed_drop_skips_dead_letters_that_arrived_after_the_prompt(db: D
     assert_eq!((code, db.ids("")), (1, vec![2, 4]));
 }
 
-async fn drop_skips_a_gapless_dead_letter_whose_previous_version_is_still_dead(db: Db) {
+async fn drop_skips_a_dead_letter_while_an_earlier_version_of_its_key_is_dead_lettered(db: Db) {
     let db = db.with_letters();
     for version in [2, 1] {
         db.give_up(

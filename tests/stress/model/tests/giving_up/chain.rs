@@ -5,12 +5,12 @@ use idem_model::chain::{ATOMIC, INDEPENDENT, Mutation, OK_IS_COMMITTED, World};
 use crate::{breaks, holds};
 
 #[test]
-fn both_messages_stay_atomic_when_a_claim_is_sent_behind_a_commit() {
+fn pipelining_a_commit_with_the_next_claim_keeps_both_messages_atomic() {
     holds("a chained claim", World { mutation: None });
 }
 
 #[test]
-fn removing_any_rule_for_chained_claims_breaks_a_promise() {
+fn removing_any_rule_for_pipelined_claims_breaks_an_invariant() {
     for (mutation, promise) in [
         (Mutation::AnyErrorFailsFirst, INDEPENDENT),
         (Mutation::UnclaimedIsDuplicate, OK_IS_COMMITTED),

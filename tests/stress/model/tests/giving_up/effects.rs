@@ -71,7 +71,7 @@ const FOUR_CALLS: World = World {
 };
 
 #[test]
-fn calling_with_a_new_key_after_the_providers_key_expiry_charges_once() {
+fn a_retry_with_a_new_idempotency_key_after_the_old_one_expires_charges_once() {
     holds("keyed, `find`, settle time, four calls", FOUR_CALLS);
 }
 
@@ -163,7 +163,7 @@ fn one_business_action_never_calls_the_provider_with_two_idempotency_keys() {
 }
 
 #[test]
-fn skipping_an_external_call_after_a_read_never_hides_an_earlier_call() {
+fn a_read_hook_that_skips_an_external_call_never_hides_an_earlier_call() {
     for case in [Case::Plain, Case::ByDay, Case::WrongOperator] {
         holds(&format!("`{case:?}`"), reading::World { case, mutation: None });
     }

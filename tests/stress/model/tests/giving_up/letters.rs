@@ -37,7 +37,7 @@ fn removing_any_rule_of_dead_letters_breaks_an_invariant() {
 }
 
 #[test]
-fn dead_lettering_an_unprocessed_message_needs_a_lower_age_limit_to_be_safe() {
+fn dead_lettering_without_running_the_handler_is_safe_only_with_a_stricter_age_limit() {
     let mut world = World {
         suspects: true,
         mutation: Some(Mutation::SameAgeLimit),
@@ -53,7 +53,7 @@ fn dead_lettering_an_unprocessed_message_needs_a_lower_age_limit_to_be_safe() {
 }
 
 #[test]
-fn replaying_a_dead_letter_for_several_handlers_needs_its_progress_and_age_to_be_safe() {
+fn a_multi_handler_replay_is_safe_only_if_it_checks_the_dead_letters_progress_and_age() {
     use several::Mutation::{FirstHandlerRemoves, NoLetterAge, NoProgress};
     let world = |swallows, mutation| several::World { swallows, mutation };
     holds("two handlers", world(false, None));

@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn the_check_allows_an_uncertain_outcome_only_for_an_interrupted_call_without_a_key() {
+    fn the_check_allows_an_uncertain_outcome_only_for_an_interrupted_call_without_an_idempotency_key() {
         let after = |lines| findings(&[1, 2], &[(1, 0)], lines);
         assert_eq!(after(&["open 2", "gone", "uncertain 2"]), "");
         assert_eq!(after(&["open 2", "closed 2 no answer", "uncertain 2"]), "");
