@@ -218,10 +218,13 @@ impl Args {
         }
     }
 
-    /// Parses one argument, up to but not including its comma.
+    /// Parses one argument into `self`, up to but not including its comma. An unknown name, a repeated name and an
+    /// invalid value are added to `errors`. Returns `Err` only if the input starts with neither a name nor a literal.
     fn parse_one(&mut self, input: ParseStream<'_>, errors: &mut Errors) -> syn::Result<()> {
         if !input.peek(Ident::peek_any) {
             let value: TokenTree = input.parse()?;
+            // This is a value without a name, as in `#[idempotent("billing")]`. Keep it for `check_present`, which
+            // reports it once we know which name is missing.
             if matches!(value, TokenTree::Literal(_)) {
                 self.positional.get_or_insert(value);
                 return Ok(());
@@ -229,6 +232,9 @@ impl Args {
             let text = format!("expected the name of an argument: {}", names());
             return Err(syn::Error::new_spanned(value, text));
         }
+
+        // `ARGUMENTS` has a row for each argument: its name, an example for error messages, and the function that
+        // stores its value in `self`.
         let name = Ident::parse_any(input)?;
         match ARGUMENTS.into_iter().find(|(argument, ..)| name == argument) {
             None => self.unknown(&name, errors),
@@ -243,6 +249,8 @@ impl Args {
                     errors,
                 };
                 read(self, &mut reader);
+
+                // Record the argument even if its value was invalid, so that it is not also reported as missing.
                 self.written.push((argument, name));
             }
         }

@@ -12,28 +12,34 @@ use crate::handler::{self, Handler};
 use crate::render;
 use crate::types;
 
-/// Expands `#[idempotent]`. It takes `proc_macro2`'s tokens, so that unit tests can call it.
+/// Expands `#[idempotent]`: parses the arguments and the function, checks them, and returns all errors followed by the
+/// rewritten function. It takes `proc_macro2`'s tokens, so that unit tests can call it.
 pub(crate) fn idempotent(args: TokenStream, item: &TokenStream) -> TokenStream {
     let mut errors = Errors::default();
-    let written = args.clone();
+    let args_as_written = args.clone();
     let mut args = args::parse(args, &mut errors);
     let Some(function) = handler::parse(item, &mut errors) else {
+        // The item is not a function, so print it unchanged after the errors.
         let errors = errors.into_compile_error();
         return quote!(#errors #item);
     };
+
+    // If the transaction parameter has a `#[cfg]`, print the function twice, with and without that parameter. The
+    // compiler keeps one, and calls this macro on it again.
     let root = args.root.as_ref().map_or_else(|| quote!(::idem), |root| quote!(#root));
-    if let Some(both) = handler::by_cfg(&function, &quote!(#[#root::idempotent(#written)])) {
+    if let Some(both) = handler::by_cfg(&function, &quote!(#[#root::idempotent(#args_as_written)])) {
         return both;
     }
+
     let mut handler = Handler::new(function, &mut errors);
     let batch = check(&args, &handler, &mut errors);
 
-    let mut quiet = TokenStream::new();
+    let mut allow_unused = TokenStream::new();
     if !errors.is_empty() {
         // After an error, expand with only the arguments that shape the signature. A parameter that only `key` or
         // another dropped argument uses would then seem unused, so silence that warning.
         args = args.keep_signature_only();
-        quiet = quote!(#[allow(unused_variables)]);
+        allow_unused = quote!(#[allow(unused_variables)]);
         handler.stub_effects();
         handler
             .item
@@ -51,7 +57,7 @@ pub(crate) fn idempotent(args: TokenStream, item: &TokenStream) -> TokenStream {
     } else {
         repaired(handler.item)
     };
-    quote!(#errors #quiet #function)
+    quote!(#errors #allow_unused #function)
 }
 
 /// Reports an `#[effect]` on an item. On a handler's parameter it is never expanded, since [`idempotent`] removes it

@@ -48,6 +48,7 @@ pub(crate) fn parse(item: &TokenStream, errors: &mut Errors) -> Option<ItemFn> {
 impl Handler {
     /// Checks the function's signature, and takes its effects and its transaction parameter apart from the rest.
     pub(crate) fn new(mut item: ItemFn, errors: &mut Errors) -> Self {
+        // Remove and report any further `#[idempotent]` on the function.
         let is_ours = |attribute: &mut Attribute| {
             let name = attribute.path().segments.last();
             name.is_some_and(|name| name.ident == "idempotent")
@@ -58,15 +59,22 @@ impl Handler {
                 "a handler has one `#[idempotent]`, for its one transaction; put all arguments into the first, and give a second key as `business_key`",
             );
         }
+
+        // Take the `#[effect]` parameters out of the signature. Report an `#[effect]` or `#[tx]` that is not on a
+        // parameter.
         let effects = effects::take(&mut item.sig, errors);
         misplaced::take(&mut item, errors);
 
+        // Check that this is an `async fn` with a `Result` and one transaction. Only these errors make `is_sound`
+        // false, which keeps the signature from being rewritten.
         let errors_before = errors.count();
         check_kind(&item.sig, errors);
         let transaction = transaction::find(&mut item.sig, errors);
         if let Some(transaction) = &transaction {
+            // Replace calls such as `tx.commit()` with compile errors.
             body::refuse_wrong_calls(&mut item.block, transaction);
         }
+
         Self {
             item,
             is_sound: errors.count() == errors_before,
@@ -143,6 +151,7 @@ impl Handler {
 fn check_kind(signature: &Signature, errors: &mut Errors) {
     let name = &signature.ident;
     let is_async = signature.asyncness.is_some();
+    // A function that returns a future gets its own advice, because adding `async` would not fix it.
     if let ReturnType::Type(_, ty) = &signature.output {
         if !is_async && returns_boxed_future(ty) {
             return errors.at(
@@ -158,10 +167,12 @@ fn check_kind(signature: &Signature, errors: &mut Errors) {
             return errors.at(ty, text);
         }
     }
+
     if !is_async {
         let text = format!("a handler is async, because its transaction is awaited; write `async fn {name}(..)`");
         errors.at(signature.fn_token, text);
     }
+
     match &signature.output {
         ReturnType::Default => errors.at(name, no_result("()")),
         ReturnType::Type(_, ty) if is_not_a_result(ty) => errors.at(ty, no_result(&text(ty))),

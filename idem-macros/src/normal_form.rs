@@ -102,6 +102,9 @@ fn text(expression: &Expr, scope: &Variables<'_>) -> String {
 
 /// Resolves an expression to its normal form. Borrows and conversions are dropped, and each parameter's name is
 /// replaced with the name of its type.
+///
+/// For example, with the parameter `order: &Order`, both `&order.id` and `order.id.clone()` become `Order.id`. Startup
+/// compares this form with the previous deploy's, to detect a changed key.
 fn value<'h>(expression: &Expr, scope: &Variables<'h>) -> Value<'h> {
     let list = |expressions: &mut dyn Iterator<Item = &Expr>| {
         let texts: Vec<String> = expressions.map(|expression| text(expression, scope)).collect();

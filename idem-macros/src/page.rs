@@ -61,10 +61,15 @@ fn push_prose(page: &mut String, mut line: &str, folder: &str, read_file: ReadFi
 }
 
 /// Returns a link's target in the API docs, or `None` for a file that is in no published package, such as a test.
+///
+/// `link` is the target as written in a Markdown file, and `folder` is that file's folder in the repository.
 fn address(link: &str, folder: &str, read_file: ReadFile<'_>) -> io::Result<Option<String>> {
+    // An anchor on the same page and an absolute URL need no change.
     if link.starts_with('#') || link.contains(':') {
         return Ok(Some(link.to_owned()));
     }
+
+    // Resolve the relative path to one that starts at the repository's root.
     let (path, anchor) = link.split_at(link.find('#').unwrap_or(link.len()));
     let mut parts = Vec::new();
     for part in folder.split('/').chain(path.split('/')) {
@@ -75,6 +80,8 @@ fn address(link: &str, folder: &str, read_file: ReadFile<'_>) -> io::Result<Opti
         }
     }
     let file = parts.join("/");
+
+    // Embed an image, link to the module that shows a page of the guide, or link to the published copy of a file.
     Ok(match parts[..] {
         ["guide", "src", "images", name] => Some(data_url(name, &read_file(&file)?)),
         ["guide", "src", name] => Some(format!("mod@crate::chapters::{}{anchor}", name.trim_end_matches(".md"))),

@@ -36,6 +36,7 @@ struct DeliveryPrinter<'a> {
 /// Generates the expanded handler. `async fn f(tx: &mut C, ..) -> Result<T, E> { body }` becomes
 /// `async fn f(tx: impl Source<..>, ..) -> Result<Outcome<T>, E>` around the body, as `expansion.md` shows.
 pub(crate) fn handler(handler: &Handler, transaction: &Transaction, args: &Args, batch: Option<&Batch>) -> TokenStream {
+    // The caller no longer passes the transaction, so remove the lifetimes that only that parameter uses.
     let item = &lifetimes::remove_for_parameter(&handler.item, transaction.index);
     let attrs = item.attrs.iter().map(|attribute| {
         // syn also lists the inner attributes (`#![..]`) here. Print them as outer ones, since they now precede the
@@ -63,20 +64,31 @@ pub(crate) fn handler(handler: &Handler, transaction: &Transaction, args: &Args,
 
     let vis = &item.vis;
     let outer = signature::outer(item.sig.clone(), transaction, args, batch, &handler.effects, runtime);
+
+    // `register` adds the handler to the program's list of handlers. `proofs` are compile-time assertions that no
+    // effect (a call to an external API) can act twice.
     let key = args.key.as_ref();
     let register = key.map(|key| register::call(handler, args, key, runtime));
     let proofs = handler
         .effects
         .iter()
         .map(|effect| effects::proof(effect, args, runtime));
+
+    // The generated variable `failed` converts idem's errors to the handler's error type. `own` makes a name that
+    // cannot collide with the user's.
     let failed = own("failed");
     let convert = body::about_error("failed", &TokenStream::new(), result, runtime);
+
+    // With `replay`, define how the result is stored. With `time`, check that the database has daily partitions.
     let codec = args.written("replay").map(|at| codec(at.span(), result, runtime));
     let by_day = args
         .written("time")
         .and_then(|at| by_day(at.span(), &transaction.ty, runtime));
+
+    // `pools` makes rustc warn if the body uses a pool. `steps` claims the message, runs the body, and commits.
     let pools = pools::warnings(handler, args, runtime);
     let steps = steps(&delivery);
+
     let mut lints = TokenStream::new();
     if types::lacks_lifetime(&transaction.ty) {
         // Allow `Transaction<DB>` without a lifetime: the library lends the transaction, so the user has no lifetime to
@@ -101,11 +113,16 @@ pub(crate) fn handler(handler: &Handler, transaction: &Transaction, args: &Args,
 fn steps(delivery: &DeliveryPrinter<'_>) -> TokenStream {
     let args = delivery.args;
     let runtime = &delivery.runtime;
+
+    // Encode the key. It is only missing after an error in the arguments, and a placeholder then takes its place.
     let message = match (&args.key, delivery.batch) {
         (Some(key), Some(batch)) => message::batch(args, &key.expression, batch, runtime),
         (Some(key), None) => message::one(args, &key.expression, runtime),
         (None, _) => message::unknown(args.has("each"), runtime),
     };
+
+    // In the generated code, `runs` tracks the delivery and `ended` holds its result. `outcome` names the method that
+    // converts that result to the handler's return type.
     let runs = own("runs");
     let ended = own("ended");
     let outcome = match args.written("keep_type") {
@@ -113,6 +130,9 @@ fn steps(delivery: &DeliveryPrinter<'_>) -> TokenStream {
         None if args.has("each") => quote!(outcome_of_batch),
         None => quote!(outcome),
     };
+
+    // A delivery has several steps if effects precede the body, or if the body may run again. `count` then records a
+    // failed attempt.
     let deliver = if delivery.is_in_steps() {
         delivery.in_steps()
     } else {
@@ -178,15 +198,23 @@ impl DeliveryPrinter<'_> {
 
     /// Generates the statement that records how the attempt ended. Returns `None` if this handler's attempts are never
     /// counted.
+    ///
+    /// In the generated code, `runs` tracks the delivery, `ended` holds its result, and `view` lets the runtime examine
+    /// the handler's error.
     fn count(&self) -> Option<TokenStream> {
         let runs = own("runs");
         let ended = own("ended");
         let view = own("view");
         let message = self.message();
+
+        // With `attempts`, every delivery is counted.
         if self.args.has("attempts") {
             let view = body::about_error("view", &quote!(, _), self.result, &self.runtime);
             return Some(quote!(let #ended = #runs.count(&#message, #ended, #view).await;));
         }
+
+        // Without it, a service may still ask for counting at run time, if it can call this handler. `view` is then
+        // `Some`.
         if !self.may_be_asked_to_count() {
             return None;
         }
@@ -217,6 +245,9 @@ impl DeliveryPrinter<'_> {
         let private = self.runtime.path();
         let source = own("source");
         let ended = own("ended");
+
+        // Start with one run of the body, which the rest of this function wraps. `new_runs` and `new_retries` are the
+        // statements that create the variables which track the runs and the retries.
         let (new_runs, first) = self.runs_and_source();
         let mut steps = self.run(&quote!(#source.take()));
         let mut new_retries = None;
@@ -228,6 +259,7 @@ impl DeliveryPrinter<'_> {
         }
 
         let all = &self.handler.effects;
+        // With `retries` or `coalesce`, put that run in a loop.
         if let Some(spans) = self.runs_again() {
             steps = self.again(&steps, spans);
             // The body may run again, so add a compile-time check that it moves no parameter. Leave the check out for a
@@ -245,12 +277,14 @@ impl DeliveryPrinter<'_> {
         for effect in all.iter().rev() {
             steps = effects::before(&steps, effect, all, self.transaction, &self.codec(), &self.runtime);
             if let Some(read) = &effect.args.read {
+                // The query in `read` may run again too, so add the same check for it.
                 let earlier = all.split_at(effect.place).0;
                 let read = parse_quote!({ #read });
                 let probes = pools::reusable(self.handler, earlier, &read, &self.runtime);
                 steps = quote!({ #probes #steps });
             }
         }
+
         quote! {
             #new_retries
             #new_runs
@@ -270,14 +304,18 @@ impl DeliveryPrinter<'_> {
         // Generates code that runs `next` only if `check` returns `Some`, which means that the result is final.
         // Otherwise the generated loop runs the body again.
         let unless_again = |next: TokenStream, check: TokenStream| quote!(if let #private::Some(#ended) = #check(#ended).await { #next });
-        let mut last = quote!(break #ended;);
+
+        // Build the checks from the inside out. The generated code first waits for the shared transaction of `coalesce`
+        // to end (`confirm`), then decides on a retry (`over`), and then leaves the loop.
+        let mut if_final = quote!(break #ended;);
         if self.args.retries.is_some() {
-            last = unless_again(last, quote!(#retries.over));
+            if_final = unless_again(if_final, quote!(#retries.over));
         }
         if self.args.has("coalesce") {
-            last = unless_again(last, quote!(#runs.confirm));
+            if_final = unless_again(if_final, quote!(#runs.confirm));
         }
-        let mut run_again = Group::new(Delimiter::Brace, quote!(let #ended = #run; #last));
+
+        let mut run_again = Group::new(Delimiter::Brace, quote!(let #ended = #run; #if_final));
         run_again.set_span(spans.end);
         quote_spanned!(spans.start=> loop #run_again)
     }
@@ -306,6 +344,7 @@ impl DeliveryPrinter<'_> {
         let runs = own("runs");
         let pool = own("pool");
         let counted = own("source");
+
         let mut statements = TokenStream::new();
         let mut borrowed = self.pool();
         // Bind the pool to a variable if several statements use it, so that a temporary that it borrows from stays
@@ -314,6 +353,8 @@ impl DeliveryPrinter<'_> {
             statements.extend(quote!(let #pool = #borrowed;));
             borrowed = pool.into_token_stream();
         }
+
+        // Create `runs`. With `coalesce`, tell it the consumer and the lane, which choose the transaction to share.
         statements.extend(quote!(let mut #runs = #private::Runs::of::<#ty>();));
         if self.args.has("coalesce") {
             let consumer = &self.args.consumer;
@@ -321,12 +362,17 @@ impl DeliveryPrinter<'_> {
             statements.extend(quote!(#runs.coalesce(#consumer, #lane);));
         }
 
+        // Start from the caller's argument or the pool. With the argument `received`, attach the message as it was
+        // received, which a dead letter would store.
         let mut source = self.source(&borrowed);
         if let Some(received) = &self.args.received {
             let private = self.runtime.at(received.span());
             let received = message::borrow(received);
             source = quote!(#private::Received::on(#received, #source));
         }
+
+        // Make the delivery count its attempts: always with `attempts`, and otherwise only if the service that calls
+        // the handler asks for it at run time. `view` is `Some` in that case.
         if let Some(attempts) = &self.args.attempts {
             statements.extend(quote!(let #counted = #runs.counting(#source, #attempts);));
             source = counted.into_token_stream();
@@ -339,6 +385,7 @@ impl DeliveryPrinter<'_> {
                 let #message = #message.with_letters_if(#view.is_some());
             });
         }
+
         (statements, source)
     }
 
@@ -354,6 +401,9 @@ impl DeliveryPrinter<'_> {
 
     /// Generates one run as an expression: claim the message, run the body unless it is a duplicate, and commit or roll
     /// back.
+    ///
+    /// `own` makes the names of the generated code's variables. There, `begin` returns `Err` with the final result if
+    /// the body must not run, and otherwise a `delivery` that holds the open transaction.
     fn run(&self, source: &TokenStream) -> TokenStream {
         let private = self.runtime.path();
         let begin = self.begin(source);
@@ -380,12 +430,17 @@ impl DeliveryPrinter<'_> {
             &self.runtime,
         );
 
+        // `finish` commits or rolls back. It gets the body's result, and a function that classifies the handler's
+        // error.
         let probe = body::probe(self.result);
         let failed = own("failed");
         let returned = body::as_result(&value, self.result, &self.runtime);
         let watch = own("watch");
         let body = quote!(#span.within(#body));
         let finish = quote!(#delivery.finish(#returned, #private::#probe(#failed).classify()).await);
+
+        // With `coalesce`, other messages share the transaction, so run the body under a `watch`. That returns `None`
+        // if the body panics or takes too long, and `cut_off` then has the shared transaction rolled back.
         let (new_watch, steps) = if self.args.has("coalesce") {
             let steps = quote! {
                 let #value = #watch.over(#body).await;

@@ -24,6 +24,9 @@ pub(crate) fn is_transaction(ty: &Type) -> bool {
     }
     // Accept `Tx<'_, DB>`, but not `Tx<'_>`, which may be the user's alias of anything.
     let is_tx = segment.ident == "Tx" && generic_types(segment).next().is_some();
+
+    // The user may have a `Transaction` of their own, such as a payment. So `is_of_sqlx` also requires a lifetime or a
+    // database among the type's arguments.
     is_one_of(segment, &CONNECTIONS) || (is_tx || is_one_of(segment, &TRANSACTIONS)) && is_of_sqlx(segment)
 }
 

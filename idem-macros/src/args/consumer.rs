@@ -8,11 +8,15 @@ use crate::args::reader::Reader;
 /// test checks that the two constants are equal.
 const MAX_CONSUMER_BYTES: usize = 255;
 
+/// Reads the value of `consumer`. Reports an error and returns `None` unless it is a string that is not empty, is not
+/// too long, and has no whitespace or control characters.
 pub(super) fn read(reader: &mut Reader<'_, '_>) -> Option<LitStr> {
+    // If the value is not a string, the error gives this reason, and suggests `"billing"`.
     let name = reader.string(
         "the consumer is a name in quotes, because claims are stored under it",
         |_| "billing".to_owned(),
     )?;
+
     let text = name.value();
     let fault = if text.is_empty() {
         "the consumer's name is empty, and handlers with the same name share their claims; give this one its own, as in `consumer = \"billing\"`".to_owned()

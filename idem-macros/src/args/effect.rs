@@ -87,11 +87,16 @@ impl EffectArgs {
         }
     }
 
+    /// Parses one argument of `#[effect(..)]` into `self`. An unknown name, a repeated name and an invalid value are
+    /// added to `errors`. Returns `Err` only if the input does not start with a name.
     fn parse_one(&mut self, input: ParseStream<'_>, errors: &mut Errors) -> syn::Result<()> {
         let names = ARGUMENTS.map(|(name, ..)| name);
-        let all = format!("the arguments of an effect are `{}`", names.join("`, `"));
+        let list_of_names = format!("the arguments of an effect are `{}`", names.join("`, `"));
         let name = &Ident::parse_any(input)
-            .map_err(|error| syn::Error::new(error.span(), format!("expected a name; {all}")))?;
+            .map_err(|error| syn::Error::new(error.span(), format!("expected a name; {list_of_names}")))?;
+
+        // `ARGUMENTS` has a row for each argument: its name, an example for error messages, and the function that
+        // stores its value in `self`. `self.written` lists the arguments that were already parsed.
         match ARGUMENTS.into_iter().find(|(argument, ..)| name == argument) {
             Some((argument, ..)) if self.written.contains(&argument) => {
                 errors.at(name, format!("`{name}` is given twice; keep the one you mean"));
@@ -109,6 +114,7 @@ impl EffectArgs {
                 self.written.push(argument);
             }
             None => {
+                // The name is unknown. Recognize the words that users are likely to try, and otherwise look for a typo.
                 let hint = match name.to_string().as_str() {
                     "provider" => "did you mean `via`?".to_owned(),
                     "skip" | "when" | "if" | "unless" | "prepare" => {
@@ -118,7 +124,7 @@ impl EffectArgs {
                     "timeout" | "lease" | "margin" => {
                         format!("it belongs to the provider: `Provider::keyed(..).{name}(..)`")
                     }
-                    other => nearest(other, names).map_or(all, |meant| format!("did you mean `{meant}`?")),
+                    other => nearest(other, names).map_or(list_of_names, |meant| format!("did you mean `{meant}`?")),
                 };
                 errors.at(name, format!("an effect has no argument `{name}`; {hint}"));
             }

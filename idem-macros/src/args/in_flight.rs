@@ -22,9 +22,14 @@ const WORDS: [&str; 2] = ["wait", "fail"];
 /// needs the waiting connection.
 const LONGEST: Duration = Duration::from_hours(1);
 
+/// Reads the value of `in_flight`, which says what a delivery does while another one is processing the same message:
+/// `"wait"`, `"fail"`, or the longest time to wait. Reports any other value with a suggestion, and returns `None`.
 pub(super) fn read(reader: &mut Reader<'_, '_>) -> Option<InFlight> {
+    // If the value is not a string, the function `quoted` guesses the string that the error suggests.
     let value = reader.string("the value of `in_flight` goes in quotes", quoted)?;
     let written = value.value();
+
+    // A valid value returns early. Every other arm yields the error message.
     let fault = match written.as_str() {
         "wait" => return Some(InFlight::Wait),
         "fail" => return Some(InFlight::Fail),

@@ -22,17 +22,21 @@ pub(crate) struct ArgumentSpans {
 /// it.
 const MOST_RETRIES: u64 = 10;
 
+/// Reads the value of `retries`. Reports an error and returns `None` unless it is a plain number from 1 to
+/// `MOST_RETRIES`.
 pub(super) fn retries(reader: &mut Reader<'_, '_>) -> Option<Retries> {
     let value = reader.literal()?;
     let Some(number) = integer(&value).filter(|number| number.suffix().is_empty()) else {
         let fault = format!("`retries` is a number from 1 to {MOST_RETRIES}; write `retries = 3`");
         return reader.refuse(value, fault);
     };
+
     match number.base10_parse() {
         Ok(0) => reader.refuse(number, "no retries is the default; leave `retries` out"),
         Ok(retries) if retries <= MOST_RETRIES => {
             let mut literal = Literal::u64_unsuffixed(retries);
             literal.set_span(number.span());
+            // Keep the argument's position, so that rustc can show errors in the generated retry loop there.
             Some(Retries {
                 number: literal,
                 spans: ArgumentSpans {

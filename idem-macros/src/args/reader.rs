@@ -52,7 +52,9 @@ impl Reader<'_, '_> {
         self.quoted_or_bare(what, parse).map(|(value, _)| value)
     }
 
-    /// Like [`value`](Self::value), but also returns the string literal if the value was quoted.
+    /// Reads the `=` and the value after it, which may be in quotes (`key = "event.id"`) or bare (`key = event.id`).
+    /// Returns the parsed value, and the string literal if it was quoted. Reports an invalid value and returns `None`;
+    /// `what` describes the expected value in that error.
     fn quoted_or_bare<T>(
         &mut self,
         what: &str,
@@ -67,9 +69,12 @@ impl Reader<'_, '_> {
         let is_whole_value = ahead.is_empty() || ahead.peek(Token![,]) || ahead.peek(Ident::peek_any);
         let quoted = if is_whole_value { string } else { None };
         let Some(text) = quoted else {
+            // The value is bare. `finish` reports a parse error, or any tokens that are left before the comma.
             let parsed = parse(self.input);
             return Some((self.finish(what, parsed)?, None));
         };
+
+        // The value is quoted. Consume the literal, and parse its contents.
         self.input.advance_to(&ahead);
         if text.value().trim().is_empty() {
             return self.refuse_with_form(text, format!("the value of `{}` is empty", self.name));
@@ -117,7 +122,9 @@ impl Reader<'_, '_> {
         Some(())
     }
 
-    /// Ends the argument, and reports anything that follows its value.
+    /// Takes the result of parsing an argument's value, and checks that the argument ends there. Returns the value, or
+    /// reports an error and returns `None`. In the error, `what` describes the expected value, and `self.form` is an
+    /// example of the argument.
     fn finish<T>(&mut self, what: &str, parsed: syn::Result<T>) -> Option<T> {
         let name = self.name;
         let form = self.form;
@@ -129,14 +136,19 @@ impl Reader<'_, '_> {
                 return None;
             }
         };
+
         if self.is_at_end() {
             return Some(value);
         }
+
+        // If `name =` follows, only the comma is missing. The value itself is valid, so keep it.
         if let Some(next) = next_argument(self.input) {
             let text = format!("a comma is missing before `{next}`");
             self.errors.at(next, text);
             return Some(value);
         }
+
+        // Something else follows the value. Show the error on its first token.
         let rest: TokenTree = self.input.parse().ok()?;
         self.refuse_with_form(rest, format!("the value of `{name}` ends before this"))
     }

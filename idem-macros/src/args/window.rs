@@ -24,17 +24,21 @@ pub(crate) const CENTURY: Duration = Duration::from_hours(100 * 365 * 24);
 
 const FOREVER: &str = "forever";
 
-/// Reads `retain`, `business_retain` or `letter_retain`: a duration, or `"forever"`.
+/// Reads `retain`, `business_retain` or `letter_retain`: a duration, or `"forever"`, for which the result has no
+/// `length`. Reports any other value with a suggestion, and returns `None`.
 pub(super) fn retain(reader: &mut Reader<'_, '_>) -> Option<Window> {
+    // Choose the words for this argument's error messages.
     let name = reader.name;
     let (example, noun, harm) = match name.to_string().as_str() {
         "retain" => ("7d", "claim", "cannot stop a redelivery"),
         "letter_retain" => ("30d", "dead letter", "is a lost message"),
         _ => ("365d", "claim", "cannot stop a redelivery"),
     };
+
     let value = string(reader, example)?;
     let written = value.value();
     let fault = match written.to_lowercase().as_str() {
+        // Accept only the lower-case spelling. A later arm reports `"Forever"` as a typo.
         FOREVER if written == FOREVER => {
             return Some(Window { length: None, value });
         }
@@ -45,6 +49,7 @@ pub(super) fn retain(reader: &mut Reader<'_, '_>) -> Option<Window> {
             format!("there is no `{name} = {written:?}`; did you mean `{name} = \"{FOREVER}\"`?")
         }
         _ => {
+            // The value has to be a duration. `bounded` parses it, and reports these errors if it is zero or too long.
             let zero = format!("a {noun} kept for no time {harm}; write `{name} = \"{example}\"`, or your own window");
             let endless = format!(
                 "`{written}` is longer than a century; to keep {noun}s forever, write `{name} = \"{FOREVER}\"`"

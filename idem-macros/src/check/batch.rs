@@ -20,9 +20,11 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
-    /// Finds the parameter that `each` names. The body gets only the messages that are not duplicates, so this refuses
-    /// a type that cannot be rebuilt from them, such as a slice.
+    /// Finds the parameter that holds a batch: `events` in `each = "event in events"`. Reports an error and returns
+    /// `None` if there is none, or if its type is unsuitable. The body gets only the messages that are not duplicates,
+    /// so a type that cannot be rebuilt from them, such as a slice, is refused.
     pub(crate) fn find(each: &Each, handler: &Handler, errors: &mut Errors) -> Option<Self> {
+        // The pattern before `in` has to bind a name, which `key` can then use.
         let pattern = &each.pattern;
         let names: Vec<String> = bindings(pattern).iter().map(|name| name.ident.to_string()).collect();
         if names.is_empty() {
@@ -34,6 +36,8 @@ impl Batch {
             errors.at(pattern, text);
             return None;
         }
+
+        // Find the parameter that binds the name after `in`.
         let found = handler.parameters().find_map(|input| match input {
             FnArg::Typed(PatType { pat, ty, .. }) => {
                 let name = bindings(pat).into_iter().find(|name| name.ident == each.messages)?;
@@ -57,6 +61,8 @@ impl Batch {
             errors.at(ty, text);
             return None;
         }
+
+        // `events: Json<Vec<..>>` is not a `Vec` either, but it needs different advice.
         if is_whole && last_segment(ty).is_some_and(|segment| segment.ident == "Json") {
             let name = &messages.ident;
             let text = format!(
@@ -66,6 +72,7 @@ impl Batch {
             errors.at(ty, text);
             return None;
         }
+
         Some(Self {
             pattern: pattern.clone(),
             names,

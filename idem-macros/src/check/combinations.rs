@@ -131,6 +131,9 @@ const REQUIREMENTS: [Requirement; 3] = [
 ];
 
 /// Reports each conflicting pair on its later argument, and then each argument that lacks the one it requires.
+///
+/// A row of `CONFLICTS` has two arguments that cannot be combined, and the reason. A row of `REQUIREMENTS` says that
+/// `argument` requires `other`.
 pub(crate) fn check(args: &Args, scope: &Scope, errors: &mut Errors) {
     let mut refused = Vec::new();
     for (one, other, reason) in CONFLICTS {
@@ -147,6 +150,7 @@ pub(crate) fn check(args: &Args, scope: &Scope, errors: &mut Errors) {
             );
         }
     }
+
     for requirement in REQUIREMENTS {
         let Requirement {
             argument,
@@ -157,9 +161,13 @@ pub(crate) fn check(args: &Args, scope: &Scope, errors: &mut Errors) {
         let Some(at) = args.written(argument) else {
             continue;
         };
+        // Skip a requirement that is met. Also skip an argument that is in a conflict, since it may have to go anyway.
         if args.has(other) || refused.contains(&argument) {
             continue;
         }
+
+        // `without` names an argument that conflicts with `other`. If the handler has it, adding `other` would only
+        // cause another error.
         let advice = if requirement.without.is_some_and(|without| args.has(without)) {
             format!("leave `{argument}` out")
         } else {

@@ -36,7 +36,10 @@ const NEED_LEDGER: [(&str, &str); 2] = [
     ),
 ];
 
+/// Reports the mistakes in a handler's effects, the parameters under `#[effect(..)]` that each call an external API
+/// before the transaction begins.
 pub(super) fn check(args: &Args, handler: &Handler, errors: &mut Errors) {
+    // Refuse the arguments of `#[idempotent]` that cannot be combined with any effect.
     for (argument, reason) in CONFLICTS {
         if !handler.effects.is_empty()
             && let Some(at) = args.written(argument)
@@ -45,8 +48,11 @@ pub(super) fn check(args: &Args, handler: &Handler, errors: &mut Errors) {
         }
     }
 
+    // Check the effects in the order in which they run. `scope` holds the names that their expressions may use, and
+    // starts with the handler's ordinary parameters.
     let mut scope = Scope::for_handler(handler);
     for effect in &handler.effects {
+        // `later` starts with this effect, whose own result is not available to its expressions either.
         let (earlier, later) = handler.effects.split_at(effect.place);
         check_parameter(effect, earlier, &scope, args, errors);
         check_no_ledger(effect, args, errors);
@@ -66,7 +72,8 @@ pub(super) fn check(args: &Args, handler: &Handler, errors: &mut Errors) {
     }
 }
 
-/// Checks the name, the mutability and the type of an effect's parameter.
+/// Checks the name, the mutability and the type of an effect's parameter. `earlier` has the effects that run before it,
+/// and `scope` the names that other parameters already use.
 fn check_parameter(effect: &Effect, earlier: &[Effect], scope: &Scope, args: &Args, errors: &mut Errors) {
     let pattern = &effect.parameter.pat;
     let ty = &effect.parameter.ty;
@@ -79,6 +86,8 @@ fn check_parameter(effect: &Effect, earlier: &[Effect], scope: &Scope, args: &Ar
             .chain(&scope.transaction)
             .any(|taken| name == taken)
     };
+
+    // `name` is the name under which the effect's result is stored. `names` are the variables that the body sees.
     if name.is_empty() {
         errors.at(pattern, "an effect is stored under its parameter's name, and this one has none; name the parameter, or add `name = \"charge\"`");
     } else if earlier.iter().any(|other| other.name() == name) {
@@ -86,17 +95,22 @@ fn check_parameter(effect: &Effect, earlier: &[Effect], scope: &Scope, args: &Ar
     } else if let Some(name) = names.iter().find(|name| is_taken(&name.ident)) {
         errors.at(name, "another parameter has this name; rename one");
     }
+
     if args.has("retries")
         && let Some(mutability) = names.iter().find_map(|name| name.mutability)
     {
         errors.at(mutability, "with `retries` the body may run again, and would find this result as the previous run left it; remove this `mut`, and clone it in the body");
     }
+
     if matches!(**ty, Type::Reference(_)) || find_impl_trait(ty).is_some() {
         errors.at(ty, "an effect's result is read back from the ledger, so it needs an owned, concrete type, such as `String` or your own struct");
     }
 }
 
 /// Refuses `no_ledger` if another argument needs the record of calls, or if the handler lacks `redelivery`.
+///
+/// The ledger is the table that records each call. With `no_ledger`, only the external API's memory of idempotency keys
+/// keeps a repeated call from acting twice.
 fn check_no_ledger(effect: &Effect, args: &Args, errors: &mut Errors) {
     let Some(at) = &effect.args.no_ledger else {
         return;
@@ -141,16 +155,22 @@ struct Checker<'a> {
 }
 
 impl Checker<'_> {
+    /// Reports the mistakes in the expressions of one `#[effect(..)]`: `via`, `request`, `read`, `call` and `find`.
     fn check_expressions(&self, Effect { args, .. }: &Effect, errors: &mut Errors) {
+        // `via` becomes a `const`, so it can use neither a parameter of the handler nor `Self`.
         if let Some(via) = &args.via
             && (Names::collect(via, self.scope).mention_message
                 || mentions(via.to_token_stream(), &["Self".to_owned()]))
         {
             errors.at(via, "the provider is checked at compile time, so it is a constant outside the `impl`; declare `const STRIPE: Provider = Provider::keyed(..)`, and write `via = \"STRIPE\"`");
         }
+
         if let (Some(request), Some(_)) = (&args.request, &args.read) {
             errors.at(request, "`read` returns the request, so there cannot be another; leave `request` out, and let `read` return all that the call needs");
         }
+
+        // Check each expression with the extra variables that it may use. `read` gets the transaction's name, `call`
+        // gets `key` and possibly `request`, and `find` gets `key`.
         let transaction = self.scope.transaction.as_deref();
         for (argument, expression, given) in [
             ("request", &args.request, &[][..]),
@@ -169,6 +189,7 @@ impl Checker<'_> {
     /// Returns the error message for the first mistake in an expression, if it has one. `given` lists the variables
     /// that the attribute defines for the expression, such as `key`.
     fn fault(&self, argument: &str, expression: &Expr, given: &[&str]) -> Option<String> {
+        // Whether the expression uses this name for something other than one of the `given` variables.
         let is_used = |name: &Ident| !given.iter().any(|given| name == given) && uses(expression, &name.to_string());
         let scope = Scope {
             message: self.scope.message.clone(),
@@ -182,6 +203,9 @@ impl Checker<'_> {
                 self.scope.transaction.clone()
             },
         };
+
+        // `later` yields the variables of this effect and of those after it. `is_known` accepts the handler's
+        // parameters, and the results of earlier effects.
         let mut later = self.later.iter().flat_map(|effect| bindings(&effect.parameter.pat));
         let is_known = |name: &str| scope.message.iter().any(|known| known == name);
         let is_awaited = matches!(expression, Expr::Await(_) | Expr::Try(_));
@@ -196,6 +220,7 @@ impl Checker<'_> {
                 "`{name}` is mutable, but a redelivery may skip the call, so the body cannot rely on what `{argument}` changes; take it by `&`, and return what the body needs"
             )
         } else if let Some((wrong, path)) = Names::collect(expression, &scope).worst() {
+            // The expression uses the transaction, or a name that is not in scope.
             match (wrong, text(path)) {
                 (Misuse::Transaction, _) => "an effect runs before the transaction begins, so that no connection waits for it; query the database in `read = \"unpaid(tx, order.id)\"`, and pass its `request` to `call`".to_owned(),
                 (_, name) => format!("`{argument}` names `{name}`, which is not a parameter of the handler; {}", scope.hint(&name, "")),

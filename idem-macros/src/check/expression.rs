@@ -109,9 +109,14 @@ pub(super) fn check(args: &Args, scope: &Scope, errors: &mut Errors) {
 impl Subject {
     /// Reports an expression that is certainly wrong: it is a constant, reads a clock as `time`, uses the transaction,
     /// or uses a name that is not a parameter.
+    ///
+    /// `self` describes the argument, such as `key`, and has the phrases for its error messages. `scope` lists the
+    /// names that the expression may use.
     fn check(&self, expression: &Expr, scope: &Scope, errors: &mut Errors) {
         let Self { argument, noun, .. } = self;
         let example = format!("as in `{argument} = \"{}\"`", scope.example(self.field));
+
+        // Refuse a `time` that reads a clock, such as `Utc::now()`.
         if *argument == "time"
             && let Some(clock) = arrival::find(expression)
         {
@@ -122,12 +127,14 @@ impl Subject {
             return errors.at(clock, text);
         }
 
+        // Refuse a tuple that is too long or not allowed here, and report nothing else about it.
         let errors_before = errors.count();
         self.check_length(expression, errors);
         if errors.count() > errors_before {
             return;
         }
 
+        // Collect the names in the expression. `worst` is the most serious misuse among them, if there is one.
         let names = Names::collect(expression, scope);
         let worst = names.worst();
         let parameters = scope.list();
@@ -139,11 +146,14 @@ impl Subject {
             Some((Misuse::Batch, _)) => format!(
                 "{noun} belongs to one message, and `{name}` holds all of them; take it from {parameters}, {example}"
             ),
+            // The name is unknown.
             Some(_) => {
                 let hint = scope.hint(&name, &format!(", {example}"));
                 format!("{noun} names `{name}`, which is {}; {hint}", scope.stranger())
             }
+            // Every name is allowed, and at least one holds the message, so the expression is valid.
             None if names.mention_message => return,
+            // In the remaining cases, the expression does not use the message at all.
             None if scope.is_batch() => format!(
                 "{noun} does not depend on the single message, so it is the same for all messages of the batch{}; take it from {parameters}, {example}",
                 self.shared
@@ -153,6 +163,8 @@ impl Subject {
                 self.constant
             ),
         };
+
+        // Show the error on the wrong name if there is one, and otherwise on the whole expression.
         match worst {
             Some((_, path)) => errors.at(path, fault),
             None => errors.at(expression, fault),

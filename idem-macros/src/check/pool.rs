@@ -12,6 +12,8 @@ use crate::handler::Handler;
 use crate::types::{bindings, is_pool, text};
 
 /// Without `allow_pool`, refuses a body that uses the transaction's own pool, and other pools among the parameters.
+///
+/// A write through a pool is not part of the handler's transaction, so it would be repeated with each delivery.
 pub(super) fn check(args: &Args, handler: &Handler, errors: &mut Errors) {
     let scope = Scope::for_handler(handler);
     let source = args.pool.as_ref().map(|pool| Names::collect(pool, &scope));
@@ -41,6 +43,7 @@ pub(super) fn check(args: &Args, handler: &Handler, errors: &mut Errors) {
     }
 
     if let Some(pool) = &args.pool {
+        // Report each place where the body uses the pool that the transaction comes from.
         let pool = text(owner(pool));
         PoolUseReporter { pool, errors }.visit_block(&handler.item.block);
     }

@@ -11,6 +11,7 @@ use crate::handler::Handler;
 /// argument `received` has to name one.
 pub(super) fn check(args: &Args, handler: &Handler, errors: &mut Errors) {
     const ADVICE: &str = "add a parameter `received: &idem::Received`, and write `received = \"received\"`";
+    // `written` returns the token of an argument's name if the handler has that argument.
     match (args.written("received"), args.written("attempts"), args.has("pool")) {
         (Some(at), _, false) => errors.at(
             at,
@@ -21,6 +22,8 @@ pub(super) fn check(args: &Args, handler: &Handler, errors: &mut Errors) {
             format!("`attempts` needs the payload for a dead letter, and with `pool` no source carries it; {ADVICE}"),
         ),
         _ => {
+            // The combination is valid. Check that the value of `received`, if there is one, uses a parameter and no
+            // unknown name.
             let scope = Scope::for_handler(handler);
             if let Some(received) = &args.received
                 && let names = Names::collect(received, &scope)

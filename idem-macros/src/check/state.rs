@@ -117,9 +117,11 @@ impl Finder {
         }
     }
 
-    /// Whether the shape of a call shows that its argument is a pool, as in `query.execute(state.pool())`. The
-    /// expansion cannot repeat such an argument for the type checker.
+    /// Whether the syntax alone shows that a call's argument is a pool, as in `query.execute(state.pool())`. For a
+    /// parameter or one of its fields (a `place`), the expansion asks the type checker instead, but it cannot do that
+    /// for other expressions.
     fn takes_pool(&self, call: &ExprMethodCall, argument: &Expr) -> bool {
+        // `OF_SQLX` and `OF_SEA_ORM` list the methods of those libraries that take a connection or a pool.
         let is_of = |methods: &[&str]| methods.iter().any(|method| call.method == method);
         match argument {
             // Do not take `&tx` for a pool. It is a mistake for `&mut *tx`, which rustc explains by itself.
@@ -131,6 +133,7 @@ impl Finder {
                     && is_of(&OF_SQLX)
                     && is_query(&call.receiver)
             }
+            // Recognize a getter on a parameter by its name, as in `state.db()` or `self.read_pool()`.
             Expr::MethodCall(getter) => {
                 let name = getter.method.to_string();
                 matches!(name.rsplit('_').next(), Some("db" | "pool"))
@@ -174,8 +177,12 @@ fn is_query(expression: &Expr) -> bool {
 }
 
 impl Visit<'_> for Finder {
+    /// Visits an expression in the handler's body. Records a parameter or one of its fields as a possible pool, and
+    /// records the parameters that are passed on by value.
     fn visit_expr(&mut self, expression: &Expr) {
+        // `place` returns `Some` for a parameter or one of its fields, with `true` if its declared type is a pool.
         let Some(is_evident) = self.place(expression) else {
+            // This is some other expression, so search inside it.
             match expression {
                 // Skip `unsafe` blocks: they may read a field of a union, which the expansion could not repeat in safe
                 // code.
@@ -193,6 +200,9 @@ impl Visit<'_> for Finder {
                 }
                 _ => visit::visit_expr(self, expression),
             }
+
+            // These expressions take their operands by value. Record the parameters among them, because a body that may
+            // run again must not move them.
             return match expression {
                 Expr::Call(call) => self.consume(&call.args),
                 Expr::MethodCall(call) => self.consume(&call.args),
@@ -202,6 +212,9 @@ impl Visit<'_> for Finder {
                 _ => {}
             };
         };
+
+        // This is a parameter or one of its fields. Unless it is evidently a pool, keep its tokens, so that the
+        // expansion can let the type checker decide.
         let span = match expression {
             Expr::Field(field) => field.member.span(),
             name => name.span(),

@@ -73,10 +73,13 @@ struct WrongCallReplacer<'a> {
 }
 
 impl WrongCallReplacer<'_> {
-    /// Returns the error if the expression is one of the wrong calls.
+    /// Returns an error if the expression is `tx.commit()`, `tx.rollback()` or `tx.publish(..).await`, where `tx` is
+    /// the handler's transaction. `self.call` returns `None` unless its argument is a method call on `tx`.
     fn fault(&self, expression: &Expr) -> Option<syn::Error> {
         if let Expr::Await(awaited) = expression {
             let call = self.call(&awaited.base)?;
+            // Only idem's `Tx` has our `publish`. On a plain connection, it is the user's own method, which may be
+            // async.
             if !self.is_tx || call.method != "publish" {
                 return None;
             }
@@ -87,6 +90,8 @@ impl WrongCallReplacer<'_> {
             );
             return Some(syn::Error::new_spanned(awaited.await_token, text));
         }
+
+        // sqlx's `commit` and `rollback` take no arguments, so a call with arguments is some other method.
         let call = self.call(expression).filter(|call| call.args.is_empty())?;
         let text = match call.method.to_string().as_str() {
             "commit" => COMMIT,

@@ -15,7 +15,7 @@ pub(crate) const EFFECT: &str = "`#[effect]` goes on a parameter of an `#[idempo
 
 const MARK: &str = "`#[tx]` goes on the handler's parameter that is its transaction, and only an alias needs it; write `#[tx] tx: &mut Db` among the parameters";
 
-/// Reports and removes the misplaced attributes.
+/// Reports and removes each `#[effect]` and `#[tx]` that is not on a parameter of the handler.
 pub(super) fn take(handler: &mut ItemFn, errors: &mut Errors) {
     // Report a `#[tx]` on the function only if no parameter is a transaction. Otherwise it may be another crate's
     // macro.
@@ -33,8 +33,13 @@ pub(super) fn take(handler: &mut ItemFn, errors: &mut Errors) {
             }
         }
     }
+
+    // Search the function's own attributes. They may belong to another crate, so with `in_item` set, only an
+    // `#[effect]` that has our arguments is reported.
     let mut search = Search { errors, in_item: true };
     search.visit_attributes_mut(&mut handler.attrs);
+
+    // Search `self` and the body, where every `#[effect]` or `#[tx]` is a mistake.
     search.in_item = false;
     if let Some(FnArg::Receiver(receiver)) = handler.sig.inputs.first_mut() {
         search.visit_attributes_mut(&mut receiver.attrs);
@@ -80,10 +85,13 @@ impl VisitMut for Search<'_> {
         }
     }
 
+    /// If a statement has a misplaced `#[effect]` or `#[tx]`, replaces its expression with a `compile_error!`. The
+    /// expression may use variables that only an effect defines, such as `key`, and would cause further errors.
     fn visit_stmt_mut(&mut self, statement: &mut Stmt) {
         match statement {
             Stmt::Local(local) => {
                 if let Some(error) = self.replacement(&local.attrs) {
+                    // Keep the `let` with its other attributes and its `else`, so that its variables stay defined.
                     local.attrs.retain(|attribute| self.error(attribute).is_none());
                     let diverge = local.init.take().and_then(|init| init.diverge);
                     local.init = Some(LocalInit {
@@ -100,6 +108,7 @@ impl VisitMut for Search<'_> {
             }
             Stmt::Item(_) | Stmt::Macro(_) => {}
         }
+
         visit_mut::visit_stmt_mut(self, statement);
     }
 

@@ -25,7 +25,8 @@ impl Transaction {
     }
 }
 
-/// Finds the transaction parameter, and removes its `#[tx]`.
+/// Finds the transaction parameter, by its type or its `#[tx]`, and removes that attribute. Returns `None` after
+/// reporting an error if there is no usable one. If there are several, reports the others and returns the first.
 pub(super) fn find(signature: &mut Signature, errors: &mut Errors) -> Option<Transaction> {
     // If no parameter is clearly a transaction, assume that the first `Tx<T>` is idem's `Tx`, and add its elided
     // lifetime: `T` may be a type parameter, or an alias of a database. If another parameter is clearly the
@@ -33,6 +34,8 @@ pub(super) fn find(signature: &mut Signature, errors: &mut Errors) -> Option<Tra
     if !is_among(signature) {
         add_lifetime(signature, |_| true);
     }
+
+    // Collect the parameters that are meant as the transaction. Report those with an unusable type, such as a `&`.
     let mut found = Vec::new();
     let mut is_reported = false;
     for (index, input) in signature.inputs.iter_mut().enumerate() {
@@ -47,13 +50,16 @@ pub(super) fn find(signature: &mut Signature, errors: &mut Errors) -> Option<Tra
             found.push((index, input));
         }
     }
+
     let mut found = found.into_iter();
     let Some((index, first)) = found.next() else {
+        // If the transaction only has the wrong type, do not also report it as missing.
         if !is_reported {
             errors.at(&signature.ident, missing(signature));
         }
         return None;
     };
+
     for (_, other) in found {
         let kept = text(&first.pat);
         errors.at(
@@ -161,6 +167,8 @@ fn fault(input: &PatType) -> Option<String> {
 
 /// Returns the error message for a handler without a transaction parameter.
 fn missing(signature: &Signature) -> String {
+    // No type was recognized as a transaction, but the first `&mut` parameter may be an alias of one. `alias` is that
+    // parameter's text, such as `db: &mut Db`.
     let alias = signature.inputs.iter().find_map(|input| match input {
         FnArg::Typed(input) if mutable_reference(&input.ty).is_some() => Some(text(input)),
         _ => None,

@@ -45,6 +45,9 @@ impl<'h> Value<'h> {
     }
 
     /// Returns the value of one field of this value.
+    ///
+    /// A value describes an expression by the types of the parameters that it uses. `Whole` is a parameter, `Inner` is
+    /// a part of one, such as `Order.id`, and `Text` is any other expression.
     pub(super) fn field(self, member: &Member) -> Self {
         let field = match member {
             Member::Named(name) => name.unraw().to_string(),
@@ -52,6 +55,8 @@ impl<'h> Value<'h> {
         };
         match self {
             Self::Whole { name, ty } => match (tuple_element(ty, &field), field.as_str()) {
+                // The parameter is a tuple, and no other element has this one's type. Treat it like a parameter of that
+                // type.
                 (Some(element), _) => Self::whole(element),
                 // Treat `.0` on a wrapper as unwrapping it. `order.0.id` on a `Json<Order>` then gets the same normal
                 // form as `order.id` after the pattern `Json(order)`.
@@ -100,11 +105,14 @@ impl<'h> Value<'h> {
 pub(super) struct Variables<'h>(BTreeMap<String, Value<'h>>);
 
 impl<'h> Variables<'h> {
+    /// Maps each variable that the handler's parameters bind to its value, which is named after the parameter's type.
+    /// Renaming a parameter then does not look like a change of the key.
     pub(super) fn new(handler: &'h Handler, each: Option<&Each>) -> Self {
         let mut scope = Self(BTreeMap::new());
         let mut counts: BTreeMap<String, usize> = BTreeMap::new();
         for input in handler.parameters() {
             let FnArg::Typed(parameter) = input else { continue };
+            // Look through references and containers, so that `&Arc<Order>` is named `Order`.
             let ty = content(&parameter.ty);
             let mut name = name(ty);
             // The normal form names a parameter by its type, so number further parameters of the same type: `Order`,
@@ -116,6 +124,8 @@ impl<'h> Variables<'h> {
             }
             scope.bind(&parameter.pat, Value::Whole { name, ty });
         }
+
+        // With `each = "event in events"`, `event` stands for one element of `events`.
         if let Some(each) = each
             && let Some(messages) = scope.get(&each.messages.unraw().to_string())
         {

@@ -23,6 +23,8 @@ pub(super) fn hash(tokens: TokenStream) -> String {
     format!("{hash:016x}")
 }
 
+/// Appends the tokens to `text` in a form that does not depend on their layout. `resolve` returns the replacement for a
+/// variable's name, or `None` to keep the name.
 fn write(tokens: TokenStream, resolve: Resolve<'_>, text: &mut String) {
     for token in tokens {
         match token {
@@ -35,6 +37,8 @@ fn write(tokens: TokenStream, resolve: Resolve<'_>, text: &mut String) {
                 };
                 text.push_str(open);
                 write(group.stream(), resolve, text);
+
+                // Drop a trailing comma, because rustfmt adds and removes those.
                 if text.ends_with(',') {
                     text.pop();
                 }
@@ -42,10 +46,12 @@ fn write(tokens: TokenStream, resolve: Resolve<'_>, text: &mut String) {
             }
             TokenTree::Ident(ident) => {
                 let name = ident.unraw().to_string();
+                // A name after `.` or `::` is not a variable. A name after the `..` of a range may be one.
                 let is_member = text.ends_with('.') && !text.ends_with("..") || text.ends_with("::");
                 let resolved = if is_member { None } else { resolve(&name) };
                 write_word(&resolved.unwrap_or(name), text);
             }
+            // A format string may name variables too, as in `"order-{id}"`.
             TokenTree::Literal(literal) => write_word(&resolve_captures(&literal.to_string(), resolve), text),
             TokenTree::Punct(punct) => text.push(punct.as_char()),
         }

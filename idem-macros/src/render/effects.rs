@@ -17,6 +17,9 @@ use crate::types::bindings;
 
 /// Generates the code that resolves one effect and then runs `rest`, in the shape `match runs.effect(..).await {
 /// Ok(charge) => rest, Err(ended) => ended }`.
+///
+/// An effect is a call to an external API, whose result becomes a parameter of the body. `all` has all effects of the
+/// handler, and `codec` stores the handler's own result under `replay`.
 pub(super) fn before(
     rest: &TokenStream,
     effect: &Effect,
@@ -31,6 +34,10 @@ pub(super) fn before(
     let pattern = &effect.parameter.pat;
     let ty = &effect.parameter.ty;
     let provider = constant(effect);
+
+    // Name the variables of the generated code. `runs` to `ended` belong to the surrounding delivery. `sent` is the
+    // request, `called` is the closure that makes the call, `stored` is the codec for its result, and `built` holds the
+    // runtime's `Effect`, and later its outcome.
     let runs = own("runs");
     let source = own("source");
     let message = own("message");
@@ -45,8 +52,13 @@ pub(super) fn before(
     let at_type = runtime.at(ty.span());
     let reads = own("reads");
 
+    // Generate the expression that yields `stored` and `receive` for the parameter's type. With `read`, that type is an
+    // `Option`, because the call may be skipped.
     let method = Ident::new(if args.read.is_some() { "optional" } else { "stored" }, ty.span());
     let parameter = quote_spanned!(ty.span()=> #at_type::answers::parameter::<#ty, _>(&#answer).#method());
+
+    // Generate the statements that prepare the request: the query in `read`, or else the value of `request`. They leave
+    // it in the variable `present`.
     let RequestCode {
         variable: present,
         statements: request,
@@ -73,6 +85,8 @@ pub(super) fn before(
             quote!(#runs.effect(#arguments).await),
         )
     };
+
+    // Generate the closures for `call` and `find`. The latter asks the API whether an earlier call went through.
     let call = args.call.as_ref().map(|call| closure("called", call, args, runtime));
     let find = args.find.iter().map(|find| closure("found", find, args, runtime));
     let ledger = args.no_ledger.as_ref().map(|_| quote!(.without_ledger()));
@@ -105,16 +119,21 @@ struct RequestCode {
     statements: TokenStream,
 }
 
-/// Generates the code for the argument `request`. An effect without one has the request `()`.
+/// Generates the code for an effect's argument `request`, the value that is stored and sent with the call. An effect
+/// without one has the request `()`. The result has the statements, and the variable that they leave the request in.
 fn request(expression: Option<&Expr>, runtime: &RuntimePath) -> RequestCode {
     let (span, request) = match expression {
         Some(expression) => (expression.span(), borrow(expression)),
         None => (Span::call_site(), quote!(&())),
     };
+
+    // Give these names the span of the user's expression, so that rustc shows an error about its type there.
     let private = runtime.path();
     let at_request = runtime.at(span);
     let lent = own_at("lent", span);
     let present = own_at("present", span);
+
+    // The generated code borrows the request as `lent`, and pairs it with its codec as `present`.
     let with_codec = quote_spanned!(span=> #at_request::effects::request(#at_request::effects::Lent(#lent).value()));
     let statements = quote! {
         use #private::effects::Plain as _;
@@ -127,8 +146,9 @@ fn request(expression: Option<&Expr>, runtime: &RuntimePath) -> RequestCode {
     }
 }
 
-/// Like [`request`], for the argument `read`. The statements also define `reads`, the closure that runs the user's
-/// query. That closure borrows the handler's parameters.
+/// Generates the code for an effect's argument `read`, a query that returns the request, or `None` to skip the call.
+/// The statements define `present`, which stands for the request, and `reads`, the closure that runs the query. That
+/// closure borrows the handler's parameters.
 fn read(expression: &Expr, transaction: &Transaction, runtime: &RuntimePath) -> RequestCode {
     let span = expression.span();
     let reads = own("reads");
@@ -143,6 +163,8 @@ fn read(expression: &Expr, transaction: &Transaction, runtime: &RuntimePath) -> 
     let name = bindings(&transaction.pattern).pop().map(|name| &name.ident);
     let name = name.filter(|name| uses(expression, &name.to_string())).into_iter();
 
+    // Build the closure from the inside out: await the user's future, wrap that in a boxed async block, and take the
+    // connection as a parameter. Each piece has the span of the user's expression, where rustc then shows type errors.
     let answer = quote_spanned!(span=> #private::answers::returned(&#private::answers::answer(), #future.await).read());
     let block = quote!(async { #(let #name = { #connection };)* let #inferred = match #expression { #future => #answer }; #inferred });
     let boxed = quote_spanned!(span=> #private::answers::boxed(#block));
@@ -162,6 +184,9 @@ fn closure(method: &str, expression: &Expr, args: &EffectArgs, runtime: &Runtime
     let span = expression.span();
     let call = own("call");
     let future = own("future");
+
+    // Generate a `let` for each variable that the attribute offers and the expression uses: `key`, and for `call`
+    // possibly `request`.
     let given = if method == "called" {
         args.given_to_call()
     } else {
@@ -170,12 +195,16 @@ fn closure(method: &str, expression: &Expr, args: &EffectArgs, runtime: &Runtime
     let given = given.iter().filter(|name| uses(expression, name)).map(|&name| {
         let local = Ident::new(name, span);
         if name == "request" && args.read.is_none() {
+            // Use this delivery's own request, `present.1`, unless an earlier call stored a different one.
             let present = own("present");
             quote!(let #local = #call.request_or(#present.1);)
         } else {
             quote!(let #local = &#call.#local;)
         }
     });
+
+    // Generate the code that awaits the user's future and converts its result. It has the span of the user's
+    // expression, where rustc then shows type errors.
     let inferred = own_at("answer", span);
     let awaited = own_at("future", span);
     let private = runtime.at(span);
@@ -196,22 +225,32 @@ fn closure(method: &str, expression: &Expr, args: &EffectArgs, runtime: &Runtime
 
 /// Generates the effect's provider as a constant, with compile-time assertions that the effect cannot act twice. Each
 /// assertion has the span of the argument that the user would have to change.
+///
+/// The provider, given by `via`, describes the external API: whether it takes idempotency keys, and how long it
+/// remembers them.
 pub(super) fn proof(effect: &Effect, args: &Args, runtime: &RuntimePath) -> TokenStream {
+    // A missing `via` or `call` has already been reported.
     let (Some(via), Some(call)) = (&effect.args.via, &effect.args.call) else {
         return TokenStream::new();
     };
     let private = runtime.path();
     let provider = constant(effect);
     let name = effect.name();
+
+    // Each check has a span, a condition that must hold, and the error message if it does not.
     let mut checks = vec![(
         via.span(),
         quote!(#provider.leaves_time()),
         "the provider leaves no time for a call; its timeout, its lease, and its window less the margin must not be zero".to_owned(),
     )];
+
     if !uses(call, "key") {
         let text = "a keyed provider is called again after a crash, but this call does not send the key, so it would act twice; pass `key`, or declare `Provider::once()`";
         checks.push((call.span(), quote!(!#provider.is_keyed()), text.to_owned()));
     }
+
+    // Compare how long the provider remembers keys with how long the broker may redeliver. With `no_ledger`, calls are
+    // not recorded, so nothing else prevents a repetition. With `find`, the provider can be asked instead.
     if let Some(window) = &args.redelivery {
         let length = window.length.unwrap_or_default().as_millis();
         let text = window.value.value();
@@ -227,6 +266,7 @@ pub(super) fn proof(effect: &Effect, args: &Args, runtime: &RuntimePath) -> Toke
             checks.push((via.span(), quote!(!#provider.forgets_within(#length)), text));
         }
     }
+
     let checks = checks.into_iter().map(|(span, holds, text)| {
         let private = runtime.at(span);
         quote_spanned!(span=> #private::effects::assert!(#holds, "{}", #text);)

@@ -9,19 +9,25 @@ use syn::{GenericArgument, GenericParam, Ident, Item, ItemFn, Lifetime, Type, Ty
 pub(super) fn remove_for_parameter(function: &ItemFn, index: usize) -> ItemFn {
     let mut function = function.clone();
     let ItemFn { sig, block, .. } = &mut function;
+
+    // Find the lifetimes that the parameter names, and that no other parameter and no return type does.
     let mut others: Vec<_> = sig.inputs.iter().collect();
     let transaction = others.remove(index);
     let output = &sig.output;
     let shared = named(quote!(#(#others)* #output));
-    let mut own = named(transaction.to_token_stream());
-    own.retain(|name| name != "static" && !shared.contains(name));
-    Infer(&own).visit_block_mut(block);
+    let mut exclusive = named(transaction.to_token_stream());
+    exclusive.retain(|name| name != "static" && !shared.contains(name));
+
+    // Elide them in the body, so that rustc infers them there.
+    Infer(&exclusive).visit_block_mut(block);
     // Repeat once for each lifetime, because removing `'a: 'b` may leave `'b` unused.
-    for _ in &own {
+    for _ in &exclusive {
         let generics = &sig.generics;
         let bounds = &sig.generics.where_clause;
         let used = named(quote!(#generics #bounds #block));
-        let is_unused = |name: &Ident| own.contains(name) && used.iter().filter(|used| *used == name).count() == 1;
+        // A lifetime that is mentioned only once has nothing left but its declaration.
+        let is_unused =
+            |name: &Ident| exclusive.contains(name) && used.iter().filter(|used| *used == name).count() == 1;
         let params = std::mem::take(&mut sig.generics.params).into_iter();
         let kept = params
             .filter(|param| !matches!(param, GenericParam::Lifetime(declared) if is_unused(&declared.lifetime.ident)));

@@ -35,6 +35,7 @@ pub(super) fn call(handler: &Handler, args: &Args, key: &ExprWithText, runtime: 
         builder.extend(quote!(.business_retain(#retain)));
     }
 
+    // For these arguments, the registry only records that they are present.
     for argument in ["version", "gapless", "each", "coalesce"] {
         if args.has(argument) {
             let method = Ident::new(argument, Span::call_site());
@@ -53,6 +54,8 @@ pub(super) fn call(handler: &Handler, args: &Args, key: &ExprWithText, runtime: 
         builder.extend(quote!(.letter_retain(#retain)));
     }
 
+    // List the effects (calls to external APIs) that are recorded in the database. Then add the longest time that each
+    // effect's call may take.
     let recorded_effects: Vec<String> = handler
         .effects
         .iter()
@@ -79,6 +82,7 @@ pub(super) fn call(handler: &Handler, args: &Args, key: &ExprWithText, runtime: 
         }
     }
 
+    // Add the description of the keys and the body, which startup compares with the previous deploy's.
     builder.extend(declaration(handler, args, runtime));
     quote!(#private::register!(#builder);)
 }

@@ -32,6 +32,7 @@ pub(super) fn outer(
     effects: &[Effect],
     runtime: &RuntimePath,
 ) -> Signature {
+    // With `pool`, the handler finds its own pool, so callers pass nothing for the transaction.
     if args.has("pool") {
         let inputs = std::mem::take(&mut outer.inputs).into_iter().enumerate();
         let others = inputs.filter(|(index, _)| *index != transaction.index);
@@ -41,6 +42,9 @@ pub(super) fn outer(
         let name = source_name(transaction);
         let private = runtime.at(span);
         let database = database(&transaction.ty, span, runtime);
+
+        // Choose the trait for the caller's argument. `attempts` also needs the received message, for a dead letter.
+        // Effects need a source that can record their calls outside the transaction.
         let source = if args.has("attempts") {
             quote_spanned!(span=> ReceivedSource)
         } else if effects.is_empty() {
@@ -59,6 +63,7 @@ pub(super) fn outer(
         inputs.for_each(|input| MutRemover(&batch.messages.ident).visit_fn_arg_mut(input));
     }
 
+    // Turn `Result<T, E>` into `Result<Outcome<T>, E>`, unless `keep_type` asks for the declared type.
     if let ReturnType::Type(_, result) = &mut outer.output
         && !args.has("keep_type")
     {
@@ -69,6 +74,7 @@ pub(super) fn outer(
             let name = Ident::new(name, span);
             *value = Type::Verbatim(quote_spanned!(span=> #private::#name<#value>));
         } else {
+            // The return type is an alias that hides its `T`, so let `OutcomeOf` or `BatchOutcomeOf` compute the type.
             let name = Ident::new(&format!("{name}Of"), span);
             **result = Type::Verbatim(quote_spanned!(span=> #private::#name<#result>));
         }
