@@ -20,9 +20,12 @@ pub struct Draft {
 }
 
 impl Draft {
+    /// Turns the outcome of an endpoint's handler into a draft of the response. Its `ending` tells the runtime whether
+    /// the request succeeded, so that a refused request does not use up its business key.
     pub(crate) fn from_outcome(outcome: Outcome<Response>) -> Self {
         let response = match outcome {
             Outcome::Processed(response) => response,
+            // The request is a repetition. Send the stored response, with the header `Idempotent-Replayed`.
             Outcome::Replayed(response) => replayed(response),
             Outcome::Duplicate | Outcome::Stale => {
                 tracing::error!("an endpoint has stored no response for a repeated request; give its handler `replay`");
@@ -30,6 +33,7 @@ impl Draft {
             }
         };
 
+        // A 402 is kept apart from other refusals, because it says that no money was taken.
         let status = response.status();
         let ending = if status == StatusCode::PAYMENT_REQUIRED {
             Ending::PaymentRequired
@@ -43,12 +47,16 @@ impl Draft {
     }
 
     /// Chooses the response for a handler's error, from the first idem error and the first [`Refusal`] in its chain.
+    ///
+    /// A `Refusal` is the handler's own answer to the client, such as a 404. An effect is a call to an external API.
     pub(crate) fn from_error(error: &(dyn StdError + 'static)) -> Self {
         let mut chain = std::iter::successors(Some(error), |&error| error.source());
         let refusal: Option<&Refusal> = chain.find_map(<dyn StdError>::downcast_ref);
         let problem = match (Error::find(error), refusal) {
             (Some(Error::InFlight(_)), _) => Problem::InFlight,
             (Some(Error::Mismatch), _) => Problem::Mismatch,
+            // An effect is in doubt, or its result is unusable, or the request was given up. A retry cannot resolve any
+            // of these.
             (
                 Some(
                     Error::EffectUncertain { .. }
@@ -61,6 +69,8 @@ impl Draft {
                 tracing::error!(error = describe(error), "an endpoint has failed");
                 Problem::NeedsOperator
             }
+            // The API declined the call, as with a rejected card, and the handler refuses with a 4xx that invites no
+            // retry. Have that refusal stored, so that a repeated request gets it too.
             (Some(Error::EffectFailed { is_declined: true, .. }), Some(refusal)) if is_final(refusal) => {
                 return Self {
                     response: Problem::Refused(refusal.clone()).respond(None),

@@ -31,12 +31,17 @@ pub(crate) async fn run<DB: Backend>(
     endpoint: InnerCall,
 ) -> Result<Response, Problem> {
     let started = Instant::now();
+
+    // Lend the transaction to the endpoint's extractor, through the request's extensions.
     let slot = Slot::lend(open, request.extensions_mut());
+
+    // Call the endpoint, and return its response together with a copy to store, if one is needed.
     let responding = async {
         let Ok(response) = endpoint(request).await;
         let Some(meaning) = meaning else {
             return Ok((response, None));
         };
+        // A 5xx, 408 or 429 asks the client to try again, so it is never stored.
         if invites_retry(response.status()) {
             return Ok((response, None));
         }
@@ -47,6 +52,9 @@ pub(crate) async fn run<DB: Backend>(
     };
 
     let responded = AssertUnwindSafe(responding).catch_unwind().await;
+
+    // Take the transaction back. `loan.intent` says whether the endpoint called `keep` or `discard`, and `commits`
+    // decides from that and the status.
     let loan = slot.take()?;
     match responded.unwrap_or(Err(Problem::Panic)) {
         Ok((response, stored)) if commits(layer, response.status(), loan.intent) => {
@@ -54,6 +62,8 @@ pub(crate) async fn run<DB: Backend>(
                 OpenTransaction::Claim(claim) => claim.commit_with(&Json(stored)).await,
                 OpenTransaction::Plain(outer) => outer.commit().await,
             };
+
+            // A 4xx may be sent without being stored, unless the endpoint called `keep` to have its writes committed.
             let may_be_lost = response.status().is_client_error() && loan.intent != Intent::Keep;
             match committed {
                 Ok(()) => Ok(response),
@@ -67,6 +77,8 @@ pub(crate) async fn run<DB: Backend>(
             // Finish the rollback before responding. Otherwise an immediate retry could find the key still locked by
             // this transaction, and be refused as a concurrent request.
             loan.open.roll_back().await;
+
+            // If the endpoint failed because it waited for the pool's only connection, say so in place of its response.
             explain_starvation(layer, started, other.map(|(response, _)| response))
         }
     }

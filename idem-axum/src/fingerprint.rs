@@ -42,17 +42,22 @@ pub(crate) struct Meaning {
 }
 
 impl Meaning {
+    /// Computes the digests by which a retry is recognized even if the client encodes it differently, for example with
+    /// its JSON keys in another order. `custom` is what the user's own fingerprint function returned, if there is one.
     pub(crate) fn new(head: &Parts, body: &[u8], custom: Option<&[u8]>) -> Self {
+        // Both digests start with the method, the path, and the query with its fields sorted.
         let mut digest = Digest::default();
         digest.add(head.method.as_str());
         digest.add(uri(head).path());
         digest.add_form(uri(head).query().unwrap_or_default().as_bytes());
+
         let custom = custom.map(|content| {
             let mut digest = digest.clone();
             digest.add(content);
             digest.finish()
         });
 
+        // Add the body in normalized form, if it is JSON, a form or multipart.
         let normalized = digest.clone().with_typed_body(head, body).or_else(|| {
             // The body is in no format that we can normalize, so hash its raw bytes. If there is no query either,
             // return `None`: nothing was normalized, so comparing the exact request is enough.

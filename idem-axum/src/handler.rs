@@ -108,21 +108,33 @@ where
         let shared = Arc::clone(&shared);
         Box::pin(async move {
             let (pool, running, handler) = &*shared;
+
+            // The gate makes requests for one action take turns, and limits how many connections they use. Behind an
+            // `IdempotencyLayer`, the request already holds a permit for a connection.
             let gate = EndpointGate {
                 running: Arc::clone(running),
                 needs_permit: !nesting::is_behind_layer(request.extensions(), running),
             };
+
+            // The exchange holds this request's state for the runtime, including the deadline of a service that stops.
             let deadline = request.extensions().get::<Arc<dyn Deadline>>().cloned();
             let exchange = Arc::new(Exchange::new(pool.clone(), Box::new(gate), deadline));
+
+            // Run the extractors. If they accept the request, create the handler's future.
             let delivery = match P::take(request, &state).await {
                 Ok(parameters) => handler.answer(HttpSource::new(&exchange), parameters),
                 Err(rejection) => return rejection,
             };
+
+            // Run the handler, and treat a panic as a failure. `conclude` may replace the response, for example if the
+            // stored one belongs to another client.
             let answer = async move {
                 let draft = AssertUnwindSafe(delivery).catch_unwind().await;
                 let draft = draft.unwrap_or_else(|_| Draft::from_problem(Problem::Handler { is_transient: false }));
                 draft.conclude(&exchange).await
             };
+
+            // If the client hangs up, let the handler finish in a task of its own.
             let answer = detach::on_drop(FINISH_WITHIN, Box::pin(answer)).await;
             answer.unwrap_or_else(|problem| problem.respond(None))
         })

@@ -41,6 +41,9 @@ pub(crate) fn is_behind_layer(extensions: &Extensions, pool: &Arc<Running>) -> b
 }
 
 /// Compares this layer with the nearest outer one, and records its settings in the request for any inner one.
+///
+/// Only an outer layer on the same pool counts. Returns `Outermost` if there is none, and `Repeated` if it has the same
+/// settings and so has already claimed the key. Fails if the settings differ.
 pub(crate) fn enter<DB: Backend>(
     layer: &IdempotencyLayer<DB>,
     scope: &str,
@@ -55,11 +58,14 @@ pub(crate) fn enter<DB: Backend>(
         has_fingerprint: layer.fingerprint.is_some(),
     };
 
+    // `insert` returns what the outer layer has stored. Each pool has one `running`, so equal pointers mean the same
+    // pool.
     let outer = head.extensions.insert(Outer(Arc::clone(&layer.running), own.clone()));
     match outer.filter(|Outer(running, _)| Arc::ptr_eq(running, &layer.running)) {
         None => Ok(Nesting::Outermost),
         Some(Outer(_, outer)) if outer == own => Ok(Nesting::Repeated),
         Some(Outer(_, outer)) if outer.is_atomic || own.is_atomic => Err(Problem::TwoLayers),
+        // Both layers come from the deprecated constructor, which lets each make its own claim.
         Some(_) => Ok(Nesting::Separate),
     }
 }

@@ -68,6 +68,7 @@ impl Problem {
         }
     }
 
+    /// Returns the text that tells the client what went wrong, and whether to repeat the request.
     fn detail(&self) -> String {
         let text = match self {
             Self::MissingKey => "The header Idempotency-Key is missing. Send a unique key, such as a random UUID.",
@@ -148,6 +149,8 @@ impl Problem {
         if matches!(self, Self::InFlight | Self::NotRun) || status == StatusCode::SERVICE_UNAVAILABLE {
             response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(1));
         }
+
+        // The body does not reveal the error, so attach it for middleware that wants to log it.
         if let Self::Delivery(error) = self {
             response.extensions_mut().insert(Arc::new(error));
         }

@@ -81,6 +81,8 @@ async fn answer<DB: Backend>(
     endpoint: InnerCall,
 ) -> Result<Response, Problem> {
     let (mut head, body) = request.into_parts();
+
+    // The scope identifies the client, so that one client's key never finds another's response.
     let scope = (layer.scope)(&head).filter(|scope| !scope.is_empty());
     let scope = scope.ok_or(Problem::NoScope)?;
     let key = key::from_headers(&head.headers)?;
@@ -90,6 +92,8 @@ async fn answer<DB: Backend>(
 
     let nesting = nesting::enter(layer, &scope, key.as_deref(), &mut head)?;
     let body = body::read_request(body, layer.max_request_bytes).await?;
+
+    // If an outer layer with the same settings already handles this request, just pass it on.
     if nesting == Nesting::Repeated {
         let Ok(response) = endpoint(Request::from_parts(head, body.into())).await;
         return Ok(response);
@@ -116,6 +120,7 @@ async fn answer_once<DB: Backend>(
     body: Bytes,
     endpoint: InnerCall,
 ) -> Result<Response, Problem> {
+    // Compute the digests that recognize a retry which is encoded differently. They are stored with the response.
     let custom = layer.fingerprint.as_ref().map(|custom| custom(&head, &body));
     let meaning = Meaning::new(&head, &body, custom.transpose()?.as_deref());
 
@@ -135,19 +140,26 @@ async fn answer_once<DB: Backend>(
         .in_flight(in_flight)
         .replaying();
 
+    // Wait in memory, without a connection, for this key's lock (the turn) and for a permit to use the pool. `turn`
+    // returns `None` if another request with this key is already running in this process.
     let entry = layer.running.enter((layer.consumer.to_owned(), scope, key));
     let admitted = async { Some((entry.turn().await?, permit(layer, nesting).await)) };
     let (turn, permit) = in_time(layer, admitted).await?.ok_or(Problem::InFlight)?;
+
     let open = match delivery.claim(&layer.pool).await? {
         Claimed::Fresh(claim) => OpenTransaction::Claim(Box::new(claim)),
         Claimed::Replayed(stored) => {
             let response = stored.decode().ok().and_then(StoredResponse::replay);
             return response.ok_or(Problem::NoStoredResponse);
         }
+        // The key was claimed before, but no response was stored with it.
         Claimed::Duplicate | Claimed::Stale => return Err(Problem::NoStoredResponse),
     };
 
+    // The claim is ours. Release the key's lock, and mark this request as running until `entry` is dropped.
     entry.run(turn);
+
+    // `is_atomic` is only false for the deprecated constructor.
     if layer.is_atomic {
         // Remove `Accept-Encoding`, so that middleware inside this layer does not compress the response. The response
         // is stored and replayed, and a retry may not accept the same encoding.
@@ -170,6 +182,7 @@ async fn answer_once<DB: Backend>(
         .await
     };
 
+    // If the client hangs up, let the work finish in a task of its own, so that a retry finds its response.
     detach::on_drop(layer.finish_within, Box::pin(work)).await
 }
 

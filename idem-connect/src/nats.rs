@@ -14,6 +14,7 @@ pub async fn connect(urls: &str, options: &ConnectOptions) -> Result<Client, Box
     let servers = urls.split(',').map(|url| url.trim().parse());
     let servers: Vec<ServerAddr> = servers.collect::<Result<_, _>>()?;
 
+    // One client has one login for all servers, so the URLs that have credentials must agree.
     let mut credentials = servers
         .iter()
         .filter_map(|server| Some((server.username()?, server.password())));
@@ -22,6 +23,7 @@ pub async fn connect(urls: &str, options: &ConnectOptions) -> Result<Client, Box
         return Err("the servers' URLs have different credentials; give them all the same".into());
     }
 
+    // `user:password@host` is a login, and `token@host` is a token.
     let decode = |text: &str| percent_decode_str(text).decode_utf8().map(String::from);
     let options = match first {
         Some((user, Some(password))) => options.clone().user_and_password(decode(user)?, decode(password)?),

@@ -80,6 +80,7 @@ impl Servers {
             return Err("certificates are set, but a URL starts with `amqp:`, which has no TLS; write `amqps:`".into());
         }
 
+        // Start with the `preferred` server, which is the last one that worked, and go round the list once.
         let count = uris.len();
         let mut failures = Vec::new();
         let in_turn = uris.into_iter().enumerate().cycle();
@@ -90,14 +91,20 @@ impl Servers {
 
             let server = format!("{}:{}", uri.authority.host, uri.authority.port);
             let is_last = failures.len() + 1 == count;
+
+            // Dropping `cutter` cuts the socket, so an attempt that fails or times out leaves no connection behind.
             let cutter = Cutter(Arc::default());
             let opening = open(uri, self.tls.clone(), Arc::clone(&cutter.0), filter.clone());
+
+            // The time limit only exists to leave time for other servers, so the last one gets none.
             let time_limit = if is_last { Duration::MAX } else { PER_SERVER };
             match timeout(time_limit, opening).await {
                 Ok(Ok(inner)) => {
+                    // This server works, so try it first next time.
                     self.preferred.store(index, SeqCst);
                     return Ok(Connection::watched(inner, cutter, on_alarm));
                 }
+                // With a single server, return its error unchanged, and not as text.
                 Ok(Err(error)) if count == 1 => return Err(error.into()),
                 Ok(Err(error)) => failures.push(format!("{server}: {error}")),
                 Err(_) => failures.push(format!("{server}: no answer")),
@@ -108,6 +115,9 @@ impl Servers {
 }
 
 /// Connects without lapin's own recovery, because a new channel must not inherit the deliveries of the old one.
+///
+/// `cut` is a switch that makes the socket's reads fail, which ends the connection even if the broker is silent.
+/// `filter` wraps the socket's read half.
 async fn open(
     uri: AMQPUri,
     tls: OwnedTLSConfig,
@@ -115,6 +125,9 @@ async fn open(
     filter: impl Fn(Reader) -> Reader + Send + Sync + 'static,
 ) -> lapin::Result<lapin::Connection> {
     let tokio = Runtime::tokio_current();
+
+    // Open the stream ourselves, including TLS, and wrap it in our `Socket`. lapin is told that the stream is `Plain`,
+    // because what it reads is already decrypted.
     let connect = async move |uri: AMQPUri, _| {
         let connecting = uri.connect_with_config_async(tls.as_ref(), &tokio);
         let stream = timeout(uri.query.connection_timeout().unwrap_or(Duration::MAX), connecting).await;
@@ -125,6 +138,8 @@ async fn open(
             cut: Arc::clone(&cut),
         }))
     };
+
+    // lapin takes its socket's type from the runtime's reactor. `Timers` is a reactor that names `Socket`.
     let runtime = Runtime::new(RuntimeParts::new(Tokio::current(), Timers(Tokio::current())));
     lapin::Connection::connector(uri, runtime, connect, ConnectionProperties::default()).await
 }
@@ -140,6 +155,9 @@ pub struct Connection {
 impl Connection {
     /// Wraps `inner`, and spawns a task that tracks its alarms. The task cuts the socket shortly after the connection
     /// is dropped.
+    ///
+    /// During an alarm, the broker blocks publishers because it lacks memory or disk space. The task keeps the guard
+    /// that `on_alarm` returns until the alarm ends. Dropping `cutter` cuts the socket.
     fn watched<G: Send + 'static>(
         inner: lapin::Connection,
         cutter: Cutter,
@@ -154,6 +172,7 @@ impl Connection {
             let mut guard = None;
             loop {
                 let event = tokio::select! {
+                    // The `Connection`, which holds the receiver, was dropped.
                     () = sender.closed() => break,
                     Some(event) = events.next() => Some(event),
                     // During a resource alarm, wake up regularly to check the connection, because it can end without an
@@ -166,11 +185,14 @@ impl Connection {
                     guard = Some(on_alarm(&alarm));
                     sender.send_replace(Some(alarm));
                 } else if !(status.blocked() && status.connected()) {
+                    // There is no alarm any more, or the connection has ended.
                     guard = None;
                     sender.send_replace(None);
                 }
             }
 
+            // Give lapin a moment to close the connection properly, and then cut the socket in case the broker is
+            // silent.
             drop(guard);
             sleep(LINGER).await;
             drop(cutter);

@@ -152,6 +152,9 @@ struct Sentinels<'u> {
 
 impl<'u> Sentinels<'u> {
     /// Parses the part of the URL after the scheme. Errors never quote the URL, since it may contain a password.
+    ///
+    /// That part has the form `credentials@host1,host2/name/database?query`. The hosts are the Sentinels, and `name` is
+    /// the primary that they monitor. `credentials` are for the primary, and the query has those for the Sentinels.
     fn parse(scheme: &'u str, url: &'u str) -> Result<Self, BoxError> {
         let (url, query) = url.split_once('?').unwrap_or((url, ""));
         let (credentials, url) = url.rsplit_once('@').unwrap_or(("", url));
@@ -173,6 +176,7 @@ impl<'u> Sentinels<'u> {
 
         let mut clients = Vec::new();
         for host in hosts.split(',').map(str::trim) {
+            // An IPv6 address in brackets has colons even without a port. 26379 is Sentinel's default port.
             let has_port = host.contains(':') && !host.ends_with(']');
             let port = if has_port { "" } else { ":26379" };
             clients.push(Client::open(format!("{scheme}://{user}:{password}@{host}{port}"))?);
@@ -224,6 +228,7 @@ impl<'u> Sentinels<'u> {
         let primary = primary.ok_or_else(|| format!("the name `{name}` was not found by the Sentinel"))?;
 
         let field = |key: &str| primary.get(key).map_or("", String::as_str);
+        // `s_down` means that this Sentinel cannot reach the primary, and `o_down` that enough others agree.
         if field("flags")
             .split(',')
             .any(|flag| matches!(flag, "s_down" | "o_down"))
@@ -231,6 +236,7 @@ impl<'u> Sentinels<'u> {
             return Err(format!("the Sentinel reports that the primary `{name}` is down").into());
         }
 
+        // An IPv6 address needs brackets in a URL.
         let address = match field("ip") {
             ip if ip.contains(':') => format!("[{ip}]:{}", field("port")),
             host => format!("{host}:{}", field("port")),

@@ -182,11 +182,15 @@ struct Producer {
 }
 
 impl Producer {
+    /// Sends one event, and waits for the broker's acknowledgement. An error is either a refusal of this event, or says
+    /// that the broker is unavailable; `classify` decides which.
     async fn send(&self, event: &Outgoing) -> Result<(), PublishError> {
         let producer = self
             .client
             .as_ref()
             .ok_or_else(|| PublishError::unavailable("the producer has stopped"))?;
+
+        // Send the event's own headers, and its CloudEvents attributes with the prefix `ce_`.
         let headers = headers::all(event, "ce_").fold(OwnedHeaders::new(), |all, (name, value)| {
             all.insert(Header {
                 key: &name,
@@ -199,6 +203,7 @@ impl Producer {
             .headers(headers);
         record.key = event.key();
 
+        // Queue the record in the client, and then wait for its delivery report.
         let delivery = producer
             .send_result(record)
             .map_err(|(error, _)| classify(error, &self.tokens))?;

@@ -119,17 +119,23 @@ impl Publisher for Nats {
     }
 }
 
+/// Publishes one event, and waits until a stream has stored it. An error is either a refusal of this event, such as for
+/// an invalid header, or says that the server is unavailable.
 async fn send(context: &Context, event: &Outgoing) -> Result<(), PublishError> {
     let mut all = HeaderMap::new();
     for (name, value) in headers::for_nats(event) {
         let name: HeaderName = name.parse().map_err(PublishError::refused)?;
         all.insert(name, value.parse::<HeaderValue>().map_err(PublishError::refused)?);
     }
+
+    // The stream drops a second message with the same id, so sending an event again is harmless within its duplicate
+    // window.
     let id: HeaderValue = event.id().parse().map_err(PublishError::refused)?;
     all.insert(NATS_MESSAGE_ID, id);
 
     let subject = event.topic().to_owned();
     let payload = event.payload().to_vec();
+    // The first `await` sends the message, and the second waits for the stream's confirmation.
     let stored = async { context.publish_with_headers(subject, all, payload.into()).await?.await };
     match stored.await {
         // Treat a confirmation with sequence 0 as a failure, so that the event is sent again. An older NATS cluster

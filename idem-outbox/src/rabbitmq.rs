@@ -128,15 +128,21 @@ impl RabbitMq {
         })
     }
 
+    /// Publishes one event on a channel of its own, and returns the broker's ack or nack.
     async fn send(&self, channels: &Channels, event: &Outgoing) -> Result<Confirmation, PublishError> {
+        // An overlong topic is this event's fault. An overlong exchange would fail every event, so it counts as an
+        // outage.
         let exchange = ShortString::try_new(&self.exchange).map_err(PublishError::unavailable)?;
         let topic = ShortString::try_new(event.topic()).map_err(PublishError::refused)?;
         let properties = properties(event, channels.connection.configuration().frame_max() as usize)?;
+
+        // `mandatory` makes the broker return a message that no queue takes, instead of dropping it.
         let options = BasicPublishOptions {
             mandatory: true,
             ..BasicPublishOptions::default()
         };
 
+        // Wait until another channel may be used, and take an idle one or open a new one.
         let _permit = channels.allowed.acquire().await.map_err(PublishError::unavailable)?;
         let channel = channels.take().await.map_err(PublishError::unavailable)?;
         let sent = channel.basic_publish(exchange, topic, options, event.payload(), properties);
@@ -167,12 +173,15 @@ impl RabbitMq {
 
 impl Publisher for RabbitMq {
     async fn publish(&self, event: &Outgoing) -> Result<(), PublishError> {
+        // Wait until this topic may be sent. After a nack, the throttle pauses the topic and fails its events at once.
         let turn = self
             .throttle
             .admit(event.topic())
             .await
             .ok_or_else(|| rejection(event))?;
 
+        // Get the shared connection. During a resource alarm (low memory or disk), keep it even if it has failed,
+        // because the broker would block a new one too.
         let is_blocked = |channels: &Channels| channels.connection.alarm().is_some();
         let open = self.channels.open_or_keep(is_blocked, || self.connect()).await?;
         if let Some(alarm) = open.connection.alarm() {
@@ -185,11 +194,15 @@ impl Publisher for RabbitMq {
             answer = open.watch(self.send(&open, event)) => answer?,
             alarm = open.connection.lasting_alarm() => return Err(PublishError::unavailable(alarm)),
         };
+
+        // Tell the throttle, which pauses the topic after a nack and speeds it up after an ack.
         if confirmation.is_nack() {
             turn.reject();
         } else {
             turn.confirm();
         }
+
+        // Even an ack is an error if the broker returned the message because no queue took it.
         self.judge(&confirmation, event)
     }
 
@@ -224,10 +237,13 @@ fn rejection(event: &Outgoing) -> PublishError {
     ))
 }
 
+/// Builds the AMQP properties and headers of an event. Refuses the event if a header's name is too long, or if the
+/// headers do not fit into one frame of `frame_max` bytes.
 fn properties(event: &Outgoing, frame_max: usize) -> Result<BasicProperties, PublishError> {
     let mut table = FieldTable::default();
     let mut bytes = FRAME_OVERHEAD;
     for (name, value) in headers::all(event, "cloudEvents_") {
+        // AMQP adds 6 bytes to each header: 1 for the name's length, 1 for the type, and 4 for the value's length.
         bytes += name.len() + value.len() + 6;
         let name = ShortString::try_new(name).map_err(PublishError::refused)?;
         table.insert(name, AMQPValue::LongString(value.into()));

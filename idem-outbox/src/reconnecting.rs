@@ -49,8 +49,8 @@ impl<C> Reconnecting<C> {
         self.open_or_keep(|_| false, connect).await
     }
 
-    /// Like `open`, but keeps a retired connection while `keep` returns `true`, for cases where reconnecting would not
-    /// help.
+    /// Returns the shared connection, or calls `connect` if there is none yet or it was retired after a failure. Keeps
+    /// a retired connection while `keep` returns `true`, for cases where reconnecting would not help.
     pub(crate) async fn open_or_keep<F>(
         &self,
         keep: impl Fn(&C) -> bool,
@@ -59,16 +59,21 @@ impl<C> Reconnecting<C> {
     where
         F: Future<Output = Result<C, Failure>>,
     {
-        let asked = Instant::now();
+        let called_at = Instant::now();
+
+        // Hold the lock while connecting, so that concurrent calls wait for one attempt.
         let mut last = self.0.lock().await;
         if let Some(Attempt { ended, result }) = &*last {
             match result {
                 Ok(open) if !open.is_retired.load(Relaxed) || keep(&open.connection) => return Ok(Arc::clone(open)),
-                Err(error) if *ended > asked => return Err(PublishError::unavailable(Arc::clone(error))),
+                // An attempt failed while this call waited for the lock. Share its error instead of trying again.
+                Err(error) if *ended > called_at => return Err(PublishError::unavailable(Arc::clone(error))),
+                // The connection is retired, or an older attempt failed. Leave a pause between two attempts.
                 _ => sleep_until(*ended + SPACING).await,
             }
         }
 
+        // `catching` turns a panic in the broker's client into an error.
         let result = match timeout(CONNECT_TIMEOUT, catching(Box::pin(async { connect().await }))).await {
             Ok(Ok(connection)) => Ok(Arc::new(SharedConnection {
                 connection,
@@ -77,6 +82,7 @@ impl<C> Reconnecting<C> {
             Ok(Err(error)) => Err(error.into()),
             Err(_) => Err(Failure::from("it has not accepted a connection in time").into()),
         };
+
         *last = Some(Attempt {
             ended: Instant::now(),
             result: result.clone(),

@@ -124,10 +124,14 @@ impl Sqs {
 
 impl Publisher for Sqs {
     async fn publish(&self, event: &Outgoing) -> Result<(), PublishError> {
+        // Convert the event, and look up the queue that its topic names.
         let entry = entry(event)?;
         let url = self.url(event.topic()).await?;
+
+        // First try to send it in one request with the events of concurrent calls.
         match self.batches.send(&self.client, &url, &entry).await {
             Ok(true) => return Ok(()),
+            // The error is not about any event's content, so sending this one alone would not help.
             Err(error) if !is_refusal(&*error) => return Err(PublishError::unavailable(error)),
             // The batch did not deliver the event, or had no other event. Send it in a request of its own, so that a
             // refusal is certainly about this event.

@@ -95,6 +95,8 @@ impl Turn<'_> {
             Some(limit) if limit.confirms == 0 => (limit.rest * 2).min(LONGEST_REST),
             _ => SHORTEST_REST,
         };
+
+        // After the pause, allow a single event in flight. Each confirm will add one permit.
         let limit = Limit {
             window: Arc::new(Semaphore::new(1)),
             rejected_at: Instant::now(),
@@ -102,7 +104,9 @@ impl Turn<'_> {
             confirms: 0,
         };
         match limits.insert(self.topic.to_owned(), limit) {
+            // Fail the events that still wait for a permit of the previous limit.
             Some(earlier) => earlier.window.close(),
+            // The map has grown, so forget the topics whose last nack was long ago.
             None => limits.retain(|_, limit| limit.rejected_at.elapsed() < MEMORY),
         }
     }

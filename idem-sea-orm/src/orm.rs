@@ -142,7 +142,9 @@ impl<'c, DB: Driver> Orm<'c, DB> {
         Ok(result)
     }
 
-    /// Waits until no transaction is open inside this one.
+    /// Waits until no transaction is open inside this one, and returns the lock that such a transaction would hold.
+    /// Fails if the inner transaction runs no statement for `IDLE`, because the two are then probably waiting for each
+    /// other.
     async fn take_turn(&self) -> Result<OwnedMutexGuard<()>, DbErr> {
         // `uses` reads how often the connection has been used, to tell whether the inner transaction is making
         // progress. It returns `None` while a statement runs, which also counts as progress.
@@ -151,6 +153,7 @@ impl<'c, DB: Driver> Orm<'c, DB> {
             return Ok(turn);
         }
 
+        // Wait in periods of `IDLE`, and go on for as long as the inner transaction uses the connection in each.
         let mut turn = pin!(Arc::clone(&self.turn).lock_owned());
         loop {
             let before = uses();

@@ -35,11 +35,16 @@ impl<'c, DB: Driver> Savepoints<'c, DB> {
     ///
     /// A statement of an outer transaction would run inside the inner one's savepoint, and be lost with its rollback.
     pub(crate) async fn enter(&mut self, token: Option<&Token>) -> Result<(), DbErr> {
+        // Count the use, so that a transaction that waits for this one can see progress.
         self.uses += 1;
+
+        // `open` lists the savepoints from the outermost to the innermost, each with a weak reference to its owner's
+        // token. Roll back from the innermost until no savepoint with a dropped owner is left.
         while self.open.iter().any(|(owner, _)| owner.strong_count() == 0) {
             self.roll_back().await;
         }
 
+        // Count the savepoints up to and including the token's. The result is `None` if its savepoint is gone.
         let depth = match token {
             None => Some(0),
             Some(token) => {

@@ -44,7 +44,10 @@ impl StreamInterest {
 impl Interest {
     /// Fails if a stream would drop an event with this subject. Only a fresh answer from the server causes a refusal.
     /// If the lookup fails, the event is sent anyway, and the server's reply to it decides.
+    ///
+    /// A stream with Interest retention confirms a message that no consumer wants, and then drops it.
     pub(super) async fn check(&self, context: &Context, subject: &str) -> Result<(), PublishError> {
+        // Accept the subject if a cached answer that has not expired says that its stream keeps it.
         let mut cache = self.0.lock().await;
         let now = Instant::now();
         if cache
@@ -56,6 +59,7 @@ impl Interest {
 
         let (stream, interest) = match timeout(REQUEST_TIMEOUT, Box::pin(ask(context, subject))).await {
             Ok(Some(answer)) => answer,
+            // No stream has this subject, or the lookup failed.
             Ok(None) => return Ok(()),
             Err(_) => {
                 // The lookup timed out, probably because the NATS user lacks the permission for it. Cache an entry that
@@ -69,6 +73,7 @@ impl Interest {
             }
         };
 
+        // Only a stream with Interest retention has `filters`, which are the subjects that its consumers take.
         let verdict = if interest.filters.is_some() && !interest.covers(subject) {
             Err(PublishError::refused(format!(
                 "the stream `{stream}` has Interest retention and no consumer for `{subject}`, so it would drop the \
@@ -95,6 +100,8 @@ async fn ask(context: &Context, subject: &str) -> Option<(String, StreamInterest
         until: Instant::now() + TTL_OF_OTHERS,
     };
 
+    // A stream with Interest retention only keeps what some consumer takes. Collect the subject filters of all its
+    // consumers, which the server lists in pages.
     if info["config"]["retention"].as_str()? == "interest" {
         let mut filters = Vec::new();
         let mut offset = 0;
@@ -102,6 +109,7 @@ async fn ask(context: &Context, subject: &str) -> Option<(String, StreamInterest
         let is_transformed = info["config"]["subject_transform"].is_object();
         while offset < total {
             let page = request(format!("CONSUMER.LIST.{stream}"), json!({ "offset": offset })).await?;
+            // Give up on an empty page, which would otherwise be requested forever.
             for consumer in page["consumers"].as_array().filter(|all| !all.is_empty())? {
                 let mut own = texts(&consumer["config"]["filter_subjects"]);
                 own.extend(consumer["config"]["filter_subject"].as_str().map(str::to_owned));
@@ -114,6 +122,8 @@ async fn ask(context: &Context, subject: &str) -> Option<(String, StreamInterest
                 offset += 1;
             }
         }
+
+        // Cache this answer only briefly, because consumers come and go.
         interest.filters = Some(filters);
         interest.until = Instant::now() + TTL_OF_INTEREST;
     }

@@ -54,10 +54,14 @@ impl Batches {
     }
 
     /// Adds the entry to the queue's open batch, or starts a new batch. Returns the entry's id within the batch, and
-    /// the batch's request.
+    /// the future that sends the batch, which all its callers share. That future yields `None` without sending anything
+    /// if no second entry has joined, and the caller then sends its entry alone.
     fn join(&self, client: &Client, url: &str, entry: &Entry) -> (String, Shared<Request>) {
         let mut batches = lock(&self.0);
         let mut entry = entry.clone();
+
+        // Join the newest batch if a caller still waits for it, it has not been sent (`entries` is `Some`), and it has
+        // room.
         if let Some(batch) = batches.get(url)
             && let Some(request) = batch.request.as_ref().and_then(WeakShared::upgrade)
             && let Some(entries) = &mut *lock(&batch.entries)
@@ -77,12 +81,14 @@ impl Batches {
         let gathered = Arc::clone(&entries);
         let builder = client.send_message_batch().queue_url(url);
         let request = async move {
+            // Wait a moment for more entries. Taking them closes the batch.
             sleep(LINGER).await;
             let entries = lock(&gathered).take().filter(|entries| entries.len() > 1)?;
             let answer = Box::pin(builder.set_entries(Some(entries)).send()).await;
             Some(answer.map(Arc::new).map_err(Arc::new))
         };
 
+        // Store only a weak reference, so that the request is cancelled if all its callers are dropped.
         let shared = request.boxed().shared();
         let request = shared.downgrade();
         batches.insert(url.to_owned(), Batch { entries, request });
