@@ -32,12 +32,15 @@ use crate::failure::Failure;
 use crate::report::Report;
 use crate::url::{self, Options};
 
+/// Checks the command's arguments, connects to the database if the command needs one, and runs the command. Returns its
+/// output for `main` to print.
 pub(crate) async fn run(cli: Cli) -> Result<Report, Failure> {
     // Commands and checks that need no database come first.
     match &cli.command {
         Command::Schema { database, part } => return schema::run(*database, part, cli.global.url.as_deref()),
         Command::Completions { shell } => return completions::run(*shell),
         Command::Man { directory } => return man::run(directory.as_deref()),
+        // The remaining arms only validate arguments, so that a mistake is reported before we connect.
         Command::Console(args) => drop(console::access(args)?),
         Command::Dead(action) => dead::check(action, cli.global.json)?,
         Command::Outbox(action) => outbox::check(action, cli.global.json)?,

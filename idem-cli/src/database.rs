@@ -58,7 +58,7 @@ impl<DB: Backend> Database<DB> {
         move |error| explain::statement_error(&*error.into(), &self.target, rights)
     }
 
-    /// Fails if the claims table is missing or out of date.
+    /// Returns a description of the tables of claims. Fails if `processed_messages` is missing or out of date.
     pub(crate) async fn require_claims(&self) -> Result<Shape, Failure> {
         let shape = self.operator.shape().await.map_err(self.explain(READ_CLAIMS))?;
         let migrate = "run `idem migrate`, which changes no rows; `idem schema` prints the SQL";
@@ -70,6 +70,7 @@ impl<DB: Backend> Database<DB> {
             return Err(Failure::new(Code::NoTable, what).remedy(migrate));
         }
 
+        // Every version of idem has created these three columns, so a table without one belongs to something else.
         let lacks = &shape.missing_columns;
         if let Some(column) = lacks
             .iter()

@@ -40,6 +40,8 @@ pub(crate) fn connect_error(error: &sqlx::Error, target: &Target) -> Failure {
     }
 }
 
+/// Explains why the database did not accept a connection, with a remedy where one is known. `refusal` is the kind of
+/// error, if it was recognized, and `why` is the error's own text.
 fn refused_connection(refusal: Option<Refusal>, why: &str, target: &Target) -> Failure {
     let name = target.kind.name();
     let place = &target.place;
@@ -70,6 +72,7 @@ fn refused_connection(refusal: Option<Refusal>, why: &str, target: &Target) -> F
         Some(Refusal::NotADatabase) => Failure::no_connection(format!("`{place}` is not a SQLite database: {why}"))
             .remedy("correct the path in --url or DATABASE_URL"),
         _ => {
+            // The cause is unknown. For SQLite, we can at least tell whether the file exists.
             if target.kind != Kind::Sqlite {
                 return Failure::no_connection(format!("{name} at {place}: {why}"));
             }
@@ -87,6 +90,7 @@ fn refused_connection(refusal: Option<Refusal>, why: &str, target: &Target) -> F
     }
 }
 
+/// Explains a network error between this program and the database, with a remedy.
 fn io_error(error: &std::io::Error, target: &Target) -> Failure {
     let name = target.kind.name();
     let place = &target.place;
@@ -117,7 +121,8 @@ fn io_error(error: &std::io::Error, target: &Target) -> Failure {
     }
 }
 
-/// Explains why a statement failed. `rights` is what the command needs.
+/// Explains why a statement failed. `rights` names the privileges that the command needs, for the hint after a
+/// "permission denied".
 pub(crate) fn statement_error(error: &(dyn Error + 'static), target: &Target, rights: &'static str) -> Failure {
     // Prefer the doctor's report, which has the cause and its remedy. The database's error is only a symptom.
     if let Some(idem::Error::Unfit { report, .. }) = chain(error).find_map(|error| error.downcast_ref()) {
@@ -142,6 +147,7 @@ pub(crate) fn statement_error(error: &(dyn Error + 'static), target: &Target, ri
     };
 
     let Some(database) = database else {
+        // The database has not answered with an error, so the connection may be at fault.
         return match found {
             Some(sqlx::Error::Io(io)) => io_error(io, target),
             Some(sqlx::Error::PoolTimedOut) => {

@@ -25,6 +25,7 @@ fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => {
             terminal::print_usage(&error);
+            // clap also returns `--help` and `--version` as errors. Those go to stdout, and count as success.
             let code = if error.use_stderr() { Code::Usage } else { Code::Done };
             return code.into();
         }
@@ -50,6 +51,8 @@ fn main() -> ExitCode {
         Ok(code) => code.into(),
         Err(failure) => {
             terminal::complain(&failure);
+
+            // Print where in the source the failure was built. Tests use this to check that they provoke each one.
             if std::env::var_os("IDEM_DEBUG").is_some() {
                 terminal::note(format_args!("[{}]", failure.place));
             }

@@ -95,6 +95,8 @@ fn is_name(scheme: &str) -> bool {
     scheme.len() <= 16 && scheme.chars().all(|c| c.is_ascii_alphanumeric())
 }
 
+/// Parses a database URL into sqlx's options. Also returns a `Target`, which names the database in messages without
+/// revealing the password.
 pub(crate) fn parse(url: Option<&str>) -> Result<(Target, Options), Failure> {
     let kind = kind(url)?;
     let url = url.unwrap_or_default().trim();
@@ -113,9 +115,11 @@ pub(crate) fn parse(url: Option<&str>) -> Result<(Target, Options), Failure> {
         return Err(Failure::usage("the database URL lacks `//` after its scheme").remedy(FORMS));
     };
 
+    // Refuse a password with an unescaped `/`, `?` or `#`, part of which would be shown as the database's name.
     check_password(rest)?;
     if kind == Kind::Postgres {
         let options = PgConnectOptions::from_str(url).map_err(|fault| malformed(&fault))?;
+        // Remove the brackets around an IPv6 address, which sqlx would otherwise include in the look-up.
         let options = match in_brackets(options.get_host()) {
             Some(address) => options.clone().host(address),
             None => options,

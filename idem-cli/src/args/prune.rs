@@ -121,6 +121,7 @@ impl WindowArgs {
     /// Fails if claims have a finite retention period, but no `--redelivery` applies to them. Without it, we cannot
     /// check that they are kept long enough.
     fn every_window_has_its_redelivery(&self) -> Result<(), Failure> {
+        // A `--redelivery` without a consumer's name is the default, and applies to all consumers.
         let has_default = self.redelivery.iter().any(|(name, _)| name.is_none());
         let is_covered = |consumer: &str| {
             has_default
@@ -130,6 +131,7 @@ impl WindowArgs {
                     .any(|(name, _)| name.as_deref() == Some(consumer))
         };
 
+        // List each retention period with the option's text for the error message, and its consumer if it names one.
         let default = self.retain.map(|retain| ("--retain ".to_owned(), None, retain));
         let named = |option: &'static str, list: &[(String, Retain)]| {
             list.iter()

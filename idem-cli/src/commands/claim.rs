@@ -109,7 +109,10 @@ fn key(args: &ClaimArgs) -> String {
     }
 }
 
+/// Looks up the claims of a consumer and key, in the plain table of claims and in the one with daily partitions. If
+/// there is none, the result has hints at what the user may have meant.
 pub(super) async fn find<DB: Backend>(database: &Database<DB>, args: &ClaimArgs) -> Result<Lookup, Failure> {
+    // Fail if the table of claims is missing or out of date. `shape` says which tables exist.
     let shape = database.require_claims().await?;
     let operator = &database.operator;
     let explain = database.explain(READ_CLAIMS);
@@ -131,7 +134,8 @@ pub(super) async fn find<DB: Backend>(database: &Database<DB>, args: &ClaimArgs)
     Ok(found)
 }
 
-/// Suggests claims with a similar consumer or key, at the cost of a few look-ups.
+/// Returns hints for a claim that was not found: a consumer with a similar name, another consumer that has the key, or
+/// another spelling of the key. This costs a few look-ups for each consumer.
 async fn hints<DB: Backend>(operator: &Operator<DB>, shape: &Shape, wanted: &Lookup) -> sqlx::Result<Vec<String>> {
     const CONSUMERS: usize = 50;
     let mut hints = Vec::new();
@@ -146,6 +150,7 @@ async fn hints<DB: Backend>(operator: &Operator<DB>, shape: &Shape, wanted: &Loo
     if consumers.is_empty() {
         hints.push("the table is empty: is it the right database?".to_owned());
     } else if !is_known && consumers.len() < CONSUMERS {
+        // The list of consumers is complete, and the requested one is not in it.
         let mut hint = format!(
             "the consumer `{}` has no claims, but these do: {}",
             text::shown(&wanted.consumer),
@@ -159,6 +164,8 @@ async fn hints<DB: Backend>(operator: &Operator<DB>, shape: &Shape, wanted: &Loo
 
     // Sort the requested consumer to the front, so that the hints about it are shown first.
     consumers.sort_by_key(|consumer| *consumer != wanted.consumer);
+
+    // Look for the key under each other consumer, and for its other spellings under every consumer.
     let variants = variants(&wanted.key);
     for consumer in &consumers {
         let mut candidates = Vec::new();
@@ -184,11 +191,13 @@ async fn hints<DB: Backend>(operator: &Operator<DB>, shape: &Shape, wanted: &Loo
 /// Returns other forms in which the key may be stored, each with a description for the hint.
 fn variants(key: &str) -> Vec<(String, &'static str)> {
     let mut variants = Vec::new();
+    // A business key is stored with a leading `|`.
     match key.strip_prefix('|') {
         Some(plain) => variants.push((plain.to_owned(), "it as a message's key, not as a business key")),
         None => variants.push((format!("|{key}"), "it as a business key (--business)")),
     }
 
+    // `|` separates the parts of a composite key, so within one part it is stored with a backslash.
     let escaped = key.replace('\\', "\\\\").replace('|', "\\|");
     if escaped != key {
         variants.push((escaped, "it as a single text, with a `\\` before each `|` and `\\`"));
@@ -206,7 +215,7 @@ fn variants(key: &str) -> Vec<(String, &'static str)> {
     variants
 }
 
-/// The claims, one property per line.
+/// Formats the claims that were found, with one property per line and a blank line between two claims.
 pub(super) fn text(found: &Lookup) -> String {
     let mut out = String::new();
     for claim in &found.claims {
@@ -214,6 +223,7 @@ pub(super) fn text(found: &Lookup) -> String {
             writeln!(out, "{name:<13} {value}").ok();
         };
         line("consumer", &text::shown(&claim.consumer));
+        // A business key is stored with a leading `|`.
         match claim.key.strip_prefix('|') {
             Some(key) => line("business key", &text::shown(key)),
             None => line("key", &text::shown(&claim.key)),
@@ -223,6 +233,7 @@ pub(super) fn text(found: &Lookup) -> String {
             claim.processed_at.rfc3339.replacen('T', " ", 1).trim_end_matches('Z'),
             text::age(claim.processed_at.age_seconds)
         );
+        // The label depends on the claim's state, as in "processed at" or "discarded at".
         line(event(claim), &processed);
         if let Some(day) = &claim.day {
             line("day", &format!("{day} (table {})", claim.table.name()));
@@ -237,6 +248,7 @@ pub(super) fn text(found: &Lookup) -> String {
             line("state", &state);
         }
         if claim.state == State::GivenUp {
+            // The message was dead-lettered, so show the command that lists its dead letters.
             line("letters", &list_letters(claim));
         }
         if let Some(fingerprint) = &claim.fingerprint {

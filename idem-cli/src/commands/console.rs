@@ -20,6 +20,8 @@ pub(super) fn access(args: &ConsoleArgs) -> Result<Access, Failure> {
     Ok(access)
 }
 
+/// Runs `idem console`: serves the web console, and prints its link. It runs until the process is stopped, and returns
+/// only with an error.
 pub(super) async fn run<DB: Backend>(
     database: &Database<DB>,
     args: &ConsoleArgs,

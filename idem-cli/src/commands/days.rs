@@ -33,6 +33,8 @@ pub(super) fn require_postgres<DB: Backend>(database: &Database<DB>) -> Result<&
     pool.ok_or_else(|| only_postgres(database.target.kind))
 }
 
+/// Runs `idem days`, which lists, creates or drops the daily partitions of PostgreSQL's table of claims. Without an
+/// action, it lists them.
 pub(super) async fn run<DB: Backend>(
     database: &Database<DB>,
     action: Option<DayAction>,
@@ -40,7 +42,7 @@ pub(super) async fn run<DB: Backend>(
     ahead: Option<u16>,
 ) -> Result<Report, Failure> {
     let days = Days::new(require_postgres(database)?);
-    let number = match action.unwrap_or(DayAction::List) {
+    let newly_created = match action.unwrap_or(DayAction::List) {
         DayAction::List => None,
         DayAction::Create { again_from } => Some(create(database, retain, ahead, again_from).await?),
         DayAction::DropExpired {
@@ -52,10 +54,12 @@ pub(super) async fn run<DB: Backend>(
         }
     };
 
+    // After `list` and `create`, show the partitions. `removed` has the days that were dropped or detached out of
+    // order, and `gone` warns that their messages are refused.
     let listed = list(database).await?;
     let removed = days.removed().await.map_err(database.explain(RIGHTS))?;
     let removed: Vec<String> = removed.iter().map(ToString::to_string).collect();
-    let text = match number {
+    let text = match newly_created {
         Some(number) => format!("{}\n{}{}", created(number), text(&listed), gone(&removed)),
         None if listed.is_empty() && !removed.is_empty() => gone(&removed),
         None => text(&listed) + &gone(&removed),
@@ -64,7 +68,7 @@ pub(super) async fn run<DB: Backend>(
     let document = Document {
         listed: DayList(listed),
         removed,
-        created: number,
+        created: newly_created,
         dropped: None,
     };
     Report::new(text, &document)
@@ -122,6 +126,8 @@ fn window(retain: Option<Retain>, redelivery: Option<Duration>) -> Result<Retain
     Ok(retain)
 }
 
+/// Drops the daily partitions that are past their retention period, and reports which. Asks for confirmation unless
+/// `yes` is set. With `dry_run`, only says what it would drop.
 async fn drop_expired<DB: Backend>(
     database: &Database<DB>,
     days: &Days,
@@ -133,6 +139,8 @@ async fn drop_expired<DB: Backend>(
     let expired: Vec<String> = expired.iter().map(|day| day.day.to_string()).collect();
     let named = |days: &[String]| format!("{}: {}", text::count(days.len() as u64, "day", "days"), days.join(", "));
     let what = named(&expired);
+
+    // Builds the output from the remaining partitions, the dropped days, and the text for people.
     let report = |days, dropped: Vec<String>, text: String| {
         let document = Document {
             listed: DayList(days),
@@ -163,6 +171,8 @@ async fn drop_expired<DB: Backend>(
     }
 
     days.drop_expired().await.map_err(database.explain(RIGHTS))?;
+
+    // Report the days that are really gone, which may differ from those that had expired before the prompt.
     let kept = list(database).await?;
     let is_gone = |day: &&DayTable| kept.iter().all(|kept| kept.table != day.table);
     let dropped: Vec<String> = before.iter().filter(is_gone).map(|day| day.day.clone()).collect();

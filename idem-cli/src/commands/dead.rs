@@ -21,8 +21,9 @@ use letters::Letters;
 
 pub(super) use letters::expired;
 
-/// Finds the mistakes in the arguments that need no database.
+/// Finds the mistakes in the arguments of `idem dead` that can be found without a database.
 pub(super) fn check(action: &DeadAction, is_json: bool) -> Result<(), Failure> {
+    // Check the options of `show` and `replay`. The remaining checks only concern commands that change dead letters.
     let (verb, planned, change) = match action {
         DeadAction::Show(args) if args.payload && is_json => {
             return Err(not_as_json(&format!("idem dead show {}", args.id)));
@@ -42,12 +43,15 @@ pub(super) fn check(action: &DeadAction, is_json: bool) -> Result<(), Failure> {
             .remedy("name their ids, or add a filter such as --group or --handler, or `--all`"));
     }
 
+    // Refuse a `--state` to which the action does not apply. The hint is added to the library's own advice.
     let hints = [(ObjectionKind::Invalid, "`idem dead list --state archived` lists them")];
     let checked = planned.check(change.filter.state.map(Into::into));
     checked.map_err(|objection| refused(&objection, &hints))
 }
 
+/// Runs a subcommand of `idem dead`.
 pub(super) async fn run<DB: Backend>(database: &Database<DB>, action: DeadAction) -> Result<Report, Failure> {
+    // Name the privileges that the subcommand needs, for the hint after a "permission denied".
     let rights = match action {
         DeadAction::List { .. } | DeadAction::Groups(_) => "SELECT on idem_dead_letters",
         DeadAction::Show(_) => "SELECT on idem_dead_letters, idem_effects and processed_messages",

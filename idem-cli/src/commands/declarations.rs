@@ -18,11 +18,16 @@ const ACCEPT_RIGHTS: &str = "SELECT, INSERT, UPDATE and DELETE on idem_declarati
 const ADOPT_RIGHTS: &str = "SELECT, INSERT, UPDATE and DELETE on idem_declarations, idem_changes, idem_pauses, \
     idem_processes and idem_outbox_blocks, and SELECT on outbox";
 
+/// Runs `idem accept`, which allows a service to start with the named changes to its handlers, although they could make
+/// messages run twice. Prints a line for each change.
 pub(super) async fn accept<DB: Backend>(database: &Database<DB>, args: &AcceptArgs) -> Result<Report, Failure> {
     let applied = actions(database).accept(&args.changes).await;
     let applied = applied.map_err(explain(database.explain(ACCEPT_RIGHTS), &[]))?;
+
+    // Read the changes' descriptions, which a service stores when it tries to start with one.
     let records = Records::read(&database.pool).await;
     let records = records.map_err(database.explain(ACCEPT_RIGHTS))?;
+
     let mut lines = Vec::new();
     let mut changes = Vec::new();
     for (name, (_, disposition)) in args.changes.iter().zip(&applied.items) {
@@ -43,12 +48,16 @@ pub(super) async fn accept<DB: Backend>(database: &Database<DB>, args: &AcceptAr
     Report::new(lines.join("\n") + &unrecorded(&applied), &document)
 }
 
+/// Runs `idem adopt`, which makes a namespace the owner of the handlers and the outbox in this database. Asks for
+/// confirmation unless `--yes` is given.
 pub(super) async fn adopt<DB: Backend>(database: &Database<DB>, args: &AdoptArgs) -> Result<Report, Failure> {
     let actions = actions(database);
     let explain = explain(database.explain(ADOPT_RIGHTS), &[]);
     let plan = actions.plan_adoption(&args.namespace, args.from.as_deref()).await;
     let plan = plan.map_err(&explain)?;
     let consequences = action::sentences(&plan.consequences(), &[]);
+
+    // Builds the output for `--json`. `is_recorded` says whether the change was written to the history.
     let document = |is_recorded: bool| {
         json!({
             "dry_run": args.dry_run,
@@ -69,6 +78,7 @@ pub(super) async fn adopt<DB: Backend>(database: &Database<DB>, args: &AdoptArgs
 
     let mut text = format!("`{}` has adopted them", text::shown(&plan.namespace));
     if args.yes {
+        // No prompt will show the consequences, so print them as the result.
         text = consequences;
     } else {
         let question = format!("Change the owner in {}?", database.target);

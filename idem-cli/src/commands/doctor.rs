@@ -43,6 +43,8 @@ const NO_WINDOWS: Finding<'static> = Finding {
         program",
 };
 
+/// Runs `idem doctor`: checks the database, and prints each finding with its remedy. The exit code is `Code::No` if a
+/// finding is an error. `windows` has the retention periods that were given as options.
 pub(super) async fn run<DB: Backend>(database: &Database<DB>, windows: &WindowArgs) -> Result<Report, Failure> {
     let report = idem::doctor::doctor_with(&database.pool, &windows.windows()?)
         .await
@@ -62,9 +64,11 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, windows: &WindowAr
         })
         .collect();
     if windows.is_empty() {
+        // Tell the user that the retention periods were not checked.
         findings.push(NO_WINDOWS);
     }
 
+    // Start with the version of the tables' format, as `migrate` has stored it.
     let recorded = report
         .format
         .map_or("not recorded".to_owned(), |format| format.to_string());

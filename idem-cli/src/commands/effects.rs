@@ -43,6 +43,8 @@ struct Document<'e> {
     effects: Vec<EntryJson<'e>>,
 }
 
+/// Runs `idem effects list`, which shows the recorded calls to external APIs. Without `--status`, it leaves out the
+/// calls whose message has been processed.
 async fn list<DB: Backend>(database: &Database<DB>, args: &ListArgs) -> Result<Report, Failure> {
     let mut filter = Filter::all();
     if let Some(status) = args.status {

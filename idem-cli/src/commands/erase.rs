@@ -25,6 +25,8 @@ struct Document {
     outcome: Outcome,
 }
 
+/// Runs `idem erase`, which erases the payloads, requests and results that are stored under the given keys. Asks for
+/// confirmation unless `--yes` is given.
 pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &EraseArgs) -> Result<Report, Failure> {
     database.require_claims().await?;
     let actions = actions(database);
@@ -58,6 +60,7 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &EraseArgs) 
     }
 
     let applied = actions.apply_erasure(&mut plan).await.map_err(&explain)?;
+    // `apply_erasure` has updated `plan.found` to what it really erased, which may be nothing by now.
     let erased = if plan.found.is_empty() {
         "nothing".to_owned()
     } else {
@@ -65,6 +68,7 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &EraseArgs) 
     };
 
     let mut text = format!("erased {erased}{}", action::unrecorded(&applied));
+    // With `--yes`, no prompt has shown the consequences, so print them now.
     if args.yes {
         text = format!("{consequences}\n{text}");
     }

@@ -23,6 +23,8 @@ struct Document<'f> {
     outcome: Outcome,
 }
 
+/// Runs `idem forget`, which removes a message's claim, so that its next delivery is processed again. Asks for
+/// confirmation unless `yes` is set. The exit code is `Code::No` if there is no such claim, or if it was not removed.
 pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &ClaimArgs, yes: bool) -> Result<Report, Failure> {
     let found = claim::find(database, args).await?;
     if found.claims.is_empty() {
@@ -35,10 +37,13 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &ClaimArgs, 
         return Ok(Report::new("", &document)?.code(Code::No));
     }
 
+    // The library refuses to remove the claim of a message that has a dead letter. Prepare a hint for that case, with
+    // the command that lists the dead letter.
     let letters = found.claims.first().map(claim::list_letters).unwrap_or_default();
     let hint = format!("`{letters}` shows the dead letter, for `idem dead replay ID` or `idem dead drop ID`");
     let hints = [(ObjectionKind::Conflict, &*hint)];
     let explain = explain(database.explain("SELECT and DELETE on processed_messages"), &hints);
+
     let actions = actions(database);
     let plan = actions.plan_forget(&found.claims).await.map_err(&explain)?;
     let consequences = action::sentences(&plan.consequences(), &[]);
@@ -50,6 +55,8 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &ClaimArgs, 
 
     let applied = actions.apply_forget(&plan).await.map_err(&explain)?;
     let removed = applied.count(Disposition::Done);
+
+    // Say for each claim what became of it.
     let lines = found
         .claims
         .iter()

@@ -56,11 +56,13 @@ impl<'r> From<&'r Record> for RecordJson<'r> {
     }
 }
 
+/// Runs `idem history`: lists up to `limit` changes that operators have made, optionally only those to one key.
 pub(super) async fn run<DB: Backend>(
     database: &Database<DB>,
     key: Option<String>,
     limit: u32,
 ) -> Result<Report, Failure> {
+    // Also search for it as a business key, which is stored with a leading `|`.
     let keys: Vec<String> = key.into_iter().flat_map(|key| [format!("|{key}"), key]).collect();
     let records = actions(database).history(&keys, limit).await;
     let Some(records) = records.map_err(database.explain("SELECT on idem_history"))? else {

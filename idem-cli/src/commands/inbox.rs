@@ -76,6 +76,8 @@ fn handler(consumer: Option<&str>) -> String {
     consumer.map_or_else(|| "(all)".to_owned(), text::shown)
 }
 
+/// Builds the output of `idem inbox status`, with a row for each group of waiting messages. `replicas` has what the
+/// running processes report about themselves.
 fn status(groups: &[Group], replicas: &Replicas) -> Result<Report, Failure> {
     let mut table = text::Table::new(&[
         ("inbox", Align::Left),
@@ -86,6 +88,7 @@ fn status(groups: &[Group], replicas: &Replicas) -> Result<Report, Failure> {
     ]);
     let mut document = Vec::new();
     for group in groups {
+        // Find out whether these messages wait because their handler is paused, or because no process runs it.
         let obstacle = obstacle(replicas, &group.queue, group.handler.as_deref());
         table.row([
             text::shown(&group.queue),
@@ -113,6 +116,8 @@ fn status(groups: &[Group], replicas: &Replicas) -> Result<Report, Failure> {
     Report::new(text, &json!({ "groups": document }))
 }
 
+/// Builds the output of `idem inbox list`, with a row for each waiting message. `replicas` has what the running
+/// processes report about themselves.
 fn list(entries: &[Entry], has_more: bool, replicas: &Replicas) -> Result<Report, Failure> {
     let mut table = text::Table::new(&[
         ("position", Align::Right),
@@ -127,7 +132,9 @@ fn list(entries: &[Entry], has_more: bool, replicas: &Replicas) -> Result<Report
     let mut document: Vec<Value> = Vec::new();
     for entry in entries {
         let due = entry.due.map(text::rfc3339);
+        // Find out whether the message waits because its handler is paused, or because no process runs it.
         let obstacle = obstacle(replicas, &entry.queue, entry.handler.as_deref());
+        // Name the handler whose earlier message blocks this one's key, or else show the last error.
         let reason = match &entry.held_up_by {
             Some(holder) => format!("held up by `{}`", text::shown(holder)),
             None => entry.error.as_deref().map(text::shown).unwrap_or_default(),
@@ -167,6 +174,9 @@ fn list(entries: &[Entry], has_more: bool, replicas: &Replicas) -> Result<Report
     Report::new(text, &json!({ "messages": document, "has_more": has_more }))
 }
 
+/// Runs `idem inbox run` or `idem inbox drop`, which make waiting messages due now or delete them. Asks for
+/// confirmation unless `--yes` is given. The exit code is `Code::No` if a message changed in the meantime, and was
+/// skipped.
 async fn change<DB: Backend>(
     database: &Database<DB>,
     change: Change,
@@ -187,6 +197,7 @@ async fn change<DB: Backend>(
         outcome,
     };
 
+    // Prepare a note on the messages that match the filter, but are in a state to which the action does not apply.
     let spared: Vec<String> = plan
         .spared
         .iter()

@@ -49,6 +49,8 @@ pub(super) fn run(directory: Option<&Path>) -> Result<Report, Failure> {
             Failure::new(Code::Failed, what).remedy("name a directory that you may write to")
         })?;
     let text = format!("{} man pages written to {}", pages.len(), directory.display());
+
+    // The pages are in their files now, so the JSON only lists their names.
     for page in &mut pages {
         page.text.clear();
     }

@@ -40,6 +40,8 @@ pub(super) struct Features {
 const RIGHTS: &str = "permission to create tables and indexes (PostgreSQL: CREATE on the schema, and to upgrade an \
     existing table, its ownership)";
 
+/// Runs `idem migrate`: creates or upgrades the table of claims, and reports what has changed. `by_day` also creates
+/// PostgreSQL's daily partitions, and `features` selects further tables.
 pub(super) async fn run<DB: Backend>(
     database: &Database<DB>,
     by_day: bool,
@@ -49,6 +51,7 @@ pub(super) async fn run<DB: Backend>(
         super::days::require_postgres(database)?;
     }
 
+    // Compare the table's columns and index before and after migrating. No columns before means that it was missing.
     let before = database.operator.shape().await.map_err(database.explain(RIGHTS))?;
     idem::migrate(&database.pool).await.map_err(database.explain(RIGHTS))?;
     let after = database.operator.shape().await.map_err(database.explain(RIGHTS))?;
@@ -65,9 +68,12 @@ pub(super) async fn run<DB: Backend>(
         added.push("the pruner's index".to_owned());
     }
 
-    let left = idem::doctor::left_by_migrate(&database.pool).await;
-    let left = left.map_err(database.explain(RIGHTS))?;
-    let warnings: Vec<String> = left.iter().map(ToString::to_string).collect();
+    // Ask the doctor what `migrate` could not fix.
+    let remaining_problems = idem::doctor::left_by_migrate(&database.pool).await;
+    let remaining_problems = remaining_problems.map_err(database.explain(RIGHTS))?;
+    let warnings: Vec<String> = remaining_problems.iter().map(ToString::to_string).collect();
+
+    // Sum the result up twice: in one word for the JSON, and in a phrase for the text.
     let (table, done) = if before.columns.is_empty() {
         ("created", "created".to_owned())
     } else if added.is_empty() && warnings.is_empty() {
@@ -119,11 +125,13 @@ async fn side_tables<DB: Backend>(pool: &Pool<DB>, features: Features) -> Result
     if features.outbox {
         idem::Outbox::new(pool).migrate().await?;
         let names = idem::sql::OUTBOX_TABLES.iter().map(|table| table.name);
+        // The outbox shares a table with the dead letters. List it only once.
         tables.retain(|name| names.clone().all(|shared| shared != *name));
         tables.extend(names);
     }
 
     if features.inbox {
+        // All inboxes share one table, so the inbox's name does not matter here.
         idem::inbox::Queue::new(pool, "").migrate().await?;
         tables.push(idem::sql::INBOX_TABLE.name);
     }

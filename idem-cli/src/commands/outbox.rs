@@ -16,8 +16,9 @@ use crate::report::Report;
 
 use events::Events;
 
-/// Finds the mistakes in the arguments that need no database.
+/// Finds the mistakes in the arguments of `idem outbox` that can be found without a database.
 pub(super) fn check(action: &OutboxAction, is_json: bool) -> Result<(), Failure> {
+    // Check the options of `show`. The remaining checks only concern commands that change events.
     let (change, args) = match action {
         OutboxAction::Show {
             position,
@@ -36,6 +37,7 @@ pub(super) fn check(action: &OutboxAction, is_json: bool) -> Result<(), Failure>
             .remedy("name their positions, or add a filter such as --topic or --state, or `--all`"));
     }
 
+    // Refuse a `--state` to which the action does not apply. The hint is added to the library's own advice.
     let hint = match change {
         EventAction::Resend => "write `--state sent`",
         _ => "write `--state dead`",
@@ -45,7 +47,9 @@ pub(super) fn check(action: &OutboxAction, is_json: bool) -> Result<(), Failure>
     checked.map_err(|objection| refused(&objection, &[(ObjectionKind::Invalid, hint)]))
 }
 
+/// Runs a subcommand of `idem outbox`.
 pub(super) async fn run<DB: Backend>(database: &Database<DB>, action: OutboxAction) -> Result<Report, Failure> {
+    // Name the privileges that the subcommand needs, for the hint after a "permission denied".
     let rights = match action {
         OutboxAction::Status | OutboxAction::List { .. } | OutboxAction::Show { .. } => {
             "SELECT on outbox, idem_outbox_blocks, idem_outbox_sent and idem_leases"
@@ -68,6 +72,7 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, action: OutboxActi
             sent,
             payload,
         } => read::show(&events, position, sent, payload).await,
+        // The last argument skips the confirmation, which a retry never needs.
         OutboxAction::Retry(args) => change::run(&events, EventAction::Retry, &args, true).await,
         OutboxAction::Drop(args) => change::run(&events, EventAction::Drop, &args.change, args.yes).await,
         OutboxAction::Resend(args) => change::run(&events, EventAction::Resend, &args.change, args.yes).await,

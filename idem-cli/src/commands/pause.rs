@@ -72,11 +72,15 @@ fn report(args: &PauseArgs, result: &str, applied: &Applied) -> Result<Report, F
 
 /// Finds the consumer that the arguments name. Fails with a list of choices if none or several match.
 async fn find<DB: Backend>(database: &Database<DB>, args: &PauseArgs) -> Result<Address, Failure> {
+    // A consumer is identified by its address: its service, name and queue. Take those that processes report, and those
+    // that are paused, so that a pause can be lifted although its process is gone.
     let replicas = Replicas::read(&database.pool).await.map_err(database.explain(RIGHTS))?;
     let reported = replicas.consumers(&[]).into_iter().map(|summary| summary.address);
     let known: BTreeSet<Address> = reported
         .chain(replicas.pauses.into_iter().map(|pause| pause.address))
         .collect();
+
+    // `--service` and `--queue` only have to match if they are given.
     let fits = |wanted: &Option<String>, actual: &String| wanted.as_ref().is_none_or(|wanted| wanted == actual);
     let is_meant = |address: &&Address| {
         address.consumer == args.consumer && fits(&args.service, &address.service) && fits(&args.queue, &address.queue)

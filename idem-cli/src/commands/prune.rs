@@ -53,8 +53,11 @@ const RIGHTS: &str = "SELECT and DELETE on processed_messages, and UPDATE to loc
     partitions, also ownership of processed_messages_by_day; with side tables, also SELECT, UPDATE and DELETE on \
     idem_attempts, idem_dead_letters and idem_effects";
 
+/// Runs `idem prune`: removes the rows that are past their retention period, in chunks, and reports the totals. The
+/// exit code says whether another pruner was running, or the user pressed Ctrl-C.
 pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &PruneArgs) -> Result<Report, Failure> {
     let shape = database.require_claims().await?;
+    // Refuse a probable typo in a consumer's name, which could get the intended consumer's claims removed too early.
     names::check(&shape, database, args).await?;
     let pruner = pruner(&database.pool, args)?;
     let explain = |error| explain(error, database, args);
@@ -67,6 +70,8 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &PruneArgs) 
     let allowed = database.operator.check_right_to_delete().await;
     allowed.map_err(database.explain(RIGHTS))?;
     let progress = Progress::start(&pruner).await;
+
+    // After each chunk, update the progress bar, and keep the totals in `seen` in case the run ends early.
     let seen = Arc::new(Mutex::new(Pruned::default()));
     let stop = Arc::new(Stop::default());
     let pruner = pruner.on_progress({
@@ -82,6 +87,7 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &PruneArgs) 
         }
     });
 
+    // `asked_for` completes at the end of the chunk in which Ctrl-C was pressed, or at once on a second press.
     let ended = tokio::select! {
         ended = pruner.run_once() => Some(ended),
         () = stop.asked_for(&progress) => None,
@@ -95,11 +101,13 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &PruneArgs) 
             Ok(report(&totals, false)?.code(code))
         }
         Some(Err(error)) => {
+            // The earlier chunks are committed, so say what they removed.
             if so_far.claims + so_far.letters > 0 {
                 terminal::note(totals(&so_far));
             }
             Err(explain(error))
         }
+        // The user interrupted the run.
         None => Ok(report(&so_far, true)?.code(Code::Interrupted)),
     }
 }
@@ -129,6 +137,8 @@ fn pruner<DB: Backend>(pool: &Pool<DB>, args: &PruneArgs) -> Result<Pruner<DB>, 
     Ok(pruner)
 }
 
+/// Turns the pruner's error into a message with a remedy. An error in writing the archive file gets advice about that
+/// file, and any other is explained as a database error.
 fn explain<DB: Backend>(error: PruneError, database: &Database<DB>, args: &PruneArgs) -> Failure {
     match (&error, &args.archive) {
         (PruneError::Archive(why), Some(file)) => Failure::new(
@@ -200,6 +210,8 @@ struct Totals<'p> {
     below_record: &'p [String],
 }
 
+/// Builds the output of `idem prune` from its totals, with notes on what it could not remove. `is_interrupted` says
+/// whether the user stopped it with Ctrl-C.
 fn report(pruned: &Pruned, is_interrupted: bool) -> Result<Report, Failure> {
     let document = Totals {
         claims: pruned.claims,
@@ -249,6 +261,7 @@ fn report(pruned: &Pruned, is_interrupted: bool) -> Result<Report, Failure> {
         );
     }
 
+    // These consumers were given a shorter retention period than the one that their handler stored in the database.
     if !pruned.below_record.is_empty() {
         text = format!(
             "{text}\n{} the window for {} is shorter than the one that the handler declares, so its messages can take \

@@ -16,6 +16,8 @@ struct Document<'s> {
     sql: &'s str,
 }
 
+/// Runs `idem schema`, which prints the SQL that creates idem's tables. `part` selects the tables. Without `kind`, the
+/// URL's scheme says which database the SQL is for.
 pub(super) fn run(kind: Option<Kind>, part: &SchemaArgs, url: Option<&str>) -> Result<Report, Failure> {
     let kind = match kind {
         Some(kind) => kind,
@@ -26,6 +28,7 @@ pub(super) fn run(kind: Option<Kind>, part: &SchemaArgs, url: Option<&str>) -> R
         None => url::kind(url)?,
     };
 
+    // Choose this database's SQL: the table of claims, its upgrade, its archive, and a function for any other table.
     let (claims, upgrade, archive, create): (_, _, _, fn(&SideTable) -> String) = match kind {
         Kind::Postgres => (
             sql::POSTGRES,
@@ -48,6 +51,7 @@ pub(super) fn run(kind: Option<Kind>, part: &SchemaArgs, url: Option<&str>) -> R
     } else if part.archive {
         statements.push(archive.to_owned());
     } else if part.service || statements.is_empty() {
+        // The table of claims is the default, and comes first among a service's tables.
         statements.insert(0, claims.to_owned());
     }
 

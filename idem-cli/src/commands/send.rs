@@ -28,6 +28,8 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &SendArgs) -
     Report::new(text, &json!({ "inbox": args.inbox, "id": args.id }))
 }
 
+/// Builds the inbox's row for `idem send`, with the payload from the command line or from a file. The error says what
+/// is wrong with the arguments.
 fn message(args: &SendArgs) -> Result<NewRow, String> {
     let mut payload = args.payload.clone().unwrap_or_default().into_bytes();
     if let Some(path) = &args.file {
@@ -46,6 +48,8 @@ fn message(args: &SendArgs) -> Result<NewRow, String> {
     }
 
     let message = NewRow::message(&args.inbox, &args.id, event).map_err(|error| error.to_string())?;
+
+    // Catch invalid JSON now, before it becomes a dead letter. A leading byte order mark is allowed.
     if args.content_type == "application/json" {
         let json = payload.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&payload);
         let parsed = serde_json::from_slice::<serde::de::IgnoredAny>(json);

@@ -84,6 +84,8 @@ impl Serialize for ConsumerJson<'_> {
     }
 }
 
+/// Runs `idem status`, which shows what needs attention, the running processes, and each consumer's claims. Claims are
+/// counted if `exact` is set, and estimated if `estimate` is. Otherwise the table's size decides.
 pub(super) async fn run<DB: Backend>(database: &Database<DB>, exact: bool, estimate: bool) -> Result<Report, Failure> {
     let effort = if exact {
         Effort::Exact
@@ -101,6 +103,8 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, exact: bool, estim
     }
 
     let now = operator.now().await.map_err(explain)?;
+
+    // `reported` is what the running processes say about themselves, and `declared` has the handlers' stored settings.
     let document = Document {
         database: database.target.kind.id(),
         now,
@@ -119,6 +123,8 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, exact: bool, estim
     Report::new(text(&head, &document), &document)
 }
 
+/// Formats the output of `idem status` below the line `head`: what needs attention, the processes, the handlers'
+/// settings, and each table of claims. Writing to a `String` cannot fail, so those results are ignored.
 fn text(head: &str, document: &Document) -> String {
     let mut out = format!("{head}\n");
     document
@@ -141,6 +147,8 @@ fn text(head: &str, document: &Document) -> String {
     out
 }
 
+/// Writes the size of one table of claims, and a row of figures for each consumer. `~` marks an estimate, and `?` a
+/// figure that is unknown.
 fn write_table(out: &mut String, status: &Status, document: &Document) -> std::fmt::Result {
     let about = if status.is_estimate { "~" } else { "" };
     let number = |number: Option<u64>| match number {
@@ -202,6 +210,8 @@ fn write_table(out: &mut String, status: &Status, document: &Document) -> std::f
     }
 
     write!(out, "{table}")?;
+
+    // Add the counts of dead-lettered and discarded claims, if there are any.
     write_states(out, &status.consumers, number)
 }
 

@@ -82,6 +82,9 @@ impl fmt::Display for Table {
         let widths: Vec<usize> = (0..self.columns.len()).map(|column| self.width(column)).collect();
         let names: Vec<String> = self.columns.iter().map(|(name, _)| (*name).to_owned()).collect();
         let room = terminal::columns(&std::io::stdout()).unwrap_or(usize::MAX);
+
+        // If the columns do not fit the terminal, print them in several blocks, one below the other. A block is a list
+        // of column indexes, and always starts with the first column.
         for (number, block) in blocks(&widths, room).iter().enumerate() {
             let line = |row: &[String]| {
                 let cells = block
@@ -93,6 +96,9 @@ impl fmt::Display for Table {
                 writeln!(f)?;
             }
             writeln!(f, "{}", terminal::paint(terminal::BOLD, &line(&names)))?;
+
+            // Skip the rows that are empty in this block, such as the further lines of a cell that is wrapped in
+            // another.
             for line in self.rows.iter().map(|row| line(row)).filter(|line| !line.is_empty()) {
                 writeln!(f, "{line}")?;
             }

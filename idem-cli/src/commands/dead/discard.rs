@@ -39,6 +39,8 @@ struct Document<'g> {
     outcome: Outcome,
 }
 
+/// Runs `idem dead drop` or `idem dead archive`: selects the dead letters, asks for confirmation, and discards them.
+/// The exit code is `Code::No` if none matches, or if some were skipped.
 pub(super) async fn run<DB: Backend>(
     letters: &Letters<'_, DB>,
     args: &DiscardArgs,
@@ -50,6 +52,8 @@ pub(super) async fn run<DB: Backend>(
         _ => ("dropped", "Drop", "from"),
     };
 
+    // Plan the action, which changes nothing yet. `groups` summarizes the selection by error, and `document` is the
+    // output for `--json`.
     let actions = actions(letters.database);
     let filter = letters.filter(&change.filter);
     let plan = actions.plan_letters(action, &filter, usize::MAX).await;
@@ -69,6 +73,8 @@ pub(super) async fn run<DB: Backend>(
         return Ok(Report::new("", &document)?.code(Code::No));
     }
 
+    // Mention the given ids that match nothing. Then describe the selection, the consequences, and the calls to
+    // external APIs that these messages have already made.
     note_unmatched(&change.filter, document.selected);
     let selected = count(document.selected);
     let consequences = action::sentences(&plan.consequences(), &plan.warnings());
@@ -91,12 +97,19 @@ pub(super) async fn run<DB: Backend>(
     let applied = actions.apply_letters(&plan, |items| bar.inc(items.len() as u64)).await;
     bar.finish_and_clear();
     let applied = applied.map_err(explain(letters.explain_half_way(done), &[]))?;
+
+    // Count the results. `OutOfTurn` means that an earlier version of the key has to be dealt with first. Any other
+    // dead letter was skipped because someone else had changed it.
     document.discarded = applied.count(Disposition::Done);
     document.out_of_turn = applied.count(Disposition::OutOfTurn);
     document.changed = (applied.items.len() as u64).saturating_sub(document.discarded + document.out_of_turn);
     document.outcome = Outcome::from(&applied);
+
+    // The action may also have been stopped from another process before it reached every dead letter.
     let mut text = outcome(&applied, done) + &jobs::cut_short(&applied, document.selected);
     let is_complete = applied.is_complete() && applied.items.len() as u64 == document.selected;
+
+    // With `--yes`, no prompt has shown the description, so print it now.
     if args.yes && document.discarded > 0 {
         text = format!("{preface}\n{text}");
     }

@@ -62,6 +62,7 @@ async fn find<DB: Backend>(letters: &Letters<'_, DB>, id: i64) -> Result<Job, Fa
 /// Builds the output for these jobs, each a bulk replay or drop. Also returns how many of their dead letters are still
 /// marked for replay.
 async fn report<DB: Backend>(letters: &Letters<'_, DB>, jobs: &[Job], notes: &str) -> Result<(Report, u64), Failure> {
+    // Each job gets a block of text, and a document for `--json`.
     let mut blocks = Vec::new();
     let mut documents = Vec::new();
     let mut marked = 0;
@@ -75,6 +76,8 @@ async fn report<DB: Backend>(letters: &Letters<'_, DB>, jobs: &[Job], notes: &st
             LetterAction::Drop => ("dropped", None),
             LetterAction::Archive => ("archived", None),
         };
+
+        // Each count has its name in the JSON, its label in the text, and its value.
         let counts = [
             ("done", done, progress.done),
             ("failed", "failed again", progress.failed),
@@ -86,14 +89,18 @@ async fn report<DB: Backend>(letters: &Letters<'_, DB>, jobs: &[Job], notes: &st
             ("out_of_turn", "out of order", progress.out_of_turn),
             ("undone", "skipped for an undone effect", progress.undone.len() as u64),
         ];
+
         let state = match (job.state, &job.stopped_by) {
             (_, Some(who)) => format!("stopped by {}", text::shown(who)),
             (JobState::Interrupted, _) => {
                 format!("interrupted; run `idem dead continue {id}` or `idem dead stop {id}`")
             }
+            // `Applied` only means that the job has marked all its dead letters. It is finished once they are replayed.
             (JobState::Applied, _) if progress.marked == 0 => "finished".to_owned(),
             _ => "in progress".to_owned(),
         };
+
+        // The text leaves out the counts that are zero, except for `done`.
         let shown = counts
             .iter()
             .filter(|(field, _, number)| *number > 0 || *field == "done");
@@ -110,6 +117,7 @@ async fn report<DB: Backend>(letters: &Letters<'_, DB>, jobs: &[Job], notes: &st
             error.unwrap_or_default(),
             shown.join(", ")
         ));
+
         let counts: serde_json::Map<_, _> = counts
             .iter()
             .map(|(field, _, number)| ((*field).to_owned(), json!(number)))

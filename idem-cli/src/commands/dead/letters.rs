@@ -51,6 +51,7 @@ impl<DB: Backend> Letters<'_, DB> {
         };
 
         let mut lines = vec![what.to_owned()];
+        // Without `--state`, archived dead letters are left out. Say so if some of them match.
         if args.state.is_none() {
             let archived = self.table.count(&self.filter(args).state(State::Archived)).await;
             if let archived @ 1.. = archived.map_err(self.explain())? {
@@ -61,6 +62,7 @@ impl<DB: Backend> Letters<'_, DB> {
             }
         }
 
+        // If the consumer has no dead letters at all, its name may be misspelled.
         if let Some(consumer) = &args.consumer {
             let groups = self.table.groups(&Filter::all()).await.map_err(self.explain())?;
             let known: BTreeSet<String> = groups.into_iter().map(|group| group.consumer).collect();
@@ -110,10 +112,14 @@ pub(crate) async fn expired<DB: Backend>(database: &Database<DB>, windows: &Wind
             before: Some(Moment::ago(window)),
             ..FilterArgs::default()
         });
+
+        // Count what the pruner would remove. It keeps dead letters that are marked for replay. Unless one is archived,
+        // it also has to be `settled`: no call to an external API may be left unaccounted for.
         for state in [State::Dead, State::Waiting, State::Archived] {
             let due = filter.clone().state(state);
             let due = if state == State::Archived { due } else { due.settled() };
             expired += match letters.table.count(&due).await {
+                // This database has no table of dead letters, so there are none to remove.
                 Err(idem::Error::Letter(LetterError::NoTables(_))) => return Ok(0),
                 count => count.map_err(letters.explain())?,
             };

@@ -18,6 +18,7 @@ struct Document<'l> {
     letters: Vec<LetterJson<'l>>,
 }
 
+/// Runs `idem dead list`: shows up to `limit` matching dead letters, starting after the id `after`.
 pub(super) async fn run<DB: Backend>(
     letters: &Letters<'_, DB>,
     args: &FilterArgs,
@@ -26,6 +27,8 @@ pub(super) async fn run<DB: Backend>(
 ) -> Result<Report, Failure> {
     let filter = letters.filter(args);
     let rest = filter.clone().after(after.unwrap_or(0));
+
+    // Read one extra row, from which `Page::cut` can tell whether another page follows.
     let entries = letters.table.list(&rest, limit.saturating_add(1)).await;
     let mut entries = entries.map_err(letters.explain())?;
     let total = letters.table.count(&filter).await.map_err(letters.explain())?;
@@ -35,6 +38,7 @@ pub(super) async fn run<DB: Backend>(
     };
 
     if total == 0 {
+        // Say that nothing matches, with hints at what the user may have meant.
         return Report::new(letters.none(args).await?, &document);
     }
 
@@ -77,6 +81,7 @@ struct Groups<'g> {
     groups: Vec<GroupJson<'g>>,
 }
 
+/// Runs `idem dead groups`: shows one row for each group of matching dead letters with the same consumer and error.
 pub(super) async fn groups<DB: Backend>(letters: &Letters<'_, DB>, args: &FilterArgs) -> Result<Report, Failure> {
     let groups = letters.table.groups(&letters.filter(args)).await;
     let groups = groups.map_err(letters.explain())?;

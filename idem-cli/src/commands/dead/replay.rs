@@ -37,9 +37,15 @@ const WORKER: &str = "Your program's `Service` or `idem::DeadLetters::worker` re
 
 const NAME_A_FILE: &str = "name a file with the corrected payload, or `-` for stdin";
 
+/// Runs `idem dead replay`: marks the selected dead letters, which a running service then delivers again. With
+/// `--payload`, it first replaces the payload of a single one. The exit code is `Code::No` if none matches, or if some
+/// were skipped.
 pub(super) async fn run<DB: Backend>(letters: &Letters<'_, DB>, args: &ReplayArgs) -> Result<Report, Failure> {
     let change = &args.change;
     let payload = args.payload.as_deref().map(read).transpose()?;
+
+    // Plan the replay, which changes nothing yet. `groups` summarizes the selection by error, and `document` is the
+    // output for `--json`.
     let actions = actions(letters.database);
     let filter = letters.filter(&change.filter);
     let plan = actions
@@ -61,6 +67,7 @@ pub(super) async fn run<DB: Backend>(letters: &Letters<'_, DB>, args: &ReplayArg
         return Ok(Report::new("", &document)?.code(Code::No));
     }
 
+    // Mention the given ids that match nothing, and describe the selection.
     note_unmatched(&change.filter, document.selected);
     let summary = format!(
         "{}\n\n{}",
@@ -73,6 +80,7 @@ pub(super) async fn run<DB: Backend>(letters: &Letters<'_, DB>, args: &ReplayArg
         (None, None) => String::new(),
     };
 
+    // Mark the dead letters. `applied` is `None` after a dry run.
     let applied = match payload.zip(change.filter.ids.first()) {
         Some((payload, id)) => correct(letters, args, *id, &payload).await?,
         None if change.dry_run => None,
@@ -92,10 +100,14 @@ pub(super) async fn run<DB: Backend>(letters: &Letters<'_, DB>, args: &ReplayArg
     document.marked = applied.count(Disposition::Done);
     document.outcome = Outcome::from(&applied);
     let marked = count(document.marked);
+
+    // The replay's progress is tracked as a job, unless the tables for jobs cannot be used.
     let job = applied
         .job
         .map(|id| format!("\n`idem dead jobs {id}` shows the progress, and `idem dead stop {id}` stops it."));
     let job = job.unwrap_or_else(|| action::note(Applied::NO_JOB));
+
+    // The job may have been stopped from another process before it reached every dead letter.
     let is_complete = applied.is_complete() && applied.items.len() as u64 == document.selected;
     let text = format!(
         "{summary}\n\nmarked {marked} for replay{how}{}{}\n{WORKER}{job}",

@@ -40,6 +40,7 @@ struct Header<'c> {
     value: Bytes<'c>,
 }
 
+/// Runs `idem dead show`: describes one dead letter. With `--payload`, it writes only the raw bytes of a payload.
 pub(super) async fn run<DB: Backend>(letters: &Letters<'_, DB>, args: &ShowArgs) -> Result<Report, Failure> {
     let id = args.id;
     let Some(contents) = letters.table.show(id).await.map_err(letters.explain())? else {
@@ -49,6 +50,8 @@ pub(super) async fn run<DB: Backend>(letters: &Letters<'_, DB>, args: &ShowArgs)
 
     let payload = contents.received.payload();
     let headers = contents.received.headers();
+
+    // A copy is another payload that the producer has since sent for the same message.
     let copies = actions(letters.database).copies(id).await.map_err(letters.explain())?;
     if let Some(wanted) = args.copy {
         let copy = copies.iter().find(|copy| copy.id == wanted);
@@ -58,6 +61,7 @@ pub(super) async fn run<DB: Backend>(letters: &Letters<'_, DB>, args: &ShowArgs)
         };
         return Ok(Report::bytes(payload));
     } else if args.payload {
+        // `--original` asks for the payload before an operator corrected it. If nobody did, write the current one.
         let original = if args.original {
             contents.original.as_deref()
         } else {
@@ -66,6 +70,7 @@ pub(super) async fn run<DB: Backend>(letters: &Letters<'_, DB>, args: &ShowArgs)
         return Ok(Report::bytes(original.unwrap_or(payload)));
     }
 
+    // Read the calls to external APIs that were made for this message.
     let effects = letters
         .table
         .effects(&Filter::all().ids([id]).state(contents.letter.state))
@@ -87,12 +92,15 @@ pub(super) async fn run<DB: Backend>(letters: &Letters<'_, DB>, args: &ShowArgs)
         copies: copies.iter().map(RecordJson::from).collect(),
     };
 
+    // The text has one property per line, followed by the payload's first lines.
     Report::new(
         properties(letters, &contents, &effects, &copies) + &beginning(&format!("idem dead show {id}"), payload),
         &document,
     )
 }
 
+/// Formats a dead letter with one property per line. `effects` are the calls to external APIs that were made for its
+/// message, and `copies` are other payloads that the producer has since sent for it.
 fn properties<DB: Backend>(
     letters: &Letters<'_, DB>,
     contents: &Contents,
@@ -131,6 +139,7 @@ fn properties<DB: Backend>(
     line("last failed", &letters.time_and_age(letter.last_at));
     line("group", &letter.group);
     line("error", &letter.error);
+    // Name the other handlers that have already processed this message.
     if !contents.done_by.is_empty() {
         line("done by", &contents.done_by.join(", "));
     }

@@ -24,6 +24,8 @@ struct Document {
     outcome: Outcome,
 }
 
+/// Runs `idem effects settle`, with which an operator records what became of a call to an external API: it happened, it
+/// did not, or it was undone. Asks for confirmation unless `--yes` is given.
 pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &SettleArgs) -> Result<Report, Failure> {
     let key = args.key;
     let settlement = match args.outcome.done.clone() {
@@ -33,6 +35,7 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &SettleArgs)
         None => Settlement::NotDone,
     };
 
+    // If the library refuses the change, the hint for that kind of refusal is added to its message.
     let show = format!("`idem effects show {key}` shows it");
     let hints = [
         (ObjectionKind::Missing, "`idem effects list` shows the keys"),
@@ -41,6 +44,8 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &SettleArgs)
     ];
     let actions = actions(database);
     let explain = explain(database.explain(RIGHTS), &hints);
+
+    // Read the call's record, and check that this outcome is allowed for it.
     let plan = actions.plan_settlement(key).await.map_err(&explain)?;
     plan.check(&settlement)
         .map_err(|objection| refused(&objection, &hints))?;
@@ -53,6 +58,9 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &SettleArgs)
 
     let applied = actions.apply_settlement(&plan, &settlement).await.map_err(&explain)?;
     let mut text = format!("settled {key} as {settlement}{}", action::unrecorded(&applied));
+
+    // Unless the call was undone, say how its message continues. An HTTP request has no dead letter, so for one of
+    // those, the plan's own description is enough.
     if settlement != Settlement::Undone && plan.entry.is_for_request {
         text = format!("{text}\n{}", plan.consequences(&settlement).join("\n"));
     } else if settlement != Settlement::Undone {

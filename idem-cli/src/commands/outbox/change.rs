@@ -61,7 +61,8 @@ struct TopicJson<'p> {
     events: u64,
 }
 
-/// Plans the action, asks for confirmation unless `is_sure` is set, and applies it.
+/// Retries, drops or resends the selected events. Asks for confirmation unless `is_sure` is set. The exit code is
+/// `Code::No` if no event matches, or if some were skipped.
 pub(super) async fn run<DB: Backend>(
     events: &Events<'_, DB>,
     action: EventAction,
@@ -69,6 +70,8 @@ pub(super) async fn run<DB: Backend>(
     is_sure: bool,
 ) -> Result<Report, Failure> {
     let ActionWords { verb, done, no_match } = words(action);
+
+    // Plan the action, which changes nothing yet. `document` is the output for `--json`.
     let actions = actions(events.database);
     let plan = actions
         .plan_events(action, &events.filter(&args.filter), usize::MAX)
@@ -93,6 +96,7 @@ pub(super) async fn run<DB: Backend>(
         return Ok(Report::new("", &document)?.code(Code::No));
     }
 
+    // Mention the given positions that match nothing. `plan.events` is sorted by position.
     let is_unselected = |position: &&i64| plan.events.binary_search_by_key(*position, |event| event.0).is_err();
     for position in args.filter.positions.iter().filter(is_unselected) {
         terminal::note(format_args!("note: no matching event at position {position}"));
@@ -110,6 +114,7 @@ pub(super) async fn run<DB: Backend>(
     }
 
     if !is_sure {
+        // The prompt shows the summary, so take it out of `out`, where it would be printed a second time.
         let question = format!("Really {verb} {selected} in {}?", events.database.target);
         confirm(
             "this command asks for confirmation",

@@ -30,6 +30,7 @@ struct Status {
     schemas_without_relay: u64,
 }
 
+/// Runs `idem outbox status`: shows how many events are waiting or have failed, and whether relays are sending them.
 pub(super) async fn status<DB: Backend>(events: &Events<'_, DB>) -> Result<Report, Failure> {
     let outbox = &events.table;
     let sent = Filter::all().state(State::Sent);
@@ -60,6 +61,7 @@ pub(super) async fn status<DB: Backend>(events: &Events<'_, DB>) -> Result<Repor
         writeln!(out, "{name:<12} {value}").ok();
     }
 
+    // The relays divide the events' keys among themselves in `RANGES` ranges.
     if let unowned @ 1.. = status.ranges_without_owner {
         writeln!(
             out,
@@ -84,6 +86,7 @@ struct ListDocument<'e> {
     events: Vec<EntryJson<'e>>,
 }
 
+/// Runs `idem outbox list`: shows up to `limit` matching events, starting after the position `after`.
 pub(super) async fn list<DB: Backend>(
     events: &Events<'_, DB>,
     args: &EventFilterArgs,
@@ -92,6 +95,8 @@ pub(super) async fn list<DB: Backend>(
 ) -> Result<Report, Failure> {
     let filter = events.filter(args);
     let rest = filter.clone().after(after.unwrap_or(0));
+
+    // Read one extra row, from which `Page::cut` can tell whether another page follows.
     let entries = events.table.list(&rest, limit.saturating_add(1)).await;
     let mut entries = entries.map_err(events.explain())?;
     let total = events.table.count(&filter).await.map_err(events.explain())?;
@@ -155,6 +160,8 @@ async fn find<DB: Backend>(events: &Events<'_, DB>, position: i64, is_sent: bool
     })
 }
 
+/// Runs `idem outbox show`: describes the event at `position`, or with `only_payload` writes just its payload.
+/// `is_sent` looks among the kept copies of sent events, which have their own positions.
 pub(super) async fn show<DB: Backend>(
     events: &Events<'_, DB>,
     position: i64,
@@ -201,6 +208,8 @@ pub(super) async fn show<DB: Backend>(
     }
 
     line("payload", &text::count(event.payload().len() as u64, "byte", "bytes"));
+
+    // The text ends with the payload's first lines, and names this command for seeing the rest.
     let show = show_command(entry.position, entry.state == State::Sent);
     let document = ShowDocument {
         entry: EntryJson::from(entry),

@@ -22,10 +22,13 @@ pub(super) async fn check<DB: Backend>(
         known.extend(names.map_err(database.explain(READ_CLAIMS))?);
     }
 
+    // The list may be incomplete, so a name that it lacks proves nothing.
     if known.len() >= CONSUMERS {
         return Ok(());
     }
 
+    // `unnamed` has the consumers with claims that no option names. If an option names a consumer without claims, and
+    // one of those is spelled similarly, assume a typo.
     let unnamed: Vec<String> = known
         .iter()
         .filter(|name| args.windows.consumers().all(|named| named != name.as_str()))
@@ -53,6 +56,7 @@ pub(super) async fn check<DB: Backend>(
         ));
     }
 
+    // A consumer may have dead letters but no claims, so a similar name in `--letter-window` only gets a note.
     for (named, _) in args
         .windows
         .letter_window

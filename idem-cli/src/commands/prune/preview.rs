@@ -26,6 +26,8 @@ struct DueDocument<'d> {
     oldest: Option<&'d str>,
 }
 
+/// Builds the output of `idem prune --dry-run`. `due` has each consumer's expired claims, and `letters` is the number
+/// of expired dead letters.
 pub(super) fn report(due: &[Due], letters: u64) -> Result<Report, Failure> {
     let document = Preview {
         dry_run: true,

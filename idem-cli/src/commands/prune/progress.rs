@@ -18,6 +18,8 @@ pub(super) struct Progress(Option<ProgressBar>);
 const COUNTING: Duration = Duration::from_secs(3);
 
 impl Progress {
+    /// Shows a progress bar if stderr is a terminal. It first counts the expired claims, for at most `COUNTING`. If
+    /// that fails or takes longer, it shows a spinner without a total.
     pub(super) async fn start<DB: Backend>(pruner: &Pruner<DB>) -> Self {
         if !std::io::stderr().is_terminal() {
             return Self(None);
@@ -43,6 +45,8 @@ impl Progress {
         };
 
         if let Ok(style) = ProgressStyle::with_template(template) {
+            // Define the placeholders `{rate}` and `{claims}`. The latter is the total, or without one the count so
+            // far.
             let style = style.with_key("rate", |state: &ProgressState, out: &mut dyn Write| {
                 write!(out, "{}", text::number(rounded(state.per_sec()))).ok();
             });

@@ -33,6 +33,7 @@ impl Attention {
     pub(super) async fn read<DB: Backend>(database: &Database<DB>, is_estimate: bool) -> Self {
         let mut concerns = idem_console::concerns(&database.pool).await;
         let mut report = None;
+        // The tables are large if the claims were only estimated, or if a count stopped at its limit (`may_be_more`).
         if !is_estimate && !concerns.iter().any(|concern| concern.may_be_more) {
             report = idem::doctor(&database.pool).await.ok();
         }
@@ -54,9 +55,11 @@ impl Attention {
         }
     }
 
+    /// Writes the section that lists each problem, with the command that shows more, its cause, and the next step.
     pub(super) fn write(&self, out: &mut String, has_live_process: bool) -> fmt::Result {
         let title = match (self.attention.is_empty(), has_live_process) {
             (true, true) => terminal::paint(terminal::GREEN, "nothing needs attention"),
+            // No process reports its health, so we can only vouch for the tables.
             (true, false) => "nothing in the tables needs attention".to_owned(),
             (false, _) => terminal::paint(terminal::YELLOW, "needs attention"),
         };

@@ -23,6 +23,8 @@ impl DeclarationSection {
         Self(Records::read(&database.pool).await.unwrap_or_default())
     }
 
+    /// Writes what the database has recorded about the handlers: their settings, the namespace that relays the outbox,
+    /// and the newest changes. Parts without entries are left out.
     pub(super) fn write(&self, out: &mut String) -> fmt::Result {
         let Records {
             handlers,

@@ -41,6 +41,7 @@ impl ReplicaSection {
         self.replicas.live().next().is_some()
     }
 
+    /// Writes the tables of consumers and of processes, from the status row that each process keeps in the database.
     pub(super) fn write(&self, out: &mut String) -> fmt::Result {
         if !self.has_live_process() {
             writeln!(
@@ -109,6 +110,7 @@ impl ReplicaSection {
     }
 }
 
+/// Builds a table with a row for each process.
 fn processes_table(processes: &[&Process]) -> text::Table {
     let mut table = text::Table::new(&[
         ("service", Align::Left),
@@ -119,6 +121,9 @@ fn processes_table(processes: &[&Process]) -> text::Table {
     ]);
     for process in processes {
         let report = &process.report;
+
+        // A process's parts are its loops, such as a consumer or the relay. If the process is alive and one of them is
+        // stalled, show the first such loop in place of the process's state.
         let mut stalls = report
             .parts
             .iter()
@@ -153,6 +158,8 @@ impl Serialize for ReplicaSection {
     }
 }
 
+/// Converts a process's status row to JSON. Its parts are its loops, such as a consumer or the relay. Each may have a
+/// note on why it is stalled, what it waits for, and when its broker last lost messages.
 fn process(process: &Process) -> Value {
     let note = |note: &Option<Note>| {
         let note = note.as_ref()?;
