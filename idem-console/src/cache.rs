@@ -54,7 +54,11 @@ impl<T: Send + Sync + 'static> Cache<T> {
     }
 
     /// Starts the query `read` in the background if a refresh is due, and returns the latest result.
+    ///
+    /// Returns `None` if there is no result yet, or if its refresh is overdue by `STALE`, because an old result might
+    /// wrongly say that all is well.
     pub(crate) async fn get(&self, read: impl Future<Output = Result<T, Problem>> + Send + 'static) -> Latest<T> {
+        // Check and set `is_reading` in one step, so that only one of several concurrent requests starts the query.
         let is_due = self.slot.send_if_modified(|slot| {
             let is_due = !slot.is_reading && slot.due <= Instant::now();
             slot.is_reading |= is_due;
@@ -63,6 +67,8 @@ impl<T: Send + Sync + 'static> Cache<T> {
 
         if is_due {
             tokio::spawn(refresh(self.slot.clone(), self.pace, Box::pin(read)));
+
+            // Wait briefly for the new result. If the query is slow, fall back on the previous one.
             let mut changes = self.slot.subscribe();
             drop(timeout(PATIENCE, changes.wait_for(|slot| !slot.is_reading)).await);
         }

@@ -35,6 +35,7 @@ pub(crate) async fn admit(
         return Err(Problem::new(StatusCode::URI_TOO_LONG, "The URL is too long", remedy));
     }
 
+    // The console is protected either by a secret token, or by the application's own function that names the visitor.
     let token = match &access.proof {
         Proof::Token(token) => Some(token),
         Proof::Login(visitor) => {
@@ -44,6 +45,7 @@ pub(crate) async fn admit(
         }
     };
 
+    // A script sends the token in a header. A browser that has signed in sends it as a cookie.
     let bearer = text(request, "authorization").and_then(|value| value.strip_prefix("Bearer "));
     let is_script = token.zip(bearer).is_some_and(|(token, bearer)| token.is(bearer));
     if is_script || token.is_some_and(|token| has_cookie(request, token)) {
@@ -53,6 +55,7 @@ pub(crate) async fn admit(
     visit.params = match request.method {
         Method::GET | Method::HEAD => Params::parse(query.as_bytes()),
         Method::POST => {
+            // Refuse a form from another site. Then read the form, with a lower size limit if the visitor is unknown.
             check_origin(access, request, is_script)?;
             form(body, visit.who.is_some()).await?
         }
@@ -63,6 +66,7 @@ pub(crate) async fn admit(
         }
     };
 
+    // With a token, show an unknown visitor the sign-in form, or exchange a submitted token for the cookie.
     Ok(token.and_then(|token| sign_in(token, request, visit)))
 }
 
@@ -75,10 +79,16 @@ pub(crate) fn check_host(access: &Access, request: &Parts) -> Result<(), Problem
 }
 
 /// Splits the request's path into the console's base path, as the browser sees it, and the page's path below that.
+///
+/// They are stored in `visit.base` and `visit.path`. Fails if the base has characters that are unsafe in a link or a
+/// cookie, since it may come from a header.
 pub(crate) fn locate(request: &Parts, visit: &mut Visit) -> Result<(), Problem> {
+    // If the console is nested in another router, axum has removed that router's prefix from the URI. `mount` is the
+    // removed prefix.
     let own = request.uri.path();
     let whole = request.extensions.get().map_or(own, |OriginalUri(whole)| whole.path());
     let mount = whole.strip_suffix(own).unwrap_or(whole).trim_end_matches('/');
+
     let base = if let Some(base) = &visit.mode.base_path {
         // Strip the base path from the request's path if it is there. Some reverse proxies remove it before they
         // forward a request, and others do not.
@@ -90,12 +100,14 @@ pub(crate) fn locate(request: &Parts, visit: &mut Visit) -> Result<(), Problem> 
         }
         base.clone()
     } else {
+        // No base path is configured, so derive it from the reverse proxy's prefix and the router's.
         visit.is_mounted = !mount.is_empty();
         let prefix = forwarded(request, "x-forwarded-prefix").unwrap_or_default();
         format!("{}{mount}", prefix.trim_end_matches('/'))
     };
 
     if !is_base(&base) {
+        // The error page has links too, so make them start at the root.
         visit.is_mounted = false;
         return Err(Problem::bad_request(
             "The console's path has to start with one `/`, and may only contain letters, digits and `/-._~%+*`.",
@@ -191,13 +203,16 @@ fn sign_in(token: &Token, request: &Parts, visit: &Visit) -> Option<Response> {
     let query = Params::parse(request.uri.query().unwrap_or_default().as_bytes());
     let path = format!("/{}", visit.path.trim_start_matches(['/', '\\']));
     let wanted = visit.url_with(path, &query.without("token"));
+
     if !offered.is_some_and(|offered| token.is(offered.trim())) {
+        // Each process has its own random token, so behind a load balancer the form adds a hint about that.
         let mut names = request.headers.keys().map(HeaderName::as_str);
         let has_proxy = names.any(|name| name.starts_with("x-forwarded-") || name == "forwarded");
         let form = layout::sign_in(&wanted, offered.is_some(), has_proxy && token.is_random);
         return Some(Reply::Page(StatusCode::UNAUTHORIZED, "Sign in".to_owned(), form).into_response(visit));
     }
 
+    // The token is correct. Set the cookie, and restrict it to HTTPS if that is what the browser uses.
     let is_https =
         forwarded(request, "x-forwarded-proto") == Some("https") || request.uri.scheme_str() == Some("https");
     let secure = if is_https { "; Secure" } else { "" };

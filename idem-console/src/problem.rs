@@ -71,10 +71,14 @@ impl Problem {
     /// Chooses a title and a remedy from the error's chain of causes.
     fn from_error(error: &(dyn Error + 'static)) -> Self {
         let chain = || std::iter::successors(Some(error), |error| (**error).source());
+
+        // Find the database's own error, which may be inside sqlx's or stand alone in the chain. `refusal` is its kind,
+        // such as a missing table or privilege.
         let sqlx_error = chain().find_map(|error| error.downcast_ref::<sqlx::Error>());
         let boxed = || chain().find_map(|error| error.downcast_ref::<Box<dyn DatabaseError>>());
         let database = sqlx_error.and_then(sqlx::Error::as_database_error);
         let refusal = database.or_else(|| boxed().map(|error| &**error)).and_then(Refusal::of);
+
         let problem = match (error.downcast_ref(), refusal, sqlx_error) {
             (Some(idem::Error::Unfit { .. }), ..) => Self::unavailable(
                 "The database is not set up correctly",

@@ -36,6 +36,8 @@ pub(crate) async fn respond<DB: Backend>(app: Arc<App<DB>>, access: Arc<Access>,
     reply::secured(response.unwrap_or_else(|problem| Reply::from_problem(&problem).into_response(&visit)))
 }
 
+/// Checks a request's path, host and visitor, and then answers it with its page. Fills in `visit` along the way. Gives
+/// up waiting for the page after `TIMEOUT`.
 async fn guarded<DB: Backend>(
     app: Arc<App<DB>>,
     access: &Access,
@@ -44,11 +46,14 @@ async fn guarded<DB: Backend>(
     visit: &mut Visit,
 ) -> Result<Response, Problem> {
     guard::locate(request, visit)?;
+
+    // Serve the style sheet and the like to anyone, because the sign-in page needs them too.
     if let Some(asset) = reply::asset(&visit.path) {
         return Ok(asset);
     }
 
     guard::check_host(access, request)?;
+    // `admit` returns a response if the visitor has to sign in, or has just done so.
     if let Some(response) = guard::admit(access, request, body, visit).await? {
         return Ok(response);
     }
@@ -69,6 +74,7 @@ async fn guarded<DB: Backend>(
     let page = tokio::spawn(answer(app, visit.clone(), is_change));
     match timeout(TIMEOUT, page).await {
         Ok(Ok(answer)) => Ok(answer?.into_response(visit)),
+        // The page has timed out or panicked. After a timeout its task keeps running, so a change may still commit.
         _ => {
             if is_change {
                 Err(Problem::new(
@@ -83,6 +89,7 @@ async fn guarded<DB: Backend>(
     }
 }
 
+/// Routes a request to its page, and runs that page. `is_change` is set for a POST.
 async fn answer<DB: Backend>(app: Arc<App<DB>>, visit: Visit, is_change: bool) -> Answer {
     let path: Vec<&str> = visit.path.split('/').filter(|part| !part.is_empty()).collect();
     // Serve the overview, and requests to pause this process's loops, before taking a permit of `app.turns` below. They
@@ -93,6 +100,7 @@ async fn answer<DB: Backend>(app: Arc<App<DB>>, visit: Visit, is_change: bool) -
         _ => {}
     }
 
+    // Limit how many pages query the database at once, because the console may share its pool with a service.
     let _turn = timeout(TIMEOUT, app.turns.acquire())
         .await
         .map_err(|_| Problem::timed_out())?;
@@ -107,12 +115,15 @@ async fn answer<DB: Backend>(app: Arc<App<DB>>, visit: Visit, is_change: bool) -
     answer.unwrap_or_else(|_| Err(Problem::timed_out()))
 }
 
+/// Returns the future that renders the page for a GET request, or `None` if there is no such page. `path` has the
+/// segments of the URL's path.
 fn read<'a, DB: Backend>(app: &'a App<DB>, visit: &'a Visit, path: &[&str]) -> Option<BoxFuture<'a, Answer>> {
     Some(match *path {
         ["message"] => message::show(app, visit).boxed(),
         ["pause"] => async { overview::pause::ask(visit) }.boxed(),
         ["message", "erase"] => message::erase::ask(app, visit).boxed(),
         ["letters"] => letters::list::show(app, visit).boxed(),
+        // The last argument is `is_drop`.
         ["letters", "replay"] => letters::bulk::ask(app, visit, false).boxed(),
         ["letters", "drop"] => letters::bulk::ask(app, visit, true).boxed(),
         ["letters", "jobs", id] => letters::job::show(app, visit, id.parse().ok()?).boxed(),
@@ -134,12 +145,15 @@ fn read<'a, DB: Backend>(app: &'a App<DB>, visit: &'a Visit, path: &[&str]) -> O
     })
 }
 
+/// Returns the future that handles a POST request, or `None` if no form posts to this path. `path` has the segments of
+/// the URL's path.
 fn change<'a, DB: Backend>(app: &'a Arc<App<DB>>, visit: &'a Visit, path: &[&str]) -> Option<BoxFuture<'a, Answer>> {
     Some(match *path {
         ["pause"] => overview::pause::submit(app, visit).boxed(),
         ["resume"] => overview::pause::resume(app, visit).boxed(),
         ["dismiss"] => overview::pause::dismiss(app, visit).boxed(),
         ["message", "erase"] => message::erase::submit(app, visit).boxed(),
+        // The last argument is `is_drop`.
         ["letters", "replay"] => letters::bulk::start(app, visit, false).boxed(),
         ["letters", "drop"] => letters::bulk::start(app, visit, true).boxed(),
         ["letters", "jobs", id, "stop"] => letters::job::stop(app, visit, id.parse().ok()?).boxed(),

@@ -43,10 +43,15 @@ pub(crate) struct Tables {
 }
 
 impl Tables {
+    /// Reads idem's tables, and collects what needs an operator's attention in `concerns`. This never fails: an error
+    /// in reading becomes a concern itself.
     pub(crate) async fn read<DB: Backend>(pool: &Pool<DB>) -> Self {
         let mut tables = Self::default();
         match Operator::new(pool).shape().await {
             Ok(shape) if shape.missing_columns.is_empty() => {
+                // The table of claims is in order, so read each feature's tables. The `read_` methods also keep their
+                // rows in `tables`. The inbox yields no concerns yet, because those depend on which processes are
+                // running.
                 let effects = Ledger::new(pool).needing_attention().await;
                 let effects = effects.map(|counts| effects_concerns(&counts));
                 let letters = tables.read_letters(&DeadLetters::new(pool)).await;
@@ -55,6 +60,8 @@ impl Tables {
                 let inbox = tables.read_inbox(pool).await.map(|()| Vec::new());
                 let outbox = Outbox::new(pool).status().await.map(outbox_concerns);
                 let records = tables.read_records(pool).await;
+
+                // A missing table only means that its feature is not used, so `if_used` turns that error into `None`.
                 for part in [effects, letters, jobs, inbox, outbox, records] {
                     match if_used(part) {
                         Ok(concerns) => tables.concerns.extend(concerns.unwrap_or_default()),
@@ -111,6 +118,8 @@ struct EffectTexts {
     page: &'static str,
 }
 
+/// Returns a concern for each status in which calls to external APIs (effects) need an operator. `counts` has the
+/// number of effects in each status that occurs.
 fn effects_concerns(counts: &[(Status, u64)]) -> Vec<Concern> {
     const ASK: &str = "Ask the provider whether the call went through, and settle the effect with the answer.";
     let all = [
@@ -157,16 +166,21 @@ fn effects_concerns(counts: &[(Status, u64)]) -> Vec<Concern> {
     found.collect()
 }
 
+/// Returns up to two concerns: one for the dead letters that wait for an operator, and one for those that are marked
+/// for replay. `backlogs` has each consumer's counts, which stop at `MOST_COUNTED`.
 async fn letter_concerns<DB: Backend>(
     letters: &DeadLetters<DB>,
     backlogs: &[Backlog],
 ) -> Result<Vec<Concern>, idem::Error> {
     let mut concerns = Vec::new();
+
+    // Adds up two counts over all consumers, and says whether any of them has reached the limit.
     let total = |of: fn(&Backlog) -> [u64; 2]| {
         let counts = || backlogs.iter().flat_map(of);
         (counts().sum(), counts().any(|count| count == u64::from(MOST_COUNTED)))
     };
 
+    // `waiting` counts the dead letters that wait for an earlier version of their key.
     let (dead, may_be_more) = total(|backlog| [backlog.dead, backlog.waiting]);
     let (marked, more_are_marked) = total(|backlog| [backlog.marked, 0]);
     if dead > 0 {
@@ -220,6 +234,8 @@ fn job_concern(job: &Job) -> Option<Concern> {
 pub(crate) const START_A_REPLAYER: &str = "A replayer picks up marked dead letters within seconds. If they stay \
     marked, start your service, or run `DeadLetters::worker` for their consumer.";
 
+/// Returns what needs an operator's attention in the outbox: events that were given up, events that the broker refuses,
+/// and events that have waited too long.
 pub(crate) fn outbox_concerns(status: idem::outbox::Status) -> Vec<Concern> {
     let mut concerns = Vec::new();
     if status.dead > 0 {
@@ -240,6 +256,8 @@ pub(crate) fn outbox_concerns(status: idem::outbox::Status) -> Vec<Concern> {
         ));
     }
 
+    // Blame a missing relay if events have waited for a minute while some keys have no relay, or if another schema has
+    // events and no relay at all. Otherwise only report a wait of over five minutes.
     let lag = status.oldest.unwrap_or_default();
     let waited = format!("An event has waited for {}", text::duration(lag));
     let stuck = if lag > Duration::from_mins(1) && status.ranges_without_owner > 0 || status.schemas_without_relay > 0 {

@@ -54,13 +54,19 @@ fn filter(params: &Params) -> Result<Filter, Problem> {
     Ok(filter)
 }
 
+/// Renders the inbox's page: the number of waiting messages by handler and state, and the first messages that match the
+/// filter.
 pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     let filter = filter(&visit.params)?;
     let limit = visit.params.limit()?;
     let mut entries = filter.list(&app.pool, limit as usize + 1).await?;
     let has_more = split_page(&mut entries, limit).is_some();
     let is_filtered = !visit.params.only(&FIELDS).fields().is_empty();
+
+    // The processes' status rows only add badges such as "paused", so ignore a failure to read them.
     let replicas = Replicas::read(&app.pool).await.unwrap_or_default();
+
+    // Count a limited number of rows, for a limited time. If that fails, still show the messages, below a warning.
     let counted = match timeout(PATIENCE, first_rows().groups(&app.pool)).await {
         Ok(groups) => groups.map_err(Problem::from),
         Err(_) => Err(Problem::timed_out()),
@@ -155,6 +161,8 @@ fn buttons(visit: &Visit, state: State, fields: &Params) -> Markup {
     }
 }
 
+/// Renders the row for a group of waiting messages with the same inbox, handler and state. Its link and its buttons
+/// select that group.
 fn group(visit: &Visit, group: &Group, replicas: &Replicas) -> Markup {
     let mut fields = Params::single("inbox", &group.queue).with("state", group.state.name());
     if let Some(handler) = &group.handler {
@@ -178,6 +186,8 @@ fn group(visit: &Visit, group: &Group, replicas: &Replicas) -> Markup {
     }
 }
 
+/// Renders the row for one waiting message, with its last error, the handler that holds it up, its state and its
+/// buttons.
 pub(super) fn entry(visit: &Visit, entry: &Entry, replicas: &Replicas) -> Markup {
     html! {
         li.concern {
@@ -189,6 +199,8 @@ pub(super) fn entry(visit: &Visit, entry: &Entry, replicas: &Replicas) -> Markup
                     (badges(entry.state, &entry.queue, entry.handler.as_deref(), replicas))
                     span { "type " (data(visit, &entry.topic, 200)) }
                     @if let Some(handler) = &entry.handler { span { "for " (name(handler)) ", attempt " (entry.attempt) } }
+                    // The due time means nothing for a message that is being delivered, or that waits behind an earlier
+                    // one.
                     @if !matches!(entry.state, State::Taken | State::Behind) {
                         @if let Some(due) = entry.due { span { "due " (time(due)) } }
                     }
@@ -199,8 +211,8 @@ pub(super) fn entry(visit: &Visit, entry: &Entry, replicas: &Replicas) -> Markup
     }
 }
 
-/// Shows the confirmation page. Its form lists each row as `position:attempt`, so that `submit` skips rows that
-/// changed.
+/// Shows the page that asks for confirmation before waiting messages are run early or dropped. Its form lists each
+/// message as `position:attempt`, so that `submit` can skip those that have changed since.
 pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, action: InboxAction) -> Answer {
     visit.require_changes()?;
     let plan = app
@@ -234,6 +246,7 @@ pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, action: Inbox
                 (hidden_fields(&Params::single("rows", rows.join(" "))))
                 div.pad.text {
                     (consequences(&action.consequences(), &[]))
+                    // The plan has reached its limit. `spared` has the matches to which the action does not apply.
                     @if plan.rows.len() + plan.spared.len() == MOST {
                         (banner(Tone::Info, &format!("More messages may match. This only applies to the first {}.", number(MOST as u64))))
                     }
@@ -245,7 +258,9 @@ pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, action: Inbox
     Ok(Reply::page(label, body))
 }
 
+/// Runs or drops the waiting messages that the visitor has confirmed, and redirects to the inbox's page.
 pub(crate) async fn submit<DB: Backend>(app: &App<DB>, visit: &Visit, action: InboxAction) -> Answer {
+    // The confirmation form lists the messages as `position:attempt`, separated by spaces.
     let read = |row: &str| {
         let (position, attempt) = row.split_once(':')?;
         Some((position.parse().ok()?, attempt.parse().ok()?))
@@ -260,10 +275,14 @@ pub(crate) async fn submit<DB: Backend>(app: &App<DB>, visit: &Visit, action: In
         .collect();
     let rows = rows.filter(|rows| rows.len() <= MOST);
     let rows = rows.ok_or_else(|| Problem::bad_request("The list of messages is malformed or too long."))?;
+
+    // A message that has been tried again or removed since then is skipped, and reported as `Changed`.
     let applied = app
         .actions(visit)
         .apply_inbox(&InboxPlan::restore(action, rows))
         .await?;
+
+    // Log the change, and pass the counts to the next page, which shows them in a notice.
     let done = applied.with(Disposition::Done);
     let verb = if action == InboxAction::Drop { "dropped" } else { "ran" };
     let messages = count(done.len() as u64, "message");

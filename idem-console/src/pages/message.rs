@@ -23,11 +23,17 @@ use crate::visit::Visit;
 const NOTHING: &str = "The message may not have arrived yet, its claim may have been pruned, or its handler may use \
     another key. Write the key as it is stored: the parts of a composite key are joined with `|`.";
 
+/// Renders the result of a search for a message's id: a timeline of what is stored under that id, and the other rows
+/// that mention it.
 pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     let id = visit.params.get("id").filter(|id| id.len() <= MAX_KEY_BYTES);
     let pasted = id.ok_or_else(|| Problem::bad_request(format!("Search for an id of 1 to {MAX_KEY_BYTES} bytes.")))?;
+
+    // `id` is the spelling that matched, `story` is what is stored under it, and `found` has the rows that mention it.
     let (id, story, found) = find(app, visit, pasted).await?;
     let id = id.as_str();
+
+    // If no message has this id, it may be the idempotency key of a call to an external API. Go to that call's page.
     if story.is_empty()
         && let Ok(key) = spellings::core(pasted).parse()
         && let Ok(Some(effect)) = app.ledger.show(&key).await

@@ -23,24 +23,32 @@ use crate::text::{clipped, count};
 use crate::view::parts::{Tone, badge, data, empty, heading, hidden, icon, loading, name, post_button, prose, time};
 use crate::visit::Visit;
 
+/// Renders the overview: what needs attention, the consumers and processes, and each handler's rate. The page refreshes
+/// itself every five seconds.
 pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
+    // Read four cached results: the problems in the tables, the processes' status rows, the handlers' rates, and the
+    // doctor's report. Each is `None` while it is still loading, and may hold an error.
     let pool = app.pool.clone();
-    let (found, reported, rates, report) = tokio::join!(
+    let (table_reading, replica_reading, rates, report) = tokio::join!(
         app.concerns.get(async move { Ok(Tables::read(&pool).await) }),
         app.read_replicas(),
         app.rates.get(handlers::read_rates(app.pool.clone())),
         app.doctor.get(app.examine()),
     );
-    let known = reported.as_ref().and_then(|reading| reading.result.as_ref().ok());
-    let tables = found.as_ref().and_then(|reading| reading.result.as_ref().ok());
+
+    // Unwrap the results that were read successfully.
+    let statuses = replica_reading
+        .as_ref()
+        .and_then(|reading| reading.result.as_ref().ok());
+    let tables = table_reading.as_ref().and_then(|reading| reading.result.as_ref().ok());
     let inbox = tables.and_then(|tables| Some(&tables.inbox.as_ref()?.groups[..]));
-    let has_reports = known.is_some_and(|known| known.live().next().is_some());
+    let has_reports = statuses.is_some_and(|statuses| statuses.live().next().is_some());
 
     // Get the state of this process's own loops (consumers, relay and so on) from memory. List them only if one is
     // paused, or is missing from the status rows in the database, which the page shows anyway.
     let loops = app.loops.as_ref().map(|loops| loops.loops()).unwrap_or_default();
     let is_reported = |state: &Loop| {
-        let processes = known.iter().flat_map(|replicas| replicas.live());
+        let processes = statuses.iter().flat_map(|replicas| replicas.live());
         let mut parts = processes.flat_map(|process| &process.report.parts);
         parts.any(|part| part.name == state.name)
     };
@@ -51,11 +59,13 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
         Vec::new()
     };
 
+    // Collect what needs attention: first in this process's loops, and then in the tables and the status rows. If one
+    // of those is still loading, use an empty value in its place.
     let mut all: Vec<Concern> = loops.iter().filter_map(loop_concern).collect();
     all.extend(stalls_concern(loops.iter().filter(|state| !is_reported(state))));
-    match (found.as_ref().map(|reading| &reading.result), &reported) {
+    match (table_reading.as_ref().map(|reading| &reading.result), &replica_reading) {
         (Some(Err(problem)), _) => all.push(Concern::from_problem(problem)),
-        (_, Some(reported)) => all.extend(tables.unwrap_or(&Tables::default()).concerns(&reported.result)),
+        (_, Some(reading)) => all.extend(tables.unwrap_or(&Tables::default()).concerns(&reading.result)),
         (_, None) => all.extend(
             tables
                 .iter()
@@ -63,27 +73,28 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
         ),
     }
 
-    let seen = if found.is_some() && reported.is_some() {
+    // Whether any process is known to run. This stays `None` until both the tables and the status rows have loaded.
+    let has_process = if table_reading.is_some() && replica_reading.is_some() {
         Some(has_reports || !loops.is_empty())
     } else {
         None
     };
 
-    let checked = html! { @if let Some(found) = &found { span.faint { "Checked " (time(found.at)) } } };
+    let checked = html! { @if let Some(reading) = &table_reading { span.faint { "Checked " (time(reading.at)) } } };
     let body = html! {
         div id="live" data-refresh="5" {
             (heading(None, &html! { "Overview" }, &checked))
-            (attention(visit, all, report.as_deref(), seen))
-            @if let Some(known) = known { (replicas::consumers(visit, known, inbox)) }
+            (attention(visit, all, report.as_deref(), has_process))
+            @if let Some(statuses) = statuses { (replicas::consumers(visit, statuses, inbox)) }
             div.columns {
                 div {
-                    (handlers::card(rates.as_deref(), known, inbox.unwrap_or_default()))
-                    @if let Some(known) = known { (webhooks::card(known)) }
+                    (handlers::card(rates.as_deref(), statuses, inbox.unwrap_or_default()))
+                    @if let Some(statuses) = statuses { (webhooks::card(statuses)) }
                     @if let Some(tables) = tables { (declarations::card(&tables.records)) }
                     (doctor(report.as_deref()))
                 }
                 div {
-                    @if let Some(known) = known { (replicas::processes(visit, known)) }
+                    @if let Some(statuses) = statuses { (replicas::processes(visit, statuses)) }
                     @if !loops.is_empty() {
                         section.card id="loops" {
                             div.head { h2 { "Loops" } span.faint { "in this process" } }
@@ -98,6 +109,8 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
 }
 
 /// Renders the card "Needs attention". `seen` says whether any process is known to run, and is `None` while loading.
+///
+/// `all` has the problems that were found so far. The errors in the doctor's `report` are added to them.
 fn attention(visit: &Visit, mut all: Vec<Concern>, report: Option<&Reading<Report>>, seen: Option<bool>) -> Markup {
     // If the database is unreadable, leave out the findings of the doctor's checks, which would only repeat that
     // problem.
@@ -152,6 +165,8 @@ fn stalls_concern<'a>(loops: impl Iterator<Item = &'a Loop>) -> Option<Concern> 
     Some(Concern::new("stalled", what, "The list of loops below says why."))
 }
 
+/// Renders one problem in the card "Needs attention", with its cause, the next step, and a link to the page that shows
+/// more. Mild problems get a warning icon, and all others an error icon.
 fn concern(visit: &Visit, concern: &Concern) -> Markup {
     let is_mild = [
         "refused_events",
@@ -180,6 +195,8 @@ fn concern(visit: &Visit, concern: &Concern) -> Markup {
     }
 }
 
+/// Renders the card with the doctor's warnings and notes. `report` is `None` while the doctor is still running. Its
+/// errors, and a failure to run it, are left to the card "Needs attention".
 fn doctor(report: Option<&Reading<Report>>) -> Markup {
     let Some(reading) = report else {
         return html! { section.card { (loading("The doctor is checking the database…")) } };
@@ -212,6 +229,8 @@ fn doctor(report: Option<&Reading<Report>>) -> Markup {
     }
 }
 
+/// Renders the row for one background loop of this process, such as a consumer or the relay: its state, the reasons for
+/// it, and a button to pause or resume it. `state.is_paused` is `None` for a loop that cannot be paused.
 fn one_loop(visit: &Visit, state: &Loop) -> Markup {
     let (tone, label) = match (&state.stall, state.is_paused, &state.wait) {
         (Some(_), ..) => (Tone::Bad, "stalled"),

@@ -11,8 +11,12 @@ use crate::summary::concern::Concern;
 /// restarting, so if it has not tried for this long, the change was abandoned.
 const RECENT: Duration = Duration::from_hours(1);
 
+/// Returns what needs an operator's attention in the handlers' recorded settings: namespaces that compete for a handler
+/// or the outbox, and changes that nobody has accepted.
 pub(super) fn concerns(records: &Records) -> Vec<Concern> {
     let mut concerns = Vec::new();
+
+    // An owner's `others` are the namespaces that have also started with its handler or outbox.
     let owners = records.handlers.iter().filter_map(|handler| handler.owner.as_ref());
     let mut namespaces = BTreeSet::new();
     for owner in owners.chain(&records.outbox).filter(|owner| !owner.others.is_empty()) {
@@ -29,6 +33,7 @@ pub(super) fn concerns(records: &Records) -> Vec<Concern> {
         concerns.push(Concern::new("contested_owner", what, next_step));
     }
 
+    // A service that refuses to start keeps trying, so a change that was not seen recently has been abandoned.
     for change in &records.changes {
         if change.accepted.is_none() && change.seen.elapsed().unwrap_or_default() < RECENT {
             let what = format!("A program has the change `{}`, which nobody has accepted", change.name);

@@ -9,11 +9,15 @@ use crate::summary::waiting::Waiting;
 use crate::summary::webhooks;
 use crate::text::{count, duration};
 
+/// Returns what needs an operator's attention in the status rows that the processes write: services that nobody runs,
+/// stalled loops, lost messages, refused webhooks, silent processes and pauses.
 pub(super) fn concerns(replicas: &Replicas, inbox: &Waiting) -> Vec<Concern> {
     let mut all = absences(replicas);
     all.extend(stalls(replicas, inbox));
     all.extend(losses(replicas));
     all.extend(webhooks::concerns(replicas));
+
+    // Merge the processes that recently stopped reporting into one concern, which names the latest of them.
     let silent = replicas.processes.iter().filter(|process| process.is_missed());
     if let Some(last) = silent.clone().min_by_key(|process| process.silence) {
         let silent = silent.count() as u64;
@@ -29,6 +33,8 @@ pub(super) fn concerns(replicas: &Replicas, inbox: &Waiting) -> Vec<Concern> {
     }
 
     all.extend(replicas.pauses.iter().map(pause_concern));
+
+    // `idem status` is the command that shows more about each of these.
     let shown = |concern| Concern {
         command: "idem status",
         ..concern
@@ -64,6 +70,7 @@ fn absences(replicas: &Replicas) -> Vec<Concern> {
 /// Returns one concern for each stalled loop, however many processes share the stall. Skips a stall that the inbox
 /// already reports as an outage.
 fn stalls(replicas: &Replicas, inbox: &Waiting) -> Vec<Concern> {
+    // Collect the processes' notes on their stalls, by service and loop. A process's loops are its `parts`.
     let mut stalls: BTreeMap<(&str, &str), Vec<&Note>> = BTreeMap::new();
     for process in replicas.live() {
         for part in &process.report.parts {
@@ -73,6 +80,7 @@ fn stalls(replicas: &Replicas, inbox: &Waiting) -> Vec<Concern> {
         }
     }
 
+    // Describe each loop by its longest stall. A loop without notes yields `None`.
     let concern = |((service, part), notes): ((&str, &str), Vec<&Note>)| {
         let oldest = notes.iter().max_by_key(|note| note.seconds)?;
         let what = format!(
@@ -96,6 +104,7 @@ fn stalls(replicas: &Replicas, inbox: &Waiting) -> Vec<Concern> {
 
 /// Reports, for each loop, the last time that its broker dropped messages.
 fn losses(replicas: &Replicas) -> Vec<Concern> {
+    // Keep the most recent loss for each service and loop (`part`), with the process that reported it.
     let mut losses: BTreeMap<(&str, &str), (&Process, &Note)> = BTreeMap::new();
     for process in &replicas.processes {
         for (part, loss) in process.losses() {

@@ -91,6 +91,8 @@ impl Waiting {
         })
     }
 
+    /// Returns a concern if a group of the inbox's messages, which share a handler and a state, needs an operator's
+    /// attention. That is so if they wait for an outage to end, are long overdue, or are held up by a wrong clock.
     fn concern(&self, group: &Group) -> Option<Concern> {
         let whose = group.handler.as_ref().unwrap_or(&group.queue);
         let is_sibling = |other: &Group| other.queue == group.queue && other.handler == group.handler;
@@ -109,6 +111,7 @@ impl Waiting {
                 format!("An outage is delaying {messages} for `{whose}`"),
                 "Check the error. Processing resumes automatically once the outage is over.",
             ),
+            // Do not report a lag that the same handler's outage already explains.
             State::Ready if group.overdue > Duration::from_mins(1) && !self.groups.iter().any(has_outage) => {
                 Concern::new(
                     "inbox_lag",

@@ -44,7 +44,8 @@ pub(crate) struct Tally {
     pub(crate) age: Duration,
 }
 
-/// The routes that have had a request.
+/// Adds up the requests that all processes report for each webhook route, by outcome. A route without requests is left
+/// out.
 pub(crate) fn routes(replicas: &Replicas) -> Vec<RouteSummary<'_>> {
     let mut routes = BTreeMap::new();
     for process in &replicas.processes {
@@ -56,6 +57,8 @@ pub(crate) fn routes(replicas: &Replicas) -> Vec<RouteSummary<'_>> {
                     inbox: &route.inbox,
                     outcomes: BTreeMap::new(),
                 });
+
+                // The last such request came `seconds` before the process's report, and that report is `silence` old.
                 let age = process.silence.saturating_add(Duration::from_secs(requests.seconds));
                 let tally = summary.outcomes.entry(&requests.outcome);
                 let tally = tally.or_insert(Tally { requests: 0, age });
@@ -77,6 +80,9 @@ pub(super) fn concerns(replicas: &Replicas) -> Vec<Concern> {
             let Some(tally) = route.outcomes.get(outcome) else {
                 continue;
             };
+
+            // Skip a refusal that is old, or that an accepted request has followed. A malformed request has passed the
+            // signature check, so it is reported even then.
             let has_accepted_since = last_accepted <= tally.age;
             if tally.age >= SHOWN_FOR || (has_accepted_since && outcome != MALFORMED) {
                 continue;

@@ -7,7 +7,8 @@ use crate::text::{count, number};
 const HEIGHT: u64 = 40;
 const STEP: usize = 8;
 
-/// One bar for each minute, the oldest first. The share of dead letters has its own colour.
+/// Draws a bar for each minute, the oldest first. `minutes` has the number of messages in each, and `given_up` the
+/// number of dead letters among them, which get their own colour.
 pub(crate) fn bars(minutes: &[u64], given_up: &[u64]) -> Markup {
     let highest = minutes.iter().copied().max().unwrap_or(0);
     let label = format!(
@@ -19,6 +20,7 @@ pub(crate) fn bars(minutes: &[u64], given_up: &[u64]) -> Markup {
     html! {
         svg.chart viewBox={ "0 0 " (minutes.len() * STEP) " " (HEIGHT) } preserveAspectRatio="none" role="img" aria-label=(label) {
             @for (index, (claims, failed)) in minutes.iter().zip(given_up).enumerate() {
+                // Scale the bar to the busiest minute, but keep it 2 units high, so that an idle minute is visible.
                 @let height = (claims * HEIGHT / highest.max(1)).max(2);
                 rect.idle[*claims == 0] x=(index * STEP) y=(HEIGHT - height) width=(STEP - 2) height=(height) rx="1" {
                     title { (number(claims.saturating_sub(*failed))) " applied, " (minutes.len() - index) " min ago" }

@@ -16,6 +16,7 @@ pub(crate) const SECTIONS: [(&str, &str); 5] = [
     ("/outbox", "Outbox"),
 ];
 
+/// Wraps a page's body in the HTML document that all pages share, with the header and the notice about the last change.
 pub(crate) fn page(visit: &Visit, title: &str, body: &Markup) -> Markup {
     html! {
         (DOCTYPE)
@@ -32,10 +33,12 @@ pub(crate) fn page(visit: &Visit, title: &str, body: &Markup) -> Markup {
                 a.skip href="#main" { "Skip to the content" }
                 (header(visit))
                 main id="main" {
+                    // The script reveals this banner when a refresh fails.
                     p.banner.bad id="offline" role="alert" hidden {
                         "The console is not responding, so this page may be out of date. Trying again…"
                     }
                     @if let Some(notice) = notice(visit) { p.banner.good role="status" { (prose(&notice)) } }
+                    // Tell a signed-in visitor if their last change could not be written to the history.
                     @if visit.who.is_some() && visit.params.get("unrecorded").is_some() { (banner(Tone::Info, Applied::NOT_RECORDED)) }
                     (body)
                 }
@@ -44,6 +47,8 @@ pub(crate) fn page(visit: &Visit, title: &str, body: &Markup) -> Markup {
     }
 }
 
+/// Renders the bar at the top of each page. Only a visitor who is signed in (`visit.who`) sees the database's name, the
+/// search and the navigation.
 fn header(visit: &Visit) -> Markup {
     let is_current = |path: &str| visit.path == path || path != "/" && visit.path.starts_with(path);
     html! {
@@ -121,6 +126,7 @@ fn notice(visit: &Visit) -> Option<String> {
         _ => return None,
     };
 
+    // Mention the items that were skipped, because they needed no change or had changed in the meantime.
     let notice = match number("already") {
         0 => notice,
         already => format!(

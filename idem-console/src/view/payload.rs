@@ -61,9 +61,13 @@ pub(crate) struct Encoding {
 impl Encoding {
     /// Chooses an encoding in which the payload survives a browser's form unchanged. Also returns the text to edit.
     pub(crate) fn detect(payload: &[u8]) -> (Self, String) {
+        // Edit a gzip payload in decompressed form, unless that is too large.
         let inflated = inflated(payload).filter(|inflated| inflated.len() <= MOST_FORMATTED);
         let is_gzip = inflated.is_some();
         let plain = inflated.as_deref().unwrap_or(payload);
+
+        // Choose between JSON, text and hexadecimal. For text, remember whether its line breaks have to become CR LF
+        // again.
         let mut form = Form::detect(plain);
         let has_crlf = form == Form::Text && plain.contains(&b'\r');
 
@@ -182,11 +186,13 @@ fn spaced(bytes: &[u8]) -> String {
 /// Splits valid JSON into indented tokens, each with its CSS class. Works on the text, because parsing would round
 /// large numbers and drop repeated keys.
 fn tokens(json: &str) -> Vec<(Option<&'static str>, String)> {
+    // Returns a line break, with the indentation for this depth.
     let line = |depth: usize| format!("\n{}", "  ".repeat(depth.min(MOST_INDENTED)));
     let mut tokens = Vec::new();
     let mut rest = json.trim();
     let mut depth = 0_usize;
     while let Some(first) = rest.chars().next() {
+        // Split off the next token: a string, a punctuation mark, or a literal such as a number.
         let length = match first {
             '"' => string_length(rest),
             '{' | '[' | '}' | ']' | ',' | ':' => 1,
@@ -194,7 +200,9 @@ fn tokens(json: &str) -> Vec<(Option<&'static str>, String)> {
         };
         let (token, after) = rest.split_at(length);
         rest = after.trim_start();
+
         tokens.push(match first {
+            // Keep an empty object or array on one line.
             '{' | '[' if rest.starts_with(['}', ']']) => {
                 let (close, after) = rest.split_at(1);
                 rest = after.trim_start();
@@ -229,8 +237,12 @@ fn string_length(json: &str) -> usize {
     end.map_or(json.len(), |end| end + 2)
 }
 
+/// Renders a card that shows a payload as JSON, text or hexadecimal. `download` is the URL of the whole payload. If the
+/// console hides data, the card only gives the payload's size and format.
 pub(crate) fn card(visit: &Visit, title: &str, payload: &[u8], download: Option<String>) -> Markup {
     let size = count(payload.len() as u64, "byte");
+
+    // `plain` decompresses a gzip payload, and borrows any other.
     let plain = plain(payload);
     let is_gzip = matches!(plain, Cow::Owned(_));
     let payload = &*plain;
@@ -254,6 +266,8 @@ pub(crate) fn card(visit: &Visit, title: &str, payload: &[u8], download: Option<
     }
 }
 
+/// Renders a payload as highlighted JSON, as text, or as a hex dump. `visible` escapes the characters that could
+/// mislead a reader.
 fn block(payload: &[u8], form: Form) -> Markup {
     let printable = |byte: &u8| {
         if byte.is_ascii_graphic() || *byte == b' ' {
@@ -273,6 +287,8 @@ fn block(payload: &[u8], form: Form) -> Markup {
                 }
                 Form::Text => { (visible(&editable(payload, form))) }
                 Form::Hex => {
+                    // Each line has its offset, 16 bytes in hexadecimal that are padded to 49 columns, and the same
+                    // bytes as text.
                     @for (index, line) in payload.chunks(16).enumerate() {
                         span.faint { (format!("{:04x}  ", index * 16)) } (format!("{:49}", spaced(line)))
                         span.string { (line.iter().map(printable).collect::<String>()) } "\n"
@@ -285,6 +301,8 @@ fn block(payload: &[u8], form: Form) -> Markup {
 
 /// Renders the lines in which two payloads differ, with three lines of context.
 pub(crate) fn diff(old: &[u8], new: &[u8]) -> Markup {
+    // Decompress both payloads, and format them alike: in hexadecimal if either is binary, and otherwise as indented
+    // JSON or plain text.
     let old = &*plain(old);
     let new = &*plain(new);
     let is_binary = [old, new].iter().any(|payload| Form::detect(payload) == Form::Hex);
@@ -292,6 +310,8 @@ pub(crate) fn diff(old: &[u8], new: &[u8]) -> Markup {
     let as_lines = |payload: &[u8]| editable(payload, form).trim_end_matches('\n').to_owned() + "\n";
     let old = as_lines(old);
     let new = as_lines(new);
+
+    // Limit the time for the comparison. After that, the result is still correct, but may show more changed lines.
     let diff = TextDiff::configure()
         .timeout(Duration::from_millis(200))
         .diff_lines(old.as_str(), new.as_str());

@@ -20,6 +20,8 @@ const STATUSES: [Status; 6] = [
     Status::NotDone,
 ];
 
+/// Renders the page that lists the calls to external APIs (effects) whose message has not been processed, with a tab
+/// for each status.
 pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     let mut filter = Filter::all();
     let limit = visit.params.limit()?;
@@ -27,14 +29,19 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     if let Some(status) = status {
         filter = filter.status(status);
     }
+
+    // `after` is the key of the previous page's last effect.
     if let Some(key) = visit.params.parsed("after")?
         && let Some(last) = app.ledger.show(&key).await?
     {
         filter = filter.after(&last);
     }
 
+    // Read one extra row, from which `split_page` can tell whether another page follows.
     let (mut entries, counts) = tokio::try_join!(app.ledger.list(&filter, limit + 1), app.ledger.counts())?;
     let next = split_page(&mut entries, limit).map(|entry| entry.key.to_string());
+
+    // Builds a tab's value in the URL, and its label with a count. A `status` of `None` counts all effects.
     let tab = |value: String, label: &str, status: Option<Status>| {
         let counts = counts
             .iter()

@@ -34,6 +34,8 @@ async fn letters<DB: Backend>(app: &App<DB>, entry: &Entry) -> Result<Vec<Letter
     Ok(letters)
 }
 
+/// Renders the page of one call to an external API (an effect): its status, request and result, the buttons that record
+/// its outcome, and its message's dead letters.
 pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit, key: EffectKey) -> Answer {
     let entry = find(app, key).await?;
     let letters = letters(app, &entry).await?;
@@ -80,6 +82,9 @@ pub(super) fn facts(visit: &Visit, entry: &Entry) -> Markup {
 }
 
 /// Explains an effect's status, and what the operator should do about it.
+///
+/// An effect is a call to an external API, its provider. `is_for_request` means that an HTTP request made the call, and
+/// not a message, so that only its client can repeat it.
 fn meaning(entry: &Entry) -> &'static str {
     if entry.is_undone() && entry.is_for_request {
         return "The call's result was undone, or the endpoint has recorded it and refused the request.";

@@ -20,10 +20,16 @@ pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, key: EffectKe
     Ok(question(visit, &plan, &chosen(visit, &plan)?, None))
 }
 
+/// Handles the form in which an operator records the outcome of a call to an external API (an effect), and redirects to
+/// that effect's page.
 pub(crate) async fn submit<DB: Backend>(app: &App<DB>, visit: &Visit, key: EffectKey) -> Answer {
     let actions = app.actions(visit);
     let plan = actions.plan_settlement(key).await?;
+
+    // The field `seen` has the effect's state when the form was shown. Fail if it has changed since.
     plan.confirm(visit.params.get("seen").unwrap_or_default())?;
+
+    // If the operator says that the call happened, they also enter its result. Show the form again if that is not JSON.
     let mut settlement = chosen(visit, &plan)?;
     if let Settlement::Done(result) | Settlement::Replace(result) = &mut settlement {
         match serde_json::from_str(visit.params.get("result").unwrap_or_default()) {
@@ -36,6 +42,8 @@ pub(crate) async fn submit<DB: Backend>(app: &App<DB>, visit: &Visit, key: Effec
     }
 
     let applied = actions.apply_settlement(&plan, &settlement).await?;
+
+    // Log the change.
     app.changed(
         visit,
         format!("settled the effect {key} of {} as {settlement}", plan.entry.consumer),

@@ -41,10 +41,12 @@ fn selection(params: &Params, as_of: SystemTime, is_drop: bool) -> Result<Filter
     })
 }
 
-/// Shows the confirmation page. Its form carries the time and the count, so that dead letters which fail later are left
-/// out.
+/// Shows the page that asks for confirmation before dead letters are replayed, or dropped if `is_drop` is set. Its form
+/// carries the time and the count, so that dead letters which fail later are left out.
 pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, is_drop: bool) -> Answer {
     visit.require_changes()?;
+
+    // Select what has failed until now, by the database's clock, and count it.
     let as_of = text::from_rfc3339(&app.claims.now().await?);
     let filter = selection(&visit.params, as_of, is_drop)?.before(as_of);
     let (total, filter) = count_from_first(app, visit, filter).await?;
@@ -54,6 +56,7 @@ pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, is_drop: bool
         LetterAction::Replay(None)
     };
 
+    // Plan the action for the first dead letters only, to find its consequences and warnings. This changes nothing.
     let plan = app.actions(visit).plan_letters(action, &filter, MOST_PLANNED).await?;
     if total == 0 {
         let remedy =
@@ -61,6 +64,7 @@ pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, is_drop: bool
         return Err(Problem::not_found("No dead letter matches", remedy));
     }
 
+    // List a few as a sample. The form repeats the filter, and `seen` adds a snapshot of the planned dead letters.
     let letters = app.letters.list(&filter, FEW).await?;
     let fields = visit.params.only(&[&FIELDS[..], &["id"]].concat());
     let fields = fields.with("count", total).with("as_of", text::milliseconds(as_of));
@@ -113,6 +117,9 @@ pub(super) fn keys(letter: &Letter) -> impl Iterator<Item = String> {
         .flatten()
 }
 
+/// Renders the part of the confirmation page that explains a replay or a drop: its consequences, a field for the rate
+/// of a replay, and a few calls to external APIs (effects) that these messages have made. `plan` may cover only the
+/// first of the `total` dead letters.
 fn about(visit: &Visit, plan: &LetterPlan, total: u64) -> Markup {
     html! {
         div.pad.text {
@@ -163,11 +170,17 @@ async fn apply<DB: Backend>(
     let fields = visit.params.only(&FIELDS).query();
     let asked = format!("asked to {} {letters} {fields}", action.name());
     app.changed(&visit, asked.trim_end().to_owned());
+
+    // `tally` counts the changed dead letters, for the log.
     let actions = app.actions(&visit);
     let mut tally = job::Tally::default();
     let applied = async {
         let mut plan = actions.plan_letters(action, &filter, usize::MAX).await?;
+
+        // Compare the new plan with the count and the snapshot that the visitor has confirmed.
         plan.confirm(confirmed, visit.params.get("seen").unwrap_or_default())?;
+
+        // Store the plan as a job, which changes nothing yet. If there are no tables for jobs, apply it right here.
         match actions.start_job(&plan).await? {
             started if started.job.is_some() => Ok(started),
             _ => actions.apply_letters(&plan, |items| tally.add(items)).await,
@@ -175,6 +188,8 @@ async fn apply<DB: Backend>(
     };
 
     let applied = applied.await.map_err(Problem::from);
+
+    // Run the job in the background, where it logs its own result. Without a job, log the result or the error now.
     match applied.as_ref().ok().and_then(|applied| applied.job) {
         Some(id) => drop(tokio::spawn(job::run(Arc::clone(&app), visit.clone(), id, action))),
         None => app.changed(&visit, tally.sentence(action, applied.as_ref().err())),

@@ -47,19 +47,27 @@ pub(crate) async fn edit<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> 
     Ok(editor(visit, &plan, form, &text, None))
 }
 
-/// Checks the edited payload. The field `step` then decides whether to edit again, show the difference, or replay.
+/// Handles the form in which an operator edits a dead letter's payload. A payload that fails a check is shown in the
+/// editor again. Otherwise the field `step` decides whether to edit again, show the difference, or replay.
 pub(crate) async fn submit<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> Answer {
     let plan = plan(app, visit, id).await?;
+
+    // The field `seen` has the dead letter's state when the editor was opened. Fail if it has changed since.
     plan.confirm(visit.params.get("seen").unwrap_or_default())?;
-    let own = Encoding::detect(plan.contents.received.payload()).0;
-    let form = visit.params.get("form").map_or(own, Encoding::named);
+
+    // `form` says how the editor's text becomes bytes: as text or hexadecimal, and with or without gzip.
+    let stored_encoding = Encoding::detect(plan.contents.received.payload()).0;
+    let form = visit.params.get("form").map_or(stored_encoding, Encoding::named);
 
     // Convert the line breaks back to LF, because browsers submit each one as CR LF.
     let text = visit.params.get("payload").unwrap_or_default().replace("\r\n", "\n");
     let step = visit.params.choice("step", &["edit", "review", "replay"])?;
     let actions = app.actions(visit);
+
+    // Some faults are only doubts (`is_doubt`). For those, the editor offers the checkbox `insist`, which overrides
+    // them.
     let insists = visit.params.get("insist").is_some();
-    let again = |text_of_fault: String, is_doubt| {
+    let back_to_editor = |text_of_fault: String, is_doubt| {
         let fault = Fault {
             text: text_of_fault,
             is_doubt,
@@ -68,23 +76,23 @@ pub(crate) async fn submit<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -
     };
 
     let Some(corrected) = form.encode(&text) else {
-        return again("Write each byte as two hexadecimal digits.".to_owned(), false);
+        return back_to_editor("Write each byte as two hexadecimal digits.".to_owned(), false);
     };
 
     // Check compressed JSON here, because `check_correction` does not decompress payloads.
     if form.is_gzip
         && !insists
-        && own.form == Form::Json
+        && stored_encoding.form == Form::Json
         && let Err(error) = payload::check_json(&text)
     {
-        return again(format!("The corrected payload is not valid JSON: {error}."), true);
+        return back_to_editor(format!("The corrected payload is not valid JSON: {error}."), true);
     }
 
     if let Err(error) = actions.check_correction(&plan, &corrected, insists).await {
         let ActionError::Refused(objection) = error else {
             return Err(error.into());
         };
-        return again(
+        return back_to_editor(
             format!("{}.", capitalized(&objection.to_string())),
             objection.kind == ObjectionKind::Doubtful,
         );
@@ -133,6 +141,8 @@ fn frame(visit: &Visit, plan: &CorrectionPlan, form: Encoding, fields: &Markup) 
     }
 }
 
+/// Renders the page on which a dead letter's payload is edited as `text`, in the encoding `form`. `fault` says why the
+/// previous input was rejected. If that was only a doubt, a checkbox lets the visitor override it.
 fn editor(visit: &Visit, plan: &CorrectionPlan, form: Encoding, text: &str, fault: Option<&Fault>) -> Reply {
     let fields = html! {
         div.head { h2 { label for="payload" { "Payload" } } span.faint { (form.label()) } }

@@ -154,10 +154,15 @@ pub(super) fn banners(visit: &Visit, jobs: &[Job]) -> Markup {
     }
 }
 
+/// Renders the progress page of a job, which is a bulk replay or drop of dead letters. The page refreshes itself until
+/// the job is over.
 pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> Answer {
     let actions = app.actions(visit);
     let job = actions.job(id).await?;
     let progress = actions.job_progress(&job).await?;
+
+    // A replay only marks dead letters, and a replayer in the service then delivers them. So the job stays open while
+    // any are still marked.
     let is_open = progress.marked > 0 || matches!(job.state, JobState::Running | JobState::Interrupted);
     let lacks_replayer = progress.marked > 0 && !app.letters.has_active_worker().await?;
     let ActionWords { noun, ongoing, .. } = words(job.action);
@@ -173,6 +178,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> 
         }
     };
 
+    // The progress bar leaves out the dead letters that the job has skipped.
     let done = progress.done + progress.failed + progress.discarded;
     let total = done + progress.pending + progress.marked + progress.unmarked;
     let button = |verb, class, label| {
@@ -180,6 +186,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> 
         post_button(&action, &Params::default(), class, label)
     };
 
+    // Refresh a large job less often, because each refresh counts its dead letters.
     let refresh_seconds = if total > 50_000 { 5 } else { 1 };
     let refresh = if is_open { Some(refresh_seconds) } else { None };
     let body = html! {
@@ -209,7 +216,10 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> 
     Ok(Reply::page(title, body))
 }
 
+/// Renders the banners that say why a bulk replay or drop is not finishing. A replay only marks dead letters, and a
+/// replayer in the service then delivers them. `lacks_replayer` means that some are marked, but no replayer is active.
 fn warnings(visit: &Visit, job: &Job, progress: &JobProgress, lacks_replayer: bool) -> Markup {
+    // A replayer may also be active, but have finished none of this job's dead letters.
     let is_stuck = lacks_replayer || progress.marked > 0 && progress.done + progress.failed == 0;
     html! {
         @if job.state == JobState::Interrupted {
@@ -249,6 +259,7 @@ fn undone(visit: &Visit, ids: &[i64]) -> Markup {
     }
 }
 
+/// Renders how many dead letters a bulk replay or drop has handled, followed by the other counts that are not zero.
 fn figures(job: &Job, progress: &JobProgress) -> Markup {
     let figure = |label: &str, value| html! { div { dt { (label) } dd { (number(value)) } } };
     let others = [

@@ -21,10 +21,13 @@ use crate::visit::Visit;
 const NEWEST: u32 = 20_000;
 const MOST_GROUPS: usize = 30;
 
+/// Renders the page of dead letters: the filter, the matches grouped by error, and one page of them as a list.
 pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     let filter = filter::read(&visit.params, SystemTime::now())?;
     let limit = visit.params.limit()?;
     let after = visit.params.parsed("after")?;
+
+    // Group only the newest dead letters, unless the visitor asks for all, which reads the whole table.
     let counts_all = visit.params.get("all").is_some();
     let groups = if counts_all {
         app.letters.groups(&filter).await?
@@ -40,9 +43,14 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     let page = filter.after(after.unwrap_or(before)).up_to(last);
     let mut letters = app.letters.list(&page, limit + 1).await?;
     let next = split_page(&mut letters, limit).map(|letter| letter.id.to_string());
+
+    // Count at most one dead letter per consumer and state. That is enough to name the consumers, and to warn if some
+    // dead letters are marked for replay while nothing replays them.
     let backlogs = app.letters.backlog(1).await?;
     let lacks_replayer = backlogs.iter().any(|backlog| backlog.marked > 0) && !app.letters.has_active_worker().await?;
     let consumers: Vec<String> = backlogs.into_iter().map(|backlog| backlog.consumer).collect();
+
+    // Each unfinished bulk replay or drop gets a banner.
     let jobs = app.actions(visit).open_jobs().await?;
     let fields = visit.params.only(&FIELDS);
     let title = html! { "Dead letters " @if total > 0 { span.faint { (number(total)) @if is_partial { "+" } } } };
@@ -79,12 +87,15 @@ fn all_that_match(visit: &Visit, fields: &Params) -> Markup {
     }
 }
 
+/// Renders the form that filters dead letters by handler, state and time. `fields` has the current filter.
 fn filters(visit: &Visit, fields: &Params, consumers: &[String]) -> Markup {
     let option = |value: &str, label: &str| (value.to_owned(), label.to_owned());
     let mut names = vec![option("", "All")];
     let mut states = vec![option("", "All but archived")];
     names.extend(consumers.iter().map(|name| option(name, name)));
     states.extend(STATES.map(|state| option(&state.to_string(), rows::letter_state(state).label)));
+
+    // The values are hours.
     let times = [
         ("", "Any time"),
         ("1", "In the last hour"),
@@ -99,6 +110,7 @@ fn filters(visit: &Visit, fields: &Params, consumers: &[String]) -> Markup {
             (select(visit, "State", "state", &states))
             (select(visit, "Last failure", "within", &times.map(|(value, label)| option(value, label))))
             button { "Filter" }
+            // These two filters are set by links. They have no control in the form, only a chip that removes them.
             @for (field, label) in [("group", "One error"), ("up_to", "Older dead letters")] {
                 @if fields.get(field).is_some() {
                     a.chip href=(visit.url_with("/letters", &fields.without(field))) title="Remove this filter" { (label) " ✕" }
@@ -118,6 +130,8 @@ fn partial(visit: &Visit, fields: &Params, older: i64) -> Markup {
     }
 }
 
+/// Renders the card with a row for each group of dead letters that have the same handler and error. `fields` has the
+/// current filter. `is_partial` means that only the newest dead letters were counted.
 fn by_error(visit: &Visit, fields: &Params, groups: &[Group], is_partial: bool) -> Markup {
     html! {
         section.card id="groups" {

@@ -26,6 +26,7 @@ async fn find<DB: Backend>(app: &App<DB>, id: i64) -> Result<Contents, Problem> 
     app.letters.show(id).await?.ok_or_else(gone)
 }
 
+/// Renders the page of one dead letter, with its error, payload and headers, and the buttons that act on it.
 pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> Answer {
     let contents = find(app, id).await?;
     let letter = &contents.letter;
@@ -35,11 +36,17 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> 
     // handlers of the message.
     let messages = effects::Filter::all().messages(bulk::keys(letter));
     let effects = app.ledger.list(&messages, 20).await?;
+
+    // A copy is another payload that the producer has since sent for the same message.
     let actions = app.actions(visit);
     let copies = actions.copies(id).await?;
+
+    // Plan a replay, which changes nothing. If the plan has warnings, the button leads to a confirmation page.
     let replay = actions
         .plan_letters(LetterAction::Replay(None), &Filter::all().ids([id]), 1)
         .await?;
+
+    // Warn if the dead letter is marked for replay, but no worker is replaying any.
     let lacks_replayer = letter.state == State::Replay && !app.letters.has_active_worker().await?;
     let headers = contents.received.headers().iter();
     let headers: Vec<_> = headers.map(|(name, value)| (name.as_str(), &value[..])).collect();
@@ -55,6 +62,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> 
                 (effects_card(visit, &effects))
                 (payload::card(visit, "Payload", current, Some(download.clone())))
                 @if visit.shows_data() {
+                    // An operator has corrected the payload, so show the difference.
                     @if let Some(original) = &contents.original {
                         section.card {
                             div.head { h2 { "Correction" } a.end href={ (download) "?original=1" } download { "Download the original" } }

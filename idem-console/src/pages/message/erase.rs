@@ -11,6 +11,7 @@ use crate::reply::{Answer, Reply};
 use crate::view::parts::{Tone, consequences, empty, heading, hidden_fields, name};
 use crate::visit::Visit;
 
+/// Shows what is stored under a message's key, and asks for confirmation before that data is erased.
 pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     visit.require_changes()?;
     let (id, plan) = plan(app, visit).await?;

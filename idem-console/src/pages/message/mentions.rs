@@ -40,6 +40,8 @@ impl Matches {
             Scope::Ids
         };
 
+        // The search returns only ids and positions: of dead letters, inbox messages, unsent events and sent events.
+        // Each list is cut off at `Mentions::MOST`.
         let Mentions {
             letters,
             waiting,
@@ -54,6 +56,7 @@ impl Matches {
             ..Self::default()
         };
 
+        // Load the rows of each kind, and drop those that `story` already has.
         if !letters.is_empty() {
             found.letters = app
                 .letters
@@ -83,6 +86,7 @@ impl Matches {
             }
         }
 
+        // `origin` is the event that the message itself came from.
         let known = || story.events.iter().chain(&story.origin);
         found
             .events

@@ -5,11 +5,18 @@ const QUOTES: &str = "\"'`“”‘’„«»";
 /// Lists the ids that the pasted text may stand for, the most literal first. Keys are compared exactly, so the search
 /// tries each in turn.
 pub(super) fn candidates(pasted: &str) -> Vec<String> {
+    // Undo what word processors and web pages do to text, such as adding invisible characters or changing hyphens.
     let plain: String = pasted.chars().filter_map(plain).collect();
     let mut all = vec![pasted.to_owned(), pasted.trim().to_owned(), plain.trim().to_owned()];
+
+    // The id may come from a URL, so percent-decode it, by parsing it as a form's value. Keep a `+` from becoming a
+    // space.
     let decoded: Vec<(String, String)> =
         serde_urlencoded::from_str(&format!("={}", plain.replace('+', "%2B"))).unwrap_or_default();
     let decoded = decoded.first().map_or(&plain, |(_, value)| value);
+
+    // `bare` strips quotes, brackets and punctuation, and `value_of` strips a label such as `id=`. Try each result as
+    // it is, in the usual spellings of a UUID, and in both cases.
     let whole = bare(&plain);
     for id in [whole, bare(decoded), value_of(whole).map_or(whole, bare)] {
         all.push(id.to_owned());
@@ -17,6 +24,7 @@ pub(super) fn candidates(pasted: &str) -> Vec<String> {
         all.extend([id.to_lowercase(), id.to_uppercase()]);
     }
 
+    // Remove empty and repeated spellings, but keep the order.
     let mut spellings = Vec::new();
     for spelling in all {
         if !spelling.is_empty() && !spellings.contains(&spelling) {

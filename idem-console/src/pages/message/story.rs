@@ -40,6 +40,8 @@ pub(super) struct Story {
 }
 
 impl Story {
+    /// Collects what all tables know about the message with this id. A table that is missing is not an error, and only
+    /// adds a note to `gaps`.
     pub(super) async fn read<DB: Backend>(app: &App<DB>, visit: &Visit, id: &str) -> Result<Self, Problem> {
         // List the keys under which the id may be stored: as it was typed, with `\` and `|` escaped as idem does in
         // keys, and each of those with the leading `|` of a business key.
@@ -47,12 +49,14 @@ impl Story {
         keys.extend(keys.clone().iter().map(|key| format!("|{key}")));
         keys.sort();
         keys.dedup();
+
         let mut story = Self {
             claims: claims(app, &keys).await?,
             waiting: inbox::Filter::all().id(id).list(&app.pool, 50).await?,
             ..Self::default()
         };
 
+        // `if_used` returns `None` if a table is missing.
         if if_used(story.read_failures(app, &keys).await)?.is_none() {
             story
                 .gaps
@@ -98,12 +102,16 @@ impl Story {
             .next()
     }
 
+    /// Adds the attempt counters, the calls to external APIs (effects), and the dead letters that are stored under any
+    /// of `keys`. `self.claims` must have been read before.
     async fn read_failures<DB: Backend>(&mut self, app: &App<DB>, keys: &[String]) -> Result<(), Problem> {
         let consumers = app.letters.consumers().await?;
         let mut filters = Vec::new();
         for key in keys {
             self.attempts.extend(app.letters.attempts(key).await?);
             self.effects.extend(app.ledger.of_message(key).await?);
+
+            // Search each consumer's dead letters for the key, unless its leading `|` makes it a business key.
             if !key.starts_with('|') {
                 filters.extend(
                     consumers
@@ -128,6 +136,7 @@ impl Story {
             self.letters.extend(app.letters_of(filter).await?);
         }
 
+        // Several filters may have found the same dead letter.
         self.letters.sort_by_key(|letter| letter.id);
         self.letters.dedup_by_key(|letter| letter.id);
         Ok(())
@@ -135,6 +144,8 @@ impl Story {
 
     /// Reads the event that the message came from, the events that it published, and their receivers' claims.
     async fn read_events<DB: Backend>(&mut self, app: &App<DB>, id: &str) -> Result<(), Problem> {
+        // Look for an event with the message's id, first among the unsent events and then among the sent ones. Event
+        // ids have no index, so search only the newest.
         for is_sent in [false, true] {
             let last = app.outbox.last_position(is_sent).await?;
             if is_sent && last == 0 {
@@ -154,6 +165,7 @@ impl Story {
             }
         }
 
+        // For each handler that has processed the message, find the events that it published.
         let done: Vec<&Claim> = self.claims.iter().filter(|claim| claim.state == State::Done).collect();
         let mut is_partial = done.len() > MOST_CAUSES;
         for claim in done.into_iter().take(MOST_CAUSES) {
@@ -175,6 +187,7 @@ impl Story {
                 .push("Only the events that came soon after each claim were searched, so some may be missing.");
         }
 
+        // An event's id is the id of the message that it becomes, so claims under those ids show who has received them.
         let ids: Vec<String> = self.events.iter().map(|entry| entry.event.id().to_owned()).collect();
         if !ids.is_empty() {
             self.received = claims(app, &ids).await?;

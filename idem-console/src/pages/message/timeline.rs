@@ -23,9 +23,12 @@ struct Step {
     detail: Markup,
 }
 
+/// Renders everything that is stored about one message (its `story`) as a list of steps in order of time.
 pub(super) fn render(visit: &Visit, story: &Story, replicas: &Replicas) -> Markup {
+    // Turn each row into a step. `origin` is the event that the message came from.
     let mut steps: Vec<Step> = story.origin.iter().map(|entry| origin(visit, entry)).collect();
     steps.extend(story.effects.iter().map(|entry| effect(visit, entry)));
+    // Leave out an attempt counter that has counted no failure or crash, if its retries are over.
     steps.extend(
         story
             .attempts
@@ -46,6 +49,8 @@ pub(super) fn render(visit: &Visit, story: &Story, replicas: &Replicas) -> Marku
     steps.extend(story.events.iter().map(|entry| event(visit, entry, &story.received)));
     steps.extend(story.records.iter().rev().map(|row| record(visit, row)));
     steps.extend(story.waiting.iter().map(|entry| waiting(visit, entry, replicas)));
+
+    // A step without a time is still going on, and comes last.
     steps.sort_by_key(|step| (step.at.is_none(), step.at));
 
     html! {
@@ -100,6 +105,8 @@ fn is_over(attempts: &Attempts, story: &Story) -> bool {
         && claims.any(|claim| claim.consumer == attempts.consumer && claim.version >= attempts.version)
 }
 
+/// Builds the timeline's step for one handler's failed attempts. While the handler is still retrying, the step also
+/// shows the last error and the time of the next attempt.
 fn attempts(visit: &Visit, attempts: &Attempts, story: &Story) -> Step {
     let consumer = &attempts.consumer;
     // Check whether the message waits in the inbox for this handler's retry. The timeline's step for that inbox row
@@ -157,6 +164,7 @@ fn waiting(visit: &Visit, entry: &inbox::Entry, replicas: &Replicas) -> Step {
     }
 }
 
+/// Builds the timeline's step for a claim, which says that a handler has processed or dead-lettered the message.
 fn claim(visit: &Visit, claim: &Claim) -> Step {
     let (tone, what) = match claim.state {
         State::Done => (Tone::Good, " processed it"),

@@ -27,9 +27,13 @@ pub(crate) async fn retry<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     apply(app, visit, &plan).await
 }
 
+/// Shows the page that asks for confirmation before events are dropped or resent. Its form lists each event, so that no
+/// other is ever changed.
 pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, action: EventAction) -> Answer {
     visit.require_changes()?;
     let is_drop = action == EventAction::Drop;
+
+    // Only the kept copies of sent events can be resent.
     let params = if is_drop {
         visit.params.clone()
     } else {
@@ -47,6 +51,7 @@ pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, action: Event
         ));
     }
 
+    // Load the first five events as a sample. The state selects their table, because sent events have their own.
     let first = plan.events.iter().take(5).map(|(position, _)| *position);
     let first = filter::read(&params.only(&["state"]))?.positions(first);
     let first = app.outbox.list(&first, 5).await?;
@@ -61,6 +66,8 @@ pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, action: Event
         div.focus {
             (heading(Some((back.clone(), "Outbox")), &html! { (label) "?" }, &html! {}))
             form.card method="post" action=(visit.url(&visit.path)) {
+                // Send each event's position and state along. `newest` keeps an event that is sent again meanwhile from
+                // being resent.
                 (hidden_fields(&by_state(&plan.events).with("newest", plan.newest_sent)))
                 div.pad.text {
                     (consequences(&plan.consequences(), &[]))
@@ -87,7 +94,9 @@ fn by_state(events: &[(i64, State)]) -> Params {
     })
 }
 
+/// Drops or resends the events that the visitor has confirmed, and redirects to the outbox's page.
 pub(crate) async fn submit<DB: Backend>(app: &App<DB>, visit: &Visit, action: EventAction) -> Answer {
+    // The confirmation form has one field for each state, with the positions of the events that were in it.
     let mut events = Vec::new();
     for state in State::ALL {
         for position in visit.params.get(state.name()).unwrap_or_default().split_whitespace() {
@@ -98,6 +107,7 @@ pub(crate) async fn submit<DB: Backend>(app: &App<DB>, visit: &Visit, action: Ev
         }
     }
 
+    // `newest` is the position of the last sent event when the form was shown. An event sent after that is not resent.
     let plan = EventPlan::restore(action, events, visit.params.parsed("newest")?.unwrap_or(i64::MAX));
     if !(1..=MOST).contains(&plan.events.len()) {
         return Err(Problem::bad_request(format!(
@@ -109,6 +119,7 @@ pub(crate) async fn submit<DB: Backend>(app: &App<DB>, visit: &Visit, action: Ev
     apply(app, visit, &plan).await
 }
 
+/// Retries, drops or resends the planned events, logs the result, and redirects to the outbox's page.
 async fn apply<DB: Backend>(app: &App<DB>, visit: &Visit, plan: &EventPlan) -> Answer {
     let done = match plan.action {
         EventAction::Retry => "retried",
@@ -116,15 +127,22 @@ async fn apply<DB: Backend>(app: &App<DB>, visit: &Visit, plan: &EventPlan) -> A
         EventAction::Resend => "resent",
     };
 
+    // Count the changes as they are committed, so that the number is known even if a later transaction fails.
     let mut changed = 0;
-    let note = |items: &[(i64, Disposition)]| {
+    let count_changes = |items: &[(i64, Disposition)]| {
         changed += items
             .iter()
             .filter(|(_, disposition)| *disposition == Disposition::Done)
             .count();
     };
 
-    let applied = app.actions(visit).apply_events(plan, note).await.map_err(Problem::from);
+    let applied = app
+        .actions(visit)
+        .apply_events(plan, count_changes)
+        .await
+        .map_err(Problem::from);
+
+    // Log what was done, also after an error.
     let events = count(changed as u64, "event");
     let ending = applied
         .as_ref()
@@ -139,10 +157,14 @@ async fn apply<DB: Backend>(app: &App<DB>, visit: &Visit, plan: &EventPlan) -> A
             ending.unwrap_or_default()
         ),
     );
+
     let applied = applied.map_err(|problem| Problem {
         remedy: format!("At least {events} had been {done} by then. {}", problem.remedy),
         ..problem
     })?;
+
+    // Pass the counts to the next page, including the events that needed no change and those that had changed
+    // meanwhile.
     let notice = Params::after(done, &applied)
         .with("changed", changed)
         .with("already", applied.count(Disposition::Already))

@@ -21,6 +21,8 @@ const MOST_BLOCKED: u32 = 5;
 /// How many events of a blocked key are counted.
 const MOST_BEHIND: u32 = 1000;
 
+/// Renders the outbox's page: its lag and relays, the keys that a failed event blocks, and one page of events with a
+/// tab for each state.
 pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     let filter = filter::read(&visit.params)?;
     let limit = visit.params.limit()?;
@@ -38,6 +40,8 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
 
     let next = split_page(&mut entries, limit).map(|entry| entry.position.to_string());
     let fields = visit.params.only(&FIELDS);
+
+    // Each tab has its value in the URL, and its label.
     let mut all = vec![(String::new(), html! { "all unsent" })];
     all.extend(State::ALL.map(|state| (state.to_string(), html! { (state) })));
 
@@ -56,15 +60,19 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     Ok(Reply::page("Outbox", body))
 }
 
+/// Renders the outbox's key figures, and highlights those that indicate a problem.
 fn figures(status: Status) -> Markup {
     let figure = |label: &str, value: u64| html! { div.alarm[value > 0] { dt { (label) } dd { (number(value)) } } };
     html! {
         dl.card.figures {
             div { dt { "Lag" } dd { (status.oldest.map_or_else(|| "none".to_owned(), text::duration)) } }
+            // Having no relay is only a problem while an event is waiting.
             div.alarm[status.relays == 0 && status.oldest.is_some()] {
                 dt { "Relays" }
                 dd {
                     (status.relays)
+                    // The relays divide the events' keys into ranges. Nobody sends the events of a range without an
+                    // owner.
                     @if status.relays > 0 && status.ranges_without_owner > 0 {
                         small { " " (status.ranges_without_owner) " of " (RANGES) " ranges idle" }
                     }
@@ -84,6 +92,7 @@ async fn blocked_keys<DB: Backend>(app: &App<DB>, visit: &Visit, status: Status)
         return Ok(html! {});
     }
 
+    // For each of the first few blocking events, count the later events with its key.
     let mut blocked = Vec::new();
     for entry in app.outbox.list(&Filter::all().holding_key(), MOST_BLOCKED).await? {
         let later = Filter::all()
@@ -104,6 +113,8 @@ async fn blocked_keys<DB: Backend>(app: &App<DB>, visit: &Visit, status: Status)
     })
 }
 
+/// Renders the row for a key whose first event, `entry`, has failed. `behind` is the number of later events that wait
+/// for it, counted up to `MOST_BEHIND`.
 fn blocked_key(visit: &Visit, entry: &Entry, behind: u64) -> Markup {
     let only = Params::single("position", entry.position);
     html! {
@@ -161,6 +172,8 @@ fn nothing(state: Option<State>, fields: &Params, total: u64) -> Markup {
     }
 }
 
+/// Renders one page of events as a form, with a checkbox for each, and buttons that act on the selected events or on
+/// all matches. `fields` has the current filter, and `state` is the current tab.
 fn list(visit: &Visit, fields: &Params, state: Option<State>, entries: &[Entry], total: u64) -> Markup {
     let is_sent = state == Some(State::Sent);
     let (path, verb) = if is_sent {
@@ -172,6 +185,7 @@ fn list(visit: &Visit, fields: &Params, state: Option<State>, entries: &[Entry],
     let has_failed = matches!(state, Some(State::Dead | State::Refused));
     html! {
         form.card id="events" action=(visit.url(path)) {
+            // `ticked` makes an empty selection an error. Without it, the form would mean all matching events.
             (hidden_fields(&fields.with("ticked", 1)))
             div.head {
                 @if visit.may_change() { input type="checkbox" data-all aria-label="Select all on this page"; }
@@ -191,6 +205,7 @@ fn list(visit: &Visit, fields: &Params, state: Option<State>, entries: &[Entry],
                 @for entry in entries { li { (rows::checkbox(visit, "position", entry.position)) (rows::event(visit, entry)) } }
             }
         }
+        // "Retry all" submits this separate form, which has no checkboxes.
         @if has_failed && visit.may_change() {
             form id="retry-all" method="post" action=(visit.url("/outbox/retry")) { (hidden_fields(fields)) }
         }

@@ -24,12 +24,17 @@ async fn find<DB: Backend>(app: &App<DB>, visit: &Visit, position: i64) -> Resul
     app.outbox.list(&filter, 1).await?.pop().ok_or_else(gone)
 }
 
+/// Renders the page of one event in the outbox, with its error, payload and headers.
 pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit, position: i64) -> Answer {
     let entry = find(app, visit, position).await?;
     let event = &entry.event;
+
+    // The event's id is the id of the message that it becomes, so claims under that id show who has received it.
     let claims = story::claims(app, &[event.id().to_owned()]).await?;
     let consumers: Vec<&str> = claims.iter().map(|claim| claim.consumer.as_str()).collect();
     let headers: Vec<_> = event.headers().map(|(name, value)| (name, value.as_bytes())).collect();
+
+    // Sent events have their own table and positions, so `table_of` adds the table to each link.
     let download = visit.url_with(format!("/outbox/{position}/payload"), &rows::table_of(&entry));
     let title = html! { (name(event.name())) " " (rows::state(rows::event_state(entry.state))) };
     let back = visit.url_with("/outbox", &rows::table_of(&entry));

@@ -56,6 +56,8 @@ pub(super) fn card(rates: Option<&Reading<Vec<Rate>>>, replicas: Option<&Replica
     }
 }
 
+/// Renders a row for each handler, in order of name. `replicas` has what the running processes report about themselves,
+/// and `inbox` counts the waiting messages.
 fn list(rates: &[Rate], replicas: Option<&Replicas>, inbox: &[Group]) -> Markup {
     // `rates` only has the handlers that have finished a message. Add those that live processes run, and those that
     // have messages in the inbox, so that a handler which never succeeded is listed too.
@@ -85,7 +87,10 @@ fn list(rates: &[Rate], replicas: Option<&Replicas>, inbox: &[Group]) -> Markup 
     }
 }
 
+/// Renders a handler's row: a chart of its messages per minute, the figures for the last minute, and how many of its
+/// messages wait in the inbox for a retry. `rate` is `None` for a handler without claims.
 fn row(handler: &str, rate: Option<&Rate>, inbox: &[Group]) -> Markup {
+    // `claims` has a count for each minute, the oldest first. `given_up` counts the dead letters among them.
     let idle = vec![0; MINUTES.into()];
     let claims = rate.map_or(&idle, |rate| &rate.claims);
     let given_up = rate.map_or(&idle, |rate| &rate.given_up);

@@ -30,6 +30,8 @@ fn target(visit: &Visit) -> Result<(Address, Option<&str>), Problem> {
     Ok((address, visit.params.get("handler")))
 }
 
+/// Shows the page that asks for confirmation and a reason, before a consumer or one of its handlers is paused on all
+/// replicas.
 pub(crate) fn ask(visit: &Visit) -> Answer {
     visit.require_changes()?;
     let (address, handler) = target(visit)?;
@@ -107,12 +109,17 @@ pub(crate) async fn switch_loop<DB: Backend>(app: &App<DB>, visit: &Visit) -> An
     };
 
     let loops = app.loops.as_ref().filter(can_pause).ok_or_else(missing)?;
+
+    // Find the loop in this process's status row. Only a single match identifies it for the other replicas.
     let reading = app.read_replicas().await;
     let replicas = reading.as_ref().and_then(|reading| reading.result.as_ref().ok());
     let addresses = replicas
         .map(|replicas| addresses_of(replicas, &name))
         .unwrap_or_default();
     let verb = if is_paused { "paused" } else { "resumed" };
+
+    // Switch the loop in memory if the change cannot be stored. Always do so when resuming, because an earlier pause
+    // may exist only in memory.
     if !is_paused || addresses.len() != 1 {
         loops.set_paused(&name, is_paused);
     }

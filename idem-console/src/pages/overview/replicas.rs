@@ -14,6 +14,8 @@ use crate::visit::Visit;
 /// How many healthy processes are listed before the rest are collapsed.
 const UNFOLDED: usize = 8;
 
+/// Renders the card that lists the consumers of all replicas, each with its buttons to pause and resume. `inbox` counts
+/// the waiting messages, and is `None` if they could not be counted.
 pub(super) fn consumers(visit: &Visit, replicas: &Replicas, inbox: Option<&[Group]>) -> Markup {
     let summaries = replicas.consumers(inbox.unwrap_or_default());
     // Also list the pauses whose consumer or handler no longer runs, so that they can still be lifted.
@@ -45,8 +47,12 @@ pub(super) fn consumers(visit: &Visit, replicas: &Replicas, inbox: Option<&[Grou
     }
 }
 
+/// Renders two rows for a consumer: its processes, backlog and calls, and then its handlers. `switch` renders the
+/// button that pauses or resumes each. `inbox` is `None` if the waiting messages could not be counted.
 fn consumer(visit: &Visit, replicas: &Replicas, summary: &Summary, inbox: Option<&[Group]>) -> Markup {
     let address = &summary.address;
+
+    // Counts this consumer's messages in the inbox: either those that are scheduled for later, or all others.
     let total = |is_delayed: bool| {
         let counts = |group: &Group| group.queue == address.consumer && (group.state == State::Delayed) == is_delayed;
         Total::new(inbox.unwrap_or_default(), counts)
@@ -76,6 +82,7 @@ fn consumer(visit: &Visit, replicas: &Replicas, summary: &Summary, inbox: Option
             @for (handler, processes) in &summary.handlers {
                 div.handler {
                     (name(handler))
+                    // Mark a handler that only some processes have, as during a deploy.
                     @if *processes < summary.processes { (badge(Tone::Info, &format!("on {processes} of {}", summary.processes))) }
                     (switch(visit, replicas, address, Some(handler)))
                 }
@@ -98,16 +105,22 @@ fn switch(visit: &Visit, replicas: &Replicas, address: &Address, handler: Option
     }
 }
 
+/// Renders the card that lists the services' processes. Those with a problem and a few healthy ones are shown at once,
+/// and the rest are collapsed.
 pub(super) fn processes(visit: &Visit, replicas: &Replicas) -> Markup {
-    let has_condition = |process: &&Process| {
+    // A process has a problem if it recently stopped reporting, or if one of its loops (`parts`) is stalled.
+    let has_problem = |process: &&Process| {
         let mut parts = process.report.parts.iter();
         process.is_missed() || process.presence.is_live() && parts.any(|part| part.stall.is_some())
     };
 
-    let (mut first, mut rest): (Vec<_>, Vec<_>) = replicas.processes.iter().partition(has_condition);
-    rest.sort_by_key(|process| !process.presence.is_live());
-    let live = rest.iter().filter(|process| process.presence.is_live()).count();
-    first.extend(rest.drain(..live.min(UNFOLDED)));
+    let (mut shown, mut collapsed): (Vec<_>, Vec<_>) = replicas.processes.iter().partition(has_problem);
+
+    // Move the live processes to the front, and show up to `UNFOLDED` of them.
+    collapsed.sort_by_key(|process| !process.presence.is_live());
+    let live = collapsed.iter().filter(|process| process.presence.is_live()).count();
+    shown.extend(collapsed.drain(..live.min(UNFOLDED)));
+
     let has_gone = replicas.processes.iter().any(|process| !process.presence.is_live());
 
     html! {
@@ -119,11 +132,11 @@ pub(super) fn processes(visit: &Visit, replicas: &Replicas) -> Markup {
                     span.end { (post_button(&visit.url("/dismiss"), &Params::default(), "small", "Dismiss stopped and silent processes")) }
                 }
             }
-            @if !first.is_empty() { ul.rows { @for process in first { (self::process(visit, process)) } } }
-            @if !rest.is_empty() {
+            @if !shown.is_empty() { ul.rows { @for process in shown { (self::process(visit, process)) } } }
+            @if !collapsed.is_empty() {
                 details id="more-processes" {
-                    summary.pad.faint { (rest.len()) " more" }
-                    ul.rows { @for process in rest { (self::process(visit, process)) } }
+                    summary.pad.faint { (collapsed.len()) " more" }
+                    ul.rows { @for process in collapsed { (self::process(visit, process)) } }
                 }
             }
             p.pad.faint.small { "Only services report here. Earlier releases of idem, and loops that you run yourself, do not." }
@@ -131,6 +144,7 @@ pub(super) fn processes(visit: &Visit, replicas: &Replicas) -> Markup {
     }
 }
 
+/// Renders a process's row, with its state and the reasons why any of its loops (`parts`) is stalled or waiting.
 fn process(visit: &Visit, process: &Process) -> Markup {
     let report = &process.report;
     let (tone, label) = match process.presence {

@@ -7,6 +7,8 @@ use crate::summary::webhooks::routes;
 use crate::text::{duration, number};
 use crate::view::parts::name;
 
+/// Renders the card that lists each webhook route with its requests by outcome, added up over all processes. Renders
+/// nothing if no route has had a request.
 pub(super) fn card(replicas: &Replicas) -> Markup {
     let routes = routes(replicas);
     html! {
