@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_keys_lock_is_removed_when_its_last_request_ends() {
+    fn the_lock_for_a_key_is_removed_when_its_last_request_ends() {
         let running = Arc::new(Running::new(1));
         let key = ("api".to_owned(), "ann".to_owned(), "k1".to_owned());
         let first = running.enter(key.clone());

@@ -412,7 +412,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_argument_definitions_pass_claps_consistency_check() {
+    fn clap_finds_no_mistake_in_the_definitions_of_the_arguments() {
         Cli::command().debug_assert();
     }
 }

@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_get_commas_and_ages_keep_their_two_largest_units() {
+    fn numbers_are_printed_with_commas_and_ages_in_their_two_largest_units() {
         assert_eq!(number(0_u64), "0");
         assert_eq!(number(999_u64), "999");
         assert_eq!(number(1_000_u64), "1,000");

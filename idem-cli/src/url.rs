@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_valid_url_gives_its_kind_of_database_and_its_location() {
+    fn the_kind_and_location_of_a_database_are_parsed_from_a_valid_url() {
         for (url, kind, place) in [
             ("postgres://u:p%2Fw@h:1/db", Kind::Postgres, "h:1"),
             ("postgresql:///db?host=/run/pg", Kind::Postgres, "/run/pg"),

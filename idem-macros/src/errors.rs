@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_typo_finds_the_nearest_name_and_an_unrelated_word_finds_none() {
+    fn a_name_is_suggested_for_a_typo_but_not_for_an_unrelated_word() {
         let names = ["key", "consumer", "allow_pool"];
         assert_eq!(nearest("keys", names), Some("key"));
         assert_eq!(nearest("kye", names), Some("key"));

@@ -115,7 +115,7 @@ mod tests {
     use super::convert;
 
     #[test]
-    fn a_chapters_headings_and_links_are_rewritten_for_rustdoc() -> std::io::Result<()> {
+    fn the_headings_and_links_of_a_chapter_are_rewritten_for_rustdoc() -> std::io::Result<()> {
         for (chapter, page) in [
             ("## Section", "# Section"),
             ("```rust,ignore\n## a[0](b)\n```", "```rust\n## a[0](b)\n```"),

@@ -339,7 +339,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn formatting_changes_nothing_but_white_space() {
+    fn formatting_json_changes_only_its_white_space() {
         let json = br#" {"b":[1e400 , 123456789012345678901234567890,{ }],"a":"x\\","a":"\",:{[" ,"c":[]} "#;
         let expected = "{\n  \"b\": [\n    1e400,\n    123456789012345678901234567890,\n    {}\n  ],\n  \
             \"a\": \"x\\\\\",\n  \"a\": \"\\\",:{[\",\n  \"c\": []\n}";
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn deep_nesting_does_not_multiply_the_size() {
+    fn formatting_deeply_nested_json_increases_its_size_by_a_bounded_factor() {
         let json = "[".repeat(60_000) + &"]".repeat(60_000);
         assert!(editable(json.as_bytes(), Form::Json).len() < json.len() * 30);
     }

@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_limit_on_a_consumers_name_equals_the_runtimes_limit() {
+    fn the_macro_and_the_runtime_allow_the_same_length_for_a_consumer_name() {
         let runtime = include_str!("../../../idem-runtime/src/message/consumer.rs");
         assert!(runtime.contains(&format!("pub const MAX_CONSUMER_BYTES: usize = {MAX_CONSUMER_BYTES};")));
     }

@@ -24,7 +24,7 @@ const SNAPSHOT: &str = include_str!("../../expansion.md");
 
 /// The runtime's `sequence.rs` spells out a delivery's steps for readers. This keeps it in step with the expansion.
 #[test]
-fn the_expansion_has_the_steps_of_the_runtimes_sequence() {
+fn the_expansion_takes_the_same_steps_as_the_runtime() {
     let steps = |code: &str| {
         let names = [
             "begin", "span", "within", "finish", "confirm", "over", "count", "end", "outcome",
@@ -46,7 +46,7 @@ fn the_expansion_has_the_steps_of_the_runtimes_sequence() {
 
 /// The docs show an input and an output. Comments in the output are whole lines, so the rest can be compared exactly.
 #[test]
-fn the_expansion_in_the_docs_equals_the_macros_output() {
+fn the_docs_show_the_expansion_that_the_macro_generates() {
     let blocks: Vec<&str> = SNAPSHOT
         .split("```rust,ignore\n")
         .skip(1)

@@ -116,7 +116,7 @@ fn p21_equivalent_spellings_of_a_key_normalize_to_the_same_fixed_text() {
 }
 
 #[test]
-fn p21_the_bodys_hash_changes_with_its_code_but_not_with_layout_or_comments() {
+fn p21_the_hash_of_a_body_changes_with_its_code_but_not_with_layout_or_comments() {
     let hash = |body| part("body", "key = id", "id: &str", body).unwrap();
     let golden = hash("book(tx, id).await?; Ok(())");
     assert_eq!(golden, "f720e4159c63164a");
@@ -125,7 +125,7 @@ fn p21_the_bodys_hash_changes_with_its_code_but_not_with_layout_or_comments() {
 }
 
 #[test]
-fn p21_adding_an_effect_changes_the_bodys_hash() {
+fn p21_adding_an_effect_changes_the_hash_of_the_body() {
     let hash = |parameters| part("body", "key = id", parameters, "Ok(())");
     assert_ne!(
         hash("id: &str, #[effect(via = STRIPE, call = charge(key))] _charge: ()"),
@@ -134,7 +134,7 @@ fn p21_adding_an_effect_changes_the_bodys_hash() {
 }
 
 #[test]
-fn the_messages_type_is_known_if_the_key_reads_one_of_its_fields() {
+fn the_type_of_a_message_is_known_if_the_key_reads_one_of_its_fields() {
     let message_type = |key, parameters| part("message_type", key, parameters, "");
     assert_eq!(message_type("key = paid.id", "paid: &Paid").unwrap(), "Paid");
     assert_eq!(

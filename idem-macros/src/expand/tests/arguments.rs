@@ -75,7 +75,7 @@ fn business_key_fingerprint_in_flight_and_isolation_become_builder_calls() {
 }
 
 #[test]
-fn replay_passes_a_codec_for_the_result_to_the_runtime() {
+fn the_replay_argument_passes_a_codec_for_the_result_to_the_runtime() {
     let expanded = expansion("key = event.id, consumer = \"billing\", replay", ONE);
     contains(
         &expanded,
@@ -95,7 +95,7 @@ fn replay_passes_a_codec_for_the_result_to_the_runtime() {
 }
 
 #[test]
-fn retries_wrap_the_delivery_in_a_loop() {
+fn the_retries_argument_wraps_the_delivery_in_a_loop() {
     let expanded = expansion("key = event.id, consumer = \"billing\", retries = 3", ONE);
     contains(
         &expanded,
@@ -145,7 +145,7 @@ fn retries_wrap_the_delivery_in_a_loop() {
 }
 
 #[test]
-fn each_claims_all_messages_in_one_batch() {
+fn the_each_argument_makes_the_handler_claim_all_messages_in_one_batch() {
     let expanded = expansion(
         "key = event.id, consumer = \"billing\", each = \"event in events\"",
         ALL,
@@ -193,7 +193,7 @@ fn each_claims_all_messages_in_one_batch() {
 }
 
 #[test]
-fn pool_removes_the_transaction_parameter_from_the_signature() {
+fn the_pool_argument_removes_the_transaction_parameter_from_the_signature() {
     let expanded = expansion("key = event.id, consumer = \"billing\", pool = \"self.pool\"", ONE);
     contains(
         &expanded,
@@ -225,7 +225,7 @@ fn pool_removes_the_transaction_parameter_from_the_signature() {
 }
 
 #[test]
-fn crate_replaces_the_librarys_path_in_the_expansion() {
+fn the_crate_argument_replaces_the_path_of_the_library_in_the_expansion() {
     for root in ["crate::deps::idem", "\"crate::deps::idem\""] {
         let attribute = format!("crate = {root}, key = event.id, consumer = \"billing\", retries = 1, replay");
         let expanded = expansion(&attribute, ONE);
@@ -244,7 +244,7 @@ fn crate_replaces_the_librarys_path_in_the_expansion() {
 }
 
 #[test]
-fn each_spelling_of_tx_is_recognised_as_the_transaction() {
+fn every_spelling_of_the_tx_type_is_recognised_as_the_transaction() {
     for (ty, database) in [
         ("Tx<'_, Postgres>", quote!(P::Postgres)),
         ("Tx<Postgres>", quote!(P::Postgres)),

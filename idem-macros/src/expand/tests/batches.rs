@@ -3,7 +3,7 @@
 use super::values::{BATCH, fails_as, faults_of};
 
 #[test]
-fn each_accepts_patterns_over_a_parameter_and_refuses_other_forms() {
+fn the_each_argument_accepts_only_a_pattern_over_a_parameter() {
     for good in [
         "each = event in events, key = event.id",
         "each = \"event in events\", key = \"(tenant, event.id)\"",

@@ -104,7 +104,7 @@ fn an_argument_is_refused_without_the_one_that_it_requires() {
 }
 
 #[test]
-fn version_is_refused_with_retain_redelivery_or_time() {
+fn the_version_argument_is_refused_together_with_retain_or_redelivery_or_time() {
     for (argument, fault) in [
         ("retain = \"1d\"", "would then count as new"),
         ("redelivery = \"1d\"", "however long the broker redelivers"),

@@ -44,7 +44,7 @@ fn keys_that_use_a_parameter_are_accepted() {
 }
 
 #[test]
-fn constant_generated_and_misspelt_keys_are_refused() {
+fn a_key_that_is_constant_or_generated_or_misspelt_is_refused() {
     for (bad, part) in [
         ("\"paid\"", "mentions no parameter"),
         ("42", "mentions no parameter"),

@@ -84,7 +84,7 @@ fn a_handler_with_an_invalid_argument_is_not_registered() {
 }
 
 #[test]
-fn time_is_passed_to_the_delivery_of_a_single_message() {
+fn the_time_argument_is_passed_to_the_delivery_of_a_single_message() {
     let expanded = expansion(
         "key = event.id, consumer = \"billing\", business_key = event.order, time = (event.meta.time()), from_plain, fingerprint = event.amount, in_flight = \"fail\", replay",
         ONE,
@@ -122,7 +122,7 @@ fn time_is_passed_to_the_delivery_of_a_single_message() {
 }
 
 #[test]
-fn time_is_evaluated_for_each_message_of_a_batch() {
+fn the_time_argument_is_evaluated_for_each_message_of_a_batch() {
     let expanded = expansion(
         "key = event.id, consumer = \"billing\", each = event in events, time = *event.time, fingerprint = event.amount, from_plain, isolation = \"serializable\"",
         ALL,
@@ -144,7 +144,7 @@ fn time_is_evaluated_for_each_message_of_a_batch() {
 }
 
 #[test]
-fn registration_uses_the_path_that_crate_gives() {
+fn a_handler_is_registered_through_the_path_in_the_crate_argument() {
     let expanded = expansion(
         "crate = deps::idem, key = event.id, consumer = \"billing\", retain = \"7d\", redelivery = \"1d\", time = event.time",
         &ONE.replace("PgConnection", "MySqlConnection"),

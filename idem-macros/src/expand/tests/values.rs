@@ -163,7 +163,7 @@ fn in_flight_accepts_wait_fail_or_a_duration_up_to_an_hour() {
 }
 
 #[test]
-fn an_option_name_from_another_library_gets_our_argument_suggested() {
+fn the_error_for_an_option_of_another_library_suggests_our_argument() {
     fail("retry = 3", "did you mean `retries`?");
     fail("timeout = \"5s\"", "did you mean `in_flight`?");
     fail("batch = \"event in events\"", "did you mean `each`?");
@@ -222,7 +222,7 @@ fn isolation_accepts_sql_names_in_any_case_and_corrects_typos() {
 }
 
 #[test]
-fn pool_accepts_fields_statics_and_calls_but_no_unknown_variable() {
+fn the_pool_argument_accepts_a_field_or_static_or_call_but_no_unknown_variable() {
     for good in [
         "self.pool",
         "\"self.pools.main()\"",
@@ -249,7 +249,7 @@ fn pool_accepts_fields_statics_and_calls_but_no_unknown_variable() {
 }
 
 #[test]
-fn crate_accepts_only_a_module_path() {
+fn the_crate_argument_accepts_only_a_module_path() {
     for good in ["idem", "\"::idem\"", "crate::deps::idem", "\"super::idem\"", "r#idem"] {
         pass(&format!("crate = {good}"));
     }

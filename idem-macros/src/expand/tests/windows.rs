@@ -103,7 +103,7 @@ fn an_invalid_retention_or_redelivery_period_is_refused_with_a_suggestion() {
 }
 
 #[test]
-fn retain_that_does_not_exceed_redelivery_is_refused() {
+fn a_retention_period_that_does_not_exceed_the_redelivery_period_is_refused() {
     for (retain, redelivery, longer) in [
         ("3d", "4d", "8d"),
         ("4d", "4d", "8d"),
@@ -131,7 +131,7 @@ fn retain_that_does_not_exceed_redelivery_is_refused() {
 }
 
 #[test]
-fn a_finite_retain_without_redelivery_is_refused() {
+fn a_finite_retention_period_without_a_redelivery_period_is_refused() {
     let part = "add your broker's limit, as in `redelivery = \"4d\"`";
     fail("retain = \"7d\"", part);
     fail("business_retain = \"365d\", business_key = event.order", part);
@@ -145,7 +145,7 @@ fn a_finite_retain_without_redelivery_is_refused() {
 }
 
 #[test]
-fn a_time_that_reads_the_clock_is_refused() {
+fn a_time_argument_that_reads_the_clock_is_refused() {
     for clock in [
         "now()",
         "SystemTime::now()",
@@ -178,13 +178,13 @@ fn a_time_that_reads_the_clock_is_refused() {
 
 /// A parameter named `today` may hold the message's day. The attribute cannot see what callers pass, so it accepts it.
 #[test]
-fn a_parameter_named_like_a_clock_is_accepted_as_time() {
+fn a_parameter_named_like_a_clock_is_accepted_as_the_time_argument() {
     let handler = HANDLER.replace("event: &Event", "event: &Event, today: Day");
     assert_eq!(faults_of(&handler, "key = event.id, time = today"), [""; 0]);
 }
 
 #[test]
-fn time_in_a_batch_must_come_from_the_single_message() {
+fn the_time_argument_of_a_batch_must_come_from_the_single_message() {
     for good in ["event.time", "(event.time)", "self.time_of(event, tenant)"] {
         let arguments = format!("each = event in events, key = event.id, time = {good}, from_plain");
         assert_eq!(faults_of(BATCH, &arguments), [""; 0], "{good}");
