@@ -50,7 +50,10 @@ async fn consume(pool: &PgPool, title: &str, events: &[Event]) {
     println!("\n{title}");
     // If the batch fails, its messages are delivered one by one, so each has its own result.
     let results = idem::batch(events.to_vec(), |events| book(pool, events)).await;
-    let (mut processed, mut duplicates, mut again, mut dead) = (0, 0, 0, 0);
+    let mut processed = 0;
+    let mut duplicates = 0;
+    let mut again = 0;
+    let mut dead = 0;
     for (event, result) in events.iter().zip(results) {
         match result {
             // Acknowledge these.

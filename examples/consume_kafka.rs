@@ -31,7 +31,8 @@ async fn book(tx: &mut PgConnection, id: &str, payment: &Payment) -> anyhow::Res
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let (servers, name) = (setting("KAFKA_SERVERS", "127.0.0.1:9092"), setting("TOPIC", "bookings"));
+    let servers = setting("KAFKA_SERVERS", "127.0.0.1:9092");
+    let name = setting("TOPIC", "bookings");
     let pool = database().await?;
 
     let topic = Topic::new(&servers, &name, "billing").declare(4, 1);

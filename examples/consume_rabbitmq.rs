@@ -54,10 +54,8 @@ async fn produce(url: &str, queue: &str, control: Control) -> anyhow::Result<()>
     let channel = connection.create_channel().await?;
     channel.confirm_select(ConfirmSelectOptions::default()).await?;
     for (id, _, payload) in payments {
-        let (properties, options) = (
-            BasicProperties::default().with_message_id(id.into()),
-            BasicPublishOptions::default(),
-        );
+        let properties = BasicProperties::default().with_message_id(id.into());
+        let options = BasicPublishOptions::default();
         let published = channel.basic_publish("".into(), queue.into(), options, payload.as_bytes(), properties);
         anyhow::ensure!(published.await?.await?.is_ack(), "the broker did not take the message");
     }

@@ -59,10 +59,8 @@ async fn from_kafka(tx: &mut PgConnection, id: &str, payment: &Payment) -> sqlx:
 async fn main() -> anyhow::Result<()> {
     let setting = |name, default: &str| std::env::var(name).unwrap_or_else(|_| default.to_owned());
     let amqp = setting("AMQP_URL", "amqp://guest:guest@127.0.0.1:5672/%2f");
-    let (servers, topic) = (
-        setting("KAFKA_SERVERS", "127.0.0.1:9092"),
-        setting("TOPIC", "payments-booked"),
-    );
+    let servers = setting("KAFKA_SERVERS", "127.0.0.1:9092");
+    let topic = setting("TOPIC", "payments-booked");
     let pool = PgPool::connect(&setting("DATABASE_URL", "postgres://postgres@127.0.0.1:5432/postgres")).await?;
     let outbox = Outbox::new(&pool);
     DeadLetters::new(&pool).migrate().await?;

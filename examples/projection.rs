@@ -173,7 +173,8 @@ async fn project(seed: u64, unversioned: bool) -> anyhow::Result<()> {
     let random = &mut Random(seed);
     let history = history(random);
     let deliveries = deliveries(&history, random);
-    let (events, arrived) = (history.len(), deliveries.len());
+    let events = history.len();
+    let arrived = deliveries.len();
     println!("{events} events of 3 accounts in {arrived} deliveries, shuffled by seed {seed}.");
 
     if unversioned {

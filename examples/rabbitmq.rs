@@ -153,7 +153,8 @@ async fn publish(channel: &Channel, queue: &str, args: &[String]) -> anyhow::Res
         .with_delivery_mode(2);
     channel.confirm_select(ConfirmSelectOptions::default()).await?;
     let options = BasicPublishOptions::default();
-    let (exchange, body) = ("".into(), body.to_string());
+    let exchange = "".into();
+    let body = body.to_string();
     let confirmation = channel
         .basic_publish(exchange, queue.into(), options, body.as_bytes(), properties)
         .await?;
@@ -195,7 +196,8 @@ async fn main() -> anyhow::Result<()> {
 
     // The broker sends at most this many unacknowledged messages, which limits the number of tasks below.
     channel.basic_qos(prefetch, BasicQosOptions::default()).await?;
-    let (tag, options) = ("".into(), BasicConsumeOptions::default());
+    let tag = "".into();
+    let options = BasicConsumeOptions::default();
     let mut deliveries = channel
         .basic_consume(queue.as_str().into(), tag, options, FieldTable::default())
         .await?;

@@ -195,7 +195,8 @@ caller!(
 /// The messages per second, from the first call until the last has returned.
 async fn turn(way: Way, load: Load, sources: &Sources, length: Duration) -> Result<(f64, u32)> {
     let most = if way == Way::Coalesced { u32::MAX } else { CONNECTIONS };
-    let (start, mut callers) = (Instant::now(), JoinSet::new());
+    let start = Instant::now();
+    let mut callers = JoinSet::new();
     for _ in 0..load.callers.min(most) {
         match sources.clone() {
             Sources::Postgres(pool) => callers.spawn(on_postgres(way, load, pool, start + length)),
@@ -230,9 +231,11 @@ async fn compare(scratch: &Scratch, load: Load) -> Result<()> {
     let connections = if scratch.kind == Kind::Sqlite { 1 } else { CONNECTIONS };
     let pool = scratch.connect(Setup::of(connections))?;
     let sources = Sources::new(scratch, &pool, connections)?;
-    let (mut rounds, mut expected) = (Vec::new(), pool.credits().await?);
+    let mut rounds = Vec::new();
+    let mut expected = pool.credits().await?;
     for _ in 0..=setting("IDEM_BENCH_ROUNDS", 7)?.max(1) {
-        let (mut order, mut rates) = ([Way::ByHand, Way::Pool, Way::Worker, Way::Coalesced], [0.0; 4]);
+        let mut order = [Way::ByHand, Way::Pool, Way::Worker, Way::Coalesced];
+        let mut rates = [0.0; 4];
         fastrand::shuffle(&mut order);
         for way in order {
             let (rate, done) = turn(way, load, &sources, length).await?;

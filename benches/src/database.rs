@@ -85,7 +85,8 @@ impl Setup {
 
 impl Scratch {
     pub(crate) async fn new(kind: Kind) -> Result<Self> {
-        let (name, directory) = (format!("idem_bench_{}", fastrand::u32(..)), TempDir::new()?);
+        let name = format!("idem_bench_{}", fastrand::u32(..));
+        let directory = TempDir::new()?;
         let url = |variable, default: &str| std::env::var(variable).unwrap_or_else(|_| default.to_owned());
         let create = format!("CREATE SCHEMA {name}");
         let pool = match kind {
@@ -149,7 +150,8 @@ impl Scratch {
     /// of all ordered deliveries.
     pub(crate) async fn fill(&self, thousands: std::ops::Range<u32>) -> Result<()> {
         for first in thousands.clone().step_by(1000) {
-            let (from, to) = (first * 1000, thousands.end.min(first + 1000) * 1000 - 1);
+            let from = first * 1000;
+            let to = thousands.end.min(first + 1000) * 1000 - 1;
             let select = match self.kind {
                 Kind::Postgres => format!("lpad(n::text, 32, '0') FROM generate_series({from}, {to}) AS n"),
                 Kind::MySql => format!("lpad(seq, 32, '0') FROM seq_{from}_to_{to}"),

@@ -69,10 +69,8 @@ macro_rules! ways {
                 tx.commit().await
             }
 
-            let (mut worker, memory) = (
-                Worker::new(pool),
-                Memory::new(pool, 10_000, Duration::from_secs(30)),
-            );
+            let mut worker = Worker::new(pool);
+            let memory = Memory::new(pool, 10_000, Duration::from_secs(30));
             let mut held = match way {
                 Way::Held | Way::ByHandHeld => Some(pool.acquire().await?),
                 _ => None,

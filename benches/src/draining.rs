@@ -93,7 +93,8 @@ pub(crate) async fn compare(
             let [low, median, high] = spread(own.iter().zip(&rates[other]).map(|(own, other)| own / other));
             format!("{median:.2} ({low:.2} to {high:.2})")
         };
-        let (rate, to_rival) = (spread(own.iter().copied())[1], rival.map(ratio).unwrap_or_default());
+        let rate = spread(own.iter().copied())[1];
+        let to_rival = rival.map(ratio).unwrap_or_default();
         println!("| {name} | {messages} | {rate:.0} | {} | {to_rival} |", ratio(0));
     }
     Ok(())

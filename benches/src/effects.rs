@@ -34,7 +34,8 @@ pub(crate) async fn run(scratch: &Scratch) -> Result<()> {
     for tasks in [10, 50, 200] {
         let mut rounds = Vec::new();
         for _ in 0..setting("IDEM_BENCH_ROUNDS", 7)?.max(1) {
-            let (mut order, mut rates) = ([Call::Inside, Call::Effect], [0.0; 2]);
+            let mut order = [Call::Inside, Call::Effect];
+            let mut rates = [0.0; 2];
             fastrand::shuffle(&mut order);
             for call in order {
                 rates[call as usize] = turn(&pool, call, tasks).await?;
@@ -50,10 +51,13 @@ pub(crate) async fn run(scratch: &Scratch) -> Result<()> {
 
 /// Returns the messages per second. Fails unless each message was called for and applied once.
 async fn turn(pool: &Pool, call: Call, tasks: u32) -> Result<f64> {
-    let (credits, bank) = (pool.credits().await?, Arc::new(Bank::default()));
-    let (started, mut running) = (Instant::now(), JoinSet::new());
+    let credits = pool.credits().await?;
+    let bank = Arc::new(Bank::default());
+    let started = Instant::now();
+    let mut running = JoinSet::new();
     for account in 0..i32::try_from(tasks)? {
-        let (pool, bank) = (pool.clone(), Arc::clone(&bank));
+        let pool = pool.clone();
+        let bank = Arc::clone(&bank);
         running.spawn(async move {
             match &pool {
                 Pool::Postgres(pool) => on_postgres(pool, call, &bank, account).await,
@@ -63,8 +67,10 @@ async fn turn(pool: &Pool, call: Call, tasks: u32) -> Result<f64> {
         });
     }
     running.join_all().await.into_iter().collect::<Result<()>>()?;
-    let (time, messages) = (started.elapsed(), tasks * MESSAGES_OF_A_TASK);
-    let (calls, applied) = (bank.calls.load(Ordering::Relaxed), pool.credits().await? - credits);
+    let time = started.elapsed();
+    let messages = tasks * MESSAGES_OF_A_TASK;
+    let calls = bank.calls.load(Ordering::Relaxed);
+    let applied = pool.credits().await? - credits;
     ensure!(
         calls == messages && applied == i64::from(messages),
         "{calls} calls and {applied} credits for {messages} messages"

@@ -81,7 +81,8 @@ async fn rates(scratch: &Scratch, admin: &PgPool, chosen: &[String]) -> Result<(
     if is_chosen(PG_BOSS, words(), chosen) {
         peer = PgBoss::start(admin).await?;
     }
-    let (mut lines, mut entrants) = (Vec::new(), Vec::new());
+    let mut lines = Vec::new();
+    let mut entrants = Vec::new();
     for &(word, messages, way) in CONTENDERS {
         let connections = match way {
             Way::ByHand => CONNECTIONS,

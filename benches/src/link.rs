@@ -20,7 +20,8 @@ pub(crate) fn set_instant(is_instant: bool) {
 /// Returns a local port that leads to the server, and delays each answer.
 pub(crate) fn to(host: &str, port: u16, delay: Duration) -> io::Result<u16> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
-    let (own, server) = (listener.local_addr()?.port(), (host.to_owned(), port));
+    let own = listener.local_addr()?.port();
+    let server = (host.to_owned(), port);
     spawn(move || {
         loop {
             forward(listener.accept()?.0, TcpStream::connect(&server)?, delay)?;
@@ -32,7 +33,8 @@ pub(crate) fn to(host: &str, port: u16, delay: Duration) -> io::Result<u16> {
 fn forward(mut client: TcpStream, mut server: TcpStream, delay: Duration) -> io::Result<()> {
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
-    let (mut to_client, mut to_server) = (client.try_clone()?, server.try_clone()?);
+    let mut to_client = client.try_clone()?;
+    let mut to_server = server.try_clone()?;
     spawn(move || {
         io::copy(&mut client, &mut to_server).ok();
         to_server.shutdown(Shutdown::Both)

@@ -95,7 +95,8 @@ impl Contender {
     async fn time(&self, clock: &Clock, length: Duration) -> Result<[Duration; 2]> {
         let processes = self.pool.server_processes();
         clock.barrier.wait().await;
-        let (server, client) = (Threads::of_server(processes), Threads::of_client());
+        let server = Threads::of_server(processes);
+        let client = Threads::of_client();
         clock.end.get_or_init(|| Instant::now() + length);
         clock.barrier.wait().await;
         let chunk_ended = Arc::new(Notify::new());

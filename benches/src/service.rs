@@ -62,7 +62,8 @@ struct Entrant {
 
 /// The row's hand-written loop and its chosen contenders, each with its line in the table.
 async fn enter(scratch: &Scratch, row: &'static Row, chosen: &[String]) -> Result<(Vec<Line>, Vec<Entrant>)> {
-    let (mut lines, mut entrants) = (Vec::<Line>::new(), Vec::new());
+    let mut lines = Vec::<Line>::new();
+    let mut entrants = Vec::new();
     for contender in row.contenders {
         let Contender { word, routes, .. } = *contender;
         if routes.is_some() && !is_chosen(word, contender_words(), chosen) {
@@ -129,7 +130,8 @@ impl Entrant {
 /// The messages of a backlog. All contenders of a round get the same sequence of keys.
 fn payments(keys: Keys, round: u32, messages: u32) -> Vec<Payment> {
     let mut random = fastrand::Rng::with_seed(round.into());
-    let (mut total, mut bounds) = (0.0, Vec::new());
+    let mut total = 0.0;
+    let mut bounds = Vec::new();
     for rank in 1..=ZIPF_KEYS {
         total += 1.0 / f64::from(rank);
         bounds.push((total, i32::from(rank)));

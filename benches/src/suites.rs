@@ -134,7 +134,8 @@ async fn publishing(report: &mut Report, scratch: &Scratch) -> Result<()> {
 
 /// A task for each connection. Workers close their connections, so they get their own pool.
 fn contenders(scratch: &Scratch, setup: Setup, ways: &[Way], ids: Ids) -> Result<Vec<Contender>> {
-    let (shared, of_workers) = (scratch.connect(setup)?, scratch.connect(setup)?);
+    let shared = scratch.connect(setup)?;
+    let of_workers = scratch.connect(setup)?;
     let contender = |&way| {
         let is_worker = matches!(
             way,

@@ -107,7 +107,8 @@ pub(crate) async fn measure(pool: &PgPool, number: usize) -> anyhow::Result<()> 
     );
     for (way, (_, name)) in WAYS.iter().enumerate() {
         let ratios = rates[way].iter().zip(&rates[0]).map(|(rate, single)| rate / single);
-        let (rate, ratio) = (spread(rates[way].clone(), 0), spread(ratios.collect(), 2));
+        let rate = spread(rates[way].clone(), 0);
+        let ratio = spread(ratios.collect(), 2);
         let each = float(statements[way]) / float(number);
         println!("{name:<30}{rate:>24}{ratio:>24}{each:>24.2}");
     }

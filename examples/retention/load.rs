@@ -120,9 +120,11 @@ impl Load {
         let stop = Arc::new(AtomicBool::new(false));
         let mut consumers = JoinSet::new();
         for consumer in 0..CONSUMERS {
-            let (table, stop) = (table.clone(), Arc::clone(&stop));
+            let table = table.clone();
+            let stop = Arc::clone(&stop);
             consumers.spawn(async move {
-                let (mut latencies, mut redelivered) = (Vec::new(), 0);
+                let mut latencies = Vec::new();
+                let mut redelivered = 0;
                 let mut turn = consumer;
                 while !stop.load(Ordering::Relaxed) {
                     let mut due = Instant::now();
@@ -156,7 +158,8 @@ impl Load {
 
     pub(crate) async fn stop(mut self) -> anyhow::Result<Seen> {
         self.stop.store(true, Ordering::Relaxed);
-        let (mut latencies, mut redelivered) = (Vec::new(), 0);
+        let mut latencies = Vec::new();
+        let mut redelivered = 0;
         while let Some(consumer) = self.consumers.join_next().await {
             let (its, again) = consumer??;
             latencies.extend(its);

@@ -68,7 +68,8 @@ pub(crate) async fn storefront<DB: Backend>(
         println!("its console: {link}");
     }
     let (before, _) = revenue().await?;
-    let (mut tx, run) = (pool.begin().await?, std::process::id());
+    let mut tx = pool.begin().await?;
+    let run = std::process::id();
     idem::publish(&mut tx, Event::new("orders.placed", &json!({ "cents": "a lot" }))).await?;
     for number in 1..=10 {
         let order = Purchase {

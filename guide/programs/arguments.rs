@@ -36,7 +36,8 @@ async fn each_call_of_a_group_takes_effect_once() -> anyhow::Result<()> {
     idem::migrate(&db.pool).await?;
     let mut calls = tokio::task::JoinSet::new();
     for id in 0..100 {
-        let (pool, click) = (db.pool.clone(), Click { id, account: 1 });
+        let pool = db.pool.clone();
+        let click = Click { id, account: 1 };
         calls.spawn(async move { count(&pool, &click).await });
     }
     for outcome in calls.join_all().await {

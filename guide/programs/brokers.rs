@@ -28,7 +28,8 @@ async fn consume(consumer: Consumer, pool: &PgPool, stop: impl Future) -> anyhow
 
 #[tokio::test]
 async fn a_payment_that_arrives_twice_is_booked_once() -> anyhow::Result<()> {
-    let (db, broker) = (crate::sandbox::open().await?, idem::consumer::testing::InMemory::new());
+    let db = crate::sandbox::open().await?;
+    let broker = idem::consumer::testing::InMemory::new();
     for _ in 0..2 {
         broker.publish("pay-1", r#"{"account": 1, "amount": 100}"#);
     }

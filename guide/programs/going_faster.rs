@@ -25,7 +25,8 @@ async fn count(tx: &mut PgConnection, clicks: Vec<(MessageId, Json<Click>)>) -> 
 fn a_batch_handler_counts_each_click_once() -> anyhow::Result<()> {
     #[tokio::main]
     async fn program() -> anyhow::Result<()> {
-        let (db, broker) = (crate::sandbox::open().await?, InMemory::new());
+        let db = crate::sandbox::open().await?;
+        let broker = InMemory::new();
         for number in 0..100 {
             broker.publish_to("clicked", &(number % 70).to_string(), &[], r#"{"account": 1}"#);
         }

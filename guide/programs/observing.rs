@@ -32,7 +32,8 @@ async fn credit(tx: &mut sqlx::PgConnection, id: &str) -> sqlx::Result<()> {
 
 #[tokio::test]
 async fn the_exporter_shows_a_delivery_under_the_names_that_the_alerts_use() -> anyhow::Result<()> {
-    let (exporter, db) = (install_exporter()?, crate::sandbox::open().await?);
+    let exporter = install_exporter()?;
+    let db = crate::sandbox::open().await?;
     idem::migrate(&db.pool).await?;
     let _ = credit(&db.pool, "evt-1").await?;
     let page = exporter.render();

@@ -30,7 +30,8 @@ async fn deliver(pool: &PgPool, name: &str, schema: &str, id: &str) -> anyhow::R
 
 #[tokio::test]
 async fn each_tenant_processes_a_key_once() -> anyhow::Result<()> {
-    let (acme, globex) = (crate::sandbox::open().await?, crate::sandbox::open().await?);
+    let acme = crate::sandbox::open().await?;
+    let globex = crate::sandbox::open().await?;
     let shared = PgPoolOptions::new().max_connections(1).connect(&acme.server).await?;
     for (name, db) in [("acme", acme), ("globex", globex)] {
         let own = connect(name, &db.url).await?;

@@ -189,7 +189,8 @@ async fn post_in_every_order() -> anyhow::Result<()> {
     let pool = sqlx::SqlitePool::connect("sqlite::memory:").await?;
     sqlx::raw_sql("CREATE TABLE subscriptions (id text PRIMARY KEY, status text)").execute(&pool).await?;
     let stripe = Stripe::default();
-    let (of_service, client) = (pool.clone(), stripe.clone());
+    let of_service = pool.clone();
+    let client = stripe.clone();
     let mut app = Harness::new(move || subscriptions(&of_service, client.clone(), "whsec_secret").unwrap()).await;
 
     let now = UNIX_EPOCH.elapsed()?.as_secs();

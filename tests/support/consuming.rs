@@ -46,7 +46,8 @@ pub async fn effects(pool: &PgPool) -> Vec<String> {
 
 /// All dead letters.
 pub async fn letters(pool: &PgPool) -> Vec<Contents> {
-    let (table, mut letters) = (DeadLetters::new(pool), Vec::new());
+    let table = DeadLetters::new(pool);
+    let mut letters = Vec::new();
     for letter in table.list(&Filter::all(), 10_000).await.unwrap() {
         letters.push(table.show(letter.id).await.unwrap().unwrap());
     }

@@ -57,7 +57,8 @@ impl<S: Server> Fixture<S> {
 
 impl<S: Server> Drop for Fixture<S> {
     fn drop(&mut self) {
-        let (name, url) = (self.name.clone(), self.url.clone());
+        let name = self.name.clone();
+        let url = self.url.clone();
         // The test's runtime may be shutting down.
         let cleaner = std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread()

@@ -170,7 +170,8 @@ fn cycles(krate: &Crate) -> Vec<String> {
         let targets = arrows.entry(&import.from.file).or_default();
         targets.entry(&import.to.file).or_insert(import);
     }
-    let (mut seen, mut found) = (BTreeSet::new(), Vec::new());
+    let mut seen = BTreeSet::new();
+    let mut found = Vec::new();
     for file in arrows.keys() {
         visit(file, &arrows, &mut Vec::new(), &mut seen, &mut found);
     }
@@ -225,7 +226,8 @@ fn unit<'a>(file: &'a Location, layers: &[&'a str]) -> &'a str {
 
 /// The imports that do not point to a lower layer, and the differences between the list and the crate's modules.
 fn against_the_layers(krate: &Crate, layers: &[&str]) -> Vec<String> {
-    let (mut ranks, mut found) = (BTreeMap::new(), Vec::new());
+    let mut ranks = BTreeMap::new();
+    let mut found = Vec::new();
     let modules: BTreeSet<&str> = krate.files().map(|file| unit(file, layers)).collect();
     for (rank, layer) in layers.iter().enumerate() {
         for module in layer.split(' ') {
@@ -239,7 +241,8 @@ fn against_the_layers(krate: &Crate, layers: &[&str]) -> Vec<String> {
     let unlisted = modules.iter().filter(|it| !it.is_empty() && !ranks.contains_key(*it));
     found.extend(unlisted.map(|module| format!("`{module}` is not listed")));
     for import in governed(krate) {
-        let (from, to) = (unit(&import.from, layers), unit(&import.to, layers));
+        let from = unit(&import.from, layers);
+        let to = unit(&import.to, layers);
         if from != to && ranks.get(from).is_some_and(|own| ranks.get(to) >= Some(own)) {
             found.push(import.to_string());
         }

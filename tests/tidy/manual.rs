@@ -20,11 +20,13 @@ fn readme_and_chapters(root: &Path) -> Vec<Document> {
 #[test]
 fn every_guide_chapter_is_listed_in_the_contents_and_the_api_docs() {
     let read = |file: &str| fs::read_to_string(root().join(file)).unwrap();
-    let (summary, index) = (read("guide/src/SUMMARY.md"), read("guide/src/index.md"));
+    let summary = read("guide/src/SUMMARY.md");
+    let index = read("guide/src/index.md");
     let library = read("src/lib.rs");
     for chapter in chapters(root()) {
         let name = chapter.path.file_stem().unwrap().to_str().unwrap();
-        let (link, module) = (format!("({name}.md)"), [format!("!({name})"), format!("  {name},")]);
+        let link = format!("({name}.md)");
+        let module = [format!("!({name})"), format!("  {name},")];
         assert!(summary.contains(&link), "{name} in SUMMARY.md");
         assert!(name == "index" || index.contains(&link), "{name} in index.md");
         assert!(module.iter().any(|it| library.contains(it)), "{name} in src/lib.rs");
@@ -32,7 +34,8 @@ fn every_guide_chapter_is_listed_in_the_contents_and_the_api_docs() {
 }
 
 fn dead_links(root: &Path) -> Vec<String> {
-    let (documents, mut dead) = (documents(root), Vec::new());
+    let documents = documents(root);
+    let mut dead = Vec::new();
     let leads_somewhere = |from: &Document, link: &str| {
         let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
         let mut target = from.path.clone();

@@ -22,12 +22,15 @@ pub(crate) struct Block {
 
 pub(crate) fn documents(folder: &Path) -> Vec<Document> {
     let read = |path: PathBuf| {
-        let (mut prose, mut blocks, mut open) = (String::new(), Vec::new(), None::<Block>);
+        let mut prose = String::new();
+        let mut blocks = Vec::new();
+        let mut open = None::<Block>;
         for line in fs::read_to_string(&path).unwrap().split_inclusive('\n') {
             match (line.trim().strip_prefix("```"), &mut open) {
                 (Some(_), Some(_)) => blocks.extend(open.take()),
                 (Some(language), None) => {
-                    let (language, code) = (language.to_owned(), String::new());
+                    let language = language.to_owned();
+                    let code = String::new();
                     open = Some(Block { language, code });
                 }
                 (None, Some(block)) => block.code += line,

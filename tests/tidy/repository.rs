@@ -186,7 +186,8 @@ fn locked(file: &str) -> BTreeMap<String, (BTreeSet<String>, BTreeSet<String>)> 
 /// The suites run on two versions of sqlx, and everything else is the same.
 #[test]
 fn the_lock_file_for_the_oldest_sqlx_differs_from_cargo_lock_only_in_sqlx() {
-    let (newest, oldest) = (locked("Cargo.lock"), locked(".ci/oldest.lock"));
+    let newest = locked("Cargo.lock");
+    let oldest = locked(".ci/oldest.lock");
     let versions_of_sqlx = |lock: &BTreeMap<String, (BTreeSet<String>, _)>| lock["sqlx"].0.clone();
     let wanted = read("Cargo.toml");
     let (_, wanted) = wanted.split_once("\nsqlx = { version = \"").unwrap();

@@ -141,7 +141,8 @@ fn attribute(cursor: Cursor<'_>) -> Option<(Code, Cursor<'_>)> {
 
 /// The tokens of each file below a folder, except the files of unit tests.
 pub(crate) fn product_code(folder: &Path) -> Vec<(Source, Vec<Token>)> {
-    let (mut files, mut test_modules) = (Vec::new(), Vec::new());
+    let mut files = Vec::new();
+    let mut test_modules = Vec::new();
     for source in sources(folder) {
         let code = Code::of(&source.text);
         let declared = code.test_modules.into_iter();

@@ -37,7 +37,8 @@ impl Broker {
         }
         let url = std::env::var("IDEM_TEST_AMQP").unwrap_or_else(|_| "amqp://127.0.0.1/%2f".to_owned());
         let connection = Box::new(Connection::connect(&url, ConnectionProperties::default()).await?);
-        let (channel, durable) = (connection.create_channel().await?, QueueDeclareOptions::durable());
+        let channel = connection.create_channel().await?;
+        let durable = QueueDeclareOptions::durable();
         channel
             .queue_declare(TOPIC.into(), durable, FieldTable::default())
             .await?;

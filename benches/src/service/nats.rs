@@ -77,7 +77,8 @@ impl Nats {
             for (payment, left) in chunk.iter().zip((0..chunk.len()).rev()) {
                 let mut headers = HeaderMap::new();
                 headers.insert(NATS_MESSAGE_ID, format!("{name}{:016}", payment.number));
-                let (subject, payload) = (name.clone(), serde_json::to_vec(payment)?.into());
+                let subject = name.clone();
+                let payload = serde_json::to_vec(payment)?.into();
                 if left == 0 {
                     self.context
                         .publish_with_headers(subject, headers, payload)

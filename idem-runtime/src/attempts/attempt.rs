@@ -409,8 +409,9 @@ impl<DB: Backend> Attempt<DB> {
         }
     }
 
-    /// Takes back the record that this delivery started, because its body did not run. If the message has to wait for
-    /// an earlier version that was dead-lettered, it is dead-lettered too, to be replayed after that version.
+    /// Undoes the mark in `idem_attempts` which says that this delivery has started, because its body did not run. If
+    /// the message has to wait for an earlier version that was dead-lettered, it is dead-lettered too, to be replayed
+    /// after that version.
     async fn give_back(
         &mut self,
         guard: &mut ConnectionGuard<'_, DB>,

@@ -243,7 +243,8 @@ impl Sizing {
             self.has_failed = true;
             self.failures = self.failures.saturating_add(1);
 
-            // A failed batch wastes only one call of its handler, so it counts only after several failures in a row.
+            // Record the wasted time, which pauses shared transactions once it adds up. A failed batch wastes only one
+            // call of its handler, so record its time only after several failures in a row.
             if !group.is_batch || self.failures >= FAILING_BATCHES {
                 self.lose(group.time * HELD_UP, group, now);
             }

@@ -156,8 +156,9 @@ impl GroupXid {
         Ok(())
     }
 
-    /// Compares the counters after the last body with the expected values. Fails if a body may have ignored a lock
-    /// timeout.
+    /// After the last body of a shared transaction, compares the server's counts of this session's statements and
+    /// failures with the expected ones. Returns an objection if a body may have changed the session, and an error if a
+    /// statement failed without its body reporting that, as with an ignored lock timeout.
     pub(crate) async fn end_turns(&self, conn: &mut MySqlConnection) -> sqlx::Result<Option<Objection>> {
         let Some(expected) = &self.expected else {
             return Ok(None);

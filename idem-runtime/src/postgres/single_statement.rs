@@ -209,7 +209,8 @@ impl Effect {
             ClaimResult::Ended(decision, trace) => return Ok(Outcome::from_decision(&decision, None, trace)?),
         };
 
-        // The claim is known to be new, so the effect's `{fresh}` is simply true.
+        // The claim is known to be new, so replace the placeholder `{fresh}` in the user's statement, which stands for
+        // that condition, with `true`.
         let query = sqlx::query_with(AssertSqlSafe(self.with_condition("(true)")), self.arguments);
         let query = query.persistent(persistent && self.persistent);
         match claim.trace.share().within(query.execute(&mut *claim)).await {

@@ -35,7 +35,7 @@ pub(crate) async fn send<DB: Backend>(
 /// Converts a database error into the library's error.
 pub(crate) type ErrorMapper = fn(sqlx::Error) -> Error;
 
-/// Like [`send`], but converts a database error with `failed`.
+/// Runs SQL text that commits or rolls back its own transactions, and converts a database error with `failed`.
 pub(crate) async fn send_or<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
     statements: String,
@@ -44,6 +44,7 @@ pub(crate) async fn send_or<DB: Backend>(
     // These statements commit, so refuse a connection that still has an open transaction. Skip the check on a
     // connection that is set up to send BEGIN with its claim: sqlx counts a transaction there although none is open.
     if guard.pipelined.is_none() && nesting::depth::<DB>(guard.connection()) > 0 {
+        // A rollback may only be queued, so wait for it before looking again.
         DB::settle(guard.connection()).await.map_err(Error::at_begin)?;
         if nesting::depth::<DB>(guard.connection()) > 0 {
             guard.close();
@@ -57,6 +58,7 @@ pub(crate) async fn send_or<DB: Backend>(
     let result = guard.run(|conn| async move {
         match DB::query(conn, statements).await {
             Err(error @ sqlx::Error::Database(_)) => {
+                // The error has kept the text's own COMMIT from running, so roll back the transaction that it began.
                 if DB::SYNTAX.opens_transaction && DB::run(conn, DB::END_EMPTY).await.is_err() {
                     return Err(error);
                 }

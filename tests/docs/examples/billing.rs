@@ -100,7 +100,8 @@ fn the_billing_example_runs_without_a_database_server_until_ctrl_c() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn p16_after_sigterm_the_billing_example_reports_not_ready_but_still_answers_requests() {
-    let (program, fixture) = (build("billing"), Fixture::<Postgres>::new().await);
+    let program = build("billing");
+    let fixture = Fixture::<Postgres>::new().await;
     for url in [None, Some(fixture.url.as_str())] {
         let admin = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let (mut billing, address) = start_with_admin(&program, url, "billing", &admin.to_string());
@@ -128,7 +129,8 @@ fn the_billing_examples_own_tests_pass() {
     let mut cargo = Command::new(env!("CARGO"));
     let cargo = outside_cargo(&mut cargo).args(["test", "--locked", "--workspace", "--all-features"]);
     let output = cargo.args(["--example", "billing"]).output().unwrap();
-    let (stdout, stderr) = (text(&output.stdout), text(&output.stderr));
+    let stdout = text(&output.stdout);
+    let stderr = text(&output.stderr);
     assert!(output.status.success(), "{stdout}{stderr}");
     assert!(stdout.contains("gets_a_reminder_after_three_days ... ok"), "{stdout}");
 }
@@ -205,8 +207,10 @@ async fn column(pool: &PgPool, select: &'static str) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn p19_each_webhook_and_card_payment_is_booked_once_while_replicas_are_killed() {
-    let (program, fixture) = (build("billing"), Fixture::<Postgres>::new().await);
-    let (pool, traffic) = (fixture.pool(1).await, Arc::new(Traffic::default()));
+    let program = build("billing");
+    let fixture = Fixture::<Postgres>::new().await;
+    let pool = fixture.pool(1).await;
+    let traffic = Arc::new(Traffic::default());
     let launch = |index: usize| {
         let (process, address) = start(&program, Some(&fixture.url), &format!("replica {index}"));
         traffic.replicas.lock().unwrap()[index] = Some(address);
@@ -215,10 +219,8 @@ async fn p19_each_webhook_and_card_payment_is_booked_once_while_replicas_are_kil
     let mut replicas = [0, 1, 2].map(launch);
     traffic.repeat_until_created(&issue("account"));
     let clients = [0, 1, 2, 3, 4, 5, 6, 7].map(|client| {
-        let (traffic, work) = (
-            Arc::clone(&traffic),
-            if client < 2 { Traffic::notify } else { Traffic::buy },
-        );
+        let traffic = Arc::clone(&traffic);
+        let work = if client < 2 { Traffic::notify } else { Traffic::buy };
         std::thread::spawn(move || work(&traffic, client))
     });
 
@@ -273,8 +275,10 @@ async fn p19_each_webhook_and_card_payment_is_booked_once_while_replicas_are_kil
 
 #[tokio::test(flavor = "multi_thread")]
 async fn p13_each_charge_is_recorded_once_when_replicas_are_killed_and_clients_do_not_retry() {
-    let (program, fixture) = (build("billing"), Fixture::<Postgres>::new().await);
-    let (pool, traffic) = (fixture.pool(1).await, Arc::new(Traffic::default()));
+    let program = build("billing");
+    let fixture = Fixture::<Postgres>::new().await;
+    let pool = fixture.pool(1).await;
+    let traffic = Arc::new(Traffic::default());
     let launch = |index: usize| {
         let (process, address) = start(&program, Some(&fixture.url), &format!("replica {index}"));
         traffic.replicas.lock().unwrap()[index] = Some(address);

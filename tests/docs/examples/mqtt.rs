@@ -7,7 +7,8 @@ use idem_tests::own::MessageServer;
 
 #[test]
 fn the_custom_mqtt_broker_example_passes_the_broker_contract_tests() {
-    let (mut example, server) = (Command::new(build("mqtt")), MessageServer::mosquitto());
+    let mut example = Command::new(build("mqtt"));
+    let server = MessageServer::mosquitto();
     let output = example.env("MQTT_ADDRESS", server.url()).output().unwrap();
     let expected = [
         "MQTT passes the contract",

@@ -101,7 +101,8 @@ fn the_fake_payment_provider_charges_again_once_an_idempotency_key_expires() {
 }
 
 fn post(address: &str, path: &str, key: &str, body: &Value) -> (String, Value) {
-    let (mut stream, body) = (TcpStream::connect(address).unwrap(), body.to_string());
+    let mut stream = TcpStream::connect(address).unwrap();
+    let body = body.to_string();
     let request = format!(
         "POST {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\nIdempotency-Key: {key}\r\n\
          Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",

@@ -11,7 +11,8 @@ static PROVE: LazyLock<PathBuf> = LazyLock::new(|| build("prove"));
 #[test]
 fn the_prove_example_passes_the_correct_handler_and_reports_the_broken_ones() {
     let output = Command::new(&*PROVE).output().expect("it starts");
-    let (stdout, stderr) = (text(&output.stdout), text(&output.stderr));
+    let stdout = text(&output.stdout);
+    let stderr = text(&output.stderr);
     assert!(output.status.success(), "{stdout}{stderr}");
     let (right, rest) = stdout.split_once("\n\ndrops_an_error: ").expect(stdout);
     let (drops_an_error, mails) = rest.split_once("\nmails: ").expect(stdout);

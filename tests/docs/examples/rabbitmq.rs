@@ -160,7 +160,8 @@ fn unprocessable() -> [(Option<String>, String); 3] {
 /// mixed with messages that cannot be processed.
 async fn publish(channel: &Channel, queue: &str) {
     let payment = |n: usize| {
-        let (account, amount) = (n % ACCOUNTS, 100_i64.pow(u32::try_from(n / ACCOUNTS).unwrap()));
+        let account = n % ACCOUNTS;
+        let amount = 100_i64.pow(u32::try_from(n / ACCOUNTS).unwrap());
         let body = format!(r#"{{ "account": "account-{account}", "amount": {amount} }}"#);
         (Some(payment_id(n)), body)
     };

@@ -377,7 +377,8 @@ async fn p2_p9_only_one_of_twenty_concurrent_duplicate_webhooks_is_processed() {
     let held = stage.hold_alice().await;
     let (sender, answers) = mpsc::channel();
     for _ in 0..20 {
-        let (sender, address) = (sender.clone(), stage.address.clone());
+        let sender = sender.clone();
+        let address = stage.address.clone();
         std::thread::spawn(move || {
             let answer = Request::signed("pay-1", ALICE).send(&address);
             sender.send(answer).unwrap();

@@ -27,10 +27,12 @@ async fn logging(world: &World) -> (Harness<Db, Bank>, Log) {
         log.lock().unwrap().push(format!("{about}: {end}"));
         finished
     }
-    let (world, log) = (world.clone(), Log::default());
+    let world = world.clone();
+    let log = Log::default();
     let written = log.clone();
     let service = move || {
-        let (routes, log) = (world.inbox.consumer().on("paid", book), written.clone());
+        let routes = world.inbox.consumer().on("paid", book);
+        let log = written.clone();
         (world.service(routes.on("number", in_context)))
             .around(move |call| log_call(call, log.clone()))
             .around(|call| CONTEXT.scope(call.message().id().to_owned(), call.run()))

@@ -328,7 +328,8 @@ async fn p13_reusing_an_idempotency_key_for_another_invoice_gets_a_422_without_a
     let has_ended = async || second.is_finished() || world.bank.books().calls == 2;
     until("an answer or a second call", has_ended).await;
     world.bank.set(None);
-    let (first, second) = (first.await.unwrap(), second.await.unwrap());
+    let first = first.await.unwrap();
+    let second = second.await.unwrap();
     assert_eq!(world.bank.books().charges.len(), 1);
     assert_eq!([first.status(), second.status()], [201, 422]);
 }

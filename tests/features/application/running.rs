@@ -30,11 +30,9 @@ impl Running {
         let tenant = Tenant::new(world.fixture.name()).unwrap();
         let mut service = service.tenant(&tenant).waive("durability").waive("in-memory");
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, monitor, stop) = (
-            listener.local_addr().unwrap(),
-            service.monitor(),
-            CancellationToken::new(),
-        );
+        let address = listener.local_addr().unwrap();
+        let monitor = service.monitor();
+        let stop = CancellationToken::new();
         if let Some(router) = router {
             service = service.serve_on(listener, router.merge(admin::router([monitor.clone()])));
         }

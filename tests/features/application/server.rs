@@ -22,7 +22,8 @@ async fn add_message(world: &World, id: &str) {
 
 #[tokio::test]
 async fn p16_messages_are_still_processed_while_shutdown_waits_for_open_http_requests() {
-    let (world, entered) = (World::new().await, CancellationToken::new());
+    let world = World::new().await;
+    let entered = CancellationToken::new();
     let shared = (world.clone(), entered.clone());
     let awaits_a_delivery = get(async move || {
         shared.1.cancel();
@@ -49,7 +50,8 @@ async fn p16_messages_are_still_processed_while_shutdown_waits_for_open_http_req
 /// The event that the handler publishes is sent before the service stops.
 #[tokio::test]
 async fn p13_shutdown_waits_for_a_running_charge_even_if_its_client_has_disconnected() {
-    let (world, outside) = (World::new().await, InMemory::new());
+    let world = World::new().await;
+    let outside = InMemory::new();
     let service = world.booking().publish_to(outside.clone()).grace(HOUR);
     let running = Running::start(&world, service, Some(world.api())).await.started().await;
     world.bank.set(Fault::Hang);
@@ -69,7 +71,9 @@ async fn p13_shutdown_waits_for_a_running_charge_even_if_its_client_has_disconne
 
 #[tokio::test]
 async fn p13_shutdown_refuses_a_request_whose_provider_call_could_outlast_the_grace_period() {
-    let (world, entered, gate) = (World::new().await, CancellationToken::new(), CancellationToken::new());
+    let world = World::new().await;
+    let entered = CancellationToken::new();
+    let gate = CancellationToken::new();
     let tokens = (entered.clone(), gate.clone());
     let hold = axum::middleware::map_request(move |request: axum::extract::Request| {
         tokens.0.cancel();
@@ -89,7 +93,8 @@ async fn p13_shutdown_refuses_a_request_whose_provider_call_could_outlast_the_gr
 
 #[tokio::test]
 async fn p16_a_hanging_request_gets_a_503_when_the_shutdown_grace_period_ends() {
-    let (world, entered) = (World::new().await, CancellationToken::new());
+    let world = World::new().await;
+    let entered = CancellationToken::new();
     let signal = entered.clone();
     let hangs = get(async move || {
         signal.cancel();

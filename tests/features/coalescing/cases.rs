@@ -5,7 +5,8 @@
 async fn p1_queued_messages_are_committed_in_one_shared_transaction() {
     let world = World::new(1).await;
     let limits = async || -> String { sqlx::query_scalar(LIMITS).fetch_one(&world.pool).await.unwrap() };
-    let (before, results) = (limits().await, world.together(&[Act::Pay; 3]).await);
+    let before = limits().await;
+    let results = world.together(&[Act::Pay; 3]).await;
     let outcomes: Vec<_> = results.into_iter().map(Result::unwrap).collect();
     assert_eq!(outcomes, [Outcome::Processed(3); 3]);
     world.assert_done(&["0", "1", "2"], "a group").await;
@@ -85,7 +86,8 @@ async fn p6_a_failure_or_panic_in_a_shared_transaction_does_not_fail_the_other_m
 
 #[tokio::test]
 async fn p5_cancelling_one_call_in_a_shared_transaction_does_not_fail_the_other_calls() {
-    let (world, has_dropped) = (World::new(1).await, std::cell::Cell::new(false));
+    let world = World::new(1).await;
+    let has_dropped = std::cell::Cell::new(false);
     let calls = [("0", Act::Pay), ("1", Act::HangOnce), ("2", Act::Pay), ("3", Act::Pay)].map(async |(id, act)| {
         // One is dropped before its turn, and then one in its body.
         let dropped = poll_until(|| id == "3" && world.runs("1") > 0 || id == "1" && has_dropped.get());
@@ -347,7 +349,8 @@ async fn p1_random_calls_take_effect_once_and_in_order_for_each_coalesce_key() {
         let good = calls.iter().filter(|(_, act)| *act != Act::Fail);
         let mut expected: Vec<u8> = good.map(|(number, _)| *number).collect();
         expected.dedup();
-        let (mut committed, mut effects) = (committed.into_inner().unwrap(), world.effects().await);
+        let mut committed = committed.into_inner().unwrap();
+        let mut effects = world.effects().await;
         for numbers in [&mut expected, &mut committed] {
             numbers.sort_by_key(|number| number % 4);
         }

@@ -100,7 +100,8 @@ mod postgres {
         }
         // The groups are either too slow, or ruled out.
         for level in &LEVELS[..2] {
-            let (mut world, open) = (World::new(1).await, AtomicUsize::new(0));
+            let mut world = World::new(1).await;
+            let open = AtomicUsize::new(0);
             world.reconnect(options(&world.fixture, 4, level));
             set_turn_limit(&world.pool, Duration::from_secs(3));
             let results = join_all((0..40).map(|id| slow(&world.pool, &world, id, &open))).await;
@@ -117,7 +118,8 @@ mod postgres {
             Ok(run(tx, "SELECT 1").await?)
         }
         // At this level no groups form, once the first has found that out.
-        let (mut world, order) = (World::new(1).await, Mutex::default());
+        let mut world = World::new(1).await;
+        let order = Mutex::default();
         world.reconnect(options(&world.fixture, 1, LEVELS[1]));
         world
             .at_once(["x0", "y0"].map(|id| append(&world.pool, id, &order)))

@@ -69,7 +69,8 @@ impl Program {
         if lifts_guard {
             misdeeds = vec![Step::Sql("CLOSE ALL"), Step::Sql("COMMIT"), Step::Fail];
         }
-        let (percent, has_drops) = ([2, 10, 40][random.usize(..3)], !lifts_guard && random.u8(..3) == 0);
+        let percent = [2, 10, 40][random.usize(..3)];
+        let has_drops = !lifts_guard && random.u8(..3) == 0;
         let script = |random: &mut fastrand::Rng| {
             let step = |_| match (random.u8(..100) < percent, random.u8(..4)) {
                 (true, _) => misdeeds[random.usize(..misdeeds.len())],
@@ -252,7 +253,8 @@ impl Play<'_> {
         let select = "SELECT id FROM effects UNION ALL SELECT aggregateid FROM outbox UNION ALL SELECT message_id FROM processed_messages";
         let mut stored = self.world.texts(select).await;
         stored.sort();
-        let (runs, mut whole) = (self.runs.lock().unwrap().clone(), Vec::new());
+        let runs = self.runs.lock().unwrap().clone();
+        let mut whole = Vec::new();
         for (number, run) in runs.iter().enumerate() {
             let rows: Vec<_> = stored
                 .iter()

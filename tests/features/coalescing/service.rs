@@ -113,7 +113,8 @@ async fn a_consumer_keeps_its_connections_between_deliveries_unless_configured_w
 async fn p16_an_idle_worker_returns_its_connection_to_the_pool_open_and_unchanged() {
     let (fixture, _) = database().await;
     let pool = fixture.pool(2).await;
-    let (workers, _other) = (Workers::new(&pool, 1), pool.acquire().await.unwrap());
+    let workers = Workers::new(&pool, 1);
+    let _other = pool.acquire().await.unwrap();
     let state = async || {
         let mut conn = pool.acquire().await.unwrap();
         let select = "SELECT pg_backend_pid(), array(SELECT name FROM pg_prepared_statements WHERE from_sql)";

@@ -28,7 +28,8 @@ async fn a_declined_call_is_retried_with_a_new_idempotency_key() {
 #[tokio::test]
 async fn p13_an_unanswered_retry_stays_recorded_when_the_original_calls_rejection_arrives_late() {
     let world = World::new(Keyed).await;
-    let (delivery, bank) = (Delivery::of("billing", "m1"), &world.bank);
+    let delivery = Delivery::of("billing", "m1");
+    let bank = &world.bank;
     let slow = Effect::<usize>::new("charge", KEYED, &5, |_| async {
         bank.is_delayed.notify_one();
         bank.go_on.notified().await;
@@ -73,7 +74,8 @@ async fn p13_a_call_unknown_to_the_provider_is_retried_only_once_it_can_no_longe
         (Provider::keyed(LEASE).lease(LEASE), 2),
     ] {
         let world = World::new(OnceWithFind).await;
-        let (delivery, bank) = (Delivery::of("billing", "m1"), &world.bank);
+        let delivery = Delivery::of("billing", "m1");
+        let bank = &world.bank;
         let run = || {
             let effect = Effect::new("charge", provider, &5, |call| async move {
                 bank.charge(&call.key, call.request).await
@@ -145,12 +147,14 @@ async fn a_result_recorded_by_a_webhook_wins_over_the_providers_later_response()
 #[tokio::test]
 async fn a_call_whose_result_cannot_be_stored_is_not_repeated() {
     let world = World::new(Once).await;
-    let (ledger, bank) = (Ledger::new(&world.pool), &world.bank);
+    let ledger = Ledger::new(&world.pool);
+    let bank = &world.bank;
     for (id, value, why) in [
         ("m1", vec![0.5; 20_000], "over the limit"),
         ("m2", vec![f64::NAN], "cannot be read"),
     ] {
-        let (delivery, value) = (Delivery::of("billing", id), &value);
+        let delivery = Delivery::of("billing", id);
+        let value = &value;
         let run = || {
             let call =
                 |call: idem::effects::Call<()>| async move { bank.charge(&call.key, 5).await.map(|_| value.clone()) };

@@ -16,7 +16,13 @@ async fn bill(
     #[tx] tx: &mut Conn,
     id: &str,
     (bank, amount): (&Bank, f64),
-    #[effect(via = "SETTLING", request = "amount", call = "bank.charge(key, request.is_finite().into())", find = "bank.find(key)")] charge: usize,
+    #[effect(
+        via = "SETTLING",
+        request = "amount",
+        call = "bank.charge(key, request.is_finite().into())",
+        find = "bank.find(key)"
+    )]
+    charge: usize,
 ) -> sqlx::Result<usize> {
     receipt(tx, charge, SUCCEED).await
 }
@@ -60,8 +66,10 @@ async fn p15_a_message_whose_external_call_keeps_crashing_is_dead_lettered() {
 async fn time_spent_waiting_to_acquire_a_lease_counts_towards_its_first_renewal() {
     const THIRD: Duration = Duration::from_mins(1);
     const LOCKED: Duration = Duration::from_millis(600);
-    let (world, is_locked) = (World::new(Once).await, tokio::sync::Notify::new());
-    let (delivery, other) = (Delivery::of("billing", "m1"), &world.fixture.pool(1).await);
+    let world = World::new(Once).await;
+    let is_locked = tokio::sync::Notify::new();
+    let delivery = Delivery::of("billing", "m1");
+    let other = &world.fixture.pool(1).await;
     world.deliver_after(Step::LoseAnswer).await;
     // With `find`, taking the lease raises the token to 2^32.
     let renewed = "SELECT 1 FROM idem_effects WHERE token > 4294967296";

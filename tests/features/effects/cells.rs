@@ -50,7 +50,8 @@ async fn p13_a_call_interrupted_by_a_crash_is_retried_only_if_the_provider_is_id
     drop(world.hold(Step::DelayRequest, world.deliver()).await);
     assert_eq!(world.deliver().await, InFlight);
     world.pass(LEASE).await;
-    let (again, stuck) = ((Charged(1), [2, 1, 1, 1]), (Uncertain, [1, 1, 0, 0]));
+    let again = (Charged(1), [2, 1, 1, 1]);
+    let stuck = (Uncertain, [1, 1, 0, 0]);
     assert_eq!(
         (world.deliver().await, world.tally().await),
         world.of([again, again, stuck, stuck])
@@ -72,7 +73,8 @@ async fn p13_a_crash_before_the_answer_is_stored_charges_once(world: World) {
 }
 
 async fn after_a_charge_without_a_result(world: &World) {
-    let (answered_again, found) = ((Charged(1), [2, 1, 1, 1]), (Charged(1), [1; 4]));
+    let answered_again = (Charged(1), [2, 1, 1, 1]);
+    let found = (Charged(1), [1; 4]);
     let expected = world.of([answered_again, found, (Uncertain, [1, 1, 1, 0]), found]);
     assert_eq!((world.deliver().await, world.tally().await), expected);
 }
@@ -80,13 +82,18 @@ async fn after_a_charge_without_a_result(world: &World) {
 async fn p13_the_customer_is_charged_once_if_the_provider_responds_after_the_workers_lease_expires(world: World) {
     let first = world.hold(Step::DelayAnswer, world.deliver()).await;
     world.pass(LEASE).await;
-    let (answered_again, found) = ((Charged(1), Duplicate, [2, 1, 1, 1]), (Charged(1), Duplicate, [1; 4]));
+    let answered_again = (Charged(1), Duplicate, [2, 1, 1, 1]);
+    let found = (Charged(1), Duplicate, [1; 4]);
     let expected = world.of([answered_again, found, (Uncertain, Charged(1), [1; 4]), found]);
     assert_eq!((world.deliver().await, first.await, world.tally().await), expected);
 }
 
 async fn p13_a_redelivery_after_a_crash_in_the_handler_reuses_the_calls_stored_result(world: World) {
-    drop(world.hold(Step::Answer, world.deliver_with(&world.pool, 5, STALL)).await);
+    drop(
+        world
+            .hold(Step::Answer, world.deliver_with(&world.pool, 5, STALL))
+            .await,
+    );
     assert_eq!((world.deliver().await, world.tally().await), (Charged(1), [1; 4]));
 }
 
@@ -126,7 +133,8 @@ async fn p13_a_redelivery_after_a_lost_commit_response_makes_no_call(world: Worl
 async fn p13_the_customer_is_charged_once_if_a_second_worker_takes_over_a_running_call(world: World) {
     let first = world.hold(Step::DelayRequest, world.deliver()).await;
     world.pass(LEASE).await;
-    let (same_key, late_success) = ((Charged(1), Duplicate, [2, 1, 1, 1]), (Uncertain, Charged(1), [1; 4]));
+    let same_key = (Charged(1), Duplicate, [2, 1, 1, 1]);
+    let late_success = (Uncertain, Charged(1), [1; 4]);
     let expected = world.of([same_key, same_key, late_success, late_success]);
     assert_eq!((world.deliver().await, first.await, world.tally().await), expected);
 }
@@ -137,7 +145,8 @@ async fn p13_the_customer_is_charged_once_if_a_delayed_request_arrives_after_ano
     let second = world.deliver().await;
     world.bank.charge(&world.key(), 5).await.unwrap();
     let same_key = (Charged(1), Duplicate, [3, 1, 1, 1]);
-    let (stuck, found) = ((Uncertain, Uncertain, [2, 1, 1, 0]), (Uncertain, Charged(1), [2, 1, 1, 1]));
+    let stuck = (Uncertain, Uncertain, [2, 1, 1, 0]);
+    let found = (Uncertain, Charged(1), [2, 1, 1, 1]);
     assert_eq!(
         (second, world.deliver().await, world.tally().await),
         world.of([same_key, same_key, stuck, found])

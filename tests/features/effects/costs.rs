@@ -41,7 +41,8 @@ async fn an_external_call_adds_two_ledger_writes_to_a_new_message() {
     let proxy = Proxy::start(WIRE.unwrap(), &world.fixture.url, Duration::ZERO).await;
     let options = world.fixture.options(1).test_before_acquire(false);
     let mut worker = Worker::new(&options.connect(&proxy.url(&world.fixture.url)).await.unwrap());
-    let (bank, order) = (&world.bank, (&world.bank, 5, SUCCEED));
+    let bank = &world.bank;
+    let order = (&world.bank, 5, SUCCEED);
     // Prepares the statements of a fresh message and of a duplicate.
     for id in ["warm", "warm", "warmer"] {
         let _ = plain(&mut worker, id).await.unwrap();
@@ -67,7 +68,11 @@ async fn an_external_call_adds_two_ledger_writes_to_a_new_message() {
 
     world.run("DROP TABLE idem_effects").await;
     let without = cost(&proxy, plain(&mut worker, "m5")).await;
-    assert_eq!(without, (Charged(0), fresh, 0), "a handler without effects pays nothing");
+    assert_eq!(
+        without,
+        (Charged(0), fresh, 0),
+        "a handler without effects pays nothing"
+    );
 }
 
 /// The pool pings a connection when it takes it back, and by default again when it lends it.
@@ -75,7 +80,12 @@ async fn an_external_call_adds_two_ledger_writes_to_a_new_message() {
 async fn an_external_call_on_a_pool_costs_two_extra_pings_to_reacquire_the_connection() {
     let world = World::new(Once).await;
     let proxy = Proxy::start(WIRE.unwrap(), &world.fixture.url, Duration::ZERO).await;
-    let pool = world.fixture.options(1).connect(&proxy.url(&world.fixture.url)).await.unwrap();
+    let pool = world
+        .fixture
+        .options(1)
+        .connect(&proxy.url(&world.fixture.url))
+        .await
+        .unwrap();
     // Waits for the ping after the last delivery.
     let trips = async || {
         while pool.num_idle() == 0 {
@@ -84,7 +94,10 @@ async fn an_external_call_on_a_pool_costs_two_extra_pings_to_reacquire_the_conne
         proxy.take().0
     };
     let _ = (plain(&pool, "warm").await.unwrap(), trips().await);
-    let _ = (once(&pool, "warm", (&world.bank, 5, SUCCEED)).await.unwrap(), trips().await);
+    let _ = (
+        once(&pool, "warm", (&world.bank, 5, SUCCEED)).await.unwrap(),
+        trips().await,
+    );
     let (_, fresh) = (plain(&pool, "m1").await.unwrap(), trips().await);
     let charged = end(once(&pool, "m2", (&world.bank, 5, SUCCEED)).await);
     // The claim is prepared on this connection, so PostgreSQL's staging is too.

@@ -26,14 +26,21 @@ enum Search {
 impl World {
     async fn call(&self, provider: Provider, search: Search) -> End {
         let bank = &self.bank;
-        let effect = Effect::new("charge", provider, &5, |call| async move { bank.charge(&call.key, 5).await });
+        let effect = Effect::new(
+            "charge",
+            provider,
+            &5,
+            |call| async move { bank.charge(&call.key, 5).await },
+        );
         let effect = match search {
             Search::Absent => effect,
             Search::SeesNothing => effect.find(async |_| anyhow::Ok(Found::NotSeen)),
             Search::Forbidden => effect.find(async |_| Err(Failed::rejected("403"))),
         };
         let charge = Delivery::of("billing", "m1").effect(&self.pool, effect).await;
-        end(charge.map(|charge| Outcome::Processed(charge.unwrap())).map_err(Into::into))
+        end(charge
+            .map(|charge| Outcome::Processed(charge.unwrap()))
+            .map_err(Into::into))
     }
 
     async fn lose_answer(&self, provider: Provider, search: Search) {
@@ -59,7 +66,10 @@ async fn p13_a_call_not_found_at_the_provider_is_retried_only_if_every_attempt_h
             world.lose_answer(provider, *search).await;
         }
         world.pass(DAY).await;
-        assert_eq!((world.call(provider, SeesNothing).await, world.bank.charges()), expected);
+        assert_eq!(
+            (world.call(provider, SeesNothing).await, world.bank.charges()),
+            expected
+        );
     }
 }
 
@@ -79,7 +89,11 @@ async fn p17_a_call_sent_by_an_earlier_release_is_not_retried_when_the_provider_
 async fn a_call_not_found_at_the_provider_is_retried_if_attempts_predating_its_find_hook_were_rejected() {
     let world = World::new(Keyed).await;
     assert_eq!(world.deliver_after(Step::Reject).await, Rejected);
-    drop(world.hold(Step::DelayRequest, world.call(KEYED, Search::SeesNothing)).await);
+    drop(
+        world
+            .hold(Step::DelayRequest, world.call(KEYED, Search::SeesNothing))
+            .await,
+    );
     world.pass(DAY).await;
     assert_eq!(world.call(KEYED, Search::SeesNothing).await, Charged(1));
 }
@@ -94,7 +108,10 @@ async fn a_call_is_retried_despite_a_failing_find_hook_while_its_idempotency_key
         let world = World::new(Keyed).await;
         world.lose_answer(provider, Search::Forbidden).await;
         world.pass(time).await;
-        assert_eq!((world.call(provider, Search::Forbidden).await, world.tally().await), expected);
+        assert_eq!(
+            (world.call(provider, Search::Forbidden).await, world.tally().await),
+            expected
+        );
     }
 }
 
@@ -122,14 +139,23 @@ async fn p13_configuring_a_shorter_lease_does_not_cut_short_a_running_calls_leas
     let world = World::new(Keyed).await;
     drop(world.hold(Step::DelayRequest, world.deliver()).await);
     world.pass(LEASE / 2).await;
-    let effect = Effect::new("charge", KEYED.lease(LEASE / 4).timeout(LEASE / 4), &5, async |_| anyhow::Ok(1));
+    let effect = Effect::new("charge", KEYED.lease(LEASE / 4).timeout(LEASE / 4), &5, async |_| {
+        anyhow::Ok(1)
+    });
     let delivery = Delivery::of("billing", "m1").in_flight(idem::InFlight::Fail);
-    assert!(matches!(delivery.effect(&world.pool, effect).await, Err(Error::InFlight(_))));
+    assert!(matches!(
+        delivery.effect(&world.pool, effect).await,
+        Err(Error::InFlight(_))
+    ));
 }
 
 #[tokio::test]
 async fn a_changed_request_gets_a_new_idempotency_key_only_if_the_earlier_call_was_rejected() {
-    for (first, amount, keys, sent) in [(Step::Reject, 5, 1, 5), (Step::Reject, 6, 2, 6), (Step::LoseAnswer, 6, 1, 5)] {
+    for (first, amount, keys, sent) in [
+        (Step::Reject, 5, 1, 5),
+        (Step::Reject, 6, 2, 6),
+        (Step::LoseAnswer, 6, 1, 5),
+    ] {
         let world = World::new(Keyed).await;
         world.deliver_after(first).await;
         assert_eq!(world.deliver_with(&world.pool, amount, SUCCEED).await, Charged(1));
@@ -140,15 +166,27 @@ async fn a_changed_request_gets_a_new_idempotency_key_only_if_the_earlier_call_w
 #[tokio::test]
 async fn p13_a_stored_request_is_not_resent_if_its_new_rust_type_would_lose_values() {
     #[derive(Serialize, Deserialize, Default)]
-    struct Old { cents: u32 }
+    struct Old {
+        cents: u32,
+    }
     #[derive(Serialize, Deserialize, Default)]
     #[serde(default)]
-    struct Renamed { amount: u32 }
+    struct Renamed {
+        amount: u32,
+    }
     #[derive(Serialize, Deserialize, Default)]
     #[serde(default)]
-    struct Extended { note: String, #[serde(alias = "cents")] amount: u32 }
+    struct Extended {
+        note: String,
+        #[serde(alias = "cents")]
+        amount: u32,
+    }
 
-    async fn send<R: idem::message::Replay + Send>(world: &World, request: R, amount: fn(R) -> u32) -> sqlx::Result<Option<usize>> {
+    async fn send<R: idem::message::Replay + Send>(
+        world: &World,
+        request: R,
+        amount: fn(R) -> u32,
+    ) -> sqlx::Result<Option<usize>> {
         let effect = Effect::new("charge", KEYED, &request, |call| async move {
             world.bank.charge(&call.key, amount(call.request)).await
         });
@@ -157,11 +195,18 @@ async fn p13_a_stored_request_is_not_resent_if_its_new_rust_type_would_lose_valu
     let world = World::new(Keyed).await;
     world.bank.then(Step::LoseAnswer);
     send(&world, Old { cents: 5 }, |old| old.cents).await.unwrap_err();
-    let words = ["stored request", "accept", &format!("idem effects settle {}", world.key())];
+    let words = [
+        "stored request",
+        "accept",
+        &format!("idem effects settle {}", world.key()),
+    ];
     assert_refused(send(&world, Renamed::default(), |new| new.amount).await, &words);
     assert_refused(send(&world, 6, |amount| amount).await, &words);
     assert_refused(send(&world, (), |()| 6).await, &words);
-    assert_eq!(send(&world, Extended::default(), |new| new.amount).await.unwrap(), Some(1));
+    assert_eq!(
+        send(&world, Extended::default(), |new| new.amount).await.unwrap(),
+        Some(1)
+    );
     assert_eq!(world.amounts(), [5, 5]);
 }
 
@@ -175,10 +220,16 @@ async fn a_retry_includes_serde_skipped_fields_unless_the_request_has_changed() 
     let world = World::new(Keyed).await;
     for _ in 0..2 {
         world.bank.then(Step::LoseAnswer);
-        assert_eq!(end(send(&world.pool, "m1", &world.bank, &Skipping(1, 50)).await), Unknown);
+        assert_eq!(
+            end(send(&world.pool, "m1", &world.bank, &Skipping(1, 50)).await),
+            Unknown
+        );
     }
     // A request that has changed is not mixed with the stored one.
-    assert_eq!(end(send(&world.pool, "m1", &world.bank, &Skipping(2, 50)).await), Charged(1));
+    assert_eq!(
+        end(send(&world.pool, "m1", &world.bank, &Skipping(2, 50)).await),
+        Charged(1)
+    );
     assert_eq!(world.amounts(), [51, 51, 1]);
 }
 
@@ -218,14 +269,26 @@ async fn p13_a_message_fails_if_a_deploy_changed_its_unfinished_calls_name_or_bu
         world.bank.then(Step::LoseAnswer);
         debits(&world.pool, "m1", &world.bank).await.unwrap_err();
         if is_done {
-            assert_eq!(Ledger::new(&world.pool).settle(&world.key(), &1).await.unwrap(), Settled::Now);
+            assert_eq!(
+                Ledger::new(&world.pool).settle(&world.key(), &1).await.unwrap(),
+                Settled::Now
+            );
         }
         let key = world.key().to_string();
         for _ in 0..2 {
-            assert_refused(renamed(&world.pool, "m1", &world.bank).await, &["name = \"debit\"", &key]);
-            assert_refused(with_business_key(&world.pool, "m1", &world.bank).await, &["business_key", &key]);
+            assert_refused(
+                renamed(&world.pool, "m1", &world.bank).await,
+                &["name = \"debit\"", &key],
+            );
+            assert_refused(
+                with_business_key(&world.pool, "m1", &world.bank).await,
+                &["business_key", &key],
+            );
         }
-        assert_eq!((end(debits(&world.pool, "m1", &world.bank).await), world.bank.charges()), (Charged(1), 1));
+        assert_eq!(
+            (end(debits(&world.pool, "m1", &world.bank).await), world.bank.charges()),
+            (Charged(1), 1)
+        );
     }
 }
 
@@ -238,7 +301,10 @@ async fn a_renamed_external_call_runs_once_the_old_call_is_marked_as_undone() {
     world.run("DELETE FROM processed_messages").await;
     world.pass(LEASE).await;
     assert_refused(renamed(&world.pool, "m1", &world.bank).await, &["--undone"]);
-    assert_eq!(Ledger::new(&world.pool).settle_undone(&world.key()).await.unwrap(), Settled::Now);
+    assert_eq!(
+        Ledger::new(&world.pool).settle_undone(&world.key()).await.unwrap(),
+        Settled::Now
+    );
     assert_eq!(end(renamed(&world.pool, "m1", &world.bank).await), Charged(1));
 }
 
@@ -248,7 +314,9 @@ async fn p13_a_renamed_external_call_stays_refused_after_a_crash_left_it_recorde
     world.bank.then(Step::LoseAnswer);
     debits(&world.pool, "m1", &world.bank).await.unwrap_err();
     renamed(&world.pool, "m1", &world.bank).await.unwrap_err();
-    world.run("UPDATE idem_effects SET state = 'started', error = NULL WHERE effect = 'payment'").await;
+    world
+        .run("UPDATE idem_effects SET state = 'started', error = NULL WHERE effect = 'payment'")
+        .await;
     assert_refused(renamed(&world.pool, "m1", &world.bank).await, &["name = \"debit\""]);
 }
 
@@ -261,7 +329,10 @@ async fn adding_or_reordering_external_calls_does_not_repeat_a_charge() {
     world.bank.then(Step::LoseAnswer);
     assert_eq!(end(with_fee_first(&world.pool, "m1", &world.bank).await), Unknown);
     assert_eq!(world.deliver().await, Uncertain);
-    assert_eq!(Ledger::new(&world.pool).settle(&world.key(), &1).await.unwrap(), Settled::Now);
+    assert_eq!(
+        Ledger::new(&world.pool).settle(&world.key(), &1).await.unwrap(),
+        Settled::Now
+    );
     assert_eq!(world.deliver().await, Charged(1));
     assert_eq!((world.amounts(), world.bank.charges()), (vec![5, 1, 5], 2));
 }
@@ -276,11 +347,17 @@ async fn a_call_made_through_the_delivery_api_does_not_block_the_handlers_differ
 
 #[tokio::test]
 async fn p13_a_retried_call_uses_its_stored_idempotency_key_after_the_namespace_changes() {
-    let (world, other) = (World::new(Keyed).await, "6K25C3A447HTKAM1RZNWDJ5T4Q");
+    let world = World::new(Keyed).await;
+    let other = "6K25C3A447HTKAM1RZNWDJ5T4Q";
     drop(world.hold(Step::DelayRequest, world.deliver()).await);
-    world.run(&format!("UPDATE idem_effects SET effect_key = '{other}'")).await;
+    world
+        .run(&format!("UPDATE idem_effects SET effect_key = '{other}'"))
+        .await;
     world.pass(LEASE).await;
-    assert_eq!((world.deliver().await, world.bank.calls()[1].0), (Charged(1), other.parse().unwrap()));
+    assert_eq!(
+        (world.deliver().await, world.bank.calls()[1].0),
+        (Charged(1), other.parse().unwrap())
+    );
 }
 
 #[tokio::test]
@@ -298,10 +375,21 @@ async fn p13_an_unanswered_call_is_retried_with_its_stored_key_after_the_handler
     let bank = &world.bank;
     for step in [Step::Decline, Step::LoseAnswer] {
         bank.then(step);
-        let effect = Effect::new("charge", KEYED, &(), |call| async move { bank.charge(&call.key, 5).await });
-        Delivery::of("switch", "m1").effect(&world.pool, effect).await.unwrap_err();
+        let effect = Effect::new(
+            "charge",
+            KEYED,
+            &(),
+            |call| async move { bank.charge(&call.key, 5).await },
+        );
+        Delivery::of("switch", "m1")
+            .effect(&world.pool, effect)
+            .await
+            .unwrap_err();
     }
-    assert_eq!((end(cheap(&world.pool, "m1", bank).await), world.tally().await), (Charged(1), [3, 2, 1, 1]));
+    assert_eq!(
+        (end(cheap(&world.pool, "m1", bank).await), world.tally().await),
+        (Charged(1), [3, 2, 1, 1])
+    );
     assert_eq!(end(cheap(&world.pool, "m2", bank).await), Charged(2));
     assert_eq!(world.status_of(bank.calls()[3].0).await, "absent");
 }

@@ -212,7 +212,8 @@ async fn an_external_call_marked_no_ledger_reuses_its_idempotency_key_on_redeliv
 #[tokio::test]
 async fn the_provider_is_not_called_for_an_expired_or_duplicate_message() {
     let world = World::new(Once).await;
-    let (bank, now) = (&world.bank, std::time::SystemTime::now());
+    let bank = &world.bank;
+    let now = std::time::SystemTime::now();
     let run = async |delivery: Delivery<'_>| {
         let effect = Effect::new(
             "charge",

@@ -9,7 +9,8 @@ use tokio::io::AsyncReadExt as _;
 use tokio::sync::OnceCell;
 
 async fn run<DB: idem::Backend>(url: &str) {
-    let (pool, handshake) = (sqlx::Pool::<DB>::connect(url).await.unwrap(), OnceCell::new());
+    let pool = sqlx::Pool::<DB>::connect(url).await.unwrap();
+    let handshake = OnceCell::new();
     let calls = ["Keyed", "KeyedWithFind", "Once", "OnceWithFind"].map(async |name| {
         let provider = if name.starts_with("Once") {
             Provider::once()

@@ -79,8 +79,14 @@ impl Shop {
     }
 
     fn plan<'a>(&'a self, query: &'a str, then: &'a str) -> Plan<'a> {
-        let (shop, is_read_delayed) = (self, false);
-        Plan { shop, query, is_read_delayed, then }
+        let shop = self;
+        let is_read_delayed = false;
+        Plan {
+            shop,
+            query,
+            is_read_delayed,
+            then,
+        }
     }
 
     async fn deliver(&self, query: &str, then: &str) -> End {
@@ -114,14 +120,20 @@ impl Shop {
 }
 
 fn delayed(plan: Plan<'_>) -> Plan<'_> {
-    Plan { is_read_delayed: true, ..plan }
+    Plan {
+        is_read_delayed: true,
+        ..plan
+    }
 }
 
 /// A duplicate does not run `read` at all.
 #[tokio::test]
 async fn the_external_call_is_skipped_when_the_read_hook_returns_none() {
     let shop = Shop::new(Keyed).await;
-    assert_eq!((shop.deliver(PAID, SUCCEED).await, shop.deliver(DUE, SUCCEED).await), (SKIPPED, Duplicate));
+    assert_eq!(
+        (shop.deliver(PAID, SUCCEED).await, shop.deliver(DUE, SUCCEED).await),
+        (SKIPPED, Duplicate)
+    );
     assert_eq!((shop.reads(), shop.world.tally().await), (1, [0, 0, 0, 1]));
     let entries = Ledger::new(&shop.world.pool).list(&Filter::all(), 9).await.unwrap();
     assert!(entries.iter().all(|entry| !entry.status.is_unsettled()), "{entries:?}");
@@ -131,7 +143,10 @@ async fn the_external_call_is_skipped_when_the_read_hook_returns_none() {
 #[tokio::test]
 async fn p13_the_read_hook_runs_on_each_delivery_until_the_provider_is_called() {
     let shop = Shop::new(Keyed).await;
-    assert_eq!((shop.deliver(PAID, FAIL).await, shop.deliver(PAID, FAIL).await), (Other, Other));
+    assert_eq!(
+        (shop.deliver(PAID, FAIL).await, shop.deliver(PAID, FAIL).await),
+        (Other, Other)
+    );
     let calling = shop.world.hold(Step::DelayRequest, shop.deliver(DUE, FAIL)).await;
     shop.world.run("DELETE FROM invoices").await;
     assert_eq!((calling.await, shop.deliver(DUE, SUCCEED).await), (Other, Charged(1)));
@@ -151,7 +166,10 @@ async fn p13_the_read_hook_does_not_run_again_after_a_call_that_may_have_succeed
             assert_eq!(shop.deliver(query, SUCCEED).await, InFlight);
             shop.world.pass(LEASE).await;
             assert_eq!(shop.deliver(query, SUCCEED).await, expected);
-            assert_eq!((shop.reads(), shop.world.bank.charges(), &*shop.world.amounts()), (1, 1, amounts));
+            assert_eq!(
+                (shop.reads(), shop.world.bank.charges(), &*shop.world.amounts()),
+                (1, 1, amounts)
+            );
         }
     }
 }
@@ -169,7 +187,10 @@ async fn p13_a_call_that_may_have_succeeded_is_retried_until_answered_even_if_no
 #[tokio::test]
 async fn p13_the_read_hook_runs_again_once_the_earlier_call_is_known_to_have_failed() {
     for way in ["rejected", "declined", "never", "settled"] {
-        for (query, expected, amounts) in [(PAID, SKIPPED, &[5][..]), ("SELECT amount + 1 FROM invoices", Charged(1), &[5, 6])] {
+        for (query, expected, amounts) in [
+            (PAID, SKIPPED, &[5][..]),
+            ("SELECT amount + 1 FROM invoices", Charged(1), &[5, 6]),
+        ] {
             let mut shop = Shop::new(if way == "never" { OnceWithFind } else { Once }).await;
             shop.world.bank.cancels = true;
             shop.world.bank.then(match way {
@@ -182,8 +203,16 @@ async fn p13_the_read_hook_runs_again_once_the_earlier_call_is_known_to_have_fai
                 let settled = Ledger::new(&shop.world.pool).settle_not_done(&shop.world.key()).await;
                 assert_eq!(settled.unwrap(), Settled::Now);
             }
-            assert_eq!((shop.deliver(query, SUCCEED).await, &*shop.world.amounts()), (expected, amounts), "{way}");
-            assert_eq!(shop.world.tally().await[1], amounts.len(), "another request has another key");
+            assert_eq!(
+                (shop.deliver(query, SUCCEED).await, &*shop.world.amounts()),
+                (expected, amounts),
+                "{way}"
+            );
+            assert_eq!(
+                shop.world.tally().await[1],
+                amounts.len(),
+                "another request has another key"
+            );
         }
     }
 }
@@ -207,7 +236,9 @@ async fn p13_a_call_is_not_skipped_if_another_delivery_starts_it_while_the_read_
     for (then, expected) in [(Step::DelayAnswer, InFlight), (Step::Answer, Charged(1))] {
         let shop = Shop::new(Keyed).await;
         let other = shop.world.fixture.pool(1).await;
-        let skipping = shop.hold(shop.deliver_on(&other, delayed(shop.plan(PAID, SUCCEED)))).await;
+        let skipping = shop
+            .hold(shop.deliver_on(&other, delayed(shop.plan(PAID, SUCCEED))))
+            .await;
         if then == Step::Answer {
             assert_eq!(shop.deliver(DUE, FAIL).await, Other);
         } else {
@@ -225,7 +256,9 @@ async fn p13_a_delivery_that_skipped_the_call_fails_if_another_delivery_makes_th
         tx: &mut idem::Tx<'_, Db>,
         id: &str,
         plan: Plan<'_>,
-        #[effect(via = KEYED, read = due(tx, plan), call = plan.shop.world.bank.charge(key, *request))] charge: Option<usize>,
+        #[effect(via = KEYED, read = due(tx, plan), call = plan.shop.world.bank.charge(key, *request))] charge: Option<
+            usize,
+        >,
         #[effect(via = KEYED, call = plan.shop.brake.charge(key, 1))] _later: usize,
     ) -> sqlx::Result<usize> {
         record(tx, charge, plan).await
@@ -245,10 +278,17 @@ async fn p13_the_provider_is_not_called_while_a_delivery_that_skipped_the_call_i
     let other = shop.world.fixture.pool(1).await;
     assert_eq!(shop.deliver(PAID, FAIL).await, Other);
     // The rival has seen the row as it is when the body begins.
-    let mut rival = Box::pin(shop.hold(shop.deliver_on(&other, delayed(shop.plan(DUE, SUCCEED)))).await);
+    let mut rival = Box::pin(
+        shop.hold(shop.deliver_on(&other, delayed(shop.plan(DUE, SUCCEED))))
+            .await,
+    );
     let skipping = shop.hold(shop.deliver(PAID, STALL)).await;
     // The rival waits for a lock, which nothing shows. If it is slower than this, the test only proves less.
-    assert!(tokio::time::timeout(Duration::from_millis(300), &mut rival).await.is_err());
+    assert!(
+        tokio::time::timeout(Duration::from_millis(300), &mut rival)
+            .await
+            .is_err()
+    );
     assert_eq!(tokio::join!(skipping, rival), (SKIPPED, InFlight));
     assert_eq!(shop.world.tally().await, [0, 0, 0, 1]);
 }
@@ -256,11 +296,20 @@ async fn p13_the_provider_is_not_called_while_a_delivery_that_skipped_the_call_i
 #[tokio::test]
 async fn p13_a_worker_that_dies_in_or_after_the_read_hook_does_not_block_the_redelivery() {
     let shop = Shop::new(Once).await;
-    drop(shop.hold(shop.deliver_on(&shop.world.pool, delayed(shop.plan(DUE, SUCCEED)))).await);
+    drop(
+        shop.hold(shop.deliver_on(&shop.world.pool, delayed(shop.plan(DUE, SUCCEED))))
+            .await,
+    );
     drop(shop.hold(shop.deliver(PAID, STALL)).await);
     let mut conn = Conn::connect(&shop.world.fixture.url).await.unwrap();
-    drop(shop.hold(remind_once(&mut conn, "m1", delayed(shop.plan(DUE, SUCCEED)))).await);
-    assert_eq!(end(Box::pin(remind_once(&mut conn, "m1", shop.plan(DUE, SUCCEED))).await), Charged(1));
+    drop(
+        shop.hold(remind_once(&mut conn, "m1", delayed(shop.plan(DUE, SUCCEED))))
+            .await,
+    );
+    assert_eq!(
+        end(Box::pin(remind_once(&mut conn, "m1", shop.plan(DUE, SUCCEED))).await),
+        Charged(1)
+    );
     assert_eq!(shop.world.tally().await, [1; 4]);
 }
 
@@ -271,7 +320,10 @@ async fn p13_a_call_that_succeeds_after_its_message_was_processed_without_it_is_
     let late = shop.world.hold(Step::DelayRequest, shop.deliver(DUE, SUCCEED)).await;
     shop.world.pass(LEASE).await;
     let settled = Ledger::new(&shop.world.pool).settle_not_done(&shop.world.key()).await;
-    assert_eq!((settled.unwrap(), shop.deliver(PAID, SUCCEED).await), (Settled::Now, SKIPPED));
+    assert_eq!(
+        (settled.unwrap(), shop.deliver(PAID, SUCCEED).await),
+        (Settled::Now, SKIPPED)
+    );
     late.await;
     assert_eq!(shop.world.status_of(shop.world.key()).await, "stranded");
 }
@@ -294,16 +346,28 @@ async fn p13_a_renamed_call_cannot_be_skipped_if_it_was_already_made_under_its_o
 async fn a_read_hook_that_writes_to_the_database_is_refused() {
     let shop = Shop::new(Keyed).await;
     let writes = shop.plan("INSERT INTO receipts VALUES (9)", SUCCEED);
-    assert_refused(Box::pin(remind(&shop.world.pool, "m1", writes)).await, &["`read`", "may only read"]);
+    assert_refused(
+        Box::pin(remind(&shop.world.pool, "m1", writes)).await,
+        &["`read`", "may only read"],
+    );
     assert_eq!(shop.world.tally().await, [0; 4]);
     let received = Received::new("m1").policy(&idem::Policy::new());
-    let result = Box::pin(remind_counted(received.on(&shop.world.pool), "m1", shop.plan("SELECT )", SUCCEED))).await;
+    let result = Box::pin(remind_counted(
+        received.on(&shop.world.pool),
+        "m1",
+        shop.plan("SELECT )", SUCCEED),
+    ))
+    .await;
     assert_eq!(received.verdict(&result).reason(), Reason::GivenUp);
     let letters = idem::DeadLetters::new(&shop.world.pool);
     letters.replay(&idem::failures::Filter::all()).await.unwrap();
-    let replay = idem::DeadLetters::worker(&shop.world.pool)
-        .on("billing", async |it| remind_counted(it.source(), "m1", shop.plan(PAID, SUCCEED)).await);
-    assert_eq!((replay.run_once().await.unwrap().done, shop.world.tally().await), (1, [0, 0, 0, 1]));
+    let replay = idem::DeadLetters::worker(&shop.world.pool).on("billing", async |it| {
+        remind_counted(it.source(), "m1", shop.plan(PAID, SUCCEED)).await
+    });
+    assert_eq!(
+        (replay.run_once().await.unwrap().done, shop.world.tally().await),
+        (1, [0, 0, 0, 1])
+    );
 }
 
 #[tokio::test]
@@ -312,14 +376,21 @@ async fn the_read_hook_works_with_workers_shared_transactions_and_spawned_tasks(
         let shop = Shop::new(Keyed).await;
         let mut worker = idem::Worker::new(&shop.world.pool);
         for (id, query, expected) in [("a", PAID, SKIPPED), ("b", DUE, Charged(1)), ("c", PAID, SKIPPED)] {
-            assert_eq!(end(Box::pin(remind(&mut worker, id, shop.plan(query, SUCCEED))).await), expected);
+            assert_eq!(
+                end(Box::pin(remind(&mut worker, id, shop.plan(query, SUCCEED))).await),
+                expected
+            );
         }
         drop(worker);
         let workers = idem::delivery::Workers::new(&shop.world.fixture.pool(2).await, 2);
         let ids: Vec<String> = (0..12).map(|id| id.to_string()).collect();
         let mut all = Vec::new();
         for (at, id) in ids.iter().enumerate() {
-            all.push(Box::pin(remind_together(workers.clone(), id, shop.plan([PAID, DUE][at % 2], SUCCEED))));
+            all.push(Box::pin(remind_together(
+                workers.clone(),
+                id,
+                shop.plan([PAID, DUE][at % 2], SUCCEED),
+            )));
         }
         for (at, result) in futures_util::future::join_all(all).await.into_iter().enumerate() {
             assert_eq!(result.unwrap().value() == Some(0), at % 2 == 0);

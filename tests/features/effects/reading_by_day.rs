@@ -18,7 +18,9 @@ async fn remind(
 /// The first effect holds the rival up after it has found its claim fresh.
 #[tokio::test]
 async fn p13_with_daily_partitions_a_duplicate_makes_no_call_once_another_delivery_commits_without_one() {
-    let (world, bank, message) = (World::new(Keyed).await, Bank::default(), ("m1", SystemTime::now()));
+    let world = World::new(Keyed).await;
+    let bank = Bank::default();
+    let message = ("m1", SystemTime::now());
     idem::retention::Days::new(&world.pool).create().await.unwrap();
     let deliver = async |due| end(Box::pin(remind(&world.pool, message, (due, &bank, &world.bank))).await);
     let rival = world.hold(Step::DelayAnswer, deliver(Some(5))).await;

@@ -9,13 +9,17 @@ use super::world::*;
 impl World {
     async fn refund(&self) {
         self.pass(LEASE).await;
-        assert_eq!(Ledger::new(&self.pool).settle_undone(&self.key()).await.unwrap(), Settled::Now);
+        assert_eq!(
+            Ledger::new(&self.pool).settle_undone(&self.key()).await.unwrap(),
+            Settled::Now
+        );
     }
 
     /// How many rows of the ledger leave once all windows are over.
     async fn prune_all(&self) -> u64 {
         self.pass(9 * DAY).await;
-        self.run("UPDATE processed_messages SET processed_at = '2001-01-01 00:00:00'").await;
+        self.run("UPDATE processed_messages SET processed_at = '2001-01-01 00:00:00'")
+            .await;
         let pruner = Pruner::new(&self.pool).windows(Windows::new().default_window(7 * DAY));
         pruner.run_once().await.unwrap().effects
     }
@@ -24,10 +28,14 @@ impl World {
 #[tokio::test]
 async fn p13_a_call_marked_as_undone_cannot_be_marked_as_done_again() {
     // The second is how every release has recorded it.
-    for by_hand in [None, Some("UPDATE idem_effects SET state = 'declined', result = NULL, error = 'it was undone'")] {
+    for by_hand in [
+        None,
+        Some("UPDATE idem_effects SET state = 'declined', result = NULL, error = 'it was undone'"),
+    ] {
         let world = World::new(Keyed).await;
         world.deliver_with(&world.pool, 5, FAIL).await;
-        let (ledger, key) = (Ledger::new(&world.pool), world.key());
+        let ledger = Ledger::new(&world.pool);
+        let key = world.key();
         match by_hand {
             Some(update) => world.run(update).await,
             None => world.refund().await,
@@ -64,7 +72,8 @@ async fn an_operator_can_mark_a_call_as_done_after_marking_it_as_not_done() {
     world.refund().await;
     drop(world.hold(Step::DelayAnswer, world.deliver()).await);
     world.pass(LEASE).await;
-    let (ledger, key) = (Ledger::new(&world.pool), world.bank.calls()[1].0);
+    let ledger = Ledger::new(&world.pool);
+    let key = world.bank.calls()[1].0;
     assert_eq!(ledger.settle_not_done(&key).await.unwrap(), Settled::Now);
     assert_eq!(ledger.settle(&key, &2).await.unwrap(), Settled::Now);
     assert_eq!((world.deliver().await, world.bank.charges()), (Charged(2), 2));
@@ -79,7 +88,13 @@ async fn a_calls_earlier_idempotency_keys_stay_in_the_ledger_until_the_call_is_p
     let ledger = Ledger::new(&world.pool);
     let first = ledger.show(&world.key()).await.unwrap().expect("the first key");
     assert_eq!(
-        (first.key, &*first.effect, &*first.status.to_string(), &*first.request, first.error.as_deref()),
+        (
+            first.key,
+            &*first.effect,
+            &*first.status.to_string(),
+            &*first.request,
+            first.error.as_deref()
+        ),
         (world.key(), "charge", "replaced", "5", Some("402"))
     );
     let replaced = Filter::all().status(first.status);
@@ -97,14 +112,20 @@ async fn p13_a_charge_confirmed_under_a_calls_earlier_idempotency_key_is_not_pru
     for is_processed in [false, true] {
         let world = World::new(Keyed).await;
         world.deliver_after(Step::LoseAnswer).await;
-        let (ledger, key) = (Ledger::new(&world.pool), world.key());
+        let ledger = Ledger::new(&world.pool);
+        let key = world.key();
         assert_eq!(ledger.settle_not_done(&key).await.unwrap(), Settled::Now);
-        world.deliver_after(if is_processed { Step::Answer } else { Step::Reject }).await;
+        world
+            .deliver_after(if is_processed { Step::Answer } else { Step::Reject })
+            .await;
         Pruner::new(&world.pool).run_once().await.unwrap();
 
         assert_eq!(ledger.settle(&key, &1).await.unwrap(), Settled::Now);
         if !is_processed {
-            assert_refused(keyed(&world.pool, "m1", (&world.bank, 5, SUCCEED)).await, &["earlier key", &key.to_string()]);
+            assert_refused(
+                keyed(&world.pool, "m1", (&world.bank, 5, SUCCEED)).await,
+                &["earlier key", &key.to_string()],
+            );
         }
         assert_eq!((world.prune_all().await, &*world.status_of(key).await), (1, "stranded"));
         assert_eq!(ledger.list(&Filter::all(), 9).await.unwrap()[0].key, key);

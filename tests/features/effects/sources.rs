@@ -9,10 +9,8 @@ use super::world::*;
 #[tokio::test]
 async fn p13_an_external_call_is_refused_on_a_connection_with_an_open_transaction() {
     let world = World::new(Once).await;
-    let (mut conn, order) = (
-        Conn::connect(&world.fixture.url).await.unwrap(),
-        (&world.bank, 5, SUCCEED),
-    );
+    let mut conn = Conn::connect(&world.fixture.url).await.unwrap();
+    let order = (&world.bank, 5, SUCCEED);
     let is_refused = |result: sqlx::Result<_>| matches!(Error::find(&result.unwrap_err()), Some(Error::Combination(_)));
     let mut transaction = conn.begin().await.unwrap();
     assert!(is_refused(once(&mut *transaction, "m1", order).await));
@@ -110,7 +108,8 @@ async fn a_call_over_the_concurrency_limit_waits_without_a_ledger_row_or_a_conne
     let world = World::new(Once).await;
     let deliver = async |id| end(Box::pin(narrow(&world.pool, id, &world.bank)).await);
     let first = world.hold(Step::DelayRequest, deliver("m1")).await;
-    let (mut second, mut cancelled) = (Box::pin(deliver("m2")), Box::pin(deliver("m3")));
+    let mut second = Box::pin(deliver("m2"));
+    let mut cancelled = Box::pin(deliver("m3"));
     // The pool is fair, so each of these queries lets the deliveries have its connection first.
     let records = async {
         for _ in 0..20 {

@@ -75,7 +75,8 @@ impl Broker {
     async fn deliver(&mut self) -> (Reason, Duration) {
         self.deliveries += 1;
         let received = Received::new("m1").attempt(self.deliveries).policy(&self.policy);
-        let (source, parties) = (received.on(&self.world.pool), (&self.world.bank, &self.search));
+        let source = received.on(&self.world.pool);
+        let parties = (&self.world.bank, &self.search);
         let result = if self.has_table {
             Box::pin(counted_in_the_table(source, "m1", parties)).await
         } else {

@@ -4,7 +4,13 @@ use idem::effects::{Failed, Provider};
 
 use super::world::*;
 
-#[idempotent(key = "id", business_key = "order", consumer = "charge", attempts = 3, fingerprint = "amount")]
+#[idempotent(
+    key = "id",
+    business_key = "order",
+    consumer = "charge",
+    attempts = 3,
+    fingerprint = "amount"
+)]
 async fn charge(#[tx] tx: &mut Conn, id: &str, order: u32, amount: u32, then: &str) -> anyhow::Result<()> {
     act(tx, id, then).await
 }
@@ -55,7 +61,9 @@ async fn p2_replay_does_not_apply_a_business_key_twice_even_after_its_claim_was_
     deliver(&world, "m1", 5, "refuse").await;
     deliver(&world, "m2", 5, "panic").await;
     replay(&world, "m2").await;
-    world.run("DELETE FROM processed_messages WHERE message_id = '|7'").await;
+    world
+        .run("DELETE FROM processed_messages WHERE message_id = '|7'")
+        .await;
     assert_eq!(replay(&world, "m1").await, [0, 1, 0]);
     assert_eq!(world.effects().await, ["m2"]);
 }
@@ -92,12 +100,19 @@ async fn two_messages_with_one_business_key_and_different_content_get_separate_d
 async fn a_message_whose_business_key_is_dead_lettered_is_not_skipped_as_a_duplicate() {
     let world = World::new().await;
     deliver(&world, "m1", 5, "refuse").await;
-    let (received, second) = (world.received("m2"), || Delivery::with_business_key("charge", "m2", 7));
+    let received = world.received("m2");
+    let second = || Delivery::with_business_key("charge", "m2", 7);
     let body = async |tx: &mut Conn| act(tx, "m2", "panic").await;
     let result = second().once(&world.pool, body).await;
-    assert!(matches!(received.verdict(&result), Verdict::DeadLetter { .. }), "{result:?}");
+    assert!(
+        matches!(received.verdict(&result), Verdict::DeadLetter { .. }),
+        "{result:?}"
+    );
     let put = async || world.letters.put(second(), &received, "behind").await.unwrap();
-    assert!(matches!([put().await, put().await], [Put::Stored(_), Put::AlreadyGivenUp]));
+    assert!(matches!(
+        [put().await, put().await],
+        [Put::Stored(_), Put::AlreadyGivenUp]
+    ));
 }
 
 #[tokio::test]
@@ -109,7 +124,9 @@ async fn replaying_a_dead_letter_without_a_key_skips_its_message_if_already_proc
         world.letters.put_without_key("charge", &received, "no").await.unwrap();
         assert_eq!(replay(&world, "m1").await, [1, 0, 0]);
         assert_eq!(world.rows("processed_messages WHERE message_id = '|7'").await, actions);
-        world.run("DELETE FROM processed_messages WHERE message_id = '|7'").await;
+        world
+            .run("DELETE FROM processed_messages WHERE message_id = '|7'")
+            .await;
     }
     assert_eq!(world.effects().await, ["m1"]);
 }

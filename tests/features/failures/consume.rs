@@ -72,7 +72,9 @@ consumers!(postgres Postgres mysql MySql sqlite Sqlite);
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
     let arguments: Vec<String> = std::env::args().collect();
-    let (url, mode, messages) = (&arguments[1], &arguments[2], &arguments[3..]);
+    let url = &arguments[1];
+    let mode = &arguments[2];
+    let messages = &arguments[3..];
     match &url[..5] {
         "postg" => postgres::run(url, mode, messages).await,
         "mysql" => mysql::run(url, mode, messages).await,

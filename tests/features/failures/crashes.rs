@@ -66,7 +66,8 @@ async fn concurrent_redeliveries_take_effect_once_and_leave_no_attempt_rows() {
     let world = World::new().await;
     let workers = idem::delivery::Workers::new(&world.pool, 4);
     let deliveries = (0..150).map(async |number| {
-        let (id, received) = (format!("m{}", number % 140), world.received("").redelivered(true));
+        let id = format!("m{}", number % 140);
+        let received = world.received("").redelivered(true);
         bill(received.on(workers.clone()), &id, "succeed").await.unwrap()
     });
     let outcomes = futures_util::future::join_all(deliveries).await;
@@ -153,7 +154,8 @@ async fn p6_a_handler_panic_propagates_to_the_caller_and_counts_as_a_crash() {
 
 #[tokio::test]
 async fn p16_eighty_panicking_messages_are_dead_lettered_and_not_taken_for_an_outage() {
-    let (world, broker) = (World::by_itself().await, InMemory::new());
+    let world = World::by_itself().await;
+    let broker = InMemory::new();
     for number in 0..85 {
         broker.publish(&format!("m{number}"), if number < 80 { "panic" } else { "succeed" });
     }
@@ -161,7 +163,8 @@ async fn p16_eighty_panicking_messages_are_dead_lettered_and_not_taken_for_an_ou
     let consumer = Consumer::new("billing", broker.clone(), Id::Producer);
     let consumer = consumer.policy(&policy).limit(&Limit::new(20));
     let outages = Arc::new(AtomicUsize::new(0));
-    let (seen, watched) = (Arc::clone(&outages), policy.clone());
+    let seen = Arc::clone(&outages);
+    let watched = policy.clone();
     let handler = move |message: Message<Db>| {
         seen.fetch_add(watched.outages().len(), Relaxed);
         Box::pin(async move { bill(message.source(), message.id(), text(&message)).await })

@@ -32,7 +32,12 @@ async fn messages_with_the_same_business_key_share_their_attempts() {
     for (id, expected) in [("m1", Reason::Failed), ("m2", Reason::GivenUp), ("m3", Reason::GivenUp)] {
         assert_eq!(deliver(id, 5).await, (expected, None));
     }
-    let keys: Vec<_> = world.list().await.into_iter().map(|it| it.business_key.unwrap()).collect();
+    let keys: Vec<_> = world
+        .list()
+        .await
+        .into_iter()
+        .map(|it| it.business_key.unwrap())
+        .collect();
     assert_eq!(keys, ["7", "7"], "the broker still has m1");
     assert_eq!(
         deliver("m2", 6).await,
@@ -85,7 +90,8 @@ impl Stock {
 #[tokio::test]
 async fn a_handler_with_its_own_pool_and_error_type_can_be_dead_lettered_and_replayed() {
     let world = World::new().await;
-    let (stock, received) = (Stock(world.pool.clone()), world.received("m1").correlation("c-1"));
+    let stock = Stock(world.pool.clone());
+    let received = world.received("m1").correlation("c-1");
     let result = stock.reserve(&received, "m1", false).await;
     assert_eq!(
         received.verdict(&result),
@@ -148,7 +154,8 @@ async fn each_message_in_a_batch_is_acknowledged_retried_or_dead_lettered_indivi
 #[tokio::test]
 async fn p10_p11_dead_lettering_and_replay_work_on_a_single_connection_in_a_spawned_task() {
     let world = World::new().await;
-    let (pool, received) = (world.fixture.pool(1).await, world.received("m1").redelivered(true));
+    let pool = world.fixture.pool(1).await;
+    let received = world.received("m1").redelivered(true);
     let task = tokio::spawn(async move {
         let memory = idem::Memory::new(&pool, 10, Duration::from_mins(1));
         let mut worker = memory.worker();

@@ -20,7 +20,8 @@ async fn frozen(
         tokio::task::block_in_place(|| (theirs.wait(), theirs.wait()));
         Some(Rule::GiveUp)
     });
-    let (pool, received) = (world.pool.clone(), Received::new("m1").policy(&policy));
+    let pool = world.pool.clone();
+    let received = Received::new("m1").policy(&policy);
     let source = received.clone();
     let worker = tokio::spawn(async move { bill(source.on(&pool), "m1", "fail").await });
     barrier.wait();
@@ -94,7 +95,8 @@ async fn dead_lettering_is_refused_if_the_delivery_outlasted_the_redelivery_wind
 
 /// Replays what is marked with a worker that freezes once it has read its first letter.
 async fn frozen_replay(world: &World, meanwhile: impl Future<Output = ()>) -> [u64; 3] {
-    let (has_read, thawed) = (Notify::new(), tokio::sync::Semaphore::new(0));
+    let has_read = Notify::new();
+    let thawed = tokio::sync::Semaphore::new(0);
     let worker = DeadLetters::worker(&world.pool)
         .lease(Duration::from_hours(1))
         .on("billing", async |letter| {

@@ -31,7 +31,11 @@ async fn stalls(monitor: &Monitor, words: &str) {
 }
 
 async fn recovers(monitor: &Monitor) {
-    until(|| format!("health: {monitor:?}"), async || monitor.health().is_healthy()).await;
+    until(
+        || format!("health: {monitor:?}"),
+        async || monitor.health().is_healthy(),
+    )
+    .await;
 }
 
 /// Runs the loop until the story is over.
@@ -98,7 +102,9 @@ async fn p16_the_pruner_is_unhealthy_while_it_is_not_running_or_keeps_failing() 
 #[tokio::test]
 async fn p16_the_pruner_replaces_a_connection_that_stops_responding() {
     let world = World::new().await;
-    let Some((mute, pool)) = world.muted().await else { return };
+    let Some((mute, pool)) = world.muted().await else {
+        return;
+    };
     world.old_claim().await;
     mute.at("idem_attempts");
     let once = tokio::time::timeout(Duration::from_secs(40), pruner(&pool).timeout(TIMEOUT * 10).run_once()).await;
@@ -107,9 +113,16 @@ async fn p16_the_pruner_replaces_a_connection_that_stops_responding() {
 
     world.old_claim().await;
     mute.at("idem_attempts");
-    let (pruner, seen) = (pruner(&pool), Arc::new(Mutex::new(Vec::new())));
-    let (monitor, stalls) = (pruner.monitor(), seen.clone());
-    let pruner = pruner.on_error(move |error| stalls.lock().unwrap().push((error.is_transient(), monitor.health().stall)));
+    let pruner = pruner(&pool);
+    let seen = Arc::new(Mutex::new(Vec::new()));
+    let monitor = pruner.monitor();
+    let stalls = seen.clone();
+    let pruner = pruner.on_error(move |error| {
+        stalls
+            .lock()
+            .unwrap()
+            .push((error.is_transient(), monitor.health().stall))
+    });
     beside(pruner.run(), async {
         world.empties("processed_messages").await;
         recovers(&pruner.monitor()).await;
@@ -142,7 +155,8 @@ async fn p16_a_pruner_waiting_for_another_pruners_lock_is_healthy_until_its_time
     }
     let world = World::new().await;
     world.old_claim().await;
-    let (lock, pruner) = (world.lock().await, pruner(&world.pool));
+    let lock = world.lock().await;
+    let pruner = pruner(&world.pool);
     beside(pruner.run(), stalls(&pruner.monitor(), "has held the pruners' lock")).await;
 
     let pruner = pruner.timeout(Duration::from_mins(1));
@@ -161,7 +175,8 @@ async fn p16_a_closed_pool_ends_a_replay_that_hangs() {
     let world = World::new().await;
     world.bury("m1").await;
     world.mark().await;
-    let (pool, has_begun) = (world.fixture.pool(1).await, tokio::sync::Notify::new());
+    let pool = world.fixture.pool(1).await;
+    let has_begun = tokio::sync::Notify::new();
     let worker = DeadLetters::worker(&pool).timeout(Duration::from_hours(1));
     let worker = worker.on("billing", async |letter| {
         let _claim = idem::claim(letter.source(), "billing", "m1").await?;
@@ -179,7 +194,11 @@ async fn p16_a_closed_pool_ends_a_replay_that_hangs() {
     let running = async { (Box::pin(worker.run()).await, tokio::time::Instant::now()) };
     let ((error, ended), began) = tokio::join!(running, close);
     tokio::time::resume();
-    assert!(ended - began <= Duration::from_secs(11), "{error} after {:?}", ended - began);
+    assert!(
+        ended - began <= Duration::from_secs(11),
+        "{error} after {:?}",
+        ended - began
+    );
     assert_eq!(world.only_letter().await.state, State::Replay);
 }
 
@@ -198,12 +217,16 @@ async fn p16_the_replayer_is_unhealthy_during_an_outage_or_database_errors() {
     let monitor = worker.monitor();
     beside(worker.run(), async {
         stalls(&monitor, "of `billing` is still marked: the provider is down").await;
-        world.run("UPDATE idem_leases SET owner = 1, token = token + 1, ends_at = 99999999999999").await;
+        world
+            .run("UPDATE idem_leases SET owner = 1, token = token + 1, ends_at = 99999999999999")
+            .await;
         recovers(&monitor).await;
         world.run("ALTER TABLE idem_dead_letters RENAME TO away").await;
         stalls(&monitor, "dead letters").await;
         is_down.store(false, Relaxed);
-        world.run("ALTER TABLE away RENAME TO idem_dead_letters; UPDATE idem_leases SET ends_at = 0").await;
+        world
+            .run("ALTER TABLE away RENAME TO idem_dead_letters; UPDATE idem_leases SET ends_at = 0")
+            .await;
         world.empties("idem_dead_letters").await;
         recovers(&monitor).await;
     })
@@ -227,7 +250,11 @@ async fn p16_a_hanging_replay_is_reported_without_blocking_other_replays() {
         bill(letter.source(), text(&letter), "succeed").await
     });
     beside(worker.run(), async {
-        stalls(&worker.monitor(), &format!("the replay of letter {id} of `billing` has not ended")).await;
+        stalls(
+            &worker.monitor(),
+            &format!("the replay of letter {id} of `billing` has not ended"),
+        )
+        .await;
         is_named.store(true, Relaxed);
         world.empties("idem_dead_letters").await;
         recovers(&worker.monitor()).await;
@@ -239,13 +266,18 @@ async fn p16_a_hanging_replay_is_reported_without_blocking_other_replays() {
 #[tokio::test]
 async fn p16_the_replayer_replaces_a_connection_that_stops_responding() {
     let world = World::new().await;
-    let Some((mute, pool)) = world.muted().await else { return };
+    let Some((mute, pool)) = world.muted().await else {
+        return;
+    };
     world.bury("m1").await;
     world.mark().await;
     mute.at("DELETE FROM idem_dead_letters");
     let worker = DeadLetters::worker(&pool).every(EVERY).timeout(TIMEOUT).lease(TIMEOUT);
-    let worker = worker.on("billing", async |letter| bill(letter.source(), text(&letter), "succeed").await);
-    let (monitor, has_stalled) = (worker.monitor(), AtomicBool::new(false));
+    let worker = worker.on("billing", async |letter| {
+        bill(letter.source(), text(&letter), "succeed").await
+    });
+    let monitor = worker.monitor();
+    let has_stalled = AtomicBool::new(false);
     let worker = worker.on_error(|_| has_stalled.store(!monitor.health().is_healthy(), Relaxed));
     beside(worker.run(), world.empties("idem_dead_letters")).await;
     assert!(mute.has_struck() && has_stalled.load(Relaxed));
@@ -259,17 +291,28 @@ async fn p16_the_replayer_stays_healthy_while_a_dead_letter_waits_for_an_earlier
         act(tx, id, "succeed").await
     }
     let world = World::new().await;
-    let put = world.letters.put_without_key("turns", &world.received(""), "early").await;
+    let put = world
+        .letters
+        .put_without_key("turns", &world.received(""), "early")
+        .await;
     assert!(matches!(put, Ok(Put::Stored(_))));
     world.mark().await;
     let worker = DeadLetters::worker(&world.pool).every(EVERY);
     let worker = worker.on("turns", async |letter| apply(letter.source(), "a", 2).await);
     let monitor = worker.monitor();
     beside(worker.run(), async {
-        until(|| format!("a wait: {monitor:?}"), async || monitor.health().wait.is_some()).await;
+        until(
+            || format!("a wait: {monitor:?}"),
+            async || monitor.health().wait.is_some(),
+        )
+        .await;
         assert!(monitor.health().is_healthy());
         assert!(apply(&world.pool, "a", 1).await.unwrap().is_processed());
-        until(|| format!("no wait: {monitor:?}"), async || monitor.health().wait.is_none()).await;
+        until(
+            || format!("no wait: {monitor:?}"),
+            async || monitor.health().wait.is_none(),
+        )
+        .await;
     })
     .await;
     assert_eq!(world.rows("idem_dead_letters").await, 0);

@@ -111,7 +111,8 @@ async fn dead_letters_with_the_same_error_are_grouped_together() {
     world
         .run("UPDATE idem_dead_letters SET last_at = 5000 WHERE message_id = 'm2'")
         .await;
-    let (then, ids) = (std::time::UNIX_EPOCH + Duration::from_secs(6), world.list().await);
+    let then = std::time::UNIX_EPOCH + Duration::from_secs(6);
+    let ids = world.list().await;
     for (filter, expected) in [
         (Filter::all().group(&groups[0].id).since(then), "m1 m3"),
         (Filter::all().before(then), "m2"),

@@ -64,14 +64,21 @@ async fn p15_a_two_hour_outage_of_a_dependency_creates_no_dead_letter() {
         );
         for id in ids {
             // At its 2nd and 8th failure, a message makes room for new ones.
-            let expected = if matches!(failure, 2 | 8) { Reason::Undecided } else { Reason::Outage };
+            let expected = if matches!(failure, 2 | 8) {
+                Reason::Undecided
+            } else {
+                Reason::Outage
+            };
             assert_eq!(world.redeliver(id, "fail").await, expected);
         }
     }
     assert_eq!((world.counts().await, world.list().await), (vec![(0, 0); 5], vec![]));
     assert_eq!(world.redeliver("m1", "succeed").await, Reason::Done);
     // Those that go on failing while new messages succeed are at fault.
-    for (round, expected) in [Reason::Failed, Reason::Failed, Reason::GivenUp].into_iter().enumerate() {
+    for (round, expected) in [Reason::Failed, Reason::Failed, Reason::GivenUp]
+        .into_iter()
+        .enumerate()
+    {
         succeed(&world, &format!("new{round}")).await;
         for id in &ids[1..] {
             assert_eq!(world.redeliver(id, "fail").await, expected);
@@ -82,7 +89,10 @@ async fn p15_a_two_hour_outage_of_a_dependency_creates_no_dead_letter() {
 /// Delivers as many new messages as it takes to prove that the provider is up.
 async fn succeed(world: &World, name: &str) {
     for number in 0..5 {
-        assert_eq!(world.deliver(&format!("{name}-{number}"), "succeed").await, Reason::Done);
+        assert_eq!(
+            world.deliver(&format!("{name}-{number}"), "succeed").await,
+            Reason::Done
+        );
     }
 }
 
@@ -136,7 +146,12 @@ async fn the_circuit_breaker_counts_each_success_once_and_ignores_duplicates() {
 async fn p15_an_outage_is_recognised_however_its_errors_are_worded() {
     let world = World::new().await;
     for _ in 0..6 {
-        for text in ["Bad Gateway", "upstream reset", "try later (req_xKfQ)", "alpha timed out"] {
+        for text in [
+            "Bad Gateway",
+            "upstream reset",
+            "try later (req_xKfQ)",
+            "alpha timed out",
+        ] {
             fail(&world, text, Marked::transient(text)).await;
         }
     }
@@ -161,7 +176,8 @@ async fn p15_a_declined_call_counts_as_an_attempt_even_during_an_outage() {
         act(tx, id, "succeed").await
     }
     assert!(idem::effects::set_namespace("test"));
-    let (world, calls) = (World::new().await, AtomicU32::new(0));
+    let world = World::new().await;
+    let calls = AtomicU32::new(0);
     // The first decline ends this outage.
     for id in ["m1", "m2", "m3"] {
         world.deliver(id, "fail").await;
@@ -171,7 +187,10 @@ async fn p15_a_declined_call_counts_as_an_attempt_even_during_an_outage() {
             let received = world.received(id);
             let result = Box::pin(charge(received.on(&world.pool), id, &calls)).await;
             let expected = if attempt < 5 { Reason::Failed } else { Reason::GivenUp };
-            assert_eq!((received.verdict(&result).reason(), world.policy.outages()), (expected, vec![]));
+            assert_eq!(
+                (received.verdict(&result).reason(), world.policy.outages()),
+                (expected, vec![])
+            );
         }
     }
     assert_eq!((calls.into_inner(), world.list().await.len()), (15, 3));
@@ -289,10 +308,8 @@ async fn finding_a_message_in_flight_elsewhere_does_not_count_as_an_attempt() {
 async fn a_cancelled_delivery_does_not_count_as_an_attempt() {
     let world = World::by_itself().await;
     for _ in 0..4 {
-        let (source, started) = (
-            world.received("").redelivered(true).on(&world.pool),
-            tokio::sync::Notify::new(),
-        );
+        let source = world.received("").redelivered(true).on(&world.pool);
+        let started = tokio::sync::Notify::new();
         let delivery = Delivery::of("billing", "m1").attempt(1, source, async |tx: &mut Conn| {
             started.notify_one();
             act(tx, "m1", "hang").await

@@ -106,7 +106,8 @@ async fn two_replay_workers_share_one_rate_limit() {
         world.bury(&format!("m{id}")).await;
     }
     world.letters.replay_at(&Filter::all(), 5).await.unwrap();
-    let (pool, started) = (world.fixture.pool(2).await, std::time::Instant::now());
+    let pool = world.fixture.pool(2).await;
+    let started = std::time::Instant::now();
     let workers = [(); 2].map(|()| {
         let worker = DeadLetters::worker(&pool).every(Duration::from_hours(1));
         let worker = worker.on("billing", async |letter| {

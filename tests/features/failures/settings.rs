@@ -81,20 +81,32 @@ async fn p16_dead_letters_events_and_pruning_work_for_a_database_user_who_owns_n
     }
     let _turn = crate::PROCESS.read().await;
     let fixture = Fixture::<Db>::new().await;
-    let (admin, name) = (fixture.pool(1).await, &fixture.name()[..24]);
+    let admin = fixture.pool(1).await;
+    let name = &fixture.name()[..24];
     let (url, grant) = if Db::NAME == "MySQL" {
         // MySQL only takes a password over TLS or RSA, and the tests' sqlx has neither.
         run(&admin, &format!("CREATE USER {name}")).await;
         (fixture.url.clone(), format!("{}.*", fixture.name()))
     } else {
         run(&admin, &format!("CREATE USER {name} PASSWORD 'secret'")).await;
-        run(&admin, &format!("CREATE DATABASE {name} ENCODING 'SQL_ASCII' LOCALE 'C' TEMPLATE template0")).await;
+        run(
+            &admin,
+            &format!("CREATE DATABASE {name} ENCODING 'SQL_ASCII' LOCALE 'C' TEMPLATE template0"),
+        )
+        .await;
         let (server, _) = fixture.url.split_once('?').unwrap().0.rsplit_once('/').unwrap();
-        (format!("{server}/{name}?sslmode=disable"), "ALL TABLES IN SCHEMA public".to_owned())
+        (
+            format!("{server}/{name}?sslmode=disable"),
+            "ALL TABLES IN SCHEMA public".to_owned(),
+        )
     };
     let owner = fixture.options(1).connect(&url).await.unwrap();
     migrate(&owner).await;
-    run(&owner, &format!("GRANT SELECT, INSERT, UPDATE, DELETE ON {grant} TO {name}")).await;
+    run(
+        &owner,
+        &format!("GRANT SELECT, INSERT, UPDATE, DELETE ON {grant} TO {name}"),
+    )
+    .await;
     let (scheme, rest) = url.split_once("://").unwrap();
     let password = if Db::NAME == "MySQL" { "" } else { ":secret" };
     let url = format!("{scheme}://{name}{password}@{}", rest.split_once('@').unwrap().1);
@@ -136,10 +148,22 @@ async fn story(pool: &Pool<Db>) {
     Box::pin(effects(pool)).await;
     let pruner = Pruner::new(pool).default_window(Duration::from_hours(1));
     let pruner = pruner.letter_window("settings", Duration::from_hours(1));
-    run(pool, "UPDATE processed_messages SET processed_at = '2001-01-01 00:00:00' WHERE consumer = 'settings'").await;
+    run(
+        pool,
+        "UPDATE processed_messages SET processed_at = '2001-01-01 00:00:00' WHERE consumer = 'settings'",
+    )
+    .await;
     run(pool, "UPDATE idem_effects SET seen_at = 0 WHERE consumer = 'settings'").await;
-    run(pool, "UPDATE idem_dead_letters SET last_at = 0 WHERE consumer = 'settings'").await;
-    run(pool, "INSERT INTO idem_attempts (consumer, message_id, version, first_at, last_at) VALUES ('a', 'b', '-', 0, 0)").await;
+    run(
+        pool,
+        "UPDATE idem_dead_letters SET last_at = 0 WHERE consumer = 'settings'",
+    )
+    .await;
+    run(
+        pool,
+        "INSERT INTO idem_attempts (consumer, message_id, version, first_at, last_at) VALUES ('a', 'b', '-', 0, 0)",
+    )
+    .await;
     if Db::NAME == "MySQL" {
         run(pool, "COMMIT AND NO CHAIN NO RELEASE").await;
     }
@@ -162,22 +186,33 @@ async fn note(tx: &mut Tx<'_, Db>, id: &str, payload: &[u8]) -> anyhow::Result<(
 
 /// Leaves one event, and one archived letter.
 async fn letters(pool: &Pool<Db>) {
-    let (letters, policy) = (DeadLetters::new(pool), Policy::new());
-    let received = || Received::new(BYTES).header(TEXT, BYTES).policy(&policy).redelivered(true);
+    let letters = DeadLetters::new(pool);
+    let policy = Policy::new();
+    let received = || {
+        Received::new(BYTES)
+            .header(TEXT, BYTES)
+            .policy(&policy)
+            .redelivered(true)
+    };
     for expected in [Reason::Failed, Reason::GivenUp] {
         let received = received();
         let result = Box::pin(note(received.on(pool), KEY, BYTES)).await;
         assert_eq!(received.verdict(&result).reason(), expected, "{result:?}");
     }
     let letter = letters.list(&Filter::all(), 9).await.unwrap().remove(0);
-    assert_eq!((letter.key.as_deref(), &*letter.error, letter.attempts), (Some(KEY), TEXT, 2));
+    assert_eq!(
+        (letter.key.as_deref(), &*letter.error, letter.attempts),
+        (Some(KEY), TEXT, 2)
+    );
     let filter = Filter::all().consumer("settings").key(KEY).settled();
     assert_eq!(letters.groups(&filter).await.unwrap()[0].letters, 1);
     let shown = letters.show(letter.id).await.unwrap().unwrap().received;
     assert_eq!((shown.payload(), shown.headers()), (BYTES, received().headers()));
 
     let worker = DeadLetters::worker(pool).policy(&policy);
-    let worker = worker.on("settings", async |letter| note(letter.source(), KEY, letter.payload()).await);
+    let worker = worker.on("settings", async |letter| {
+        note(letter.source(), KEY, letter.payload()).await
+    });
     assert_eq!(letters.replay(&Filter::all()).await.unwrap(), 1);
     assert_eq!(tally(Box::pin(worker.run_once()).await), [0, 1, 0]);
     assert!(letters.replay_corrected(letter.id, b"right").await.unwrap());
@@ -196,13 +231,21 @@ impl Publisher for Once {
     async fn publish(&self, event: &Outgoing) -> Result<(), PublishError> {
         let mut got = self.0.lock().unwrap();
         got.push(event.clone());
-        if got.len() == 1 { Err(PublishError::refused(TEXT)) } else { Ok(()) }
+        if got.len() == 1 {
+            Err(PublishError::refused(TEXT))
+        } else {
+            Ok(())
+        }
     }
 }
 
 async fn events(pool: &Pool<Db>) {
-    let (outbox, broker) = (Outbox::new(pool), std::sync::Arc::new(Once::default()));
-    let relay = outbox.relay(broker.clone()).attempts(1).keep_sent(Duration::from_hours(1));
+    let outbox = Outbox::new(pool);
+    let broker = std::sync::Arc::new(Once::default());
+    let relay = outbox
+        .relay(broker.clone())
+        .attempts(1)
+        .keep_sent(Duration::from_hours(1));
     let relay = relay.on_error(|error| assert!(error.to_string().ends_with(TEXT), "{error}"));
     let is_dead = async {
         while outbox.status().await.unwrap().dead == 0 {
@@ -223,7 +266,10 @@ async fn events(pool: &Pool<Db>) {
     outbox.discard(&filter.state(outbox::State::Sent)).await.unwrap();
     assert_eq!(outbox.count(&outbox::Filter::all()).await.unwrap(), 0);
     for event in broker.0.lock().unwrap().iter().chain([&dead.event]) {
-        let header = event.headers().find(|(name, _)| *name == "text").map(|(_, value)| value);
+        let header = event
+            .headers()
+            .find(|(name, _)| *name == "text")
+            .map(|(_, value)| value);
         assert_eq!([Some(event.topic()), Some(event.name()), header], [Some(TEXT); 3]);
         assert_eq!((event.key(), event.payload()), (Some(KEY), BYTES));
     }
@@ -231,7 +277,8 @@ async fn events(pool: &Pool<Db>) {
 
 async fn effects(pool: &Pool<Db>) {
     assert!(idem::effects::set_namespace("test"));
-    let (delivery, ledger) = (Delivery::of("settings", "effect"), Ledger::new(pool));
+    let delivery = Delivery::of("settings", "effect");
+    let ledger = Ledger::new(pool);
     let call = |answer: Result<String, Failed>| {
         let effect = Effect::new("charge", Provider::once(), &TEXT.to_owned(), |call| async move {
             assert_eq!(call.request, TEXT);

@@ -40,7 +40,10 @@ async fn deliver(world: &World, then: [&str; 3]) -> Reason {
 async fn replay(world: &World, then: [&str; 3]) -> [u64; 3] {
     let mut worker = DeadLetters::worker(&world.pool);
     for consumer in ["billing", "shipping", "orders"] {
-        worker = worker.on(consumer, move |letter| async move { handle(world, &letter, then).await });
+        worker = worker.on(
+            consumer,
+            move |letter| async move { handle(world, &letter, then).await },
+        );
     }
     world.mark().await;
     tally(worker.run_once().await)
@@ -75,7 +78,12 @@ async fn p2_a_dead_letter_is_kept_when_a_later_handler_fails_during_its_replay()
         ([OK, "fail", OK], [0, 1, 0], State::Dead, "no answer for shipped"),
         ([OK, "outage", OK], [0, 0, 1], State::Replay, "no answer for shipped"),
         ([OK, "refuse", OK], [0, 1, 0], State::Dead, "no account for shipped"),
-        ([OK, "panic", OK], [0, 1, 0], State::Dead, "the handler panicked: at shipped"),
+        (
+            [OK, "panic", OK],
+            [0, 1, 0],
+            State::Dead,
+            "the handler panicked: at shipped",
+        ),
         ([OK, OK, "fail"], [0, 1, 0], State::Dead, "no answer for mailed"),
         ([OK, OK, "refuse"], [0, 1, 0], State::Dead, "no account for mailed"),
     ] {
@@ -98,7 +106,8 @@ async fn p2_a_dead_letter_is_kept_when_a_later_handler_fails_during_its_replay()
 async fn frozen_between(world: &World, meanwhile: impl Future<Output = bool>) -> Option<[u64; 3]> {
     deliver(world, ["refuse", OK, OK]).await;
     world.mark().await;
-    let (billed, thawed) = (Notify::new(), Notify::new());
+    let billed = Notify::new();
+    let thawed = Notify::new();
     let worker = DeadLetters::worker(&world.pool).on("billing", async |letter| {
         let _ = bill(letter.source(), "m1", OK).await?;
         billed.notify_one();
@@ -309,7 +318,12 @@ async fn a_dead_letter_lists_the_external_call_of_a_later_handler_that_failed() 
     async fn frank(
         #[tx] tx: &mut Conn,
         id: &str,
-        #[effect(via = "Provider::once()", request = "7_u32", call = "std::future::ready(Ok::<_, Failed>(*request))")] stamp: u32,
+        #[effect(
+            via = "Provider::once()",
+            request = "7_u32",
+            call = "std::future::ready(Ok::<_, Failed>(*request))"
+        )]
+        stamp: u32,
     ) -> anyhow::Result<()> {
         act(tx, &stamp.to_string(), "refuse").await
     }
@@ -324,7 +338,10 @@ async fn a_dead_letter_lists_the_external_call_of_a_later_handler_that_failed() 
     assert_eq!(settled().await, 1);
     assert_eq!((world.mark().await, tally(worker.run_once().await)), (1, [0, 1, 0]));
     let effects = world.letters.effects(&Filter::all()).await.unwrap();
-    assert_eq!((effects.len(), &*effects[0].consumer, settled().await), (1, "postage", 0));
+    assert_eq!(
+        (effects.len(), &*effects[0].consumer, settled().await),
+        (1, "postage", 0)
+    );
     let of_effect = Filter::all().effect(&effects[0].key);
     assert_eq!(world.letters.count(&of_effect).await.unwrap(), 1);
 }

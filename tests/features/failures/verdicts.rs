@@ -169,7 +169,8 @@ async fn the_circuit_breaker_tracks_only_the_thousand_most_recently_failing_cons
     let pool = sqlx::SqlitePool::connect_lazy("sqlite::memory:").unwrap();
     pool.close().await;
     for number in 0..1010 {
-        let (received, consumer) = (Received::new("").policy(&policy), format!("tenant-{number}"));
+        let received = Received::new("").policy(&policy);
+        let consumer = format!("tenant-{number}");
         let result = idem::claim(received.on(&pool), &consumer, "m1").await.map(drop);
         assert_eq!(received.verdict(&result).reason(), Reason::Outage);
     }

@@ -92,7 +92,9 @@ impl Walk {
 
     async fn letters(&mut self) {
         let pool = &self.pool.clone();
-        let (letters, all, received) = (DeadLetters::new(pool), Filter::all(), Received::new(""));
+        let letters = DeadLetters::new(pool);
+        let all = Filter::all();
+        let received = Received::new("");
         let put = async |delivery| letters.put(delivery, &received, "refused").await.unwrap();
         let of = |key| Delivery::of("billing", key);
 
@@ -165,7 +167,8 @@ pub(super) struct Guest {
 
 impl Guest {
     pub(super) async fn new(fixture: &Fixture<Db>, owner: &Pool<Db>, tables: &[SideTable]) -> Self {
-        let (home, name) = (fixture.name(), fixture.name()[..24].to_owned());
+        let home = fixture.name();
+        let name = fixture.name()[..24].to_owned();
         let create = match Db::NAME {
             "MySQL" => format!("CREATE USER {name} IDENTIFIED BY 'secret'"),
             _ => format!("CREATE USER {name} PASSWORD 'secret'; GRANT USAGE ON SCHEMA {home} TO {name}"),

@@ -110,7 +110,8 @@ impl Walk {
     }
 
     async fn events(&mut self) {
-        let (pool, outbox) = (&self.owner.clone(), self.outbox.clone());
+        let pool = &self.owner.clone();
+        let outbox = self.outbox.clone();
         let wait = async |minutes: u32| {
             let update = format!("UPDATE outbox SET published_at = published_at - {minutes} * 60000");
             run(pool, &update).await;

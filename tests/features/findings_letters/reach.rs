@@ -78,7 +78,8 @@ async fn policies(fixture: &Fixture<Postgres>, owner: &PgPool) -> Place {
     idem::migrate(owner).await.unwrap();
     Outbox::new(owner).migrate().await.unwrap();
     let guest = Guest::new(fixture, owner, idem::sql::SIDE_TABLES).await;
-    let (pool, user) = (&guest.pool, &guest.name);
+    let pool = &guest.pool;
+    let user = &guest.name;
     run(
         owner,
         &format!("GRANT ALL ON outbox, idem_outbox_blocks, idem_outbox_sent TO {user}"),
@@ -148,10 +149,8 @@ async fn policies(fixture: &Fixture<Postgres>, owner: &PgPool) -> Place {
 
 async fn schemas(url: &str) -> [Place; 2] {
     let connect = async |option: &str| PgPool::connect(&format!("{url}&{option}")).await.unwrap();
-    let (shared, acme) = (
-        &PgPool::connect(url).await.unwrap(),
-        &connect("options[search_path]=acme").await,
-    );
+    let shared = &PgPool::connect(url).await.unwrap();
+    let acme = &connect("options[search_path]=acme").await;
     let globex = &connect("options[search_path]=globex").await;
     run(shared, "CREATE SCHEMA acme; CREATE SCHEMA globex; CREATE SCHEMA common").await;
     for pool in [acme, globex] {

@@ -63,7 +63,8 @@ async fn the_id_header_is_matched_case_insensitively_unless_that_is_ambiguous() 
 async fn the_ordering_key_is_found_despite_header_case_or_gzip_compression() {
     let (_database, pool) = database().await;
     for order in [Order::EventKey, Order::Header("event-key"), Order::Field("/key")] {
-        let (broker, done) = (InMemory::new(), Arc::new(Mutex::new(Vec::new())));
+        let broker = InMemory::new();
+        let done = Arc::new(Mutex::new(Vec::new()));
         broker.publish_with("1", &[("event-key", b"a")], r#"{"key": "a"}"#);
         broker.publish_with("2", &[("Event-Key", b"a")], gzip(r#"{"key": "a"}"#));
         broker.publish_with("3", &[("Event-Key", b"b")], "\u{FEFF}{\"key\": \"b\"}");
@@ -88,7 +89,8 @@ async fn the_ordering_key_is_found_despite_header_case_or_gzip_compression() {
 #[tokio::test]
 async fn messages_with_an_empty_ordering_key_do_not_wait_for_each_other() {
     let (_database, pool) = database().await;
-    let (broker, second) = (InMemory::new(), Arc::new(tokio::sync::Notify::new()));
+    let broker = InMemory::new();
+    let second = Arc::new(tokio::sync::Notify::new());
     broker.publish_with("1", &[("event-key", b"")], "");
     broker.publish_with("2", &[("event-key", b"")], "");
     let handler = move |message: Message<Postgres>| {
@@ -107,7 +109,8 @@ async fn messages_with_an_empty_ordering_key_do_not_wait_for_each_other() {
 
 #[tokio::test]
 async fn an_id_field_is_read_although_other_fields_have_huge_numbers_bad_text_or_deep_nesting() {
-    let (broker, deep) = (InMemory::new(), "[".repeat(100_000) + &"]".repeat(100_000));
+    let broker = InMemory::new();
+    let deep = "[".repeat(100_000) + &"]".repeat(100_000);
     let others: [&[u8]; 6] = [
         br#""huge": 1e999"#,
         br#""cut": "\ud83d""#,
@@ -157,7 +160,8 @@ fn p17_a_json_pointer_finds_the_same_value_as_in_earlier_releases() {
         };
         format!("{open}{}{close}", (0..length).map(part).collect::<Vec<_>>().join(","))
     }
-    let (mut random, mut found) = (fastrand::Rng::with_seed(1), 0);
+    let mut random = fastrand::Rng::with_seed(1);
+    let mut found = 0;
     for _ in 0..200 {
         let text = value(&mut random, 2);
         let whole: Value = serde_json::from_str(&text).unwrap();

@@ -77,7 +77,8 @@ async fn settled(broker: &InMemory) {
 #[tokio::test]
 async fn a_message_with_a_missing_or_malformed_id_is_dead_lettered() {
     let (_database, pool) = database().await;
-    let (broker, seen) = (InMemory::new(), Arc::new(Mutex::new(Vec::new())));
+    let broker = InMemory::new();
+    let seen = Arc::new(Mutex::new(Vec::new()));
     for id in [
         "\"a\"",
         "18446744073709551615",
@@ -112,7 +113,8 @@ async fn a_message_with_a_missing_or_malformed_id_is_dead_lettered() {
 #[tokio::test]
 async fn replay_through_message_of_letter_fails_for_a_dead_letter_without_a_message_id() {
     let (_database, pool) = database().await;
-    let (broker, table) = (InMemory::new(), DeadLetters::new(&pool));
+    let broker = InMemory::new();
+    let table = DeadLetters::new(&pool);
     broker.publish("garbled", "{");
     broker.publish_with("", &[("idem-id", b"copied")], "\"Pay\"");
     consumer(&broker, Id::Producer)
@@ -132,7 +134,8 @@ async fn replay_through_message_of_letter_fails_for_a_dead_letter_without_a_mess
 #[tokio::test]
 async fn p15_the_retry_policy_counts_failures_and_panics_but_not_outages() {
     let (_database, pool) = database().await;
-    let (broker, calls) = (InMemory::new(), Arc::new([const { AtomicUsize::new(0) }; 3]));
+    let broker = InMemory::new();
+    let calls = Arc::new([const { AtomicUsize::new(0) }; 3]);
     for id in ["0", "1", "2"] {
         broker.publish(id, "");
     }
@@ -216,7 +219,8 @@ async fn an_outage_of_one_consumer_does_not_use_up_a_concurrency_limit_shared_wi
     static RUNNING: AtomicUsize = AtomicUsize::new(0);
     static MOST: AtomicUsize = AtomicUsize::new(0);
     let (_database, pool) = database().await;
-    let (brokers, limit) = ([(); 3].map(|()| InMemory::new()), Limit::new(3));
+    let brokers = [(); 3].map(|()| InMemory::new());
+    let limit = Limit::new(3);
     for (broker, id) in brokers.iter().zip(["away", "a", "b"]) {
         (0..20).for_each(|_| broker.publish(id, ""));
     }
@@ -242,7 +246,8 @@ async fn an_outage_of_one_consumer_does_not_use_up_a_concurrency_limit_shared_wi
 #[tokio::test]
 async fn startup_fails_with_advice_for_an_invalid_id_pointer_or_a_missing_table() {
     let database = Fixture::<Postgres>::new().await;
-    let (pool, broker) = (database.pool(1).await, InMemory::new());
+    let pool = database.pool(1).await;
+    let broker = InMemory::new();
     for (consumer, remedy) in [
         (consumer(&broker, Id::Field("order.id")), "write `Field(\"/order/id\")`"),
         (consumer(&broker, Id::Producer), "migrate()"),
@@ -289,7 +294,8 @@ async fn a_panic_in_a_batch_does_not_dead_letter_the_other_messages() {
     let source = pool.clone();
     let handler = move |messages: Vec<Message<Postgres>>| {
         let messages = messages.iter().map(|it| (it.id().to_owned(), it.json().unwrap()));
-        let (source, messages) = (source.clone(), messages.collect());
+        let source = source.clone();
+        let messages = messages.collect();
         async move { bill_all(&source, messages).await }
     };
     let consumer = consumer(&broker, Id::Producer).policy(&Policy::new().attempts(1));
@@ -304,14 +310,18 @@ async fn a_panic_in_a_batch_does_not_dead_letter_the_other_messages() {
 #[tokio::test]
 async fn pausing_a_consumer_cancels_a_batch_that_outlasts_the_grace_period() {
     let (_database, pool) = database().await;
-    let (broker, calls) = (InMemory::new(), Arc::new(AtomicUsize::new(0)));
+    let broker = InMemory::new();
+    let calls = Arc::new(AtomicUsize::new(0));
     broker.publish("a", "");
     broker.publish("b", "");
     let dropped = CancellationToken::new();
-    let (source, counted, hanging) = (pool.clone(), Arc::clone(&calls), dropped.clone());
+    let source = pool.clone();
+    let counted = Arc::clone(&calls);
+    let hanging = dropped.clone();
     let handler = move |messages: Vec<Message<Postgres>>| {
         let hanging = (counted.fetch_add(1, SeqCst) == 0).then(|| hanging.clone().drop_guard());
-        let (source, id) = (source.clone(), messages[0].id().to_owned());
+        let source = source.clone();
+        let id = messages[0].id().to_owned();
         async move {
             if let Some(_hanging) = hanging {
                 std::future::pending::<()>().await;

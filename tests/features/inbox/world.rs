@@ -255,7 +255,9 @@ impl Running {
 }
 
 pub(super) async fn refusal(service: Service<Db, Script>) -> String {
-    let error = service.run_until(std::future::pending::<()>()).await.unwrap_err();
+    // Stop a service that starts after all, so that the test fails instead of hanging.
+    let stop = tokio::time::sleep(Duration::from_mins(2));
+    let error = service.run_until(stop).await.unwrap_err();
     format!("{:#}", anyhow::Error::from(error))
 }
 

@@ -34,7 +34,8 @@ async fn drop_tables(pool: &Pool<Db>) {
 
 /// Provokes each event once or more. Every key and every error of the handler contains `secret`.
 pub(crate) async fn provoke(watch: &Watch, pool: &Pool<Db>) -> Vec<Fields> {
-    let (letters, policy) = (DeadLetters::new(pool), Policy::new().outage_after(2));
+    let letters = DeadLetters::new(pool);
+    let policy = Policy::new().outage_after(2);
     let deliver = async |key: &str, fault, is_redelivered| {
         let received = Received::new("payload").redelivered(is_redelivered).policy(&policy);
         let _ = received.verdict(&Box::pin(bill(received.on(pool), &format!("secret {key}"), fault)).await);
@@ -150,7 +151,8 @@ async fn missing_tables_and_a_redelivered_dead_letter_each_log_one_event() {
 async fn timing_out_behind_a_message_that_is_retried_in_isolation_logs_one_event() {
     in_own_process(async || {
         let (watch, _fixture, pool) = set_up().await;
-        let (received, is_alone) = (Received::new("").redelivered(true), Notify::new());
+        let received = Received::new("").redelivered(true);
+        let is_alone = Notify::new();
         let crash = bill(received.on(&pool), "a", Some(ErrorKind::OutOfMemory));
         AssertUnwindSafe(crash).catch_unwind().await.unwrap_err();
         let mut suspect = Box::pin(of("a").attempt(2, received.on(&pool), async |_: &mut Conn| {

@@ -22,7 +22,9 @@ use crate::workload::{self, Bounds, Round};
 async fn the_documented_queries_dashboard_and_alerts_work_in_prometheus() {
     let (watch, _fixture, pool) = set_up().await;
     sqlx::raw_sql(workload::TABLES).execute(&pool).await.unwrap();
-    let (mut rounds, mut pages, started) = (Vec::new(), Vec::new(), Instant::now());
+    let mut rounds = Vec::new();
+    let mut pages = Vec::new();
+    let started = Instant::now();
     let is_stalled = || watch.count("idem_background_stalled", "replayer") == 1;
     let _replayer = workload::stall_a_loop(&pool, is_stalled).await;
     for number in 0..5 {

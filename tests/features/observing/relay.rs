@@ -32,7 +32,8 @@ async fn hide_keys_removes_keys_from_the_relays_log_events() {
 
 /// Writes an event behind a running relay's cursor, and waits for its sweep, which takes five seconds.
 async fn hide_an_event(watch: &Watch, pool: &SqlitePool) -> Fields {
-    let (outbox, publisher) = (Outbox::new(pool), Picky::refusing(""));
+    let outbox = Outbox::new(pool);
+    let publisher = Picky::refusing("");
     let insert = async |position: u32| {
         let insert = format!(
             "INSERT INTO outbox (position, id, aggregatetype, type, payload, key_hash, headers, published_at) \

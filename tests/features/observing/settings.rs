@@ -125,8 +125,11 @@ fn the_documented_table_of_metrics_matches_the_codes_catalog() {
     let mut expected = format!("{before}{HEAD}\n|---|---|---|---|---|");
     for metric in METRICS {
         let labels: Vec<_> = metric.labels.iter().map(|label| format!("`{label}`")).collect();
-        let (name, instrument, meaning) = (metric.name, metric.instrument, metric.description);
-        let (unit, labels) = (metric.unit.as_str(), labels.join(", "));
+        let name = metric.name;
+        let instrument = metric.instrument;
+        let meaning = metric.description;
+        let unit = metric.unit.as_str();
+        let labels = labels.join(", ");
         write!(
             expected,
             "\n| `{name}` | {instrument:?} | {unit} | {labels} | {meaning} |"

@@ -31,15 +31,25 @@ impl Publisher for Batching {
 async fn p14_a_refused_event_does_not_use_up_the_attempts_of_the_events_batched_with_it() {
     let world = World::new().await;
     let keys = || ('a'..='t').map(String::from);
-    let words: Vec<String> = (0..3).flat_map(|number| keys().map(move |key| format!("{key}{number}"))).collect();
-    world.publish(&format!("{} ! {}", words[..5].join(" "), words[5..].join(" "))).await;
-    let publisher = Batching { broker: world.broker.clone(), edges: AtomicUsize::new(0) };
+    let words: Vec<String> = (0..3)
+        .flat_map(|number| keys().map(move |key| format!("{key}{number}")))
+        .collect();
+    world
+        .publish(&format!("{} ! {}", words[..5].join(" "), words[5..].join(" ")))
+        .await;
+    let publisher = Batching {
+        broker: world.broker.clone(),
+        edges: AtomicUsize::new(0),
+    };
     assert_eq!(world.outbox.relay(&publisher).attempts(1).flush().await.unwrap(), 60);
     for key in keys() {
         assert_eq!(world.broker.got(&key), numbered(&key, 3));
     }
     let left = world.outbox.list(&Filter::all(), 9).await.unwrap();
-    let left: Vec<_> = left.iter().map(|entry| (entry.event.payload(), entry.state, entry.attempts)).collect();
+    let left: Vec<_> = left
+        .iter()
+        .map(|entry| (entry.event.payload(), entry.state, entry.attempts))
+        .collect();
     assert_eq!(left, [(&b"!"[..], State::Dead, 1)]);
     assert_eq!(publisher.edges.into_inner(), 4, "once among the others, and once alone");
 }
@@ -69,10 +79,18 @@ async fn p16_a_refused_event_uses_up_no_attempt_while_another_send_is_unconfirme
 async fn p14_a_publisher_that_panics_for_a_whole_topic_is_treated_as_an_outage() {
     let world = World::new().await;
     world.publish("a1 a2 b1").await;
-    world.broker.answer(|text| if text.starts_with('m') { Answer::Confirm } else { Answer::Panic });
+    world.broker.answer(|text| {
+        if text.starts_with('m') {
+            Answer::Confirm
+        } else {
+            Answer::Panic
+        }
+    });
     let errors = Arc::new(Mutex::new(Vec::new()));
     let heard = Arc::clone(&errors);
-    let relay = world.relay().on_error(move |error| heard.lock().unwrap().push(error.to_string()));
+    let relay = world
+        .relay()
+        .on_error(move |error| heard.lock().unwrap().push(error.to_string()));
     let _relay = start(relay.attempts(1));
     until("two blocks", async || {
         world.publish_all([event("m").topic("mail")]).await;
@@ -84,7 +102,10 @@ async fn p14_a_publisher_that_panics_for_a_whole_topic_is_treated_as_an_outage()
     assert_eq!(errors.lock().unwrap()[0], cause);
     world.broker.confirm_all();
     world.empties().await;
-    assert_eq!([world.broker.got("a"), world.broker.got("b")].concat(), ["a1", "a2", "b1"]);
+    assert_eq!(
+        [world.broker.got("a"), world.broker.got("b")].concat(),
+        ["a1", "a2", "b1"]
+    );
 }
 
 #[tokio::test]

@@ -104,7 +104,8 @@ impl Broker {
 
     /// What a receiver that drops duplicates makes of them.
     pub(crate) fn firsts(&self, prefix: &str) -> Vec<String> {
-        let (events, mut ids) = (self.events(), HashSet::new());
+        let events = self.events();
+        let mut ids = HashSet::new();
         let firsts = events.iter().filter(|event| ids.insert(event.id()));
         firsts.map(text).filter(|text| text.starts_with(prefix)).collect()
     }
@@ -122,9 +123,11 @@ impl Broker {
 
 impl Publisher for Broker {
     async fn publish(&self, event: &Outgoing) -> Result<(), PublishError> {
-        let (payload, _open) = (text(event), Open::new(self, event.payload().len()));
+        let payload = text(event);
+        let _open = Open::new(self, event.payload().len());
         self.tried.lock().unwrap().push(payload.clone());
-        let (mut rule, mut answer) = (self.rule.subscribe(), Answer::Delay);
+        let mut rule = self.rule.subscribe();
+        let mut answer = Answer::Delay;
         // A real broker never answers at once.
         tokio::task::yield_now().await;
         let decided = rule.wait_for(|rule| {

@@ -9,7 +9,13 @@ const SHORT: Duration = Duration::from_millis(300);
 
 /// A relay whose pool has one connection, and no deadline of its own.
 async fn relay_at(world: &World, url: &str) -> Relay<Db, Broker> {
-    let pool = world.fixture.options(1).acquire_timeout(HOUR).connect(url).await.unwrap();
+    let pool = world
+        .fixture
+        .options(1)
+        .acquire_timeout(HOUR)
+        .connect(url)
+        .await
+        .unwrap();
     let relay = Outbox::new(&pool).relay(world.broker.clone()).without_notifications();
     relay.stall_after(SHORT).on_error(|error| println!("relay: {error}"))
 }
@@ -20,7 +26,11 @@ async fn p16_the_relay_replaces_a_database_connection_that_stops_responding() {
     let network = Network::before(&world.fixture.url).await;
     let _relay = start(relay_at(&world, &network.url).await.database_timeout(SHORT));
     // In a read, in a delete, and in the ping of a connection that returns to its pool or leaves it.
-    let ping = if WIRE == Some(idem_tests::Wire::MySql) { "\u{1}\0\0\0\u{e}" } else { "S\0\0\0\u{4}" };
+    let ping = if WIRE == Some(idem_tests::Wire::MySql) {
+        "\u{1}\0\0\0\u{e}"
+    } else {
+        "S\0\0\0\u{4}"
+    };
     for (number, text) in ["o.position >", "AND id IN", ping].into_iter().enumerate() {
         network.with(|faults| faults.silent_at = Some(text));
         world.publish(&format!("a{number}")).await;
@@ -92,11 +102,18 @@ async fn p16_bulk_outbox_operations_work_with_mysqls_sql_safe_updates() {
     }
     let world = World::new().await;
     let options = world.fixture.options(2).after_connect(|conn, _| {
-        Box::pin(async move { sqlx::Executor::execute(conn, "SET sql_safe_updates = 1").await.map(drop) })
+        Box::pin(async move {
+            sqlx::Executor::execute(conn, "SET sql_safe_updates = 1")
+                .await
+                .map(drop)
+        })
     });
-    let (outbox, all) = (Outbox::new(&options.connect(&world.fixture.url).await.unwrap()), Filter::all());
+    let outbox = Outbox::new(&options.connect(&world.fixture.url).await.unwrap());
+    let all = Filter::all();
     // With more keys than ranges, a statement changes the blocks of several keys.
-    world.publish_all((0..100).map(|number| event("a").key(number / 2))).await;
+    world
+        .publish_all((0..100).map(|number| event("a").key(number / 2)))
+        .await;
     let relay = outbox.relay(world.broker.clone()).attempts(1).keep_sent(HOUR);
     let relay = relay.on_error(|error| assert!(error.is::<idem::outbox::PublishError>(), "{error:?}"));
     world.broker.answer(|_| Answer::Refuse);

@@ -12,13 +12,20 @@ const DEADLOCK: &str = "a deadlock";
 /// What ends or aborts a transaction without sqlx noticing.
 const ENDINGS: &[&str] = match WIRE {
     Some(Wire::Postgres) => &["ROLLBACK", "COMMIT", "SELECT 1 / 0"],
-    Some(Wire::MySql) => &[DEADLOCK, "ROLLBACK", "COMMIT", "CREATE TABLE IF NOT EXISTS other (id int)"],
+    Some(Wire::MySql) => &[
+        DEADLOCK,
+        "ROLLBACK",
+        "COMMIT",
+        "CREATE TABLE IF NOT EXISTS other (id int)",
+    ],
     None => &["ROLLBACK", "COMMIT", "INSERT OR ROLLBACK INTO orders VALUES (1, 0)"],
 };
 
 async fn shop() -> World {
     let world = World::new().await;
-    world.run("CREATE TABLE orders (id int PRIMARY KEY, amount int); INSERT INTO orders VALUES (1, 0), (2, 0)").await;
+    world
+        .run("CREATE TABLE orders (id int PRIMARY KEY, amount int); INSERT INTO orders VALUES (1, 0), (2, 0)")
+        .await;
     world
 }
 
@@ -28,7 +35,8 @@ async fn run(conn: &mut Connection, sql: &str) -> sqlx::Result<()> {
 
 async fn end(world: &World, conn: &mut Connection, ending: &str) {
     let change = |id| format!("UPDATE orders SET amount = amount + 1 WHERE id = {id}");
-    let (first, second) = (change(1), change(2));
+    let first = change(1);
+    let second = change(2);
     run(conn, &first).await.unwrap();
     if ending != DEADLOCK {
         run(conn, ending).await.ok();
@@ -51,7 +59,10 @@ async fn p14_publishing_fails_in_a_sqlx_transaction_that_the_database_has_ended(
         let mut transaction = pool.begin().await.unwrap();
         end(&world, &mut transaction, ending).await;
         let result = idem::publish(&mut transaction, event("a1")).await;
-        assert!(matches!(result, Err(Error::OuterTransaction(_))), "{ending}: {result:?}");
+        assert!(
+            matches!(result, Err(Error::OuterTransaction(_))),
+            "{ending}: {result:?}"
+        );
         transaction.commit().await.ok();
         assert_eq!(world.rows("outbox").await, 0, "{ending}");
     }
@@ -64,7 +75,10 @@ async fn p14_publishing_fails_in_an_idem_transaction_that_the_database_has_ended
         let mut outer = idem::begin(&world.pool).await.unwrap();
         end(&world, &mut outer, ending).await;
         let result = idem::publish(&mut outer, event("a1")).await;
-        assert!(matches!(result, Err(Error::OuterTransaction(_))), "{ending}: {result:?}");
+        assert!(
+            matches!(result, Err(Error::OuterTransaction(_))),
+            "{ending}: {result:?}"
+        );
         outer.commit().await.unwrap_err();
         assert_eq!(world.rows("outbox").await, 0, "{ending}");
     }
@@ -86,7 +100,11 @@ async fn p14_a_handler_called_in_an_already_ended_transaction_publishes_nothing(
         // The handler's `Ok` would be provisional.
         ship(&mut outer, "m1", "a1", "").await.ok();
         outer.commit().await.unwrap_err();
-        assert_eq!((world.rows("outbox").await, world.rows("processed_messages").await), (0, 0), "{ending}");
+        assert_eq!(
+            (world.rows("outbox").await, world.rows("processed_messages").await),
+            (0, 0),
+            "{ending}"
+        );
     }
 }
 
@@ -97,7 +115,11 @@ async fn p14_commit_fails_and_publishes_nothing_if_the_transaction_was_ended_and
         let mut outer = idem::begin(&world.pool).await.unwrap();
         end(&world, &mut outer, ending).await;
         // With `autocommit` off, MySQL begins one by itself.
-        let begin = if matches!(WIRE, Some(Wire::MySql)) { "SELECT * FROM orders" } else { "BEGIN" };
+        let begin = if matches!(WIRE, Some(Wire::MySql)) {
+            "SELECT * FROM orders"
+        } else {
+            "BEGIN"
+        };
         run(&mut outer, begin).await.ok();
         idem::publish(&mut outer, event("a1")).await.ok();
         outer.commit().await.unwrap_err();
@@ -111,16 +133,27 @@ async fn p14_events_and_writes_commit_together_even_if_a_nested_begin_is_cancell
     for polls in 1.. {
         let pool = world.fixture.pool(1).await;
         let mut transaction = pool.begin().await.unwrap();
-        run(&mut transaction, &format!("INSERT INTO orders VALUES ({}, 0)", 2 + polls)).await.unwrap();
+        run(
+            &mut transaction,
+            &format!("INSERT INTO orders VALUES ({}, 0)", 2 + polls),
+        )
+        .await
+        .unwrap();
         let has_ended = cancelled_after(polls, transaction.begin()).await.is_some();
         if idem::publish(&mut transaction, event("a1")).await.is_ok() {
             transaction.commit().await.ok();
         } else {
             drop(transaction);
             // The proof has left the session as it was.
-            run(&mut pool.acquire().await.unwrap(), "UPDATE orders SET amount = 0").await.unwrap();
+            run(&mut pool.acquire().await.unwrap(), "UPDATE orders SET amount = 0")
+                .await
+                .unwrap();
         }
-        assert_eq!(world.rows("outbox").await, world.rows("orders WHERE id > 2").await, "{polls}");
+        assert_eq!(
+            world.rows("outbox").await,
+            world.rows("orders WHERE id > 2").await,
+            "{polls}"
+        );
         if has_ended {
             return assert_ne!(world.rows("outbox").await, 0);
         }

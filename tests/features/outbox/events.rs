@@ -77,7 +77,10 @@ async fn events_inherit_correlation_id_trace_and_key_through_a_chain_of_handlers
     const TRACE: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
     let world = World::new().await;
     let mut transaction = world.pool.begin().await.unwrap();
-    let first = Event::new("placed", &1).key(42).traceparent(TRACE).header("tenant", "acme");
+    let first = Event::new("placed", &1)
+        .key(42)
+        .traceparent(TRACE)
+        .header("tenant", "acme");
     let first = idem::publish(&mut transaction, first).await.unwrap().to_string();
     transaction.commit().await.unwrap();
     for _ in 0..2 {
@@ -102,7 +105,9 @@ async fn events_inherit_correlation_id_trace_and_key_through_a_chain_of_handlers
     assert_eq!(headers(&events[2]), BTreeMap::from(expected));
 
     // A producer cannot fail the delivery, or inject a header, with what is passed on.
-    let hostile = Received::new("").correlation("a\r\nCC: b").header("event-key", "k".repeat(300));
+    let hostile = Received::new("")
+        .correlation("a\r\nCC: b")
+        .header("event-key", "k".repeat(300));
     pass_on(hostile.on(&world.pool), "line\nbreak").await.map(drop).unwrap();
     world.flush().await;
     let last = world.broker.events().pop().unwrap();
@@ -120,17 +125,39 @@ async fn an_event_inherits_its_messages_trace_headers_whatever_their_case() {
     const PARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
     const CHILD: &str = "00-0af7651916cd43dd8448eb211c80319c-00f067aa0ba902b7-01";
     const OTHER: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
-    let (world, plain) = (World::new().await, || event("a1"));
+    let world = World::new().await;
+    let plain = || event("a1");
     let stateful = |state: &str| Received::new("").header("TraceState", state);
     let traced = |state: &str| stateful(state).header("Traceparent", PARENT);
-    let entries = |count: usize| (0..count).map(|key| format!("{key}={:0120}", 0)).collect::<Vec<_>>().join(",");
-    let (long, shortened) = (format!("long={:0200},{}", 0, entries(9)), entries(8));
+    let entries = |count: usize| {
+        (0..count)
+            .map(|key| format!("{key}={:0120}", 0))
+            .collect::<Vec<_>>()
+            .join(",")
+    };
+    let long = format!("long={:0200},{}", 0, entries(9));
+    let shortened = entries(8);
     let cases = [
-        (traced("a=1"), plain().traceparent(CHILD).tracestate(""), Some(CHILD), Some("a=1")),
+        (
+            traced("a=1"),
+            plain().traceparent(CHILD).tracestate(""),
+            Some(CHILD),
+            Some("a=1"),
+        ),
         (traced("a=1"), plain(), Some(PARENT), Some("a=1")),
         (traced("a=1"), plain().traceparent(OTHER), Some(OTHER), None),
-        (traced("a=1"), plain().traceparent(OTHER).tracestate("b=2"), Some(OTHER), Some("b=2")),
-        (traced("a=1,\t, b=2").header("tracestate", "c=3"), plain(), Some(PARENT), Some("a=1,b=2,c=3")),
+        (
+            traced("a=1"),
+            plain().traceparent(OTHER).tracestate("b=2"),
+            Some(OTHER),
+            Some("b=2"),
+        ),
+        (
+            traced("a=1,\t, b=2").header("tracestate", "c=3"),
+            plain(),
+            Some(PARENT),
+            Some("a=1,b=2,c=3"),
+        ),
         (traced(&long), plain(), Some(PARENT), Some(shortened.as_str())),
         (stateful("a=1"), plain(), None, None),
         (Received::new(""), plain().tracestate("b=2"), None, None),
@@ -141,7 +168,11 @@ async fn an_event_inherits_its_messages_trace_headers_whatever_their_case() {
         world.flush().await;
         let sent = world.broker.events().pop().unwrap();
         let found = ["traceparent", "tracestate", "correlation-id"].map(|name| headers(&sent).get(name).copied());
-        assert_eq!(found, [parent, state, received.correlation_id().and(Some("c"))], "case {id}");
+        assert_eq!(
+            found,
+            [parent, state, received.correlation_id().and(Some("c"))],
+            "case {id}"
+        );
     }
 }
 
@@ -150,15 +181,25 @@ async fn an_events_payload_and_headers_reach_the_broker_byte_for_byte() {
     const TEXT: &str = "'); DROP TABLE outbox; -- \\' \"$1\" ? é 🦀 ";
     let world = World::new().await;
     let bytes: Vec<u8> = (0..=255).cycle().take(MAX_EVENT_BYTES - 1000).collect();
-    let hostile = Event::bytes(TEXT, TEXT, bytes.clone()).topic(TEXT).key("'🦀 ").header("note", TEXT);
+    let hostile = Event::bytes(TEXT, TEXT, bytes.clone())
+        .topic(TEXT)
+        .key("'🦀 ")
+        .header("note", TEXT);
     let empty = Event::bytes("empty", "text/plain", "").key("'🦀 ");
-    world.publish_all([hostile.clone(), hostile.clone(), hostile.clone(), hostile, empty]).await;
+    world
+        .publish_all([hostile.clone(), hostile.clone(), hostile.clone(), hostile, empty])
+        .await;
     world.relay().cloud_events("/shop").flush().await.unwrap();
     let events = world.broker.events();
     let first = &events[0];
     assert!(first.payload() == bytes && events[4].payload().is_empty());
     assert_eq!(
-        [first.name(), first.topic(), first.content_type().unwrap(), headers(first)["note"]],
+        [
+            first.name(),
+            first.topic(),
+            first.content_type().unwrap(),
+            headers(first)["note"]
+        ],
         [TEXT; 4]
     );
     let attributes: BTreeMap<_, _> = first.cloud_events().collect();
@@ -179,7 +220,10 @@ async fn publishing_an_invalid_event_fails_with_a_permanent_error() {
         (event("a").topic("a\nb"), "topic contains a control character"),
         (event("a").key("k".repeat(256)), "key is too long"),
         (event("a").key(""), "the event's `key` cannot be used"),
-        (Event::new("map", &BTreeMap::from([((1, 2), 3)])), "cannot be written as JSON"),
+        (
+            Event::new("map", &BTreeMap::from([((1, 2), 3)])),
+            "cannot be written as JSON",
+        ),
         (event("a").header("Message-ID", "1"), "`Message-ID` is reserved"),
         (event("a").header("traceparent", "1"), "is reserved"),
         (event("a").header("ce_id", "1"), "is reserved"),
@@ -190,21 +234,31 @@ async fn publishing_an_invalid_event_fails_with_a_permanent_error() {
         (large(MAX_EVENT_BYTES), "brokers take at most"),
     ];
     let (events, texts): (Vec<_>, Vec<_>) = cases.into_iter().unzip();
-    for (result, text) in tried(&world, Delivery::of("shipping", "m1"), events).await.iter().zip(texts) {
+    for (result, text) in tried(&world, Delivery::of("shipping", "m1"), events)
+        .await
+        .iter()
+        .zip(texts)
+    {
         let error = result.as_ref().unwrap_err();
         assert!(error.to_string().contains(text) && !error.is_transient(), "{error}");
     }
     let results = tried(&world, Delivery::of("shipping", "m1"), vec![large(900_000); 5]).await;
-    assert!(matches!(results[3..], [Ok(_), Err(Error::InvalidEvent(InvalidEvent::TooMany))]));
+    assert!(matches!(
+        results[3..],
+        [Ok(_), Err(Error::InvalidEvent(InvalidEvent::TooMany))]
+    ));
 }
 
 #[tokio::test]
 async fn a_delayed_event_waits_for_its_time_and_does_not_block_its_key() {
     let world = World::new().await;
     let after = |seconds| SystemTime::now() + Duration::from_secs(seconds);
-    let (soon, past) = (after(2), SystemTime::UNIX_EPOCH);
+    let soon = after(2);
+    let past = SystemTime::UNIX_EPOCH;
     let events = [event("a1").not_before(after(3600)), event("b1").not_before(soon)];
-    world.publish_all(events.into_iter().chain([event("a2").not_before(past), event("a3")])).await;
+    world
+        .publish_all(events.into_iter().chain([event("a2").not_before(past), event("a3")]))
+        .await;
     let relay = start(world.relay());
     world.broker.receives("b1").await;
     assert!(SystemTime::now() >= soon);

@@ -22,8 +22,14 @@ impl Frozen {
         let relay = Outbox::new(&world.fixture.pool(2).await).relay(broker.clone());
         let relay = relay.attempts(1).lease(Duration::from_hours(1));
         let (rounds, run) = Rounds::of(async move { relay.run(std::future::pending()).await.unwrap() });
-        let mut frozen = Self { run: Box::pin(run), rounds, broker: broker.clone() };
-        frozen.thawed(until("a1 on its way", async || broker.tried("") == ["a1"])).await;
+        let mut frozen = Self {
+            run: Box::pin(run),
+            rounds,
+            broker: broker.clone(),
+        };
+        frozen
+            .thawed(until("a1 on its way", async || broker.tried("") == ["a1"]))
+            .await;
         world.run("UPDATE idem_leases SET ends_at = 0").await;
         frozen
     }
@@ -126,7 +132,10 @@ async fn relays_divide_the_keys_among_themselves_and_release_them_on_shutdown() 
     world.publish_all(spread()).await;
     world.empties().await;
     let shares = (world.broker.tried("").len(), other.tried("").len());
-    assert!(shares.0 > 30 && shares.1 > 30 && shares.0 + shares.1 == 100, "{shares:?}");
+    assert!(
+        shares.0 > 30 && shares.1 > 30 && shares.0 + shares.1 == 100,
+        "{shares:?}"
+    );
     let status = world.outbox.status().await.unwrap();
     assert_eq!((status.relays, status.ranges_without_owner), (2, 0));
 
@@ -135,7 +144,10 @@ async fn relays_divide_the_keys_among_themselves_and_release_them_on_shutdown() 
     world.empties().await;
     second.stop().await;
     let status = world.outbox.status().await.unwrap();
-    assert_eq!((status.relays, status.ranges_without_owner, world.broker.count()), (0, 16, 200));
+    assert_eq!(
+        (status.relays, status.ranges_without_owner, world.broker.count()),
+        (0, 16, 200)
+    );
 }
 
 #[tokio::test]
@@ -165,7 +177,13 @@ async fn p14_each_keys_events_stay_in_order_under_random_refusals_and_relay_rest
     let short = Duration::from_millis(50);
     let relay = async || {
         let relay = Outbox::new(&world.fixture.pool(2).await).relay(world.broker.clone());
-        start(relay.attempts(u32::MAX).backoff(short, short).timeout(short).lease(16 * short))
+        start(
+            relay
+                .attempts(u32::MAX)
+                .backoff(short, short)
+                .timeout(short)
+                .lease(16 * short),
+        )
     };
     let mut relays = vec![relay().await, relay().await];
     for round in 0..8 {

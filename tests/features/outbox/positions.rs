@@ -37,7 +37,13 @@ async fn p14_after_a_truncate_an_event_reusing_an_unconfirmed_events_row_id_is_s
 async fn p14_after_a_truncate_an_event_reusing_a_dead_or_delayed_events_row_id_is_sent() {
     let world = World::new().await;
     let next_hour = SystemTime::now() + HOUR;
-    world.publish_all([event("a-dead"), event("b-later").not_before(next_hour), event("c-later").not_before(next_hour)]).await;
+    world
+        .publish_all([
+            event("a-dead"),
+            event("b-later").not_before(next_hour),
+            event("c-later").not_before(next_hour),
+        ])
+        .await;
     world.broker.answer_to("a-dead", Answer::Refuse);
     let relay = start(world.relay().attempts(1));
     until("three blocks", async || world.rows("idem_outbox_blocks").await == 3).await;

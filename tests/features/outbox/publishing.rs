@@ -52,7 +52,10 @@ async fn p14_a_handler_that_rolls_back_its_own_transaction_publishes_nothing() {
         drop(outer);
         for result in [own, parked, joined] {
             let error = result.unwrap_err();
-            assert!(matches!(error.downcast_ref(), Some(Error::TransactionLost(_))), "{then}: {error}");
+            assert!(
+                matches!(error.downcast_ref(), Some(Error::TransactionLost(_))),
+                "{then}: {error}"
+            );
         }
         assert_eq!(world.rows("outbox").await, 0, "{then}");
     }
@@ -60,7 +63,8 @@ async fn p14_a_handler_that_rolls_back_its_own_transaction_publishes_nothing() {
 
 #[tokio::test]
 async fn p14_events_are_stored_in_the_original_schema_even_if_the_handler_switches_schemas() {
-    let (world, other) = (World::new().await, World::new().await);
+    let world = World::new().await;
+    let other = World::new().await;
     let then = match WIRE {
         Some(Wire::Postgres) => format!("SET search_path = {}", other.fixture.name()),
         Some(Wire::MySql) => format!("USE {}", other.fixture.name()),
@@ -136,7 +140,8 @@ async fn p14_a_cancelled_savepoint_keeps_or_discards_its_writes_and_events_toget
     let world = World::new().await;
     world.run("CREATE TABLE parts (number int)").await;
     // A run takes fewer polls if its answers are early, so one that has ended does not prove that all points were tried.
-    let (mut polls, mut ends) = (0, 0);
+    let mut polls = 0;
+    let mut ends = 0;
     while ends < 3 {
         let mut has_ended = false;
         polls += 1;

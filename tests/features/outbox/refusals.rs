@@ -85,7 +85,13 @@ async fn a_dead_lettered_event_does_not_block_its_key_if_its_topic_is_configured
     let world = World::new().await;
     let events = [event("a1").topic("mail"), event("a2"), event("b1"), event("b2")];
     world.publish_all(events).await;
-    world.broker.answer(|text| if text.ends_with('1') { Answer::Refuse } else { Answer::Confirm });
+    world.broker.answer(|text| {
+        if text.ends_with('1') {
+            Answer::Refuse
+        } else {
+            Answer::Confirm
+        }
+    });
     world.relay().attempts(1).go_on("mail").flush().await.unwrap();
     assert_eq!(world.flush().await, ["a2"]);
     assert_eq!(world.count(State::Dead).await, 2);
@@ -99,16 +105,25 @@ async fn a_dead_lettered_event_does_not_block_its_key_if_its_topic_is_configured
 async fn p14_an_event_older_than_max_age_is_dead_lettered_instead_of_sent() {
     let world = World::new().await;
     world.publish("a1 a2 a3").await;
-    world.run("UPDATE outbox SET published_at = published_at - 73 * 3600000").await;
+    world
+        .run("UPDATE outbox SET published_at = published_at - 73 * 3600000")
+        .await;
     assert_eq!(world.flush().await, NONE);
     let letters = world.outbox.list(&Filter::all().state(State::Dead), 9).await.unwrap();
-    assert!(letters[0].error.as_ref().unwrap().contains("more than 3d"), "{letters:?}");
+    assert!(
+        letters[0].error.as_ref().unwrap().contains("more than 3d"),
+        "{letters:?}"
+    );
 
     // The next one is just as old.
     assert_eq!(world.outbox.discard(&Filter::all().positions([1])).await.unwrap(), 1);
     assert_eq!(world.flush().await, NONE);
 
-    let id = world.outbox.list(&Filter::all(), 1).await.unwrap()[0].event.id().parse().unwrap();
+    let id = world.outbox.list(&Filter::all(), 1).await.unwrap()[0]
+        .event
+        .id()
+        .parse()
+        .unwrap();
     assert_eq!(world.outbox.retry(&Filter::all().ids([id])).await.unwrap(), 1);
     assert_eq!(world.flush().await, ["a2", "a3"]);
 }

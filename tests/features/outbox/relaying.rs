@@ -26,7 +26,13 @@ async fn p14_an_event_is_resent_with_the_same_id_if_the_relay_dies_before_deleti
 async fn p14_a_broker_outage_or_a_lost_confirmation_does_not_count_as_an_attempt() {
     let world = World::new().await;
     world.publish("a1 a2 b1").await;
-    world.broker.answer(|text| if text == "a1" { Answer::Unavailable } else { Answer::Swallow });
+    world.broker.answer(|text| {
+        if text == "a1" {
+            Answer::Unavailable
+        } else {
+            Answer::Swallow
+        }
+    });
     let _relay = start(world.relay().attempts(1).timeout(Duration::from_millis(100)));
     let has_retried = async || world.broker.tried("a1").len() > 2 && world.broker.tried("b1").len() > 2;
     until("three tries", has_retried).await;
@@ -43,7 +49,11 @@ async fn p14_the_relay_resumes_sending_after_database_errors() {
     let counter = errors.clone();
     world.publish("a1 a2").await;
     world.broker.answer(|_| Answer::Delay);
-    let _relay = start(world.relay().on_error(move |_| _ = counter.fetch_add(1, Ordering::Relaxed)));
+    let _relay = start(
+        world
+            .relay()
+            .on_error(move |_| _ = counter.fetch_add(1, Ordering::Relaxed)),
+    );
     until("a1 on its way", async || world.broker.tried("") == ["a1"]).await;
     world.run("ALTER TABLE outbox RENAME TO elsewhere").await;
     world.broker.confirm_all();
@@ -63,12 +73,13 @@ async fn p14_no_event_is_lost_when_the_database_reuses_outbox_positions() {
     let relay = start(world.relay());
     world.reaches(State::Waiting, 1).await;
     relay.rounds.let_cursors_advance().await;
-    world.run(match WIRE {
-        Some(Wire::Postgres) => "DELETE FROM outbox; ALTER TABLE outbox ALTER position RESTART",
-        Some(Wire::MySql) => "DELETE FROM outbox; ALTER TABLE outbox AUTO_INCREMENT = 1",
-        None => "DELETE FROM outbox; DELETE FROM sqlite_sequence",
-    })
-    .await;
+    world
+        .run(match WIRE {
+            Some(Wire::Postgres) => "DELETE FROM outbox; ALTER TABLE outbox ALTER position RESTART",
+            Some(Wire::MySql) => "DELETE FROM outbox; ALTER TABLE outbox AUTO_INCREMENT = 1",
+            None => "DELETE FROM outbox; DELETE FROM sqlite_sequence",
+        })
+        .await;
     world.publish("c1 d1 e1 f1").await;
     assert_eq!(world.rows("outbox WHERE position > 4").await, 0);
     world.broker.confirm_all();
@@ -97,7 +108,10 @@ async fn p14_a_slow_key_with_a_long_backlog_does_not_block_other_keys() {
 async fn p14_the_relay_keeps_sending_while_another_transaction_holds_an_old_snapshot() {
     let world = World::new().await;
     let mut old = world.pool.begin().await.unwrap();
-    sqlx::raw_sql("SELECT count(*) FROM outbox").execute(&mut *old).await.unwrap();
+    sqlx::raw_sql("SELECT count(*) FROM outbox")
+        .execute(&mut *old)
+        .await
+        .unwrap();
     let _relay = start(world.relay());
     for round in numbered("a", 5) {
         world.publish(&round).await;
@@ -124,7 +138,9 @@ async fn keep_sent_retains_sent_events_so_that_they_can_be_resent() {
     assert_eq!(world.relay().keep_sent(DAY).flush().await.unwrap(), 3);
     let sent = Filter::all().state(State::Sent).key("a");
     assert_eq!(world.outbox.list(&sent, 9).await.unwrap()[1].event.payload(), b"a2");
-    world.run("UPDATE idem_outbox_sent SET sent_at = 1, published_at = 1").await;
+    world
+        .run("UPDATE idem_outbox_sent SET sent_at = 1, published_at = 1")
+        .await;
 
     assert_eq!(world.outbox.resend(&Filter::all().key("a")).await.unwrap(), 2);
     world.relay().keep_sent(DAY).flush().await.unwrap();

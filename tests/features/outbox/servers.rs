@@ -27,7 +27,8 @@ async fn publish<DB: idem::Backend>(pool: &Pool<DB>, text: &str) {
 
 /// Relays an event before the fault, and one after it.
 async fn outlasts<DB: idem::Backend>(pool: &Pool<DB>, fault: impl Future<Output = ()>) {
-    let (outbox, broker) = (outbox(pool).await, Broker::new());
+    let outbox = outbox(pool).await;
+    let broker = Broker::new();
     let relay = outbox
         .relay(broker.clone())
         .on_error(|error| println!("relay: {error}"));

@@ -50,9 +50,16 @@ struct Simulation {
 /// The health check reports each fault that stops events.
 #[tokio::test]
 async fn p16_the_relay_sends_every_event_in_order_after_random_faults() {
-    let seed = std::env::var("IDEM_SEED").map_or(std::any::type_name::<Db>().len() as u64, |seed| seed.parse().unwrap());
+    let seed =
+        std::env::var("IDEM_SEED").map_or(std::any::type_name::<Db>().len() as u64, |seed| seed.parse().unwrap());
     let mut simulation = Simulation::new(seed).await;
-    let mut faults = vec![Fault::Flaky, Fault::CutOff, Fault::DatabaseFails, Fault::DatabaseIsSilent, Fault::PositionsGoBack];
+    let mut faults = vec![
+        Fault::Flaky,
+        Fault::CutOff,
+        Fault::DatabaseFails,
+        Fault::DatabaseIsSilent,
+        Fault::PositionsGoBack,
+    ];
     for answer in [Answer::Unavailable, Answer::Delay] {
         faults.extend([Fault::Broker(answer), Fault::Topic(answer)]);
     }
@@ -66,9 +73,20 @@ async fn p16_the_relay_sends_every_event_in_order_after_random_faults() {
 
 impl Member {
     fn start(&mut self) {
-        let relay = Outbox::new(&self.pool).relay(self.broker.clone()).without_notifications();
-        let relay = relay.attempts(u32::MAX).backoff(SHORT / 8, SHORT / 8).concurrency(4).max_bytes(MAX_BYTES);
-        let relay = relay.timeout(SHORT).database_timeout(2 * SHORT).grace(SHORT).lease(3 * SHORT).stall_after(SHORT);
+        let relay = Outbox::new(&self.pool)
+            .relay(self.broker.clone())
+            .without_notifications();
+        let relay = relay
+            .attempts(u32::MAX)
+            .backoff(SHORT / 8, SHORT / 8)
+            .concurrency(4)
+            .max_bytes(MAX_BYTES);
+        let relay = relay
+            .timeout(SHORT)
+            .database_timeout(2 * SHORT)
+            .grace(SHORT)
+            .lease(3 * SHORT)
+            .stall_after(SHORT);
         self.running = Some(start(relay.on_error(|error| println!("relay: {error}"))));
     }
 
@@ -84,12 +102,24 @@ impl Simulation {
         let mut members = Vec::new();
         for _ in 0..2 {
             let options = world.fixture.options(1).acquire_timeout(Duration::from_hours(1));
-            let (pool, broker) = (options.connect(&network.url).await.unwrap(), world.broker.connect());
-            let mut member = Member { pool, broker, running: None };
+            let pool = options.connect(&network.url).await.unwrap();
+            let broker = world.broker.connect();
+            let mut member = Member {
+                pool,
+                broker,
+                running: None,
+            };
             member.start();
             members.push(member);
         }
-        Self { world, network, members, random: Rng::with_seed(seed), published: Default::default(), positions: 0 }
+        Self {
+            world,
+            network,
+            members,
+            random: Rng::with_seed(seed),
+            published: Default::default(),
+            positions: 0,
+        }
     }
 
     async fn suffer(&mut self, fault: Fault) {
@@ -108,24 +138,31 @@ impl Simulation {
             }
             Fault::Topic(answer) => {
                 self.answer(move |text| if text == "x" { answer } else { Answer::Confirm });
-                self.publish_all((0..400).map(|key| event("x").key(key).topic("broken")).collect()).await;
+                self.publish_all((0..400).map(|key| event("x").key(key).topic("broken")).collect())
+                    .await;
                 self.publish(10).await;
                 self.arrives().await;
                 self.stalls().await;
                 self.world.outbox.discard(&Filter::all().topic("broken")).await.unwrap();
             }
             Fault::CutOff => {
-                self.members[self.random.usize(..2)].broker.answer(|_| Answer::Unavailable);
+                self.members[self.random.usize(..2)]
+                    .broker
+                    .answer(|_| Answer::Unavailable);
                 self.publish(20).await;
                 self.arrives().await;
             }
             Fault::DatabaseFails => {
                 self.publish(10).await;
-                self.world.run("ALTER TABLE idem_outbox_blocks RENAME TO elsewhere").await;
+                self.world
+                    .run("ALTER TABLE idem_outbox_blocks RENAME TO elsewhere")
+                    .await;
                 self.publish(10).await;
                 self.stalls().await;
                 self.restart_one().await;
-                self.world.run("ALTER TABLE elsewhere RENAME TO idem_outbox_blocks").await;
+                self.world
+                    .run("ALTER TABLE elsewhere RENAME TO idem_outbox_blocks")
+                    .await;
             }
             Fault::DatabaseIsSilent => {
                 self.publish(10).await;
@@ -212,7 +249,10 @@ impl Simulation {
 
     async fn arrives(&self) {
         for (key, published) in KEYS.iter().zip(&self.published) {
-            until("the events of all keys", async || self.world.broker.firsts(key).len() == published.len()).await;
+            until("the events of all keys", async || {
+                self.world.broker.firsts(key).len() == published.len()
+            })
+            .await;
             assert_eq!(&self.world.broker.firsts(key), published);
         }
     }

@@ -18,7 +18,9 @@ async fn gets_past(world: &World, relay: Relay<Db, Broker>, count: u32, answer: 
     world.broker.answer_to("x", answer);
     let relay = start(relay.stall_after(SHORT));
     world.broker.receives("a1").await;
-    relay.stalls("for the topic `broken` is not sent: the broker is unavailable").await;
+    relay
+        .stalls("for the topic `broken` is not sent: the broker is unavailable")
+        .await;
     assert_eq!(world.rows("idem_outbox_blocks WHERE attempts > 0").await, 0);
 }
 
@@ -37,7 +39,11 @@ async fn p16_unavailable_keys_do_not_block_other_keys_of_the_same_topic() {
 #[tokio::test]
 async fn p16_a_topic_that_never_answers_exhausts_neither_concurrency_nor_memory() {
     let world = World::new().await;
-    let relay = world.relay().concurrency(4).max_bytes(16_000).timeout(Duration::from_secs(1));
+    let relay = world
+        .relay()
+        .concurrency(4)
+        .max_bytes(16_000)
+        .timeout(Duration::from_secs(1));
     gets_past(&world, relay, 600, Answer::Delay, "healthy").await;
 }
 
@@ -46,11 +52,12 @@ async fn p16_retries_for_one_topic_do_not_starve_retries_for_another_topic() {
     let world = World::new().await;
     let backlog = (0..200).map(|key| event("x").key(key).topic("broken"));
     world.publish_all(backlog.chain([event("a1")])).await;
-    world.run(
-        "INSERT INTO idem_outbox_blocks (position, key_hash, holds, due_at, error) \
+    world
+        .run(
+            "INSERT INTO idem_outbox_blocks (position, key_hash, holds, due_at, error) \
          SELECT position, key_hash, key_hash, position, 'it has failed' FROM outbox",
-    )
-    .await;
+        )
+        .await;
     world.broker.answer_to("x", Answer::Delay);
     let _relay = start(world.relay().concurrency(1).timeout(Duration::from_secs(1)));
     world.broker.receives("a1").await;
@@ -109,10 +116,19 @@ async fn p16_a_relay_that_cannot_reach_the_broker_hands_its_keys_to_another_rela
 #[tokio::test]
 async fn p16_the_relay_can_be_stopped_while_the_database_and_the_broker_are_unavailable() {
     let world = World::new().await;
-    let pool = world.fixture.options(1).acquire_timeout(HOUR).connect(&world.fixture.url).await.unwrap();
+    let pool = world
+        .fixture
+        .options(1)
+        .acquire_timeout(HOUR)
+        .connect(&world.fixture.url)
+        .await
+        .unwrap();
     world.publish("a1").await;
     world.broker.answer(|_| Answer::Delay);
-    let relay = Outbox::new(&pool).relay(world.broker.clone()).timeout(HOUR).database_timeout(HOUR);
+    let relay = Outbox::new(&pool)
+        .relay(world.broker.clone())
+        .timeout(HOUR)
+        .database_timeout(HOUR);
     let relay = start(relay.grace(SHORT).stall_after(SHORT));
     relay.stalls("the broker has not responded").await;
     let _only_connection = pool.acquire().await.unwrap();
@@ -149,10 +165,16 @@ async fn a_delayed_event_does_not_wait_for_earlier_events_with_its_key() {
     });
     let _relay = start(world.relay().attempts(1).timeout(HOUR));
     // `a1` may not be given up while a call is open beside it.
-    until("a halted key", async || world.rows("idem_outbox_blocks WHERE holds IS NOT NULL").await == 1).await;
-    let (past, soon) = (SystemTime::now() - HOUR, SystemTime::now() + SHORT);
+    until("a halted key", async || {
+        world.rows("idem_outbox_blocks WHERE holds IS NOT NULL").await == 1
+    })
+    .await;
+    let past = SystemTime::now() - HOUR;
+    let soon = SystemTime::now() + SHORT;
     let events = [("a-past", past), ("b-past", past), ("a-soon", soon), ("b-soon", soon)];
-    world.publish_all(events.map(|(text, time)| event(text).not_before(time))).await;
+    world
+        .publish_all(events.map(|(text, time)| event(text).not_before(time)))
+        .await;
     for (text, _) in events {
         world.broker.receives(text).await;
     }
@@ -162,7 +184,11 @@ async fn a_delayed_event_does_not_wait_for_earlier_events_with_its_key() {
 #[tokio::test]
 async fn p16_the_relay_never_reads_ahead_more_than_its_byte_limit() {
     let world = World::new().await;
-    let large = |key| Event::bytes("noted", "text/plain", "x".repeat(10_000)).key(key).header("x-more", "x".repeat(10_000));
+    let large = |key| {
+        Event::bytes("noted", "text/plain", "x".repeat(10_000))
+            .key(key)
+            .header("x-more", "x".repeat(10_000))
+    };
     world.publish_all((0..40).map(large)).await;
     world.broker.answer(|_| Answer::Delay);
     let relay = start(world.relay().max_bytes(200_000).timeout(HOUR));
@@ -172,7 +198,9 @@ async fn p16_the_relay_never_reads_ahead_more_than_its_byte_limit() {
     world.broker.confirm_all();
     world.empties().await;
     let events = world.broker.events();
-    let is_whole = |event: &idem::outbox::Outgoing| event.payload().len() == 10_000 && event.headers().any(|(name, _)| name == "x-more");
+    let is_whole = |event: &idem::outbox::Outgoing| {
+        event.payload().len() == 10_000 && event.headers().any(|(name, _)| name == "x-more")
+    };
     assert!(events.len() == 40 && events.iter().all(is_whole));
 }
 
@@ -199,7 +227,13 @@ async fn p16_the_relay_stays_healthy_while_events_wait_for_a_backoff_a_delay_or_
     world.publish("a1 a2").await;
     world.broker.answer(|_| Answer::Refuse);
     world.relay().attempts(1).flush().await.unwrap();
-    world.publish_all([event("b1"), event("b2"), event("c1").not_before(SystemTime::now() + HOUR)]).await;
+    world
+        .publish_all([
+            event("b1"),
+            event("b2"),
+            event("c1").not_before(SystemTime::now() + HOUR),
+        ])
+        .await;
     let relay = start(world.relay().backoff(HOUR, HOUR).stall_after(SHORT));
     relay.waits("until it is retried or discarded: 1; events that back off after a refusal: 1; events that wait for their `not_before`: 1").await;
     tokio::time::sleep(2 * SHORT).await;
@@ -214,7 +248,13 @@ async fn p16_the_relay_is_unhealthy_while_the_broker_refuses_every_event_of_a_to
     world.publish("a1 a2 b1").await;
     world.broker.answer(|_| Answer::Refuse);
     let pause = Duration::from_millis(50);
-    let relay = start(world.relay().attempts(u32::MAX).backoff(pause, pause).stall_after(SHORT));
+    let relay = start(
+        world
+            .relay()
+            .attempts(u32::MAX)
+            .backoff(pause, pause)
+            .stall_after(SHORT),
+    );
     let reason = "no event for the topic `noted` is sent: the broker refused the event: no queue takes it";
     relay.stalls(reason).await;
     world.broker.confirm_all();

@@ -53,7 +53,9 @@ impl Network {
 async fn forward(mut client: TcpStream, mut server: TcpStream, faults: Arc<Mutex<Faults>>) -> Option<()> {
     client.set_nodelay(true).ok()?;
     server.set_nodelay(true).ok()?;
-    let (mut request, mut answer, mut answered) = (vec![0; 65536], vec![0; 65536], 0);
+    let mut request = vec![0; 65536];
+    let mut answer = vec![0; 65536];
+    let mut answered = 0;
     loop {
         tokio::select! {
             read = client.read(&mut request) => {

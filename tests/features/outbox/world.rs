@@ -1,8 +1,8 @@
 pub(super) use std::time::Duration;
 
+use idem::health::{Condition, Monitor};
 pub(super) use idem::outbox::{Filter, Relay, State};
 pub(super) use idem::{Error, Event, Outbox, Outcome, Tx, idempotent};
-use idem::health::{Condition, Monitor};
 use idem_tests::{Fixture, Wire};
 use sqlx::{AssertSqlSafe, Pool};
 use tokio::sync::oneshot;
@@ -105,7 +105,9 @@ impl World {
     /// Empties the outbox, and has it hand out positions from this one on.
     pub(super) async fn truncate(&self, next: usize) {
         self.run(&match WIRE {
-            Some(Wire::Postgres) => format!("TRUNCATE outbox RESTART IDENTITY; ALTER TABLE outbox ALTER position RESTART {next}"),
+            Some(Wire::Postgres) => {
+                format!("TRUNCATE outbox RESTART IDENTITY; ALTER TABLE outbox ALTER position RESTART {next}")
+            }
             Some(Wire::MySql) => format!("TRUNCATE outbox; ALTER TABLE outbox AUTO_INCREMENT = {next}"),
             None => format!("DELETE FROM outbox; UPDATE sqlite_sequence SET seq = {next} - 1 WHERE name = 'outbox'"),
         })
@@ -129,7 +131,12 @@ pub(super) fn start(relay: Relay<Db, Broker>) -> Running {
     let (stop, stopped) = oneshot::channel();
     let monitor = relay.monitor();
     let (rounds, run) = Rounds::of(async move { relay.run(async { stopped.await.unwrap_or(()) }).await.unwrap() });
-    Running { rounds, monitor, task: tokio::spawn(run), stop: Some(stop) }
+    Running {
+        rounds,
+        monitor,
+        task: tokio::spawn(run),
+        stop: Some(stop),
+    }
 }
 
 impl Running {
@@ -144,14 +151,21 @@ impl Running {
         let mut stall = None;
         until(&format!("a stall: {text}"), async || {
             stall = self.monitor.health().stall;
-            stall.as_ref().is_some_and(|it| it.reason.contains(text) && !it.reason.contains("not running"))
+            stall
+                .as_ref()
+                .is_some_and(|it| it.reason.contains(text) && !it.reason.contains("not running"))
         })
         .await;
         stall.unwrap()
     }
 
     pub(super) async fn waits(&self, text: &str) {
-        let shows = async || self.monitor.health().wait.is_some_and(|wait| wait.reason.contains(text));
+        let shows = async || {
+            self.monitor
+                .health()
+                .wait
+                .is_some_and(|wait| wait.reason.contains(text))
+        };
         until(&format!("a wait: {text}"), shows).await;
     }
 

@@ -17,7 +17,10 @@ async fn p14_an_event_whose_transaction_commits_late_is_still_sent_in_order() {
     // So that many are deleted at once, which must not wait for the open transaction.
     relay.rounds.let_cursors_advance().await;
     world.broker.confirm_all();
-    until("the others deleted", async || world.broker.count() == 3000 && world.rows("outbox").await == 0).await;
+    until("the others deleted", async || {
+        world.broker.count() == 3000 && world.rows("outbox").await == 0
+    })
+    .await;
     relay.rounds.let_cursors_advance().await;
     late.commit().await.unwrap();
     world.publish("a2").await;
@@ -28,13 +31,16 @@ async fn p14_an_event_whose_transaction_commits_late_is_still_sent_in_order() {
 #[tokio::test]
 async fn p14_events_of_transactions_that_lock_the_same_row_are_sent_in_commit_order() {
     let world = World::new().await;
-    world.run("CREATE TABLE stock (item int PRIMARY KEY, amount int); INSERT INTO stock VALUES (1, 0)").await;
+    world
+        .run("CREATE TABLE stock (item int PRIMARY KEY, amount int); INSERT INTO stock VALUES (1, 0)")
+        .await;
     let lock = "UPDATE stock SET amount = amount + 1";
     let claimed = async |id| match idem::claim(&world.pool, "shipping", id).await.unwrap() {
         idem::Claimed::Fresh(claim) => claim,
         _ => panic!("a duplicate"),
     };
-    let (mut first, mut second) = (claimed("m1").await, claimed("m2").await);
+    let mut first = claimed("m1").await;
+    let mut second = claimed("m2").await;
     second.publish(event("a2")).unwrap();
     sqlx::raw_sql(lock).execute(&mut *first).await.unwrap();
     first.publish(event("a1")).unwrap();
@@ -49,7 +55,12 @@ async fn p14_events_of_transactions_that_lock_the_same_row_are_sent_in_commit_or
 async fn a_delivery_writes_all_its_events_with_one_insert() {
     let world = World::new().await;
     let proxy = Proxy::start(WIRE.unwrap(), &world.fixture.url, Duration::ZERO).await;
-    let pool = world.fixture.options(1).connect(&proxy.url(&world.fixture.url)).await.unwrap();
+    let pool = world
+        .fixture
+        .options(1)
+        .connect(&proxy.url(&world.fixture.url))
+        .await
+        .unwrap();
     let mut worker = Worker::new(&pool);
     let mut cost = async |id, words| {
         let _ = proxy.take();
@@ -73,11 +84,19 @@ async fn a_delivery_writes_all_its_events_with_one_insert() {
 async fn p14_an_unrelated_open_transaction_does_not_make_the_relay_scan_deleted_rows() {
     const EVENTS: i64 = 3000;
     let world = World::new().await;
-    let mut old = idem::delivery::begin_with(&world.pool, Isolation::RepeatableRead).await.unwrap();
-    let work = "SELECT count(*) FROM outbox; INSERT INTO processed_messages (consumer, message_id) VALUES ('other', '1')";
+    let mut old = idem::delivery::begin_with(&world.pool, Isolation::RepeatableRead)
+        .await
+        .unwrap();
+    let work =
+        "SELECT count(*) FROM outbox; INSERT INTO processed_messages (consumer, message_id) VALUES ('other', '1')";
     sqlx::raw_sql(work).execute(&mut *old).await.unwrap();
     let proxy = Proxy::start(WIRE.unwrap(), &world.fixture.url, Duration::ZERO).await;
-    let pool = world.fixture.options(2).connect(&proxy.url(&world.fixture.url)).await.unwrap();
+    let pool = world
+        .fixture
+        .options(2)
+        .connect(&proxy.url(&world.fixture.url))
+        .await
+        .unwrap();
     let _relay = start(Outbox::new(&pool).relay(world.broker.clone()));
     world.publish_all((0..EVENTS).map(|key| event("a").key(key))).await;
     world.empties().await;
@@ -91,8 +110,14 @@ async fn p14_an_unrelated_open_transaction_does_not_make_the_relay_scan_deleted_
     .await;
     if matches!(WIRE, Some(Wire::Postgres)) {
         let pages = async |read: String| -> u64 {
-            let explain = read.replace("SELECT o.position", "EXPLAIN (ANALYZE, BUFFERS, FORMAT JSON) SELECT o.position");
-            let row = sqlx::raw_sql(AssertSqlSafe(explain)).fetch_one(&world.pool).await.unwrap();
+            let explain = read.replace(
+                "SELECT o.position",
+                "EXPLAIN (ANALYZE, BUFFERS, FORMAT JSON) SELECT o.position",
+            );
+            let row = sqlx::raw_sql(AssertSqlSafe(explain))
+                .fetch_one(&world.pool)
+                .await
+                .unwrap();
             let plan: serde_json::Value = serde_json::from_str(sqlx::Row::get_unchecked(&row, 0)).unwrap();
             let pages = |kind: &str| plan[0]["Plan"][format!("Shared {kind} Blocks")].as_u64().unwrap();
             pages("Hit") + pages("Read")
@@ -100,7 +125,10 @@ async fn p14_an_unrelated_open_transaction_does_not_make_the_relay_scan_deleted_
         let read = read.unwrap();
         let without_cursor = pages(read.replace(&beyond, "o.position > 0 ")).await;
         let with_cursor = pages(read).await;
-        assert!(with_cursor < 10 && without_cursor > 80, "{with_cursor} against {without_cursor}");
+        assert!(
+            with_cursor < 10 && without_cursor > 80,
+            "{with_cursor} against {without_cursor}"
+        );
     }
 }
 

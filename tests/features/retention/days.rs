@@ -111,7 +111,8 @@ async fn partitions_are_created_even_if_pruning_fails_or_another_pruner_holds_th
 async fn partitions_are_created_in_the_schema_of_their_parent_table() {
     let (fixture, pool) = table(1).await;
     Days::new(&pool).retain(WEEK).ahead(1).create().await.unwrap();
-    let (schema, first) = (fixture.name(), format!("{} first", fixture.name()));
+    let schema = fixture.name();
+    let first = format!("{} first", fixture.name());
     let path = format!("CREATE SCHEMA \"{first}\"; SET search_path = \"{first}\", {schema}");
     sqlx::raw_sql(sqlx::AssertSqlSafe(path)).execute(&pool).await.unwrap();
     let day = ago(&pool, 3).await;

@@ -265,7 +265,8 @@ async fn doctor_names_the_missing_privileges() -> Vec<findings::Place> {
         ("SELECT, INSERT, UPDATE", Severity::Note, "DELETE"),
     ] {
         let (fixture, pool) = table(1).await;
-        let (role, schema) = (format!("{}_role", fixture.name()), fixture.name());
+        let role = format!("{}_role", fixture.name());
+        let schema = fixture.name();
         let grant = format!(
             "CREATE ROLE {role}; GRANT USAGE ON SCHEMA {schema} TO {role}; GRANT {granted} ON processed_messages TO {role}; SET ROLE {role}"
         );
@@ -420,7 +421,8 @@ async fn doctor_reports_that_it_cannot_count_overdue_claims() -> findings::Place
 async fn doctor_reports_an_inaccessible_or_shadowed_claims_table() -> Vec<findings::Place> {
     let mut walked = Vec::new();
     let (fixture, pool) = table(1).await;
-    let (schema, role) = (fixture.name(), format!("{}_role", fixture.name()));
+    let schema = fixture.name();
+    let role = format!("{}_role", fixture.name());
     let run = async |sql: String| {
         let done = sqlx::raw_sql(AssertSqlSafe(sql)).execute(&pool).await;
         done.unwrap();
@@ -506,7 +508,8 @@ async fn following_the_doctors_remedies_leaves_existing_claims_intact() {
 async fn p3_doctor_reports_row_level_security_that_hides_claims() -> Vec<findings::Place> {
     let mut walked = Vec::new();
     let (fixture, pool) = table(1).await;
-    let (role, schema) = (format!("{}_role", fixture.name()), fixture.name());
+    let role = format!("{}_role", fixture.name());
+    let schema = fixture.name();
     let policy = format!(
         "CREATE ROLE {role}; GRANT USAGE ON SCHEMA {schema} TO {role}; GRANT ALL ON processed_messages TO {role}; \
          CREATE POLICY p ON processed_messages USING (consumer = 'mine') WITH CHECK (true); \
@@ -540,7 +543,8 @@ async fn p3_doctor_reports_row_level_security_that_hides_claims() -> Vec<finding
 async fn p12_migrate_upgrades_the_timestamp_default_of_tables_created_by_earlier_releases() {
     let (fixture, pool) = table(1).await;
     idem::retention::Days::new(&pool).retain(WEEK).create().await.unwrap();
-    let (role, schema) = (format!("{}_role", fixture.name()), fixture.name());
+    let role = format!("{}_role", fixture.name());
+    let schema = fixture.name();
     let run = async |sql: String| {
         let done = sqlx::raw_sql(AssertSqlSafe(sql)).execute(&pool).await;
         done.unwrap();

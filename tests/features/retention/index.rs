@@ -87,7 +87,8 @@ async fn rounds(pool: &sqlx::PgPool) {
 #[tokio::test]
 async fn pruning_works_for_a_user_who_may_not_maintain_the_index() {
     let (fixture, pool) = table(1).await;
-    let (name, schema) = (format!("{}_role", fixture.name()), fixture.name());
+    let name = format!("{}_role", fixture.name());
+    let schema = fixture.name();
     many(&pool, "billing", "old ", 30.0 * DAY, 500).await;
     let grants = format!(
         "CREATE ROLE {name}; GRANT USAGE ON SCHEMA {schema} TO {name}; GRANT SELECT, INSERT, UPDATE, DELETE ON processed_messages TO {name}; SET ROLE {name}"

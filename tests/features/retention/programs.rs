@@ -170,7 +170,8 @@ async fn fault(older: usize, program: &[Op]) -> Option<String> {
                 if claims.contains_key(&key) {
                     continue;
                 }
-                let (consumer, name) = (CONSUMERS[key.0].0, name(key));
+                let consumer = CONSUMERS[key.0].0;
+                let name = name(key);
                 world
                     .run(format!(
                         "INSERT INTO processed_messages (consumer, message_id) VALUES ('{consumer}', '{name}')"

@@ -132,7 +132,8 @@ async fn p12_claims_near_the_end_of_their_retention_window_are_never_pruned_earl
     let pruner = Pruner::new(&pool)
         .window("billing", Duration::from_secs_f64(WINDOW))
         .window("mail", Duration::from_secs(1));
-    let (mut gone, mut stayed) = (0, 0);
+    let mut gone = 0;
+    let mut stayed = 0;
     for round in 0..15 {
         // On MySQL windows have whole seconds, so claims are kept up to a second longer.
         for tenths in 0..40 {

@@ -45,7 +45,8 @@ async fn p12_concurrent_pruners_remove_only_expired_claims_without_disturbing_bu
     // These were delivered long ago, and have no recorded effect. If one ran again, that would be its first.
     many(&pool, "billing", "old ", 30.0 * DAY, OLD).await;
     many(&pool, "billing", "young ", 6.9 * DAY, YOUNG).await;
-    let (errors, is_over) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+    let errors = Arc::new(AtomicU64::new(0));
+    let is_over = Arc::new(AtomicBool::new(false));
 
     let mut pruners = JoinSet::new();
     for _ in 0..2 {
@@ -57,7 +58,8 @@ async fn p12_concurrent_pruners_remove_only_expired_claims_without_disturbing_bu
                 .window("billing", WEEK)
                 .chunk(50)
                 .pause(Duration::from_millis(2));
-            let (mut claims, mut was_busy) = (0, false);
+            let mut claims = 0;
+            let mut was_busy = false;
             while !is_over.load(Ordering::Relaxed) {
                 let pruned = match pruner.run_once().await {
                     Ok(pruned) => pruned,
@@ -73,7 +75,8 @@ async fn p12_concurrent_pruners_remove_only_expired_claims_without_disturbing_bu
     }
     let mut consumers = JoinSet::new();
     for worker in 0..4_usize {
-        let (pool, errors) = (pool.clone(), Arc::clone(&errors));
+        let pool = pool.clone();
+        let errors = Arc::clone(&errors);
         consumers.spawn(async move {
             let mut processed: HashMap<String, u64> = HashMap::new();
             for round in 0..NEW {

@@ -19,7 +19,8 @@ async fn effects_of(test: &Test, key: &str) -> Vec<String> {
 async fn messages_with_the_same_key_share_transactions_and_keep_their_order() {
     for way in [BATCHED, GROUPED] {
         let test = Test::new().await;
-        let (a, b) = (test.send_all("a", 50), test.send_all("b", 50));
+        let a = test.send_all("a", 50);
+        let b = test.send_all("b", 50);
         test.settle_together(way(ordered(&test)), 100).await;
         assert_eq!((effects_of(&test, "a").await, effects_of(&test, "b").await), (a, b));
         assert!(test.transactions().await < 12);

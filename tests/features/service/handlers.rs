@@ -17,7 +17,8 @@ async fn p1_each_other_handler_of_a_message_runs_once_when_one_handler_fails_and
             (Fault::Transient, 3..=3),
             (Fault::Panic, 3..=6),
         ] {
-            let (test, call) = (Test::with_panics().await, format!("{failing} a"));
+            let test = Test::with_panics().await;
+            let call = format!("{failing} a");
             test.script.fail(&call, fault);
             test.send("paid", "a", "");
             test.settle(all_three(test.consumer())).await;

@@ -163,7 +163,9 @@ async fn gated(
 
 #[tokio::test]
 async fn shutdown_finishes_the_running_delivery_and_sends_its_event() {
-    let (test, outside, hour) = (Test::new().await, InMemory::new(), Duration::from_hours(1));
+    let test = Test::new().await;
+    let outside = InMemory::new();
+    let hour = Duration::from_hours(1);
     test.script.fail("gated", Fault::Hang);
     test.send("paid", "a", "");
     let service = test.service(test.consumer().grace(hour).on("#", gated));
@@ -205,7 +207,8 @@ async fn get(monitor: &Monitor, path: &str) -> String {
 
 #[tokio::test]
 async fn p16_an_admin_port_that_tenants_share_reports_the_failure_of_any_tenant() {
-    let (first, second) = (Test::new().await, Test::new().await);
+    let first = Test::new().await;
+    let second = Test::new().await;
     // A consumer has its metrics even if its control is kept. No other test has a consumer of this name.
     let consumer = |test: &Test| Consumer::new("controlled", test.broker.clone(), Id::Producer);
     let consumers = [&first, &second].map(|test| (test, consumer(test)));

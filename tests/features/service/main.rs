@@ -240,7 +240,8 @@ struct Running {
 
 impl Running {
     fn start(service: Service<Postgres, Script>) -> Self {
-        let (monitor, stop) = (service.monitor(), CancellationToken::new());
+        let monitor = service.monitor();
+        let stop = CancellationToken::new();
         let task = tokio::spawn(service.run_until(stop.clone().cancelled_owned()));
         Self { monitor, stop, task }
     }

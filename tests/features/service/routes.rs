@@ -156,7 +156,8 @@ async fn takes_all(
     State(script): State<Script>,
     #[effect(via = "PROVIDER", request = "cents", call = "script.charge(key, *request)")] charged: i64,
 ) -> anyhow::Result<()> {
-    let (header, key) = (headers.get("Color").unwrap().escape_ascii(), subject.unwrap());
+    let header = headers.get("Color").unwrap().escape_ascii();
+    let key = subject.unwrap();
     write(tx, &format!("{header} {} {words} {charged}", key.escape_ascii())).await
 }
 
@@ -256,8 +257,10 @@ async fn a_service_processes_messages_and_replays_dead_letters_on_mysql() {
     async fn tally(tx: &mut sqlx::MySqlConnection, MessageId(id): MessageId) -> sqlx::Result<()> {
         sqlx::query("DO 0").execute(tx).await.map(drop)
     }
-    let (fixture, broker) = (Fixture::<sqlx::MySql>::new().await, InMemory::new());
-    let (pool, tenant) = (fixture.pool(4).await, Tenant::new(fixture.name()).unwrap());
+    let fixture = Fixture::<sqlx::MySql>::new().await;
+    let broker = InMemory::new();
+    let pool = fixture.pool(4).await;
+    let tenant = Tenant::new(fixture.name()).unwrap();
     let table = DeadLetters::new(&pool);
     broker.publish_to("paid", "a", &[], "");
     for (pattern, letters) in [("placed", 1), ("paid", 0)] {
@@ -284,7 +287,8 @@ async fn a_service_runs_on_sqlite_in_memory() {
         sqlx::query("UPDATE counter SET n = n + 1").execute(tx).await.map(drop)
     }
     let options = sqlx::sqlite::SqlitePoolOptions::new().max_connections(1);
-    let (pool, broker) = (options.connect("sqlite::memory:").await.unwrap(), InMemory::new());
+    let pool = options.connect("sqlite::memory:").await.unwrap();
+    let broker = InMemory::new();
     sqlx::raw_sql("CREATE TABLE counter AS SELECT 0 AS n")
         .execute(&pool)
         .await

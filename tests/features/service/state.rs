@@ -38,7 +38,8 @@ async fn greet(
 async fn handlers_can_extract_individual_parts_of_the_services_state() {
     let test = Test::new().await;
     test.send("paid", "a", "");
-    let (script, name) = (test.script.clone(), "hello");
+    let script = test.script.clone();
+    let name = "hello";
     let service = Service::new(&test.pool, "tests").tenant(&Tenant::new(test.fixture.name()).unwrap());
     let service = service
         .waive("durability")

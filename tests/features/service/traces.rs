@@ -83,7 +83,8 @@ async fn forward(tx: &mut Tx<'_, Postgres>, MessageId(id): MessageId) -> anyhow:
 
 /// Has `forward` handle a message with these headers, and returns the trace context of each event by its name.
 async fn forwarded(headers: &[(&str, &[u8])]) -> HashMap<String, [Option<String>; 2]> {
-    let (test, events) = (Test::new().await, InMemory::new());
+    let test = Test::new().await;
+    let events = InMemory::new();
     test.broker.publish_to("orders", "m", headers, "");
     let service = test.service(test.consumer().on("#", forward));
     let service = service.publish_to(events.clone());
@@ -108,7 +109,8 @@ async fn forwarded(headers: &[(&str, &[u8])]) -> HashMap<String, [Option<String>
 #[tokio::test]
 async fn a_trace_continues_from_one_service_to_the_next_through_an_event() {
     let traces = Traces::new();
-    let (first, second) = (Test::new().await, Test::new().await);
+    let first = Test::new().await;
+    let second = Test::new().await;
     first.broker.publish_to("orders.paid", "m-1", TRACED, "");
     let service = first.service(first.consumer().on("orders.paid", announce));
     let service = service.publish_to(second.broker.clone());
@@ -145,7 +147,8 @@ async fn a_trace_continues_from_one_service_to_the_next_through_an_event() {
 
 #[tokio::test]
 async fn a_plain_consumer_continues_valid_trace_contexts_and_ignores_invalid_ones() {
-    let (traces, test) = (Traces::new(), Test::new().await);
+    let traces = Traces::new();
+    let test = Test::new().await;
     let invalid = [
         b"".to_vec(),
         b"\xff\xfe".to_vec(),
@@ -185,7 +188,8 @@ async fn a_plain_consumer_continues_valid_trace_contexts_and_ignores_invalid_one
 /// The span of the failed delivery has an error status.
 #[tokio::test]
 async fn a_dead_letters_replay_continues_the_trace_of_the_failed_delivery() {
-    let (traces, test) = (Traces::new(), Test::new().await);
+    let traces = Traces::new();
+    let test = Test::new().await;
     test.script.fail("audit m", Fault::Permanent);
     test.broker.publish_to("orders", "m", TRACED, "");
     test.settle(test.consumer().on("#", audit)).await;

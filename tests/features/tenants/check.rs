@@ -64,8 +64,11 @@ impl<S: tracing::Subscriber> Layer<S> for Warnings {
 
 #[tokio::test]
 async fn two_databases_with_the_same_tenant_name_cause_one_warning() {
-    let (_turn, bank, log) = (TURN.lock().await, Bank::default(), Warnings::default());
-    let (one, other) = (Shop::new().await, Shop::new().await);
+    let _turn = TURN.lock().await;
+    let bank = Bank::default();
+    let log = Warnings::default();
+    let one = Shop::new().await;
+    let other = Shop::new().await;
     let tenant = Tenant::new(one.fixture.name()).unwrap();
     let warnings = || log.0.lock().unwrap().clone();
     let deliveries = async {
@@ -79,6 +82,14 @@ async fn two_databases_with_the_same_tenant_name_cause_one_warning() {
     };
     let subscriber = tracing_subscriber::registry().with(log.clone());
     Box::pin(deliveries).with_subscriber(subscriber).await;
-    assert!(matches!(&warnings()[..], [warning] if warning.contains(other.fixture.name())), "{:?}", warnings());
-    assert!(finding(&one, &format!("2 stores as the tenant `{tenant}`")).await.is_some());
+    assert!(
+        matches!(&warnings()[..], [warning] if warning.contains(other.fixture.name())),
+        "{:?}",
+        warnings()
+    );
+    assert!(
+        finding(&one, &format!("2 stores as the tenant `{tenant}`"))
+            .await
+            .is_some()
+    );
 }

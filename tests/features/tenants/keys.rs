@@ -17,7 +17,8 @@ macro_rules! fresh {
 
 #[tokio::test]
 async fn p13_p14_two_tenants_get_different_idempotency_keys_and_event_ids_for_the_same_message() {
-    let (_turn, bank) = (TURN.lock().await, Bank::default());
+    let _turn = TURN.lock().await;
+    let bank = Bank::default();
     let mut derived = BTreeSet::new();
     for (Shop { pool, fixture: _kept }, _) in [Shop::named().await, Shop::named().await] {
         derived.extend(bill(&pool, "order-1", &bank).await.unwrap().value());
@@ -31,9 +32,12 @@ async fn p13_p14_two_tenants_get_different_idempotency_keys_and_event_ids_for_th
 
 #[tokio::test]
 async fn p13_a_tenants_idempotency_keys_do_not_depend_on_how_the_connection_is_passed() {
-    let (_turn, bank) = (TURN.lock().await, Bank::default());
+    let _turn = TURN.lock().await;
+    let bank = Bank::default();
     let (shop, tenant) = Shop::named().await;
-    let (pool, unnamed, received) = (&shop.pool, &shop.fixture.pool(1).await, Received::new("{}"));
+    let pool = &shop.pool;
+    let unnamed = &shop.fixture.pool(1).await;
+    let received = Received::new("{}");
     let key = fresh!(shop, bill(pool, "order-1", &bank));
     let memory = Memory::new(pool, 10, Duration::from_hours(1));
     let mut conn = unnamed.acquire().await.unwrap();
@@ -44,8 +48,14 @@ async fn p13_a_tenants_idempotency_keys_do_not_depend_on_how_the_connection_is_p
     assert_eq!(fresh!(shop, bill(&mut Worker::new(pool), "order-1", &bank)), key);
     assert_eq!(fresh!(shop, bill(received.on(Unprepared(pool)), "order-1", &bank)), key);
     assert_eq!(fresh!(shop, bill(tenant.on(unnamed), "order-1", &bank)), key);
-    assert_eq!(fresh!(shop, bill(tenant.on(received.on(unnamed)), "order-1", &bank)), key);
-    assert_eq!(fresh!(shop, bill(received.on(tenant.on(unnamed)), "order-1", &bank)), key);
+    assert_eq!(
+        fresh!(shop, bill(tenant.on(received.on(unnamed)), "order-1", &bank)),
+        key
+    );
+    assert_eq!(
+        fresh!(shop, bill(received.on(tenant.on(unnamed)), "order-1", &bank)),
+        key
+    );
     // As when a password is rotated.
     pool.set_connect_options((*pool.connect_options()).clone());
     assert_eq!(fresh!(shop, bill(pool, "order-1", &bank)), key);
@@ -61,7 +71,10 @@ async fn p14_a_tenants_event_ids_do_not_depend_on_how_the_connection_is_passed()
     let pool = &shop.pool;
     let id = fresh!(shop, ship(pool, "order-1"));
     let placed_id = idem::Outbox::new(pool).list(&idem::outbox::Filter::all(), 10).await;
-    let placed_id = placed_id.unwrap().into_iter().find(|entry| entry.event.name() == "placed");
+    let placed_id = placed_id
+        .unwrap()
+        .into_iter()
+        .find(|entry| entry.event.name() == "placed");
     let placed_id = placed_id.unwrap().event.id().to_string();
     assert_eq!(fresh!(shop, ship_nested(pool, "order-1")), id);
     assert_eq!(fresh!(shop, ship_nested(&mut Worker::new(pool), "order-1")), id);
@@ -76,7 +89,10 @@ async fn p14_a_tenants_event_ids_do_not_depend_on_how_the_connection_is_passed()
     claim.rollback().await;
 
     let mut outer = idem::begin(pool).await.unwrap();
-    assert_eq!(idem::publish(&mut outer, placed()).await.unwrap().to_string(), placed_id);
+    assert_eq!(
+        idem::publish(&mut outer, placed()).await.unwrap().to_string(),
+        placed_id
+    );
     outer.rollback().await;
     let mut outer = idem::begin(pool).await.unwrap();
     assert_eq!(ship(&mut outer, "order-1").await.unwrap().value(), Some(id));
@@ -101,7 +117,12 @@ async fn p13_an_unfinished_call_keeps_its_idempotency_key_when_the_tenant_change
         ..Bank::default()
     };
     bill(&shop.pool, "order-1", &bank).await.unwrap_err();
-    assert!(bill(other.on(&shop.pool), "order-1", &bank).await.unwrap().is_processed());
+    assert!(
+        bill(other.on(&shop.pool), "order-1", &bank)
+            .await
+            .unwrap()
+            .is_processed()
+    );
     let keys = bank.keys.lock().unwrap().clone();
     assert_eq!(keys, [keys[0]; 2]);
 

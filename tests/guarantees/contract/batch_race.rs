@@ -27,7 +27,8 @@ async fn work(
     messages: Vec<String>,
     barrier: Arc<Barrier>,
 ) -> (usize, Vec<Fail>) {
-    let (mut processed, mut errors) = (0, Vec::new());
+    let mut processed = 0;
+    let mut errors = Vec::new();
     barrier.wait().await;
     for batch in messages.chunks(60) {
         loop {
@@ -91,13 +92,15 @@ async fn p2_concurrent_batches_and_single_deliveries_process_each_message_once()
     let barrier = Arc::new(Barrier::new(WORKERS));
     let mut workers = JoinSet::new();
     for worker in 0..WORKERS {
-        let (pool, barrier) = (test.pool.clone(), Arc::clone(&barrier));
+        let pool = test.pool.clone();
+        let barrier = Arc::clone(&barrier);
         let messages = shuffled(&all, worker as u64);
         workers.spawn(async move {
             if worker % 2 == 0 {
                 return work(pool, TOGETHER[worker / 2], false, messages, barrier).await;
             }
-            let (mut processed, mut errors) = (0, Vec::new());
+            let mut processed = 0;
+            let mut errors = Vec::new();
             barrier.wait().await;
             for message in messages {
                 match on_connection(&pool, &message, Body::Succeeds).await {

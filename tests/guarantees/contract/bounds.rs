@@ -25,7 +25,9 @@ async fn p9_the_in_flight_timeout_limits_the_total_wait_across_successive_lock_h
         let message = format!("{way:?}");
         let together = Arc::new(Barrier::new(20));
         let deliveries = (0..20).map(|_| {
-            let (pool, message, together) = (test.pool.clone(), message.clone(), Arc::clone(&together));
+            let pool = test.pool.clone();
+            let message = message.clone();
+            let together = Arc::clone(&together);
             tokio::spawn(async move {
                 let mut conn = pool.acquire().await.unwrap();
                 together.wait().await;
@@ -52,7 +54,8 @@ async fn p9_the_in_flight_timeout_limits_the_total_wait_across_successive_lock_h
             })
         });
         let deliveries: Vec<_> = deliveries.collect();
-        let (mut ran, mut in_flight) = (0, 0);
+        let mut ran = 0;
+        let mut in_flight = 0;
         for delivery in deliveries {
             match delivery.await.unwrap() {
                 Err(Fail::Refused) => ran += 1,

@@ -22,7 +22,8 @@ async fn at_once(test: &Test, pairs: &[(String, String)], joins: bool) -> (usize
     let barrier = Arc::new(Barrier::new(pairs.len()));
     let mut deliveries = JoinSet::new();
     for pair in pairs {
-        let (pool, barrier) = (test.pool.clone(), Arc::clone(&barrier));
+        let pool = test.pool.clone();
+        let barrier = Arc::clone(&barrier);
         let (id, action) = pair.clone();
         deliveries.spawn(async move {
             let mut errors = Vec::new();
@@ -43,7 +44,8 @@ async fn at_once(test: &Test, pairs: &[(String, String)], joins: bool) -> (usize
             }
         });
     }
-    let (mut processed, mut all_errors) = (0, Vec::new());
+    let mut processed = 0;
+    let mut all_errors = Vec::new();
     while let Some(delivery) = deliveries.join_next().await {
         let (is_processed, errors) = delivery.unwrap();
         processed += usize::from(is_processed);

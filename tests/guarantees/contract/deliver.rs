@@ -58,7 +58,8 @@ async fn p6_a_handler_panic_rolls_back_the_transaction_and_propagates_to_the_cal
     let test = Test::new(1).await;
     for form in FORMS {
         let message = format!("{form:?}");
-        let (pool, id) = (test.pool.clone(), message.clone());
+        let pool = test.pool.clone();
+        let id = message.clone();
         let task = tokio::spawn(async move { deliver(form, &pool, &id, Body::Panics).await });
         assert!(task.await.unwrap_err().is_panic(), "{form:?}");
         test.assert_pool_is_clean("panicked").await;

@@ -120,7 +120,8 @@ async fn p9_a_second_delivery_waits_until_the_first_commits_or_rolls_back() {
                 let message = format!("{way:?} {in_flight:?} {commits}");
                 let mut first = start(&test.pool, &message).await;
                 effect(&mut first, &message).await.unwrap();
-                let (pool, id) = (test.pool.clone(), message.clone());
+                let pool = test.pool.clone();
+                let id = message.clone();
                 let second = tokio::spawn(async move { deliver(way, in_flight, &pool, &id, Body::Succeeds).await });
                 loop {
                     tokio::time::sleep(Duration::from_millis(50)).await;

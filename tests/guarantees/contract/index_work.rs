@@ -16,7 +16,8 @@ async fn p8_index_maintenance_causes_no_permanent_failure_of_a_message() {
     let at_once = Arc::new(Barrier::new(WORKERS as usize));
     let mut workers = Vec::new();
     for _ in 0..WORKERS {
-        let (pool, at_once) = (test.pool.clone(), Arc::clone(&at_once));
+        let pool = test.pool.clone();
+        let at_once = Arc::clone(&at_once);
         workers.push(tokio::spawn(async move {
             let mut permanent = Vec::new();
             for number in 0..MESSAGES {

@@ -192,7 +192,8 @@ async fn p4_a_conflict_is_retried_unless_it_is_marked_as_permanent() {
         let others = test.fixture.pool(2).await;
         let result: Result<(), Marked> = idem::retry(2, || {
             runs += 1;
-            let (pool, others) = (&test.pool, &others);
+            let pool = &test.pool;
+            let others = &others;
             async move {
                 let mut conn = pool.acquire().await.unwrap();
                 run(&mut conn, db::SNAPSHOTS).await.unwrap();

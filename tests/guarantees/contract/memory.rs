@@ -113,11 +113,13 @@ async fn memory_cache_entries_do_not_outlive_the_retention_window() {
 /// processes.
 #[tokio::test]
 async fn p2_random_deliveries_have_the_same_outcomes_with_and_without_the_memory_cache() {
-    let (with, without) = (Test::new(1).await, Test::new(1).await);
+    let with = Test::new(1).await;
+    let without = Test::new(1).await;
     let memory = Memory::new(&with.pool, 1000, LONG);
     let mut random = fastrand::Rng::with_seed(1);
     for step in 0..500 {
-        let (consumer, round) = (["billing", "mail"][random.usize(..2)], step / 20);
+        let consumer = ["billing", "mail"][random.usize(..2)];
+        let round = step / 20;
         let key = (round, random.u8(..2));
         let delivery = match round % 5 {
             0 => Delivery::of(consumer, round).version(random.i64(0..2) + step % 20 / 7),

@@ -136,7 +136,8 @@ async fn p4_retrying_one_by_one_stops_when_the_database_becomes_unreachable() {
     let messages = batch_of(["a", "b", "poison", "c", "d", "e", "f"]);
     let calls = AtomicUsize::new(0);
     let results: Results = idem::batch(messages, |messages| {
-        let (test, calls) = (&test, &calls);
+        let test = &test;
+        let calls = &calls;
         async move {
             // The calls before were the batch, "a", "b" and the poison message.
             if calls.fetch_add(1, Ordering::SeqCst) == 4 {

@@ -80,7 +80,8 @@ async fn p3_dropping_an_outer_transaction_does_not_undo_other_work_on_the_pool()
     let test = Test::slow(places).await;
     let is_over = Arc::new(AtomicBool::new(false));
     let neighbours = [0, 1].map(|neighbour| {
-        let (pool, is_over) = (test.pool.clone(), Arc::clone(&is_over));
+        let pool = test.pool.clone();
+        let is_over = Arc::clone(&is_over);
         tokio::spawn(async move {
             for round in 0..rounds {
                 for polls in 0.. {
@@ -102,7 +103,8 @@ async fn p3_dropping_an_outer_transaction_does_not_undo_other_work_on_the_pool()
             is_over.store(true, Ordering::Relaxed);
         })
     });
-    let (mut acknowledged, mut number) = (Vec::new(), 0);
+    let mut acknowledged = Vec::new();
+    let mut number = 0;
     while !is_over.load(Ordering::Relaxed) || acknowledged.len() < 30 {
         number += 1;
         assert!(number < 2000, "the worker gets on: {}", acknowledged.len());

@@ -30,7 +30,9 @@ pub(crate) async fn race(test: &Test, rounds: usize) {
             let barrier = Arc::new(Barrier::new(DELIVERIES));
             let mut deliveries = JoinSet::new();
             for _ in 0..DELIVERIES {
-                let (pool, message, barrier) = (test.pool.clone(), message.clone(), Arc::clone(&barrier));
+                let pool = test.pool.clone();
+                let message = message.clone();
+                let barrier = Arc::clone(&barrier);
                 deliveries.spawn(async move {
                     barrier.wait().await;
                     until_acknowledged(form, &pool, &message).await
@@ -115,7 +117,8 @@ async fn start_holding(
 ) {
     let in_body = Arc::new(Barrier::new(2));
     let (verdict, receiver) = tokio::sync::oneshot::channel();
-    let (pool, barrier) = (test.pool.clone(), Arc::clone(&in_body));
+    let pool = test.pool.clone();
+    let barrier = Arc::clone(&in_body);
     let first = tokio::spawn(async move { held_open(&pool, message, barrier, receiver).await });
     in_body.wait().await;
     (first, verdict)
@@ -149,7 +152,8 @@ async fn p9_exactly_one_waiting_delivery_processes_the_message_after_the_first_f
         let (first, end) = start_holding(&test, message).await;
         let mut waiters = JoinSet::new();
         for index in 0..8 {
-            let (pool, form) = (test.pool.clone(), FORMS[index % 4]);
+            let pool = test.pool.clone();
+            let form = FORMS[index % 4];
             waiters.spawn(async move { until_acknowledged(form, &pool, message).await });
         }
         tokio::time::sleep(Duration::from_millis(100)).await;

@@ -161,7 +161,8 @@ async fn p2_a_stored_value_is_replayed_for_the_same_id_or_the_same_business_key(
         let name = |what: &str| format!("{what} {way:?}");
         let run = async |id: Option<&str>, action: &str, value| {
             let id = id.map(name);
-            let (id, action) = (id.as_deref(), name(action));
+            let id = id.as_deref();
+            let action = name(action);
             if way == Way::Attribute {
                 return charge(&test.pool, id, &action, value).await.unwrap();
             }
@@ -208,7 +209,8 @@ async fn p9_a_concurrent_duplicate_waits_and_gets_the_first_deliverys_value() {
         let message = format!("round {round}");
         let mut deliveries = tokio::task::JoinSet::new();
         for number in 0..6 {
-            let (pool, message) = (test.pool.clone(), message.clone());
+            let pool = test.pool.clone();
+            let message = message.clone();
             let way = WAYS[number % 3];
             deliveries.spawn(async move {
                 let value = receipt(i64::try_from(number).unwrap());

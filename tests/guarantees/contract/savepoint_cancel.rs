@@ -72,7 +72,8 @@ async fn p5_a_delivery_that_fails_after_a_cancelled_savepoint_is_rolled_back_com
 async fn p5_a_cancelled_savepoint_leaves_the_enclosing_transaction_unchanged() {
     let test = Test::slow(1).await;
     for (part, nests) in PARTS {
-        let (mut polls, mut kept) = (0, 0);
+        let mut polls = 0;
+        let mut kept = 0;
         loop {
             let message = format!("{part:?} {nests} {polls}");
             let result = cancels(&test.pool, &message, polls, part, nests, Body::Succeeds).await;

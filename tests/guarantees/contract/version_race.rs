@@ -45,9 +45,11 @@ async fn race(gapless: bool) -> (Test, Vec<i64>, Vec<Fail>) {
     let queue = Arc::new(Mutex::new(queue));
     let mut workers = JoinSet::new();
     for _ in 0..WORKERS {
-        let (pool, queue) = (test.pool.clone(), Arc::clone(&queue));
+        let pool = test.pool.clone();
+        let queue = Arc::clone(&queue);
         workers.spawn(async move {
-            let (mut processed, mut errors) = (0, Vec::new());
+            let mut processed = 0;
+            let mut errors = Vec::new();
             loop {
                 let next = queue.lock().unwrap().pop_front();
                 let Some((version, copy)) = next else {
@@ -69,7 +71,8 @@ async fn race(gapless: bool) -> (Test, Vec<i64>, Vec<Fail>) {
             }
         });
     }
-    let (mut processed, mut errors) = (0, Vec::new());
+    let mut processed = 0;
+    let mut errors = Vec::new();
     while let Some(worker) = workers.join_next().await {
         let (of_worker, errors_of_worker) = worker.unwrap();
         processed += of_worker;

@@ -102,7 +102,8 @@ async fn p5_a_worker_stays_usable_after_a_delivery_is_cancelled_at_any_point() {
 #[tokio::test]
 async fn p9_an_idle_worker_does_not_block_other_workers_deliveries() {
     let test = Test::new(2).await;
-    let (mut one, mut other) = (Worker::new(&test.pool), Worker::new(&test.pool));
+    let mut one = Worker::new(&test.pool);
+    let mut other = Worker::new(&test.pool);
     let claimed = db::claim(&mut one, "billing", "evt-1").await.unwrap();
     let error = once(&mut other, db::of("billing", "evt-1").in_flight(InFlight::Fail)).await;
     assert!(matches!(error, Err(Fail::Delivery(Error::InFlight(_)))), "{error:?}");
@@ -125,7 +126,8 @@ async fn p2_every_delivery_option_works_on_a_worker() {
     let test = Test::new(1).await;
     let mut worker = Worker::new(&test.pool);
     let version = |number: i64| Delivery::of("billing", "aggregate").version(number);
-    let (processed, duplicate) = (Outcome::Processed(()), Outcome::Duplicate);
+    let processed = Outcome::Processed(());
+    let duplicate = Outcome::Duplicate;
     for (delivery, expected) in [
         (db::of("billing", KEY), &processed),
         (db::of("billing", KEY), &duplicate),

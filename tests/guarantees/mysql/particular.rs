@@ -70,7 +70,8 @@ pub(crate) async fn create_locks(pool: &Pool<Db>) {
 
 /// The other side of the deadlock: locks row 1, meets the handler at the barrier, and then needs row 2.
 pub(crate) fn opponent(pool: &Pool<Db>, barrier: &Arc<Barrier>) -> JoinHandle<Result<(), sqlx::Error>> {
-    let (pool, met) = (pool.clone(), Arc::clone(barrier));
+    let pool = pool.clone();
+    let met = Arc::clone(barrier);
     tokio::spawn(async move {
         let mut tx = pool.begin().await?;
         // The server rolls back the transaction that has changed less.

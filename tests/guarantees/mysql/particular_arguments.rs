@@ -53,7 +53,8 @@ async fn p2_a_large_batch_retries_its_claims_after_a_deadlock() {
     .await
     .unwrap();
     run(&mut other, CLAIM.replace("{}", "3999")).await.unwrap();
-    let (pool, batch) = (test.pool.clone(), messages.clone());
+    let pool = test.pool.clone();
+    let batch = messages.clone();
     let delivery = tokio::spawn(async move { TOGETHER[0].deliver(&pool, batch, Body::Succeeds).await });
     while test.number(db::WAITS_FOR_ROWS).await == 0 {
         assert!(!delivery.is_finished(), "it waits for the last message");

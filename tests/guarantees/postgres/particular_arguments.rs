@@ -81,7 +81,8 @@ async fn p2_write_skew_between_handlers_is_prevented_and_the_loser_is_retried() 
         drop(conn);
         let barrier = Arc::new(Barrier::new(2));
         let deliveries = [1, 2].map(|who| {
-            let (pool, barrier) = (test.pool.clone(), Arc::clone(&barrier));
+            let pool = test.pool.clone();
+            let barrier = Arc::clone(&barrier);
             tokio::spawn(async move { goes_off_duty(&pool, who, &barrier).await })
         });
         let mut went = 0;

@@ -42,7 +42,8 @@ impl On<'_> {
     /// Delivers a message with a COPY, and then fresh messages, each once, with an old duplicate in between. Returns
     /// the acknowledged messages and the others.
     async fn deliver_all(&mut self, handler: Handler, copying: Copying, what: &str) -> (Vec<String>, Vec<String>) {
-        let (mut acknowledged, mut refused) = (Vec::new(), Vec::new());
+        let mut acknowledged = Vec::new();
+        let mut refused = Vec::new();
         let message = format!("copy {what}");
         let result = self.copy(handler, &message, copying).await;
         let is_sound = result.is_ok() || matches!(self, On::Pool(_));

@@ -164,7 +164,8 @@ async fn p7_keys_are_compared_byte_for_byte_in_an_sql_ascii_database() {
 /// duplicates would then be new.
 #[tokio::test]
 async fn p12_migrate_does_not_shadow_an_existing_claims_table_with_a_new_one() {
-    let (front, test) = (Fixture::<Db>::new().await, Test::new(1).await);
+    let front = Fixture::<Db>::new().await;
+    let test = Test::new(1).await;
     let behind = test.fixture.name();
     // The name is as given in a connection's options, not yet folded to lower case.
     let both = format!(

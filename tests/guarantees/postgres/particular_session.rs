@@ -32,7 +32,8 @@ struct Two {
 
 impl Two {
     async fn new() -> Self {
-        let (test, other) = (Test::new(1).await, Fixture::new().await);
+        let test = Test::new(1).await;
+        let other = Fixture::new().await;
         let pool = other.pool(1).await;
         db::migrate(&pool).await.unwrap();
         sqlx::raw_sql(db::EFFECTS).execute(&pool).await.unwrap();

@@ -12,7 +12,8 @@ use crate::contract::*;
 /// A test whose pool has one connection, through a proxy. Each new connection first runs these statements.
 async fn watched(setup: &str) -> (Test, Proxy) {
     let mut test = Test::new(1).await;
-    let (url, setup) = (test.fixture.url.clone(), setup.replace("NAME", test.fixture.name()));
+    let url = test.fixture.url.clone();
+    let setup = setup.replace("NAME", test.fixture.name());
     let proxy = Proxy::start(db::WIRE.unwrap(), &url, Duration::ZERO).await;
     let options = test.fixture.options(1);
     let options = options.after_connect(move |conn, _| Box::pin(run(conn, setup.clone())));
@@ -180,7 +181,8 @@ async fn the_handler_sees_the_same_session_settings_whether_or_not_its_claim_wai
     for (on_worker, is_warm) in [(false, false), (true, false), (true, true)] {
         for obstacle in [None, Some(claim), Some(db::LOCK_TABLE)] {
             let (test, proxy) = watched("SET lock_timeout = '5min'; SET statement_timeout = '7min'").await;
-            let (mut holder, mut worker) = (Conn::connect(&test.fixture.url).await.unwrap(), Worker::new(&test.pool));
+            let mut holder = Conn::connect(&test.fixture.url).await.unwrap();
+            let mut worker = Worker::new(&test.pool);
             if is_warm {
                 warm_up(&mut worker).await;
             }

@@ -77,7 +77,8 @@ fn p7_a_business_key_never_collides_with_a_message_id() {
     proptest!(cases(200), |([one, other] in near())| {
         runtime.block_on(async {
             sqlx::query("DELETE FROM processed_messages").execute(&pool).await.unwrap();
-            let (own, business) = (Parts(one), Parts(other));
+            let own = Parts(one);
+            let business = Parts(other);
             for (key, action) in [(&own, &business), (&business, &own)] {
                 let delivery = idem::Delivery::with_business_key("keys", key, action);
                 if let Claimed::Fresh(claim) = delivery.claim(&pool).await.unwrap() {

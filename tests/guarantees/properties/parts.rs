@@ -61,7 +61,9 @@ impl Tree {
             }
             Self::Id(id) => {
                 let digits = format!("{id:032x}");
-                let (a, b, c) = (&digits[..8], &digits[8..12], &digits[12..16]);
+                let a = &digits[..8];
+                let b = &digits[8..12];
+                let c = &digits[12..16];
                 vec![format!("{a}-{b}-{c}-{}-{}", &digits[16..20], &digits[20..])]
             }
             Self::Kafka(topic, partition, offset) => {

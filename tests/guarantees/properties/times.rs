@@ -53,7 +53,8 @@ proptest! {
     #[test]
     fn days_sort_in_the_same_order_as_their_timestamps(one in 0..LAST_SECOND, other in 0..LAST_SECOND) {
         let (one, other) = (one.min(other), one.max(other));
-        let (first, second) = (Day::of_unix(one).unwrap(), Day::of_unix(other).unwrap());
+        let first = Day::of_unix(one).unwrap();
+        let second = Day::of_unix(other).unwrap();
         prop_assert!(first <= second);
         prop_assert_eq!(first == second, first.to_string() == second.to_string());
         prop_assert!(first.to_string() <= second.to_string());

@@ -215,7 +215,8 @@ async fn p5_committing_a_rolled_back_outer_transaction_fails_even_after_a_cancel
 /// would then be new.
 #[tokio::test]
 async fn p12_migrate_does_not_shadow_an_existing_claims_table_with_a_new_one() {
-    let (front, test) = (Fixture::<Db>::new().await, Test::new(1).await);
+    let front = Fixture::<Db>::new().await;
+    let test = Test::new(1).await;
     let _ = on_connection(&test.pool, "evt-1", Body::Succeeds).await.unwrap();
     let behind = test.fixture.url.trim_start_matches("sqlite://");
     let behind = behind.split('?').next().unwrap();

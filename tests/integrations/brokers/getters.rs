@@ -120,10 +120,12 @@ pub(crate) async fn broker_metadata_of_a_message_survives_retries_and_dead_lette
     publish(&world, seconds).await;
 
     // Each message fails once, so that it comes again, and is then given up. So an equal one has been seen before.
-    let (seen, count) = (Arc::new(Mutex::new(Vec::new())), 1 + usize::from(kind == Kind::Kafka));
+    let seen = Arc::new(Mutex::new(Vec::new()));
+    let count = 1 + usize::from(kind == Kind::Kafka);
     let kept = Arc::clone(&seen);
     let handler = move |message: Message<Postgres>| {
-        let (mut kept, seen) = (kept.lock().unwrap(), Seen::of(&message));
+        let mut kept = kept.lock().unwrap();
+        let seen = Seen::of(&message);
         let is_known = kept.contains(&seen);
         kept.extend((!is_known).then_some(seen));
         let error = if is_known {

@@ -45,7 +45,8 @@ async fn the_test_settings_let_a_consumer_freeze_for_five_seconds_without_a_rede
 async fn offsets_are_not_committed_past_a_slow_record() {
     let mut world = World::new(Kind::Kafka).await;
     world.setup.window = 10;
-    let (mut first, mut messages) = (world.worker().await, in_one_partition(40));
+    let mut first = world.worker().await;
+    let mut messages = in_one_partition(40);
     messages[15].payload = sent("", Act::WaitInside).payload;
     world.publish(&messages).await;
     until("a commit up to the head", async || {
@@ -84,7 +85,8 @@ async fn offset_gaps_from_transaction_markers_do_not_stall_the_consumer() {
     let mut world = World::new(Kind::Kafka).await;
     world.setup.window = 4;
     world.declare().await;
-    let (messages, patience) = (in_one_partition(16), Duration::from_mins(1));
+    let messages = in_one_partition(16);
+    let patience = Duration::from_mins(1);
     let producer: FutureProducer = world
         .kafka()
         .config
@@ -107,7 +109,8 @@ async fn offset_gaps_from_transaction_markers_do_not_stall_the_consumer() {
 async fn a_paused_partition_resumes_after_a_rebalance() {
     let mut world = World::new(Kind::Kafka).await.crowded();
     world.setup.window = 1;
-    let (mut first, mut messages) = (world.worker().await, in_one_partition(24));
+    let mut first = world.worker().await;
+    let mut messages = in_one_partition(24);
     messages[0].payload = sent("", Act::WaitBefore).payload;
     for message in &mut messages[1..] {
         message.payload.resize(500_000, b' ');
@@ -154,7 +157,8 @@ async fn an_oversized_dead_letter_blocks_its_partition_until_it_can_be_stored() 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn doctor_reports_topic_retention_that_exceeds_the_handlers_redelivery_window() {
     let mut world = World::new(Kind::Kafka).await;
-    let (hour, day) = ("3600000", "86400000");
+    let hour = "3600000";
+    let day = "86400000";
     for (name, settings, expected) in [
         ("short", &[("retention.ms", hour), ("segment.ms", hour)][..], None),
         (

@@ -17,7 +17,8 @@ use crate::observed::recorder;
 use crate::stage::{Sent, World, effects, sent, until};
 
 async fn cluster_with(messages: &[Sent]) -> (World, MockCluster<'static, DefaultProducerContext>) {
-    let (mut world, cluster) = (World::new(Kind::Kafka).await, MockCluster::new(1).unwrap());
+    let mut world = World::new(Kind::Kafka).await;
+    let cluster = MockCluster::new(1).unwrap();
     cluster.create_topic(&world.setup.name, 1, 1).unwrap();
     world.setup.broker = cluster.bootstrap_servers();
     let mut config = world.kafka().config.clone();

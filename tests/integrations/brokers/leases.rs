@@ -14,7 +14,8 @@ use crate::stage::{Sent, World, effects, ids, many, sent};
 pub(crate) async fn messages_held_longer_than_the_ack_deadline_are_not_redelivered(mut world: World) {
     world.setup.limit = 1;
     // More than fit into one request to SQS.
-    let (mut first, messages) = (world.worker().await, many("m", 12, Act::WaitInside));
+    let mut first = world.worker().await;
+    let messages = many("m", 12, Act::WaitInside);
     world.publish(&messages).await;
     first.until_health("unsettled: 12,").await;
     tokio::time::sleep(world.setup.session * 5 / 4).await;
@@ -30,7 +31,8 @@ pub(crate) async fn messages_held_longer_than_the_ack_deadline_are_not_redeliver
 /// No lease runs out during this test. On SQS, the delay is beyond the ceiling.
 pub(crate) async fn shutdown_returns_unfinished_messages_at_once_but_keeps_a_failed_messages_delay(mut world: World) {
     (world.setup.session, world.setup.window, world.setup.limit) = (Duration::from_hours(24), 2, 1);
-    let (mut first, messages) = (world.worker().await, many("m", 2, Act::WaitInside));
+    let mut first = world.worker().await;
+    let messages = many("m", 2, Act::WaitInside);
     world.publish(&[sent("later", Act::Tomorrow)]).await;
     first.until_said("failed later", 1).await;
     world.publish(&messages).await;
@@ -61,7 +63,8 @@ pub(crate) async fn p15_a_failing_message_gets_all_its_attempts_even_if_the_brok
 pub(crate) async fn messages_of_one_key_stay_in_order_after_a_consumer_crash(world: World) {
     let mut world = world.hasty();
     (world.setup.is_ordered, world.setup.window) = (true, 4);
-    let (mut first, messages) = (world.worker().await, of_one_key());
+    let mut first = world.worker().await;
+    let messages = of_one_key();
     world.publish(&messages).await;
     first.until_health("unsettled: 4,").await;
     first.kill().await;

@@ -24,7 +24,8 @@ use crate::stage::{Broker, Nats, Sent, World, effects, ids, many, sent};
 async fn an_ordered_standby_consumer_takes_over_only_after_the_active_one_dies() {
     let mut world = World::new(Kind::Nats).await.crowded();
     (world.setup.is_ordered, world.setup.window) = (true, 4);
-    let (mut first, messages) = (world.worker().await, of_one_key());
+    let mut first = world.worker().await;
+    let messages = of_one_key();
     world.publish(&messages).await;
     first.until_health("unsettled: 4,").await;
     // With its window full, the first one asks for nothing.
@@ -56,7 +57,8 @@ async fn a_message_that_exceeds_max_deliver_is_reported() {
 async fn a_dead_letter_is_republished_whatever_its_headers_and_size() {
     let mut world = World::new(Kind::Nats).await;
     world.setup.copies_letters = true;
-    let (mut worker, nats) = (world.worker().await, nats(&world));
+    let mut worker = world.worker().await;
+    let nats = nats(&world);
     let terminated = nats.client.subscribe("$JS.EVENT.ADVISORY.CONSUMER.MSG_TERMINATED.>");
     let mut terminated = terminated.await.unwrap();
     let mut headers = HeaderMap::new();
@@ -89,7 +91,8 @@ async fn ids_derived_from_the_stream_sequence_stay_unique_after_the_stream_is_re
         ran.await.unwrap();
         nats(&world).context.delete_stream(&world.setup.name).await.unwrap();
     }
-    let (found, place) = (effects(&world.pool).await, format!("{}/1/", world.setup.name));
+    let found = effects(&world.pool).await;
+    let place = format!("{}/1/", world.setup.name);
     assert!(found[0] == "own" && found[1].starts_with(&place), "{found:?}");
 }
 
@@ -113,7 +116,8 @@ async fn a_dead_letter_subject_that_the_consumer_itself_reads_is_refused() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_consumer_recovers_from_a_deleted_durable_and_a_server_restart() {
     let mut world = World::new(Kind::Nats).await.hasty();
-    let (mut worker, messages) = (world.worker().await, many("m", 10, Act::Pay));
+    let mut worker = world.worker().await;
+    let messages = many("m", 10, Act::Pay);
     let context = &nats(&world).context;
     let deleted = context.delete_consumer_from_stream("billing", &world.setup.name);
     deleted.await.unwrap();
@@ -147,7 +151,8 @@ async fn an_existing_durables_settings_are_used_unless_they_would_lose_messages(
         ..consumer::Config::default()
     };
     create(&world, stream::Config::default(), strict).await;
-    let (mut worker, messages) = (world.worker().await, many("m", 10, Act::WaitInside));
+    let mut worker = world.worker().await;
+    let messages = many("m", 10, Act::WaitInside);
     world.publish(&messages).await;
     worker.until_health("unsettled: 3,").await;
     worker.tell("go").await;
@@ -208,7 +213,8 @@ fn nats(world: &World) -> &Nats {
 
 /// Replaces the stream and its consumer.
 async fn create(world: &World, mut stream: stream::Config, mut consumer: consumer::Config) {
-    let (context, name) = (&nats(world).context, &world.setup.name);
+    let context = &nats(world).context;
+    let name = &world.setup.name;
     context.delete_stream(name).await.ok();
     (stream.name, stream.subjects) = (name.clone(), vec![format!("{name}.>")]);
     consumer.durable_name = Some("billing".to_owned());

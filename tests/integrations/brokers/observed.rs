@@ -19,7 +19,9 @@ pub(crate) fn recorder() -> PrometheusRecorder {
 #[tokio::test]
 async fn a_handler_outage_pauses_the_consumer_and_shows_in_its_metrics() {
     let (_database, pool) = database().await;
-    let (broker, recorder, calls) = (InMemory::new(), recorder(), Arc::new(AtomicUsize::new(0)));
+    let broker = InMemory::new();
+    let recorder = recorder();
+    let calls = Arc::new(AtomicUsize::new(0));
     let _recorder = metrics::set_default_local_recorder(&recorder);
     tracing::subscriber::set_global_default(tracing_subscriber::registry()).unwrap();
     (0..5).for_each(|_| broker.publish("m", ""));

@@ -6,8 +6,10 @@ use idem_consume_tests::{Act, Kind};
 use crate::stage::{Broker, Worker, World, ids, many, setting};
 
 pub(crate) async fn measures_the_rate_and_processor_time_against_a_hand_written_loop(world: World) {
-    let (kind, mut unused) = (world.setup.kind, Some(world));
-    let (mut rates, mut costs) = (Vec::new(), Vec::new());
+    let kind = world.setup.kind;
+    let mut unused = Some(world);
+    let mut rates = Vec::new();
+    let mut costs = Vec::new();
     for pair in 0..setting("IDEM_PAIRS", 1) {
         let mut runs = [(0.0, 0.0); 2];
         for is_by_hand in [pair % 2 == 1, pair % 2 == 0] {

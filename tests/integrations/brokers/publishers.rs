@@ -59,7 +59,8 @@ impl World {
     }
 
     pub(crate) async fn store(&self, events: impl IntoIterator<Item = Event>) -> Vec<EventId> {
-        let (mut transaction, mut ids) = (self.pool.begin().await.unwrap(), Vec::new());
+        let mut transaction = self.pool.begin().await.unwrap();
+        let mut ids = Vec::new();
         for event in events {
             ids.push(idem::publish(&mut transaction, event).await.unwrap());
         }
@@ -70,7 +71,8 @@ impl World {
     /// The event as a publisher gets it. It does not stay in the outbox.
     pub(crate) async fn outgoing(&self, event: Event) -> Outgoing {
         self.store([event]).await;
-        let (outbox, all) = (Outbox::new(&self.pool), Filter::all());
+        let outbox = Outbox::new(&self.pool);
+        let all = Filter::all();
         let entry = outbox.list(&all, 1).await.unwrap().remove(0);
         assert_eq!(outbox.discard(&all).await.unwrap(), 1);
         entry.event
@@ -95,7 +97,8 @@ impl World {
 
 /// Relays until only dead letters are left.
 async fn flush(world: &World, relay: Relay<Postgres, impl Publisher>) {
-    let (outbox, dead) = (Outbox::new(&world.pool), Filter::all().state(State::Dead));
+    let outbox = Outbox::new(&world.pool);
+    let dead = Filter::all().state(State::Dead);
     until("the relay", async || {
         relay.flush().await.unwrap();
         outbox.count(&Filter::all()).await.unwrap() == outbox.count(&dead).await.unwrap()

@@ -43,9 +43,11 @@ impl Watched {
             handled: Arc::default(),
             is_open: watch::Sender::new(true),
         };
-        let (handled, is_open) = (Arc::clone(&watched.handled), watched.is_open.subscribe());
+        let handled = Arc::clone(&watched.handled);
+        let is_open = watched.is_open.subscribe();
         let closure = move |message: Message<Postgres>| {
-            let (handled, mut is_open) = (Arc::clone(&handled), is_open.clone());
+            let handled = Arc::clone(&handled);
+            let mut is_open = is_open.clone();
             async move {
                 is_open.wait_for(|is_open| *is_open).await?;
                 if message.payload() == b"once more" && message.delivery_count() == 1 {
@@ -56,7 +58,8 @@ impl Watched {
                 if message.payload() == b"tomorrow" {
                     return Err(Marked::transient("closed").retry_after(Duration::from_hours(24)).into());
                 }
-                let (id, headers) = (message.id().to_owned(), message.headers().to_vec());
+                let id = message.id().to_owned();
+                let headers = message.headers().to_vec();
                 handled.lock().unwrap().push(Handled { id, headers });
                 anyhow::Ok(())
             }
@@ -73,7 +76,8 @@ impl Watched {
 
     /// In the order in which they were first handled.
     fn ids(&self) -> Vec<String> {
-        let (handled, mut seen) = (self.handled.lock().unwrap(), std::collections::HashSet::new());
+        let handled = self.handled.lock().unwrap();
+        let mut seen = std::collections::HashSet::new();
         let ids = handled.iter().map(|it| it.id.clone());
         ids.filter(|id| seen.insert(id.clone())).collect()
     }
@@ -97,7 +101,9 @@ fn text(text: &str) -> AMQPValue {
 async fn a_delayed_retry_waits_in_a_broker_queue_and_keeps_its_attempt_count() {
     let mut world = World::new(Kind::Rabbit).await;
     world.setup.window = 1;
-    let (mut worker, name, channel) = (world.worker().await, world.setup.name.as_str(), &world.rabbit().channel);
+    let mut worker = world.worker().await;
+    let name = world.setup.name.as_str();
+    let channel = &world.rabbit().channel;
     let mut headers = FieldTable::default();
     headers.insert("tenant".into(), AMQPValue::LongString("acme".into()));
     headers.insert(
@@ -111,7 +117,8 @@ async fn a_delayed_retry_waits_in_a_broker_queue_and_keeps_its_attempt_count() {
     let properties = BasicProperties::default()
         .with_message_id("later".into())
         .with_headers(headers);
-    let (options, payload) = (BasicPublishOptions::default(), sent("", Act::Tomorrow).payload);
+    let options = BasicPublishOptions::default();
+    let payload = sent("", Act::Tomorrow).payload;
     let published = channel
         .basic_publish("".into(), name.into(), options, &payload, properties)
         .await;
@@ -145,7 +152,8 @@ async fn a_delayed_retry_waits_in_a_broker_queue_and_keeps_its_attempt_count() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_retry_waits_in_the_process_if_the_delay_queue_is_missing() {
     let world = World::new(Kind::Rabbit).await;
-    let (worker, messages) = (world.worker().await, [sent("flaky", Act::Flaky)]);
+    let worker = world.worker().await;
+    let messages = [sent("flaky", Act::Flaky)];
     world.rabbit().delete(".wait.short").await;
     world.publish(&messages).await;
     world.until_counts(1, 0).await;
@@ -183,7 +191,8 @@ async fn a_hung_dead_letter_publish_times_out_without_blocking_other_messages() 
     const LETTERS: usize = 30;
     let mut world = World::new(Kind::Rabbit).await;
     (world.setup.limit, world.setup.copies_letters) = (1, true);
-    let (mut worker, good) = (world.worker().await, [sent("good", Act::Pay)]);
+    let mut worker = world.worker().await;
+    let good = [sent("good", Act::Pay)];
     let ignored = || world.to_broker.ignored.lock().unwrap();
     ignored().takes_new = true;
     world.publish(&many("bad", LETTERS, Act::Refuse)).await;

@@ -17,7 +17,8 @@ use crate::stage::{Broker, Redis, Sent, World, effects, ids, many, sent, until};
 async fn messages_of_one_key_stay_in_order_across_two_consumer_processes() {
     let mut world = World::new(Kind::Redis).await;
     (world.setup.is_ordered, world.setup.window) = (true, 4);
-    let (mut first, messages) = (world.worker().await, of_one_key());
+    let mut first = world.worker().await;
+    let messages = of_one_key();
     world.publish(&messages).await;
     first.until_health("unsettled: 4,").await;
     let mut second = world.worker().await;
@@ -34,11 +35,10 @@ async fn messages_of_one_key_stay_in_order_across_two_consumer_processes() {
 async fn a_trimmed_pending_entry_is_reported_as_lost_only_if_its_consumer_died() {
     let mut world = World::new(Kind::Redis).await.crowded();
     (world.setup.limit, world.setup.window) = (1, 2);
-    let (redis, name) = (redis(&world), &world.setup.name);
-    let (mut first, kept) = (
-        world.worker().await,
-        [sent("slow", Act::WaitInside), sent("flaky", Act::Flaky)],
-    );
+    let redis = redis(&world);
+    let name = &world.setup.name;
+    let mut first = world.worker().await;
+    let kept = [sent("slow", Act::WaitInside), sent("flaky", Act::Flaky)];
     world.publish(&kept[..1]).await;
     first.until_said("inside ", 1).await;
     world.publish(&kept[1..]).await;
@@ -68,7 +68,9 @@ async fn a_trimmed_pending_entry_is_reported_as_lost_only_if_its_consumer_died()
 async fn a_consumer_does_not_take_back_an_entry_claimed_by_another_program() {
     let mut world = World::new(Kind::Redis).await.hasty();
     world.setup.window = 1;
-    let (redis, name, mut worker) = (redis(&world), &world.setup.name, world.worker().await);
+    let redis = redis(&world);
+    let name = &world.setup.name;
+    let mut worker = world.worker().await;
     let pending = || {
         redis
             .ask::<StreamPendingCountReply>("XPENDING", (name, "billing", "-", "+", 1))
@@ -132,7 +134,8 @@ async fn a_consumer_processes_every_entry_despite_a_server_restart() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn doctor_reports_a_trimmed_stream_and_server_settings_that_lose_entries() {
     let world = World::new(Kind::Redis).await;
-    let (redis, name) = (redis(&world), &world.setup.name);
+    let redis = redis(&world);
+    let name = &world.setup.name;
     let daily = || world.setup.redis().trimmed_after(Duration::from_hours(24));
     world.declare().await;
     assert_findings(world.setup.redis(), &[(Error, "forever")]).await;

@@ -13,7 +13,8 @@ pub(crate) async fn no_message_is_lost_doubled_or_stuck_under_injected_faults(wo
     let world = world.crowded();
     let count = usize::try_from(setting("IDEM_MESSAGES", 1500)).unwrap();
     let mut random = fastrand::Rng::with_seed(setting("IDEM_SEED", 1));
-    let (mut messages, mut bad) = (many("m", count, Act::Pay), Vec::new());
+    let mut messages = many("m", count, Act::Pay);
+    let mut bad = Vec::new();
     for _ in 0..=count / 2000 {
         messages[random.usize(..count)].payload = sent("", Act::Stumble).payload;
         bad.push(sent(&format!("bad{}", bad.len()), Act::Refuse));
@@ -26,7 +27,8 @@ pub(crate) async fn no_message_is_lost_doubled_or_stuck_under_injected_faults(wo
     world.publish(&bad).await;
     world.publish(&messages).await;
 
-    let (start, faults) = (Instant::now(), HARMS.len().max(count / 2000));
+    let start = Instant::now();
+    let faults = HARMS.len().max(count / 2000);
     let mut workers: Vec<_> = (0..WORKERS).map(|_| Worker::start(&world.setup)).collect();
     let mut gone = Vec::new();
     for (fault, harm) in HARMS.iter().cycle().take(faults).enumerate() {

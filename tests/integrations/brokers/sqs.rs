@@ -62,7 +62,8 @@ async fn a_fifo_group_keeps_its_order_when_messages_return_by_visibility_timeout
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_failed_delete_in_a_batch_does_not_affect_the_other_acknowledgements() {
     let world = World::new(Kind::Sqs).await;
-    let (mut worker, messages) = (world.worker().await, many("m", 4, Act::WaitAfter));
+    let mut worker = world.worker().await;
+    let messages = many("m", 4, Act::WaitAfter);
     world.publish(&messages[..1]).await;
     worker.until_said("done ", 1).await;
     let purge = sqs(&world).client.purge_queue().queue_url(&world.setup.name);

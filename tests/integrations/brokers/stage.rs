@@ -88,7 +88,8 @@ pub(crate) fn ids(messages: &[Sent]) -> Vec<String> {
 impl World {
     pub(crate) async fn new(kind: Kind) -> Self {
         let (database, pool) = database().await;
-        let (to_database, name) = (Line::to(&database.url).await, database.name().to_owned());
+        let to_database = Line::to(&database.url).await;
+        let name = database.name().to_owned();
         let (broker, to_broker, address) = match kind {
             Kind::Rabbit => {
                 let line = Line::to(&Rabbit::url()).await;

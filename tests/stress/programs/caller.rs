@@ -238,7 +238,8 @@ impl Run<'_> {
         delivery: &Delivery,
         outer: usize,
     ) -> Result<(), Fail> {
-        let (message, body) = (delivery.message, &delivery.body);
+        let message = delivery.message;
+        let body = &delivery.body;
         let key = self.key(message);
         let call = Call {
             run: self,

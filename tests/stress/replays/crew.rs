@@ -73,7 +73,8 @@ impl Crew {
 
     /// Harms whichever worker is replaying, often several in a row on the same letter.
     pub(crate) async fn harm_until(&mut self, is_over: &Cell<bool>) {
-        let (mut gap, mut random) = (0, fastrand::Rng::with_seed(1));
+        let mut gap = 0;
+        let mut random = fastrand::Rng::with_seed(1);
         while !is_over.get() {
             let Ok(Some((place, letter))) = timeout(LEASE, self.starts.recv()).await else {
                 continue;
@@ -121,10 +122,8 @@ impl Crew {
             .kill_on_drop(true)
             .spawn()
             .unwrap();
-        let (mut lines, sender) = (
-            BufReader::new(child.stdout.take().unwrap()).lines(),
-            self.sender.clone(),
-        );
+        let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+        let sender = self.sender.clone();
         tokio::spawn(async move {
             while let Ok(Some(line)) = lines.next_line().await {
                 if let Some((_, letter)) = line.split_once("replaying ") {

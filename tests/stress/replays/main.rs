@@ -50,7 +50,8 @@ async fn interrupted_dead_letter_replays_take_effect_once_on_sqlite() {
 
 async fn run<DB: Db>(test: &'static str) {
     crew::work_if_asked::<DB>().await;
-    let (fixture, began) = (Fixture::<DB>::new().await, Instant::now());
+    let fixture = Fixture::<DB>::new().await;
+    let began = Instant::now();
     let pool = fixture.pool(6).await;
     database::create(&pool).await;
     let mut letters = 0..std::env::var("IDEM_REPLAYS").map_or(FEW, |number| number.parse().unwrap());
@@ -77,7 +78,8 @@ async fn run<DB: Db>(test: &'static str) {
             ("late copies answered Duplicate", traffic.duplicates.get()),
             ("new messages", traffic.fresh.get()),
         ];
-        let (again, time) = (traffic.marked_again.get(), began.elapsed());
+        let again = traffic.marked_again.get();
+        let time = began.elapsed();
         println!("{test}: {required:?}, {again} marked again, after {time:.0?}");
         database::assert_applied_once(&pool, -traffic.fresh.get()..letters.end).await;
         if required.iter().all(|(_, count)| *count > 0) {

@@ -104,7 +104,8 @@ impl<DB: Db> Traffic<DB> {
     /// Marks the letters again that were interrupted three times in a row. No other replay may fail.
     async fn operate(&self) {
         let dead = Filter::all().consumer(CONSUMER).state(State::Dead);
-        let (mut oldest, mut since) = (0, Instant::now());
+        let mut oldest = 0;
+        let mut since = Instant::now();
         while let [id] = DB::numbers(&self.pool, "SELECT id FROM idem_dead_letters ORDER BY id LIMIT 1").await[..] {
             if id != oldest {
                 (oldest, since) = (id, Instant::now());

@@ -50,7 +50,8 @@ async fn until_active(prometheus: &Prometheus, expected: &[&str]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p20_a_problem_from_before_the_first_scrape_still_raises_its_alert() {
-    let (database, nats) = (Fixture::<sqlx::Postgres>::new().await, MessageServer::nats());
+    let database = Fixture::<sqlx::Postgres>::new().await;
+    let nats = MessageServer::nats();
     let pool = database.pool(2).await;
     let refuse = "ALTER TABLE receipts ADD CHECK (false)";
     for statements in [&TABLES.replace("public.", ""), PROVIDER, refuse] {

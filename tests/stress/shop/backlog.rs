@@ -78,7 +78,9 @@ impl Turn {
     }
 
     fn consumer(&self, way: Way) -> Consumer {
-        let (name, queue, id) = (format!("{way:?}"), &self.queue, Id::Field("/0"));
+        let name = format!("{way:?}");
+        let queue = &self.queue;
+        let id = Id::Field("/0");
         if self.url.starts_with("amqp") {
             Consumer::new(name, rabbitmq::Queue::new(&self.url, queue).declare(), id)
         } else {
@@ -125,12 +127,14 @@ impl Turn {
         if self.url.starts_with("amqp") {
             let (_connection, channel) = self.channel().await?;
             channel.basic_qos(PREFETCH, BasicQosOptions::default()).await?;
-            let (queue, options) = (self.queue.as_str().into(), BasicConsumeOptions::default());
+            let queue = self.queue.as_str().into();
+            let options = BasicConsumeOptions::default();
             let mut deliveries = channel
                 .basic_consume(queue, "".into(), options, FieldTable::default())
                 .await?;
             while let Some(delivery) = deliveries.next().await.transpose()? {
-                let (turn, permit) = (Arc::clone(self), Arc::clone(&permits).acquire_owned().await?);
+                let turn = Arc::clone(self);
+                let permit = Arc::clone(&permits).acquire_owned().await?;
                 tokio::spawn(async move {
                     turn.one_by_hand(&delivery.data).await.unwrap();
                     drop(permit);
@@ -142,7 +146,8 @@ impl Turn {
             let consumer: PullConsumer = context.get_consumer_from_stream(&self.queue, &self.queue).await?;
             let mut messages = consumer.messages().await?;
             while let Some(message) = messages.next().await.transpose()? {
-                let (turn, permit) = (Arc::clone(self), Arc::clone(&permits).acquire_owned().await?);
+                let turn = Arc::clone(self);
+                let permit = Arc::clone(&permits).acquire_owned().await?;
                 tokio::spawn(async move {
                     turn.one_by_hand(&message.payload).await.unwrap();
                     drop(permit);
@@ -180,11 +185,9 @@ impl Turn {
                 .confirm_select(lapin::options::ConfirmSelectOptions::default())
                 .await?;
             for number in 0..self.messages {
-                let (queue, options, payload) = (
-                    self.queue.as_str().into(),
-                    BasicPublishOptions::default(),
-                    payload(number).await,
-                );
+                let queue = self.queue.as_str().into();
+                let options = BasicPublishOptions::default();
+                let payload = payload(number).await;
                 channel
                     .basic_publish("".into(), queue, options, &payload, lapin::BasicProperties::default())
                     .await?;
@@ -259,7 +262,8 @@ async fn turn(pool: &PgPool, url: &str, (way, messages): (Way, usize), produced:
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a measurement"]
 async fn measures_rate_memory_and_latency_from_a_broker_to_postgres() {
-    let (fixture, nats) = (Fixture::<Postgres>::new().await, MessageServer::nats());
+    let fixture = Fixture::<Postgres>::new().await;
+    let nats = MessageServer::nats();
     let pool = fixture.pool(CONNECTIONS).await;
     idem::DeadLetters::new(&pool).migrate().await.unwrap();
     let accounts = "CREATE TABLE accounts (id int PRIMARY KEY, credits bigint NOT NULL); \
@@ -267,7 +271,8 @@ async fn measures_rate_memory_and_latency_from_a_broker_to_postgres() {
     sqlx::raw_sql(accounts).execute(&pool).await.unwrap();
     let amqp = std::env::var("IDEM_TEST_AMQP").unwrap();
     for (broker, url) in [("NATS", nats.url()), ("RabbitMQ", &amqp)] {
-        let (mut rounds, mut order) = (Vec::new(), [0, 1, 2, 3]);
+        let mut rounds = Vec::new();
+        let mut order = [0, 1, 2, 3];
         for _ in 0..setting("IDEM_BENCH_ROUNDS", 15) {
             let mut round = [[0.0; 4]; 4];
             order.rotate_left(1);

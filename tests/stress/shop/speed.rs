@@ -26,7 +26,8 @@ async fn book(tx: &mut PgConnection, MessageId(id): MessageId, Json(text): Json<
 
 /// The seconds that a backlog takes, once the consumer has started.
 async fn turn(pool: &PgPool, round: usize, is_service: bool) -> f64 {
-    let (broker, mut seconds) = (InMemory::new(), 0.0);
+    let broker = InMemory::new();
+    let mut seconds = 0.0;
     let consumer = Consumer::new("speed", broker.clone(), Id::Producer);
     let control = consumer.control();
     let backlog = async {
@@ -56,10 +57,8 @@ async fn measures_the_rate_of_a_service_against_a_plain_consumer() {
     let ((_database, pool), mut ratios) = (database().await, Vec::new());
     for round in 0..ROUNDS {
         let service_is_first = round % 2 == 0;
-        let (first, second) = (
-            turn(&pool, round, service_is_first).await,
-            turn(&pool, round, !service_is_first).await,
-        );
+        let first = turn(&pool, round, service_is_first).await;
+        let second = turn(&pool, round, !service_is_first).await;
         ratios.push(if service_is_first {
             second / first
         } else {
@@ -68,6 +67,8 @@ async fn measures_the_rate_of_a_service_against_a_plain_consumer() {
     }
     assert_eq!(idem_tests::consuming::effects(&pool).await.len(), 2 * ROUNDS * MESSAGES);
     ratios.sort_by(f64::total_cmp);
-    let (median, least, most) = (ratios[ROUNDS / 2], ratios[0], ratios[ROUNDS - 1]);
+    let median = ratios[ROUNDS / 2];
+    let least = ratios[0];
+    let most = ratios[ROUNDS - 1];
     println!("the service runs at {median:.2} ({least:.2} to {most:.2}) times the consumer's rate");
 }

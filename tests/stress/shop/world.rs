@@ -151,14 +151,10 @@ pub(crate) async fn soak(mut world: World, faults: &[Fault<'_>]) {
 
 impl World {
     pub(crate) async fn start(broker: Broker, program: Program) -> Self {
-        let (server, provider) = (
-            Postgres::start(Settings::default()),
-            Fixture::<sqlx::Postgres>::new().await,
-        );
-        let (pool, books) = (
-            PgPool::connect(&server.url("postgres")).await.unwrap(),
-            provider.pool(1).await,
-        );
+        let server = Postgres::start(Settings::default());
+        let provider = Fixture::<sqlx::Postgres>::new().await;
+        let pool = PgPool::connect(&server.url("postgres")).await.unwrap();
+        let books = provider.pool(1).await;
         sqlx::raw_sql(TABLES).execute(&pool).await.unwrap();
         sqlx::raw_sql(PROVIDER).execute(&books).await.unwrap();
         let mut world = Self {
@@ -229,10 +225,8 @@ impl World {
     }
 
     async fn inject(&mut self, fault: Fault<'_>) {
-        let (victim, time) = (
-            self.random.usize(..3),
-            Duration::from_millis(self.random.u64(1000..6000)),
-        );
+        let victim = self.random.usize(..3);
+        let time = Duration::from_millis(self.random.u64(1000..6000));
         match fault {
             // With an order, only one process consumes at a time. Two victims are likely to include it.
             Fault::Kill | Fault::Stop => {

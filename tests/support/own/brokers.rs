@@ -43,7 +43,8 @@ impl MessageServer {
     }
 
     fn nats_with(settings: &str) -> Self {
-        let (program, port) = (packaged("nats-server"), free_port().to_string());
+        let program = packaged("nats-server");
+        let port = free_port().to_string();
         let words = [&program, "-a", "127.0.0.1", "-p", &port, "-js", "-sd"];
         let mut server = Self::new(format!("nats://127.0.0.1:{port}"), &words, "Server is ready");
         server.words.push(server.home.join("data"));
@@ -64,7 +65,8 @@ impl MessageServer {
     /// Like [`redis`](Self::redis), with more arguments.
     #[must_use]
     pub fn redis_with(arguments: &[&str]) -> Self {
-        let (program, port) = (redis_program(), free_port().to_string());
+        let program = redis_program();
+        let port = free_port().to_string();
         let words = [&program, "--bind", "127.0.0.1", "--port", &port, "--save", ""];
         let mut server = Self::new(format!("redis://127.0.0.1:{port}"), &words, "Ready to accept");
         let more = ["--appendonly", "yes", "--dir", &server.home.join("")];
@@ -95,7 +97,8 @@ impl MessageServer {
     /// Starts Mosquitto, which forgets its sessions when it is killed. Its URL is `HOST:PORT`.
     #[must_use]
     pub fn mosquitto() -> Self {
-        let (program, port) = (packaged("mosquitto"), free_port());
+        let program = packaged("mosquitto");
+        let port = free_port();
         let mut server = Self::new(format!("127.0.0.1:{port}"), &[&program, "-c"], " running");
         let settings = format!("listener {port} 127.0.0.1\n{}", include_str!("mosquitto.conf"));
         std::fs::write(server.path("mosquitto.conf"), settings).unwrap();

@@ -21,7 +21,8 @@ struct Node {
 impl MySqlGroup {
     /// Returns when both nodes are online. The first one is the primary.
     pub async fn start() -> Self {
-        let (name, ports) = (uuid::Uuid::new_v4(), [free_port(), free_port()]);
+        let name = uuid::Uuid::new_v4();
+        let ports = [free_port(), free_port()];
         let seeds = ports.map(|port| format!("127.0.0.1:{port}")).join(",");
         let group = Self {
             nodes: ports.map(|port| Node::start(port, &name.to_string(), &seeds)),
@@ -67,7 +68,8 @@ impl Node {
     fn start(port: u16, group: &str, seeds: &str) -> Self {
         let programs =
             std::env::var("IDEM_TEST_MYSQL_BIN").expect("MySQL is missing: run `./test.sh --servers=newest`");
-        let (mysqld, settings) = (format!("{programs}/mysqld"), Settings::default());
+        let mysqld = format!("{programs}/mysqld");
+        let settings = Settings::default();
         let home = Home::new(&settings, "mysql");
         let data = format!("--datadir={}", home.join("data"));
         home.run(&mysqld, &["--no-defaults", "--initialize-insecure", &data]);

@@ -15,7 +15,8 @@ on_each_database! {
 }
 
 fn request(address: &str, line: &str, token: &str) -> String {
-    let (mut stream, mut answer) = (TcpStream::connect(address).unwrap(), String::new());
+    let mut stream = TcpStream::connect(address).unwrap();
+    let mut answer = String::new();
     let headers = format!("host: {address}\r\nauthorization: Bearer {token}\r\nconnection: close");
     stream
         .write_all(format!("{line} HTTP/1.1\r\n{headers}\r\n\r\n").as_bytes())

@@ -37,7 +37,8 @@ impl Db {
 async fn settling_an_uncertain_external_call_marks_its_dead_letter_for_replay(db: Db) {
     let db = db.with_letters();
     has(&db.line("effects list").done(), &["no effects"]);
-    let (key, stranded) = (db.charge("evt-1", None).await, db.charge("evt-2", Some("ch_2")).await);
+    let key = db.charge("evt-1", None).await;
+    let stranded = db.charge("evt-2", Some("ch_2")).await;
     db.give_up(Delivery::of("billing", "evt-1"), "uncertain").await;
     has(
         &db.line("effects list").done(),
@@ -70,7 +71,8 @@ async fn settling_an_uncertain_external_call_marks_its_dead_letter_for_replay(db
 
 async fn settle_refuses_an_outcome_that_the_external_calls_status_does_not_allow(db: Db) {
     let db = db.with_letters();
-    let (uncertain, stranded) = (db.charge("evt-1", None).await, db.charge("evt-2", Some("ch_2")).await);
+    let uncertain = db.charge("evt-1", None).await;
+    let stranded = db.charge("evt-2", Some("ch_2")).await;
     let settle = |key: &str, options: &str| db.line(&format!("effects settle {key} --yes {options}"));
     settle("ch_2", "--undone").fails(2, &["26 letters and digits"]);
     settle(&uncertain, "--done ch_1").fails(2, &["not JSON"]);

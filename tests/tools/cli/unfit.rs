@@ -171,7 +171,8 @@ fn both(first: &Db, second: &Db) -> String {
 
 #[tokio::test]
 async fn every_command_refuses_a_search_path_with_two_claims_tables() {
-    let (first, second) = (Db::postgres().await.migrated(), Db::postgres().await.migrated());
+    let first = Db::postgres().await.migrated();
+    let second = Db::postgres().await.migrated();
     let url = both(&first, &second);
     for command in [
         &["status"],
@@ -187,7 +188,8 @@ async fn every_command_refuses_a_search_path_with_two_claims_tables() {
 /// The table may be in a later schema than the claims.
 #[tokio::test]
 async fn prune_needs_exactly_one_archive_table_on_the_search_path() {
-    let (first, second) = (Db::postgres().await.migrated(), Db::postgres().await);
+    let first = Db::postgres().await.migrated();
+    let second = Db::postgres().await;
     let url = both(&first, &second);
     let prune = [PRUNE, &["--archive-table", "--url", &url]].concat();
     second.sql(idem::sql::POSTGRES_ARCHIVE).await;

@@ -57,7 +57,8 @@ pub(crate) async fn start() -> (Store<Db>, Balancer) {
 
 async fn serve(url: &str) {
     let pool = PoolOptions::<Db>::new().max_connections(5).connect(url).await.unwrap();
-    let (broker, hour) = (InMemory::new(), Duration::from_hours(1));
+    let broker = InMemory::new();
+    let hour = Duration::from_hours(1);
     if std::env::var(balancer::NUMBER).unwrap() == "0" {
         broker.publish_to("reserve", "from-the-broker", &[], "\"order-1\"");
     }
@@ -90,7 +91,8 @@ async fn serve(url: &str) {
 
 /// Sends a message for each of these numbers, with the id `TOPIC-NUMBER`.
 pub(crate) async fn send(store: &Store<Db>, (inbox, topic): (&str, &str), numbers: std::ops::Range<u32>) {
-    let (inbox, mut tx) = (Inbox::new(&store.pool, inbox), store.pool.begin().await.unwrap());
+    let inbox = Inbox::new(&store.pool, inbox);
+    let mut tx = store.pool.begin().await.unwrap();
     for number in numbers {
         let event = Event::new(topic, &format!("order-{number}"));
         inbox.send(&mut tx, &format!("{topic}-{number}"), event).await.unwrap();

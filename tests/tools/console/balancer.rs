@@ -32,7 +32,8 @@ impl Balancer {
     /// Runs the calling test again in three processes, where it has to serve, and to print its admin address.
     pub(crate) async fn start(url: &str) -> Self {
         let test = std::thread::current().name().unwrap().to_owned();
-        let (mut replicas, mut addresses) = (Vec::new(), Vec::new());
+        let mut replicas = Vec::new();
+        let mut addresses = Vec::new();
         for number in ["0", "1", "2"] {
             let mut command = Command::new(std::env::current_exe().unwrap());
             command
@@ -46,7 +47,8 @@ impl Balancer {
             }));
             replicas.push(replica);
         }
-        let (addresses, turn) = (Arc::new(addresses), Arc::new(AtomicUsize::new(0)));
+        let addresses = Arc::new(addresses);
+        let turn = Arc::new(AtomicUsize::new(0));
         let proxy = move |request: Request| {
             let address = addresses[turn.fetch_add(1, Ordering::Relaxed) % addresses.len()].clone();
             async move { forward(request, &address).await.into_response() }

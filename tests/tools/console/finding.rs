@@ -123,7 +123,8 @@ async fn gzip_and_crlf_payloads_keep_their_encoding_when_corrected_as_text() {
     correct(1, "%7B").await.has(422, &["not valid JSON"]);
     correct(1, "[12]").await.has(303, &[]);
     correct(2, "id,cents%0D%0A7,12%0D%0A").await.has(303, &[]);
-    let (first, mut inflated) = (store.letters.show(1).await.unwrap().unwrap(), String::new());
+    let first = store.letters.show(1).await.unwrap().unwrap();
+    let mut inflated = String::new();
     flate2::read::GzDecoder::new(first.received.payload())
         .read_to_string(&mut inflated)
         .unwrap();
@@ -198,7 +199,8 @@ async fn a_read_only_console_needs_only_select_privileges() {
     store.give_up("a", b"{}", "no account").await;
     store.publish([event("orders", "a", "{}")]).await;
     store.idem("dead replay 1").done();
-    let (url, schema) = (store.url(), store.name());
+    let url = store.url();
+    let schema = store.name();
     let user = format!("ro_{}", &schema[5..21]);
     let (grant, revoke) = match Db::NAME {
         "PostgreSQL" => (

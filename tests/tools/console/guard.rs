@@ -36,7 +36,8 @@ async fn the_token_is_exchanged_for_a_cookie_and_removed_from_the_url() {
         .await;
     assert_eq!(elsewhere.header("location"), "/other.invalid/");
 
-    let (own, cookie) = (("origin", site.origin.as_str()), ("cookie", cookie));
+    let own = ("origin", site.origin.as_str());
+    let cookie = ("cookie", cookie);
     for foreign in [
         &[cookie][..],
         &[cookie, ("origin", "null")],
@@ -175,7 +176,8 @@ async fn console_links_include_the_reverse_proxys_path_prefix() {
 
 #[test]
 fn a_non_loopback_address_requires_an_explicitly_set_token() {
-    let (own, any) = ("127.0.0.1:1".parse().unwrap(), "0.0.0.0:1".parse().unwrap());
+    let own = "127.0.0.1:1".parse().unwrap();
+    let any = "0.0.0.0:1".parse().unwrap();
     let [one, other] = [(); 2].map(|()| Access::random_token().unwrap());
     assert_ne!(one.link(own, "").unwrap(), other.link(own, "").unwrap());
     for access in [one, Access::login(|_| None)] {

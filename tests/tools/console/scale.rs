@@ -44,7 +44,8 @@ async fn measures_page_times_and_database_load_with_large_tables() {
         println!("{:6} {:6}  {page}", times[2], times[4]);
     }
     site.wait_for("/", "id=\"doctor\"").await;
-    let (before, began) = (busy_seconds(&pool).await, Instant::now());
+    let before = busy_seconds(&pool).await;
+    let began = Instant::now();
     while began.elapsed() < Duration::from_mins(2) {
         site.get("/").await.has(200, &[]);
         tokio::time::sleep(Duration::from_secs(5)).await;

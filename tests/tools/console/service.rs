@@ -19,7 +19,8 @@ async fn greet(tx: &mut Tx<'_, Sqlite>, MessageId(id): MessageId) -> anyhow::Res
 
 #[tokio::test]
 async fn the_console_can_pause_and_resume_a_consumer() {
-    let (fixture, broker) = (Fixture::<Sqlite>::new().await, InMemory::new());
+    let fixture = Fixture::<Sqlite>::new().await;
+    let broker = InMemory::new();
     let pool = fixture.pool(3).await;
     let service = Service::new(&pool, "test")
         .tenant(&Tenant::new("acme/eu").unwrap())

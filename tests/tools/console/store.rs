@@ -20,7 +20,9 @@ impl<DB: Backend + Server<Db = DB>> Store<DB> {
         let fixture = Fixture::<DB>::new().await;
         let pool = fixture.pool(4).await;
         Tenant::new(fixture.name()).unwrap().assign(&pool).unwrap();
-        let (letters, ledger, outbox) = (DeadLetters::new(&pool), Ledger::new(&pool), Outbox::new(&pool));
+        let letters = DeadLetters::new(&pool);
+        let ledger = Ledger::new(&pool);
+        let outbox = Outbox::new(&pool);
         letters.migrate().await.unwrap();
         outbox.migrate().await.unwrap();
         Self {
@@ -65,7 +67,8 @@ impl<DB: Backend + Server<Db = DB>> Store<DB> {
 
     /// Gives up a message of `billing`.
     pub(crate) async fn give_up(&self, key: &str, payload: &[u8], error: &str) {
-        let (delivery, received) = (Delivery::of("billing", key), Received::new(payload));
+        let delivery = Delivery::of("billing", key);
+        let received = Received::new(payload);
         let put = self.letters.put(delivery, &received, error).await.unwrap();
         assert!(matches!(put, Put::Stored(_)), "{put:?}");
     }

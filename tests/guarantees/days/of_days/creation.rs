@@ -16,7 +16,8 @@ async fn assert_without_gap(clocked: &Clocked, first: &str, last: &str) {
         format!("SELECT count(*) FROM generate_series('{first}'::timestamp, '{last}'::timestamp, interval '1 day')");
     let expected = clocked.test.number(days).await;
     assert_eq!(i64::try_from(names.len()).unwrap(), expected, "{names:?}");
-    let (is_first, is_last) = (names.first(), names.last());
+    let is_first = names.first();
+    let is_last = names.last();
     assert_eq!((is_first, is_last), (Some(&first.into()), Some(&last.into())));
 }
 

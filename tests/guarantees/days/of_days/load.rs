@@ -92,7 +92,9 @@ async fn p12_no_message_is_applied_twice_while_partitions_are_created_and_droppe
     let delivered = Arc::new(AtomicU64::new(0));
     let mut consumers = JoinSet::new();
     for worker in 0..4 {
-        let (clocked, stop, delivered) = (Arc::clone(&clocked), Arc::clone(&stop), Arc::clone(&delivered));
+        let clocked = Arc::clone(&clocked);
+        let stop = Arc::clone(&stop);
+        let delivered = Arc::clone(&delivered);
         consumers.spawn(work(clocked, worker, stop, delivered));
     }
     for keep in (2..behind).rev() {

@@ -145,7 +145,8 @@ async fn p2_with_from_plain_a_duplicate_is_claimed_in_both_the_plain_and_partiti
 #[tokio::test]
 async fn p2_an_expired_message_with_a_claim_in_the_plain_table_is_a_duplicate() {
     let clocked = Clocked::with_days("2126-11-30", 2, 1, 1).await;
-    let (known, unknown) = (clocked.event("known", -9), clocked.event("unknown", -9));
+    let known = clocked.event("known", -9);
+    let unknown = clocked.event("unknown", -9);
     let outcome = Program::Plain.deliver(clocked.pool(), &known, Body::Succeeds);
     assert!(outcome.await.unwrap().is_processed());
     for _ in 0..2 {
@@ -167,7 +168,8 @@ async fn race(programs: [Program; 2]) {
         let barrier = Arc::new(Barrier::new(8));
         let mut tasks = JoinSet::new();
         for worker in 0..8 {
-            let (pool, event) = (clocked.pool().clone(), event.clone());
+            let pool = clocked.pool().clone();
+            let event = event.clone();
             let barrier = Arc::clone(&barrier);
             let program = programs[worker % 2];
             tasks.spawn(async move {

@@ -8,7 +8,8 @@ use crate::contract::by_hand::WAYS;
 #[tokio::test]
 async fn p12_a_message_older_than_the_oldest_partition_is_refused_as_expired() {
     let clocked = Clocked::with_days("2126-11-30", 2, 1, 1).await;
-    let (expired, kept) = (clocked.event("expired", -3), clocked.event("kept", -2));
+    let expired = clocked.event("expired", -3);
+    let kept = clocked.event("kept", -2);
     for way in WAYS {
         for _ in 0..2 {
             let result = expired.deliver(way, clocked.pool(), Body::Panics).await;
@@ -54,7 +55,8 @@ async fn p12_a_processed_message_is_refused_as_expired_after_its_partition_is_dr
 #[tokio::test]
 async fn p12_refusing_an_expired_message_leaves_the_outer_transaction_usable() {
     let clocked = Clocked::with_days("2126-11-30", 2, 1, 1).await;
-    let (expired, kept) = (clocked.event("expired", -3), clocked.event("kept", -1));
+    let expired = clocked.event("expired", -3);
+    let kept = clocked.event("kept", -1);
     let ahead = clocked.event("ahead", 9);
     for way in WAYS {
         let kept = Event {

@@ -151,7 +151,12 @@ async fn start(router: Router) -> SocketAddr {
     address
 }
 
-pub(super) async fn pay(State(pause): State<Arc<Pause>>, mut tx: Transaction<Db>, headers: HeaderMap, body: Bytes) -> Response {
+pub(super) async fn pay(
+    State(pause): State<Arc<Pause>>,
+    mut tx: Transaction<Db>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Response {
     let insert = sqlx::query("INSERT INTO payments VALUES (100)");
     insert.execute(&mut *tx).await.unwrap();
     let count = sqlx::query_scalar("SELECT count(*) FROM payments");
@@ -172,7 +177,9 @@ pub(super) async fn pay(State(pause): State<Arc<Pause>>, mut tx: Transaction<Db>
         Some("discard") => tx.discard(),
         Some("publish") => drop(tx.publish(idem::Event::new("paid", &count)).await.unwrap()),
         Some("fill") => answer = Body::from(filler()),
-        Some("stream") => answer = Body::from_stream(futures_util::stream::repeat(Ok::<_, String>("more".repeat(1000)))),
+        Some("stream") => {
+            answer = Body::from_stream(futures_util::stream::repeat(Ok::<_, String>("more".repeat(1000))))
+        }
         Some("break") => answer = Body::from_stream(futures_util::stream::iter([Ok("half"), Err("broken")])),
         Some("header") => notes.push(("note", HeaderValue::from_bytes(&filler()).unwrap())),
         Some("spawn") => drop(tokio::spawn(async move {

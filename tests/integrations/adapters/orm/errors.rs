@@ -147,7 +147,8 @@ async fn a_deadlock_inside_a_savepoint_is_retried() {
     add(&world.db, "one").await.unwrap();
     add(&world.db, "two").await.unwrap();
     let deadlocks = world.db.get_database_backend() != DbBackend::Sqlite;
-    let (both, runs) = (Barrier::new(1 + usize::from(deadlocks)), AtomicU32::new(0));
+    let both = Barrier::new(1 + usize::from(deadlocks));
+    let runs = AtomicU32::new(0);
     let deliver = |id| transfer(world.pool(), id, &both, &runs);
     let (one, two) = tokio::join!(deliver(1), deliver(2));
     assert!(one.unwrap().is_processed() && two.unwrap().is_processed());

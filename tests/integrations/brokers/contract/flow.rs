@@ -10,7 +10,8 @@ use crate::stage::{Sent, World, effects, ids, many, sent};
 
 pub(crate) async fn a_consumer_runs_32_concurrent_deliveries_on_a_pool_of_8_connections(mut world: World) {
     (world.setup.limit, world.setup.pool) = (32, 8);
-    let (mut worker, messages) = (world.worker().await, many("m", 64, Act::WaitBefore));
+    let mut worker = world.worker().await;
+    let messages = many("m", 64, Act::WaitBefore);
     world.publish(&messages).await;
     worker.until_health("unsettled: 64,").await;
     worker.until_said("start ", 32).await;
@@ -21,7 +22,8 @@ pub(crate) async fn a_consumer_runs_32_concurrent_deliveries_on_a_pool_of_8_conn
 
 pub(crate) async fn messages_with_one_key_run_in_order_without_blocking_other_keys(mut world: World) {
     (world.setup.is_ordered, world.setup.window) = (true, 100);
-    let (mut worker, mut messages) = (world.worker().await, many("m", 80, Act::Pay));
+    let mut worker = world.worker().await;
+    let mut messages = many("m", 80, Act::Pay);
     messages[0].payload = sent("", Act::WaitInside).payload;
     for flaky in [9, 20] {
         messages[flaky].payload = sent("", Act::Flaky).payload;
@@ -39,7 +41,8 @@ pub(crate) async fn messages_with_one_key_run_in_order_without_blocking_other_ke
 
 pub(crate) async fn bad_messages_in_a_batch_are_dead_lettered_and_the_others_succeed(mut world: World) {
     (world.setup.batch, world.setup.limit) = (Some(10), 1);
-    let (mut worker, mut good) = (world.worker().await, vec![sent("first", Act::WaitInside)]);
+    let mut worker = world.worker().await;
+    let mut good = vec![sent("first", Act::WaitInside)];
     world.publish(&good).await;
     worker.until_said("inside ", 1).await;
     good.extend(many("m", 30, Act::Pay));

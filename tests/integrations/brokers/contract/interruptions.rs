@@ -7,7 +7,8 @@ use idem_consume_tests::{Act, Kind};
 use crate::stage::{World, many, sent};
 
 pub(crate) async fn p2_a_kill_between_commit_and_acknowledgement_applies_no_message_twice(world: World) {
-    let (mut first, messages) = (world.worker().await, many("m", 4, Act::WaitAfter));
+    let mut first = world.worker().await;
+    let messages = many("m", 4, Act::WaitAfter);
     world.publish(&messages).await;
     first.until_said("done ", 4).await;
     first.kill().await;
@@ -23,7 +24,8 @@ pub(crate) async fn p2_a_kill_between_commit_and_acknowledgement_applies_no_mess
 pub(crate) async fn shutdown_finishes_running_deliveries_and_returns_waiting_messages_to_the_broker(mut world: World) {
     // With an order, the running messages are the first of their partitions.
     world.setup.is_ordered = true;
-    let (mut first, mut messages) = (world.worker().await, many("m", 4, Act::WaitInside));
+    let mut first = world.worker().await;
+    let mut messages = many("m", 4, Act::WaitInside);
     world.publish(&messages).await;
     first.until_said("inside ", 4).await;
     messages.extend(many("later", 16, Act::Pay));
@@ -38,7 +40,8 @@ pub(crate) async fn shutdown_finishes_running_deliveries_and_returns_waiting_mes
 
 pub(crate) async fn p5_a_shutdown_cancels_deliveries_that_outlast_its_grace_period(mut world: World) {
     world.setup.grace = Duration::from_millis(100);
-    let (mut first, messages) = (world.worker().await, [sent("slow", Act::WaitInside)]);
+    let mut first = world.worker().await;
+    let messages = [sent("slow", Act::WaitInside)];
     world.publish(&messages).await;
     first.until_said("inside ", 1).await;
     first.stop().await;
@@ -51,7 +54,8 @@ pub(crate) async fn p5_a_shutdown_cancels_deliveries_that_outlast_its_grace_peri
 
 pub(crate) async fn each_message_is_applied_once_when_the_broker_connection_is_cut(world: World) {
     let world = world.hasty();
-    let (mut worker, mut messages) = (world.worker().await, many("m", 20, Act::WaitInside));
+    let mut worker = world.worker().await;
+    let mut messages = many("m", 20, Act::WaitInside);
     world.publish(&messages).await;
     worker.until_said("inside ", 4).await;
     world.to_broker.down();
@@ -71,7 +75,8 @@ pub(crate) async fn each_message_is_applied_once_when_the_broker_connection_is_c
 /// On Kafka, each step is a rebalance.
 pub(crate) async fn each_message_is_processed_once_while_workers_join_pause_resume_and_stop(world: World) {
     let world = world.crowded();
-    let (mut first, mut messages) = (world.worker().await, many("m", 200, Act::WaitBefore));
+    let mut first = world.worker().await;
+    let mut messages = many("m", 200, Act::WaitBefore);
     world.publish(&messages).await;
     first.until_said("start ", 4).await;
     let mut second = world.worker().await;

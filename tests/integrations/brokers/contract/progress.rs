@@ -26,14 +26,13 @@ pub(crate) async fn p16_messages_waiting_hours_for_an_external_call_do_not_block
     }
     world.declare().await;
     world.publish(&many("slow", 4, Act::Pay)).await;
-    let (pool, searches, good) = (
-        world.pool.clone(),
-        Arc::new(AtomicUsize::new(0)),
-        many("m", 5, Act::Pay),
-    );
+    let pool = world.pool.clone();
+    let searches = Arc::new(AtomicUsize::new(0));
+    let good = many("m", 5, Act::Pay);
     let counted = Arc::clone(&searches);
     let handler = move |message: Message<Postgres>| {
-        let (pool, counted) = (pool.clone(), Arc::clone(&counted));
+        let pool = pool.clone();
+        let counted = Arc::clone(&counted);
         async move {
             if message.id().starts_with("slow") {
                 let charge = |_| async { Err::<(), _>(Failed::indeterminate("500")) };
@@ -60,7 +59,8 @@ pub(crate) async fn p16_an_unresponsive_broker_makes_the_consumer_unhealthy_with
     world.declare().await;
     world.publish(&many("m", 1, Act::Pay)).await;
     let consumer = world.setup.consumer().grace(Duration::from_secs(1));
-    let (control, stop) = (consumer.control(), CancellationToken::new());
+    let control = consumer.control();
+    let stop = CancellationToken::new();
     let handler = async |message: Message<Postgres>| bill(message.source(), message.id(), Act::Pay).await;
     let steer = async {
         world.until_counts(1, 0).await;

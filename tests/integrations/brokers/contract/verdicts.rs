@@ -10,7 +10,8 @@ use idem_consume_tests::{ATTEMPTS, Act, DELAY, Kind, bill};
 use crate::stage::{Sent, Worker, World, ids, many, sent, setting, until};
 
 pub(crate) async fn p2_a_message_is_processed_once_and_its_duplicate_acknowledged(world: World) {
-    let (mut worker, messages) = (world.worker().await, many("m", 100, Act::Pay));
+    let mut worker = world.worker().await;
+    let messages = many("m", 100, Act::Pay);
     world.publish(&messages).await;
     world.publish(&messages).await;
     worker.until_said("done ", 200).await;
@@ -18,7 +19,8 @@ pub(crate) async fn p2_a_message_is_processed_once_and_its_duplicate_acknowledge
 }
 
 pub(crate) async fn p4_a_message_that_fails_transiently_is_redelivered_after_its_retry_delay(world: World) {
-    let (mut worker, messages) = (world.worker().await, [sent("flaky", Act::Flaky)]);
+    let mut worker = world.worker().await;
+    let messages = [sent("flaky", Act::Flaky)];
     world.publish(&messages).await;
     world.finish(&mut worker, &messages, 0).await;
     let starts = worker.starts();
@@ -55,11 +57,13 @@ pub(crate) async fn p15_a_message_that_cannot_succeed_is_dead_lettered_in_the_da
             "cannot be decoded",
         ),
     ];
-    let (mut worker, good) = (world.worker().await, many("m", 8, Act::Pay));
+    let mut worker = world.worker().await;
+    let good = many("m", 8, Act::Pay);
     world.publish(&bad.clone().map(|(message, _)| message)).await;
     world.publish(&good).await;
     world.finish(&mut worker, &good, bad.len()).await;
-    let (letters, copies) = (world.letters().await, world.copies().await);
+    let letters = world.letters().await;
+    let copies = world.copies().await;
     for (message, reason) in bad {
         let letter = letters
             .iter()
@@ -115,7 +119,8 @@ pub(crate) async fn p15_a_database_outage_does_not_dead_letter_any_message(mut w
     if world.setup.kind == Kind::Kafka {
         world.setup.session = Duration::from_secs(5);
     }
-    let (mut worker, mut messages) = (world.worker().await, vec![sent("running", Act::WaitInside)]);
+    let mut worker = world.worker().await;
+    let mut messages = vec![sent("running", Act::WaitInside)];
     world.publish(&messages).await;
     worker.until_said("inside ", 1).await;
     world.to_database.down();

@@ -56,7 +56,8 @@ async fn records_that_expired_before_the_consumer_group_existed_are_not_reported
 /// If the commit stayed before the last marker, the marker's expiry would put it out of range.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn offsets_are_committed_past_transaction_markers_without_reporting_a_loss() {
-    let (world, patience) = (World::new(Kind::Kafka).await, Duration::from_mins(1));
+    let world = World::new(Kind::Kafka).await;
+    let patience = Duration::from_mins(1);
     world.declare().await;
     let mut config = world.kafka().config.clone();
     let producer: FutureProducer = config.set("transactional.id", "holes").create().unwrap();

@@ -24,10 +24,8 @@ async fn doctor_warns_about_a_topic_that_will_be_declared_but_does_not_create_it
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_consumer_works_if_only_one_of_its_bootstrap_servers_is_reachable() {
     let kafka = MockKafka::new(1, 1).await;
-    let (up, down) = (
-        kafka.cluster.bootstrap_servers(),
-        Line::to(&kafka.cluster.bootstrap_servers()).await,
-    );
+    let up = kafka.cluster.bootstrap_servers();
+    let down = Line::to(&kafka.cluster.bootstrap_servers()).await;
     down.down();
     let topic = Topic::new(format!("{},{up}", down.address), "orders", "billing");
     kafka.warm(topic).await.finish("first").await;
@@ -64,9 +62,11 @@ async fn doctor_reports_a_topic_that_differs_from_its_declaration() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p16_records_are_read_with_every_compression_codec() {
-    let (world, kafka) = (World::new(Kind::Kafka).await, MockKafka::new(1, 1).await);
+    let world = World::new(Kind::Kafka).await;
+    let kafka = MockKafka::new(1, 1).await;
     kafka.cluster.create_topic(&world.setup.name, 1, 1).unwrap();
-    let (servers, mut config) = (kafka.cluster.bootstrap_servers(), world.kafka().config.clone());
+    let servers = kafka.cluster.bootstrap_servers();
+    let mut config = world.kafka().config.clone();
     config.set("bootstrap.servers", &servers);
     let topic = Topic::new(servers, &world.setup.name, "billing");
     let running = Running::start(MockKafka::consumer(topic), &world.pool).await;
@@ -92,7 +92,8 @@ async fn ignore(tx: &mut sqlx::PgConnection, MessageId(id): MessageId) -> anyhow
 /// librdkafka's own cluster cannot describe a topic's configuration.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn startup_suggests_a_waiver_if_the_topics_configuration_cannot_be_read() {
-    let (world, kafka) = (World::new(Kind::Kafka).await, MockKafka::new(1, 1).await);
+    let world = World::new(Kind::Kafka).await;
+    let kafka = MockKafka::new(1, 1).await;
     let tenant = idem::Tenant::new(&world.setup.name).unwrap();
     let service = || {
         let routes = Consumer::new("undescribed", kafka.topic(), Id::Header("id")).on("#", ignore);
@@ -100,8 +101,10 @@ async fn startup_suggests_a_waiver_if_the_topics_configuration_cannot_be_read() 
         // Other tests in this process have databases without a tenant.
         service.consume(routes).waive("durability").waive("tenants")
     };
-    let (refused, waived) = (service(), service().waive("broker"));
-    let (waiting, starting) = (refused.monitor(), waived.monitor());
+    let refused = service();
+    let waived = service().waive("broker");
+    let waiting = refused.monitor();
+    let starting = waived.monitor();
     let names_it = async || waiting.health().to_string().contains("`waive(\"broker\")`");
     let is_healthy = async || starting.health().is_healthy();
     tokio::try_join!(

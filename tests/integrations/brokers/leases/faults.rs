@@ -46,9 +46,12 @@ on_both!([
 
 async fn p16_only_a_few_messages_larger_than_max_bytes_are_buffered_at_a_time(world: World) {
     world.declare().await;
-    let (small, large) = (many("a", 1, Act::Pay), padded(many("b", 8, Act::Pay), 500_000));
-    let (consumer, go) = (world.setup.consumer().max_bytes(400_000), CancellationToken::new());
-    let (control, gate) = (consumer.control(), go.clone());
+    let small = many("a", 1, Act::Pay);
+    let large = padded(many("b", 8, Act::Pay), 500_000);
+    let consumer = world.setup.consumer().max_bytes(400_000);
+    let go = CancellationToken::new();
+    let control = consumer.control();
+    let gate = go.clone();
     let handler = move |message: Message<Postgres>| {
         let gate = gate.clone();
         async move {
@@ -93,7 +96,8 @@ async fn p16_the_fetch_size_shrinks_when_it_exceeds_the_servers_buffer_limit(wor
 /// No lease runs out during this test.
 async fn p16_ordered_consumption_resumes_at_once_after_a_clean_restart(mut world: World) {
     (world.setup.session, world.setup.is_ordered, world.setup.window) = (Duration::from_hours(24), true, 4);
-    let (mut first, messages) = (world.worker().await, of_one_key());
+    let mut first = world.worker().await;
+    let messages = of_one_key();
     world.publish(&messages).await;
     first.until_health("unsettled: 4,").await;
     first.tell("stop").await;
@@ -105,7 +109,8 @@ async fn p16_ordered_consumption_resumes_at_once_after_a_clean_restart(mut world
 /// No lease runs out during this test, and the delayed message keeps its delay.
 async fn p16_a_consumer_reclaims_its_unacknowledged_messages_after_reconnecting(mut world: World) {
     (world.setup.session, world.setup.limit) = (Duration::from_hours(24), 1);
-    let (mut worker, messages) = (world.worker().await, many("m", 4, Act::WaitInside));
+    let mut worker = world.worker().await;
+    let messages = many("m", 4, Act::WaitInside);
     world.publish(&[sent("later", Act::Tomorrow)]).await;
     worker.until_said("failed later", 1).await;
     world.publish(&messages).await;
@@ -121,7 +126,8 @@ async fn p16_a_consumer_reclaims_its_unacknowledged_messages_after_reconnecting(
 /// No lease runs out during this test.
 async fn p16_ordered_consumption_resumes_at_once_after_a_lost_connection(mut world: World) {
     (world.setup.session, world.setup.is_ordered) = (Duration::from_hours(24), true);
-    let (mut worker, messages) = (world.worker().await, of_one_key());
+    let mut worker = world.worker().await;
+    let messages = of_one_key();
     world.publish(&messages[..8]).await;
     worker.until_health("unsettled: 8,").await;
     cut(&world, &mut worker).await;
@@ -143,10 +149,8 @@ async fn cut(world: &World, worker: &mut Worker) {
 async fn p16_large_messages_are_all_processed_over_a_slow_network(world: World) {
     let mut world = world.hasty();
     world.declare().await;
-    let (messages, network) = (
-        padded(many("m", 80, Act::Pay), 250_000),
-        Gateway::to(&world.setup.broker).await,
-    );
+    let messages = padded(many("m", 80, Act::Pay), 250_000);
+    let network = Gateway::to(&world.setup.broker).await;
     world.publish(&messages).await;
     network.throttle(1_000_000);
     world.setup.broker.clone_from(&network.url);
@@ -168,7 +172,8 @@ async fn p16_large_messages_are_all_processed_over_a_slow_network(world: World) 
 
 async fn p16_an_unresponsive_server_makes_the_consumer_unhealthy(world: World) {
     let mut world = world.hasty();
-    let (mut worker, messages) = (world.worker().await, many("m", 3, Act::Pay));
+    let mut worker = world.worker().await;
+    let messages = many("m", 3, Act::Pay);
     server(&mut world).freeze();
     worker.until_health("healthy: false").await;
     server(&mut world).thaw();

@@ -26,7 +26,8 @@ async fn nats_clients_connect_with_tls_certificates_and_credentials_from_a_url_l
     );
     configure_nats(&mut world, &configuration);
     world.to_broker.down();
-    let (down, up) = (world.setup.broker.clone(), server(&mut world).url().to_owned());
+    let down = world.setup.broker.clone();
+    let up = server(&mut world).url().to_owned();
     let urls = format!("{down}, {up}").replace("nats://", "tls://ada:p%40ss%2Cw%2Frd@");
     let options = ConnectOptions::new()
         .retain_servers_order()
@@ -42,7 +43,8 @@ async fn nats_clients_connect_with_tls_certificates_and_credentials_from_a_url_l
 async fn redis_clients_connect_with_tls_client_certificates() {
     let mut world = World::new(Kind::Redis).await;
     world.declare().await;
-    let (server, port) = (server(&mut world), free_port().to_string());
+    let server = server(&mut world);
+    let port = free_port().to_string();
     let [ca, certificate, key] = certificates(server);
     let files = [
         "--tls-ca-cert-file",

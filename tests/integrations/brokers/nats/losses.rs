@@ -40,7 +40,8 @@ async fn a_message_is_redelivered_promptly_after_its_durable_consumer_is_recreat
     first.until_said("inside ", 1).await;
     world.publish(&[sent("later", Act::Tomorrow)]).await;
     first.until_health("unsettled: 2,").await;
-    let (nats, name) = (nats(&world), &world.setup.name);
+    let nats = nats(&world);
+    let name = &world.setup.name;
     nats.context.delete_consumer_from_stream("billing", name).await.unwrap();
     let config = consumer::pull::Config {
         durable_name: Some("billing".to_owned()),
@@ -56,7 +57,8 @@ async fn a_message_is_redelivered_promptly_after_its_durable_consumer_is_recreat
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deleted_stream_is_recreated_and_reported_as_a_loss() {
     let world = World::new(Kind::Nats).await;
-    let (mut worker, messages) = (world.worker().await, many("m", 2, Act::Pay));
+    let mut worker = world.worker().await;
+    let messages = many("m", 2, Act::Pay);
     world.publish(&messages[..1]).await;
     world.until_counts(1, 0).await;
     // The time of creation only counts in whole seconds.
@@ -116,7 +118,8 @@ async fn messages_removed_before_they_are_read_are_reported_as_lost() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn publishing_to_a_stream_with_interest_retention_is_refused_until_it_has_a_consumer() {
     let world = World::new(Kind::Nats).await;
-    let (name, outbox) = (&world.setup.name, Outbox::new(&world.pool));
+    let name = &world.setup.name;
+    let outbox = Outbox::new(&world.pool);
     outbox.migrate().await.unwrap();
     let mut transaction = world.pool.begin().await.unwrap();
     let event = Event::new("paid", &1).topic(world.setup.destination());

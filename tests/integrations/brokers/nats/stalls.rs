@@ -120,7 +120,8 @@ async fn p16_an_ordered_consumer_reports_a_stall_while_a_dead_process_holds_earl
 
 /// Has the server deliver the pending message with this sequence again.
 async fn give_back(world: &World, sequence: u64) {
-    let (nats, name) = (nats(world), &world.setup.name);
+    let nats = nats(world);
+    let name = &world.setup.name;
     let delivery = nats.info().await.delivered.consumer_sequence;
     let subject = format!("$JS.ACK.{name}.billing.1.{sequence}.{delivery}.0.0");
     nats.client.request(subject, "-NAK".into()).await.unwrap();

@@ -80,7 +80,8 @@ struct Health {
 
 impl Health {
     fn line(&self) -> String {
-        let (is_connected, held) = (self.is_connected.load(Relaxed), self.held.load(Relaxed));
+        let is_connected = self.is_connected.load(Relaxed);
+        let held = self.held.load(Relaxed);
         format!(
             "healthy: {}, is_connected: {is_connected}, unsettled: {}, held: {held}, lost_acknowledgements: {}, {}",
             is_connected && held == 0,
@@ -97,11 +98,13 @@ impl Health {
 
 async fn consume<C: Connection>(setup: &Setup, pool: &PgPool) {
     let handler = Arc::new(Handler::new(setup, pool));
-    let (health, reported) = (&handler.health, Arc::clone(&handler));
+    let health = &handler.health;
+    let reported = Arc::clone(&handler);
     tokio::spawn(report(move || reported.health.line()));
     let (pause, mut paused) = watch::channel(false);
     let mut stop = pin!(obey(|pauses| _ = pause.send_replace(pauses)));
-    let (mut tasks, mut lanes) = (JoinSet::new(), HashMap::new());
+    let mut tasks = JoinSet::new();
+    let mut lanes = HashMap::new();
     loop {
         let released = CancellationToken::new();
         let opening = async {

@@ -31,7 +31,8 @@ async fn main() -> anyhow::Result<()> {
         return Ok(());
     }
     let consumer = setup.consumer();
-    let (control, reported) = (consumer.control(), consumer.control());
+    let control = consumer.control();
+    let reported = consumer.control();
     tokio::spawn(report(move || {
         let health = reported.health();
         format!("healthy: {}, {health:?}", health.is_healthy())
@@ -54,7 +55,8 @@ async fn main() -> anyhow::Result<()> {
 }
 
 async fn single(id: &str, received: &Received, source: On<&PgPool>) -> anyhow::Result<idem::Outcome<()>> {
-    let (count, millis) = (received.delivery_count(), START.elapsed().as_millis());
+    let count = received.delivery_count();
+    let millis = START.elapsed().as_millis();
     println!("start {id} {count} {millis}");
     let act = received.json()?;
     if act == Act::WaitBefore {

@@ -60,7 +60,8 @@ impl Intercept for Requests {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p14_sqs_refuses_only_the_invalid_event_of_a_batch() {
-    let (world, requests) = (world(Kind::Sqs).await, Requests::default());
+    let world = world(Kind::Sqs).await;
+    let requests = Requests::default();
     let publisher = requests.publisher(&world);
     let send = async |lengths: &[usize]| {
         let mut events = Vec::new();
@@ -103,7 +104,8 @@ async fn p14_sqs_refuses_only_the_invalid_event_of_a_batch() {
 /// this test changes its answer.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p14_an_entry_that_fails_within_a_batch_is_sent_again() {
-    let (world, requests) = (world(Kind::Sqs).await, Requests::default());
+    let world = world(Kind::Sqs).await;
+    let requests = Requests::default();
     let config = sqs_client(&world.setup.broker).config().to_builder();
     let config = config.interceptor(requests.clone()).interceptor(FailsSecond);
     let publisher = Sqs::new(&aws_sdk_sqs::Client::from_conf(config.build()));
@@ -145,7 +147,8 @@ impl Intercept for FailsSecond {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p14_batched_publishing_keeps_each_key_in_order_on_a_fifo_queue() {
-    let (mut world, requests) = (World::new(Kind::Sqs).await, Requests::default());
+    let mut world = World::new(Kind::Sqs).await;
+    let requests = Requests::default();
     world.setup.name.push_str(".fifo");
     let outbox = Outbox::new(&world.pool);
     outbox.migrate().await.unwrap();

@@ -22,12 +22,14 @@ use crate::stage::Broker;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p14_events_are_not_dead_lettered_when_kafka_rejects_their_whole_batch() {
-    let (world, cluster) = (world(Kind::Kafka).await, MockCluster::new(1).unwrap());
+    let world = world(Kind::Kafka).await;
+    let cluster = MockCluster::new(1).unwrap();
     cluster.create_topic(&world.setup.name, 1, 1).unwrap();
     let events = (0..21).map(|number| world.event(number).key(number.to_string()));
     world.store(events).await;
     cluster.request_errors(Produce, &[INVALID]);
-    let (outbox, publisher) = (Outbox::new(&world.pool), Kafka::new(cluster.bootstrap_servers()));
+    let outbox = Outbox::new(&world.pool);
+    let publisher = Kafka::new(cluster.bootstrap_servers());
     flush(&world, outbox.relay(publisher).attempts(1)).await;
     assert_eq!(outbox.count(&Filter::all()).await.unwrap(), 0);
 }
@@ -35,7 +37,8 @@ async fn p14_events_are_not_dead_lettered_when_kafka_rejects_their_whole_batch()
 /// The calls need not be one relay's, since several relays may share a publisher.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p14_a_kafka_record_counts_as_refused_only_if_it_fails_when_sent_alone() {
-    let (world, cluster) = (world(Kind::Kafka).await, MockCluster::new(1).unwrap());
+    let world = world(Kind::Kafka).await;
+    let cluster = MockCluster::new(1).unwrap();
     cluster.create_topic(&world.setup.name, 1, 1).unwrap();
     let event = world.outgoing(world.event(0).key("order-1")).await;
     for error in [INVALID, TOO_LARGE] {
@@ -83,7 +86,8 @@ async fn a_nats_disk_failure_is_reported_as_an_outage() {
         let error = r#"{"error":{"code":503,"err_code":10077,"description":"write 1.blk: input/output error"}}"#;
         nats.client.publish(reply, error.into()).await.unwrap();
     };
-    let (publisher, event) = (world.setup.publisher(), world.event(0).topic("silent"));
+    let publisher = world.setup.publisher();
+    let event = world.event(0).topic("silent");
     let event = world.outgoing(event).await;
     let ((), answer) = tokio::join!(answer, publisher.publish(&event));
     assert_outage(&answer, "input/output error");
@@ -92,7 +96,8 @@ async fn a_nats_disk_failure_is_reported_as_an_outage() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_forbidden_rabbitmq_exchange_is_reported_as_an_outage() {
     let world = world(Kind::Rabbit).await;
-    let (channel, name) = (&world.rabbit().channel, format!("{}-internal", world.setup.name));
+    let channel = &world.rabbit().channel;
+    let name = format!("{}-internal", world.setup.name);
     let internal = ExchangeDeclareOptions {
         internal: true,
         ..ExchangeDeclareOptions::default()

@@ -166,7 +166,8 @@ async fn invoice(tx: &mut Tx<'_, Postgres>, id: &str, topic: &str) -> sqlx::Resu
 pub(super) async fn correlation_id_and_key_propagate_through_three_services(world: World) {
     let placed = world.event(0).key(("eu", 42)).traceparent(TRACE);
     let first = world.store([placed]).await[0].to_string();
-    let (seen, topic) = (Arc::new(Mutex::new(Vec::new())), world.setup.destination());
+    let seen = Arc::new(Mutex::new(Vec::new()));
+    let topic = world.setup.destination();
     let kept = Arc::clone(&seen);
     let services = move |message: Message<Postgres>| {
         kept.lock().unwrap().push(message.clone());

@@ -34,7 +34,8 @@ pub(crate) async fn sums_are_equal(mut command: Command) {
         ["booked", "rabbitmq", "kafka"].map(|model| sums[model].as_i64().unwrap_or(0))
     };
 
-    let (mut process, is_over) = (start(), AtomicBool::new(false));
+    let mut process = start();
+    let is_over = AtomicBool::new(false);
     let killing = async {
         let mut random = fastrand::Rng::with_seed(1);
         for _ in 0..3 {
@@ -65,7 +66,8 @@ pub(crate) async fn sums_are_equal(mut command: Command) {
 
 /// Repeats each payment until it is accepted, and then once more. Returns their sum.
 async fn pay(address: &str, is_over: &AtomicBool) -> i64 {
-    let (mut number, mut sum) = (0, 0);
+    let mut number = 0;
+    let mut sum = 0;
     while !is_over.load(Relaxed) {
         number += 1;
         let target = format!("POST /payments/pay-{number}");
@@ -81,7 +83,8 @@ async fn pay(address: &str, is_over: &AtomicBool) -> i64 {
 
 /// The body of a response with status 200.
 async fn request(address: &str, target: &str, body: &str) -> Option<String> {
-    let (mut stream, length) = (TcpStream::connect(address).await.ok()?, body.len());
+    let mut stream = TcpStream::connect(address).await.ok()?;
+    let length = body.len();
     let request =
         format!("{target} HTTP/1.0\r\ncontent-type: application/json\r\ncontent-length: {length}\r\n\r\n{body}");
     stream.write_all(request.as_bytes()).await.ok()?;

@@ -61,20 +61,23 @@ async fn apply(tx: &mut PgConnection, events: Vec<(String, (i64, i64))>) -> sqlx
 pub(super) async fn p14_no_event_is_lost_reordered_or_doubled_under_injected_faults(world: World) {
     // Tansu slows down with each record.
     let few = if world.setup.kind == Kind::Kafka { 500 } else { 2500 };
-    let (count, pool) = (setting("IDEM_EVENTS", few), world.database.pool(6).await);
+    let count = setting("IDEM_EVENTS", few);
+    let pool = world.database.pool(6).await;
     let tables = "CREATE TABLE keys (key bigint PRIMARY KEY, sent bigint NOT NULL DEFAULT 0);
         CREATE TABLE arrivals (place bigserial, key bigint NOT NULL, number bigint NOT NULL)";
     sqlx::raw_sql(tables).execute(&pool).await.unwrap();
     let keys = sqlx::query("INSERT INTO keys SELECT generate_series(0, $1)");
     keys.bind(KEYS.cast_signed()).execute(&pool).await.unwrap();
 
-    let (counts, start) = (Arc::new(Counts::default()), Instant::now());
+    let counts = Arc::new(Counts::default());
+    let start = Instant::now();
     let harming = async {
         let faults = harm(&world, &pool, &counts, count).await;
         println!("{count} events, {faults} faults, applied in {:.0?}", start.elapsed());
     };
     let handler = {
-        let (pool, counts) = (pool.clone(), Arc::clone(&counts));
+        let pool = pool.clone();
+        let counts = Arc::clone(&counts);
         move |messages| receive(pool.clone(), Arc::clone(&counts), messages)
     };
     let receiver = direct(&world).receiver().limit(&Limit::new(2));
@@ -95,7 +98,8 @@ pub(super) async fn p14_no_event_is_lost_reordered_or_doubled_under_injected_fau
 /// Publishes the events in parts, and does one harm while each part is on its way. Returns the number of harms.
 async fn harm(world: &World, pool: &PgPool, counts: &Counts, count: u64) -> u64 {
     let mut random = fastrand::Rng::with_seed(setting("IDEM_SEED", 1));
-    let (outbox, faults) = (Outbox::new(pool), (HARMS.len() as u64).max(count / 20_000));
+    let outbox = Outbox::new(pool);
+    let faults = (HARMS.len() as u64).max(count / 20_000);
     let until_running = async |relays| {
         until("the relays", async || {
             let status = outbox.status().await.unwrap();
@@ -165,7 +169,8 @@ async fn receive(
 
 /// Looks often, so that a harm comes while events are in flight.
 async fn until_applied(counts: &Counts, count: u64) {
-    let (start, patience) = (Instant::now(), Duration::from_secs(setting("IDEM_PATIENCE", 180)));
+    let start = Instant::now();
+    let patience = Duration::from_secs(setting("IDEM_PATIENCE", 180));
     while counts.applied.load(Relaxed) < count {
         assert!(start.elapsed() < patience, "{:?} of {count} events", counts.applied);
         sleep(Duration::from_millis(2)).await;

@@ -26,7 +26,8 @@ use crate::stage::{Broker, World};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_rabbitmq_queue_is_reported_as_an_outage() {
     let world = world(Kind::Rabbit).await;
-    let (publisher, channel) = (world.setup.publisher(), &world.rabbit().channel);
+    let publisher = world.setup.publisher();
+    let channel = &world.rabbit().channel;
     let mut one_place = FieldTable::default();
     one_place.insert("x-max-length".into(), 1.into());
     one_place.insert(
@@ -105,7 +106,8 @@ async fn nats_refuses_an_event_that_no_stream_accepts() {
 /// Tansu refuses nothing, so this runs on librdkafka's own cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_kafka_publisher_distinguishes_refused_records_from_outages() {
-    let (world, cluster) = (world(Kind::Kafka).await, MockCluster::new(1).unwrap());
+    let world = world(Kind::Kafka).await;
+    let cluster = MockCluster::new(1).unwrap();
     cluster.create_topic(&world.setup.name, 1, 1).unwrap();
     // A new producer has to connect within this time, or a later attempt meets the error that was meant for it.
     let publisher = Kafka::new(cluster.bootstrap_servers()).set("message.timeout.ms", "6000");
@@ -192,7 +194,8 @@ async fn redis_running_out_of_memory_is_reported_as_an_outage() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_publisher_reconnects_after_a_publish_is_cancelled_on_a_hung_connection() {
     let world = world(Kind::Redis).await;
-    let (publisher, event) = (world.setup.publisher(), world.outgoing(world.event(0)).await);
+    let publisher = world.setup.publisher();
+    let event = world.outgoing(world.event(0)).await;
     let Broker::Redis(redis) = &world.broker else {
         unreachable!()
     };

@@ -54,7 +54,8 @@ impl Producer {
     async fn publish(&mut self, exchange: &str, key: &[u8], flags: u16, properties: &[Vec<u8>], payload: &[u8]) {
         let route = [short(exchange.as_bytes()), short(key)].concat();
         self.send(1, 1, &[&[0, 60, 0, 40, 0, 0], &route, &[0]]).await;
-        let (size, flags) = ((payload.len() as u64).to_be_bytes(), flags.to_be_bytes());
+        let size = (payload.len() as u64).to_be_bytes();
+        let flags = flags.to_be_bytes();
         self.send(2, 1, &[&[0, 60, 0, 0], &size, &flags, &properties.concat()])
             .await;
         self.send(3, 1, &[payload]).await;
@@ -76,7 +77,8 @@ impl Producer {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p16_a_message_with_properties_that_lapin_cannot_parse_still_reaches_the_handler() {
     let world = World::new(Kind::Rabbit).await;
-    let (name, mut producer) = (&world.setup.name, Producer::connect().await);
+    let name = &world.setup.name;
+    let mut producer = Producer::connect().await;
     let nested = entry(BINARY, b'S', b"x");
     let deep = (0..200).fold(Vec::new(), |inner, _| entry(b"n", b'F', &inner));
     let odd = [
@@ -136,7 +138,8 @@ async fn p16_a_message_with_properties_that_lapin_cannot_parse_still_reaches_the
 async fn p16_a_dead_letter_whose_headers_fill_an_amqp_frame_is_still_acknowledged() {
     let mut world = World::new(Kind::Rabbit).await;
     world.setup.copies_letters = true;
-    let (name, mut producer) = (&world.setup.name, Producer::connect().await);
+    let name = &world.setup.name;
+    let mut producer = Producer::connect().await;
     Watched::run(&world, world.setup.consumer(), async |watched| {
         world.publish(&[]).await;
         // Without an id, each is a dead letter. The last fills its frame, and a copy needs a byte for its persistence.

@@ -17,8 +17,10 @@ use crate::stage::{World, many, until};
 const RETURNS: usize = 23;
 
 async fn put(world: &World, exchange: &str, key: &str, id: &str) {
-    let (options, properties) = (BasicPublishOptions::default(), BasicProperties::default());
-    let (channel, properties) = (&world.rabbit().channel, properties.with_message_id(id.into()));
+    let options = BasicPublishOptions::default();
+    let properties = BasicProperties::default();
+    let channel = &world.rabbit().channel;
+    let properties = properties.with_message_id(id.into());
     let published = channel.basic_publish(exchange.into(), key.into(), options, b"{}", properties);
     assert!(published.await.unwrap().await.unwrap().is_ack());
 }
@@ -58,7 +60,8 @@ async fn repeatedly_requeueing_a_dead_letter_or_delayed_message_never_deletes_it
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p17_queues_from_earlier_releases_still_work_but_doctor_warns_of_possible_loss() {
     let world = World::new(Kind::Rabbit).await;
-    let (name, rabbit) = (world.setup.name.as_str(), world.rabbit());
+    let name = world.setup.name.as_str();
+    let rabbit = world.rabbit();
     let leading_to = |queue: &str| {
         vec![
             ("x-queue-type", text("quorum")),
@@ -96,7 +99,8 @@ async fn p15_a_database_outage_loses_no_message_despite_a_quorum_queues_delivery
     // The default of RabbitMQ 4, stated so that RabbitMQ 3 does the same.
     let arguments = [("x-queue-type", text("quorum")), ("x-delivery-limit", 20.into())];
     world.rabbit().create("", &arguments).await;
-    let (mut worker, messages) = (world.worker().await, many("m", 30, Act::Pay));
+    let mut worker = world.worker().await;
+    let messages = many("m", 30, Act::Pay);
     world.to_database.down();
     world.publish(&messages).await;
     for _ in 0..RETURNS {

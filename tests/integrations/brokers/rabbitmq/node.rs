@@ -19,7 +19,8 @@ use crate::stage::{Broker, Line, Rabbit, Sent, World, many, until};
 /// They also connect over TLS.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p16_clients_report_a_memory_alarm_and_a_deleted_user() {
-    let (node, mut world) = (block_in_place(Node::start), World::new(Kind::Rabbit).await);
+    let node = block_in_place(Node::start);
+    let mut world = World::new(Kind::Rabbit).await;
     world.broker = Broker::Rabbit(Rabbit::at(&node.url(), &world.setup.name).await);
     world.setup.broker = node.url();
     let outbox = Outbox::new(&world.pool);
@@ -37,7 +38,8 @@ async fn p16_clients_report_a_memory_alarm_and_a_deleted_user() {
 /// The first server of each list is down.
 async fn tls(node: &Node, world: &World, event: &Outgoing) {
     let [ca, certificate, key] = ["ca.pem", "client.pem", "client.key"].map(|name| node.pem(name));
-    let (url, line) = (node.tls_url(), Line::to(&node.tls_url()).await);
+    let url = node.tls_url();
+    let line = Line::to(&node.tls_url()).await;
     line.down();
     let queue = || Queue::new(line.url(&url), &world.setup.name).or_server(&url).declare();
     let consumer = |queue: Queue| Consumer::new("billing", queue, Id::Producer);

@@ -29,7 +29,8 @@ fn large(count: usize) -> Vec<Sent> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p16_the_prefetch_count_adapts_to_the_message_size() {
     let world = World::new(Kind::Rabbit).await;
-    let (consumer, rabbit) = (world.setup.consumer().max_bytes(MAX_BYTES), world.rabbit());
+    let consumer = world.setup.consumer().max_bytes(MAX_BYTES);
+    let rabbit = world.rabbit();
     Watched::run(&world, consumer, async |watched| {
         world.publish(&many("small", 20, Act::Pay)).await;
         watched.until_handled(20).await;
@@ -53,7 +54,8 @@ async fn p16_the_prefetch_count_adapts_to_the_message_size() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p16_an_ordered_consumer_buffers_only_a_few_large_messages() {
-    let (world, messages) = (World::new(Kind::Rabbit).await, large(40));
+    let world = World::new(Kind::Rabbit).await;
+    let messages = large(40);
     let consumer = world.setup.consumer().order(Order::Key).max_bytes(MAX_BYTES);
     Watched::run(&world, consumer, async |watched| {
         watched.is_open.send_replace(false);
@@ -118,15 +120,14 @@ async fn p16_a_blocked_queue_makes_the_active_consumer_unhealthy_but_not_the_sta
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p16_an_unresponsive_connection_is_closed_and_replaced() {
     let world = World::new(Kind::Rabbit).await;
-    let (listener, server) = (
-        TcpListener::bind("127.0.0.1:0").await.unwrap(),
-        world.to_broker.address.clone(),
-    );
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let server = world.to_broker.address.clone();
     let url = world
         .setup
         .broker
         .replace(&server, &listener.local_addr().unwrap().to_string());
-    let (mute, closed) = (Arc::new(Notify::new()), Arc::new(AtomicUsize::new(0)));
+    let mute = Arc::new(Notify::new());
+    let closed = Arc::new(AtomicUsize::new(0));
     let shared = (Arc::clone(&mute), Arc::clone(&closed));
     tokio::spawn(async move {
         while let Ok((mut client, _)) = listener.accept().await {

@@ -16,7 +16,9 @@ use crate::stage::{World, many, sent, until};
 async fn a_late_ack_does_not_acknowledge_a_message_in_a_recreated_stream() {
     let mut world = World::new(Kind::Redis).await;
     (world.setup.window, world.setup.session) = (1, Duration::from_hours(24));
-    let (redis, name, mut first) = (redis(&world), &world.setup.name, world.worker().await);
+    let redis = redis(&world);
+    let name = &world.setup.name;
+    let mut first = world.worker().await;
     let add = |id, act| redis.ask::<()>("XADD", (name, "1-1", "id", id, "payload", sent(id, act).payload));
     add("old", Act::WaitAfter);
     first.until_said("done old", 1).await;
@@ -33,7 +35,8 @@ async fn a_late_ack_does_not_acknowledge_a_message_in_a_recreated_stream() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p16_a_stream_deleted_while_it_is_consumed_is_reported_as_a_loss() {
     let world = World::new(Kind::Redis).await;
-    let (mut worker, messages) = (world.worker().await, many("m", 2, Act::Pay));
+    let mut worker = world.worker().await;
+    let messages = many("m", 2, Act::Pay);
     world.publish(&messages[..1]).await;
     world.until_counts(1, 0).await;
     redis(&world).ask::<()>("DEL", &world.setup.name);
@@ -45,7 +48,9 @@ async fn p16_a_stream_deleted_while_it_is_consumed_is_reported_as_a_loss() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn entries_removed_before_they_are_read_are_reported_as_lost_once() {
     let world = World::new(Kind::Redis).await;
-    let (redis, name, messages) = (redis(&world), &world.setup.name, many("m", 10, Act::Pay));
+    let redis = redis(&world);
+    let name = &world.setup.name;
+    let messages = many("m", 10, Act::Pay);
     world.declare().await;
     world.publish(&messages[..5]).await;
     redis.ask::<()>("XTRIM", (name, "MAXLEN", 2));
@@ -74,7 +79,9 @@ async fn entries_removed_before_they_are_read_are_reported_as_lost_once() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn entries_deleted_after_their_acknowledgement_are_not_reported_as_lost() {
     let world = World::new(Kind::Redis).await;
-    let (redis, name, messages) = (redis(&world), &world.setup.name, many("m", 9, Act::Pay));
+    let redis = redis(&world);
+    let name = &world.setup.name;
+    let messages = many("m", 9, Act::Pay);
     let daily = || world.setup.redis().trimmed_after(Duration::from_hours(24));
     world.declare().await;
     world.publish(&messages).await;
@@ -100,7 +107,9 @@ async fn entries_deleted_after_their_acknowledgement_are_not_reported_as_lost() 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p16_a_consumer_recovers_from_full_memory_revoked_permissions_and_a_deleted_group() {
     let world = World::new(Kind::Redis).await.hasty();
-    let (redis, name, messages) = (redis(&world), &world.setup.name, many("m", 9, Act::Pay));
+    let redis = redis(&world);
+    let name = &world.setup.name;
+    let messages = many("m", 9, Act::Pay);
     world.declare().await;
     world.publish(&messages[..3]).await;
     redis.ask::<()>("CONFIG", ("SET", "maxmemory", 1));
@@ -124,7 +133,9 @@ async fn p16_a_consumer_recovers_from_full_memory_revoked_permissions_and_a_dele
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p16_an_entry_with_the_maximum_delivery_count_does_not_stall_the_consumer() {
     let world = World::new(Kind::Redis).await;
-    let (redis, name, messages) = (redis(&world), &world.setup.name, many("m", 3, Act::Pay));
+    let redis = redis(&world);
+    let name = &world.setup.name;
+    let messages = many("m", 3, Act::Pay);
     world.declare().await;
     world.publish(&messages).await;
     let first = &redis.ask::<StreamRangeReply>("XRANGE", (name, "-", "+")).ids[0].id;
@@ -149,7 +160,9 @@ async fn p16_an_entry_with_the_maximum_delivery_count_does_not_stall_the_consume
 async fn p16_idle_connections_closed_by_the_server_are_replaced() {
     let mut world = World::new(Kind::Redis).await;
     (world.setup.window, world.setup.session) = (1, Duration::from_hours(24));
-    let (redis, mut worker, publisher) = (redis(&world), world.worker().await, world.setup.publisher());
+    let redis = redis(&world);
+    let mut worker = world.worker().await;
+    let publisher = world.setup.publisher();
     let messages = many("m", 2, Act::WaitInside);
     world.publish(&messages).await;
     worker.until_said("inside ", 1).await;
@@ -180,7 +193,8 @@ async fn the_backlog_counts_only_entries_that_this_consumer_could_take() {
         include_str!("../../../../idem-consume/src/brokers/redis/backlog.lua")
     );
     let world = World::new(Kind::Redis).await;
-    let (redis, name) = (redis(&world), &world.setup.name);
+    let redis = redis(&world);
+    let name = &world.setup.name;
     // Without an order, and with one.
     let backlogs =
         |me, idle| [0, 9].map(|depth| redis.ask::<u64>("EVAL", (SCRIPT, 1, name, "billing", me, idle, depth)));

@@ -141,7 +141,9 @@ impl Kafka {
     }
 
     pub(crate) async fn copies(&self) -> Vec<(Vec<u8>, String)> {
-        let (topic, mut list, mut ended) = (format!("{}.dead", self.name), TopicPartitionList::new(), 0);
+        let topic = format!("{}.dead", self.name);
+        let mut list = TopicPartitionList::new();
+        let mut ended = 0;
         let reader: BaseConsumer = self
             .config
             .clone()

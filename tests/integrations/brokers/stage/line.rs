@@ -53,11 +53,14 @@ impl Line {
     }
 
     async fn start(url: &str, requests: Requests) -> Self {
-        let (server, listener) = (address(url).to_owned(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let server = address(url).to_owned();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (address, (is_up, state)) = (listener.local_addr().unwrap().to_string(), watch::channel(true));
         let ignored = Arc::<Mutex<Ignored>>::default();
-        let (shared, frozen) = (Arc::clone(&ignored), CancellationToken::new());
-        let (freezing, trap) = (frozen.clone(), Trap::default());
+        let shared = Arc::clone(&ignored);
+        let frozen = CancellationToken::new();
+        let freezing = frozen.clone();
+        let trap = Trap::default();
         let tokens = Tokens::default();
         let shared_with_carriers = (Arc::clone(&trap), Arc::clone(&tokens));
         tokio::spawn(async move {
@@ -204,7 +207,9 @@ async fn authenticate(client: &mut TcpStream, server: &mut TcpStream, tokens: &T
     }
     loop {
         let request = frame(client).await?;
-        let (kind, version, correlation) = (request[5], request[7], &request[8..12]);
+        let kind = request[5];
+        let version = request[7];
+        let correlation = &request[8..12];
         let body: &[u8] = match kind {
             API_VERSIONS => {
                 server.write_all(&request).await?;

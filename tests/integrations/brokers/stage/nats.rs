@@ -39,7 +39,8 @@ impl Nats {
             for message in messages {
                 let mut headers = headers.clone();
                 message.id.iter().for_each(|id| headers.insert("id", id.as_str()));
-                let (subject, payload) = (format!("{}.{}", self.name, message.key), message.payload.clone());
+                let subject = format!("{}.{}", self.name, message.key);
+                let payload = message.payload.clone();
                 let published = self.context.publish_with_headers(subject, headers, payload.into());
                 confirmations.push(published.await.unwrap());
             }

@@ -41,7 +41,8 @@ impl Rabbit {
     }
 
     pub(crate) async fn publish(&self, messages: &[Sent]) {
-        let (name, none) = (|| self.name.as_str().into(), FieldTable::default);
+        let name = || self.name.as_str().into();
+        let none = FieldTable::default;
         let options = ExchangeDeclareOptions {
             auto_delete: true,
             ..ExchangeDeclareOptions::default()
@@ -59,7 +60,8 @@ impl Rabbit {
             for message in messages {
                 let id = message.id.iter().map(|id| id.as_str().into());
                 let properties = id.fold(BasicProperties::default(), BasicProperties::with_message_id);
-                let (key, options) = (message.key.to_string().into(), BasicPublishOptions::default());
+                let key = message.key.to_string().into();
+                let options = BasicPublishOptions::default();
                 let published = self
                     .channel
                     .basic_publish(name(), key, options, &message.payload, properties);
@@ -84,10 +86,8 @@ impl Rabbit {
 
     /// The ready messages and the consumers of the queue with this suffix.
     pub(crate) async fn count(&self, suffix: &str) -> (usize, u32) {
-        let (name, options) = (
-            format!("{}{suffix}", self.name),
-            QueueDeclareOptions::default().passive(),
-        );
+        let name = format!("{}{suffix}", self.name);
+        let options = QueueDeclareOptions::default().passive();
         let queue = self
             .channel
             .queue_declare(name.into(), options, FieldTable::default())
@@ -128,7 +128,8 @@ impl Rabbit {
     }
 
     pub(crate) async fn copies(&self) -> Vec<(Vec<u8>, String)> {
-        let (queue, mut copies) = (format!("{}.dead", self.name), Vec::new());
+        let queue = format!("{}.dead", self.name);
+        let mut copies = Vec::new();
         let options = BasicGetOptions { no_ack: true };
         while let Some(got) = self.channel.basic_get(queue.as_str().into(), options).await.unwrap() {
             let headers = got.delivery.properties.headers().clone().unwrap_or_default();

@@ -23,9 +23,14 @@ pub(crate) struct Running {
 
 impl Running {
     pub(crate) async fn start(consumer: Consumer, pool: &PgPool) -> Self {
-        let (go, stop, control) = (CancellationToken::new(), CancellationToken::new(), consumer.control());
+        let go = CancellationToken::new();
+        let stop = CancellationToken::new();
+        let control = consumer.control();
         let seen = Arc::<Mutex<Vec<String>>>::default();
-        let (noted, gate, stopped, pool) = (Arc::clone(&seen), go.clone(), stop.clone(), pool.clone());
+        let noted = Arc::clone(&seen);
+        let gate = go.clone();
+        let stopped = stop.clone();
+        let pool = pool.clone();
         let handler = move |message: Message<_>| {
             noted.lock().unwrap().push(message.id().to_owned());
             let gate = gate.clone();

@@ -36,7 +36,8 @@ impl Sqs {
     pub(crate) async fn publish(&self, messages: &[Sent]) {
         let (first, rest) = messages.split_at(messages.len().min(SHORT));
         self.send(first).await;
-        let (queue, rest) = (self.clone(), rest.to_vec());
+        let queue = self.clone();
+        let rest = rest.to_vec();
         tokio::spawn(async move {
             for messages in rest.chunks(SHORT) {
                 while queue.count(&[Attribute::ApproximateNumberOfMessages]).await > SHORT {

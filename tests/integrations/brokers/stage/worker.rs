@@ -33,11 +33,10 @@ impl Worker {
             .kill_on_drop(true)
             .spawn()
             .unwrap();
-        let (mut output, lines) = (
-            BufReader::new(child.stdout.take().unwrap()).lines(),
-            Arc::<Mutex<Vec<_>>>::default(),
-        );
-        let (kept, pid) = (Arc::clone(&lines), child.id().unwrap());
+        let mut output = BufReader::new(child.stdout.take().unwrap()).lines();
+        let lines = Arc::<Mutex<Vec<_>>>::default();
+        let kept = Arc::clone(&lines);
+        let pid = child.id().unwrap();
         tokio::spawn(async move {
             while let Ok(Some(line)) = output.next_line().await {
                 let mut kept = kept.lock().unwrap();

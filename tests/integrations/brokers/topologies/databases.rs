@@ -159,7 +159,8 @@ impl<P: Pair> Deployment<P> {
     }
 
     async fn start_with(connections: u32, route: Route<P::DB>) -> Self {
-        let (pair, nats) = (P::start().await, MessageServer::nats());
+        let pair = P::start().await;
+        let nats = MessageServer::nats();
         let [primary, _] = pair.ports();
         let switch = Switch::to(primary).await;
         let mut trial = Trial::new(&Pool::connect(&P::url(primary)).await.unwrap(), "trial").await;
@@ -246,7 +247,8 @@ async fn slow_handlers<P: Pair>() {
         trial, pool, switch, ..
     } = &deployment;
     deployment.hold_handlers(3).await;
-    let (open, accepted) = (switch.open(), switch.accepted());
+    let open = switch.open();
+    let accepted = switch.accepted();
     trial.stalls().await;
     until("three probes of each", async || switch.accepted() >= accepted + 9).await;
     assert_eq!(deployment.pair.waiting().await, 3);

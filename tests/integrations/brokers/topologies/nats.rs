@@ -17,7 +17,8 @@ const TOPIC: &str = "trial.events";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p16_the_service_keeps_working_when_the_leader_enters_lame_duck_mode() {
-    let (mut cluster, database) = (Cluster::start(3).await, Fixture::<Postgres>::new().await);
+    let mut cluster = Cluster::start(3).await;
+    let database = Fixture::<Postgres>::new().await;
     let (trial, pool) = cluster.trial(&database, 1).await;
     let leader = cluster.leader().await;
     strand_messages(&pool, &cluster.context().await, async || {
@@ -41,9 +42,11 @@ async fn p16_two_service_replicas_recover_after_the_stream_leader_is_killed() {
 }
 
 async fn killed_leader(replicas: usize) {
-    let (mut cluster, database) = (Cluster::start(3).await, Fixture::<Postgres>::new().await);
+    let mut cluster = Cluster::start(3).await;
+    let database = Fixture::<Postgres>::new().await;
     let (trial, pool) = cluster.trial(&database, replicas).await;
-    let (leader, context) = (cluster.leader().await, cluster.context().await);
+    let leader = cluster.leader().await;
+    let context = cluster.context().await;
     strand_messages(&pool, &context, async || {
         block_in_place(|| cluster.nodes[leader].kill());
     })
@@ -130,7 +133,8 @@ impl Cluster {
         let mut trial = Trial::new(&direct, TOPIC).await;
         for _ in 0..replicas {
             let stream = Stream::new(&self.urls, "trial", "trial").declare([TOPIC]);
-            let (stream, pool) = (stream.ack_wait(Duration::from_hours(1)), database.pool(16).await);
+            let stream = stream.ack_wait(Duration::from_hours(1));
+            let pool = database.pool(16).await;
             trial.run(trial.service(&pool, stream, Nats::new(&self.urls))).await;
         }
         (trial, direct)

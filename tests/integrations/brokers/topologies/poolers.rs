@@ -22,7 +22,8 @@ async fn trial(server: &Postgres) -> Trial<sqlx::Postgres> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn p16_startup_is_refused_behind_a_pooler_that_loses_prepared_statements() {
-    let (server, nats) = (Postgres::start(Settings::default()), MessageServer::nats());
+    let server = Postgres::start(Settings::default());
+    let nats = MessageServer::nats();
     let trial = trial(&server).await;
     for settings in [
         sessions(),
@@ -57,7 +58,8 @@ async fn p16_a_service_works_behind_a_pooler_that_tracks_prepared_statements() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn p16_three_replicas_with_batches_survive_a_restart_of_the_pooler() {
-    let (server, nats) = (Postgres::start(Settings::default()), MessageServer::nats());
+    let server = Postgres::start(Settings::default());
+    let nats = MessageServer::nats();
     let mut pooler = PgBouncer::start(&server, &sessions());
     let mut trial = trial(&server).await;
     let url = pooler.url("postgres") + "&statement-cache-capacity=0";
@@ -75,7 +77,8 @@ async fn p16_three_replicas_with_batches_survive_a_restart_of_the_pooler() {
 
 /// Three replicas, maintenance beside them, and a restart of the pooler.
 async fn works(server: &Postgres, mut pooler: PgBouncer, options: &str) {
-    let (nats, mut trial) = (MessageServer::nats(), trial(server).await);
+    let nats = MessageServer::nats();
+    let mut trial = trial(server).await;
     let url = pooler.url("postgres") + options;
     for _ in 0..3 {
         let pool = PgPool::connect(&url).await.unwrap();

@@ -23,8 +23,10 @@ fn clients(nodes: &[Node; 3]) -> (Queue, idem_outbox::RabbitMq) {
 /// On RabbitMQ 3, a channel that is first used while the queue has no leader gets nacks for good.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p16_killed_nodes_stall_the_service_only_while_its_queue_has_no_leader() {
-    let (mut nodes, database) = (block_in_place(Node::cluster), Fixture::<Postgres>::new().await);
-    let (direct, pool) = (database.pool(4).await, database.pool(8).await);
+    let mut nodes = block_in_place(Node::cluster);
+    let database = Fixture::<Postgres>::new().await;
+    let direct = database.pool(4).await;
+    let pool = database.pool(8).await;
     let (mut trial, (queue, publisher)) = (Trial::new(&direct, "orders").await, clients(&nodes));
     let monitor = trial.run(trial.service(&pool, queue, publisher)).await;
     let health = monitor.health().to_string();
@@ -44,8 +46,10 @@ async fn p16_killed_nodes_stall_the_service_only_while_its_queue_has_no_leader()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p16_the_service_turns_healthy_again_as_messages_flow_during_a_rolling_restart() {
-    let (mut nodes, database) = (block_in_place(Node::cluster), Fixture::<Postgres>::new().await);
-    let (direct, pool) = (database.pool(4).await, database.pool(8).await);
+    let mut nodes = block_in_place(Node::cluster);
+    let database = Fixture::<Postgres>::new().await;
+    let direct = database.pool(4).await;
+    let pool = database.pool(8).await;
     let (mut trial, (queue, publisher)) = (Trial::new(&direct, "orders").await, clients(&nodes));
     // With a short `stall_after`, time alone would soon restore the health.
     let consumer = Trial::<Postgres>::consumer(queue).stall_after(Duration::from_mins(1));
@@ -56,7 +60,8 @@ async fn p16_the_service_turns_healthy_again_as_messages_flow_during_a_rolling_r
     for node in &mut nodes {
         block_in_place(|| node.stop());
         // A slow machine only takes fewer samples.
-        let (mut applied, mut false_alarms) = (Postgres::count(&direct).await.unwrap(), 0);
+        let mut applied = Postgres::count(&direct).await.unwrap();
+        let mut false_alarms = 0;
         let moved = applied + 20;
         until("progress and health", async || {
             sleep(Duration::from_millis(100)).await;

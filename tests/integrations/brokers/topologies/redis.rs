@@ -65,11 +65,13 @@ async fn p16_the_service_finds_the_new_primary_through_sentinel_after_a_kill() {
 /// An invalid URL is explained without showing the password.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_sentinel_url_supports_credentials_and_a_database_number() {
-    let (primary, event) = (block_in_place(MessageServer::redis), event().await);
+    let primary = block_in_place(MessageServer::redis);
+    let event = event().await;
     let open = block_in_place(|| MessageServer::sentinel(&primary, ""));
     let closed = block_in_place(|| MessageServer::sentinel(&primary, "requirepass s@cret"));
     ask::<()>(primary.url(), "ACL", ("SETUSER", "app", "on", ">p/ss,", "~*", "+@all"));
-    let (third, closed) = (format!("{}/3", primary.url()), host(&closed));
+    let third = format!("{}/3", primary.url());
+    let closed = host(&closed);
     ask::<()>(&third, "XGROUP", ("CREATE", KEY, "trial", 0, "MKSTREAM"));
     let url = format!("redis+sentinel://app:p%2Fss,@{closed}/main/3?sentinel_password=s%40cret");
     Redis::new(&url).publish(&event).await.unwrap();
@@ -174,7 +176,8 @@ async fn pair() -> (MessageServer, MessageServer) {
 
 /// No claim runs out during the trial, so the service has to take its entries back by itself.
 async fn trial(url: &str, database: &Fixture<Postgres>) -> (Trial<Postgres>, PgPool) {
-    let (direct, pool) = (database.pool(4).await, database.pool(16).await);
+    let direct = database.pool(4).await;
+    let pool = database.pool(16).await;
     let mut trial = Trial::new(&direct, KEY).await;
     let stream = Stream::new(url, KEY, "trial").declare();
     let stream = stream.claim_after(Duration::from_hours(1));

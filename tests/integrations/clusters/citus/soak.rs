@@ -103,14 +103,16 @@ async fn recover(cluster: &Cluster) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p2_p3_each_message_is_applied_once_when_nodes_crash_during_two_phase_commits() {
     let cluster = Cluster::new().await;
-    let (workers, broker) = (cluster.workers().await, Broker::endless(1));
+    let workers = cluster.workers().await;
+    let broker = Broker::endless(1);
     let load = sqlx::pool::PoolOptions::new().max_connections(4);
     let load = load.connect_lazy_with((*cluster.pool.connect_options()).clone());
     let mut consumers = JoinSet::new();
     for _ in 0..16 {
         consumers.spawn(consume(load.clone(), Arc::clone(&broker)));
     }
-    let (mut crashes, mut in_doubt) = (0, 0);
+    let mut crashes = 0;
+    let mut in_doubt = 0;
     while in_doubt < CRASHES {
         assert!(crashes < 100 * CRASHES, "no crash finds a prepared transaction");
         let enough = broker.count().processed + 100;

@@ -97,16 +97,19 @@ async fn read(output: &mut Lines<BufReader<ChildStdout>>, count: usize, records:
 async fn p14_debezium_publishes_the_same_outbox_messages_as_the_built_in_relay() {
     let server = Postgres::start(Settings::default().set("wal_level", "logical"));
     let pool = PgPool::connect(&server.url("postgres")).await.unwrap();
-    let (outbox, relayed) = (Outbox::new(&pool), Relayed::default());
+    let outbox = Outbox::new(&pool);
+    let relayed = Relayed::default();
     outbox.migrate().await.unwrap();
     publish(&pool, events()).await;
 
-    let (tests, logs) = (env!("CARGO_MANIFEST_DIR"), tempfile::tempdir().unwrap());
+    let tests = env!("CARGO_MANIFEST_DIR");
+    let logs = tempfile::tempdir().unwrap();
     let mut command = Command::new(format!("{tests}/integrations/clusters/debezium/engine.py"));
     command.args([format!("{tests}/../examples/debezium.json"), server.port().to_string()]);
     command.current_dir(&logs).stdout(Stdio::piped()).kill_on_drop(true);
     let mut engine = command.spawn().unwrap();
-    let (mut output, mut records) = (BufReader::new(engine.stdout.take().unwrap()).lines(), Vec::new());
+    let mut output = BufReader::new(engine.stdout.take().unwrap()).lines();
+    let mut records = Vec::new();
     // First from the table, and then from the WAL. The relay deletes the rows, which must not become records.
     read(&mut output, 6, &mut records).await;
     publish(&pool, events()).await;

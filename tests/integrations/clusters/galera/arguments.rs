@@ -223,7 +223,8 @@ where
 {
     let mut nodes = JoinSet::new();
     for (node, pool) in (0..).zip(pools) {
-        let (pool, deliver) = (pool.clone(), deliver.clone());
+        let pool = pool.clone();
+        let deliver = deliver.clone();
         nodes.spawn(async move {
             loop {
                 match deliver(pool.clone(), node).await {

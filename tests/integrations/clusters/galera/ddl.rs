@@ -117,7 +117,8 @@ async fn alters(pool: MySqlPool, until: Instant) {
 /// Delivers one message after the other, each until it is acknowledged. Returns what was delivered, and the errors on
 /// the way.
 async fn delivers(pool: MySqlPool, worker: i64, until: Instant) -> (Vec<i64>, Vec<String>) {
-    let (mut messages, mut errors) = (Vec::new(), Vec::new());
+    let mut messages = Vec::new();
+    let mut errors = Vec::new();
     for number in 0.. {
         if Instant::now() > until {
             break;

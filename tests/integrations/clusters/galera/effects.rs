@@ -78,7 +78,8 @@ async fn p13_a_lagging_node_does_not_repeat_an_external_call() {
 async fn p13_another_node_takes_over_the_external_call_of_a_dead_worker() {
     let cluster = turn().await;
     let pools = tables(&cluster).await;
-    let (again, found) = ((Charged, [2, 1, 1]), (Charged, [1; 3]));
+    let again = (Charged, [2, 1, 1]);
+    let found = (Charged, [1; 3]);
     let unsent = (Uncertain, [1, 1, 0]);
     for (row, step, cells) in [
         (0, Step::DelayRequest, [again, again, unsent, unsent]),

@@ -26,7 +26,8 @@ fn work(broker: &Arc<Broker>, pools: &[MySqlPool]) -> JoinSet<Errors> {
             .collect();
         let broker = Arc::clone(broker);
         set.spawn(async move {
-            let (mut node, mut errors) = (worker, Errors::new());
+            let mut node = worker;
+            let mut errors = Errors::new();
             while let Some(message) = broker.next().await {
                 node += 1;
                 let result = bill(&pools[node % pools.len()], message).await;

@@ -26,7 +26,8 @@ async fn p12_concurrent_pruners_on_all_nodes_remove_only_expired_claims() {
     for pool in pools.clone() {
         pruners.spawn(async move {
             let pruner = Pruner::new(&pool).window("billing", WEEK).chunk(100);
-            let (mut removed, mut conflicts) = (0, 0);
+            let mut removed = 0;
+            let mut conflicts = 0;
             loop {
                 match pruner.run_once().await {
                     Ok(it) if it.claims == 0 => return (removed, conflicts),

@@ -32,7 +32,8 @@ async fn p2_p3_a_node_that_lags_behind_applies_no_message_twice() {
     let cluster = turn().await;
     let pools = cluster.tables(2).await;
     sqlx::raw_sql(BALLAST).execute(&pools[0]).await.unwrap();
-    let (mut stale, mut refused) = (0, 0);
+    let mut stale = 0;
+    let mut refused = 0;
     for message in 0..5 {
         sqlx::raw_sql(MORE_BALLAST).execute(&pools[0]).await.unwrap();
         assert_eq!(bill(&pools[0], message).await.unwrap(), Outcome::Processed(()));

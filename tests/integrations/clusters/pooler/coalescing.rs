@@ -24,7 +24,8 @@ async fn bill(tx: &mut PgConnection, message: i64, transactions: &Mutex<BTreeSet
 async fn p2_shared_transactions_behind_a_pooler_apply_each_message_once() {
     const MESSAGES: i64 = 600;
     let setup = Setup::start().await;
-    let (broker, transactions) = (Broker::new(1, 0..MESSAGES), Mutex::default());
+    let broker = Broker::new(1, 0..MESSAGES);
+    let transactions = Mutex::default();
     let pools = join_all((0..6).map(|_| setup.clients(1))).await;
     let consumers = pools.iter().cycle().take(48).map(async |pool| {
         while let Some(message) = broker.next().await {

@@ -19,7 +19,8 @@ async fn p2_twelve_clients_that_share_four_sessions_apply_each_message_once() {
     let broker = Broker::new(1, 0..MESSAGES);
     let mut workers = JoinSet::new();
     for _ in 0..CLIENTS {
-        let (pool, broker) = (setup.clients(1).await, Arc::clone(&broker));
+        let pool = setup.clients(1).await;
+        let broker = Arc::clone(&broker);
         workers.spawn(async move {
             while let Some(message) = broker.next().await {
                 let result = if message % 2 == 0 {

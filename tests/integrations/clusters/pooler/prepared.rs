@@ -10,7 +10,8 @@ use crate::setup::{Setup, pool};
 #[tokio::test]
 async fn limit_a_prepared_claim_fails_when_clients_share_a_pooled_session() {
     let setup = Setup::with_sessions(1).await;
-    let (one, other) = (setup.clients(1).await, setup.clients(1).await);
+    let one = setup.clients(1).await;
+    let other = setup.clients(1).await;
     assert_eq!(bill(&one, 0).await.unwrap(), Outcome::Processed(()));
     let error = bill(&other, 1).await.unwrap_err();
     let Failed::Delivery(Error::Database { source, .. }) = &error else {

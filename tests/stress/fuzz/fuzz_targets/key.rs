@@ -56,7 +56,8 @@ impl Part<'_> {
 
 fuzz_target!(|keys: (Part<'_>, Part<'_>)| {
     let (one, other) = keys;
-    let (first, second) = (one.encode(), other.encode());
+    let first = one.encode();
+    let second = other.encode();
     for (part, encoded) in [(&one, &first), (&other, &second)] {
         let texts = part.texts();
         match encoded {

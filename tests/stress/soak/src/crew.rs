@@ -135,7 +135,8 @@ impl Place {
             .context("setpriv: run `./test.sh`, or install the package `util-linux`")?;
         let stdin = child.stdin.take().context("no stdin")?;
         let stdout = child.stdout.take().context("no stdout")?;
-        let (number, sender) = (self.number, self.lines.clone());
+        let number = self.number;
+        let sender = self.lines.clone();
         tokio::spawn(async move {
             let mut lines = BufReader::new(stdout).lines();
             loop {

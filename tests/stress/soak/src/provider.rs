@@ -84,7 +84,8 @@ pub(crate) async fn serve() -> anyhow::Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     tell(format_args!("{}", listener.local_addr()?));
     let desk = Arc::new(Mutex::new(Desk::default()));
-    let (mut stdin, mut ignored) = (tokio::io::stdin(), Vec::new());
+    let mut stdin = tokio::io::stdin();
+    let mut ignored = Vec::new();
     loop {
         tokio::select! {
             accepted = listener.accept() => drop(tokio::spawn(answer(accepted?.0, Arc::clone(&desk)))),

@@ -142,7 +142,8 @@ async fn serve(mut client: TcpStream, shared: Arc<Shared>) {
     server.set_nodelay(true).ok();
     let mut reader = Reader::new(shared.wire);
     let mut answers = Answers::Pass;
-    let (mut request, mut answer) = (vec![0; 32_768], vec![0; 32_768]);
+    let mut request = vec![0; 32_768];
+    let mut answer = vec![0; 32_768];
     loop {
         tokio::select! {
             _ = cut.recv() => return,

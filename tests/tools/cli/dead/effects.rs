@@ -35,7 +35,8 @@ async fn a_dead_letter_without_a_key_is_found_by_its_message_id(db: Db) {
 
 async fn drop_lists_the_unresolved_external_calls_of_the_dropped_dead_letters(db: Db) {
     let db = db.with_letters();
-    let (stranded, uncertain) = (db.charge("evt-1", Some("ch_1")).await, db.charge("evt-2", None).await);
+    let stranded = db.charge("evt-1", Some("ch_1")).await;
+    let uncertain = db.charge("evt-2", None).await;
     let other = db.charge("evt-3", Some("ch_3")).await;
     db.give_up(Delivery::of("billing", "evt-1"), "no stock").await;
     db.put_without_key("evt-2").await;

@@ -17,7 +17,8 @@ pub(super) async fn walk(operator: &mut Operator) {
     operator.fails("dead show 9", 1, "no dead letter 9", "`idem dead list`");
     operator.succeeds("dead list");
 
-    let (correct, file) = ("dead replay 1 --payload better", operator.file("better"));
+    let correct = "dead replay 1 --payload better";
+    let file = operator.file("better");
     operator.fails(
         "dead replay 1 2 --payload better",
         2,

@@ -53,7 +53,8 @@ impl Handler {
         if let Some(before) = before {
             before.await.ok();
         }
-        let (mut attempt, mut held) = (1, None);
+        let mut attempt = 1;
+        let mut held = None;
         loop {
             let place = arrival.released.run_until_cancelled(self.places.acquire()).await;
             let place = place.filter(|_| !arrival.released.is_cancelled())?;

@@ -95,7 +95,8 @@ impl Connection for Kafka {
     }
 
     async fn next(&mut self) -> anyhow::Result<Arrival<Place>> {
-        let (client, group) = (&self.client, self.client.context());
+        let client = &self.client;
+        let group = self.client.context();
         loop {
             if let Some(arrival) = start(client)? {
                 return Ok(arrival);

@@ -61,8 +61,11 @@ impl<A: Api> Connection for Leases<A> {
             freed: Notify::new(),
         });
         let ((sender, arrivals), (done, numbers)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
-        let (window, lease) = (usize::from(setup.window), setup.session);
-        let (fetching, keeping, errors) = (Arc::clone(&shared), Arc::clone(&shared), sender.clone());
+        let window = usize::from(setup.window);
+        let lease = setup.session;
+        let fetching = Arc::clone(&shared);
+        let keeping = Arc::clone(&shared);
+        let errors = sender.clone();
         let fetcher = tokio::spawn(async move {
             let mut number = 0;
             while !released.is_cancelled() {

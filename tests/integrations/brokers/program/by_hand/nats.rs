@@ -62,7 +62,8 @@ impl Api for Nats {
     }
 
     async fn forward(&self, payload: &[u8], reason: &str) -> anyhow::Result<()> {
-        let (mut headers, payload) = (HeaderMap::new(), payload.to_vec().into());
+        let mut headers = HeaderMap::new();
+        let payload = payload.to_vec().into();
         headers.insert("idem-reason", reason);
         let published = self.context.publish_with_headers("dead", headers, payload).await?;
         published.await?;

@@ -34,7 +34,8 @@ impl Connection for Rabbit {
         let channel = connection.create_channel().await?;
         channel.confirm_select(ConfirmSelectOptions::default()).await?;
         channel.basic_qos(setup.window, BasicQosOptions::default()).await?;
-        let (queue, options) = (setup.name.as_str().into(), BasicConsumeOptions::default());
+        let queue = setup.name.as_str().into();
+        let options = BasicConsumeOptions::default();
         let deliveries = channel
             .basic_consume(queue, "".into(), options, FieldTable::default())
             .await?;

@@ -21,7 +21,8 @@ pub(super) struct Redis {
 
 impl Api for Redis {
     async fn connect(setup: &Setup) -> anyhow::Result<Self> {
-        let (client, patience) = (Client::open(setup.broker.as_str())?, Some(Duration::from_secs(15)));
+        let client = Client::open(setup.broker.as_str())?;
+        let patience = Some(Duration::from_secs(15));
         let config = AsyncConnectionConfig::new().set_response_timeout(patience);
         Ok(Self {
             reader: client.get_multiplexed_async_connection_with_config(&config).await?,
@@ -35,7 +36,8 @@ impl Api for Redis {
 
     async fn fetch(&self, room: usize, mut pass: impl FnMut(Fetched) + Send) -> anyhow::Result<()> {
         let next_claim = || self.next_claim.lock().unwrap_or_else(PoisonError::into_inner);
-        let (mut reader, claims) = (self.reader.clone(), *next_claim() <= Instant::now());
+        let mut reader = self.reader.clone();
+        let claims = *next_claim() <= Instant::now();
         let entries = if claims {
             *next_claim() = Instant::now() + Duration::from_millis(500);
             let mut claim = cmd("XAUTOCLAIM");

@@ -231,7 +231,8 @@ impl Model for World {
     }
 
     fn next_state(&self, state: &State, action: Action) -> Option<State> {
-        let (world, mut next) = (*self, State { event: None, ..*state });
+        let world = *self;
+        let mut next = State { event: None, ..*state };
         match action {
             Action::Start(who) => next.start(world, who),
             Action::StartChanged(who) => {

@@ -346,7 +346,8 @@ impl Model for World {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        let (always, sometimes) = (Property::<Self>::always, Property::<Self>::sometimes);
+        let always = Property::<Self>::always;
+        let sometimes = Property::<Self>::sometimes;
         let mut all = vec![
             always(FRESH, |_, s| !s.is_outdated),
             always(ONE_REQUEST, |_, s| !s.has_two_requests),

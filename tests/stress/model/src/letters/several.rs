@@ -114,7 +114,8 @@ impl World {
     }
 
     fn replay(self, state: &mut State, mut run: Run, own: usize) -> Option<Run> {
-        let (handler, letter) = (run.next, state.letters[own].as_mut()?);
+        let handler = run.next;
+        let letter = state.letters[own].as_mut()?;
         let Some(claim) = state.claims.get_mut(handler) else {
             state.letters[own] = None;
             return None;
@@ -203,7 +204,8 @@ impl Model for World {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        let (always, sometimes) = (Property::<Self>::always, Property::<Self>::sometimes);
+        let always = Property::<Self>::always;
+        let sometimes = Property::<Self>::sometimes;
         vec![
             always(NEVER_DOUBLED, |_, s| s.effects.iter().all(|effects| *effects <= 1)),
             always(NEVER_HALF_DONE, |_, s| {

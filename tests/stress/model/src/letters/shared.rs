@@ -139,7 +139,8 @@ impl Model for World {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        let (always, sometimes) = (Property::<Self>::always, Property::<Self>::sometimes);
+        let always = Property::<Self>::always;
+        let sometimes = Property::<Self>::sometimes;
         vec![
             always(NEVER_DOUBLED, |_, s| s.effects <= 1),
             always(NEVER_LOST, |_, s| {

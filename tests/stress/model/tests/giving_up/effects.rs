@@ -182,7 +182,8 @@ fn removing_any_rule_for_skipped_external_calls_breaks_an_invariant() {
         (Mutation::NoSecondClaim, Case::ByDay, NOT_HIDDEN),
         (Mutation::SkipKeepsKey, Case::WrongOperator, REPORTED),
     ] {
-        let (name, mutation) = (format!("`{mutation:?}`"), Some(mutation));
+        let name = format!("`{mutation:?}`");
+        let mutation = Some(mutation);
         breaks(&name, reading::World { case, mutation }, promise);
     }
 }

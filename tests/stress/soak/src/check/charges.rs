@@ -25,7 +25,8 @@ impl Verdict {
         for (number, kind) in &expected.calls {
             let charges = all_charges.remove(number).unwrap_or_default();
             let receipts = all_receipts.remove(number).unwrap_or_default();
-            let (is_uncertain, why) = (watched.uncertain.contains(number), watched.interrupted.get(number));
+            let is_uncertain = watched.uncertain.contains(number);
+            let why = watched.interrupted.get(number);
             if charges.len() > 1 || receipts.len() > 1 {
                 self.doubled.push(format!(
                     "message {number} has the charges {charges:?} and the receipts {receipts:?}"
@@ -96,7 +97,8 @@ mod tests {
             charges: charges.to_vec(),
             repeats: 0,
         };
-        let (mut verdict, mut watched) = (Verdict::default(), Watched::default());
+        let mut verdict = Verdict::default();
+        let mut watched = Watched::default();
         for line in lines {
             watched.hear(0, line);
         }

@@ -9,7 +9,8 @@ use crate::tally::Counts;
 
 pub(super) async fn read(store: &Store) -> Result<Vec<Contents>, idem::Error> {
     with_pool!(store, pool => {
-        let (letters, mut all) = (DeadLetters::new(pool), Vec::new());
+        let letters = DeadLetters::new(pool);
+        let mut all = Vec::new();
         for letter in letters.list(&Filter::all(), u32::MAX).await? {
             all.extend(letters.show(letter.id).await?);
         }

@@ -50,7 +50,8 @@ impl Run {
                 self.stage.databases[place].set_trap(DROP_AT_BEGIN, Moment::Begin);
             }
             Harm::Terminate | Harm::Cancel => {
-                let (store, tell) = (self.stage.store.clone(), self.stage.tell.clone());
+                let store = self.stage.store.clone();
+                let tell = self.stage.tell.clone();
                 self.acts.spawn(async move {
                     // Fails while the server is down, when there is nothing to end.
                     if let Ok(true) = end_a_backend(&store, harm == Harm::Terminate).await {
@@ -59,7 +60,8 @@ impl Run {
                 });
             }
             Harm::Hold => {
-                let (store, tell) = (self.stage.store.clone(), self.stage.tell.clone());
+                let store = self.stage.store.clone();
+                let tell = self.stage.tell.clone();
                 self.acts.spawn(async move {
                     if store.hold(time).await.is_ok() {
                         tell.send(News::Harm(harm.name(), 1)).ok();
@@ -67,7 +69,8 @@ impl Run {
                 });
             }
             Harm::HoldClaims => {
-                let (store, tell) = (self.stage.store.clone(), self.stage.tell.clone());
+                let store = self.stage.store.clone();
+                let tell = self.stage.tell.clone();
                 let published = self.stage.shared.published.load(Ordering::SeqCst);
                 let mix = self.options.mix;
                 self.acts.spawn(async move {
@@ -85,7 +88,8 @@ impl Run {
 
     /// One at a time: a server that is frozen, or whose disk is full, cannot be restarted.
     fn hurt_server(&mut self, harm: Harm, time: Duration) {
-        let (server, tell) = (Arc::clone(&self.stage.server), self.stage.tell.clone());
+        let server = Arc::clone(&self.stage.server);
+        let tell = self.stage.tell.clone();
         let filler = self.stage.filler.clone();
         self.acts.spawn_blocking(move || {
             let mut server = server.lock().unwrap_or_else(PoisonError::into_inner);
@@ -121,7 +125,8 @@ impl Run {
 
     /// A full disk may end a server, even some time later.
     pub(super) fn look_after_server(&mut self) {
-        let (server, tell) = (Arc::clone(&self.stage.server), self.stage.tell.clone());
+        let server = Arc::clone(&self.stage.server);
+        let tell = self.stage.tell.clone();
         self.acts.spawn_blocking(move || {
             let mut server = match server.try_lock() {
                 Ok(server) => server,
