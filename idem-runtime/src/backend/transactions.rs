@@ -61,7 +61,7 @@ pub trait Transactions: Claims + Query {
     const END_EMPTY: &str;
 
     /// What a worker remembers about its connection between deliveries. Clones share it.
-    type KeptSession: Clone + Send + Sync + 'static;
+    type KeptSession: Clone + Send + Sync + Unpin + 'static;
 
     /// Creates the `KeptSession` for a connection that a worker has just taken. `may_prepare` says whether deliveries
     /// may prepare statements and change settings in the connection's session.
