@@ -19,12 +19,14 @@ mod kept_session;
 pub(crate) mod operations;
 #[cfg(feature = "outbox")]
 pub(crate) mod outbox;
+mod packet;
 pub(crate) mod partitions;
 mod pooler;
 mod probe;
 pub(crate) mod prune;
 pub(crate) mod query;
 pub(crate) mod schema;
+mod seal;
 pub(crate) mod shortcut;
 pub(crate) mod side_queries;
 pub(crate) mod single_statement;

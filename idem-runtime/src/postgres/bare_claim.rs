@@ -11,7 +11,8 @@ use sqlx::{PgConnection, Row as _};
 
 use crate::backend::transactions::{PipelinedBegin, next_nonce};
 use crate::postgres::kept_session::{KeptSession, KnownSession};
-use crate::postgres::query::{Packet, Template, check, query, quote};
+use crate::postgres::packet::Packet;
+use crate::postgres::query::{Template, check, query, quote};
 use crate::postgres::tx_state::{Sealing, TxState};
 
 /// Inserts the claim. If the row is new, returns the nonce $1, the transaction's id and the id of the server's process.

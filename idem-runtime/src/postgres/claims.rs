@@ -16,8 +16,9 @@ use crate::postgres::claims::by_day::{READ_BY_DAY, insert_by_day};
 use crate::postgres::claims::statement::{Claiming, Value, are_new, require_local};
 use crate::postgres::data::stage;
 use crate::postgres::query::{check, desynced, query, quote};
+use crate::postgres::seal::SEAL;
 use crate::postgres::shortcut;
-use crate::postgres::tx_state::{COLUMNS, SEAL, TxState};
+use crate::postgres::tx_state::{COLUMNS, TxState};
 
 /// Inserts one claim. `processed_at` is `clock_timestamp()` and not `now()`, which is when the transaction began: a
 /// caller's transaction may have been open for a long time, and the claim would then be pruned before its window is

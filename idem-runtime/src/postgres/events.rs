@@ -7,7 +7,8 @@ use sqlx::{PgConnection, Postgres};
 
 use crate::backend::query::Query as _;
 use crate::postgres::data::{stage, stage_pair};
-use crate::postgres::query::{Packet, Template};
+use crate::postgres::packet::Packet;
+use crate::postgres::query::Template;
 
 /// Inserts one event, whose payload and headers were stored beforehand in the settings `idem.data_1` and `idem.data_2`.
 static INSERT_ONE: LazyLock<Template> = LazyLock::new(|| {

@@ -5,8 +5,10 @@ use sqlx::PgConnection;
 
 use crate::backend::options::GroupOptions;
 use crate::backend::transactions::next_nonce;
-use crate::postgres::query::{Packet, query};
-use crate::postgres::tx_state::{SEAL, TxState};
+use crate::postgres::packet::Packet;
+use crate::postgres::query::query;
+use crate::postgres::seal::SEAL;
+use crate::postgres::tx_state::TxState;
 
 /// The first value of the setting `idem.turn`, called the *mark*. The setting gets a new value after each delivery's
 /// body, so an older value shows that work was rolled back.

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use sqlx::PgConnection;
 
 use crate::postgres::query::{Template, is_disagreement, query};
-use crate::postgres::tx_state::Settings;
+use crate::postgres::seal::Settings;
 use crate::postgres::wait::Keepalives;
 
 /// The state of a session that a worker keeps. Clones share it.

@@ -21,8 +21,10 @@ use crate::backend::shortcut::Shortcut;
 use crate::backend::transactions::{PipelinedBegin, Transactions as _, Wait, next_nonce};
 use crate::postgres::bare_claim::{self, BareClaim};
 use crate::postgres::kept_session::{KeptSession, KnownSession};
-use crate::postgres::query::{Packet, Template, check, code, desynced, is_disagreement, quote};
-use crate::postgres::tx_state::{SEAL, Sealing, Settings, TxState};
+use crate::postgres::packet::Packet;
+use crate::postgres::query::{Template, check, code, desynced, is_disagreement, quote};
+use crate::postgres::seal::{SEAL, Settings};
+use crate::postgres::tx_state::{Sealing, TxState};
 use crate::postgres::wait::{self, Keepalives};
 use crate::sqlx_internals::timeout;
 

@@ -1,7 +1,7 @@
 //! What a claim learns about its transaction and its session, so that statements after the body can prove that they run
 //! in the same ones.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use sqlx::{PgConnection, Row as _, ValueRef as _, postgres::PgRow};
 
@@ -10,7 +10,8 @@ use crate::backend::shortcut::Shortcut;
 use crate::backend::transactions::{NextClaim, PipelinedBegin, next_nonce};
 use crate::postgres::events::EventInsert;
 use crate::postgres::kept_session::{KeptSession, KnownSession};
-use crate::postgres::query::{Template, check, desynced, query, quote};
+use crate::postgres::query::{check, desynced, query, quote};
+use crate::postgres::seal::{Settings, is_the_callers, never_local};
 
 /// How many columns of a claim's result hold the transaction state.
 pub(crate) const COLUMNS: usize = 7;
@@ -30,25 +31,6 @@ pub(crate) const KEEPS_KEYS: &str = "CASE WHEN getdatabaseencoding() NOT IN ('UT
      WHEN current_setting('client_encoding') <> 'UTF8' \
        THEN (quote_ident('idem needs client_encoding UTF8, and it is ' || current_setting('client_encoding'))::text)::regconfig IS NULL \
      ELSE true END";
-
-/// The *seal*: the check before COMMIT that the transaction is still the one that holds the claim. It selects the nonce
-/// $1, and divides by zero unless the transaction's id is $2. It also restores the settings that the claim ran with:
-/// the user, the role, the `search_path` and the encoding. Names are qualified, since the body may have put its own
-/// schemas first.
-///
-/// Without the restore, a body's `SET` would remain in the session after COMMIT, and the next claim could use another
-/// table or another key. The result has only one column, since each further column costs the server and the client
-/// time.
-pub(crate) static SEAL: LazyLock<Template> = LazyLock::new(|| seal_template("$3", "$4", "$5"));
-
-/// Builds [`SEAL`] with these SQL expressions for the settings.
-fn seal_template(user: &str, role: &str, search_path: &str) -> Template {
-    Template::new(format!(
-        "SELECT CASE WHEN pg_catalog.concat({}) IS NOT NULL THEN $1::pg_catalog.int8 OPERATOR(pg_catalog./) \
-           (coalesce(pg_catalog.txid_current_if_assigned(), '0') OPERATOR(pg_catalog.=) $2)::pg_catalog.int4 END",
-        restore(user, role, search_path, never_local),
-    ))
-}
 
 /// The state of one delivery's transaction.
 #[derive(Debug, Default)]
@@ -74,12 +56,12 @@ pub struct TxState {
 /// Which form of the seal, the check before COMMIT, the delivery sends. The claim decides that.
 #[derive(Debug, Default)]
 pub(crate) enum Sealing {
-    /// [`SEAL`] itself.
+    /// `SEAL` itself.
     #[default]
     General,
-    /// A copy of [`SEAL`] that stays prepared on a pool's connection.
+    /// A copy of `SEAL` that stays prepared on a pool's connection.
     Pooled { shortcut: Shortcut, is_prepared: bool },
-    /// [`SEAL`], on a worker's connection whose session settings the claim has just read. The worker remembers those
+    /// `SEAL`, on a worker's connection whose session settings the claim has just read. The worker remembers those
     /// settings if the transaction commits.
     Examined(Box<KnownSession>),
     /// A seal with the session's settings built in as constants, on a worker's connection whose settings are already
@@ -111,15 +93,6 @@ struct CapturedState {
     /// The value that `idem.mark` had before the claim. It identifies the delivery whose handler called this one, if
     /// any.
     mark_outside: String,
-}
-
-/// The settings that decide which tables a session uses, and with which rights.
-#[derive(Debug)]
-pub(crate) struct Settings {
-    /// The setting `session_authorization`.
-    pub(crate) user: String,
-    pub(crate) role: String,
-    pub(crate) search_path: String,
 }
 
 impl TxState {
@@ -235,7 +208,7 @@ impl TxState {
         self.captured.as_ref().is_some_and(|captured| captured.xid.is_none())
     }
 
-    /// Returns the parameters of [`SEAL`], the check before COMMIT. If no claim was made, they make the check fail.
+    /// Returns the parameters of `SEAL`, the check before COMMIT. If no claim was made, they make the check fail.
     pub(crate) fn seal(&self, nonce: i64) -> [String; 5] {
         let nonce = format!("'{nonce}'");
         let Some(captured) = &self.captured else {
@@ -251,7 +224,7 @@ impl TxState {
         ]
     }
 
-    /// Returns columns that do the work of [`SEAL`] in a caller's transaction. They check the setting `idem.mark`,
+    /// Returns columns that do the work of `SEAL` in a caller's transaction. They check the setting `idem.mark`,
     /// which the claim has set, instead of the transaction's id, because the delivery's savepoint can be rolled back
     /// while the transaction continues.
     pub(crate) fn seal_joined(&self) -> String {
@@ -284,71 +257,7 @@ pub(crate) fn savepoint(nonce: i64) -> String {
     format!("idem_claim_{nonce}")
 }
 
-impl Settings {
-    /// Builds a [`SEAL`] that has these settings as constants, and so takes only the first two parameters.
-    pub(crate) fn seal(&self) -> Template {
-        // Escape each `$`, which a template would take for the start of a parameter.
-        let constant = |value: &str| quote(value).replace('$', "\\x24");
-        seal_template(
-            &constant(&self.user),
-            &constant(&self.role),
-            &constant(&self.search_path),
-        )
-    }
-
-    /// Returns the columns of [`restore`] for these settings.
-    fn restore_columns(&self, is_local: impl Fn(&str, &str) -> String) -> String {
-        let user = quote(&self.user);
-        let role = quote(&self.role);
-        let search_path = quote(&self.search_path);
-        restore(&user, &role, &search_path, is_local)
-    }
-}
-
 /// Whether one of the columns of [`TxState::restoring`] has changed a setting.
 pub(crate) fn has_restored(row: &PgRow) -> bool {
     (1..row.len()).any(|column| row.try_get_raw(column).is_ok_and(|value| !value.is_null()))
-}
-
-/// Returns columns that restore the session's settings to these SQL constants. Given a setting's name and value,
-/// `is_local` returns the expression for the last argument of `set_config`.
-fn restore(user: &str, role: &str, search_path: &str, is_local: impl Fn(&str, &str) -> String) -> String {
-    let one = |name: &str, value: &str| {
-        let is_local = is_local(name, value);
-        format!(
-            "CASE WHEN pg_catalog.current_setting('{name}') OPERATOR(pg_catalog.<>) {value} \
-             THEN pg_catalog.set_config('{name}', {value}, {is_local}) END"
-        )
-    };
-    // Restore the user before the role, because a role can only be set if the session's user may take it. Without both,
-    // the table of claims may not be accessible.
-    [
-        one("session_authorization", user),
-        one("role", role),
-        one("search_path", search_path),
-        one("client_encoding", "'UTF8'"),
-    ]
-    .join(", ")
-}
-
-/// Makes [`restore`] restore every setting for the whole session, and not only for the transaction.
-fn never_local(_name: &str, _value: &str) -> String {
-    "false".to_owned()
-}
-
-/// Returns an expression that is true if the claim's value of a setting differs from the session's default. The caller
-/// then set that value, perhaps with `SET LOCAL`, so it is restored only for the transaction. A default is restored for
-/// the whole session, which undoes a body's `SET` without LOCAL. The server evaluates the expression only if there is
-/// something to restore.
-fn is_the_callers(name: &str, value: &str) -> String {
-    // Find the setting's default. The role and the session's user are special cases, because `pg_settings` lists
-    // neither.
-    let default = match name {
-        "role" => "'none'".to_owned(),
-        "session_authorization" => "pg_catalog.pg_get_userbyid(usesysid) \
-            FROM pg_catalog.pg_stat_get_activity(pg_catalog.pg_backend_pid())"
-            .to_owned(),
-        _ => format!("reset_val FROM pg_catalog.pg_settings WHERE name OPERATOR(pg_catalog.=) '{name}'"),
-    };
-    format!("(SELECT {default}) OPERATOR(pg_catalog.<>) {value}")
 }

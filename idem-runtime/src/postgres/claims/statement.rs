@@ -13,7 +13,9 @@ use crate::backend::syntax::or_null;
 use crate::backend::transactions::{PipelinedBegin, Wait, next_nonce};
 use crate::codes::Unfit;
 use crate::postgres::kept_session::KeptSession;
-use crate::postgres::query::{Packet, QueryResult, Template, desynced, disagrees, query, quote};
+use crate::postgres::packet::Packet;
+use crate::postgres::query::{QueryResult, Template, desynced, disagrees, query, quote};
+use crate::postgres::seal::SEAL;
 use crate::postgres::tx_state::{self, COLUMNS, KEEPS_KEYS, SESSION_COLUMNS, TxState};
 use crate::postgres::{group, wait};
 
@@ -151,7 +153,7 @@ impl Claiming {
             // Prepare the seal (the check before COMMIT) in the same packet as the claim, so that a session has either
             // both statements or neither. If a pooler switches sessions, the claim then fails, before the handler's
             // body has run.
-            packet.prepare(&tx_state::SEAL);
+            packet.prepare(&SEAL);
 
             // Set the timeouts. A shared transaction has its own, and is also protected against a handler's COMMIT.
             match group {
