@@ -121,7 +121,7 @@ async fn p16_the_pruner_replaces_a_connection_that_stops_responding() {
         stalls
             .lock()
             .unwrap()
-            .push((error.is_transient(), monitor.health().stall))
+            .push((error.is_transient(), monitor.health().stall));
     });
     beside(pruner.run(), async {
         world.empties("processed_messages").await;

@@ -189,7 +189,7 @@ impl Watch {
             }
         }
 
-        let searched = if searches && is_pending {
+        let search_result = if searches && is_pending {
             self.search(&durable).await
         } else {
             Ok(())
@@ -197,7 +197,7 @@ impl Watch {
 
         // The connection was lost, and we could not search for the cause. After several such losses, the health points
         // to the first message after the floor.
-        if searched.is_err() && is_dropped {
+        if search_result.is_err() && is_dropped {
             self.history().drops += 1;
         }
         self.update_health();

@@ -178,7 +178,7 @@ pub(super) async fn pay(
         Some("publish") => drop(tx.publish(idem::Event::new("paid", &count)).await.unwrap()),
         Some("fill") => answer = Body::from(filler()),
         Some("stream") => {
-            answer = Body::from_stream(futures_util::stream::repeat(Ok::<_, String>("more".repeat(1000))))
+            answer = Body::from_stream(futures_util::stream::repeat(Ok::<_, String>("more".repeat(1000))));
         }
         Some("break") => answer = Body::from_stream(futures_util::stream::iter([Ok("half"), Err("broken")])),
         Some("header") => notes.push(("note", HeaderValue::from_bytes(&filler()).unwrap())),
