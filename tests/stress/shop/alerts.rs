@@ -81,7 +81,8 @@ async fn p20_a_problem_from_before_the_first_scrape_still_raises_its_alert() {
     until("the alert for the last process", async || {
         let now = UNIX_EPOCH.elapsed().unwrap().as_secs() + 1;
         let rules = prometheus.get("rules");
-        let gone = rules["groups"][0]["rules"].as_array().unwrap().last().unwrap();
+        let rules = rules["groups"][0]["rules"].as_array().unwrap();
+        let gone = rules.iter().find(|rule| rule["name"] == "IdemConsumerGone").unwrap();
         prometheus.query(gone["query"].as_str().unwrap(), now)[0]["metric"]["consumer"] == "shop"
     })
     .await;
