@@ -208,7 +208,7 @@ impl<DB: Backend> Attempt<DB> {
 
         // The row's `run` is the id of the delivery that started and has not ended. Check whether that is another one.
         match count.run.filter(|earlier| *earlier != run_id) {
-            // It is this delivery. Unless the row counts failures, it can later be deleted together with others.
+            // No other delivery is unfinished. A row that counts no failures can later be deleted together with others.
             None if count.failures == 0 => self.entry = Some(entry),
             None => drop(entry),
             // The earlier delivery is still running in this process, or was cancelled here. It did not crash, so the

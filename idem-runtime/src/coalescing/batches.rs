@@ -118,8 +118,8 @@ impl<DB: Backend, M> Batches<DB, M> {
         // The message runs alone, which it may only do once the previous message of its key has succeeded.
         ticket.keep_order(None).await?;
 
-        // It gave up its slot in the consumer's concurrency limit when it was queued. Without a permit from the queue,
-        // it has to wait for a slot again. `reach` tells the consumer's loop what the message is doing.
+        // The message gave up its slot in the consumer's concurrency limit when it was queued. Without a permit from
+        // the queue, it has to wait for a slot again. `reach` tells the consumer's loop what the message is doing.
         if permit.is_none() {
             ticket.reach(Stage::Queued);
             ticket.come_back().await;

@@ -235,10 +235,10 @@ impl Sizing {
         // transaction has to be that much faster to be worthwhile, because it makes different keys wait for each other.
         let time_if_separate = group.time_alone(usage) * 7 / 8;
         if group.has_conflict {
-            // It most likely conflicted with another transaction of this queue, so run only one at a time for a while.
+            // The transaction probably conflicted with another from this queue, so run only one at a time for a while.
             self.throttle = Some((1, now + LONGEST_PAUSE.min(group.time * PAUSE)));
         } else if !group.is_committed && !group.has_objection {
-            // It failed, and a smaller one might not have, so halve the size.
+            // The transaction failed, and a smaller one might not have, so halve the size.
             self.window = (self.window.min(group.size) / 2).max(2);
             self.has_failed = true;
             self.failures = self.failures.saturating_add(1);
@@ -249,7 +249,7 @@ impl Sizing {
                 self.lose(group.time * HELD_UP, group, now);
             }
         } else if group.is_committed && group.turns.count > 0 && self.is_slow() && group.time > time_if_separate {
-            // It committed, but separate transactions would have been faster.
+            // The shared transaction committed, but separate transactions would have been faster.
             self.lose(group.time.saturating_sub(time_if_separate) * HELD_UP, group, now);
         } else if group.is_committed {
             self.succeeded(group, time_if_separate);

@@ -26,7 +26,7 @@ pub(crate) async fn seal_and_commit(
     next_claim: &mut (dyn FnMut() -> Option<NextClaim> + Send),
 ) -> Result<Option<TxState>, CommitFailure> {
     // `Examined` means that the worker will remember this session's settings after the commit, and use a cheaper claim
-    // from then on. That claim needs a second transaction to read a duplicate, which is unsafe behind a pooler. A
+    // from then on. After that claim, a duplicate reads its row outside a transaction, which a pooler can break. A
     // disabled statement cache suggests a pooler, so fall back to `General`, which remembers nothing.
     if matches!(tx_state.sealing, Sealing::Examined(_)) && conn.cached_statements_size() == 0 {
         tx_state.sealing = Sealing::General;

@@ -251,7 +251,8 @@ impl<DB: Backend> Replayer<'_, DB> {
                 };
                 run.note(&consumer, id, &end);
                 match (end, run.stuck.get(&id)) {
-                    // It is no longer marked. Forget it, so that it is tried again if an operator marks it again.
+                    // The dead letter is no longer marked for replay. Forget it, so that it is tried again if an
+                    // operator marks it again.
                     (End::Done | End::Failed(_), _) => {
                         pass.tried.remove(&id);
                         self.supervisor.moved();
