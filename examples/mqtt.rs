@@ -44,7 +44,9 @@ async fn main() -> Result<(), BoxError> {
     let pool = pool.connect_with(file.create_if_missing(true)).await?;
 
     let result = async {
-        contract::check(&server, &pool).await.map_err(|it| it.to_string())?;
+        contract::check(&server, &pool)
+            .await
+            .map_err(|error| error.to_string())?;
         println!("MQTT passes the contract");
         consume(&server, &run, &pool).await
     };

@@ -23,14 +23,26 @@ use crate::report::spread;
 /// times longer than what a contender fetches before its first body.
 const CONTENDERS: &[(&str, u32, Way)] = &[
     ("hand", 4000, Way::ByHand),
-    ("plain", 4000, Way::Service(|it| it.on("#", handlers::credit))),
-    ("ordered", 4000, Way::InOrder(|it| it.on("#", handlers::credit))),
+    (
+        "plain",
+        4000,
+        Way::Service(|consumer| consumer.on("#", handlers::credit)),
+    ),
+    (
+        "ordered",
+        4000,
+        Way::InOrder(|consumer| consumer.on("#", handlers::credit)),
+    ),
     (
         "coalesce",
         20_000,
-        Way::Service(|it| it.on("#", handlers::credit_in_groups)),
+        Way::Service(|consumer| consumer.on("#", handlers::credit_in_groups)),
     ),
-    ("each", 20_000, Way::Service(|it| it.on("#", handlers::credit_each))),
+    (
+        "each",
+        20_000,
+        Way::Service(|consumer| consumer.on("#", handlers::credit_each)),
+    ),
     (PG_BOSS, 20_000, Way::PgBoss),
 ];
 

@@ -170,7 +170,7 @@ impl Session for Connection {
 
     async fn acknowledge(&self, receipt: &u64) -> Result<(), BoxError> {
         let waiting = &mut self.window.lock().await.waiting;
-        if let Some(own) = waiting.iter_mut().find(|it| it.receipt == *receipt) {
+        if let Some(own) = waiting.iter_mut().find(|entry| entry.receipt == *receipt) {
             own.is_done = true;
         }
         while let Some(first) = waiting.front().filter(|first| first.is_done) {

@@ -110,7 +110,7 @@ impl Broker {
             }
             Err(error) => {
                 assert!(idem::is_transient(error), "{error:?}");
-                let ours = error.source().and_then(|it| it.downcast_ref());
+                let ours = error.source().and_then(|source| source.downcast_ref());
                 let is_unknown = matches!(ours, Some(Error::CommitUnknown(_)));
                 state.count.unknown += usize::from(is_unknown);
                 state.count.failed += 1;

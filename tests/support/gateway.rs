@@ -80,7 +80,7 @@ async fn carry(mut client: TcpStream, route: Arc<Mutex<Route>>) -> std::io::Resu
         let mut buffer = vec![0; 1 << 16];
         while let read @ 1.. = from_client.read(&mut buffer).await? {
             if let Some((from, to)) = route().replacement {
-                while let Some(at) = buffer[..read].windows(from.len()).position(|it| it == from) {
+                while let Some(at) = buffer[..read].windows(from.len()).position(|window| window == from) {
                     buffer[at..at + to.len()].copy_from_slice(to);
                 }
             }

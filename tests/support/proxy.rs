@@ -171,7 +171,10 @@ async fn requests(mut client: OwnedReadHalf, mut server: OwnedWriteHalf, state: 
         }
         let replace = *state.replace.lock().unwrap();
         if let Some((from, to)) = replace {
-            while let Some(at) = buffer[..read].windows(from.len()).position(|it| it == from.as_bytes()) {
+            while let Some(at) = buffer[..read]
+                .windows(from.len())
+                .position(|window| window == from.as_bytes())
+            {
                 buffer[at..at + to.len()].copy_from_slice(to.as_bytes());
             }
         }

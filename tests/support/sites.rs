@@ -29,7 +29,7 @@ pub fn sites(directory: &str, matches: fn(&str) -> bool) -> Vec<Site> {
         let file = path.strip_prefix(root).unwrap().to_str().unwrap();
         if path.is_dir() {
             found.extend(sites(file, matches));
-        } else if path.extension().is_some_and(|it| it == "rs") && !file.contains("/tests") {
+        } else if path.extension().is_some_and(|extension| extension == "rs") && !file.contains("/tests") {
             let text = std::fs::read_to_string(&path).unwrap();
             let lines: Vec<&str> = text.lines().take_while(|line| *line != "mod tests {").collect();
             for (index, line) in lines.iter().enumerate() {

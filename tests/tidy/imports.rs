@@ -223,7 +223,11 @@ impl<'ast> Visit<'ast> for Reader {
 
     /// An exported macro expands in the user's crate, so its paths are no imports of this file.
     fn visit_item_macro(&mut self, item: &'ast syn::ItemMacro) {
-        if !item.attrs.iter().any(|it| it.path().is_ident("macro_export")) {
+        if !item
+            .attrs
+            .iter()
+            .any(|attribute| attribute.path().is_ident("macro_export"))
+        {
             visit::visit_item_macro(self, item);
         }
     }

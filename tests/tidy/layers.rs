@@ -238,7 +238,9 @@ fn against_the_layers(krate: &Crate, layers: &[&str]) -> Vec<String> {
             }
         }
     }
-    let unlisted = modules.iter().filter(|it| !it.is_empty() && !ranks.contains_key(*it));
+    let unlisted = modules
+        .iter()
+        .filter(|module| !module.is_empty() && !ranks.contains_key(*module));
     found.extend(unlisted.map(|module| format!("`{module}` is not listed")));
     for import in governed(krate) {
         let from = unit(&import.from, layers);

@@ -8,12 +8,14 @@ use crate::source::{assert_none, root, sources, tree};
 
 fn chapters(root: &Path) -> Vec<Document> {
     let mut documents = documents(root);
-    documents.retain(|it| it.file.starts_with("guide/src/") && it.file != "guide/src/SUMMARY.md");
+    documents.retain(|document| document.file.starts_with("guide/src/") && document.file != "guide/src/SUMMARY.md");
     documents
 }
 
 fn readme_and_chapters(root: &Path) -> Vec<Document> {
-    let readme = documents(root).into_iter().filter(|it| it.file == "README.md");
+    let readme = documents(root)
+        .into_iter()
+        .filter(|document| document.file == "README.md");
     readme.chain(chapters(root)).collect()
 }
 
@@ -29,7 +31,10 @@ fn every_guide_chapter_is_listed_in_the_contents_and_the_api_docs() {
         let module = [format!("!({name})"), format!("  {name},")];
         assert!(summary.contains(&link), "{name} in SUMMARY.md");
         assert!(name == "index" || index.contains(&link), "{name} in index.md");
-        assert!(module.iter().any(|it| library.contains(it)), "{name} in src/lib.rs");
+        assert!(
+            module.iter().any(|mention| library.contains(mention)),
+            "{name} in src/lib.rs"
+        );
     }
 }
 
@@ -45,8 +50,10 @@ fn dead_links(root: &Path) -> Vec<String> {
         let Ok(target) = target.canonicalize() else {
             return false;
         };
-        let mut found = documents.iter().filter(|it| it.path.canonicalize().unwrap() == target);
-        anchor.is_empty() || found.any(|it| it.anchors().iter().any(|own| own == anchor))
+        let mut found = documents
+            .iter()
+            .filter(|document| document.path.canonicalize().unwrap() == target);
+        anchor.is_empty() || found.any(|document| document.anchors().iter().any(|own| own == anchor))
     };
     for document in &documents {
         for link in document.links() {
@@ -86,15 +93,23 @@ fn the_link_check_finds_dead_links() {
 fn unreadable(root: &Path) -> Vec<String> {
     let mut found = Vec::new();
     for document in readme_and_chapters(root) {
-        let rust = || document.blocks.iter().filter(|it| it.language.starts_with("rust"));
+        let rust = || {
+            document
+                .blocks
+                .iter()
+                .filter(|block| block.language.starts_with("rust"))
+        };
         let is_hidden = |line: &str| line.split_whitespace().next() == Some("#");
         let has_link = |part: &str| document.links().iter().any(|link| link.contains(part));
         let faults = [
             ("no title", !document.prose.starts_with("# ")),
             ("pasted SVG", document.prose.contains("<svg")),
-            ("a hidden line", rust().any(|it| it.code.lines().any(is_hidden))),
+            ("a hidden line", rust().any(|block| block.code.lines().any(is_hidden))),
             ("a link to the API", has_link("docs.rs/idem") || has_link("/crate/idem")),
-            ("a bare fence", document.blocks.iter().any(|it| it.language.is_empty())),
+            (
+                "a bare fence",
+                document.blocks.iter().any(|block| block.language.is_empty()),
+            ),
         ];
         let faults = faults.into_iter().filter(|(_, is_found)| *is_found);
         found.extend(faults.map(|(fault, _)| format!("{}: {fault}", document.file)));
@@ -129,7 +144,11 @@ fn misquotes(root: &Path) -> Vec<String> {
     let programs: Vec<String> = programs.iter().flatten().map(|source| lines(&source.text)).collect();
     let mut found = Vec::new();
     for document in readme_and_chapters(root) {
-        for block in document.blocks.iter().filter(|it| it.language.starts_with("rust")) {
+        for block in document
+            .blocks
+            .iter()
+            .filter(|block| block.language.starts_with("rust"))
+        {
             let quote = lines(&block.code);
             if !programs.iter().any(|program| program.contains(&quote)) {
                 found.push(format!("{}:\n{}", document.file, block.code));
@@ -167,6 +186,9 @@ fn every_program_of_the_guide_is_compiled() {
     let programs = sources(&root().join("guide/programs"));
     for name in programs.iter().filter_map(|program| program.module.last()) {
         let declaration = format!("mod {name};");
-        assert!(programs.iter().any(|it| it.text.contains(&declaration)), "{name}");
+        assert!(
+            programs.iter().any(|source| source.text.contains(&declaration)),
+            "{name}"
+        );
     }
 }

@@ -112,8 +112,8 @@ fn no_dependency_has_an_upper_version_bound() {
     let ours = packages.iter().filter(|package| package["source"].is_null());
     let dependencies = ours.flat_map(|package| package["dependencies"].as_array().unwrap());
     // The workspace's own packages move in lockstep.
-    let others: Vec<&Value> = dependencies.filter(|it| it["path"].is_null()).collect();
-    assert!(others.iter().any(|it| it["name"] == "inventory"));
+    let others: Vec<&Value> = dependencies.filter(|dependency| dependency["path"].is_null()).collect();
+    assert!(others.iter().any(|dependency| dependency["name"] == "inventory"));
     for dependency in others {
         let wanted = dependency["req"].as_str().unwrap();
         let is_open = wanted.starts_with('^') && !wanted.contains(',');
@@ -216,7 +216,7 @@ fn replay_and_fingerprint_enable_exact_float_parsing_in_serde_json() {
         assert!(needs.contains(&"dep:serde_json".into()), "{feature}");
     }
     let mut dependencies = runtime["dependencies"].as_array().unwrap().iter();
-    let json = dependencies.find(|it| it["name"] == "serde_json" && it["kind"].is_null());
+    let json = dependencies.find(|dependency| dependency["name"] == "serde_json" && dependency["kind"].is_null());
     let features = json.unwrap()["features"].as_array().unwrap();
     assert!(features.contains(&"float_roundtrip".into()), "{features:?}");
 }

@@ -12,10 +12,12 @@ pub(super) const ROWS: &[Row] = &[
         title: "one UPDATE of a random one of 100,000 accounts",
         contenders: &[
             by_hand(3000),
-            service("plain", 3000, |it| it.on("#", handlers::credit)),
-            service("coalesce", 7000, |it| it.on("#", handlers::credit_in_groups)),
-            service("each", 10_000, |it| it.on("#", handlers::credit_each)),
-            service("set", 16_000, |it| it.on("#", handlers::credit_all)),
+            service("plain", 3000, |consumer| consumer.on("#", handlers::credit)),
+            service("coalesce", 7000, |consumer| {
+                consumer.on("#", handlers::credit_in_groups)
+            }),
+            service("each", 10_000, |consumer| consumer.on("#", handlers::credit_each)),
+            service("set", 16_000, |consumer| consumer.on("#", handlers::credit_all)),
         ],
         ..UPDATE
     },
@@ -25,8 +27,8 @@ pub(super) const ROWS: &[Row] = &[
         work: Work::Typical,
         contenders: &[
             by_hand(2400),
-            service("plain", 2400, |it| it.on("#", handlers::book)),
-            service("coalesce", 6000, |it| it.on("#", handlers::book_by_key)),
+            service("plain", 2400, |consumer| consumer.on("#", handlers::book)),
+            service("coalesce", 6000, |consumer| consumer.on("#", handlers::book_by_key)),
         ],
         ..UPDATE
     },
@@ -37,9 +39,9 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::Zipf,
         contenders: &[
             by_hand(2400),
-            service("plain", 2400, |it| it.on("#", handlers::book)),
-            service("coalesce", 6000, |it| it.on("#", handlers::book_by_key)),
-            service("unordered", 6000, |it| it.on("#", handlers::book_by_key)).without_order(),
+            service("plain", 2400, |consumer| consumer.on("#", handlers::book)),
+            service("coalesce", 6000, |consumer| consumer.on("#", handlers::book_by_key)),
+            service("unordered", 6000, |consumer| consumer.on("#", handlers::book_by_key)).without_order(),
         ],
         ..UPDATE
     },
@@ -52,9 +54,9 @@ pub(super) const ROWS: &[Row] = &[
         // The hottest key's share varies in so short a backlog, so all contenders get the same one.
         contenders: &[
             by_hand(700),
-            service("plain", 700, |it| it.on("#", handlers::book)),
-            service("coalesce", 700, |it| it.on("#", handlers::book_by_key)),
-            service("unordered", 700, |it| it.on("#", handlers::book_by_key)).without_order(),
+            service("plain", 700, |consumer| consumer.on("#", handlers::book)),
+            service("coalesce", 700, |consumer| consumer.on("#", handlers::book_by_key)),
+            service("unordered", 700, |consumer| consumer.on("#", handlers::book_by_key)).without_order(),
         ],
         ..UPDATE
     },
@@ -64,9 +66,11 @@ pub(super) const ROWS: &[Row] = &[
         redelivers: true,
         contenders: &[
             by_hand(2500),
-            service("plain", 2500, |it| it.on("#", handlers::credit)),
-            service("coalesce", 6000, |it| it.on("#", handlers::credit_in_groups)),
-            service("each", 8000, |it| it.on("#", handlers::credit_each)),
+            service("plain", 2500, |consumer| consumer.on("#", handlers::credit)),
+            service("coalesce", 6000, |consumer| {
+                consumer.on("#", handlers::credit_in_groups)
+            }),
+            service("each", 8000, |consumer| consumer.on("#", handlers::credit_each)),
         ],
         ..UPDATE
     },
@@ -77,8 +81,8 @@ pub(super) const ROWS: &[Row] = &[
         delay: Duration::from_millis(10),
         contenders: &[
             by_hand(200),
-            service("plain", 200, |it| it.on("#", handlers::credit)),
-            service("coalesce", 200, |it| it.on("#", handlers::credit_by_key)),
+            service("plain", 200, |consumer| consumer.on("#", handlers::credit)),
+            service("coalesce", 200, |consumer| consumer.on("#", handlers::credit_by_key)),
         ],
         ..UPDATE
     },
@@ -90,8 +94,8 @@ pub(super) const ROWS: &[Row] = &[
         delay: Duration::from_millis(10),
         contenders: &[
             by_hand(200),
-            service("plain", 200, |it| it.on("#", handlers::record)),
-            service("coalesce", 200, |it| it.on("#", handlers::record_by_key)),
+            service("plain", 200, |consumer| consumer.on("#", handlers::record)),
+            service("coalesce", 200, |consumer| consumer.on("#", handlers::record_by_key)),
         ],
         ..UPDATE
     },

@@ -19,7 +19,10 @@ on_each_database! {
 
 #[track_caller]
 fn assert_all(seen: &[Seen], expected: &Seen) {
-    assert!(!seen.is_empty() && seen.iter().all(|it| it == expected), "{seen:?}");
+    assert!(
+        !seen.is_empty() && seen.iter().all(|actual| actual == expected),
+        "{seen:?}"
+    );
 }
 
 /// The last delivery has the amount as its stored value.

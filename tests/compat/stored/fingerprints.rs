@@ -73,9 +73,12 @@ async fn p17_each_way_to_deliver_detects_changed_content_against_a_fingerprint_s
     let database = Database::<DB>::of(1).await;
     idem::migrate(&database.pool).await.unwrap();
     let same = every_way(&database.pool, CENTS).await;
-    assert!(same.iter().all(|it| matches!(it, Ok(true))), "{same:?}");
+    assert!(same.iter().all(|result| matches!(result, Ok(true))), "{same:?}");
     let other = every_way(&database.pool, CENTS + 1).await;
-    assert!(other.iter().all(|it| matches!(it, Err(Error::Mismatch))), "{other:?}");
+    assert!(
+        other.iter().all(|result| matches!(result, Err(Error::Mismatch))),
+        "{other:?}"
+    );
 }
 
 /// Replaces the stored fingerprint of [`pay`].

@@ -166,7 +166,10 @@ async fn p17_outbox_events_stored_by_an_earlier_release_are_sent_with_their_orig
         assert_eq!(table.retry(&all).await.unwrap(), 2);
         assert_eq!(table.resend(&all.key("sent")).await.unwrap(), 1);
         sent.extend(flush().await);
-        let mut sent: Vec<_> = sent.iter().map(|it| format!("{} {}", it.id(), it.name())).collect();
+        let mut sent: Vec<_> = sent
+            .iter()
+            .map(|event| format!("{} {}", event.id(), event.name()))
+            .collect();
         sent.sort();
         stored.sort();
         assert_eq!(sent, stored);

@@ -80,7 +80,7 @@ async fn a_failed_request_leaves_no_writes_and_no_events() {
 #[tokio::test]
 async fn p13_two_tenants_sending_the_same_request_get_separate_charges_and_events() {
     let mut seen = Vec::new();
-    let ann = |it: &World| serving(it).tenant(&Tenant::new("ann").unwrap());
+    let ann = |world: &World| serving(world).tenant(&Tenant::new("ann").unwrap());
     for service in [serving, serving, ann] {
         let mut app = World::new().await.harness(service).await;
         let charge = app.request(payment("ann", "k", 5)).await.into_body();
@@ -103,9 +103,11 @@ async fn careless(
 #[tokio::test]
 async fn p18_an_endpoint_whose_handler_has_no_fingerprint_returns_500_without_running() {
     let world = World::new().await;
-    let service = |it: &World| {
-        let routes = axum::Router::new().fallback(endpoint(&it.pool, careless));
-        it.booking().serve("", routes.layer(axum::Extension(it.bank.clone())))
+    let service = |world: &World| {
+        let routes = axum::Router::new().fallback(endpoint(&world.pool, careless));
+        world
+            .booking()
+            .serve("", routes.layer(axum::Extension(world.bank.clone())))
     };
     let mut app = world.harness(service).await;
     assert_eq!(app.request(payment("ann", "k", 5)).await.status(), 500);

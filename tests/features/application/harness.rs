@@ -47,7 +47,7 @@ async fn failure(test: impl Future) -> String {
 #[tokio::test]
 async fn advancing_the_harness_clock_delivers_the_delayed_messages_that_are_due() {
     let world = World::new().await;
-    let mut app = (world.harness(|it| it.service(it.inbox.consumer().on("count", count_down)))).await;
+    let mut app = (world.harness(|world| world.service(world.inbox.consumer().on("count", count_down)))).await;
     let later = Event::new("count", &3).not_before(SystemTime::now() + DAY);
     app.send("a", later).await;
     app.advance(23 * HOUR).await;
@@ -64,7 +64,7 @@ async fn advancing_the_harness_clock_delivers_the_delayed_messages_that_are_due(
 /// Each retry comes when it is due, with the inbox and with another broker.
 #[tokio::test]
 async fn the_harness_fails_the_test_when_retries_end_in_a_dead_letter() {
-    let in_memory = |it: &World| it.service(Consumer::new("orders", InMemory::new(), Id::Producer).on("#", book));
+    let in_memory = |world: &World| world.service(Consumer::new("orders", InMemory::new(), Id::Producer).on("#", book));
     for service in [World::booking, in_memory] {
         let world = World::new().await;
         let mut app = world.harness(service).await;
@@ -107,19 +107,20 @@ async fn p19_messages_are_processed_in_order_after_a_provider_outage_of_several_
 #[tokio::test]
 async fn advancing_the_clock_runs_each_scheduled_tick_once() {
     let world = World::new().await;
-    let service = |it: &World| (it.service(it.inbox.consumer().on("night", nightly))).schedule("night", "0 3 * * *");
+    let service =
+        |world: &World| (world.service(world.inbox.consumer().on("night", nightly))).schedule("night", "0 3 * * *");
     let mut app = world.harness(service).await;
     app.advance(36 * HOUR).await;
     app.advance(36 * HOUR).await;
     let ticks = world.applied().await;
     assert!(ticks.len() == 3 && ticks.is_sorted_by(|a, b| a < b), "{ticks:?}");
-    assert!(ticks.iter().all(|it| it.ends_with("T03:00:00Z")), "{ticks:?}");
+    assert!(ticks.iter().all(|tick| tick.ends_with("T03:00:00Z")), "{ticks:?}");
 }
 
 #[tokio::test]
 async fn p13_an_unanswered_call_is_not_retried_after_the_providers_idempotency_key_expires() {
     let world = World::new().await;
-    let mut app = (world.harness(|it| it.service(it.inbox.consumer().on("due", charge)))).await;
+    let mut app = (world.harness(|world| world.service(world.inbox.consumer().on("due", charge)))).await;
     world.bank.set(Fault::Lost(2 * DAY));
     app.send("a", Event::new("due", &())).await;
     let failure = failure(app.advance(2 * DAY)).await;
@@ -140,11 +141,11 @@ async fn the_harness_runs_a_handler_on_two_databases_without_further_setup() {
 #[tokio::test]
 async fn the_harness_fails_the_test_with_the_reason_when_the_service_is_misconfigured() {
     let world = World::new().await;
-    let refused = failure(world.harness(|it| it.booking().schedule("night", "at three"))).await;
+    let refused = failure(world.harness(|world| world.booking().schedule("night", "at three"))).await;
     assert!(refused.contains("the schedule `night` cannot run"), "{refused}");
-    let without_relay = |it: &World| {
-        let service = Service::new(&it.pool, "test").state(it.bank.clone());
-        service.consume(it.inbox.consumer().on("due", charge))
+    let without_relay = |world: &World| {
+        let service = Service::new(&world.pool, "test").state(world.bank.clone());
+        service.consume(world.inbox.consumer().on("due", charge))
     };
     let mut app = world.harness(without_relay).await;
     app.send("a", Event::new("due", &())).await;

@@ -77,7 +77,8 @@ async fn the_around_hook_receives_handler_panics_and_payload_decoding_errors() {
     let log = log.lock().unwrap().join("\n");
     assert!(log.contains("call book c: the handler panicked"), "{log}");
     assert!(
-        log.lines().any(|it| it.contains(" b: ") && it.contains("expected u32")),
+        log.lines()
+            .any(|line| line.contains(" b: ") && line.contains("expected u32")),
         "{log}"
     );
 }
@@ -86,8 +87,8 @@ async fn the_around_hook_receives_handler_panics_and_payload_decoding_errors() {
 async fn p3_a_delivery_fails_if_the_around_hook_returns_the_result_of_an_earlier_delivery() {
     static KEPT: Mutex<Option<Finished>> = Mutex::new(None);
     let world = World::new().await;
-    let swapping = |it: &World| {
-        it.booking().around(async |call| {
+    let swapping = |world: &World| {
+        world.booking().around(async |call| {
             let finished = call.run().await;
             // The first call leaves its success behind, and every later one returns that of the call before.
             let earlier = KEPT.lock().unwrap().replace(finished);

@@ -69,7 +69,10 @@ async fn p6_a_failure_or_panic_in_a_shared_transaction_does_not_fail_the_other_m
     for (act, error) in [(Act::Fail, "refused"), (Act::Panic, "panicked")] {
         world.clear().await;
         let results = world.together(&[Act::Pay, act, Act::Pay]).await;
-        let results: Vec<_> = results.into_iter().map(|it| it.map_err(|it| it.to_string())).collect();
+        let results: Vec<_> = results
+            .into_iter()
+            .map(|result| result.map_err(|error| error.to_string()))
+            .collect();
         // The counts of claims show that they ran alone, in their order.
         assert_eq!(
             results,
@@ -202,13 +205,13 @@ async fn p4_a_lost_commit_response_gives_commit_unknown_to_every_call_in_the_sha
     assert!(
         results
             .iter()
-            .all(|it| matches!(it, Err(idem::Error::CommitUnknown(_)))),
+            .all(|result| matches!(result, Err(idem::Error::CommitUnknown(_)))),
         "{results:?}"
     );
     assert!(
         results
             .iter()
-            .filter_map(|it| it.as_ref().err())
+            .filter_map(|result| result.as_ref().err())
             .all(idem::Error::is_transient)
     );
     assert!(
@@ -284,7 +287,7 @@ async fn p15_a_failed_shared_transaction_does_not_count_as_an_attempt_for_its_me
     let calls = ["f", "g", "h", "i"].map(|id| (id, Act::Pay, true));
     assert_eq!(
         world.at_once(calls.map(&deliver)).await,
-        [2, 2, 3, 4].map(|it| Some(Outcome::Processed(it)))
+        [2, 2, 3, 4].map(|count| Some(Outcome::Processed(count)))
     );
     assert_eq!(world.texts("SELECT message_id FROM idem_attempts").await, [""; 0]);
 }

@@ -143,7 +143,7 @@ mod postgres {
             r#"idem_deliveries_total{consumer="billing",outcome="processed"} 2"#,
             r#"idem_deliveries_total{consumer="billing",outcome="failed"} 1"#,
         ] {
-            assert!(page.lines().any(|it| it == line), "{line} is not in {page}");
+            assert!(page.lines().any(|actual| actual == line), "{line} is not in {page}");
         }
     }
 
@@ -245,7 +245,7 @@ mod mysql {
             world.delete_all().await;
             let results = world.together(&[Act::Sql("USE information_schema"); 9]).await;
             world.assert_done(&NINE, &results).await;
-            results.iter().all(|it| matches!(it, Ok(Outcome::Processed(9))))
+            results.iter().all(|result| matches!(result, Ok(Outcome::Processed(9))))
         };
         idem_tests::consuming::until("a group of nine", is_one_group).await;
     }

@@ -76,7 +76,7 @@ async fn p18_a_tenant_set_by_a_pool_hook_does_not_leak_to_another_message() {
     fn select_tenant(conn: &mut Conn) -> futures_util::future::BoxFuture<'_, sqlx::Result<()>> {
         Box::pin(run(
             conn,
-            format!("SET app.owner = {}", TENANT.try_with(|it| *it).unwrap_or(9)),
+            format!("SET app.owner = {}", TENANT.try_with(|tenant| *tenant).unwrap_or(9)),
         ))
     }
     let mut world = World::with("ALTER TABLE effects ALTER id SET DEFAULT current_setting('app.owner')").await;

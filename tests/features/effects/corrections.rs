@@ -75,8 +75,8 @@ impl Letter {
             None => assert_eq!(letters.replay(&Filter::all().ids([1])).await.unwrap(), 1),
         }
         let error = std::sync::Mutex::new(String::new());
-        let worker = DeadLetters::worker(&self.0.pool).on("billing", async |it| {
-            let result = self.handle(&it, SUCCEED).await;
+        let worker = DeadLetters::worker(&self.0.pool).on("billing", async |letter| {
+            let result = self.handle(&letter, SUCCEED).await;
             result.inspect_err(|failed| *error.lock().unwrap() = failed.to_string())
         });
         let done = worker.run_once().await.unwrap().done;

@@ -129,7 +129,9 @@ async fn attempt(world: &World) -> Reason {
 }
 
 async fn replay(world: &World, id: &str) -> u64 {
-    let worker = DeadLetters::worker(&world.pool).on("billing", async |it| counted(it.source(), id, &world.bank).await);
+    let worker = DeadLetters::worker(&world.pool).on("billing", async |letter| {
+        counted(letter.source(), id, &world.bank).await
+    });
     worker.run_once().await.unwrap().done
 }
 
@@ -200,8 +202,9 @@ async fn an_external_call_marked_no_ledger_reuses_its_idempotency_key_on_redeliv
         .await
         .unwrap();
     letters.replay(&idem::failures::Filter::all()).await.unwrap();
-    let worker =
-        DeadLetters::worker(&world.pool).on("cheap", async |it| bill(it.source(), "m2", &world.bank, SUCCEED).await);
+    let worker = DeadLetters::worker(&world.pool).on("cheap", async |letter| {
+        bill(letter.source(), "m2", &world.bank, SUCCEED).await
+    });
     assert_eq!(
         (worker.run_once().await.unwrap().failed, world.tally().await),
         (1, [2, 1, 1, 1])
@@ -263,7 +266,8 @@ async fn p13_a_replay_starts_no_further_external_call_after_its_dead_letter_is_d
         .await
         .unwrap();
     letters.replay(&idem::failures::Filter::all()).await.unwrap();
-    let worker = DeadLetters::worker(&world.pool).on("billing", async |it| bill(it.source(), "m1", &world.bank).await);
+    let worker =
+        DeadLetters::worker(&world.pool).on("billing", async |letter| bill(letter.source(), "m1", &world.bank).await);
     let frozen = world.hold(Step::DelayAnswer, worker.run_once()).await;
     world
         .run("DELETE FROM idem_dead_letters; DELETE FROM processed_messages")

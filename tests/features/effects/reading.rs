@@ -361,8 +361,8 @@ async fn a_read_hook_that_writes_to_the_database_is_refused() {
     assert_eq!(received.verdict(&result).reason(), Reason::GivenUp);
     let letters = idem::DeadLetters::new(&shop.world.pool);
     letters.replay(&idem::failures::Filter::all()).await.unwrap();
-    let replay = idem::DeadLetters::worker(&shop.world.pool).on("billing", async |it| {
-        remind_counted(it.source(), "m1", shop.plan(PAID, SUCCEED)).await
+    let replay = idem::DeadLetters::worker(&shop.world.pool).on("billing", async |letter| {
+        remind_counted(letter.source(), "m1", shop.plan(PAID, SUCCEED)).await
     });
     assert_eq!(
         (replay.run_once().await.unwrap().done, shop.world.tally().await),

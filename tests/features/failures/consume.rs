@@ -29,7 +29,7 @@ macro_rules! consumers {
 
             pub(crate) async fn run(url: &str, mode: &str, messages: &[String]) {
                 let pool = sqlx::pool::PoolOptions::<Db>::new().max_connections(8).connect(url).await.unwrap();
-                let messages: Vec<_> = messages.iter().map(|it| it.split_once('=').unwrap()).collect();
+                let messages: Vec<_> = messages.iter().map(|message| message.split_once('=').unwrap()).collect();
                 if mode == "replay" {
                     let (id, then) = messages[0];
                     let worker = DeadLetters::worker(&pool).lease(std::time::Duration::ZERO);
@@ -44,7 +44,7 @@ macro_rules! consumers {
                 if way == "batch" {
                     let all: Vec<_> = messages.iter().map(|message| (receive(message.0), *message)).collect();
                     let results = idem::batch(all.iter().collect(), |some: Vec<&(Received, (&str, &str))>| {
-                        batched(some[0].0.on(&pool), some.iter().map(|it| it.1).collect())
+                        batched(some[0].0.on(&pool), some.iter().map(|(_, message)| *message).collect())
                     });
                     for ((received, (id, _)), result) in all.iter().zip(results.await) {
                         println!("{} {id}", received.verdict(&result).reason());

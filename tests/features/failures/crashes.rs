@@ -71,7 +71,7 @@ async fn concurrent_redeliveries_take_effect_once_and_leave_no_attempt_rows() {
         bill(received.on(workers.clone()), &id, "succeed").await.unwrap()
     });
     let outcomes = futures_util::future::join_all(deliveries).await;
-    assert_eq!(outcomes.iter().filter(|it| it.is_processed()).count(), 140);
+    assert_eq!(outcomes.iter().filter(|outcome| outcome.is_processed()).count(), 140);
     assert_eq!(world.rows("effects").await, 140);
     // A task deletes the last rows.
     idem_tests::consuming::until("no counts", async || world.counts().await.is_empty()).await;

@@ -36,7 +36,7 @@ async fn messages_with_the_same_business_key_share_their_attempts() {
         .list()
         .await
         .into_iter()
-        .map(|it| it.business_key.unwrap())
+        .map(|letter| letter.business_key.unwrap())
         .collect();
     assert_eq!(keys, ["7", "7"], "the broker still has m1");
     assert_eq!(
@@ -45,8 +45,8 @@ async fn messages_with_the_same_business_key_share_their_attempts() {
         "the letter does not hold this content"
     );
     world.mark().await;
-    let worker = DeadLetters::worker(&world.pool).on("charge", async |it| {
-        charge(it.source(), text(&it), 7, 5, "succeed").await
+    let worker = DeadLetters::worker(&world.pool).on("charge", async |letter| {
+        charge(letter.source(), text(&letter), 7, 5, "succeed").await
     });
     assert_eq!(tally(worker.run_once().await), [2, 0, 0]);
     assert_eq!(deliver("m1", 5).await, (Reason::Done, Some(Outcome::Replayed(5))));
@@ -144,8 +144,8 @@ async fn each_message_in_a_batch_is_acknowledged_retried_or_dead_lettered_indivi
         .await
         .unwrap();
     world.mark().await;
-    let worker = DeadLetters::worker(&world.pool).on("batch", async |it| {
-        many(it.source(), vec![(text(&it), "succeed")]).await
+    let worker = DeadLetters::worker(&world.pool).on("batch", async |letter| {
+        many(letter.source(), vec![(text(&letter), "succeed")]).await
     });
     assert_eq!(tally(worker.run_once().await), [1, 0, 0]);
     assert_eq!(world.effects().await, ["m1", "m3"]);

@@ -127,7 +127,7 @@ async fn dead_letters_with_the_same_error_are_grouped_together() {
             .await
             .unwrap()
             .into_iter()
-            .filter_map(|it| it.key)
+            .filter_map(|letter| letter.key)
             .collect();
         assert_eq!(keys.join(" "), expected);
     }

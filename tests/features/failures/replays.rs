@@ -151,8 +151,9 @@ async fn a_replay_that_hits_an_outage_does_not_block_other_replays() {
     world.bury("outage").await;
     world.bury("succeed").await;
     world.mark().await;
-    let worker =
-        DeadLetters::worker(&world.pool).on("billing", async |it| bill(it.source(), text(&it), text(&it)).await);
+    let worker = DeadLetters::worker(&world.pool).on("billing", async |letter| {
+        bill(letter.source(), text(&letter), text(&letter)).await
+    });
     assert_eq!(tally(worker.run_once().await), [0, 0, 1]);
     assert_eq!(tally(worker.run_once().await), [1, 0, 1]);
 }

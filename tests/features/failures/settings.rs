@@ -171,7 +171,9 @@ async fn story(pool: &Pool<Db>) {
     assert_eq!([removed.claims, removed.letters, removed.attempts], [3, 1, 1]);
     assert!(removed.effects > 0);
     let mut found = Box::pin(idem::doctor(pool)).await.unwrap().findings;
-    found.retain(|it| it.check.starts_with("outbox") || ["side-tables", "rights", "search-path"].contains(&it.check));
+    found.retain(|finding| {
+        finding.check.starts_with("outbox") || ["side-tables", "rights", "search-path"].contains(&finding.check)
+    });
     assert_eq!(found, []);
 }
 

@@ -34,7 +34,7 @@ fn a_failing_message_is_retried_at_once_then_with_backoff_and_then_dead_lettered
         .backoff(Duration::from_secs(2), Duration::from_secs(10));
     let delays: Vec<_> = (1..99)
         .map_while(|attempt| delay(&policy, attempt))
-        .map(|it| it.as_secs())
+        .map(|pause| pause.as_secs())
         .collect();
     assert_eq!(delays, [0, 0, 2, 4, 8, 10]);
     let extreme = policy

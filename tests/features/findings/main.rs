@@ -80,14 +80,20 @@ async fn run(pool: &PgPool, sql: &str) {
 
 async fn find(pool: &PgPool, check: &str) -> Finding {
     let findings = idem::doctor(pool).await.unwrap().findings;
-    findings.into_iter().find(|it| it.check == check).expect(check)
+    findings
+        .into_iter()
+        .find(|finding| finding.check == check)
+        .expect(check)
 }
 
 /// Asserts that the database is healthy, and that the finding's check has nothing left to say.
 async fn gone<DB: idem::Backend>(pool: &Pool<DB>, finding: &Finding) -> Place {
     let report = idem::doctor(pool).await.unwrap();
     assert!(report.is_healthy(), "{report}");
-    assert!(report.findings.iter().all(|it| it.check != finding.check), "{report}");
+    assert!(
+        report.findings.iter().all(|other| other.check != finding.check),
+        "{report}"
+    );
     finding.place()
 }
 

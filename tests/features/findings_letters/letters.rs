@@ -50,7 +50,9 @@ impl Walk {
     /// Asserts that the doctor says exactly these things about letters.
     async fn finds<const N: usize>(&mut self, texts: [&str; N]) -> [Finding; N] {
         let mut found = doctor_with(&self.pool, &self.windows).await.unwrap().findings;
-        found.retain(|it| it.check.starts_with("letter") || ["side-tables", "rights"].contains(&it.check));
+        found.retain(|finding| {
+            finding.check.starts_with("letter") || ["side-tables", "rights"].contains(&finding.check)
+        });
         for (finding, text) in found.iter().zip(texts) {
             assert!(finding.what.contains(text), "{}: {text}: {finding}", Db::NAME);
             self.walked.insert(finding.place());

@@ -176,7 +176,10 @@ impl Walk {
         };
         run(pool, lose_commits).await;
         let findings = Box::pin(idem::doctor(pool)).await.unwrap().findings;
-        let finding = findings.iter().find(|it| it.what.contains("`synchronous")).unwrap();
+        let finding = findings
+            .iter()
+            .find(|finding| finding.what.contains("`synchronous"))
+            .unwrap();
         assert!(finding.what.contains("have already been sent"), "{finding}");
     }
 

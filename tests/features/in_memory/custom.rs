@@ -97,12 +97,12 @@ impl Connection {
     fn take(&self) -> Result<Option<(Incoming, u64)>, BoxError> {
         let mut messages = self.0.messages.lock().unwrap();
         let flaw = self.queue()?.flaw;
-        let is_ready = |it: &Stored| match it.is_postponed_until {
+        let is_ready = |stored: &Stored| match stored.is_postponed_until {
             Some(time) => time <= Instant::now(),
-            None => it.session != Some(self.1) && flaw != Flaw::Withholds,
+            None => stored.session != Some(self.1) && flaw != Flaw::Withholds,
         };
         Ok(
-            (messages.iter_mut().find(|(_, it)| is_ready(it))).map(|(number, stored)| {
+            (messages.iter_mut().find(|(_, stored)| is_ready(stored))).map(|(number, stored)| {
                 self.0.delivered.fetch_add(1, SeqCst);
                 stored.is_postponed_until = None;
                 let is_redelivered = stored.session.replace(self.1).is_some() && flaw != Flaw::NeverRedelivered;
@@ -138,7 +138,8 @@ impl Session for Connection {
 
     async fn backlog(&self) -> Result<u64, BoxError> {
         let messages = self.queue()?.messages.lock().unwrap();
-        Ok(messages.values().filter(|it| it.session != Some(self.1)).count() as u64)
+        let waiting = messages.values().filter(|stored| stored.session != Some(self.1));
+        Ok(waiting.count() as u64)
     }
 
     async fn close(&self) -> Result<(), BoxError> {

@@ -23,7 +23,11 @@ async fn consume(broker: &InMemory, id: Id) -> (Vec<String>, Vec<String>) {
     let run = consumer(broker, id).run(&pool, settled(broker), handler);
     run.await.unwrap();
     let mut ids: Vec<_> = seen.try_iter().collect();
-    let mut errors: Vec<_> = letters(&pool).await.into_iter().map(|it| it.letter.error).collect();
+    let mut errors: Vec<_> = letters(&pool)
+        .await
+        .into_iter()
+        .map(|stored| stored.letter.error)
+        .collect();
     ids.sort();
     errors.sort();
     (ids, errors)

@@ -293,7 +293,9 @@ async fn a_panic_in_a_batch_does_not_dead_letter_the_other_messages() {
     }
     let source = pool.clone();
     let handler = move |messages: Vec<Message<Postgres>>| {
-        let messages = messages.iter().map(|it| (it.id().to_owned(), it.json().unwrap()));
+        let messages = messages
+            .iter()
+            .map(|message| (message.id().to_owned(), message.json().unwrap()));
         let source = source.clone();
         let messages = messages.collect();
         async move { bill_all(&source, messages).await }

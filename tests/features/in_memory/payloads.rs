@@ -119,7 +119,10 @@ async fn the_dead_letter_of_an_undecodable_payload_names_its_format_and_keeps_it
         run.await.unwrap();
         let letters = letters(&pool).await;
         for (payload, cause) in &cases {
-            let letter = letters.iter().find(|it| it.received.payload() == payload).unwrap();
+            let letter = letters
+                .iter()
+                .find(|stored| stored.received.payload() == payload)
+                .unwrap();
             assert!(letter.letter.error.contains(cause), "{cause}: {letter:?}");
         }
     }

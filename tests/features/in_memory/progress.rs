@@ -86,7 +86,10 @@ async fn a_timeout_in_a_batch_does_not_dead_letter_the_other_messages() {
     }
     let source = pool.clone();
     let handler = move |messages: Vec<Message<Postgres>>| {
-        let acts: Vec<_> = messages.iter().map(|it| (it.id().to_owned(), Act::Pay)).collect();
+        let acts: Vec<_> = messages
+            .iter()
+            .map(|message| (message.id().to_owned(), Act::Pay))
+            .collect();
         let source = source.clone();
         async move {
             if acts.iter().any(|(id, _)| id == "hangs") {
@@ -164,7 +167,12 @@ async fn p16_the_consumer_is_unhealthy_while_a_handler_hangs_or_its_loop_is_not_
     (0..10).for_each(|_| broker.publish("m", [0; 1000]));
     let consumer = consumer(&broker, Id::Producer).limit(&Limit::new(1)).max_bytes(2500);
     let control = consumer.control();
-    let says = |reason| control.health().stall.is_some_and(|it| it.reason.contains(reason));
+    let says = |reason| {
+        control
+            .health()
+            .stall
+            .is_some_and(|stall| stall.reason.contains(reason))
+    };
     control.pause();
     assert!(says("is not running"));
     control.resume();

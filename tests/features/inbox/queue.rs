@@ -44,7 +44,7 @@ async fn p19_a_sent_message_is_delivered_once_and_only_if_its_transaction_commit
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p19_three_replicas_reading_one_inbox_process_each_keys_messages_in_order() {
     let world = World::new().await;
-    let ids = |numbers: std::ops::Range<u32>| numbers.map(|it| format!("{}/{}", it % 5, it / 5));
+    let ids = |numbers: std::ops::Range<u32>| numbers.map(|number| format!("{}/{}", number % 5, number / 5));
     world.send("paid", ids(0..100)).await;
     let services = [world.start(), world.start(), world.start()];
     for start in (100..150).step_by(5) {
@@ -214,7 +214,7 @@ async fn replicas_sharing_a_cron_schedule_create_one_message_for_each_tick() {
     for service in services {
         service.stop().await;
     }
-    let ids: Vec<String> = world.entries().await.into_iter().map(|it| it.id).collect();
+    let ids: Vec<String> = world.entries().await.into_iter().map(|entry| entry.id).collect();
     assert!(
         ids.is_sorted_by(|one, next| one < next) && ids[0].starts_with("book@2"),
         "{ids:?}"

@@ -23,9 +23,12 @@ async fn p19_an_outage_of_a_handler_registered_with_on_lagging_does_not_delay_ot
     for world in World::both().await {
         world.script.fail("mail", Fault::Outage);
         world
-            .send("mail", (0..200).map(|it| format!("{}/{}", it % 50, it / 50)))
+            .send(
+                "mail",
+                (0..200).map(|number| format!("{}/{}", number % 50, number / 50)),
+            )
             .await;
-        world.send("paid", (0..10).map(|it| format!("{it}/4"))).await;
+        world.send("paid", (0..10).map(|number| format!("{number}/4"))).await;
         let routes = world.consumer(Waiting::new()).on_lagging("*", mail).on("paid", book);
         let running = Running::start(world.service(routes));
         world.until_applied("book", 10).await;
@@ -37,7 +40,7 @@ async fn p19_an_outage_of_a_handler_registered_with_on_lagging_does_not_delay_ot
             copies.unwrap().len() == 210
         };
         until("a copy of each mail", is_stored).await;
-        assert!(world.entries().await.iter().all(|it| it.attempt == 1));
+        assert!(world.entries().await.iter().all(|entry| entry.attempt == 1));
 
         world.script.fix();
         world.finish([running]).await;
@@ -59,9 +62,9 @@ async fn p19_a_handler_that_hangs_after_an_outage_does_not_block_other_handlers(
     world.send("mail", ["first", "first-too"]).await;
     let running = world.start();
     running.until_health_says("`mails` waits for an outage").await;
-    world.send("mail", (0..20).map(|it| format!("more-{it}"))).await;
+    world.send("mail", (0..20).map(|number| format!("more-{number}"))).await;
     until("a call that hangs", async || world.script.count("mail more") > 0).await;
-    world.send("paid", (0..20).map(|it| format!("paid-{it}"))).await;
+    world.send("paid", (0..20).map(|number| format!("paid-{number}"))).await;
     world.until_applied("book", 20).await;
     world.script.fix();
     world.finish([running]).await;
@@ -75,7 +78,9 @@ async fn p19_many_messages_failing_with_row_not_found_do_not_block_the_message_t
         "book paid",
         Fault::Needs("SELECT 1 FROM applied WHERE name = 'book placed'"),
     );
-    world.send("book", (0..100).map(|it| format!("paid-{it}"))).await;
+    world
+        .send("book", (0..100).map(|number| format!("paid-{number}")))
+        .await;
     let running = world.start();
     until("ten failures", async || world.script.count("book paid") >= 10).await;
     world.send("book", ["placed"]).await;
@@ -140,10 +145,13 @@ async fn p19_a_handler_that_keeps_failing_is_dead_lettered_without_rerunning_oth
             .service(world.routes(Waiting::new()))
             .replay_every(Duration::from_millis(50)),
     );
-    let has_failed = |it: &idem::inbox::Entry| it.state == Waits::Failed && it.attempt == 5;
+    let has_failed = |entry: &idem::inbox::Entry| entry.state == Waits::Failed && entry.attempt == 5;
     until("the fourth failure", async || {
         let entries = world.entries().await;
-        for entry in entries.iter().filter(|it| it.state == Waits::Failed && it.attempt < 5) {
+        for entry in entries
+            .iter()
+            .filter(|entry| entry.state == Waits::Failed && entry.attempt < 5)
+        {
             let plan = idem::operator::InboxPlan::restore(InboxAction::Run, vec![(entry.position, entry.attempt)]);
             Actions::new(&world.pool, "tests").apply_inbox(&plan).await.unwrap();
         }
@@ -200,7 +208,10 @@ async fn p19_a_waiting_message_blocks_its_key_across_restarts_until_an_operator_
         former.stop().await;
 
         world
-            .send("paid", (0..30).map(|it| format!("k/{it}")).chain(["other/0".into()]))
+            .send(
+                "paid",
+                (0..30).map(|number| format!("k/{number}")).chain(["other/0".into()]),
+            )
             .await;
         let running = start();
         world.until_applied("book", 32).await;
@@ -231,12 +242,12 @@ async fn p19_failing_messages_stay_at_the_broker_when_the_inbox_is_full() {
     let running = Running::start(world.service(world.routes(Waiting::new().max_messages(2))));
     world.broker.as_ref().unwrap().settled().await;
     world.script.fail("mail", Fault::Outage);
-    world.send("mail", (1..6).map(|it| format!("k/{it}"))).await;
+    world.send("mail", (1..6).map(|number| format!("k/{number}"))).await;
     until("a full inbox", async || {
         format!("{:?}", running.monitor.health()).contains("the inbox is full")
     })
     .await;
-    let positions: Vec<i64> = world.entries().await.iter().map(|it| it.position).collect();
+    let positions: Vec<i64> = world.entries().await.iter().map(|entry| entry.position).collect();
     assert_eq!(positions, [1, 2]);
     world.script.fix();
     world.finish([running]).await;

@@ -78,7 +78,10 @@ async fn p19_a_signed_webhook_is_stored_before_the_response_and_takes_effect_onc
     let custom = Webhook::custom(|_, _| Ok(Verified::new("own", "ping")));
     assert_eq!(post(&world, custom, &[], "").await, 204);
     let entries = world.entries().await;
-    let stored: Vec<_> = entries.iter().map(|it| format!("{} {}", it.id, it.topic)).collect();
+    let stored: Vec<_> = entries
+        .iter()
+        .map(|entry| format!("{} {}", entry.id, entry.topic))
+        .collect();
     let paid = "evt_1 invoice.paid";
     assert_eq!(
         stored,

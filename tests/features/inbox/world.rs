@@ -46,7 +46,7 @@ impl Script {
     }
 
     pub(super) fn fix_only(&self, calls: &str) {
-        self.faults.lock().unwrap().retain(|it| it.0 != calls);
+        self.faults.lock().unwrap().retain(|(prefix, _)| *prefix != calls);
     }
 
     /// Records this text for [`count`](Self::count).
@@ -61,7 +61,10 @@ impl Script {
 
     fn fault(&self, call: &str) -> Option<Fault> {
         let faults = self.faults.lock().unwrap();
-        faults.iter().find(|it| call.starts_with(it.0)).map(|it| it.1)
+        faults
+            .iter()
+            .find(|(prefix, _)| call.starts_with(*prefix))
+            .map(|(_, fault)| *fault)
     }
 
     pub(super) async fn perform(&self, tx: &mut Tx<'_, Db>, call: String) -> anyhow::Result<()> {
@@ -203,7 +206,10 @@ impl World {
     pub(super) async fn until_waiting(&self, wanted: &[(&str, Waits)]) {
         until(&format!("{wanted:?}"), async || {
             let entries = self.entries().await;
-            entries.iter().map(|it| (&*it.id, it.state)).eq(wanted.iter().copied())
+            entries
+                .iter()
+                .map(|entry| (&*entry.id, entry.state))
+                .eq(wanted.iter().copied())
         })
         .await;
     }
@@ -212,7 +218,7 @@ impl World {
         let letters = DeadLetters::new(&self.pool)
             .list(&idem::failures::Filter::all(), 100)
             .await;
-        let describe = |it: idem::failures::Letter| format!("{}: {}", it.consumer, it.error);
+        let describe = |letter: idem::failures::Letter| format!("{}: {}", letter.consumer, letter.error);
         letters.unwrap().into_iter().map(describe).collect()
     }
 

@@ -196,7 +196,9 @@ async fn tracing_and_metrics_add_no_sql_statement_to_a_delivery() {
         Some(wire) => Some(Proxy::start(wire, &fixture.url, Duration::ZERO).await),
         None => None,
     };
-    let url = proxy.as_ref().map_or(fixture.url.clone(), |it| it.url(&fixture.url));
+    let url = proxy
+        .as_ref()
+        .map_or(fixture.url.clone(), |proxy| proxy.url(&fixture.url));
     let mut conn = Conn::connect(&url).await.unwrap();
     let mut deliver = async |key| {
         for body in [Body::Fails, WORKS, WORKS] {

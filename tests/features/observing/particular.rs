@@ -95,7 +95,7 @@ fn every_error_variant_is_covered_by_a_test_of_its_log_event() {
     });
     // `publish` returns `InvalidEvent` to the body, so the delivery fails with the kind `body`; `outbox.rs` tests
     // that. The deprecated `NoPartition` is never returned.
-    let is_logged = |it: &&syn::Variant| it.ident != "InvalidEvent" && it.ident != "NoPartition";
+    let is_logged = |variant: &&syn::Variant| variant.ident != "InvalidEvent" && variant.ident != "NoPartition";
     for variant in variants.unwrap().iter().filter(is_logged) {
         let kind = format!("\"{}\"", variant.ident).to_lowercase();
         assert!(tests.contains(&kind), "no test expects an event for {}", variant.ident);

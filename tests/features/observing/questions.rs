@@ -234,7 +234,7 @@ fn check_reference(prometheus: &Prometheus, now: u64, rounds: &[Round], elapsed:
     assert_is(&pace, &[("shop", 12.0 * ONCE)]);
 
     // A rate covers what happened after the first page.
-    let mean = |of: fn(&Round) -> Bounds| [0, 1].map(|end| rounds[1..].iter().map(|it| of(it)[end] / 4.0).sum());
+    let mean = |of: fn(&Round) -> Bounds| [0, 1].map(|end| rounds[1..].iter().map(|round| of(round)[end] / 4.0).sum());
     assert_within(wait["billing"], mean(|round| round.in_flight));
     assert_within(phases["mail claim"], mean(|round| round.claim));
     assert_within(phases["mail body"], mean(|round| round.body));
@@ -261,7 +261,7 @@ fn check_dashboard(prometheus: &Prometheus, now: u64) {
             // Nor has it a group. The suite `coalescing` checks the series that these queries name.
             let is_elsewhere = is_of_loop || query.contains("idem_group_");
             assert!(
-                answer.is_empty() == is_elsewhere && answer.values().all(|it| it.is_finite()),
+                answer.is_empty() == is_elsewhere && answer.values().all(|value| value.is_finite()),
                 "{query}: {answer:?}"
             );
         }

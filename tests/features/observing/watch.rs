@@ -130,7 +130,7 @@ impl Watch {
             if transient == Some(true) { "WARN" } else { "ERROR" },
             "{event:?}"
         );
-        let transient = transient.map(|it| it.to_string());
+        let transient = transient.map(|flag| flag.to_string());
         assert_eq!(event.get("transient"), transient.as_ref(), "{event:?}");
         let consumer = event.get("consumer").map_or("_OTHER", String::as_str);
         let transient = transient.as_deref().unwrap_or("unknown");

@@ -61,7 +61,8 @@ async fn ship(_: &mut PgConnection, key: &str, result: io::Result<()>) -> anyhow
 /// `shipping` gets three letters in two new groups: one stays, one is replayed and one expires. Then an outage begins.
 async fn give_up(pool: &PgPool, number: u64) {
     let letters = DeadLetters::new(pool);
-    let policy = Policy::new().on(|it: &io::Error| (it.kind() == ErrorKind::ConnectionRefused).then_some(Rule::Outage));
+    let policy =
+        Policy::new().on(|error: &io::Error| (error.kind() == ErrorKind::ConnectionRefused).then_some(Rule::Outage));
     let received = Received::new(number.to_string()).policy(&policy);
     let error = ["north", "south", "east", "west", "home"][usize::try_from(number).unwrap()];
     for kind in [ErrorKind::TimedOut, ErrorKind::ConnectionRefused] {

@@ -153,7 +153,7 @@ impl Running {
             stall = self.monitor.health().stall;
             stall
                 .as_ref()
-                .is_some_and(|it| it.reason.contains(text) && !it.reason.contains("not running"))
+                .is_some_and(|stall| stall.reason.contains(text) && !stall.reason.contains("not running"))
         })
         .await;
         stall.unwrap()

@@ -109,7 +109,7 @@ async fn p20_messages_for_a_handler_removed_by_a_rollback_are_kept_and_shown_as_
         let unhandled = world.unhandled().await;
         let shown: Vec<_> = unhandled
             .iter()
-            .map(|it| (&*it.handler, it.messages, it.is_in_inbox))
+            .map(|entry| (&*entry.handler, entry.messages, entry.is_in_inbox))
             .collect();
         assert_eq!(shown, [("second", 10, waits)]);
 

@@ -85,7 +85,7 @@ async fn a_pause_with_an_unknown_handler_or_an_overlong_reason_is_refused() {
         ("first", "x".repeat(501), ObjectionKind::Invalid),
     ] {
         let refused = world.actions().pause(&orders(), Some(handler), &why).await;
-        assert!(matches!(refused, Err(ActionError::Refused(it)) if it.kind == kind));
+        assert!(matches!(refused, Err(ActionError::Refused(objection)) if objection.kind == kind));
     }
     assert_eq!(world.replicas().await.pauses, []);
 }

@@ -40,7 +40,7 @@ async fn p20_a_killed_process_is_reported_as_missing_until_another_replaces_it()
     let presences: Vec<_> = replicas
         .processes
         .iter()
-        .map(|it| (it.presence, it.is_missed()))
+        .map(|process| (process.presence, process.is_missed()))
         .collect();
     let stopped = (Presence::Stopped, false);
     assert_eq!(presences, [stopped, (Presence::Silent, true), stopped]);

@@ -39,7 +39,7 @@ async fn p15_a_poison_message_in_a_batch_is_dead_lettered_without_affecting_the_
         let all = letters(&test.pool).await;
         let found: Vec<_> = all
             .iter()
-            .map(|it| (it.letter.key.as_deref(), it.letter.attempts))
+            .map(|stored| (stored.letter.key.as_deref(), stored.letter.attempts))
             .collect();
         assert_eq!(found, [(Some("a10"), attempts)]);
 

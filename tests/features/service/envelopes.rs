@@ -117,7 +117,7 @@ fn send_two_keys(test: &Test, envelope: Envelope) {
 async fn p18_the_ordering_key_is_found_inside_the_envelope() {
     let inside = ALL
         .into_iter()
-        .flat_map(|it| [(it, Order::Field("/id")), (it, Order::Header("ce-tag"))]);
+        .flat_map(|envelope| [(envelope, Order::Field("/id")), (envelope, Order::Header("ce-tag"))]);
     for (envelope, order) in inside.chain([(Envelope::CloudEvents, Order::Field("/data/id"))]) {
         let test = Test::new().await;
         test.script.fail("bill 1", Fault::Later);

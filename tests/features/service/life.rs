@@ -72,7 +72,9 @@ async fn startup_is_refused_if_the_doctor_finds_an_error_that_is_not_waived() {
     running.until_healthy().await;
     let findings = running.monitor.health().findings;
     assert!(
-        findings.iter().any(|it| it.starts_with("error [side-tables]")),
+        findings
+            .iter()
+            .any(|finding| finding.starts_with("error [side-tables]")),
         "{findings:?}"
     );
     running.stop().await;
@@ -141,7 +143,7 @@ async fn p16_a_background_loop_that_panics_is_reported_and_restarted() {
     let parts = running.monitor.health().parts;
     let failures: Vec<_> = parts
         .iter()
-        .filter_map(|it| Some((&*it.name, &*it.last_failure.as_ref()?.reason)))
+        .filter_map(|part| Some((&*part.name, &*part.last_failure.as_ref()?.reason)))
         .collect();
     assert_eq!(failures, [("relay", "the loop has panicked")]);
     running.stop().await;

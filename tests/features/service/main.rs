@@ -70,7 +70,12 @@ impl Script {
     }
 
     fn count(&self, call: &str) -> usize {
-        self.calls.lock().unwrap().iter().filter(|it| *it == call).count()
+        self.calls
+            .lock()
+            .unwrap()
+            .iter()
+            .filter(|recorded| *recorded == call)
+            .count()
     }
 
     /// Writes the call's name into `effects`, and then ends as the script says.
@@ -224,8 +229,10 @@ impl Test {
 
     /// Each letter as `CONSUMER: ERROR`, sorted.
     async fn letters(&self) -> Vec<String> {
-        let all = letters(&self.pool).await.into_iter().map(|it| it.letter);
-        let mut all: Vec<_> = all.map(|it| format!("{}: {}", it.consumer, it.error)).collect();
+        let all = letters(&self.pool).await.into_iter().map(|stored| stored.letter);
+        let mut all: Vec<_> = all
+            .map(|letter| format!("{}: {}", letter.consumer, letter.error))
+            .collect();
         all.sort();
         all
     }

@@ -60,8 +60,8 @@ impl Traces {
 }
 
 fn field(span: &SpanData, key: &str) -> Option<String> {
-    let found = span.attributes.iter().find(|it| it.key.as_str() == key);
-    found.map(|it| it.value.to_string())
+    let found = span.attributes.iter().find(|attribute| attribute.key.as_str() == key);
+    found.map(|attribute| attribute.value.to_string())
 }
 
 #[track_caller]
@@ -70,7 +70,9 @@ fn assert_continues(span: &SpanData, parent: &str) {
     assert_eq!(span.span_context.trace_state().header(), "shop=1");
     assert_eq!(span.parent_span_id.to_string(), parent);
     let links = span.links.iter().map(|link| &link.span_context);
-    let links: Vec<_> = links.map(|it| format!("{}-{}", it.trace_id(), it.span_id())).collect();
+    let links: Vec<_> = links
+        .map(|link| format!("{}-{}", link.trace_id(), link.span_id()))
+        .collect();
     assert_eq!(links, [format!("{TRACE}-{parent}")]);
 }
 
@@ -93,7 +95,11 @@ async fn forwarded(headers: &[(&str, &[u8])]) -> HashMap<String, [Option<String>
     let found = Arc::new(Mutex::new(HashMap::new()));
     let noted = Arc::clone(&found);
     let note = move |message: Message<Postgres>| {
-        let header = |name| message.header(name).map(|it| String::from_utf8(it.to_vec()).unwrap());
+        let header = |name| {
+            message
+                .header(name)
+                .map(|value| String::from_utf8(value.to_vec()).unwrap())
+        };
         let context = ["traceparent", "tracestate"].map(header);
         noted
             .lock()
@@ -231,6 +237,6 @@ async fn an_unsampled_trace_context_is_propagated_to_published_events() {
 #[tokio::test]
 async fn without_an_opentelemetry_layer_events_inherit_the_messages_trace_context() {
     let _subscribed = subscribe(registry().with(LevelFilter::INFO));
-    let inherited = [PARENT, "shop=1"].map(|it| Some(it.to_owned()));
+    let inherited = [PARENT, "shop=1"].map(|value| Some(value.to_owned()));
     assert_eq!(forwarded(TRACED).await["default"], inherited);
 }

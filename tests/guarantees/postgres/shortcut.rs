@@ -27,7 +27,10 @@ fn keywords(proxy: &Proxy) -> String {
     let (packets, _) = packets[packets.find("BEGIN").unwrap()..]
         .split_once("; COMMIT")
         .unwrap();
-    let words: Vec<_> = packets.split("; ").filter_map(|it| it.split(' ').next()).collect();
+    let words: Vec<_> = packets
+        .split("; ")
+        .filter_map(|packet| packet.split(' ').next())
+        .collect();
     words.join(" ")
 }
 

@@ -97,7 +97,9 @@ pub(crate) async fn p18_doctor_warns_when_key_ordering_is_combined_with_a_gaples
         };
         let findings = consumer.order(order).doctor().await.unwrap();
         assert_eq!(
-            findings.iter().any(|it| it.what.contains("`apply` is `gapless`")),
+            findings
+                .iter()
+                .any(|finding| finding.what.contains("`apply` is `gapless`")),
             warns,
             "{findings:?}"
         );

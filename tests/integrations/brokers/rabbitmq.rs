@@ -78,7 +78,7 @@ impl Watched {
     fn ids(&self) -> Vec<String> {
         let handled = self.handled.lock().unwrap();
         let mut seen = std::collections::HashSet::new();
-        let ids = handled.iter().map(|it| it.id.clone());
+        let ids = handled.iter().map(|message| message.id.clone());
         ids.filter(|id| seen.insert(id.clone())).collect()
     }
 
@@ -88,7 +88,10 @@ impl Watched {
 
     async fn until_stalled(&self, part: &str) {
         let stall = || self.control.health().stall;
-        until(part, async || stall().is_some_and(|it| it.reason.contains(part))).await;
+        until(part, async || {
+            stall().is_some_and(|current| current.reason.contains(part))
+        })
+        .await;
         assert!(!self.control.health().is_healthy());
     }
 }
@@ -221,7 +224,7 @@ async fn doctor_checks_the_queues_ttl_and_delivery_limit_against_the_retry_attem
     let findings = async |queue| {
         let findings = consumer(queue).doctor().await.unwrap().into_iter();
         findings
-            .map(|it| (it.severity, it.check, it.remedy))
+            .map(|finding| (finding.severity, finding.check, finding.remedy))
             .collect::<Vec<_>>()
     };
     let declared = async |queue: idem_consume::rabbitmq::Queue| {

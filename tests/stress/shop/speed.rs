@@ -43,8 +43,9 @@ async fn turn(pool: &PgPool, round: usize, is_service: bool) -> f64 {
         let service = Service::new(pool, "speed").consume(consumer.on("booked", book));
         service.waive("durability").run_until(backlog).await
     } else {
-        let closure =
-            async |it: Message<Postgres>| book(it.source(), MessageId(it.id().into()), Json(it.json()?)).await;
+        let closure = async |message: Message<Postgres>| {
+            book(message.source(), MessageId(message.id().into()), Json(message.json()?)).await
+        };
         consumer.run(pool, backlog, closure).await
     };
     ran.unwrap();

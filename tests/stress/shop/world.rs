@@ -262,7 +262,7 @@ impl World {
                 Broker::Inbox(None) => self.server.restart_immediate(),
                 Broker::Rabbit(rabbit) => ["stop_app", "start_app"]
                     .into_iter()
-                    .for_each(|it| rabbit.control(&[it])),
+                    .for_each(|command| rabbit.control(&[command])),
             }),
             Fault::ProviderOutage => {
                 self.provider("is_up = false").await;

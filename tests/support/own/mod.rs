@@ -134,6 +134,6 @@ pub fn free_port() -> u16 {
 fn program(name: &str) -> Option<String> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let folders = std::env::split_paths(&path).chain(["/usr/sbin", "/usr/bin"].map(PathBuf::from));
-    let program = folders.map(|folder| folder.join(name)).find(|it| it.exists())?;
+    let program = folders.map(|folder| folder.join(name)).find(|file| file.exists())?;
     Some(program.to_str().unwrap().to_owned())
 }

@@ -253,7 +253,7 @@ async fn a_messages_timeline_links_to_the_events_that_it_published() {
     let rates = Operator::new(&store.pool).rates(Table::Plain, 10, 30).await.unwrap();
     let sums: Vec<_> = rates
         .iter()
-        .map(|it| (&*it.consumer, it.claims[25..].iter().sum::<u64>()))
+        .map(|rate| (&*rate.consumer, rate.claims[25..].iter().sum::<u64>()))
         .collect();
     assert_eq!(sums, [("billing", 1), ("revenue", 1), ("shipping", 2)]);
 }

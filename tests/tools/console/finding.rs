@@ -223,7 +223,11 @@ async fn a_read_only_console_needs_only_select_privileges() {
     };
     let pool = sqlx::Pool::<Db>::connect(&url).await.unwrap();
     let report = idem::doctor(&pool).await.unwrap();
-    let demand = report.findings.iter().find(|it| it.check == "rights").unwrap();
+    let demand = report
+        .findings
+        .iter()
+        .find(|finding| finding.check == "rights")
+        .unwrap();
     let demand = demand.what.split('`').next().unwrap();
     let writing = Site::of(Console::new(&pool)).await;
     writing.wait_for("/", demand).await;

@@ -74,7 +74,10 @@ async fn inbox_messages_can_be_run_or_dropped_unless_a_worker_has_taken_them(sto
     send("late").await;
     question.confirm().await.done(&["permanently", "changed"]);
     let left = idem::inbox::Filter::all().list(&store.pool, 10).await.unwrap();
-    let left: Vec<String> = left.iter().map(|it| format!("{} {}", it.id, it.state.name())).collect();
+    let left: Vec<String> = left
+        .iter()
+        .map(|entry| format!("{} {}", entry.id, entry.state.name()))
+        .collect();
     assert_eq!(left, ["early ready", "<b>busy taken", "late delayed"]);
     has(
         &front.history("unwanted").await,

@@ -76,7 +76,10 @@ impl<DB: Backend + Server<Db = DB>> Store<DB> {
     /// The id and the state of each letter.
     pub(crate) async fn states(&self) -> Vec<String> {
         let letters = self.letters.list(&Filter::all(), 100).await.unwrap();
-        letters.iter().map(|it| format!("{} {}", it.id, it.state)).collect()
+        letters
+            .iter()
+            .map(|letter| format!("{} {}", letter.id, letter.state))
+            .collect()
     }
 
     /// Runs an effect of `billing`. Without a result, the provider does not answer.

@@ -34,17 +34,17 @@ struct Version {
 
 impl Version {
     fn program(&self) -> Program {
-        let sketch = |it: &Handler| {
-            let key = match it.key {
+        let sketch = |declared: &Handler| {
+            let key = match declared.key {
                 0 => "MessageId".to_owned(),
                 field => format!("Json.field_{field}"),
             };
-            handler(&format!("consumer-{}", it.consumer))
-                .named(&format!("function_{}", it.function))
+            handler(&format!("consumer-{}", declared.consumer))
+                .named(&format!("function_{}", declared.function))
                 .with("key", &key)
-                .with("body", &format!("{:?} {}", it.work, it.edit))
+                .with("body", &format!("{:?} {}", declared.work, declared.edit))
                 .id(&format!("header:{}", self.id))
-                .on(it.kind)
+                .on(declared.kind)
         };
         service(&self.handlers.iter().map(sketch).collect::<Vec<Sketch>>())
     }

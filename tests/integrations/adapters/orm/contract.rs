@@ -43,7 +43,7 @@ async fn p2_only_one_of_twenty_concurrent_deliveries_runs_the_handler() {
         let db = world.db.clone();
         tokio::spawn(async move { bill(pool(&db)?, "m1", 5).await })
     });
-    let outcomes = join_all(tasks).await.into_iter().map(|it| it.unwrap().unwrap());
+    let outcomes = join_all(tasks).await.into_iter().map(|joined| joined.unwrap().unwrap());
     assert_eq!(outcomes.filter(Outcome::is_processed).count(), 1);
     assert_eq!(world.names().await, ["m1"]);
 }

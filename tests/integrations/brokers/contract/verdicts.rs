@@ -67,7 +67,7 @@ pub(crate) async fn p15_a_message_that_cannot_succeed_is_dead_lettered_in_the_da
     for (message, reason) in bad {
         let letter = letters
             .iter()
-            .find(|it| it.received.payload() == message.payload)
+            .find(|stored| stored.received.payload() == message.payload)
             .unwrap();
         assert!(letter.letter.error.contains(reason), "{letter:?}");
         assert_eq!(letter.letter.consumer, "billing");
@@ -78,7 +78,7 @@ pub(crate) async fn p15_a_message_that_cannot_succeed_is_dead_lettered_in_the_da
             "{copies:?}"
         );
     }
-    let poison = letters.iter().find(|it| it.letter.error == "never").unwrap();
+    let poison = letters.iter().find(|stored| stored.letter.error == "never").unwrap();
     assert_eq!(poison.letter.attempts, ATTEMPTS);
 }
 

@@ -43,7 +43,7 @@ async fn clients_renew_their_oauth_token_before_it_expires() {
     let consumer = || Consumer::new("billing", topic.clone(), Id::Event);
     let findings = consumer().doctor().await.unwrap();
     assert!(
-        matches!(&findings[..], [it] if it.severity == Severity::Warning && it.what.contains("with `oauth`")),
+        matches!(&findings[..], [only] if only.severity == Severity::Warning && only.what.contains("with `oauth`")),
         "{findings:?}"
     );
 
@@ -66,7 +66,7 @@ async fn clients_renew_their_oauth_token_before_it_expires() {
     let is_new = |token: &String| {
         token
             .strip_prefix("consumer-")
-            .is_some_and(|it| it.parse::<usize>().unwrap() >= before)
+            .is_some_and(|number| number.parse::<usize>().unwrap() >= before)
     };
     until("a new token in use", async || {
         world.to_broker.tokens().iter().any(is_new)

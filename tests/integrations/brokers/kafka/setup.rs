@@ -54,7 +54,7 @@ async fn doctor_reports_a_topic_that_differs_from_its_declaration() {
     assert_eq!(findings(4, 1).await, []);
     for found in [findings(8, 1).await, findings(4, 3).await] {
         assert!(
-            matches!(&found[..], [it] if it.what.ends_with("exists and has 4 with 1")),
+            matches!(&found[..], [finding] if finding.what.ends_with("exists and has 4 with 1")),
             "{found:?}"
         );
     }

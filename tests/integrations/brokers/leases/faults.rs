@@ -164,8 +164,11 @@ async fn p16_large_messages_are_all_processed_over_a_slow_network(world: World) 
     // On NATS, acknowledgements interrupt the answers, so the requests have to show their size.
     let largest = requests.map_or(network.largest_answer() as u64, |mut requests| {
         let requests = std::iter::from_fn(|| requests.next().now_or_never().flatten());
-        let requests = requests.map(|it| serde_json::from_slice::<serde_json::Value>(&it.payload).unwrap());
-        requests.filter_map(|it| it["max_bytes"].as_u64()).max().unwrap()
+        let requests = requests.map(|request| serde_json::from_slice::<serde_json::Value>(&request.payload).unwrap());
+        requests
+            .filter_map(|request| request["max_bytes"].as_u64())
+            .max()
+            .unwrap()
     });
     assert!(largest < 2_000_000, "{largest} bytes");
 }

@@ -40,7 +40,10 @@ async fn declaring_an_existing_stream_adds_missing_subjects_and_keeps_its_other_
         "`taken` is declared, but cannot be added",
         "a `MaxAge` of 1d is declared",
     ] {
-        assert!(findings.iter().any(|it| it.what.contains(words)), "{findings:?}");
+        assert!(
+            findings.iter().any(|finding| finding.what.contains(words)),
+            "{findings:?}"
+        );
     }
 }
 

@@ -96,7 +96,7 @@ async fn messages_removed_before_they_are_read_are_reported_as_lost() {
         assert!(
             found
                 .iter()
-                .any(|it| it.severity == severity && it.what.contains(words)),
+                .any(|finding| finding.severity == severity && finding.what.contains(words)),
             "{found:?}"
         );
         let mut worker = world.worker().await;

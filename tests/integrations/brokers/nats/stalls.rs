@@ -89,7 +89,7 @@ async fn p16_an_overdue_redelivery_is_reported_as_a_stall_although_new_messages_
         world.publish(&[sent("late", Act::Pay)]).await;
         until("the stall", async || {
             world.publish(&[sent("new", Act::Pay)]).await;
-            (control.health().stall).is_some_and(|it| it.reason.contains("message 1 of the stream"))
+            (control.health().stall).is_some_and(|stall| stall.reason.contains("message 1 of the stream"))
         })
         .await;
         give_back(&world, 1).await;

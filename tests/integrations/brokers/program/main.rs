@@ -41,7 +41,9 @@ async fn main() -> anyhow::Result<()> {
     if let Some(size) = setup.batch {
         let source = pool.clone();
         let handler = move |messages: Vec<Message<Postgres>>| {
-            let messages = messages.iter().map(|it| (it.id().to_owned(), Received::clone(it)));
+            let messages = messages
+                .iter()
+                .map(|message| (message.id().to_owned(), Received::clone(message)));
             batch(source.clone(), messages.collect())
         };
         consumer.run_batches(&pool, stop, size, handler).await?;

@@ -31,7 +31,9 @@ impl Requests {
     /// How many messages each request has had since the last call, in ascending order.
     fn sizes(&self) -> Vec<usize> {
         let requests = std::mem::take(&mut *self.0.lock().unwrap());
-        let sizes = requests.iter().map(|it| it["Entries"].as_array().map_or(1, Vec::len));
+        let sizes = requests
+            .iter()
+            .map(|request| request["Entries"].as_array().map_or(1, Vec::len));
         let mut sizes: Vec<_> = sizes.collect();
         sizes.sort_unstable();
         sizes

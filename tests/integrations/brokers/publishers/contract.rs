@@ -182,7 +182,9 @@ pub(super) async fn correlation_id_and_key_propagate_through_three_services(worl
     };
     let find = |name| {
         let seen = seen.lock().unwrap();
-        seen.iter().find(|it| header(it, "event-name") == Some(name)).cloned()
+        seen.iter()
+            .find(|message| header(message, "event-name") == Some(name))
+            .cloned()
     };
     let last = until("the third event", async || find("invoiced").is_some());
     let relay = world.setup.relay(&world.pool);

@@ -161,7 +161,9 @@ async fn receive(
     messages: Vec<Message<Postgres>>,
 ) -> sqlx::Result<idem::BatchOutcome<()>> {
     counts.delivered.fetch_add(messages.len() as u64, Relaxed);
-    let events = messages.iter().map(|it| (it.id().to_owned(), it.json().unwrap()));
+    let events = messages
+        .iter()
+        .map(|message| (message.id().to_owned(), message.json().unwrap()));
     let outcome = apply(&pool, events.collect()).await?;
     counts.applied.fetch_add(outcome.fresh.len() as u64, Relaxed);
     Ok(outcome)

@@ -31,7 +31,9 @@ async fn findings(queue: Queue, order: Order) -> Vec<(Severity, &'static str, St
         .doctor()
         .await;
     let findings = findings.unwrap().into_iter();
-    findings.map(|it| (it.severity, it.check, it.what)).collect()
+    findings
+        .map(|finding| (finding.severity, finding.check, finding.what))
+        .collect()
 }
 
 /// A waiting queue keeps the default limit, because its dead-letter route leads to the main queue.
@@ -80,7 +82,9 @@ async fn p17_queues_from_earlier_releases_still_work_but_doctor_warns_of_possibl
     }
     let warnings = async || {
         let found = findings(world.setup.queue(), Order::Any).await.into_iter();
-        found.filter(|it| it.1 == "loss" && it.2.contains(".dead")).count()
+        found
+            .filter(|(_, check, what)| *check == "loss" && what.contains(".dead"))
+            .count()
     };
     world.declare().await;
     assert_eq!(warnings().await, 1);
@@ -122,7 +126,9 @@ async fn doctor_reports_a_quorum_queues_delivery_limit_for_an_ordered_consumer()
     let queue = || Queue::new(&world.setup.broker, &world.setup.name).single_active_consumer();
     let errors = async |queue, order| {
         let found = findings(queue, order).await.into_iter();
-        found.filter(|it| (it.0, it.1) == (Severity::Error, "loss")).count()
+        found
+            .filter(|(severity, check, _)| (*severity, *check) == (Severity::Error, "loss"))
+            .count()
     };
     let of_type = |name| {
         [

@@ -121,7 +121,7 @@ async fn alarm(node: &Node, world: &World, event: &Outgoing) {
                 .control
                 .health()
                 .last_error
-                .is_some_and(|it| it.contains("REFUSED"))
+                .is_some_and(|error| error.contains("REFUSED"))
         };
         until("a refusal", async || is_refused()).await;
         assert!(!watched.control.health().is_healthy());

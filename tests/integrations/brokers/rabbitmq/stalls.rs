@@ -61,7 +61,10 @@ async fn p16_an_ordered_consumer_buffers_only_a_few_large_messages() {
         watched.is_open.send_replace(false);
         world.publish(&messages).await;
         let error = || watched.control.health().last_error;
-        until("advice", async || error().is_some_and(|it| it.contains("max_bytes"))).await;
+        until("advice", async || {
+            error().is_some_and(|text| text.contains("max_bytes"))
+        })
+        .await;
         assert!(watched.control.health().unsettled <= 6);
         watched.is_open.send_replace(true);
         watched.until_handled(40).await;
@@ -160,7 +163,7 @@ async fn p16_processing_messages_restores_health_after_repeated_connection_failu
     Watched::run(&world, consumer, async |watched| {
         until("three failed connections", async || {
             let health = watched.control.health();
-            let has_stalled = health.stall.is_some_and(|it| it.reason.contains("soon fails"));
+            let has_stalled = health.stall.is_some_and(|stall| stall.reason.contains("soon fails"));
             if health.is_connected && !has_stalled {
                 world.to_broker.up();
             }

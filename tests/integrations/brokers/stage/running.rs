@@ -73,13 +73,18 @@ impl Running {
 
     /// Waits until the health is false, with these words in its reason.
     pub(crate) async fn until_stalled(&self, words: &str) {
-        let is_stalled = |health: &Health| health.stall.as_ref().is_some_and(|it| it.reason.contains(words));
+        let is_stalled = |health: &Health| health.stall.as_ref().is_some_and(|stall| stall.reason.contains(words));
         self.until(words, |health| !health.is_healthy() && is_stalled(health))
             .await;
     }
 
     pub(crate) async fn until_lost(&self, words: &str) {
-        let is_lost = |health: &Health| health.last_loss.as_ref().is_some_and(|it| it.reason.contains(words));
+        let is_lost = |health: &Health| {
+            health
+                .last_loss
+                .as_ref()
+                .is_some_and(|loss| loss.reason.contains(words))
+        };
         self.until(words, is_lost).await;
     }
 

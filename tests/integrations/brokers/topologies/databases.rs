@@ -105,7 +105,7 @@ impl Pair for Replica {
         let servers = [1, 2].map(|id| own::MariaDb::start(settings(id)));
         let admin = servers
             .each_ref()
-            .map(|it| Pool::connect_lazy(&it.url("test")).unwrap());
+            .map(|server| Pool::connect_lazy(&server.url("test")).unwrap());
         let follow = format!(
             "CHANGE MASTER TO MASTER_HOST = '127.0.0.1', MASTER_PORT = {}, MASTER_USER = 'root', \
              MASTER_USE_GTID = slave_pos; START SLAVE",

@@ -73,7 +73,7 @@ async fn a_stream_declared_on_a_three_node_cluster_gets_three_replicas() {
     assert_eq!(replicas(&context, "old").await, 1);
     let found = findings(stream("old")).await;
     assert!(
-        matches!(&found[..], [it] if it.contains("has 1 of 3 replicas")),
+        matches!(&found[..], [finding] if finding.contains("has 1 of 3 replicas")),
         "{found:?}"
     );
     assert_eq!(findings(stream("old").replicas(1)).await, [""; 0]);
@@ -84,7 +84,7 @@ async fn a_stream_declared_on_a_three_node_cluster_gets_three_replicas() {
     context.update_stream(remedy).await.unwrap();
     until("the remedy", async || {
         let found = Trial::<Postgres>::consumer(stream("old")).doctor().await;
-        found.is_ok_and(|found| !found.iter().any(|it| it.check == "loss"))
+        found.is_ok_and(|found| !found.iter().any(|finding| finding.check == "loss"))
     })
     .await;
 }

@@ -132,7 +132,7 @@ async fn doctor_warns_if_the_primary_accepts_writes_without_its_replicas() {
     let stream = || Stream::new(primary.url(), KEY, "trial").declare();
     let found = doctor(stream()).await.unwrap();
     assert!(
-        matches!(&found[..], [it] if it.contains("min-replicas-to-write")),
+        matches!(&found[..], [finding] if finding.contains("min-replicas-to-write")),
         "{found:?}"
     );
     ask::<()>(primary.url(), "CONFIG", ("SET", "min-replicas-to-write", 1));
@@ -156,7 +156,8 @@ async fn redis_cluster_is_refused_with_an_explicit_error() {
     let error = format!("{:#}", anyhow::Error::from(ran.await.unwrap_err()));
     assert!(error.contains("Redis Cluster, which is not supported"), "{error}");
     let answer = Redis::new(other.url()).publish(&event().await).await;
-    let is_named = matches!(&answer, Err(PublishError::Unavailable(it)) if it.to_string().contains("Redis Cluster"));
+    let is_named =
+        matches!(&answer, Err(PublishError::Unavailable(cause)) if cause.to_string().contains("Redis Cluster"));
     assert!(is_named, "{answer:?}");
     // Some providers run a single shard, or a proxy, in the mode of a cluster.
     doctor(Stream::new(owner.url(), KEY, "trial").declare()).await.unwrap();

@@ -312,7 +312,7 @@ impl<DB: Store> Shared<DB> {
 
     fn stall(&self) -> Option<String> {
         let monitors = self.monitors.lock().unwrap();
-        let unhealthy = monitors.iter().map(Monitor::health).find(|it| !it.is_healthy());
+        let unhealthy = monitors.iter().map(Monitor::health).find(|health| !health.is_healthy());
         unhealthy.map(|health| health.to_string())
     }
 

@@ -120,8 +120,8 @@ async fn p14_debezium_publishes_the_same_outbox_messages_as_the_built_in_relay()
 
     let payloads: Vec<_> = records
         .iter()
-        .filter(|it| it.topic == "orders")
-        .map(|it| it.payload[0])
+        .filter(|record| record.topic == "orders")
+        .map(|record| record.payload[0])
         .collect();
     assert_eq!(payloads, b"1212");
     let mut relayed = relayed.0.lock().unwrap().clone();

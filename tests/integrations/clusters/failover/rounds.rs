@@ -61,7 +61,7 @@ async fn p2_p3_nothing_is_lost_or_doubled_when_the_primary_dies() {
         let pool = pool(&cluster.standby.url("postgres"), 1).await;
         // Checked now, because a redelivery would apply a lost message again.
         let there = effects(&pool).await;
-        let lost: Vec<_> = acknowledged.iter().filter(|it| !there.contains(it)).collect();
+        let lost: Vec<_> = acknowledged.iter().filter(|message| !there.contains(message)).collect();
         assert!(lost.is_empty(), "round {round}: acknowledged and lost: {lost:?}");
         line.lead_to(cluster.standby.port());
         workers.join_all().await;

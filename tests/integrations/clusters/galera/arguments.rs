@@ -32,7 +32,7 @@ async fn p2_one_business_key_sent_to_three_nodes_at_once_is_applied_once() {
         let outcomes = everywhere(&pools, move |pool, node| async move {
             charge(&pool, 3 * order + node, order).await
         });
-        let processed = outcomes.await.iter().filter(|it| it.is_processed()).count();
+        let processed = outcomes.await.iter().filter(|outcome| outcome.is_processed()).count();
         assert_eq!(processed, 1, "order {order}");
     }
     let orders = same_everywhere(&pools, "SELECT message FROM effects ORDER BY message").await;
@@ -61,7 +61,7 @@ async fn p2_duplicates_on_every_node_return_the_value_that_the_first_delivery_co
         let outcomes = outcomes.await;
         let processed: Vec<i64> = outcomes
             .iter()
-            .filter_map(|it| match it {
+            .filter_map(|outcome| match outcome {
                 Outcome::Processed(value) => Some(*value),
                 _ => None,
             })
@@ -208,7 +208,7 @@ async fn p2_the_retries_option_retries_galera_certification_failures() {
             });
         }
         let outcomes = nodes.join_all().await;
-        let processed = outcomes.iter().filter(|it| it.is_processed()).count();
+        let processed = outcomes.iter().filter(|outcome| outcome.is_processed()).count();
         assert_eq!(processed, 1, "message {message}");
     }
     let rows = same_everywhere(&pools, "SELECT message FROM effects ORDER BY message").await;

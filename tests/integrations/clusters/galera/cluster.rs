@@ -38,7 +38,7 @@ impl Cluster {
             "Galera is missing: run `./test.sh --full`, or install the packages `galera-4` and `rsync`"
         );
         let ports: Vec<u16> = (0..3).map(|_| free_port()).collect();
-        let addresses: Vec<String> = ports.iter().map(|it| format!("127.0.0.1:{it}")).collect();
+        let addresses: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         let all = format!("gcomm://{}", addresses.join(","));
         // A node must not join another cluster that has taken over the port of an old one.
         let name = uuid::Uuid::new_v4().simple().to_string();

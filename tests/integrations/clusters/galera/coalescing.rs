@@ -28,10 +28,12 @@ async fn limit_shared_transactions_are_not_used_on_galera() {
     assert!(
         findings
             .iter()
-            .any(|it| it.check == "coalesce" && it.what.contains("Galera")),
+            .any(|finding| finding.check == "coalesce" && finding.what.contains("Galera")),
         "{findings:?}"
     );
-    let deliveries = pools.iter().flat_map(|pool| (0..MESSAGES).map(move |it| (pool, it)));
+    let deliveries = pools
+        .iter()
+        .flat_map(|pool| (0..MESSAGES).map(move |message| (pool, message)));
     let outcomes = join_all(deliveries.map(async |(pool, message)| {
         loop {
             match bill(pool, message).await {

@@ -30,8 +30,8 @@ async fn p12_concurrent_pruners_on_all_nodes_remove_only_expired_claims() {
             let mut conflicts = 0;
             loop {
                 match pruner.run_once().await {
-                    Ok(it) if it.claims == 0 => return (removed, conflicts),
-                    Ok(it) => removed += it.claims,
+                    Ok(report) if report.claims == 0 => return (removed, conflicts),
+                    Ok(report) => removed += report.claims,
                     Err(error) => {
                         assert!(idem::is_transient(&error), "{error:?}");
                         conflicts += 1;

@@ -28,7 +28,7 @@ async fn p2_a_message_delivered_to_all_nodes_at_once_is_applied_once() {
     let mut errors = Errors::new();
     for message in 0..MESSAGES {
         let outcomes = at_once(&pools, [message; 3], &mut errors).await;
-        let processed = outcomes.iter().filter(|it| it.is_processed()).count();
+        let processed = outcomes.iter().filter(|outcome| outcome.is_processed()).count();
         assert_eq!(processed, 1, "message {message}: {outcomes:?}");
     }
     println!("{errors:?}");
@@ -60,7 +60,7 @@ async fn p3_a_delivery_that_returns_ok_is_committed_despite_conflicts_between_no
         "no certification has failed: {errors:?}"
     );
     let rows = same_everywhere(&pools, "SELECT message FROM effects ORDER BY message").await;
-    let lost: Vec<_> = messages.iter().filter(|it| !rows.contains(it)).collect();
+    let lost: Vec<_> = messages.iter().filter(|message| !rows.contains(message)).collect();
     assert!(lost.is_empty(), "acknowledged, and lost: {lost:?}");
     assert_eq!(rows, messages);
     let sum = same_everywhere(&pools, "SELECT credits FROM accounts WHERE id = 0").await;

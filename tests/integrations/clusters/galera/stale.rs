@@ -42,7 +42,7 @@ async fn p2_p3_a_node_that_lags_behind_applies_no_message_twice() {
         assert_eq!(outcome, Outcome::Duplicate, "message {message}: {errors:?}");
         assert!(knows(&pools[1], message).await);
         refused += i32::from(!errors.is_empty());
-        assert!(errors.iter().all(|it| it.ends_with("1213")), "{errors:?}");
+        assert!(errors.iter().all(|error| error.ends_with("1213")), "{errors:?}");
     }
     println!("{stale} of 5 were not known to the other node yet, {refused} were refused there");
     assert!(stale > 0 && refused > 0, "the other node never lagged behind");

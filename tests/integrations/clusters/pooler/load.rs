@@ -52,7 +52,9 @@ async fn p2_p9_timeouts_replays_versions_and_batches_work_behind_a_pooler() {
             let pool = pool.clone();
             workers.spawn(async move {
                 match message % 4 {
-                    0 => bill_soon(Unprepared(&pool), message).await.map(|it| it.is_processed()),
+                    0 => bill_soon(Unprepared(&pool), message)
+                        .await
+                        .map(|outcome| outcome.is_processed()),
                     1 => receipt(Unprepared(&pool), message).await.map(|outcome| match outcome {
                         Outcome::Processed(value) => value == message * 7,
                         other => {
@@ -60,11 +62,13 @@ async fn p2_p9_timeouts_replays_versions_and_batches_work_behind_a_pooler() {
                             false
                         }
                     }),
-                    2 => order(Unprepared(&pool), 1, message).await.map(|it| it.is_processed()),
+                    2 => order(Unprepared(&pool), 1, message)
+                        .await
+                        .map(|outcome| outcome.is_processed()),
                     _ => {
                         let batch = idem_tests::shuffled(&[message, 1000 + message], client as u64);
                         let outcome = all(Unprepared(&pool), batch).await;
-                        outcome.map(|it| it.value.is_some())
+                        outcome.map(|done| done.value.is_some())
                     }
                 }
             });

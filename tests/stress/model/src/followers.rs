@@ -139,7 +139,8 @@ impl World {
         match action {
             Action::Call(number) => Self::call(state, number)?,
             Action::Leave(number) | Action::Cancel(number) => {
-                state.queue.remove(state.queue.iter().position(|it| *it == number)?);
+                let index = state.queue.iter().position(|queued| *queued == number)?;
+                state.queue.remove(index);
                 let leaves = action == Action::Leave(number);
                 state.messages[number].phase = if leaves { Phase::Alone } else { Phase::Uncalled };
             }
@@ -160,7 +161,7 @@ impl World {
                 state.members.push(state.queue.remove(0));
             }
             Action::Exclude(number) => {
-                let first = state.members.iter().position(|it| *it == number)?;
+                let first = state.members.iter().position(|member| *member == number)?;
                 let end = if self.has(Mutation::ExcludesOnlyOne) {
                     first + 1
                 } else {

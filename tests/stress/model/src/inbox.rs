@@ -304,7 +304,9 @@ impl Model for World {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::<Self>::always(ORDER, |_, state| (0..).zip(&state.applied).all(|(at, it)| at == *it)),
+            Property::<Self>::always(ORDER, |_, state| {
+                (0..).zip(&state.applied).all(|(at, message)| at == *message)
+            }),
             Property::<Self>::always(KEPT, |world, state| {
                 let is_kept = |message: u8| {
                     state.applied.contains(&message) || state.rows.iter().any(|row| row.message == message)

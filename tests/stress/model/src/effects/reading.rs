@@ -255,7 +255,9 @@ impl State {
             Step::Commit(is_skipped) => {
                 self.committed = Some(is_skipped);
                 // The fence has raised the token.
-                self.workers.iter_mut().for_each(|it| it.has_token &= !is_skipped);
+                for worker in &mut self.workers {
+                    worker.has_token &= !is_skipped;
+                }
                 Step::Idle
             }
             Step::ClaimAgain | Step::Claim(_) | Step::Fence => Step::Idle,
@@ -358,10 +360,12 @@ impl Model for World {
                 s.committed == Some(true) && s.row.is_some_and(|row| row.key > 0)
             }),
             sometimes("a skip is overtaken", |_, s| {
-                s.workers.iter().any(|it| it.step == Step::Fence && !it.has_token)
+                s.workers
+                    .iter()
+                    .any(|worker| worker.step == Step::Fence && !worker.has_token)
             }),
             sometimes("a call after the invoice was paid", |_, s| {
-                let is_first = |it: &Worker| it.step == Step::Call { repeats: false };
+                let is_first = |worker: &Worker| worker.step == Step::Call { repeats: false };
                 s.invoice.is_none() && s.workers.iter().any(is_first)
             }),
         ];

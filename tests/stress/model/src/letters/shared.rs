@@ -144,10 +144,12 @@ impl Model for World {
         vec![
             always(NEVER_DOUBLED, |_, s| s.effects <= 1),
             always(NEVER_LOST, |_, s| {
-                s.messages.iter().all(|it| !it.acknowledged || it.claim.is_some())
+                s.messages
+                    .iter()
+                    .all(|message| !message.acknowledged || message.claim.is_some())
             }),
             always(GUARDED, |_, s| {
-                let letters = s.messages.iter().filter(|it| it.has_letter()).count();
+                let letters = s.messages.iter().filter(|message| message.has_letter()).count();
                 s.effects > 0 || letters == usize::from(s.tombstones())
             }),
             sometimes(

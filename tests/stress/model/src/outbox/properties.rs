@@ -17,32 +17,36 @@ pub(super) fn all(world: World) -> Vec<Property<World>> {
     let sometimes = Property::<World>::sometimes;
     let mut all = vec![
         always(NEVER_LOST, |_, s| {
-            !any(s, |it| it.row == Row::Deleted && !it.has_arrived)
+            !any(s, |event| event.row == Row::Deleted && !event.has_arrived)
         }),
-        always(NEVER_STRANDED, |_, s| !(0..s.events.len()).any(|it| is_stranded(s, it))),
+        always(NEVER_STRANDED, |_, s| {
+            !(0..s.events.len()).any(|index| is_stranded(s, index))
+        }),
         always(IN_ORDER, |_, s| !s.is_inverted),
         sometimes("all is sent in spite of every refusal", |_, s| {
-            s.budget.refusals == 0 && !any(s, |it| it.row != Row::Deleted || it.block.is_some())
+            s.budget.refusals == 0 && !any(s, |event| event.row != Row::Deleted || event.block.is_some())
         }),
         sometimes("a block is left of an event that is gone", |_, s| {
-            any(s, |it| it.row == Row::Deleted && it.block.is_some())
+            any(s, |event| event.row == Row::Deleted && event.block.is_some())
         }),
-        sometimes("dead and sent", |_, s| any(s, |it| is_dead(it) && it.has_arrived)),
+        sometimes("dead and sent", |_, s| {
+            any(s, |event| is_dead(event) && event.has_arrived)
+        }),
     ];
     if world.writers != Writers::OneAtATime {
         all.push(sometimes(
             "a lower position commits after a higher one is sent",
             |_, s| {
-                let is_overtaken = |late: &Event| any(s, |it| it.has_arrived && it.position > late.position);
-                any(s, |it| {
-                    it.row == Row::Uncommitted && it.position > 0 && is_overtaken(it)
+                let is_overtaken = |late: &Event| any(s, |event| event.has_arrived && event.position > late.position);
+                any(s, |event| {
+                    event.row == Row::Uncommitted && event.position > 0 && is_overtaken(event)
                 })
             },
         ));
     }
     if world.budget.takeovers > 0 {
         all.push(sometimes("a stale relay deletes the owner's dead letter", |_, s| {
-            any(s, |it| is_dead(it) && it.row == Row::Deleted)
+            any(s, |event| is_dead(event) && event.row == Row::Deleted)
         }));
     }
     all
@@ -61,7 +65,8 @@ fn is_stranded(state: &State, index: usize) -> bool {
     state.relays[0].as_ref().is_some_and(|owner| {
         // These move the key's cursor back when they are recorded.
         let mut pending = owner.blocked.iter().chain(owner.ended.iter().map(|(queued, _)| queued));
-        let goes_back = owner.is_stopped(event.key) || pending.any(|it| it.key == event.key && it.block.is_some());
+        let goes_back =
+            owner.is_stopped(event.key) || pending.any(|queued| queued.key == event.key && queued.block.is_some());
         let cursor = owner.lagging[event.key].unwrap_or(owner.front);
         state.is_in_turn(event) && !owner.knows(index) && !goes_back && event.position <= cursor
     })

@@ -67,7 +67,10 @@ fn recorded(relay: &Relay) -> usize {
 /// `None` if the lease is lost.
 pub(super) fn change_blocks(world: World, state: &mut State, relay: &Relay) -> Option<()> {
     if !relay.is_stale || world.has(Mutation::UnfencedBlocks) {
-        for (queued, fate) in relay.ended[..recorded(relay)].iter().filter(|it| changes_block(it)) {
+        for (queued, fate) in relay.ended[..recorded(relay)]
+            .iter()
+            .filter(|ended| changes_block(ended))
+        {
             let event = &mut state.events[queued.event];
             event.block = match fate {
                 Fate::Failed(block) => Some(*block),
