@@ -27,10 +27,8 @@ async fn book(tx: &mut PgConnection, id: &str, payment: &Payment) -> anyhow::Res
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let (url, name) = (
-        setting("NATS_URL", "nats://127.0.0.1:4222"),
-        setting("STREAM", "bookings"),
-    );
+    let url = setting("NATS_URL", "nats://127.0.0.1:4222");
+    let name = setting("STREAM", "bookings");
     let pool = database().await?;
 
     let stream = Stream::new(&url, &name, "billing").declare([format!("{name}.>")]);

@@ -28,10 +28,8 @@ async fn book(tx: &mut PgConnection, id: &str, payment: &Payment) -> anyhow::Res
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let (url, name) = (
-        setting("AMQP_URL", "amqp://guest:guest@127.0.0.1:5672/%2f"),
-        setting("QUEUE", "bookings"),
-    );
+    let url = setting("AMQP_URL", "amqp://guest:guest@127.0.0.1:5672/%2f");
+    let name = setting("QUEUE", "bookings");
     let pool = database().await?;
 
     let queue = Queue::new(&url, &name).declare();

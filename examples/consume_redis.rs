@@ -26,10 +26,8 @@ async fn book(tx: &mut PgConnection, id: &str, payment: &Payment) -> anyhow::Res
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let (url, name) = (
-        setting("REDIS_URL", "redis://127.0.0.1:6379"),
-        setting("STREAM", "bookings"),
-    );
+    let url = setting("REDIS_URL", "redis://127.0.0.1:6379");
+    let name = setting("STREAM", "bookings");
     let pool = database().await?;
 
     let stream = Stream::new(&url, &name, "billing").declare();

@@ -29,10 +29,8 @@ async fn book(tx: &mut PgConnection, id: &str, payment: &Payment) -> anyhow::Res
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let (client, name) = (
-        local_client(setting("SQS_ENDPOINT", "http://127.0.0.1:5000")),
-        setting("QUEUE", "bookings"),
-    );
+    let client = local_client(setting("SQS_ENDPOINT", "http://127.0.0.1:5000"));
+    let name = setting("QUEUE", "bookings");
     let pool = database().await?;
 
     let queue = Queue::new(&client, &name).declare();

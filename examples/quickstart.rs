@@ -149,7 +149,8 @@ async fn bill(events: &[Event], database: &Path) -> anyhow::Result<()> {
     let accounts = "CREATE TABLE accounts (id TEXT PRIMARY KEY, credits INTEGER NOT NULL)";
     sqlx::query(accounts).execute(&pool).await?;
 
-    let (deliveries, (distinct, expected)) = (events.len(), sums(events));
+    let deliveries = events.len();
+    let (distinct, expected) = sums(events);
     println!("{deliveries} deliveries of {distinct} events; those beside a │ arrive together.\n");
     deliver(events, &pool).await?;
 

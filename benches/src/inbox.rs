@@ -115,7 +115,8 @@ async fn rates(scratch: &Scratch, admin: &PgPool, chosen: &[String]) -> Result<(
         line.rival = rival;
     }
     compare("inbox: one UPDATE", PG_BOSS, &lines, async |_, index| {
-        let ((way, pool), messages) = (&entrants[index], lines[index].messages);
+        let (way, pool) = &entrants[index];
+        let messages = lines[index].messages;
         let payments = payments(messages);
         let accounts: Vec<i32> = payments.iter().map(|payment| payment.account).collect();
         let audit = Audit::begin(admin).await?;

@@ -89,7 +89,8 @@ async fn relaying<T>(pool: &PgPool, broker: &Broker, work: impl AsyncFnOnce(&Tim
         broker,
         confirms: Mutex::default(),
     };
-    let (relay, (done, stop)) = (Outbox::new(pool).relay(&timed), tokio::sync::oneshot::channel::<()>());
+    let relay = Outbox::new(pool).relay(&timed);
+    let (done, stop) = tokio::sync::oneshot::channel::<()>();
     let work = async {
         let result = work(&timed).await;
         drop(done);

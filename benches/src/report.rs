@@ -31,16 +31,14 @@ impl Report {
             fastrand::shuffle(&mut order);
             for (contender, turns) in order {
                 let turn = contender.turn(length).await?;
-                let (
-                    Turn {
-                        rate,
-                        server,
-                        client,
-                        median,
-                        p99,
-                    },
-                    name,
-                ) = (&turn, &contender.name);
+                let Turn {
+                    rate,
+                    server,
+                    client,
+                    median,
+                    p99,
+                } = &turn;
+                let name = &contender.name;
                 writeln!(
                     self.csv,
                     "{value},{name},{round},{rate:.0},{server:.1},{client:.1},{median:.0},{p99:.0}"

@@ -23,7 +23,8 @@ async fn a_dead_letter_takes_effect_when_it_is_replayed() -> anyhow::Result<()> 
     let db = crate::sandbox::open().await?;
     let pool = db.pool.clone();
     idem::migrate(&pool).await?;
-    let (payload, is_redelivered) = (r#"{"id": "evt-1", "account": 404}"#, false);
+    let payload = r#"{"id": "evt-1", "account": 404}"#;
+    let is_redelivered = false;
 
     let received = Received::new(payload).redelivered(is_redelivered);
     let result = async { pay_back(received.on(&pool), &received.json()?).await }.await;

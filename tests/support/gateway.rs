@@ -74,7 +74,8 @@ async fn carry(mut client: TcpStream, route: Arc<Mutex<Route>>) -> std::io::Resu
     let mut server = TcpStream::connect(route().server).await?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
-    let ((mut from_client, mut to_client), (mut from_server, mut to_server)) = (client.split(), server.split());
+    let (mut from_client, mut to_client) = client.split();
+    let (mut from_server, mut to_server) = server.split();
     let answered = AtomicUsize::new(0);
     let requests = async {
         let mut buffer = vec![0; 1 << 16];

@@ -77,7 +77,8 @@ async fn execute(pool: &SqlitePool, sql: &'static str) {
 #[tokio::test]
 async fn p17_claim_commands_keep_the_json_fields_and_exit_codes_of_earlier_releases() {
     let database = Fixture::<Sqlite>::new().await;
-    let (pool, mut script) = (database.pool(1).await, Script::new(&database.url));
+    let pool = database.pool(1).await;
+    let mut script = Script::new(&database.url);
     for name in ["postgres", "postgresql", "mysql", "mariadb", "sqlite"] {
         script.run(0, &format!("schema --database {name}"));
     }
@@ -140,7 +141,8 @@ async fn p17_partition_commands_keep_the_json_fields_of_earlier_releases() {
 #[tokio::test]
 async fn p17_dead_letter_and_effect_commands_keep_the_json_fields_of_earlier_releases() {
     let database = Fixture::<Sqlite>::new().await;
-    let (pool, mut script) = (database.pool(2).await, Script::new(&database.url));
+    let pool = database.pool(2).await;
+    let mut script = Script::new(&database.url);
     script.run(0, "migrate --letters");
     assert!(idem::effects::set_namespace("test"));
     let answer = Err::<String, _>(Failed::unknown("no answer"));
@@ -184,7 +186,8 @@ async fn p17_dead_letter_and_effect_commands_keep_the_json_fields_of_earlier_rel
 #[tokio::test]
 async fn p17_outbox_commands_keep_the_json_fields_of_earlier_releases() {
     let database = Fixture::<Sqlite>::new().await;
-    let (pool, mut script) = (database.pool(2).await, Script::new(&database.url));
+    let pool = database.pool(2).await;
+    let mut script = Script::new(&database.url);
     script.run(0, "migrate --outbox");
     let mut transaction = pool.begin().await.unwrap();
     for (topic, key) in [("mail", "7"), ("orders", "7"), ("orders", "8")] {
@@ -225,7 +228,8 @@ async fn p17_replica_pause_and_job_commands_keep_the_json_fields_of_earlier_rele
         ('', 1, 0, NULL, '{"owner": {"namespace": "production"}}'),
         ('mails', 1, 0, 86400000, '{"owner": {"namespace": "production"}, "entries": [{"namespace": "production"}]}')"#;
     let database = Fixture::<Sqlite>::new().await;
-    let (pool, mut script) = (database.pool(1).await, Script::new(&database.url));
+    let pool = database.pool(1).await;
+    let mut script = Script::new(&database.url);
     let dump = AssertSqlSafe(std::fs::read_to_string(root().join(STORE)).unwrap());
     sqlx::raw_sql(dump).execute(&pool).await.unwrap();
     execute(&pool, TIMES).await;

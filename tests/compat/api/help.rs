@@ -38,7 +38,8 @@ fn walk(words: &[&str], promises: &mut Promises) {
 
 /// Each indented entry with its heading. The lines of an entry's description, which are indented further, are joined.
 fn entries(help: &str) -> Vec<(&str, String)> {
-    let (mut heading, mut entries) = ("", Vec::<(&str, String)>::new());
+    let mut heading = "";
+    let mut entries = Vec::<(&str, String)>::new();
     for line in help.lines() {
         let text = line.trim_start();
         match line.len() - text.len() {

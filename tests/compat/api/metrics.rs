@@ -12,7 +12,8 @@ fn promises<'l>(name: &str, instrument: &str, unit: &str, labels: impl Iterator<
 fn p17_every_metric_of_earlier_releases_is_still_exported() {
     let mut today = Promises::new();
     for metric in idem::observe::METRICS {
-        let (instrument, labels) = (format!("{:?}", metric.instrument), metric.labels.iter().copied());
+        let instrument = format!("{:?}", metric.instrument);
+        let labels = metric.labels.iter().copied();
         today.extend(promises(metric.name, &instrument, metric.unit.as_str(), labels));
     }
     // This package does not build `idem-consume`. The suite `consumers` compares that crate with this table.

@@ -59,7 +59,8 @@ pub(crate) async fn before_and_after_migrate<DB: Inspect>(first: u32, check: imp
 pub(crate) fn text_of(file: &Path) -> String {
     let bytes = std::fs::read(file).unwrap();
     if file.extension().is_some_and(|extension| extension == "gz") {
-        let (mut decoder, mut text) = (flate2::read::MultiGzDecoder::new(bytes.as_slice()), String::new());
+        let mut decoder = flate2::read::MultiGzDecoder::new(bytes.as_slice());
+        let mut text = String::new();
         decoder.read_to_string(&mut text).unwrap();
         return text;
     }

@@ -113,7 +113,8 @@ async fn p17_a_stored_fingerprint_in_an_unknown_format_does_not_dead_letter_the_
     store(pool, &"02".repeat(31)).await;
     for attempt in [1, 2, 1000] {
         let received = || Received::new("").attempt(attempt);
-        let (counted, uncounted) = (received(), received());
+        let counted = received();
+        let uncounted = received();
         let verdicts = [
             counted.verdict(&with_attempts(counted.on(pool), "evt-1", CENTS).await),
             uncounted.verdict(&pay(pool, "evt-1", CENTS).await),

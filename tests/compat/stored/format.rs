@@ -73,7 +73,8 @@ async fn p17_concurrent_migrations_all_succeed_and_record_the_format_version<DB:
 
 async fn p17_migrate_pruning_and_operator_changes_are_refused_on_a_database_upgraded_by_a_newer_release<DB: Inspect>() {
     let database = Database::<DB>::of(NEWEST).await;
-    let (pool, newer) = (&database.pool, NEWEST + 1);
+    let pool = &database.pool;
+    let newer = NEWEST + 1;
     idem::migrate(pool).await.unwrap();
     DB::execute(pool, &format!("INSERT INTO idem_format VALUES ({newer})")).await;
     let of_pruner = |error| match error {
@@ -96,9 +97,12 @@ async fn p17_migrate_pruning_and_operator_changes_are_refused_on_a_database_upgr
         rows
     };
     let before = rows().await;
-    let (dead, ledger, events) = (DeadLetters::new(pool), Ledger::new(pool), Outbox::new(pool));
+    let dead = DeadLetters::new(pool);
+    let ledger = Ledger::new(pool);
+    let events = Outbox::new(pool);
     let key = ledger.list(&effects::Filter::all(), 1).await.unwrap()[0].key;
-    let (all_letters, all_events) = (failures::Filter::all(), outbox::Filter::all());
+    let all_letters = failures::Filter::all();
+    let all_events = outbox::Filter::all();
     let pruner = Pruner::new(pool).default_window(Duration::from_secs(1));
     let replayer = DeadLetters::worker(pool).on("letters", async |letter| {
         letters::handle(letter.source(), letter.payload(), Body::Succeeds).await
@@ -167,7 +171,8 @@ async fn pool_after<DB: Inspect>(database: &Database<DB>, statements: String) ->
 #[tokio::test]
 async fn p17_a_postgres_role_needs_no_privileges_on_the_format_version_table() {
     let database = own_migration::<Postgres>().await;
-    let (owner, name) = (&database.pool, database.fixture.name());
+    let owner = &database.pool;
+    let name = database.fixture.name();
     let role = format!(
         "CREATE ROLE {name}; GRANT USAGE ON SCHEMA {name} TO {name}; GRANT ALL ON ALL TABLES IN SCHEMA {name} TO {name}; SET ROLE {name}"
     );
@@ -188,7 +193,8 @@ async fn p17_a_postgres_role_needs_no_privileges_on_the_format_version_table() {
 async fn p17_a_mysql_user_needs_no_privileges_on_the_format_version_table() {
     let database = own_migration::<MySql>().await;
     // MySQL allows 32 characters.
-    let (owner, name) = (&database.pool, &database.fixture.name()[..32]);
+    let owner = &database.pool;
+    let name = &database.fixture.name()[..32];
     MySql::execute(owner, &format!("CREATE USER {name}@'%'")).await;
     for table in MySql::texts(owner, MySql::TABLES).await {
         MySql::execute(
@@ -245,7 +251,8 @@ async fn p17_migrate_records_the_format_version_without_waiting_for_a_running_de
 
 #[tokio::test]
 async fn p17_migrate_records_the_format_version_in_the_schema_of_the_tenants_claims_table() {
-    let (tenant, other) = (own_migration::<Postgres>().await, Database::<Postgres>::empty().await);
+    let tenant = own_migration::<Postgres>().await;
+    let other = Database::<Postgres>::empty().await;
     let newer = "CREATE TABLE idem_format AS SELECT 99 AS version";
     Postgres::execute(&other.pool, newer).await;
     let path = format!("SET search_path = {}, {}", other.fixture.name(), tenant.fixture.name());

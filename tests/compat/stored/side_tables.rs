@@ -133,7 +133,8 @@ async fn p17_external_calls_recorded_by_an_earlier_release_resume_with_their_ide
 
 async fn p17_outbox_events_stored_by_an_earlier_release_are_sent_with_their_original_ids<DB: Inspect>() {
     before_and_after_migrate::<DB>(WITH_SIDE_TABLES, async |pool, _| {
-        let (table, all) = (Outbox::new(pool), outbox::Filter::all());
+        let table = Outbox::new(pool);
+        let all = outbox::Filter::all();
         let mut counts = Vec::new();
         for state in outbox::State::ALL {
             counts.push(format!(

@@ -17,7 +17,8 @@ on_each_database! {
 }
 
 async fn p17_the_current_code_writes_the_same_data_as_the_checked_in_dump_of_the_newest_format<DB: Inspect>() {
-    let (today, folder) = (Database::<DB>::empty().await, tempfile::tempdir().unwrap());
+    let today = Database::<DB>::empty().await;
+    let folder = tempfile::tempdir().unwrap();
     program::write(&today.pool, folder.path()).await;
     side_program::write(&today.pool, folder.path()).await;
     let written = describe(&today.pool, folder.path()).await;

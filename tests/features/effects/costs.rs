@@ -93,12 +93,12 @@ async fn an_external_call_on_a_pool_costs_two_extra_pings_to_reacquire_the_conne
         }
         proxy.take().0
     };
-    let _ = (plain(&pool, "warm").await.unwrap(), trips().await);
-    let _ = (
-        once(&pool, "warm", (&world.bank, 5, SUCCEED)).await.unwrap(),
-        trips().await,
-    );
-    let (_, fresh) = (plain(&pool, "m1").await.unwrap(), trips().await);
+    let _ = plain(&pool, "warm").await.unwrap();
+    trips().await;
+    let _ = once(&pool, "warm", (&world.bank, 5, SUCCEED)).await.unwrap();
+    trips().await;
+    let _ = plain(&pool, "m1").await.unwrap();
+    let fresh = trips().await;
     let charged = end(once(&pool, "m2", (&world.bank, 5, SUCCEED)).await);
     // The claim is prepared on this connection, so PostgreSQL's staging is too.
     let write = WRITE - usize::from(WIRE == Some(Wire::Postgres));

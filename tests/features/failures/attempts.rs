@@ -159,8 +159,10 @@ async fn counting_attempts_adds_no_statement_to_a_successful_first_delivery() {
             let (trips, packets) = proxy.take();
             (trips, packets.join(";").split(';').count())
         };
-        let _ = (plain(&mut worker, "warm").await.unwrap(), cost());
-        let (_, without) = (plain(&mut worker, "m1").await.unwrap(), cost());
+        let _ = plain(&mut worker, "warm").await.unwrap();
+        cost();
+        let _ = plain(&mut worker, "m1").await.unwrap();
+        let without = cost();
         let _ = bill(world.received("").on(&mut worker), "m1", "succeed").await.unwrap();
         assert_eq!(cost(), without);
         let _ = bill(world.received("").redelivered(true).on(&mut worker), "m2", "succeed")

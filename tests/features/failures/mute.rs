@@ -49,7 +49,8 @@ impl Mute {
 
 async fn serve(mut client: TcpStream, mut server: TcpStream, trigger: Arc<Mutex<Option<&'static str>>>) {
     client.set_nodelay(true).and(server.set_nodelay(true)).unwrap();
-    let ((mut from_client, mut to_client), (mut from_server, mut to_server)) = (client.split(), server.split());
+    let (mut from_client, mut to_client) = client.split();
+    let (mut from_server, mut to_server) = server.split();
     let requests = async {
         let mut buffer = vec![0; 65536];
         while let Ok(read @ 1..) = from_client.read(&mut buffer).await {

@@ -288,7 +288,8 @@ async fn the_consumer_stops_fetching_from_a_custom_broker_at_its_prefetch_or_byt
 
 #[tokio::test]
 async fn a_failed_acknowledgement_makes_the_consumer_reconnect() {
-    let ((_fixture, pool), (queue, consumer)) = (database().await, consumer(Flaw::RefusesAnAcknowledgement, 1));
+    let (_fixture, pool) = database().await;
+    let (queue, consumer) = consumer(Flaw::RefusesAnAcknowledgement, 1);
     let control = consumer.control();
     let stop = until("an empty queue", async || queue.messages.lock().unwrap().is_empty());
     consumer.run(&pool, stop, async |_| Ok::<_, Marked>(())).await.unwrap();
@@ -297,7 +298,8 @@ async fn a_failed_acknowledgement_makes_the_consumer_reconnect() {
 
 #[tokio::test]
 async fn the_consumer_is_unhealthy_if_its_broker_has_a_backlog_but_delivers_nothing() {
-    let ((_fixture, pool), (_, consumer)) = (database().await, consumer(Flaw::Withholds, 1));
+    let (_fixture, pool) = database().await;
+    let (_, consumer) = consumer(Flaw::Withholds, 1);
     let consumer = consumer.stall_after(Duration::from_millis(300));
     let control = consumer.control();
     let stop = until("a stall", async || {
@@ -326,7 +328,8 @@ async fn routed(tx: &mut Tx<'_, Postgres>, MessageId(id): MessageId) -> anyhow::
 
 #[tokio::test]
 async fn a_service_routes_by_the_topic_that_a_custom_broker_reports() {
-    let ((_fixture, pool), (queue, consumer)) = (database().await, consumer(Flaw::Plain, 0));
+    let (_fixture, pool) = database().await;
+    let (queue, consumer) = consumer(Flaw::Plain, 0);
     for (topic, id) in [("paid", "a"), ("paid", "a"), ("other", "b")] {
         queue.add(Incoming::new("").topic(topic).producer_id(id));
     }

@@ -222,7 +222,8 @@ async fn a_replay_extracts_the_message_id_again_only_if_the_dead_letter_has_none
         (Id::Producer, "producer"),
         (Id::Position, "0"),
     ] {
-        let ((_database, pool), broker) = (database().await, InMemory::new());
+        let (_database, pool) = database().await;
+        let broker = InMemory::new();
         broker.publish_with("producer", &[("right", b"header")], "");
         broker.publish_with("other", &[("wrong", b"kept"), ("right", b"other")], "");
         let run = consumer(&broker, Id::Header("wrong")).run(&pool, settled(&broker), handle);

@@ -40,7 +40,8 @@ fn error(payload: impl Into<Vec<u8>>) -> String {
 
 #[test]
 fn json_with_a_byte_order_mark_or_gzip_decodes_without_changing_the_raw_payload() {
-    let (marked, (start, end)) = (format!("\u{FEFF}{ORDER}"), ORDER.split_at(9));
+    let marked = format!("\u{FEFF}{ORDER}");
+    let (start, end) = ORDER.split_at(9);
     let members = [gzip(start), gzip(end)].concat();
     for payload in [marked.clone().into_bytes(), gzip(ORDER), gzip(&marked), members] {
         let received = Received::new(payload.clone());
@@ -110,7 +111,8 @@ async fn the_dead_letter_of_an_undecodable_payload_names_its_format_and_keeps_it
         cases.extend(encodings.map(|payload| (payload, "UTF-16 or UTF-32; have")));
     }
     for id in [Id::Producer, Id::Field("/id")] {
-        let ((_database, pool), broker) = (database().await, InMemory::new());
+        let (_database, pool) = database().await;
+        let broker = InMemory::new();
         for (payload, _) in &cases {
             broker.publish("m", payload.clone());
         }
@@ -130,7 +132,8 @@ async fn the_dead_letter_of_an_undecodable_payload_names_its_format_and_keeps_it
 
 #[tokio::test]
 async fn dead_letters_whose_errors_differ_only_in_an_array_index_form_one_group() {
-    let ((_database, pool), broker) = (database().await, InMemory::new());
+    let (_database, pool) = database().await;
+    let broker = InMemory::new();
     broker.publish("a", r#"{"items": [{"amount": -1}]}"#);
     broker.publish("b", r#"{"items": [{"amount": 1}, {"amount": -2}]}"#);
     let handler = async |message: Message<Postgres>| message.json::<Order<'_>>().map(drop);

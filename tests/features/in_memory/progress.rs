@@ -30,7 +30,8 @@ async fn hang(tx: &mut PgConnection, id: &str) -> anyhow::Result<()> {
 
 #[tokio::test]
 async fn p15_a_timeout_counts_towards_the_handlers_attempts() {
-    let ((_database, pool), broker) = (database().await, InMemory::new());
+    let (_database, pool) = database().await;
+    let broker = InMemory::new();
     broker.publish("hangs", "");
     let handler = async |message: Message<Postgres>| hang(message.source(), message.id()).await;
     let consumer = consumer(&broker, Id::Producer).timeout(TIMEOUT);
@@ -44,7 +45,8 @@ async fn p15_a_timeout_counts_towards_the_handlers_attempts() {
 #[tokio::test]
 async fn p15_the_retry_policy_counts_timeouts_if_the_handler_has_no_attempts_argument() {
     static CALLS: AtomicUsize = AtomicUsize::new(0);
-    let ((_database, pool), broker) = (database().await, InMemory::new());
+    let (_database, pool) = database().await;
+    let broker = InMemory::new();
     broker.publish("hangs", "");
     let handler = async |_| {
         CALLS.fetch_add(1, SeqCst);
@@ -58,7 +60,8 @@ async fn p15_the_retry_policy_counts_timeouts_if_the_handler_has_no_attempts_arg
 #[tokio::test]
 async fn p15_a_timeout_while_no_database_connection_is_available_does_not_count_as_an_attempt() {
     static CALLS: AtomicUsize = AtomicUsize::new(0);
-    let ((database, pool), broker) = (database().await, InMemory::new());
+    let (database, pool) = database().await;
+    let broker = InMemory::new();
     let narrow = database.pool(1).await;
     let handler = async |message: Message<Postgres>| {
         CALLS.fetch_add(1, SeqCst);
@@ -80,7 +83,8 @@ async fn p15_a_timeout_while_no_database_connection_is_available_does_not_count_
 
 #[tokio::test]
 async fn a_timeout_in_a_batch_does_not_dead_letter_the_other_messages() {
-    let ((_database, pool), broker) = (database().await, InMemory::new());
+    let (_database, pool) = database().await;
+    let broker = InMemory::new();
     for id in ["a", "hangs", "c"] {
         broker.publish(id, "");
     }
@@ -109,7 +113,8 @@ async fn a_timeout_in_a_batch_does_not_dead_letter_the_other_messages() {
 
 #[tokio::test]
 async fn a_rate_limit_spaces_deliveries_evenly_even_after_an_idle_period() {
-    let ((_database, pool), broker) = (database().await, InMemory::new());
+    let (_database, pool) = database().await;
+    let broker = InMemory::new();
     let starts = Arc::new(Mutex::new(Vec::new()));
     let noted = Arc::clone(&starts);
     let handler = move |_| {
@@ -140,7 +145,8 @@ async fn a_rate_limit_spaces_deliveries_evenly_even_after_an_idle_period() {
 
 #[tokio::test]
 async fn a_consumer_with_a_zero_rate_or_timeout_refuses_to_run() {
-    let ((_database, pool), broker) = (database().await, InMemory::new());
+    let (_database, pool) = database().await;
+    let broker = InMemory::new();
     let new = || consumer(&broker, Id::Producer);
     for (consumer, setting) in [
         (new().rate(0, Duration::from_secs(1)), "`rate`"),
@@ -163,7 +169,8 @@ async fn a_consumer_with_a_zero_rate_or_timeout_refuses_to_run() {
 
 #[tokio::test]
 async fn p16_the_consumer_is_unhealthy_while_a_handler_hangs_or_its_loop_is_not_running() {
-    let ((_database, pool), broker) = (database().await, InMemory::new());
+    let (_database, pool) = database().await;
+    let broker = InMemory::new();
     (0..10).for_each(|_| broker.publish("m", [0; 1000]));
     let consumer = consumer(&broker, Id::Producer).limit(&Limit::new(1)).max_bytes(2500);
     let control = consumer.control();
@@ -195,7 +202,8 @@ async fn p16_the_consumer_is_unhealthy_while_a_handler_hangs_or_its_loop_is_not_
 
 #[tokio::test]
 async fn p16_a_long_retry_delay_is_healthy_until_it_blocks_another_message() {
-    let ((_database, pool), broker) = (database().await, InMemory::new());
+    let (_database, pool) = database().await;
+    let broker = InMemory::new();
     broker.publish("first", "");
     let handler = async |_| Err::<(), _>(Marked::declined("later").retry_after(Duration::from_hours(3)));
     let consumer = consumer(&broker, Id::Producer).order(Order::Header("account"));

@@ -15,9 +15,8 @@ async fn a_failed_external_call_logs_one_event() {
         let effect = Effect::new("charge", provider, &(), async |_| answer);
         of(key).effect(&pool, effect).await
     };
-    let (keyed, lost) = (Provider::keyed(Duration::from_hours(1)), || {
-        Err(Failed::unknown("no answer"))
-    });
+    let keyed = Provider::keyed(Duration::from_hours(1));
+    let lost = || Err(Failed::unknown("no answer"));
     watch.failed("effect_failed", call("a", keyed, lost()).await);
     pool.execute("UPDATE idem_effects SET age = 3600000").await.unwrap();
     watch.failed("effect_too_old", call("a", keyed, Ok(1.0)).await);

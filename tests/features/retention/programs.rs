@@ -145,7 +145,8 @@ fn windows() -> Windows {
 #[allow(clippy::too_many_lines, reason = "an arm for each operation")]
 async fn fault(older: usize, program: &[Op]) -> Option<String> {
     let mut world = World::new(older).await;
-    let (mut now, mut claims) = (0, BTreeMap::<Key, Claim>::new());
+    let mut now = 0;
+    let mut claims = BTreeMap::<Key, Claim>::new();
     for (index, op) in program.iter().enumerate() {
         let wrong = |what: String| Some(format!("{index}, {op:?}: {what}"));
         match *op {

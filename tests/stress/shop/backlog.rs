@@ -107,7 +107,8 @@ impl Turn {
     async fn one_by_hand(&self, payload: &[u8]) -> anyhow::Result<()> {
         const CLAIM: &str =
             "INSERT INTO processed_messages (consumer, message_id) VALUES ('hand', $1) ON CONFLICT DO NOTHING";
-        let (credit, mut tx): (Credit, _) = (serde_json::from_slice(payload)?, self.pool.begin().await?);
+        let credit: Credit = serde_json::from_slice(payload)?;
+        let mut tx = self.pool.begin().await?;
         if sqlx::query(CLAIM)
             .bind(&credit.0)
             .execute(&mut *tx)

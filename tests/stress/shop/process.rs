@@ -51,7 +51,9 @@ async fn main() -> anyhow::Result<()> {
                 .filter_map(|part| Some((part.name, part.stall?.reason)));
             let stalls: Vec<_> = stalls.collect();
             if last.as_ref() != Some(&stalls) {
-                if let (true, Some(address)) = (stalls.is_empty(), monitor.admin_address()) {
+                if stalls.is_empty()
+                    && let Some(address) = monitor.admin_address()
+                {
                     println!("admin: {address}");
                 }
                 println!("stalled: {stalls:?}");

@@ -55,7 +55,8 @@ async fn turn(pool: &PgPool, round: usize, is_service: bool) -> f64 {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a measurement"]
 async fn measures_the_rate_of_a_service_against_a_plain_consumer() {
-    let ((_database, pool), mut ratios) = (database().await, Vec::new());
+    let (_database, pool) = database().await;
+    let mut ratios = Vec::new();
     for round in 0..ROUNDS {
         let service_is_first = round % 2 == 0;
         let first = turn(&pool, round, service_is_first).await;

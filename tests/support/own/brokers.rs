@@ -80,10 +80,8 @@ impl MessageServer {
     /// Starts a Sentinel with these further settings. It monitors the primary as `main`, with a quorum of one.
     #[must_use]
     pub fn sentinel(primary: &Self, settings: &str) -> Self {
-        let (port, primary) = (
-            free_port(),
-            primary.url.trim_start_matches("redis://").replace(':', " "),
-        );
+        let port = free_port();
+        let primary = primary.url.trim_start_matches("redis://").replace(':', " ");
         let mut server = Self::new(format!("redis://127.0.0.1:{port}"), &[&redis_program()], "+monitor");
         let settings = format!("bind 127.0.0.1\nport {port}\nsentinel monitor main {primary} 1\n{settings}\n");
         std::fs::write(server.path("sentinel.conf"), settings).unwrap();

@@ -115,8 +115,11 @@ pub(super) fn as_user(user: &str) -> Vec<String> {
     if !is_root() {
         return Vec::new();
     }
-    let (user, group) = (format!("--reuid={user}"), format!("--regid={user}"));
-    ["setpriv", &user, &group, "--init-groups"].map(str::to_owned).to_vec()
+    let set_user = format!("--reuid={user}");
+    let set_group = format!("--regid={user}");
+    ["setpriv", &set_user, &set_group, "--init-groups"]
+        .map(str::to_owned)
+        .to_vec()
 }
 
 pub(super) fn is_root() -> bool {

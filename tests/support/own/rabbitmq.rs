@@ -30,8 +30,8 @@ impl RabbitMq {
     }
 
     fn beside(first: Option<&Self>) -> Self {
-        let (home, [plain, tls, mapper, peers]) =
-            (Home::new(&Settings::default(), "root"), [(); 4].map(|()| free_port()));
+        let home = Home::new(&Settings::default(), "root");
+        let [plain, tls, mapper, peers] = [(); 4].map(|()| free_port());
         let mapper = first.map_or(mapper, |first| first.ports[2]);
         certify(&home);
         let [ca, certificate, key] = ["ca.pem", "server.pem", "server.key"].map(|name| home.join(name));
@@ -160,7 +160,8 @@ fn start_node(home: &Home, environment: &[(String, String)]) -> Process {
 }
 
 fn certify(home: &Home) {
-    let (ca, ca_key) = (home.join("ca.pem"), home.join("ca.key"));
+    let ca = home.join("ca.pem");
+    let ca_key = home.join("ca.key");
     for name in ["ca", "server", "client"] {
         let [certificate, key] = ["pem", "key"].map(|ending| home.join(&format!("{name}.{ending}")));
         let subject = format!("/CN={name}");

@@ -15,7 +15,8 @@ async fn a_drop_skips_a_dead_letter_that_is_concurrently_marked_for_replay() {
     }
     let mut holder = store.pool.begin().await.unwrap();
     let lock = sqlx::query_scalar("SELECT pg_backend_pid() FROM idem_dead_letters WHERE id = 1 FOR UPDATE");
-    let (pid, all): (i32, _) = (lock.fetch_one(&mut *holder).await.unwrap(), Filter::all());
+    let pid: i32 = lock.fetch_one(&mut *holder).await.unwrap();
+    let all = Filter::all();
     let (discarded, ()) = tokio::join!(store.letters.discard(&all), async {
         let is_waiting = async || {
             store

@@ -61,7 +61,8 @@ async fn fault(program: &[Op]) -> Option<String> {
             .unwrap();
         Day::of_unix(days + day * 86_400).unwrap()
     };
-    let (mut today, mut processed) = (0, BTreeMap::<u8, i64>::new());
+    let mut today = 0;
+    let mut processed = BTreeMap::<u8, i64>::new();
     // Days that were restored empty.
     let mut empty = BTreeSet::new();
     let mut is_disturbed = false;

@@ -219,7 +219,8 @@ async fn repeated_connection_attempts_neither_leak_threads_nor_delay_shutdown() 
         worker.until_health("is_paused: false").await;
         tokio::time::sleep(Duration::from_millis(300)).await;
     }
-    let (now, asked) = (worker.status("Threads"), Instant::now());
+    let now = worker.status("Threads");
+    let asked = Instant::now();
     worker.stop().await;
     let took = asked.elapsed();
     assert!(

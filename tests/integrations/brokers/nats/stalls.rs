@@ -129,12 +129,11 @@ async fn give_back(world: &World, sequence: u64) {
 
 /// The client would refuse to send these headers.
 async fn publish_raw(world: &World, headers: &str) {
-    let (address, size) = (nats(world).server.url().trim_start_matches("nats://"), headers.len());
+    let address = nats(world).server.url().trim_start_matches("nats://");
+    let size = headers.len();
     let mut server = BufReader::new(TcpStream::connect(address).await.unwrap());
-    let (subject, connect) = (
-        format!("{}.0", world.setup.name),
-        r#"CONNECT {"headers":true,"verbose":false}"#,
-    );
+    let subject = format!("{}.0", world.setup.name);
+    let connect = r#"CONNECT {"headers":true,"verbose":false}"#;
     let commands = format!("{connect}\r\nSUB stored 1\r\nHPUB {subject} stored {size} {size}\r\n{headers}\r\n");
     server.write_all(commands.as_bytes()).await.unwrap();
     let mut lines = server.lines();

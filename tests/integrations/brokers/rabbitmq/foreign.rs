@@ -144,7 +144,8 @@ async fn p16_a_dead_letter_whose_headers_fill_an_amqp_frame_is_still_acknowledge
         world.publish(&[]).await;
         // Without an id, each is a dead letter. The last fills its frame, and a copy needs a byte for its persistence.
         for bytes in [100, 131_000, 131_072 - 8 - 14 - 4 - 12] {
-            let (headers, payload) = (long(&entry(b"filler", b'S', &vec![b'x'; bytes])), bytes.to_string());
+            let headers = long(&entry(b"filler", b'S', &vec![b'x'; bytes]));
+            let payload = bytes.to_string();
             producer
                 .publish(name, b"", HEADERS, &[headers], payload.as_bytes())
                 .await;

@@ -134,7 +134,8 @@ async fn p16_an_unresponsive_connection_is_closed_and_replaced() {
     let shared = (Arc::clone(&mute), Arc::clone(&closed));
     tokio::spawn(async move {
         while let Ok((mut client, _)) = listener.accept().await {
-            let (mut server, (mute, closed)) = (TcpStream::connect(&server).await.unwrap(), shared.clone());
+            let mut server = TcpStream::connect(&server).await.unwrap();
+            let (mute, closed) = shared.clone();
             tokio::spawn(async move {
                 tokio::select! {
                     _ = copy_bidirectional(&mut client, &mut server) => return,

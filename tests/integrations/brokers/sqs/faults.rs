@@ -25,10 +25,8 @@ enum Mode {
 
 /// Puts a proxy in front of moto, which has no permissions.
 async fn guard(world: &mut World) -> watch::Sender<Mode> {
-    let (listener, (mode, modes)) = (
-        TcpListener::bind("127.0.0.1:0").await.unwrap(),
-        watch::channel(Mode::Open),
-    );
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (mode, modes) = watch::channel(Mode::Open);
     world.setup.broker = format!("http://{}", listener.local_addr().unwrap());
     let server = world.to_broker.address.clone();
     tokio::spawn(async move {
@@ -42,7 +40,8 @@ async fn guard(world: &mut World) -> watch::Sender<Mode> {
 async fn carry(mut client: TcpStream, server: String, mode: watch::Receiver<Mode>) -> std::io::Result<()> {
     const DENIAL: &str = r#"{"__type":"com.amazon.coral.service#AccessDeniedException","message":"not authorized"}"#;
     let mut server = TcpStream::connect(server).await?;
-    let ((mut from_client, mut to_client), (mut from_server, mut to_server)) = (client.split(), server.split());
+    let (mut from_client, mut to_client) = client.split();
+    let (mut from_server, mut to_server) = server.split();
     let until_denied = async {
         loop {
             let mut bytes = Vec::with_capacity(1 << 16);

@@ -55,7 +55,8 @@ impl Line {
     async fn start(url: &str, requests: Requests) -> Self {
         let server = address(url).to_owned();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, (is_up, state)) = (listener.local_addr().unwrap().to_string(), watch::channel(true));
+        let address = listener.local_addr().unwrap().to_string();
+        let (is_up, state) = watch::channel(true);
         let ignored = Arc::<Mutex<Ignored>>::default();
         let shared = Arc::clone(&ignored);
         let frozen = CancellationToken::new();
@@ -148,7 +149,8 @@ async fn carry(
     if let Requests::AllButLeaving = requests {
         authenticate(&mut client, &mut server, &tokens).await?;
     }
-    let ((mut from_client, mut to_client), (mut from_server, mut to_server)) = (client.split(), server.split());
+    let (mut from_client, mut to_client) = client.split();
+    let (mut from_server, mut to_server) = server.split();
     let forward = async {
         const LEAVE_GROUP: [u8; 2] = 13_u16.to_be_bytes();
         if let Requests::Any = requests {

@@ -29,7 +29,8 @@ pub(crate) struct MockKafka {
 
 impl MockKafka {
     pub(crate) async fn new(brokers: i32, partitions: i32) -> Self {
-        let ((database, pool), cluster) = (database().await, MockCluster::new(brokers).unwrap());
+        let (database, pool) = database().await;
+        let cluster = MockCluster::new(brokers).unwrap();
         cluster.create_topic("orders", partitions, 1).unwrap();
         let mut config = ClientConfig::new();
         config
@@ -72,7 +73,8 @@ impl MockKafka {
     }
 
     pub(crate) async fn send(&self, partition: i32, id: &str, bytes: usize) {
-        let (payload, value) = (vec![b' '; bytes], Some(id));
+        let payload = vec![b' '; bytes];
+        let value = Some(id);
         let record = FutureRecord::<(), _>::to("orders")
             .partition(partition)
             .payload(&payload)

@@ -58,7 +58,8 @@ async fn killed_leader(replicas: usize) {
 /// The doctor reports an existing stream that has fewer.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_declared_on_a_three_node_cluster_gets_three_replicas() {
-    let (cluster, (_database, pool)) = (Cluster::start(3).await, database().await);
+    let cluster = Cluster::start(3).await;
+    let (_database, pool) = database().await;
     let context = cluster.context().await;
     let stream = |name: &str| Stream::new(&cluster.urls, name, "trial").declare([format!("{name}.>")]);
     declare(stream("new").copy_dead_letters("dead"), &pool).await;
@@ -91,7 +92,8 @@ async fn a_stream_declared_on_a_three_node_cluster_gets_three_replicas() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_declared_on_a_two_node_cluster_gets_one_replica() {
-    let (cluster, (_database, pool)) = (Cluster::start(2).await, database().await);
+    let cluster = Cluster::start(2).await;
+    let (_database, pool) = database().await;
     let stream = Stream::new(&cluster.urls, "trial", "trial").declare([TOPIC]);
     declare(stream, &pool).await;
     assert_eq!(replicas(&cluster.context().await, "trial").await, 1);

@@ -27,7 +27,8 @@ async fn p16_killed_nodes_stall_the_service_only_while_its_queue_has_no_leader()
     let database = Fixture::<Postgres>::new().await;
     let direct = database.pool(4).await;
     let pool = database.pool(8).await;
-    let (mut trial, (queue, publisher)) = (Trial::new(&direct, "orders").await, clients(&nodes));
+    let mut trial = Trial::new(&direct, "orders").await;
+    let (queue, publisher) = clients(&nodes);
     let monitor = trial.run(trial.service(&pool, queue, publisher)).await;
     let health = monitor.health().to_string();
     assert!(!health.contains("[broker]") && !health.contains("[order]"), "{health}");
@@ -50,7 +51,8 @@ async fn p16_the_service_turns_healthy_again_as_messages_flow_during_a_rolling_r
     let database = Fixture::<Postgres>::new().await;
     let direct = database.pool(4).await;
     let pool = database.pool(8).await;
-    let (mut trial, (queue, publisher)) = (Trial::new(&direct, "orders").await, clients(&nodes));
+    let mut trial = Trial::new(&direct, "orders").await;
+    let (queue, publisher) = clients(&nodes);
     // With a short `stall_after`, time alone would soon restore the health.
     let consumer = Trial::<Postgres>::consumer(queue).stall_after(Duration::from_mins(1));
     let service = trial.service_with(&pool, Postgres::route(consumer), publisher);

@@ -22,7 +22,8 @@ const KEY: &str = "trial";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p16_the_service_reconnects_to_the_new_primary_after_a_failover() {
-    let ((old, new), database) = (pair().await, Fixture::<Postgres>::new().await);
+    let (old, new) = pair().await;
+    let database = Fixture::<Postgres>::new().await;
     let address = Gateway::to(old.url()).await;
     let (trial, pool) = trial(&address.url, &database).await;
     let lock = strand_entries(&pool, &old).await;
@@ -38,7 +39,8 @@ async fn p16_the_service_reconnects_to_the_new_primary_after_a_failover() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p16_the_service_finds_the_new_primary_through_sentinel_after_a_kill() {
-    let ((mut old, new), database) = (pair().await, Fixture::<Postgres>::new().await);
+    let (mut old, new) = pair().await;
+    let database = Fixture::<Postgres>::new().await;
     let mut down = block_in_place(|| MessageServer::sentinel(&old, ""));
     block_in_place(|| down.kill());
     let sentinel = block_in_place(|| MessageServer::sentinel(&old, ""));
@@ -150,7 +152,8 @@ async fn redis_cluster_is_refused_with_an_explicit_error() {
     let is_up = |node: &MessageServer| ask::<String>(node.url(), "CLUSTER", "INFO").contains("cluster_state:ok");
     until("the cluster", async || is_up(&owner) && is_up(&other)).await;
 
-    let (consumer, (_database, pool)) = (Stream::new(other.url(), KEY, "trial").declare(), database().await);
+    let consumer = Stream::new(other.url(), KEY, "trial").declare();
+    let (_database, pool) = database().await;
     let never = tokio::time::sleep(Duration::from_mins(2));
     let ran = Trial::<Postgres>::consumer(consumer).run(&pool, never, async |_| anyhow::Ok(()));
     let error = format!("{:#}", anyhow::Error::from(ran.await.unwrap_err()));

@@ -101,7 +101,8 @@ pub(crate) struct Watched {
 
 impl Watched {
     pub(crate) fn hear(&mut self, place: usize, line: &str) {
-        let (mut words, open) = (line.splitn(3, ' '), self.open.entry(place).or_default());
+        let mut words = line.splitn(3, ' ');
+        let open = self.open.entry(place).or_default();
         match (words.next(), words.next().and_then(|word| word.parse().ok())) {
             (Some("open"), Some(message)) => {
                 self.deliveries.push(message);

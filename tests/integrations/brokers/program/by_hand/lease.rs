@@ -60,7 +60,8 @@ impl<A: Api> Connection for Leases<A> {
             handles: Mutex::default(),
             freed: Notify::new(),
         });
-        let ((sender, arrivals), (done, numbers)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
+        let (sender, arrivals) = mpsc::unbounded_channel();
+        let (done, numbers) = mpsc::unbounded_channel();
         let window = usize::from(setup.window);
         let lease = setup.session;
         let fetching = Arc::clone(&shared);

@@ -74,7 +74,8 @@ impl Ticket for Tag {
     }
 
     async fn forward(&self, payload: &[u8], reason: &str) -> anyhow::Result<()> {
-        let (Shared { channel, dead }, mut headers) = (&*self.1, FieldTable::default());
+        let Shared { channel, dead } = &*self.1;
+        let mut headers = FieldTable::default();
         headers.insert("idem-reason".into(), AMQPValue::LongString(reason.into()));
         let properties = BasicProperties::default().with_headers(headers).with_delivery_mode(2);
         let options = BasicPublishOptions {
