@@ -73,7 +73,9 @@ async fn main() -> Result<()> {
     let mut kinds = Vec::new();
     for word in std::env::args().skip(1) {
         let parts = suites.last().map(|(suite, _)| parts(suite)).unwrap_or_default();
-        if let Some((_, chosen)) = suites.last_mut().filter(|_| parts.contains(&word.as_str())) {
+        if parts.contains(&word.as_str())
+            && let Some((_, chosen)) = suites.last_mut()
+        {
             chosen.push(word);
         } else if let Some(kind) = Kind::ALL.into_iter().find(|kind| kind.name() == word) {
             kinds.push(kind);

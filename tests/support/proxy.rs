@@ -200,7 +200,7 @@ fn frame(wire: Wire, started: bool, bytes: &[u8]) -> Option<usize> {
             u32::from_be_bytes([header[0], header[1], header[2], header[3]]) as usize
         }
     };
-    (bytes.len() >= length).then_some(length)
+    if bytes.len() >= length { Some(length) } else { None }
 }
 
 /// On PostgreSQL, a client waits after a simple query or a sync; on MySQL, after every command except the closing of a

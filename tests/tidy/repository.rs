@@ -195,9 +195,11 @@ fn the_lock_file_for_the_oldest_sqlx_differs_from_cargo_lock_only_in_sqlx() {
     assert_eq!(versions_of_sqlx(&oldest), wanted);
     assert_ne!(versions_of_sqlx(&newest), wanted);
     for (name, (versions, needs)) in &newest {
+        // sqlx decides on the version of SQLite.
+        if name.starts_with("sqlx") || name == "libsqlite3-sys" {
+            continue;
+        }
         let is_same = match oldest.get(name) {
-            // sqlx decides on the version of SQLite.
-            _ if name.starts_with("sqlx") || name == "libsqlite3-sys" => true,
             Some((old, needed)) => versions.is_subset(old) && (needs == needed || !name.starts_with("idem-")),
             // Only a newer sqlx needs it.
             None => !name.starts_with("idem-"),
@@ -272,7 +274,11 @@ fn the_library_adds_only_the_listed_dependencies_to_sqlx() {
         if below_sqlx.is_some_and(|sqlx| depth > sqlx) {
             continue;
         }
-        below_sqlx = matches!(name, "sqlx" | "sqlx-core").then_some(depth);
+        below_sqlx = if matches!(name, "sqlx" | "sqlx-core") {
+            Some(depth)
+        } else {
+            None
+        };
         if !allowed.contains(&name) {
             others.insert(name);
         }

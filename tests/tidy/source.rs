@@ -132,7 +132,7 @@ impl Code {
 fn attribute(cursor: Cursor<'_>) -> Option<(Code, Cursor<'_>)> {
     fn after(cursor: Cursor<'_>, wanted: char) -> Option<Cursor<'_>> {
         let (punct, next) = cursor.punct()?;
-        (punct.as_char() == wanted).then_some(next)
+        if punct.as_char() == wanted { Some(next) } else { None }
     }
     let cursor = after(cursor, '#')?;
     let (inside, _, _, next) = after(cursor, '!').unwrap_or(cursor).any_group()?;

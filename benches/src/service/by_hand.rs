@@ -29,10 +29,14 @@ pub(super) async fn drain(pool: &PgPool, backlog: &Backlog<'_>, work: Work, is_o
     while let Some(message) = messages.next().await.transpose()? {
         let payment: Payment = serde_json::from_slice(&message.payload)?;
         let (done, finished) = oneshot::channel();
-        let previous = is_ordered.then(|| last_of_key.insert(payment.account, finished));
+        let previous = if is_ordered {
+            last_of_key.insert(payment.account, finished)
+        } else {
+            None
+        };
         let pool = pool.clone();
         tasks.spawn(async move {
-            if let Some(previous) = previous.flatten() {
+            if let Some(previous) = previous {
                 previous.await?;
             }
             process(&pool, &message, payment, work).await?;

@@ -88,21 +88,24 @@ async fn describe<DB: Inspect>(pool: &Pool<DB>, folder: &Path) -> Vec<String> {
 /// A cell without what differs from run to run: of a time only its form remains, and of a random number whether it is 0.
 fn steady(Cell { column, kind, text }: Cell) -> String {
     let form = |time: &str| time.replace(|c: char| c.is_ascii_digit(), "9");
-    let text = match column.as_str() {
-        _ if text == "NULL" || text == "0" => text,
-        "owner" | "run" => "some".to_owned(),
-        // PostgreSQL leaves out the zeros at the end of a fraction.
-        _ if kind == "TIMESTAMPTZ" || kind == "DATE" => "some".to_owned(),
-        _ if column.ends_with("_at") => form(&text),
-        "result" if text.starts_with('!') => {
-            let entry = |entry: &str| {
-                entry
-                    .rsplit_once(':')
-                    .map(|(head, time)| format!("!{head}:{}", form(time)))
-            };
-            text.split('!').filter_map(entry).collect()
-        }
-        _ => text,
+    let is_random = column == "owner" || column == "run";
+    // PostgreSQL leaves out the zeros at the end of a fraction.
+    let form_varies = kind == "TIMESTAMPTZ" || kind == "DATE";
+    let text = if text == "NULL" || text == "0" {
+        text
+    } else if is_random || form_varies {
+        "some".to_owned()
+    } else if column.ends_with("_at") {
+        form(&text)
+    } else if column == "result" && text.starts_with('!') {
+        let entry = |entry: &str| {
+            entry
+                .rsplit_once(':')
+                .map(|(head, time)| format!("!{head}:{}", form(time)))
+        };
+        text.split('!').filter_map(entry).collect()
+    } else {
+        text
     };
     if column == "age" {
         return column;

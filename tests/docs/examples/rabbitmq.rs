@@ -134,7 +134,11 @@ fn waiting(line: &str) -> bool {
 
 fn committed(line: &str) -> Option<&str> {
     let (id, rest) = line.strip_prefix("processed ")?.split_once(": ")?;
-    rest.starts_with("committed, not yet acknowledged").then_some(id)
+    if rest.starts_with("committed, not yet acknowledged") {
+        Some(id)
+    } else {
+        None
+    }
 }
 
 fn duplicate(line: &str) -> Option<&str> {

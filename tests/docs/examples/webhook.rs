@@ -246,7 +246,7 @@ impl Answer {
         assert!(said.starts_with(error), "{said}");
         let again_in = self.headers.get("retry-after").map(String::as_str);
         let may_pass = matches!(status, 409 | 503);
-        assert_eq!(again_in, may_pass.then_some("1"), "{self:?}");
+        assert_eq!(again_in, if may_pass { Some("1") } else { None }, "{self:?}");
         assert!(!self.is_replayed());
     }
 }

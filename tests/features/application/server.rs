@@ -144,7 +144,8 @@ async fn p16_a_service_with_http_routes_stays_ready_during_a_provider_outage() {
     for (serves, options, ready, shows_data) in cases {
         let world = World::new().await;
         let service = world.booking().admin_with("127.0.0.1:0", options);
-        let running = Running::start(&world, service, serves.then(|| world.api())).await;
+        let routes = if serves { Some(world.api()) } else { None };
+        let running = Running::start(&world, service, routes).await;
         let running = running.started().await;
         let address = running.monitor.admin_address().unwrap();
         world.bank.set(Fault::Outage);

@@ -343,10 +343,9 @@ async fn p1_random_calls_take_effect_once_and_in_order_for_each_coalesce_key() {
         let deliver = async |(number, act): &(u8, Act)| {
             let delivered = in_lane(&world.pool, &world, &number.to_string(), number % 4, *act).await;
             assert!(delivered.is_ok() || *act == Act::Fail, "{delivered:?}");
-            committed
-                .lock()
-                .unwrap()
-                .extend(is_processed(&delivered).then_some(*number));
+            if is_processed(&delivered) {
+                committed.lock().unwrap().push(*number);
+            }
         };
         join_all(calls.iter().map(|call| tokio::task::unconstrained(deliver(call)))).await;
         let good = calls.iter().filter(|(_, act)| *act != Act::Fail);

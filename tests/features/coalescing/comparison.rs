@@ -128,8 +128,10 @@ async fn play_bookings(world: &mut World, seed: usize, coalesces: bool) -> (Vec<
         world.execute(FAMILY.replace("DEFERRED", DEFERRED)).await;
     }
     // SQLite has one writer at a time, so its rival books before the calls.
-    for call in calls.iter().filter(|_| WIRE.is_none()) {
-        world.rival(call).await;
+    if WIRE.is_none() {
+        for call in &calls {
+            world.rival(call).await;
+        }
     }
     let deliveries = calls.iter().map(async |call| {
         let source = Received::new("").policy(&idem::Policy::new()).on(workers.clone());

@@ -235,7 +235,9 @@ impl Play<'_> {
         self.check().await?;
         for (call, (_, end)) in calls.iter().zip(&self.ends) {
             let is_innocent = |step: &Step| matches!(step, Step::Write | Step::Savepoint | Step::Nest { .. });
-            if let Some(Err(error)) = end.as_ref().filter(|_| call.scripts.iter().flatten().all(is_innocent)) {
+            if let Some(Err(error)) = end
+                && call.scripts.iter().flatten().all(is_innocent)
+            {
                 anyhow::ensure!(idem::is_transient(&**error), "{call:?} has failed: {error:#}");
             }
         }

@@ -59,10 +59,13 @@ impl Bank {
             Some(Step::Panic) => panic!("in the call"),
             _ => {}
         }
-        let charge = self.number(key).filter(|_| !self.ignores_keys).unwrap_or_else(|| {
-            self.charges.lock().unwrap().push(*key);
-            self.charges()
-        });
+        let charge = match self.number(key) {
+            Some(number) if !self.ignores_keys => number,
+            _ => {
+                self.charges.lock().unwrap().push(*key);
+                self.charges()
+            }
+        };
         match step {
             Some(Step::DelayAnswer) => self.delay().await,
             Some(Step::LoseAnswer) => Err(std::io::Error::other("no answer"))?,

@@ -163,8 +163,12 @@ async fn messages_without_an_id_are_told_apart_from_redeliveries_by_their_payloa
 #[tokio::test]
 async fn p13_when_a_declined_and_a_valid_card_for_one_order_are_replayed_only_one_is_charged() {
     fn authorise(card: &str) -> std::future::Ready<Result<String, Failed>> {
-        let answer = (card == "good").then(|| card.to_owned());
-        std::future::ready(answer.ok_or_else(|| Failed::declined("no funds")))
+        let answer = if card == "good" {
+            Ok(card.to_owned())
+        } else {
+            Err(Failed::declined("no funds"))
+        };
+        std::future::ready(answer)
     }
     #[idempotent(key = "card", business_key = "order", consumer = "cards", attempts = 1)]
     async fn pay(

@@ -81,9 +81,11 @@ impl Stock {
         has_stock: bool,
     ) -> Result<(), Hidden> {
         let correlation = tx.received().and_then(Received::correlation_id);
-        has_stock
-            .then_some(())
-            .ok_or(Hidden::NoStock(correlation.map(str::to_owned)))
+        if has_stock {
+            Ok(())
+        } else {
+            Err(Hidden::NoStock(correlation.map(str::to_owned)))
+        }
     }
 }
 

@@ -83,15 +83,21 @@ impl CustomBroker for Own {
     }
 
     async fn redelivery(&self) -> Result<Option<Redelivery>, BoxError> {
+        if self.0.flaw == Flaw::Plain {
+            return Ok(None);
+        }
         let stated = Redelivery::new("its settings").within(Duration::from_hours(48));
-        Ok((self.0.flaw != Flaw::Plain).then(|| stated.expiry(Duration::from_secs(1)).limit(2)))
+        Ok(Some(stated.expiry(Duration::from_secs(1)).limit(2)))
     }
 }
 
 impl Connection {
     fn queue(&self) -> Result<&Queue, BoxError> {
         let is_open = self.0.session.load(SeqCst) == self.1;
-        Ok(is_open.then_some(&*self.0).ok_or("the connection is cut")?)
+        if !is_open {
+            return Err("the connection is cut".into());
+        }
+        Ok(self.0.as_ref())
     }
 
     fn take(&self) -> Result<Option<(Incoming, u64)>, BoxError> {
@@ -198,8 +204,10 @@ impl Fixture for Server {
 
     async fn publish(&self, name: &str, sample: &Sample) -> Result<(), BoxError> {
         let mut message = Incoming::new(sample.payload.clone()).producer_id(&*sample.id);
-        for (name, value) in sample.headers.iter().filter(|_| self.0 != Flaw::DropsHeaders) {
-            message = message.header(name, &**value);
+        if self.0 != Flaw::DropsHeaders {
+            for (name, value) in &sample.headers {
+                message = message.header(name, &**value);
+            }
         }
         if self.0 != Flaw::DropsKeys {
             message = message.key(&*sample.key);

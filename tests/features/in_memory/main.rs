@@ -168,9 +168,11 @@ async fn p16_a_new_message_is_tried_immediately_while_earlier_messages_wait_out_
     broker.publish("held", "");
     let handler = async |message: Message<Postgres>| {
         let pause = Duration::from_hours(CALLS.fetch_add(1, SeqCst) as u64);
-        (message.id() == "new")
-            .then_some(())
-            .ok_or_else(|| Marked::outage("away").retry_after(pause))
+        if message.id() == "new" {
+            Ok(())
+        } else {
+            Err(Marked::outage("away").retry_after(pause))
+        }
     };
     let stop = async {
         until("the second call", async || CALLS.load(SeqCst) == 2).await;
@@ -231,9 +233,11 @@ async fn an_outage_of_one_consumer_does_not_use_up_a_concurrency_limit_shared_wi
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
         RUNNING.fetch_sub(1, SeqCst);
-        (message.id() != "away")
-            .then_some(())
-            .ok_or_else(|| Marked::outage("away").retry_after(Duration::from_hours(1)))
+        if message.id() == "away" {
+            Err(Marked::outage("away").retry_after(Duration::from_hours(1)))
+        } else {
+            Ok(())
+        }
     };
     let runs = brokers.iter().map(|broker| {
         let stop = async { tokio::join!(settled(&brokers[1]), settled(&brokers[2])) };

@@ -126,7 +126,7 @@ async fn charges_in_a_group(
     sends_key: bool,
 ) -> Result<(), sqlx::Error> {
     sqlx::query(NOTE).execute(&mut *tx).await?;
-    service.charge(sends_key.then(|| id.to_owned()));
+    service.charge(if sends_key { Some(id.to_owned()) } else { None });
     Ok(())
 }
 

@@ -27,7 +27,11 @@ struct Starting(AtomicBool);
 impl Publisher for Starting {
     async fn publish(&self, _: &Outgoing) -> Result<(), PublishError> {
         let is_up = self.0.swap(true, Ordering::Relaxed);
-        is_up.then_some(()).ok_or(PublishError::unavailable("secret host"))
+        if is_up {
+            Ok(())
+        } else {
+            Err(PublishError::unavailable("secret host"))
+        }
     }
 }
 

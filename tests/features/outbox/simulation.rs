@@ -169,8 +169,10 @@ impl Simulation {
                 self.network.with(|faults| faults.is_silent = true);
                 // SQLite has no network, but a pool can be out of connections.
                 let mut taken = Vec::new();
-                for member in self.members.iter().filter(|_| WIRE.is_none()) {
-                    taken.push(member.pool.acquire().await.unwrap());
+                if WIRE.is_none() {
+                    for member in &self.members {
+                        taken.push(member.pool.acquire().await.unwrap());
+                    }
                 }
                 self.publish(10).await;
                 self.stalls().await;

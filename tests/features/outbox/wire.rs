@@ -88,5 +88,8 @@ fn goes_silent(faults: &mut Faults, request: &[u8]) -> Option<bool> {
     let is_in_request = |text: &mut &str| String::from_utf8_lossy(request).contains(*text);
     let is_silent = faults.is_silent || faults.silent_at.take_if(is_in_request).is_some();
     faults.silenced += usize::from(is_silent);
-    (is_silent || !faults.is_down).then_some(is_silent)
+    if faults.is_down && !is_silent {
+        return None;
+    }
+    Some(is_silent)
 }

@@ -98,7 +98,12 @@ async fn assert_bounded(joins: bool) {
     let watched = Watched::new(&test).await;
     for lock in [Lock::IsHeld, Lock::IsWaitedFor] {
         let slow = start(&test.pool, &format!("slow {lock:?} {joins}")).await;
-        let slow = (lock == Lock::IsWaitedFor).then_some(slow);
+        let slow = if lock == Lock::IsWaitedFor {
+            Some(slow)
+        } else {
+            drop(slow);
+            None
+        };
         let mut conn = test.pool.acquire().await.unwrap().detach();
         let locking = tokio::spawn(async move {
             run(&mut conn, db::LOCK_TABLE).await.unwrap();

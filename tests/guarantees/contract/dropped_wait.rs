@@ -76,7 +76,7 @@ pub(crate) async fn assert_no_mark_on_a_held_connection(in_flight: InFlight, has
     let before = settings(&mut held).await.unwrap();
     wait_and_drop(&test, &mut *held, &message, in_flight).await;
     let mut first = Some(first);
-    if let Some(first) = first.take_if(|_| has_verdict) {
+    if has_verdict && let Some(first) = first.take() {
         first.commit().await.unwrap();
     }
     let after = heard(has_verdict, settings(&mut held).await);
@@ -120,7 +120,7 @@ async fn assert_no_mark_in_an_outer_transaction(in_flight: InFlight, has_verdict
     assert!(outcome.unwrap().is_processed(), "{message}");
     wait_and_drop(&test, &mut outer, &message, in_flight).await;
     let mut first = Some(first);
-    if let Some(first) = first.take_if(|_| has_verdict) {
+    if has_verdict && let Some(first) = first.take() {
         first.commit().await.unwrap();
     }
     let next = format!("next {message}");

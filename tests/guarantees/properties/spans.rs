@@ -30,7 +30,10 @@ fn accepted(text: &str) -> Option<Duration> {
             rest = &behind[word..];
         }
     }
-    (rest.is_empty() && !text.is_empty()).then(|| Duration::from_millis(millis))
+    if text.is_empty() || !rest.is_empty() {
+        return None;
+    }
+    Some(Duration::from_millis(millis))
 }
 
 /// Numbers and words in any order, almost a duration.

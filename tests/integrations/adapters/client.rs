@@ -105,7 +105,8 @@ impl Answer {
     pub(crate) fn assert_problem(&self, status: u16, detail: &str) -> Value {
         self.assert_fresh(status);
         assert_eq!(self.header("content-type"), Some("application/problem+json"));
-        assert_eq!(self.header("retry-after"), matches!(status, 409 | 503).then_some("1"));
+        let retry_after = if matches!(status, 409 | 503) { Some("1") } else { None };
+        assert_eq!(self.header("retry-after"), retry_after);
         assert_eq!(self.header("set-cookie"), None);
         let problem: Value = serde_json::from_slice(&self.body).unwrap();
         assert!(problem["status"] == status && problem["title"].is_string(), "{problem}");

@@ -127,10 +127,10 @@ pub(crate) async fn broker_metadata_of_a_message_survives_retries_and_dead_lette
         let mut kept = kept.lock().unwrap();
         let seen = Seen::of(&message);
         let is_known = kept.contains(&seen);
-        kept.extend((!is_known).then_some(seen));
         let error = if is_known {
             Marked::permanent("no")
         } else {
+            kept.push(seen);
             Marked::transient("not yet")
         };
         std::future::ready(Err::<(), _>(error))

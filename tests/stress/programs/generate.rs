@@ -54,7 +54,11 @@ impl Generator {
                 What::Hold(hold, (0..steps).map(|_| self.step()).collect())
             }
         };
-        let ddl = self.chance(4).then(|| self.random.u8(0..4));
+        let ddl = if self.chance(4) {
+            Some(self.random.u8(0..4))
+        } else {
+            None
+        };
         Op { what, ddl }
     }
 
@@ -182,12 +186,13 @@ impl Generator {
 
     /// More often after few polls than after many, up to `most`.
     fn cancel(&mut self, percent: u8, most: u8) -> Option<Cancel> {
-        self.chance(percent).then(|| {
-            let most = self.random.u8(0..=most);
-            Cancel {
-                polls: self.random.u8(0..=most),
-                pauses: self.random.bool(),
-            }
+        if !self.chance(percent) {
+            return None;
+        }
+        let most = self.random.u8(0..=most);
+        Some(Cancel {
+            polls: self.random.u8(0..=most),
+            pauses: self.random.bool(),
         })
     }
 }

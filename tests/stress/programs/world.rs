@@ -61,7 +61,11 @@ impl World {
             .options(1)
             .connect_lazy_with(db::options(&self.fixture.url));
         let run = Run {
-            worker: (via == Via::Worker).then(|| idem::Worker::new(&of_worker).into()),
+            worker: if via == Via::Worker {
+                Some(idem::Worker::new(&of_worker).into())
+            } else {
+                None
+            },
             world: self,
             number: self.programs,
             pool: pool.map_err(|error| format!("a new pool: {error}"))?,

@@ -17,14 +17,15 @@ pub fn by_day_from_plain(arguments: TokenStream, handler: TokenStream) -> TokenS
 }
 
 fn idempotent(arguments: &TokenStream, handler: TokenStream, more: &str) -> TokenStream {
-    let time = value_of("key", arguments)
-        .filter(|_| !arguments.to_string().contains("version ="))
-        .map(|key| {
+    let time = match value_of("key", arguments) {
+        Some(key) if !arguments.to_string().contains("version =") => {
             // A value is an expression in a string. It has to name what is delivered, as the key does.
             let time = Literal::string(&format!("crate::db::time_of(&{key})"));
             format!(", time = {time}{more}")
-        });
-    let attribute = format!("#[::idem::idempotent({arguments}{})]", time.unwrap_or_default());
+        }
+        _ => String::new(),
+    };
+    let attribute = format!("#[::idem::idempotent({arguments}{time})]");
     let attribute: Result<TokenStream, _> = attribute.parse();
     attribute.into_iter().flatten().chain(handler).collect()
 }
@@ -33,9 +34,7 @@ fn idempotent(arguments: &TokenStream, handler: TokenStream, more: &str) -> Toke
 fn value_of(name: &str, arguments: &TokenStream) -> Option<String> {
     let tokens: Vec<TokenTree> = arguments.clone().into_iter().collect();
     let value = tokens.windows(3).find_map(|window| match window {
-        [TokenTree::Ident(found), _, TokenTree::Literal(value)] => {
-            (found.to_string() == name).then(|| value.to_string())
-        }
+        [TokenTree::Ident(found), _, TokenTree::Literal(value)] if found.to_string() == name => Some(value.to_string()),
         _ => None,
     })?;
     let text = value.strip_prefix('"')?.strip_suffix('"')?;

@@ -69,7 +69,11 @@ impl RabbitMq {
         }
         let environment = home.environment(&settings);
         Self {
-            mapper: first.is_none().then(|| start_mapper(&home, &environment, mapper)),
+            mapper: if first.is_none() {
+                Some(start_mapper(&home, &environment, mapper))
+            } else {
+                None
+            },
             node: start_node(&home, &environment),
             environment,
             ports: [plain, tls, mapper],

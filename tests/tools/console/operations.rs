@@ -250,7 +250,9 @@ async fn place_orders(store: &Store<Db>) -> Vec<String> {
         let outcome = delivery
             .once(letter.source(), async |_| Ok::<_, idem::Error>(()))
             .await?;
-        placed.lock().unwrap().extend(outcome.is_processed().then_some(order));
+        if outcome.is_processed() {
+            placed.lock().unwrap().push(order);
+        }
         Ok::<_, idem::Error>(())
     });
     worker.run_once().await.unwrap();

@@ -128,10 +128,14 @@ async fn consume<C: Connection>(setup: &Setup, pool: &PgPool) {
                     Err(error) => return error,
                 };
                 let (end, ended) = oneshot::channel::<()>();
-                let before = setup.is_ordered.then(|| lanes.insert(arrival.key.clone(), ended));
+                let before = if setup.is_ordered {
+                    lanes.insert(arrival.key.clone(), ended)
+                } else {
+                    None
+                };
                 let handler = Arc::clone(&handler);
                 tasks.spawn(async move {
-                    handler.settle(arrival, before.flatten()).await;
+                    handler.settle(arrival, before).await;
                     drop(end);
                 });
                 while tasks.try_join_next().is_some() {}

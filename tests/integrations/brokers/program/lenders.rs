@@ -56,7 +56,11 @@ impl Setup {
 
     /// A high limit stands for the broker's default.
     fn deliveries(&self) -> Option<u32> {
-        (self.delivery_limit < 1000).then(|| self.delivery_limit + 1)
+        if self.delivery_limit < 1000 {
+            Some(self.delivery_limit + 1)
+        } else {
+            None
+        }
     }
 }
 

@@ -91,5 +91,9 @@ async fn request(address: &str, target: &str, body: &str) -> Option<String> {
     let mut response = String::new();
     stream.read_to_string(&mut response).await.ok()?;
     let (head, body) = response.split_once("\r\n\r\n")?;
-    head.starts_with("HTTP/1.0 200").then(|| body.to_owned())
+    if head.starts_with("HTTP/1.0 200") {
+        Some(body.to_owned())
+    } else {
+        None
+    }
 }

@@ -189,10 +189,10 @@ fn relay(setup: &Setup) -> Process {
 fn direct(world: &World) -> Setup {
     let mut setup = world.setup.clone();
     setup.window = 1000;
-    match &world.broker {
-        Broker::Nats(nats) => nats.server.url().clone_into(&mut setup.broker),
-        _ if setup.kind == Kind::Rabbit => setup.broker = Rabbit::url(),
-        _ => {}
+    if let Broker::Nats(nats) = &world.broker {
+        nats.server.url().clone_into(&mut setup.broker);
+    } else if setup.kind == Kind::Rabbit {
+        setup.broker = Rabbit::url();
     }
     setup
 }

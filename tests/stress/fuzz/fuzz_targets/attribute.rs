@@ -40,8 +40,11 @@ fn depth(tokens: &TokenStream) -> usize {
 
 fn tokens(text: &str) -> Option<TokenStream> {
     let nests = text.matches(['(', '[', '{']).count();
-    let tokens: TokenStream = text.parse().ok().filter(|_| nests < 1000)?;
-    (depth(&tokens) < DEEPEST).then_some(tokens)
+    if nests >= 1000 {
+        return None;
+    }
+    let tokens: TokenStream = text.parse().ok()?;
+    if depth(&tokens) < DEEPEST { Some(tokens) } else { None }
 }
 
 fuzz_target!(|text: &str| {

@@ -36,13 +36,11 @@ const END: u8 = 2 * REDELIVERY + 2;
 
 pub(crate) fn possible(world: World, state: &State, actions: &mut Vec<Action>) {
     for (message, number) in state.messages.iter().zip(0u8..) {
-        match message.published {
-            None if state.clock <= REDELIVERY => actions.push(Action::Publish(number)),
-            _ if may_redeliver(state, number) => {
-                let idle = (0..2).filter(|worker| state.workers[*worker].is_none());
-                actions.extend(idle.map(|worker| Action::Deliver(number, worker)));
-            }
-            _ => {}
+        if message.published.is_none() && state.clock <= REDELIVERY {
+            actions.push(Action::Publish(number));
+        } else if may_redeliver(state, number) {
+            let idle = (0..2).filter(|worker| state.workers[*worker].is_none());
+            actions.extend(idle.map(|worker| Action::Deliver(number, worker)));
         }
     }
     for (worker, busy) in state.workers.iter().enumerate() {

@@ -119,7 +119,7 @@ impl World {
     }
 
     fn call(state: &mut State, number: usize) -> Option<()> {
-        let follows = (!state.is_first(number)).then_some(true);
+        let follows = if state.is_first(number) { None } else { Some(true) };
         if state.messages[number].phase != Phase::Uncalled
             || follows.is_some() && state.messages[number - 1].link.is_none()
         {

@@ -263,7 +263,9 @@ impl Model for World {
                 actions.extend([Action::Crash(at), Action::Expire(at)]);
             }
         }
-        actions.extend((state.faults < self.faults).then_some(Action::Move));
+        if state.faults < self.faults {
+            actions.push(Action::Move);
+        }
         let prunable = (0..self.messages).filter(|message| self.may_prune(state, *message));
         actions.extend(prunable.map(Action::Prune));
     }

@@ -129,7 +129,7 @@ pub(crate) fn go_on(world: World, state: &mut State, worker: usize) {
     }
     let is_over = usize::from(busy.at) == world.steps().len()
         || busy.connection.is_none() && world.step(busy) != Step::Acknowledge;
-    state.workers[worker] = (!is_over).then_some(busy);
+    state.workers[worker] = if is_over { None } else { Some(busy) };
 }
 
 /// Inserts one key. The last one decides the verdict.

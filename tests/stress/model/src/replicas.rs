@@ -165,7 +165,11 @@ impl World {
         let (age, knows) = replica.knowledge?;
         let has_lease = age < LEASE || self.has(Mutation::NoLease);
         let has_message = replica.message.is_some() || self.has(Mutation::EarlyLook);
-        (has_lease && has_message).then(|| replica.decision = Some(knows))
+        if !has_lease || !has_message {
+            return None;
+        }
+        replica.decision = Some(knows);
+        Some(())
     }
 }
 

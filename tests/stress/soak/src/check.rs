@@ -31,14 +31,14 @@ impl Expected {
         let mut expected = Self::default();
         for number in published {
             let message = Message::of(mix, number);
+            if message.poison.is_some() {
+                expected.poison.insert(number, message);
+                continue;
+            }
             let mut add = |account, amount| {
                 *expected.balances.entry(account).or_default() += amount;
             };
             match message.kind {
-                _ if message.poison.is_some() => {
-                    expected.poison.insert(number, message);
-                    continue;
-                }
                 Kind::Patient | Kind::Strict => {}
                 Kind::Book | Kind::Receipt | Kind::Batch => add(message.account, message.amount),
                 Kind::Transfer => {

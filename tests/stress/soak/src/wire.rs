@@ -217,14 +217,14 @@ fn frame(wire: Wire, has_started: bool, bytes: &[u8]) -> Option<usize> {
             let header = bytes.get(..4)?;
             4 + u32::from_le_bytes([header[0], header[1], header[2], 0]) as usize
         }
-        _ if has_started => {
+        Wire::Postgres | Wire::Opaque if has_started => {
             let header = bytes.get(1..5)?;
             1 + u32::from_be_bytes([header[0], header[1], header[2], header[3]]) as usize
         }
-        _ => {
+        Wire::Postgres | Wire::Opaque => {
             let header = bytes.get(..4)?;
             u32::from_be_bytes([header[0], header[1], header[2], header[3]]) as usize
         }
     };
-    (bytes.len() >= length).then_some(length)
+    if bytes.len() >= length { Some(length) } else { None }
 }

@@ -94,10 +94,12 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let store = Store::new(&args.database_url, args.pool)?;
     groups::observe(&store)?;
     let deliveries = Arc::new(Deliveries::new(store.clone(), &args));
-    let pruner = args.prune.then(|| {
+    let pruner = if args.prune {
         let store = store.clone();
-        tokio::spawn(async move { store.prune().await })
-    });
+        Some(tokio::spawn(async move { store.prune().await }))
+    } else {
+        None
+    };
     let mut worker = Worker {
         commands: commands(),
         tasks: JoinSet::new(),

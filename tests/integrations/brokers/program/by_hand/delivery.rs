@@ -56,8 +56,10 @@ impl Handler {
         let mut attempt = 1;
         let mut held = None;
         loop {
-            let place = arrival.released.run_until_cancelled(self.places.acquire()).await;
-            let place = place.filter(|_| !arrival.released.is_cancelled())?;
+            let place = arrival.released.run_until_cancelled(self.places.acquire()).await?;
+            if arrival.released.is_cancelled() {
+                return None;
+            }
             let received = Received::new(arrival.payload.as_slice())
                 .policy(&self.policy)
                 .attempt(attempt)

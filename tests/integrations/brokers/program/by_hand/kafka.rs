@@ -68,7 +68,11 @@ impl Connection for Kafka {
             shared: Arc::new(Shared {
                 topic: setup.name.clone(),
                 ahead: setup.window.into(),
-                producer: setup.copies_letters.then(|| config.create()).transpose()?,
+                producer: if setup.copies_letters {
+                    Some(config.create()?)
+                } else {
+                    None
+                },
                 commit_due: Notify::new(),
             }),
             partitions: Mutex::default(),

@@ -16,17 +16,23 @@ pub(super) fn possible(world: &World, state: &State, id: Id, actions: &mut Vec<A
         Step::GiveUp => message.is_held(),
         _ => false,
     };
-    actions.extend((!waits).then_some(Action::Go(id, delivery.step)));
-    actions.extend(
-        (delivery.step == Step::Clear && delivery.has_token && !delivery.is_suspect).then_some(Action::KeepRow(id)),
-    );
+    if !waits {
+        actions.push(Action::Go(id, delivery.step));
+    }
+    if delivery.step == Step::Clear && delivery.has_token && !delivery.is_suspect {
+        actions.push(Action::KeepRow(id));
+    }
     if delivery.step == Step::Acknowledge {
         actions.push(Action::LoseAcknowledgement(id));
     } else if state.outages < world.outages {
         actions.push(Action::Interrupt(id));
         let writes_token = delivery.step == Step::Announce && message.row.run.is_none() && !message.is_claimed();
-        actions.extend(writes_token.then_some(Action::LoseToken(id)));
-        actions.extend((delivery.step == Step::Body).then_some(Action::Outage(id)));
+        if writes_token {
+            actions.push(Action::LoseToken(id));
+        }
+        if delivery.step == Step::Body {
+            actions.push(Action::Outage(id));
+        }
     }
 }
 
@@ -101,7 +107,11 @@ fn take_step(world: &World, message: &mut Message, body: Body, copy: usize, deli
                 failures,
                 ..Row::default()
             };
-            (failed && failures == LIMIT).then_some(Step::GiveUp)
+            if failed && failures == LIMIT {
+                Some(Step::GiveUp)
+            } else {
+                None
+            }
         }
         Step::GiveBack if world.has(Mutation::NoGiveBack) || world.has(Mutation::CountAfterBegin) => None,
         Step::GiveBack => {

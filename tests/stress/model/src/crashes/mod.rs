@@ -125,10 +125,16 @@ impl Model for World {
             }
             for (process, tasks) in (0..).zip(message.tasks) {
                 let has_token = message.row.run == Some(Run::Remembered(process));
-                actions.extend((has_token && tasks > 0).then_some(Action::RecordLate(number, process, true)));
-                actions.extend((tasks > u8::from(has_token)).then_some(Action::RecordLate(number, process, false)));
+                if has_token && tasks > 0 {
+                    actions.push(Action::RecordLate(number, process, true));
+                }
+                if tasks > u8::from(has_token) {
+                    actions.push(Action::RecordLate(number, process, false));
+                }
             }
-            actions.extend(message.adrift.then_some(Action::RollBackAdrift(number)));
+            if message.adrift {
+                actions.push(Action::RollBackAdrift(number));
+            }
         }
         if state.kills < self.kills {
             actions.extend((0..self.processes).map(Action::Kill));
@@ -162,7 +168,9 @@ impl Model for World {
                 let message = &mut next.messages[number];
                 message.tasks[usize::from(process)] -= 1;
                 message.row.crashes = 0;
-                message.row.run.take_if(|_| has_token);
+                if has_token {
+                    message.row.run = None;
+                }
             }
             Action::KeepRow((number, copy)) => {
                 let delivery = next.messages[number].deliveries[copy].as_mut()?;

@@ -153,7 +153,11 @@ impl Model for World {
                 });
             }
         };
-        next.progress[who] = state.progress[who].filter(|_| goes_on).map(|taken| taken + 1);
+        next.progress[who] = if goes_on {
+            state.progress[who].map(|taken| taken + 1)
+        } else {
+            None
+        };
         Some(next)
     }
 

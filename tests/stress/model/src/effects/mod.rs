@@ -179,10 +179,13 @@ impl World {
     }
 
     fn usable(self) -> u8 {
-        match self.mutation {
-            _ if !self.is_keyed => 0,
-            Some(Mutation::NoMargin) => USABLE + DELAY,
-            _ => USABLE,
+        if !self.is_keyed {
+            return 0;
+        }
+        if self.lacks(Mutation::NoMargin) {
+            USABLE + DELAY
+        } else {
+            USABLE
         }
     }
 }

@@ -54,11 +54,14 @@ pub(super) fn possible(state: &State, actions: &mut Vec<Action>) {
 impl State {
     pub(super) fn arrive(&mut self, world: World, key: u8, is_changed: bool, outcome: Outcome) -> Outcome {
         let key = &mut self.keys[usize::from(key)];
-        match key.stored {
-            _ if outcome == Outcome::Reject => return outcome,
-            _ if key.is_cancelled => return Outcome::Decline,
-            Some(stored) => return stored,
-            None => {}
+        if outcome == Outcome::Reject {
+            return outcome;
+        }
+        if key.is_cancelled {
+            return Outcome::Decline;
+        }
+        if let Some(stored) = key.stored {
+            return stored;
         }
         if world.is_keyed {
             (key.stored, key.kept_for) = (Some(outcome), USABLE + DELAY);

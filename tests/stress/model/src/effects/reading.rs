@@ -179,13 +179,18 @@ impl State {
     /// Whether the claim is fresh. Waits while another worker holds it.
     fn claim(&self) -> Option<bool> {
         let holds = |worker: &Worker| matches!(worker.step, Step::Fence | Step::Commit(_));
-        (!self.workers.iter().any(holds)).then_some(self.committed.is_none())
+        if self.workers.iter().any(holds) {
+            return None;
+        }
+        Some(self.committed.is_none())
     }
 
     fn look(&mut self, world: World, who: usize) -> Step {
         (self.workers[who].seen, self.workers[who].has_token) = (self.row, true);
+        if self.committed.is_some() && world.case != Case::ByDay {
+            return Step::Idle;
+        }
         match self.row.map(|row| row.phase) {
-            _ if self.committed.is_some() && world.case != Case::ByDay => Step::Idle,
             Some(Phase::Done) => Step::Claim(false),
             Some(Phase::Started) if !world.lacks(Mutation::ReadsAfterCall) => Step::Doubt,
             Some(Phase::Skipped) if world.lacks(Mutation::KeepsSkip) => Step::Record(None),
@@ -211,7 +216,9 @@ impl State {
             None => 0,
         };
         // With four keys, the operator's world has millions of states.
-        (key < KEYS - u8::from(world.case == Case::WrongOperator)).then_some(())?;
+        if key >= KEYS - u8::from(world.case == Case::WrongOperator) {
+            return None;
+        }
         self.take(world, who, Row { phase, key, request }, then)
     }
 
@@ -277,7 +284,9 @@ impl State {
             }
             Action::FindNever(who) => {
                 let key = &mut self.keys[usize::from(self.workers[who].seen?.key)];
-                (!key.has_acted).then_some(())?;
+                if key.has_acted {
+                    return None;
+                }
                 (key.is_cancelled, self.workers[who].step) = (true, Step::Read);
             }
             Action::Reject(who) => {

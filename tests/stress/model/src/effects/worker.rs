@@ -49,8 +49,10 @@ pub(super) fn possible(world: World, state: &State, actions: &mut Vec<Action>) {
 
 impl State {
     pub(super) fn start(&mut self, world: World, who: usize) {
+        if self.is_claimed && !world.lacks(Mutation::NoClaimCheck) {
+            return;
+        }
         match self.row {
-            _ if self.is_claimed && !world.lacks(Mutation::NoClaimCheck) => {}
             None => {
                 self.event = self.is_claimed.then_some(Event::DuplicateCalls);
                 self.is_claimed |= world.lacks(Mutation::TransactionBeforeCall);

@@ -14,8 +14,10 @@ pub(super) fn possible(world: &World, state: &State, actions: &mut Vec<Action>) 
         Driver::Seal => actions.extend([Action::Seal, Action::Void]),
         Driver::Committing if is_open => actions.push(Action::Void),
         Driver::Committing => actions.push(Action::Confirm),
-        Driver::Gone if world.has(Mutation::NoIdleTimeout) => {}
-        Driver::Gone => actions.extend((is_open || state.body.is_some()).then_some(Action::EndSession)),
+        Driver::Gone if !world.has(Mutation::NoIdleTimeout) && (is_open || state.body.is_some()) => {
+            actions.push(Action::EndSession);
+        }
+        Driver::Gone => {}
     }
     actions.extend(state.transaction.filter(|open| open.is_sealed).map(|_| Action::Commit));
     if let Some(body) = state.body {
@@ -27,13 +29,19 @@ pub(super) fn possible(world: &World, state: &State, actions: &mut Vec<Action>) 
     for (member, &key) in world.keys.iter().enumerate() {
         let is_free = !state.holds(key) && outside != Some(key);
         if state.waiting[member] {
-            actions.extend((state.driver != Driver::Claim).then_some(Action::Drop(member)));
+            if state.driver != Driver::Claim {
+                actions.push(Action::Drop(member));
+            }
         } else if is_free {
             actions.push(Action::Alone(member));
         }
-        actions.extend((is_free && outside.is_none()).then_some(Action::OutsideClaim(member)));
+        if is_free && outside.is_none() {
+            actions.push(Action::OutsideClaim(member));
+        }
     }
-    actions.extend((state.driver != Driver::Gone || state.body.is_some()).then_some(Action::Lose));
+    if state.driver != Driver::Gone || state.body.is_some() {
+        actions.push(Action::Lose);
+    }
 }
 
 fn deeds(world: &World, state: &State, body: Body) -> impl Iterator<Item = Deed> {

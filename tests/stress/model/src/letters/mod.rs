@@ -118,7 +118,9 @@ impl Model for World {
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         worker::possible(*self, state, actions);
         replay::possible(state, actions);
-        actions.extend(self.may_prune(state).then_some(Action::Prune));
+        if self.may_prune(state) {
+            actions.push(Action::Prune);
+        }
         actions.push(Action::Tick);
     }
 

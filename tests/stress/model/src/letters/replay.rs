@@ -14,7 +14,9 @@ pub(super) fn possible(state: &State, actions: &mut Vec<Action>) {
                 ReplayStep::Claim => state.key_is_held(),
                 ReplayStep::Commit => false,
             };
-            actions.extend((!waits).then_some(Action::Replay(number, step)));
+            if !waits {
+                actions.push(Action::Replay(number, step));
+            }
             actions.push(Action::Kill(number));
         } else if state.letter.is_some_and(|letter| letter.marked) {
             actions.push(Action::Lease(number));
@@ -40,7 +42,11 @@ pub(super) fn drop_letter(world: World, state: &mut State) {
     state.dropped |= state.has_open_letter();
     state.letter = None;
     if state.claim_is(Claim::GivenUp) {
-        state.claim = (!world.has(Mutation::DropDeletesClaim)).then_some((Claim::Discarded, 0));
+        state.claim = if world.has(Mutation::DropDeletesClaim) {
+            None
+        } else {
+            Some((Claim::Discarded, 0))
+        };
     }
 }
 
@@ -93,7 +99,9 @@ pub(super) fn go_on(world: World, state: &mut State, number: usize) -> Option<Re
             ReplayStep::Remove
         }
         ReplayStep::Remove => {
-            state.letter.take_if(|_| replayer.is_current);
+            if replayer.is_current {
+                state.letter = None;
+            }
             return None;
         }
     };

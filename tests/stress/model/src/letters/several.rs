@@ -153,9 +153,13 @@ impl Model for World {
         for (number, run) in state.runs.iter().enumerate() {
             if let Some(run) = run {
                 actions.extend([Action::Go(number), Action::Stop(number)]);
-                actions.extend(run.letter.is_none().then_some(Action::GiveUp(number)));
+                if run.letter.is_none() {
+                    actions.push(Action::GiveUp(number));
+                }
             } else {
-                actions.extend((!state.is_old).then_some(Action::Deliver(number)));
+                if !state.is_old {
+                    actions.push(Action::Deliver(number));
+                }
                 actions.extend(letters().map(|letter| Action::Replay(number, letter)));
             }
         }

@@ -87,12 +87,16 @@ impl Model for World {
         for (number, message) in state.messages.iter().enumerate() {
             if !state.is_old {
                 actions.push(Action::Deliver(number));
-                actions.extend(state.action.is_none().then_some(Action::Fail(number)));
+                if state.action.is_none() {
+                    actions.push(Action::Fail(number));
+                }
             }
             if message.is_giving_up {
                 actions.push(Action::Crash(number));
                 // Later, the worker is too late.
-                actions.extend((!state.is_old).then_some(Action::GiveUp(number)));
+                if !state.is_old {
+                    actions.push(Action::GiveUp(number));
+                }
             }
             if message.has_letter() {
                 actions.extend([Action::Replay(number), Action::Drop(number)]);
@@ -133,7 +137,10 @@ impl Model for World {
                     _ => Some(Claim::Discarded),
                 };
             }
-            Action::Prune => (next.is_old, next.action) = (true, state.action.filter(|_| letters > 0)),
+            Action::Prune => {
+                next.is_old = true;
+                next.action = if letters > 0 { state.action } else { None };
+            }
         }
         Some(next)
     }

@@ -7,12 +7,20 @@ pub(super) fn possible(world: World, state: &State, actions: &mut Vec<Action>) {
     for (worker, busy) in state.workers.iter().enumerate() {
         if let Some((step, _)) = *busy {
             let waits = step == Step::Insert && state.key_is_held();
-            actions.extend((!waits).then_some(Action::Go(worker, step)));
-            actions.extend((step == Step::Commit).then_some(Action::Fail(worker)));
+            if !waits {
+                actions.push(Action::Go(worker, step));
+            }
+            if step == Step::Commit {
+                actions.push(Action::Fail(worker));
+            }
             actions.push(Action::Crash(worker));
         } else if state.message_age <= REDELIVERY {
-            actions.extend((!state.key_is_held()).then_some(Action::Claim(worker)));
-            actions.extend((world.suspects && state.claim.is_none()).then_some(Action::Suspect(worker)));
+            if !state.key_is_held() {
+                actions.push(Action::Claim(worker));
+            }
+            if world.suspects && state.claim.is_none() {
+                actions.push(Action::Suspect(worker));
+            }
         }
     }
 }
@@ -45,7 +53,10 @@ pub(super) fn go_on(world: World, state: &mut State, worker: usize) -> Option<(S
         }
         Step::Count => {
             state.failures = ATTEMPTS.min(state.failures + 1);
-            (state.failures == ATTEMPTS).then_some(giving_up(world))?
+            if state.failures != ATTEMPTS {
+                return None;
+            }
+            giving_up(world)
         }
         Step::Put => {
             if state.claim.is_none() || world.has(Mutation::LetterWithoutClaim) {
@@ -57,7 +68,10 @@ pub(super) fn go_on(world: World, state: &mut State, worker: usize) -> Option<(S
         Step::Insert if world.has(Mutation::NoAgeCheck) || world.has(Mutation::AgeCheckFirst) => Step::CommitLetter,
         Step::Insert => Step::CheckAge,
         Step::CheckAge | Step::CheckAgeEarly if age >= REDELIVERY => {
-            world.has(Mutation::AcknowledgeTooLate).then_some(Step::Acknowledge)?
+            if !world.has(Mutation::AcknowledgeTooLate) {
+                return None;
+            }
+            Step::Acknowledge
         }
         Step::CheckAgeEarly => Step::Insert,
         Step::CheckAge => Step::CommitLetter,

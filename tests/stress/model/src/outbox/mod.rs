@@ -151,7 +151,11 @@ impl World {
     }
 
     fn of_relay(self, state: &State, number: usize, relay: &Relay, actions: &mut Vec<Action>) {
-        let mut step = |step, is_possible: bool| actions.extend(is_possible.then_some(Action::Relay(number, step)));
+        let mut step = |step, is_possible: bool| {
+            if is_possible {
+                actions.push(Action::Relay(number, step));
+            }
+        };
         if relay.stage == Stage::Reading {
             step(Step::See, self.writers != Writers::OneAtATime);
             step(Step::Look, self.writers != Writers::OneAtATime);
@@ -168,9 +172,11 @@ impl World {
             step(Step::Delete, !relay.ended.is_empty());
         }
         for event in relay.sending() {
-            let refused = (state.budget.refusals > 0).then_some(Answer::Refused);
-            let answers = [Answer::Confirmed, Answer::Lost].into_iter().chain(refused);
-            actions.extend(answers.map(|answer| Action::Answer(number, event, answer)));
+            actions.push(Action::Answer(number, event, Answer::Confirmed));
+            actions.push(Action::Answer(number, event, Answer::Lost));
+            if state.budget.refusals > 0 {
+                actions.push(Action::Answer(number, event, Answer::Refused));
+            }
         }
     }
 
@@ -214,7 +220,9 @@ impl Model for World {
                 self.of_relay(state, number, relay, actions);
             }
         }
-        actions.extend((state.budget.takeovers > 0).then_some(Action::TakeOver));
+        if state.budget.takeovers > 0 {
+            actions.push(Action::TakeOver);
+        }
     }
 
     fn next_state(&self, state: &State, action: Action) -> Option<State> {

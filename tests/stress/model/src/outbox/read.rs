@@ -25,8 +25,10 @@ pub(super) fn look(state: &State, relay: &mut Relay) {
     }
     if writers == 0 {
         relay.horizon = relay.seen;
+        relay.next = None;
+    } else {
+        relay.next = Some((relay.seen, writers));
     }
-    relay.next = (writers != 0).then_some((relay.seen, writers));
 }
 
 /// `None` if the lease is lost: this read then returns nothing for good.
@@ -46,9 +48,11 @@ pub(super) fn front(world: World, state: &State, relay: &mut Relay) -> Option<()
 }
 
 pub(super) fn lagging(world: World, state: &State, relay: &mut Relay, key: usize) {
-    if let Some(cursor) = relay.lagging[key].filter(|_| !relay.is_stopped(key)) {
+    if let Some(cursor) = relay.lagging[key]
+        && !relay.is_stopped(key)
+    {
         let (read, cursor) = read(world, state, relay, cursor, [key == 0, key == 1]);
-        relay.lagging[key] = (read.len() == LIMIT).then_some(cursor);
+        relay.lagging[key] = if read.len() == LIMIT { Some(cursor) } else { None };
     }
 }
 

@@ -8,8 +8,11 @@ pub(super) fn answer(world: World, state: &mut State, number: usize, event: usiz
         Answer::Refused => state.budget.refusals -= 1,
         Answer::Confirmed | Answer::Lost => state.arrive(event),
     }
+    if answer == Answer::Lost {
+        return;
+    }
     let key = state.events[event].key;
-    let Some(relay) = state.relays[number].as_mut().filter(|_| answer != Answer::Lost) else {
+    let Some(relay) = state.relays[number].as_mut() else {
         return;
     };
     let queued = match relay.blocked.iter().position(|queued| queued.event == event) {
@@ -30,7 +33,9 @@ pub(super) fn answer(world: World, state: &mut State, number: usize, event: usiz
     relay.ended.push((queued, Fate::Failed(block)));
     if queued.block.is_none() {
         let behind = std::mem::take(&mut relay.lanes[key]);
-        if let Some(next) = behind.first().filter(|_| world.has(Mutation::PipelinedConfirms)) {
+        if world.has(Mutation::PipelinedConfirms)
+            && let Some(next) = behind.first()
+        {
             state.arrive(next.event);
         }
     }
@@ -79,7 +84,7 @@ pub(super) fn change_blocks(world: World, state: &mut State, relay: &Relay) -> O
             event.is_skipped |= event.block.is_some_and(|block| !block.holds);
         }
     }
-    (!relay.is_stale).then_some(())
+    if relay.is_stale { None } else { Some(()) }
 }
 
 /// Takes the recorded events out of memory, and goes back for those that reads have passed over.

@@ -10,9 +10,13 @@ pub(super) fn possible(world: World, state: &State, actions: &mut Vec<Action>) {
         }
         let Some(block) = event.block else { continue };
         if event.row != Row::Visible {
-            actions.extend(block.is_dead.then_some(Action::Tidy(index)));
+            if block.is_dead {
+                actions.push(Action::Tidy(index));
+            }
         } else if state.budget.commands > 0 {
-            actions.extend(block.is_dead.then_some(Action::Retry(index)));
+            if block.is_dead {
+                actions.push(Action::Retry(index));
+            }
             actions.push(Action::Discard(index));
         }
     }
@@ -73,6 +77,8 @@ pub(super) fn make_due(world: World, state: &mut State, index: usize, action: Ac
     });
     if action == Action::Discard(index) {
         (event.row, event.is_skipped) = (Row::Discarded, true);
-        event.block = event.block.filter(|_| !world.has(Mutation::DiscardRemovesBlock));
+        if world.has(Mutation::DiscardRemovesBlock) {
+            event.block = None;
+        }
     }
 }

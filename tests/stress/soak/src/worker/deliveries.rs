@@ -68,7 +68,11 @@ impl Deliveries {
     }
 
     pub(super) async fn single(&self, arrival: Arrival, message: Message) {
-        let received = message.has_attempts().then(|| message.received(arrival.is_redelivered));
+        let received = if message.has_attempts() {
+            Some(message.received(arrival.is_redelivered))
+        } else {
+            None
+        };
         let conduct = match self.conduct() {
             // Such a body is not innocent.
             Conduct::DropError | Conduct::RollBack if message.has_attempts() => Conduct::Well,
