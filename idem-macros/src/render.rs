@@ -417,6 +417,11 @@ impl DeliveryPrinter<'_> {
             let messages = message::located(batch);
             quote!(let #pattern = #delivery.fresh(#messages);)
         });
+        let clones = match self.runs_again() {
+            Some(_) => effects::clone_mutable_results(&self.handler.effects, &self.runtime),
+            None => TokenStream::new(),
+        };
+
         let pattern = &self.transaction.pattern;
         let ty = lifetimes::replaced(&self.transaction.ty, "'_");
         // Bind the user's `tx` inside the body's async block. If the user moves `tx` and uses it again, rustc suggests
@@ -459,6 +464,7 @@ impl DeliveryPrinter<'_> {
                 #private::Err(#ended) => #ended,
                 #private::Ok(mut #delivery) => {
                     #fresh
+                    #clones
                     let #span = #delivery.span();
                     #new_watch
                     let #transaction: &mut #ty = #delivery.transaction();

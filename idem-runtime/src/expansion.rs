@@ -58,7 +58,7 @@ pub use crate::error::chain::Wrapped;
 pub use crate::error::mark::{Judge, Listed};
 pub use crate::expansion::attempts::view;
 pub use crate::expansion::coalesce::lane;
-pub use crate::expansion::ended::{Ended, Failed, Retries, Unit, reusable};
+pub use crate::expansion::ended::{Ended, Failed, Retries, Unit, clone_for_run, reusable};
 pub use crate::expansion::probe::{Opaque, opaque, probe};
 pub use crate::expansion::run::{DatabaseOf, Runs, TransactionParameter};
 pub use crate::expansion::viewer::viewer;

@@ -54,7 +54,7 @@ pub(super) fn check(args: &Args, handler: &Handler, errors: &mut Errors) {
     for effect in &handler.effects {
         // `later` starts with this effect, whose own result is not available to its expressions either.
         let (earlier, later) = handler.effects.split_at(effect.place);
-        check_parameter(effect, earlier, &scope, args, errors);
+        check_parameter(effect, earlier, &scope, errors);
         check_no_ledger(effect, args, errors);
         let checker = Checker {
             handler,
@@ -72,9 +72,9 @@ pub(super) fn check(args: &Args, handler: &Handler, errors: &mut Errors) {
     }
 }
 
-/// Checks the name, the mutability and the type of an effect's parameter. `earlier` has the effects that run before it,
+/// Checks the name and the type of an effect's parameter. `earlier` has the effects that run before it,
 /// and `scope` the names that other parameters already use.
-fn check_parameter(effect: &Effect, earlier: &[Effect], scope: &Scope, args: &Args, errors: &mut Errors) {
+fn check_parameter(effect: &Effect, earlier: &[Effect], scope: &Scope, errors: &mut Errors) {
     let pattern = &effect.parameter.pat;
     let ty = &effect.parameter.ty;
     let name = effect.name();
@@ -94,12 +94,6 @@ fn check_parameter(effect: &Effect, earlier: &[Effect], scope: &Scope, args: &Ar
         errors.at(pattern, format!("two effects are named `{name}`, so the second would get the first one's result and never be called; rename one"));
     } else if let Some(name) = names.iter().find(|name| is_taken(&name.ident)) {
         errors.at(name, "another parameter has this name; rename one");
-    }
-
-    if args.has("retries")
-        && let Some(mutability) = names.iter().find_map(|name| name.mutability)
-    {
-        errors.at(mutability, "with `retries` the body may run again, and would find this result as the previous run left it; remove this `mut`, and clone it in the body");
     }
 
     if matches!(**ty, Type::Reference(_)) || find_impl_trait(ty).is_some() {

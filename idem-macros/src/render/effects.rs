@@ -111,6 +111,21 @@ pub(super) fn before(
     }}
 }
 
+/// Generates a statement for each `mut` variable in the effects' parameters, which shadows it with a clone. A body that
+/// runs again would otherwise find the result as its previous run left it.
+pub(super) fn clone_mutable_results(effects: &[Effect], runtime: &RuntimePath) -> TokenStream {
+    let mut statements = TokenStream::new();
+    for binding in effects.iter().flat_map(|effect| bindings(&effect.parameter.pat)) {
+        let Some(mutability) = binding.mutability else {
+            continue;
+        };
+        let name = &binding.ident;
+        let private = runtime.at(name.span());
+        statements.extend(quote_spanned!(name.span()=> let #mutability #name = #private::clone_for_run(&mut #name);));
+    }
+    statements
+}
+
 /// The code that prepares an effect's request.
 struct RequestCode {
     /// The variable that holds the request and its codec.

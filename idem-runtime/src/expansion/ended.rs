@@ -120,6 +120,29 @@ where
 {
 }
 
+/// `Clone`, with a compile error that explains why an effect's result needs it.
+#[diagnostic::on_unimplemented(
+    message = "the body may run again, so each run needs its own clone of this `mut` result",
+    label = "implement `Clone` for `{Self}`, or remove `mut`",
+    note = "`retries` and `coalesce` may repeat the body"
+)]
+pub trait CloneForRun {
+    fn clone_for_run(&self) -> Self;
+}
+
+#[diagnostic::do_not_recommend]
+impl<T: Clone> CloneForRun for T {
+    fn clone_for_run(&self) -> Self {
+        self.clone()
+    }
+}
+
+/// Clones an effect's result for one run of the body. Takes a mutable reference, because rustc would otherwise warn
+/// that the parameter's `mut` is unused.
+pub fn clone_for_run<T: CloneForRun>(result: &mut T) -> T {
+    T::clone_for_run(result)
+}
+
 /// Limits the attribute's flag `keep_type` to handlers that return `Result<(), E>`.
 ///
 /// With that flag, a handler keeps its declared return type instead of returning an `Outcome`. It then has to return

@@ -7,6 +7,7 @@
 )]
 
 mod limits;
+mod reruns;
 mod service;
 
 mod postgres {
