@@ -219,8 +219,10 @@ fn variants(key: &str) -> Vec<(String, &'static str)> {
 pub(super) fn text(found: &Lookup) -> String {
     let mut out = String::new();
     for claim in &found.claims {
+        // Widen the column of labels if the label of the claim's time is longer than all others.
+        let width = event(claim).len().max(13);
         let mut line = |name: &str, value: &str| {
-            writeln!(out, "{name:<13} {value}").ok();
+            writeln!(out, "{name:<width$} {value}").ok();
         };
         line("consumer", &text::shown(&claim.consumer));
         // A business key is stored with a leading `|`.

@@ -21,6 +21,8 @@ async fn show_describes_dead_lettered_and_discarded_claims_in_words(db: Db) {
     db.line("dead drop 2 --yes").done();
     for (key, state, words) in [
         ("evt-1", "given_up", "dead-lettered after 5 attempts"),
+        // The values line up behind the long label "dead-lettered at".
+        ("evt-1", "given_up", "consumer         billing"),
         ("evt-2", "discarded", "discarded after 5 attempts"),
         ("loose", "given_up", "version 7 dead-lettered"),
         ("strict", "given_up", "next version  1 or later"),
