@@ -56,7 +56,7 @@ async fn without_servers() -> anyhow::Result<()> {
         .await?;
     sqlx::raw_sql(TABLES).execute(&pool).await?;
     let inbox = Inbox::new(&pool, "shop");
-    let shop = trouble::extend(on_sqlite::shop(&pool, inbox.consumer(), inbox.clone()), &pool, inbox).await?;
+    let shop = trouble::extend(on_sqlite::shop(&pool, inbox.consumer()), &pool, inbox).await?;
     let revenue = async || sqlx::query_as(REVENUE).fetch_one(&pool).await;
     open(shop, &pool, revenue, trouble::bustle(&pool)).await
 }
@@ -71,18 +71,12 @@ async fn on_servers(url: &str) -> anyhow::Result<()> {
     let shop = if url.starts_with("amqp") {
         let queue = rabbitmq::Queue::new(url, name).declare().bind("amq.topic", "orders.#");
         let publisher = idem::rabbitmq::RabbitMq::new(url, "amq.topic");
-        on_postgres::shop(
-            &pool,
-            Consumer::new("shop", queue.single_active_consumer(), Id::Event),
-            publisher,
-        )
+        let orders = Consumer::new("shop", queue.single_active_consumer(), Id::Event);
+        on_postgres::shop(&pool, orders).publish_to(publisher)
     } else {
         let stream = nats::Stream::new(url, name, "shop").declare(["orders.>"]);
-        on_postgres::shop(
-            &pool,
-            Consumer::new("shop", stream, Id::Event),
-            idem::nats::Nats::new(url),
-        )
+        let orders = Consumer::new("shop", stream, Id::Event);
+        on_postgres::shop(&pool, orders).publish_to(idem::nats::Nats::new(url))
     };
     sqlx::raw_sql(TABLES).execute(&pool).await?;
     let revenue = async || sqlx::query_as(REVENUE).fetch_one(&pool).await;

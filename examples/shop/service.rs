@@ -1,7 +1,6 @@
 // The shop's handlers and its wiring. `shop.rs` includes this file once for each database, which it calls `Db`.
 
 use idem::effects::Provider;
-use idem::outbox::Publisher;
 use idem::{Event, Tx, idempotent};
 use idem::consumer::{Consumer, Order};
 use idem::service::{Json, MessageId, Service, State};
@@ -60,7 +59,8 @@ async fn project(tx: &mut Tx<'_, Db>, MessageId(id): MessageId, Json(order): Jso
     Ok(())
 }
 
-pub(crate) fn shop(pool: &Pool<Db>, orders: Consumer, publisher: impl Publisher + 'static) -> Service<Db, Payments> {
+/// Builds the service. The caller adds `publish_to`, because where the events go depends on the broker.
+pub(crate) fn shop(pool: &Pool<Db>, orders: Consumer) -> Service<Db, Payments> {
     let orders = orders
         .order(Order::EventKey)
         .on("orders.placed", placed)
@@ -71,6 +71,5 @@ pub(crate) fn shop(pool: &Pool<Db>, orders: Consumer, publisher: impl Publisher 
     Service::new(pool, "shop-example")
         .state(Payments::default())
         .consume(orders)
-        .publish_to(publisher)
         .admin(crate::setting("ADMIN", "127.0.0.1:9090"))
 }

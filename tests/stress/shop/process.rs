@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use idem::outbox::Publisher;
 use idem_consume::inbox::Waiting;
 use idem_consume::{Id, Inbox, nats, rabbitmq};
 
@@ -73,15 +74,11 @@ fn with_short_leases(
     if setting("INBOX", "") == "true" {
         orders = orders.wait_in_inbox(Waiting::new().lease(LEASE));
     }
-    let publisher = std::sync::Arc::new(publisher);
-    let relay = idem::Outbox::new(pool)
-        .relay(publisher.clone())
-        .lease(LEASE)
-        .timeout(LEASE);
+    let relay = idem::Outbox::new(pool).relay(publisher).lease(LEASE).timeout(LEASE);
     let service = if setting("AUDITS", "") == "true" {
         audited_shop(pool, orders)
     } else {
-        shop(pool, orders, publisher)
+        shop(pool, orders)
     };
     service.relay(relay).replay_every(LEASE / 8).waive("durability")
 }
