@@ -114,6 +114,9 @@ impl Drop for AppendedChunk {
             // by a later run, and none is lost.
             self.file.set_len(self.before).ok();
         }
+        // Release the lock explicitly, because closing the file may not. A child process that another thread is just
+        // starting shares the open file until it executes its program, and the next chunk would find the file locked.
+        self.file.unlock().ok();
     }
 }
 

@@ -291,6 +291,20 @@ fn appending_fails_while_another_writer_holds_the_file_lock() {
     lines.keep(&claims(0, 1)).unwrap();
 }
 
+#[test]
+fn the_lock_ends_with_its_chunk_although_a_child_process_still_shares_the_open_file() {
+    let folder = Folder::new("shared");
+    let lines = JsonLines::new(folder.0.join("claims.jsonl"), false);
+    let chunk = lines.append(&claims(0, 1)).unwrap();
+    // A clone shares the open file and its lock, just as a forked process does.
+    let _inherited = chunk.file.try_clone().unwrap();
+    drop(chunk);
+
+    lines.keep(&claims(0, 1)).unwrap();
+
+    assert_eq!(std::fs::read_to_string(&lines.path).unwrap().lines().count(), 1);
+}
+
 #[cfg(unix)]
 #[test]
 fn a_new_archive_is_readable_only_by_its_owner() {
