@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use idem::{Unprepared, idempotent};
@@ -27,6 +28,10 @@ async fn p2_shared_transactions_behind_a_pooler_apply_each_message_once() {
     let broker = Broker::new(1, 0..MESSAGES);
     let transactions = Mutex::default();
     let pools = join_all((0..6).map(|_| setup.clients(1))).await;
+    // With the default limit, a busy machine would roll groups back, and then pause them for the rest of the test.
+    for pool in &pools {
+        idem::coalescing::set_turn_limit(pool, Duration::from_mins(1));
+    }
     let consumers = pools.iter().cycle().take(48).map(async |pool| {
         while let Some(message) = broker.next().await {
             broker.settle(message, &bill(Unprepared(pool), message, &transactions).await);
