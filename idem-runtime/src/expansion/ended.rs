@@ -120,27 +120,30 @@ where
 {
 }
 
-/// `Clone`, with a compile error that explains why an effect's result needs it.
+/// Requires that an effect's result `T` is `Clone`. `T` is not `Self`, for the same reason as in [`Reusable`].
 #[diagnostic::on_unimplemented(
     message = "the body may run again, so each run needs its own clone of this `mut` result",
-    label = "implement `Clone` for `{Self}`, or remove `mut`",
+    label = "implement `Clone` for `{T}`, or remove `mut`",
     note = "`retries` and `coalesce` may repeat the body"
 )]
-pub trait CloneForRun {
-    fn clone_for_run(&self) -> Self;
+pub trait CloneForRun<T> {
+    fn clone_for_run(result: &T) -> T;
 }
 
 #[diagnostic::do_not_recommend]
-impl<T: Clone> CloneForRun for T {
-    fn clone_for_run(&self) -> Self {
-        self.clone()
+impl<T: Clone> CloneForRun<T> for () {
+    fn clone_for_run(result: &T) -> T {
+        result.clone()
     }
 }
 
 /// Clones an effect's result for one run of the body. Takes a mutable reference, because rustc would otherwise warn
 /// that the parameter's `mut` is unused.
-pub fn clone_for_run<T: CloneForRun>(result: &mut T) -> T {
-    T::clone_for_run(result)
+pub fn clone_for_run<T>(result: &mut T) -> T
+where
+    (): CloneForRun<T>,
+{
+    <()>::clone_for_run(result)
 }
 
 /// Limits the attribute's flag `keep_type` to handlers that return `Result<(), E>`.
