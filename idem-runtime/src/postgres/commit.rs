@@ -129,7 +129,7 @@ fn add_seal(packet: &mut Packet<'_>, tx_state: &TxState, nonce: i64) {
     // A shared transaction has an open cursor that makes any COMMIT fail. Closing that cursor serves as the seal,
     // because it fails in any other transaction.
     if tx_state.group.is_some() {
-        return group::lift_guard(packet, nonce);
+        return group::lift_guard(packet, tx_state, nonce);
     }
     match &tx_state.sealing {
         // The default: pass the transaction's id and the settings to restore as arguments.

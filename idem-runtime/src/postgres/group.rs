@@ -61,14 +61,15 @@ pub(crate) fn guard(options: GroupOptions) -> [String; 4] {
 }
 
 /// Adds the statements that allow a shared transaction to commit, by closing the cursor that makes COMMIT fail. They
-/// replace the usual check before COMMIT: closing the cursor fails in any other transaction, and the check after the
-/// last body already restored the session.
+/// replace the usual check before COMMIT: closing the cursor fails in any other transaction, and they restore the
+/// session's settings in the same way.
 ///
 /// They also restore the session's own lock timeout. A deferred trigger could otherwise hit the group's short timeout
 /// and swallow the error, which nobody would notice.
-pub(crate) fn lift_guard(packet: &mut Packet<'_>, nonce: i64) {
+pub(crate) fn lift_guard(packet: &mut Packet<'_>, tx_state: &TxState, nonce: i64) {
+    let restore = tx_state.restoring_all();
     packet.push(format_args!(
-        "SELECT {nonce}::pg_catalog.int8, \
+        "SELECT {nonce}::pg_catalog.int8{restore}, \
          pg_catalog.set_config('lock_timeout', pg_catalog.current_setting('idem.lock_timeout'), true)"
     ));
     packet.push("CLOSE idem_group");

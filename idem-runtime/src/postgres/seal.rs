@@ -35,12 +35,27 @@ impl Settings {
         )
     }
 
-    /// Returns the columns of [`restore`] for these settings.
+    /// Returns columns that set these settings for the whole session, as the seal does.
+    pub(crate) fn set_columns(&self) -> String {
+        set_all(&quote(&self.user), &quote(&self.role), &quote(&self.search_path))
+    }
+
+    /// Returns columns that restore those of these settings that have changed. A column is NULL if its setting is
+    /// unchanged. Given a setting's name and value, `is_local` returns the last argument of `set_config`.
     pub(crate) fn restore_columns(&self, is_local: impl Fn(&str, &str) -> String) -> String {
-        let user = quote(&self.user);
-        let role = quote(&self.role);
-        let search_path = quote(&self.search_path);
-        restore(&user, &role, &search_path, is_local)
+        let restore = |name: &str, value: &str| {
+            let value = quote(value);
+            set_if_changed(name, &value, &is_local(name, &value))
+        };
+        // Restore the user before the role, because a role can only be set if the session's user may take it. Without
+        // both, the table of claims may not be accessible.
+        [
+            restore("session_authorization", &self.user),
+            restore("role", &self.role),
+            restore("search_path", &self.search_path),
+            restore("client_encoding", "UTF8"),
+        ]
+        .join(", ")
     }
 }
 
@@ -49,32 +64,35 @@ fn seal_template(user: &str, role: &str, search_path: &str) -> Template {
     Template::new(format!(
         "SELECT CASE WHEN pg_catalog.concat({}) IS NOT NULL THEN $1::pg_catalog.int8 OPERATOR(pg_catalog./) \
            (coalesce(pg_catalog.txid_current_if_assigned(), '0') OPERATOR(pg_catalog.=) $2)::pg_catalog.int4 END",
-        restore(user, role, search_path, never_local),
+        set_all(user, role, search_path),
     ))
 }
 
-/// Returns columns that restore the session's settings to these SQL constants. Given a setting's name and value,
-/// `is_local` returns the expression for the last argument of `set_config`.
-fn restore(user: &str, role: &str, search_path: &str, is_local: impl Fn(&str, &str) -> String) -> String {
-    let one = |name: &str, value: &str| {
-        let is_local = is_local(name, value);
-        format!(
-            "CASE WHEN pg_catalog.current_setting('{name}') OPERATOR(pg_catalog.<>) {value} \
-             THEN pg_catalog.set_config('{name}', {value}, {is_local}) END"
-        )
-    };
-    // Restore the user before the role, because a role can only be set if the session's user may take it. Without both,
-    // the table of claims may not be accessible.
+/// Returns columns that set the session's settings to these SQL expressions, even if they seem unchanged. A body's
+/// `SET` cannot be seen if a `SET LOCAL` back to the old value follows it, and would take effect at COMMIT.
+///
+/// The user is only set if it has changed. Setting it fails once the login role has been renamed, and only a superuser
+/// can change it.
+fn set_all(user: &str, role: &str, search_path: &str) -> String {
     [
-        one("session_authorization", user),
-        one("role", role),
-        one("search_path", search_path),
-        one("client_encoding", "'UTF8'"),
+        set_if_changed("session_authorization", user, "false"),
+        set("role", role, "false"),
+        set("search_path", search_path, "false"),
+        set("client_encoding", "'UTF8'", "false"),
     ]
     .join(", ")
 }
 
-/// Makes [`restore`] restore every setting for the whole session, and not only for the transaction.
+fn set_if_changed(name: &str, value: &str, is_local: &str) -> String {
+    let set = set(name, value, is_local);
+    format!("CASE WHEN pg_catalog.current_setting('{name}') OPERATOR(pg_catalog.<>) {value} THEN {set} END")
+}
+
+fn set(name: &str, value: &str, is_local: &str) -> String {
+    format!("pg_catalog.set_config('{name}', {value}, {is_local})")
+}
+
+/// Makes [`Settings::restore_columns`] restore every setting for the whole session, and not only for the transaction.
 pub(crate) fn never_local(_name: &str, _value: &str) -> String {
     "false".to_owned()
 }

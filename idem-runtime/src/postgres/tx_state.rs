@@ -194,6 +194,14 @@ impl TxState {
         format!(", {columns}")
     }
 
+    /// Like [`restoring`](Self::restoring), but the columns also set what seems unchanged, as is needed before COMMIT.
+    pub(crate) fn restoring_all(&self) -> String {
+        let Some(captured) = &self.captured else {
+            return String::new();
+        };
+        format!(", {}", captured.settings.set_columns())
+    }
+
     pub(crate) fn is_set(&self) -> bool {
         self.captured.is_some()
     }

@@ -73,6 +73,22 @@ mod postgres {
     }
 
     #[tokio::test]
+    async fn p2_a_shared_transaction_undoes_a_change_that_a_local_setting_hid() {
+        const HIDDEN_CHANGE: &str = "SELECT set_config('search_path', 'pg_catalog', false), \
+            set_config('search_path', own, true) FROM current_setting('search_path') AS own";
+        let world = World::new(1).await;
+        let results = world.together(&[Act::Pay, Act::Sql(HIDDEN_CHANGE), Act::Pay]).await;
+        for result in results {
+            assert_eq!(
+                result.unwrap(),
+                Outcome::Processed(3),
+                "the calls have formed one group"
+            );
+        }
+        assert_eq!(world.deliver("1", Act::Pay).await.unwrap(), Outcome::Duplicate);
+    }
+
+    #[tokio::test]
     async fn waiting_calls_are_divided_evenly_among_the_connections() {
         #[idempotent(key = "id", consumer = "billing", coalesce)]
         async fn transaction_of(#[tx] tx: &mut Conn, id: usize) -> anyhow::Result<i64> {

@@ -25,6 +25,14 @@ const CHANGES: [&str; 14] = [
     "SET ROLE pg_monitor; SET LOCAL SESSION AUTHORIZATION pg_monitor",
 ];
 
+/// Each of these changes the session, and hides that until COMMIT behind a `SET LOCAL`. `{own}` is the test's schema.
+const HIDDEN_CHANGES: [&str; 4] = [
+    "SET search_path = {other}; SET LOCAL search_path = {own}",
+    "SET search_path = {other}; SELECT set_config('search_path', '{own}', true)",
+    "SET ROLE pg_monitor; SET LOCAL ROLE NONE",
+    "SET client_encoding = 'LATIN1'; SET LOCAL client_encoding = 'UTF8'",
+];
+
 struct Two {
     test: Test,
     other: Fixture<Db>,
@@ -39,6 +47,13 @@ impl Two {
         sqlx::raw_sql(db::EFFECTS).execute(&pool).await.unwrap();
         pool.close().await;
         Self { test, other }
+    }
+
+    fn hidden_changes(&self) -> [String; 4] {
+        HIDDEN_CHANGES.map(|change| {
+            let change = change.replace("{other}", self.other.name());
+            change.replace("{own}", self.test.fixture.name())
+        })
     }
 
     /// Asserts that the table of the other schema is untouched, and the session is as before.
@@ -86,6 +101,59 @@ async fn p2_a_redelivery_is_a_duplicate_even_if_the_handler_changed_session_sett
                 test.assert_pool_is_clean(&message).await;
             }
         }
+    }
+}
+
+#[tokio::test]
+async fn p2_a_redelivery_is_a_duplicate_even_if_a_local_setting_hid_the_handlers_change() {
+    let two = Two::new().await;
+    let test = &two.test;
+    for from in [From::Pool, From::Held, From::Plain] {
+        for kind in KINDS {
+            for change in two.hidden_changes() {
+                let message = format!("{from:?} {kind:?} {change} \u{e9}\u{1f980}");
+                let acts = [Act::Writes, Act::Runs(&change)];
+                for expected in [Outcome::Processed(7), kind.again()] {
+                    let (outcome, _) = from.deliver(test, kind, &message, &acts).await;
+                    assert_eq!(outcome.unwrap(), expected, "{message}");
+                }
+                assert_eq!(test.effects_of(&message).await, 1, "{message}");
+                two.assert_as_before(&message).await;
+            }
+        }
+    }
+}
+
+/// From its second message on, a worker no longer reads its session's settings.
+#[tokio::test]
+async fn p2_a_worker_undoes_a_change_that_a_local_setting_hid() {
+    let two = Two::new().await;
+    let mut worker = idem::Worker::new(&two.test.pool);
+    for kind in KINDS {
+        for change in two.hidden_changes() {
+            let message = format!("{kind:?} {change} \u{e9}\u{1f980}");
+            let acts = [Act::Writes, Act::Runs(&change)];
+            for expected in [Outcome::Processed(7), kind.again()] {
+                let outcome = kind.deliver(&mut worker, &message, &acts).await;
+                assert_eq!(outcome.unwrap(), expected, "{message}");
+            }
+        }
+    }
+    drop(worker);
+    two.assert_as_before("the worker's last message").await;
+}
+
+#[tokio::test]
+async fn p2_an_outer_transaction_undoes_a_change_that_a_local_setting_hid() {
+    let two = Two::new().await;
+    let test = &two.test;
+    for change in two.hidden_changes() {
+        let mut outer = idem::begin(&test.pool).await.unwrap();
+        let acts = [Act::Writes, Act::Runs(&change)];
+        let outcome = Kind::Plain.deliver(&mut outer, &change, &acts).await;
+        assert_eq!(outcome.unwrap(), Outcome::Processed(7), "{change}");
+        outer.commit().await.unwrap();
+        two.assert_as_before(&change).await;
     }
 }
 
