@@ -20,8 +20,9 @@ use crate::verdict::received::Received;
 ///
 /// ```no_run
 /// # extern crate idem_runtime as idem;
-/// // In your program, put this attribute on the function:
-/// // #[idempotent(key = "event_id", consumer = "billing")]
+/// # /* This crate does not depend on the attribute, so it is only shown.
+/// #[idempotent(key = "event_id", consumer = "billing")]
+/// # */
 /// # #[cfg(feature = "sqlite")]
 /// async fn add_credit(tx: &mut idem::Tx<'_, sqlx::Sqlite>, event_id: &str) -> Result<(), sqlx::Error> {
 ///     println!("{} is processing {}", tx.consumer(), tx.key());
