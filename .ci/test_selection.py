@@ -80,8 +80,14 @@ class Repository(unittest.TestCase):
             self.assertIsNotNone(choice.rotating)
             self.assertCountEqual(choice.slices() + choice.left, SLICES)
 
-    def test_every_slice_gets_its_turn_if_no_other_is_touched(self) -> None:
-        self.assertEqual([choice.slices() for choice in self.choices(set())], [[name] for name in SLICES])
+    def test_every_slice_within_the_budget_gets_its_turn_if_no_other_is_touched(self) -> None:
+        for name, choice in zip(SLICES, self.choices(set()), strict=True):
+            if SLICES[name]["minutes"] <= BUDGET:
+                self.assertEqual(choice.slices(), [name])
+
+    def test_a_touched_slice_that_exceeds_the_budget_is_left_for_the_release(self) -> None:
+        for choice in self.choices({".ci/features"}):
+            self.assertEqual(choice.left, ["features"])
 
     def test_an_unknown_base_is_an_error_that_says_what_to_do(self) -> None:
         for base in ["", "--all", "0" * 40]:
