@@ -11,7 +11,6 @@ mod ids;
 mod order;
 pub(crate) mod queue;
 mod ranges;
-mod reasons;
 mod row;
 mod search;
 mod sleepers;
@@ -20,13 +19,14 @@ mod subscription;
 mod ticks;
 mod wait;
 
+#[doc(hidden)]
+pub use crate::copies::{FirstCopy, held_up_by};
 pub use crate::inbox::entry::{Entry, Filter, Group, State};
 pub use crate::inbox::queue::Queue;
 #[doc(hidden)]
 pub use crate::inbox::{
-    order::{FirstCopy, Occupied},
+    order::Occupied,
     queue::listen,
-    reasons::held_up_by,
     row::{NewRow, Taken, lane},
     subscription::{Settled, Subscription},
     ticks::{Expression, Ticks},

@@ -27,6 +27,7 @@ mod background;
 pub mod backoff;
 pub mod coalescing;
 mod codes;
+mod copies;
 mod dead_letters;
 #[cfg(feature = "declarations")]
 pub mod declarations;
@@ -84,10 +85,12 @@ pub mod test_support;
 pub mod testing;
 mod verdict;
 
-// Define these modules as empty when their feature is off, because `idem-sqlx` re-exports their items unconditionally.
+// Define these modules even when their feature is off, because `idem-sqlx` re-exports their items unconditionally.
 #[cfg(not(feature = "outbox"))]
 #[doc(hidden)]
-pub mod inbox {}
+pub mod inbox {
+    pub use crate::copies::{FirstCopy, held_up_by};
+}
 #[cfg(not(feature = "outbox"))]
 #[doc(hidden)]
 pub mod outbox {}

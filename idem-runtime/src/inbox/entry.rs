@@ -9,12 +9,15 @@ use crate::backend::letters::span;
 use crate::backend::query::Row;
 use crate::backend::syntax::{Conditions, Syntax, one_of};
 use crate::backend::tables::INBOX_TABLE;
+use crate::copies::holder;
 use crate::error::Error;
 use crate::inbox::ranges;
-use crate::inbox::reasons::{MISSING_ROW, holder};
 use crate::inbox::statements::{MOST_IDS, numbers, read, run, run_by_index};
 use crate::message::tombstone::time_of;
 use crate::protocol::connection::ConnectionGuard;
+
+/// The stored state of a row whose handler failed because a query found no row. Operators see it as [`State::Failed`].
+pub(super) const MISSING_ROW: &str = "missing_row";
 
 /// What a row waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -2,21 +2,12 @@
 //! *copy* is a message that waits for one handler, and a *lane* is the queue of one key's copies for that handler.
 
 use crate::backend::Backend;
+use crate::copies::FirstCopy;
 use crate::error::Error;
-use crate::inbox::entry::State;
+use crate::inbox::entry::{MISSING_ROW, State};
 use crate::inbox::queue::Queue;
-use crate::inbox::reasons::MISSING_ROW;
 use crate::inbox::row::Taken;
 use crate::inbox::statements::{MOST_IDS, id_lists, on_first_row, read, run_by_index};
-
-/// The first row of a lane (the queue of one key for one handler).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct FirstCopy {
-    /// The row's id.
-    pub position: i64,
-    /// Whether its handler last failed because a query found no row.
-    pub is_row_missing: bool,
-}
 
 /// The result of `look_up`: which keys and which handlers have messages waiting in the inbox.
 #[derive(Debug)]

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use crate::backend::data;
 use crate::backend::syntax::Syntax;
-use crate::inbox::entry::State;
-use crate::inbox::reasons::MISSING_ROW;
+use crate::inbox::entry::{MISSING_ROW, State};
 
 /// Waits are capped at this length, so that the database's arithmetic cannot overflow.
 pub(super) const LONGEST: Duration = Duration::from_hours(24 * 365 * 100);

@@ -1,7 +1,15 @@
-//! Two reasons why an inbox row waits that have no `State` of their own, and how the table stores them.
+//! Describes the *copies* of messages that wait in the inbox for one handler.
+//!
+//! This is not part of the module `inbox`, because a consumer's loop uses it even if the inbox's feature is off.
 
-/// The stored state of a row whose handler failed because a query found no row. Operators see it as [`State::Failed`].
-pub(super) const MISSING_ROW: &str = "missing_row";
+/// The first row of a lane (the queue of one key for one handler).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FirstCopy {
+    /// The row's id.
+    pub position: i64,
+    /// Whether its handler last failed because a query found no row.
+    pub is_row_missing: bool,
+}
 
 /// The text before and after a handler's name in the column `error` of a row that waits for that handler.
 const HELD_UP_BY: (&str, &str) = ("waits for `", "`, which has an earlier message of its key");
@@ -15,7 +23,8 @@ pub fn held_up_by(handler: &str) -> String {
 }
 
 /// Returns the handler that a row waits for, if its `error` was written by [`held_up_by`].
-pub(super) fn holder(error: &str) -> Option<&str> {
+#[cfg(feature = "outbox")]
+pub(crate) fn holder(error: &str) -> Option<&str> {
     let (before, after) = HELD_UP_BY;
     error.strip_prefix(before)?.strip_suffix(after)
 }
