@@ -2,7 +2,10 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 // Import the runtime as `idem`, so that this crate uses the same paths as users do.
-#[allow(unused_extern_crates, reason = "only the publishers use it, and each is behind a feature")]
+#[allow(
+    unused_extern_crates,
+    reason = "only the publishers use it, and each is behind a feature"
+)]
 extern crate idem_runtime as idem;
 
 #[cfg(any(
