@@ -24,6 +24,8 @@ extern crate idem_runtime as idem;
 mod access;
 mod app;
 mod cache;
+#[cfg(debug_assertions)]
+mod compiled;
 mod console;
 mod error;
 mod guard;
@@ -40,6 +42,9 @@ mod view;
 mod visit;
 
 pub use access::Access;
+#[cfg(debug_assertions)]
+#[doc(hidden)]
+pub use compiled::compiled;
 pub use console::{Console, Server};
 pub use error::Error;
 pub use log::Change;

@@ -25,6 +25,7 @@ use crate::brokers::budget::Budget;
 use crate::consumer::control::{Control, Status};
 use crate::consumer::doctor::{Finding, RedeliveryInfo};
 use crate::consumer::run::Runner;
+use crate::consumer::stop::{StopSignal, with_signal};
 use crate::delivery::admission::{Gate, Limit};
 use crate::delivery::decide::LONG_WAIT;
 use crate::delivery::handler::{self, HandlerFn};
@@ -352,7 +353,7 @@ impl Consumer {
         {
             limit = limit.with_groups();
         }
-        self.serve(pool, stop, handler, limit).await
+        with_signal(stop.map(drop), |stop| self.serve(pool, stop, handler, limit).boxed()).await
     }
 
     /// Like [`run`](Self::run), for a handler with `each`. The closure gets up to `size` messages that are ready, and
@@ -386,14 +387,14 @@ impl Consumer {
         // Admit enough messages for every running batch, plus one batch that fills up meanwhile.
         let messages = Limit::new(size.saturating_mul(limit.size + 1));
         let handler = handler::batched(handler, size, limit, self.timeout);
-        self.serve(pool, stop, handler, messages).await
+        with_signal(stop.map(drop), |stop| self.serve(pool, stop, handler, messages).boxed()).await
     }
 
     /// Checks the settings and the database, and then consumes messages until `stop` completes.
     async fn serve<DB: Backend>(
         self,
         pool: &Pool<DB>,
-        stop: impl Future,
+        mut stop: StopSignal<()>,
         handler: HandlerFn<DB>,
         limit: Limit,
     ) -> Result<(), Error> {
@@ -407,20 +408,19 @@ impl Consumer {
         // Let the deliveries keep some of the pool's connections, and send every message to the one handler.
         let workers = Workers::new(pool, share(pool, None));
         let runner = self.runner(workers, always(handler), limit)?;
-        let mut stop = std::pin::pin!(stop);
 
         // Fail the start only if the table of dead letters is missing. Any other error is an outage, and the deliveries
         // will wait for it to end.
         let probed = tokio::select! {
             probed = probe(&runner) => probed,
-            _ = &mut stop => return Ok(()),
+            () = &mut stop => return Ok(()),
         };
         if let Err(error @ Error::Letters(idem::Error::Letter(LetterError::NoTables(_)))) = probed {
             return Err(error);
         }
 
         // `None` means that the stop brings no deadline other than the consumer's own grace period.
-        runner.run(std::pin::pin!(stop.map(|_| None))).await
+        runner.run(Box::pin(stop.map(|()| None))).await
     }
 
     /// Checks the settings, and builds the `Runner` that receives and delivers the messages.

@@ -17,6 +17,8 @@ mod coalesce;
 pub mod effects;
 mod ended;
 pub mod pools;
+#[cfg(debug_assertions)]
+mod precompile;
 mod probe;
 mod run;
 #[cfg(debug_assertions)]
@@ -31,6 +33,8 @@ pub use inventory::submit;
 
 pub use crate::__register as register;
 
+#[cfg(debug_assertions)]
+use futures_util::future::LocalBoxFuture;
 use sqlx::Pool;
 
 use crate::backend::Backend;
@@ -59,6 +63,8 @@ pub use crate::error::mark::{Judge, Listed};
 pub use crate::expansion::attempts::view;
 pub use crate::expansion::coalesce::lane;
 pub use crate::expansion::ended::{Ended, Failed, Retries, Unit, clone_for_run, reusable};
+#[cfg(debug_assertions)]
+pub use crate::expansion::precompile::Precompile;
 pub use crate::expansion::probe::{Opaque, opaque, probe};
 pub use crate::expansion::run::{DatabaseOf, Runs, TransactionParameter};
 pub use crate::expansion::viewer::viewer;
@@ -69,32 +75,40 @@ pub use crate::registry::{EffectFacts, Handler};
 pub use crate::verdict::received::Received;
 
 macro_rules! databases {
-    ($($feature:literal $database:ident $connection:ident $compiled:ident)*) => {$(
-        #[cfg(feature = $feature)]
-        #[diagnostic::do_not_recommend]
-        impl<'t> TransactionParameter<'t> for sqlx::$connection {
-            type Database = $database;
+    ($($feature:literal $database:ident $connection:ident)*) => {
+        $(
+            #[cfg(feature = $feature)]
+            #[diagnostic::do_not_recommend]
+            impl<'t> TransactionParameter<'t> for sqlx::$connection {
+                type Database = $database;
 
-            fn of<'a>(tx: &'a mut Tx<'t, $database>) -> &'a mut Self {
-                tx.transaction.connection()
+                fn of<'a>(tx: &'a mut Tx<'t, $database>) -> &'a mut Self {
+                    tx.transaction.connection()
+                }
             }
-        }
+        )*
 
-        /// Compiles a delivery in this crate. A debug build reuses a dependency's instances of generic functions, so a
-        /// crate with handlers need not compile the protocol each time it is built. Nothing calls this function.
-        #[cfg(all(debug_assertions, feature = $feature))]
-        pub fn $compiled(pool: &Pool<$database>) -> futures_util::future::BoxFuture<'_, ()> {
-            Box::pin(async move {
-                sequence::deliver(pool, &Delivery::of("", ""), |_| Box::pin(async { Ok(()) })).await.ok();
-            })
+        /// Makes the calling crate compile `P` for each database that is enabled. See [`Precompile`].
+        #[cfg(debug_assertions)]
+        pub fn precompile<P: Precompile>() {
+            $(
+                #[cfg(feature = $feature)]
+                std::hint::black_box(P::uses::<$database> as fn(&Pool<$database>) -> LocalBoxFuture<'_, ()>);
+            )*
         }
-    )*};
+    };
 }
 
 databases! {
-    "postgres" Postgres PgConnection compiled_for_postgres
-    "mysql" MySql MySqlConnection compiled_for_mysql
-    "sqlite" Sqlite SqliteConnection compiled_for_sqlite
+    "postgres" Postgres PgConnection
+    "mysql" MySql MySqlConnection
+    "sqlite" Sqlite SqliteConnection
+}
+
+/// Compiles a delivery and its effects in this crate. Nothing calls this function.
+#[cfg(debug_assertions)]
+pub fn compiled() {
+    precompile::<sequence::Deliveries>();
 }
 
 // The code that `#[idempotent]` generates names each database through these re-exports. If a database's feature is off,

@@ -78,6 +78,7 @@ const LAYERS: [(&str, &[&str]); 9] = [
         "brokers/ack_deadline",
         "brokers/custom brokers/kafka brokers/nats brokers/rabbitmq brokers/redis brokers/sqs inbox testing",
         "brokers/contract service",
+        "compiled",
     ]),
     ("idem-outbox", &[
         "headers reconnecting throttle",
@@ -107,6 +108,7 @@ const LAYERS: [(&str, &[&str]); 9] = [
         "pages",
         "routes",
         "console",
+        "compiled",
     ]),
     ("idem-cli", &[
         "failure",

@@ -3,7 +3,7 @@
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::panic::AssertUnwindSafe;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -103,7 +103,7 @@ impl Drop for SessionGuard<'_> {
 impl<DB: Backend> Runner<DB> {
     /// Consumes messages until `stop` completes. `stop` may yield a deadline for the running deliveries, which applies
     /// if it is earlier than the end of the consumer's own grace period.
-    pub(crate) async fn run(&self, stop: Pin<&mut impl Future<Output = Option<Instant>>>) -> Result<(), Error> {
+    pub(crate) async fn run(&self, stop: BoxFuture<'_, Option<Instant>>) -> Result<(), Error> {
         tokio::select! {
             biased;
             never = self.status().watch(self.stall_after) => match never {},
@@ -112,7 +112,7 @@ impl<DB: Backend> Runner<DB> {
     }
 
     /// Consumes until `stop` completes, and disconnects for the length of each pause.
-    async fn until(&self, mut stop: Pin<&mut impl Future<Output = Option<Instant>>>) -> Result<(), Error> {
+    async fn until(&self, mut stop: BoxFuture<'_, Option<Instant>>) -> Result<(), Error> {
         let mut paused = self.status().paused.subscribe();
         let mut has_connected = false;
         loop {

@@ -38,12 +38,12 @@ use crate::service::waiting::{WaitingLoop, attach};
 const BROKERS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The loops of a service that has not started yet.
-pub(super) struct Assembly<DB: Backend, S> {
-    context: Arc<Context<S>>,
+pub(super) struct Assembly<DB: Backend> {
+    context: Arc<Context>,
     workers: Workers<DB>,
     loops: Vec<CheckedLoop<DB>>,
     waiting: Vec<WaitingLoop<DB>>,
-    routes: Vec<Arc<Routes<DB, S>>>,
+    routes: Vec<Arc<Routes<DB>>>,
     peers: Vec<Arc<Peers>>,
     reporter: Reporter<DB>,
     program: Program,
@@ -53,13 +53,13 @@ pub(super) struct Assembly<DB: Backend, S> {
     schedules: Vec<super::schedule::Schedule<DB>>,
 }
 
-impl<DB: Backend, S: Send + Sync + 'static> Assembly<DB, S> {
+impl<DB: Backend> Assembly<DB> {
     /// Builds all parts of a service from its routers and settings, without starting any: the consumers' loops, the
     /// schedules, and the reporter that tells other replicas about this process.
     pub(super) fn new(
-        routers: Vec<Router<DB, S>>,
+        routers: Vec<Router<DB>>,
         settings: &Settings<DB>,
-        context: Arc<Context<S>>,
+        context: Arc<Context>,
     ) -> Result<Self, Error> {
         // Describe the handlers and routes, for startup to compare with those that the database has recorded.
         let mut program = declarations::program(&routers, settings)?;
@@ -167,24 +167,24 @@ impl<DB: Backend, S: Send + Sync + 'static> Assembly<DB, S> {
 }
 
 /// What [`build`] makes from a service's routers.
-struct ConsumerLoops<DB: Backend, S> {
+struct ConsumerLoops<DB: Backend> {
     /// The loop that reads each consumer's broker.
     loops: Vec<CheckedLoop<DB>>,
     /// For each consumer that has an inbox, the loop that delivers the messages that were stored there to wait for a
     /// retry.
     waiting: Vec<WaitingLoop<DB>>,
-    routes: Vec<Arc<Routes<DB, S>>>,
+    routes: Vec<Arc<Routes<DB>>>,
     reported: Vec<ReportedConsumer>,
 }
 
 /// Builds a loop for each consumer, and a second one for each that lets messages wait in the inbox. Also returns their
 /// routes, and what the process reports about them to its replicas. Fails if the settings conflict.
-fn build<DB: Backend, S: Send + Sync + 'static>(
-    consumers: Vec<Router<DB, S>>,
+fn build<DB: Backend>(
+    consumers: Vec<Router<DB>>,
     settings: &Settings<DB>,
     workers: &Workers<DB>,
-    context: &Arc<Context<S>>,
-) -> Result<ConsumerLoops<DB, S>, Error> {
+    context: &Arc<Context>,
+) -> Result<ConsumerLoops<DB>, Error> {
     // All consumers share one concurrency limit by default, with a permit for each connection that deliveries may use.
     // The second form shares those permits, but also admits deliveries that wait for a shared transaction.
     let default_limit = Limit::for_connections(share(&settings.pool, settings.reserve));
@@ -192,7 +192,7 @@ fn build<DB: Backend, S: Send + Sync + 'static>(
 
     let mut loops = Vec::new();
     let mut waiting = Vec::new();
-    let mut all: Vec<Arc<Routes<DB, S>>> = Vec::new();
+    let mut all: Vec<Arc<Routes<DB>>> = Vec::new();
     let mut reported = Vec::new();
     for Router {
         mut consumer, routes, ..

@@ -1,4 +1,4 @@
-//! Calls a handler with the service's state.
+//! Calls a handler within the service's hooks.
 
 use std::sync::Arc;
 
@@ -16,8 +16,7 @@ use crate::service::health::Monitor;
 use crate::service::hook::{self, Hook};
 
 /// What all handlers of a service are called with.
-pub(super) struct Context<S> {
-    pub(super) state: S,
+pub(super) struct Context {
     pub(super) monitor: Monitor,
     /// Whether anything sends the events that handlers publish.
     pub(super) has_relay: bool,
@@ -27,13 +26,13 @@ pub(super) struct Context<S> {
     pub(super) expects_duplicates: bool,
 }
 
-impl<S> Context<S> {
+impl Context {
     /// Calls one handler for a message, within the service's hooks. With a `batcher`, the message joins the handler's
     /// next batch.
     pub(super) async fn call<DB: Backend>(
         &self,
         name: &'static str,
-        call: &ErasedHandler<DB, S>,
+        call: &ErasedHandler<DB>,
         batcher: Option<&Arc<Batcher<DB>>>,
         reader: &Reader,
         message: &Message<DB>,
@@ -62,7 +61,7 @@ impl<S> Context<S> {
                 });
                 Box::pin(Arc::clone(batcher).deliver(member))
             }
-            None => call(message.worker(), (&content, &[]), &self.state)
+            None => call(message.worker(), (&content, &[]), &())
                 .unwrap_or_else(|(_, error)| Box::pin(std::future::ready(Err(HandlerError::new(error))))),
         };
         let result = hook::run(&self.hooks, name, content, message, delivery).await;

@@ -182,7 +182,7 @@ impl AsError<()> for HandlerError {
 }
 
 /// A handler without the types of its parameters.
-pub(super) type ErasedHandler<DB, S> =
+pub(super) type ErasedHandler<DB, S = ()> =
     Arc<dyn Fn(On<Workers<DB>>, Messages<'_>, &S) -> Result<Delivering, ExtractorError> + Send + Sync>;
 
 pub(super) type Delivering = BoxFuture<'static, Result<HandlerRun, HandlerError>>;

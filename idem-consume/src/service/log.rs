@@ -36,7 +36,7 @@ pub(super) fn started(monitor: &Monitor, version: &str, address: Option<SocketAd
 }
 
 /// A consumer's routes, as in `shop: orders.paid -> bill, orders.* -> count`.
-pub(super) fn routes<DB: Backend, S>(routes: &Routes<DB, S>) -> String {
+pub(super) fn routes<DB: Backend>(routes: &Routes<DB>) -> String {
     let entries = routes.entries.iter().flat_map(|entry| {
         let patterns = entry.patterns.iter();
         patterns.map(|pattern| format!("{} -> {}", pattern.text, entry.declared.name))

@@ -38,7 +38,7 @@ impl<DB: Backend> Loop for CheckedLoop<DB> {
     fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), LoopError>> {
         Box::pin(async move {
             stop.token.run_until_cancelled(self.check()).await.transpose()?;
-            Ok(self.runner.run(pin!(stop.requested())).await?)
+            Ok(self.runner.run(Box::pin(stop.requested())).await?)
         })
     }
 }
@@ -98,11 +98,11 @@ pub(super) struct Replays<DB: Backend> {
 impl<DB: Backend> Replays<DB> {
     /// Builds the replayer, which sends the dead letters that are marked for replay through these routes again. `peers`
     /// has each router's replicas, in the same order.
-    pub(super) fn new<S: Send + Sync + 'static>(
+    pub(super) fn new(
         settings: &Settings<DB>,
-        routes: Vec<Arc<Routes<DB, S>>>,
+        routes: Vec<Arc<Routes<DB>>>,
         peers: Vec<Arc<Peers>>,
-        context: Arc<Context<S>>,
+        context: Arc<Context>,
         watchdog: Watchdog,
     ) -> Self {
         let consumers: BTreeSet<&str> = routes.iter().flat_map(|routes| routes.consumers()).collect();
@@ -158,13 +158,13 @@ impl<DB: Backend> Replays<DB> {
 
 /// Postpones the replay of a dead letter whose handler is paused, or that only another version of the program can
 /// replay. The dead letter stays marked for replay.
-struct ReplayHolds<DB: Backend, S> {
-    consumers: Vec<RoutesAndPeers<DB, S>>,
+struct ReplayHolds<DB: Backend> {
+    consumers: Vec<RoutesAndPeers<DB>>,
 }
 
-type RoutesAndPeers<DB, S> = (Arc<Routes<DB, S>>, Arc<Peers>);
+type RoutesAndPeers<DB> = (Arc<Routes<DB>>, Arc<Peers>);
 
-impl<DB: Backend, S> Holds<DB> for ReplayHolds<DB, S> {
+impl<DB: Backend> Holds<DB> for ReplayHolds<DB> {
     fn holds_all(&self, consumer: &str) -> bool {
         let mut owners = self
             .consumers
@@ -253,10 +253,10 @@ fn effects_finding(counts: &[(idem::effects::Status, u64)]) -> Option<String> {
     ))
 }
 
-async fn replay<DB: Backend, S: Send + Sync + 'static>(
+async fn replay<DB: Backend>(
     letter: &Replaying<DB>,
-    routes: &[Arc<Routes<DB, S>>],
-    context: &Context<S>,
+    routes: &[Arc<Routes<DB>>],
+    context: &Context,
     watchdog: &Watchdog,
 ) -> Result<(), HandlerError> {
     let routes =

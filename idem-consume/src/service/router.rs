@@ -1,6 +1,7 @@
 //! The builder of a consumer's routes.
 
 use std::fmt;
+use std::sync::Arc;
 
 use idem::Backend;
 
@@ -13,7 +14,7 @@ use crate::service::content::RouteBy;
 use crate::service::envelope::Envelope;
 use crate::service::envelope::json::seconds;
 use crate::service::extract::Scope;
-use crate::service::handler::{Handler, Parameters, declared, erase, takes_batches};
+use crate::service::handler::{ErasedHandler, Handler, Messages, Parameters, declared, erase, takes_batches};
 use crate::service::routes::{RouteEntry, Routes};
 
 /// A [`Consumer`] with the handlers for each type of message. [`Consumer::on`] makes one, and
@@ -296,6 +297,16 @@ impl<DB: Backend, S> Router<DB, S> {
         }
         self.routes.check()
     }
+
+    fn map_handlers<T>(self, wrap: impl Fn(ErasedHandler<DB, S>) -> ErasedHandler<DB, T>) -> Router<DB, T> {
+        Router {
+            consumer: self.consumer,
+            routes: self.routes.map_handlers(wrap),
+            fault: self.fault,
+            is_own: self.is_own,
+            takes_inbox: self.takes_inbox,
+        }
+    }
 }
 
 impl<DB: Backend, S> fmt::Debug for Router<DB, S> {
@@ -312,15 +323,19 @@ impl<DB: Backend, S> fmt::Debug for Router<DB, S> {
     }
 }
 
+impl<DB: Backend, S: Send + Sync + 'static> Router<DB, S> {
+    /// Gives the handlers their state, so that the router needs none any more.
+    pub(super) fn with_state(self, state: &Arc<S>) -> Router<DB> {
+        self.map_handlers(|call| {
+            let state = Arc::clone(state);
+            Arc::new(move |source, messages: Messages<'_>, (): &()| call(source, messages, &state))
+        })
+    }
+}
+
 impl<DB: Backend> Router<DB> {
     /// Converts a router that was added before `Service::state` was called. Its handlers ignore the new state.
     pub(super) fn with_any_state<S>(self) -> Router<DB, S> {
-        Router {
-            consumer: self.consumer,
-            routes: self.routes.with_any_state(),
-            fault: self.fault,
-            is_own: self.is_own,
-            takes_inbox: self.takes_inbox,
-        }
+        self.map_handlers(|call| Arc::new(move |source, messages: Messages<'_>, _: &S| call(source, messages, &())))
     }
 }

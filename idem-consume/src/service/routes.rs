@@ -34,8 +34,8 @@ pub(super) const UNROUTED: &str = "no route leads this letter to its handler; ad
 const FORGOTTEN: &str = "the message has waited for its handler for longer than that handler's claims are kept, so it may \
     be a duplicate that would take effect twice; replay it if it is none, or drop it";
 
-/// The routes of one consumer.
-pub(super) struct Routes<DB: Backend, S> {
+/// The routes of one consumer. `S` is the state that its handlers still need: in a running service, they have theirs.
+pub(super) struct Routes<DB: Backend, S = ()> {
     pub(super) name: String,
     pub(super) reader: Reader,
     pub(super) policy: Policy,
@@ -48,7 +48,7 @@ pub(super) struct Routes<DB: Backend, S> {
 }
 
 /// One handler, with all the patterns that lead to it.
-pub(super) struct RouteEntry<DB: Backend, S> {
+pub(super) struct RouteEntry<DB: Backend, S = ()> {
     pub(super) patterns: Vec<Pattern>,
     pub(super) declared: &'static Declared,
     pub(super) takes_batches: bool,
@@ -91,6 +91,28 @@ impl<DB: Backend, S> Routes<DB, S> {
             by: RouteBy::default(),
             envelope: None,
             allows_shared_consumers: false,
+        }
+    }
+
+    /// The same routes, with handlers that take another type of state.
+    pub(super) fn map_handlers<T>(self, wrap: impl Fn(ErasedHandler<DB, S>) -> ErasedHandler<DB, T>) -> Routes<DB, T> {
+        let entries = self.entries.into_iter().map(|entry| RouteEntry {
+            patterns: entry.patterns,
+            declared: entry.declared,
+            takes_batches: entry.takes_batches,
+            is_lagging: entry.is_lagging,
+            call: wrap(entry.call),
+        });
+        Routes {
+            name: self.name,
+            reader: self.reader,
+            policy: self.policy,
+            timeout: self.timeout,
+            entries: entries.collect(),
+            ignored: self.ignored,
+            by: self.by,
+            envelope: self.envelope,
+            allows_shared_consumers: self.allows_shared_consumers,
         }
     }
 
@@ -215,23 +237,23 @@ impl<DB: Backend, S> Routes<DB, S> {
     }
 }
 
-impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
+impl<DB: Backend> Routes<DB> {
     /// Converts the routes to the function with which a running consumer finds a message's handlers. A batch handler
     /// (one with `each`) runs at most `transactions` batches at once.
     pub(super) fn for_loop(
         self: &Arc<Self>,
-        context: &Arc<Context<S>>,
+        context: &Arc<Context>,
         workers: &Workers<DB>,
         transactions: usize,
     ) -> Route<DB> {
         // Builds the queue that collects a batch handler's messages, with the function that delivers one batch.
-        let batcher = |entry: &RouteEntry<DB, S>| {
+        let batcher = |entry: &RouteEntry<DB>| {
             let context = Arc::clone(context);
             let call = Arc::clone(&entry.call);
             let source = workers.clone();
             let name = entry.declared.name;
             let deliver = move |received: &Received, messages: Messages<'_>| {
-                let delivering = call(received.on(source.clone()), messages, &context.state)?;
+                let delivering = call(received.on(source.clone()), messages, &())?;
                 let context = Arc::clone(&context);
                 Ok(delivering.inspect(move |result| context.inspect(name, result)).boxed())
             };
@@ -241,7 +263,7 @@ impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
 
         // Builds what the consumer calls for one handler: a function that runs it within the service's hooks, warns if
         // it skips most messages as duplicates, and turns its result into a verdict.
-        let target = |entry: &RouteEntry<DB, S>| {
+        let target = |entry: &RouteEntry<DB>| {
             let call = Arc::clone(&entry.call);
             let batcher = if entry.takes_batches {
                 Some(batcher(entry))
@@ -290,7 +312,7 @@ impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
 
     /// Describes the routes to the other replicas.
     pub(super) fn peers(self: &Arc<Self>, service: &str, consumer: &Consumer) -> Peers {
-        let handler = |entry: &RouteEntry<DB, S>| {
+        let handler = |entry: &RouteEntry<DB>| {
             let mut handler = replicas::Handler::default();
             entry.declared.consumer.clone_into(&mut handler.consumer);
             handler.function = format!("{}::{}", entry.declared.module, entry.declared.name);
@@ -314,7 +336,7 @@ impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
 
     /// Replays a dead letter. One that names a handler goes to that handler alone, and any other goes to all handlers
     /// of its type. Calls every such handler even if one fails, and returns the first error.
-    pub(super) async fn replay(&self, letter: &Replaying<DB>, context: &Context<S>) -> Result<(), HandlerError> {
+    pub(super) async fn replay(&self, letter: &Replaying<DB>, context: &Context) -> Result<(), HandlerError> {
         let permanent = |reason: String| HandlerError::new(Marked::permanent(reason));
         let opening = self.reader.open(letter.payload(), letter.headers());
         let read_id = || self.reader.id(letter.payload(), letter.headers(), &opening);
@@ -377,32 +399,6 @@ impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
             result = result.and(called.await.map(drop));
         }
         result
-    }
-}
-
-impl<DB: Backend> Routes<DB, ()> {
-    pub(super) fn with_any_state<S>(self) -> Routes<DB, S> {
-        let entries = self.entries.into_iter().map(|entry| {
-            let call = entry.call;
-            RouteEntry {
-                patterns: entry.patterns,
-                declared: entry.declared,
-                takes_batches: entry.takes_batches,
-                is_lagging: entry.is_lagging,
-                call: Arc::new(move |source, messages: Messages<'_>, _: &S| call(source, messages, &())),
-            }
-        });
-        Routes {
-            name: self.name,
-            reader: self.reader,
-            policy: self.policy,
-            timeout: self.timeout,
-            entries: entries.collect(),
-            ignored: self.ignored,
-            by: self.by,
-            envelope: self.envelope,
-            allows_shared_consumers: self.allows_shared_consumers,
-        }
     }
 }
 

@@ -1,13 +1,14 @@
 //! Runs a service: starts it, and waits for a reason to stop.
 
-use std::pin::pin;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use idem::Backend;
 use idem::doctor::one_line;
 use idem::duration::write;
 
+use crate::consumer::stop::{StopSignal, with_signal};
 use crate::error::{Error, describe};
 use crate::log::announce;
 use crate::service::assembly::Assembly;
@@ -51,7 +52,7 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
     /// and is unhealthy meanwhile. A handler's error never ends the service.
     pub async fn run(self) -> Result<(), Error> {
         let signal = signal().map_err(|error| Error::Settings(format!("cannot listen for signals: {error}")))?;
-        self.run_and_report(signal).await
+        self.run_with_stop(signal).await
     }
 
     /// Creates idem's tables, checks the settings and the handlers, and then runs until `stop` completes. Within the
@@ -63,22 +64,40 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
     /// If the configuration cannot work, with the remedy; or if the pool is closed. An unavailable server is not an error:
     /// the service waits for it, and its health says so.
     pub async fn run_until(self, stop: impl Future) -> Result<(), Error> {
-        self.run_and_report(stop.map(|_| StopCause::Requested)).await
+        self.run_with_stop(stop.map(|_| StopCause::Requested)).await
     }
 
-    async fn run_and_report(self, stop: impl Future<Output = StopCause>) -> Result<(), Error> {
-        let monitor = self.monitor();
-        let ended = async { self.connect_own_inbox()?.run_with_admin(stop).await };
-        ended.await.inspect_err(|error| {
-            let service = monitor.health().name;
-            let error = one_line(&describe(error));
-            announce!(ERROR, "the service cannot run", service, error);
+    /// Hands the service to the code that depends on neither the state's type nor that of `stop`. That code is compiled
+    /// with this crate, and not with each program.
+    async fn run_with_stop(self, stop: impl Future<Output = StopCause>) -> Result<(), Error> {
+        // Keep the state until the service has stopped, even if no handler does.
+        let state = Arc::new(self.state);
+        let routers = self.routers.into_iter().map(|router| router.with_state(&state));
+        let service = Service {
+            state: (),
+            routers: routers.collect(),
+            settings: self.settings,
+        };
+        with_signal(stop, |stop| service.run_and_report(stop)).await
+    }
+}
+
+impl<DB: Backend> Service<DB> {
+    fn run_and_report(self, stop: StopSignal<StopCause>) -> BoxFuture<'static, Result<(), Error>> {
+        Box::pin(async move {
+            let monitor = self.monitor();
+            let ended = async { self.connect_own_inbox()?.run_with_admin(stop).await };
+            ended.await.inspect_err(|error| {
+                let service = monitor.health().name;
+                let error = one_line(&describe(error));
+                announce!(ERROR, "the service cannot run", service, error);
+            })
         })
     }
 
     /// Runs the service until `stop` completes, with its admin server and console if it has them. Those start first, so
     /// that they answer while the service is still starting.
-    async fn run_with_admin(self, stop: impl Future<Output = StopCause>) -> Result<(), Error> {
+    async fn run_with_admin(self, stop: StopSignal<StopCause>) -> Result<(), Error> {
         let monitor = self.monitor();
         #[cfg(feature = "admin")]
         let admin = self.settings.admin.as_ref();
@@ -106,14 +125,12 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
 
     /// Takes the service through its life: checks the database and the brokers, starts the loops, waits for `stop` or a
     /// fatal error, and shuts down within the grace period.
-    async fn start_and_run(self, stop: impl Future<Output = StopCause>) -> Result<(), Error> {
+    async fn start_and_run(self, mut stop: StopSignal<StopCause>) -> Result<(), Error> {
         let mut settings = self.settings;
-        let mut stop = pin!(stop);
 
         // Set the namespace and the tenant, which go into the keys of effects and the ids of events.
         name_the_store(&settings)?;
         let context = Arc::new(Context {
-            state: self.state,
             monitor: settings.monitor.clone(),
             has_relay: !matches!(settings.events, Events::Nobody),
             hooks: std::mem::take(&mut settings.hooks),
@@ -160,7 +177,7 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
         // Run until the stop, or until the service cannot go on: its pool was closed, or a loop has found settings that
         // cannot work. Meanwhile, log each change of health.
         let ended = tokio::select! {
-            cause = &mut stop => Ok(cause),
+            cause = stop => Ok(cause),
             () = settings.pool.close_event() => Err(Error::Settings(POOL_CLOSED.to_owned())),
             error = running.refusal() => Err(error),
             never = log::health(&settings.monitor) => match never {},

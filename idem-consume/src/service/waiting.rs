@@ -1,7 +1,6 @@
 //! Lets a consumer's messages wait for their retries in the inbox table, and runs a second receive loop that delivers
 //! them from there.
 
-use std::pin::pin;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
@@ -106,6 +105,6 @@ impl<DB: Backend> Loop for WaitingLoop<DB> {
     }
 
     fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), LoopError>> {
-        Box::pin(async move { Ok(self.0.run(pin!(stop.requested())).await?) })
+        Box::pin(async move { Ok(self.0.run(Box::pin(stop.requested())).await?) })
     }
 }

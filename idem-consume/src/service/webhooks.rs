@@ -107,7 +107,7 @@ pub(super) struct Watcher<DB: Backend> {
 
 impl<DB: Backend> Watcher<DB> {
     /// Creates the loop that watches the pool's webhook routes. Returns `None` if there are none.
-    pub(super) fn new<S>(settings: &Settings<DB>, all_routes: &[Arc<Routes<DB, S>>]) -> Option<Self> {
+    pub(super) fn new(settings: &Settings<DB>, all_routes: &[Arc<Routes<DB>>]) -> Option<Self> {
         if Traffic::all(&settings.pool).is_empty() {
             return None;
         }

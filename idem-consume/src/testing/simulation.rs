@@ -12,7 +12,6 @@ mod service;
 mod world;
 
 use std::path::Path;
-use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -232,7 +231,7 @@ async fn simulate(world: &World, statuses: &[Arc<Status>], safeguards: Safeguard
         loop {
             let runners = process(world, statuses, &pool, safeguards);
             let running = try_join_all(runners.iter().map(async |runner| {
-                let stop = pin!(world.next(Fault::Restart).map(|()| None));
+                let stop = Box::pin(world.next(Fault::Restart).map(|()| None));
                 runner.run(stop).await
             }));
 

@@ -4,7 +4,7 @@
 //! `idem-macros` compares the two. The attribute cannot call this function instead, because rustc cannot prove that a
 //! body which is passed as a closure is `Send`, and would report the body's errors far from where they are.
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, LocalBoxFuture};
 use sqlx::Pool;
 
 use crate::backend::Backend;
@@ -14,11 +14,31 @@ use crate::delivery::tx::Tx;
 use crate::error::Error;
 use crate::error::transient::{BodyError, is_conflict};
 use crate::expansion::ended::Retries;
+use crate::expansion::precompile::Precompile;
 use crate::expansion::run::Runs;
 use crate::protocol::request::Request;
 
+/// What each crate with handlers would otherwise compile.
+pub(super) struct Deliveries;
+
+impl Precompile for Deliveries {
+    fn uses<DB: Backend>(pool: &Pool<DB>) -> LocalBoxFuture<'_, ()> {
+        Box::pin(async move {
+            let delivery = Delivery::of("", "");
+            #[cfg(feature = "effects")]
+            {
+                use crate::effects::{Effect, Failed, Provider};
+
+                let effect = Effect::new("", Provider::once(), &(), async |_| Ok::<(), Failed>(()));
+                delivery.effect(pool, effect).await.ok();
+            }
+            deliver(pool, &delivery, |_| Box::pin(async { Ok(()) })).await.ok();
+        })
+    }
+}
+
 /// One delivery. A handler's effects come before it, each through `Runs::effect`.
-pub(super) async fn deliver<DB: Backend>(
+async fn deliver<DB: Backend>(
     pool: &Pool<DB>,
     delivery: &Delivery<'_>,
     body: for<'t> fn(&'t mut DB::Connection) -> BoxFuture<'t, Result<(), Error>>,

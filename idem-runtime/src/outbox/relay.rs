@@ -2,6 +2,7 @@
 //!
 //! | Module | What it does |
 //! |---|---|
+//! | `task` | Runs the loop, with the notifications and checks beside it. |
 //! | `run` | The relay's loop. |
 //! | `ranges` | Leases a share of the keys for this relay. |
 //! | `read` | Reads events, with cursors that advance as far as the `watermark` allows. |
@@ -13,6 +14,7 @@
 //! | `record` | Deletes confirmed events, and writes a *block* (a row of `idem_outbox_blocks`) for each that waits. |
 //! | `progress` | Derives the relay's health. |
 
+mod any_publisher;
 mod calls;
 mod fetch;
 mod lanes;
@@ -25,27 +27,19 @@ mod run;
 mod send;
 mod settings;
 mod share;
+mod task;
 mod watermark;
 
 use std::error::Error as StdError;
 use std::fmt;
-use std::future::pending;
-use std::pin::pin;
 use std::time::Duration;
 
-use crate::backoff::Backoff;
-use crate::sqlx_internals::{sleep, timeout};
-use event_listener::Event as Wakeup;
-use futures_util::future::{Either, FutureExt as _, join, select};
-
 use crate::backend::Backend;
+use crate::backoff::Backoff;
 use crate::error::Error;
 use crate::health::Monitor;
 use crate::outbox::publisher::Publisher;
-use crate::outbox::reach;
-use crate::outbox::relay::run::Run;
 use crate::outbox::relay::settings::{Settings, WINDOW};
-use crate::outbox::session::{DEADLINE, Session};
 use crate::outbox::table::Outbox;
 
 pub use crate::outbox::relay::settings::DEFAULT_MAX_AGE;
@@ -168,48 +162,7 @@ impl<DB: Backend, P: Publisher> Relay<DB, P> {
     ///
     /// [`Error::Database`] once the pool is closed.
     pub async fn run(&self, stop: impl Future<Output = ()> + Send) -> Result<(), Error> {
-        let pool = &self.outbox.pool;
-        let notified = Wakeup::new();
-
-        // If the database has notifications, exchange them with other processes, so that their events wake this relay
-        // at once, and the other way round.
-        let notifications = async {
-            if self.settings.notifications
-                && let Some(listen) = DB::NOTIFICATIONS.map(|notifications| notifications.listen)
-            {
-                join(self.outbox.notify_others(), listen(pool, &notified, DEADLINE))
-                    .await
-                    .0
-            } else {
-                pending().await
-            }
-        };
-
-        let session = Session::new(pool, self.settings.database_timeout);
-        let stop = stop.shared();
-        let run = Run::new(&session, &self.publisher, &self.settings).until(stop.clone(), &notified, &self.monitor);
-        let grace = async {
-            stop.await;
-            sleep(self.settings.grace).await;
-        };
-
-        // Keep checking for events that no relay can read, such as those in another tenant's schema.
-        let unseen = reach::watch(
-            pool,
-            &self.monitor,
-            self.settings.stall_after,
-            self.settings.database_timeout,
-            |error| self.settings.report(error),
-        );
-        let grace = pin!(grace);
-        let beside = Box::pin(join(notifications, unseen));
-
-        // Run the relay until its loop ends, or until the shutdown's grace period is over. The background tasks in
-        // `beside` never end, so `Either::Right` always means the latter.
-        match select(Box::pin(self.monitor.watch(Box::pin(run))), select(grace, beside)).await {
-            Either::Left((result, _)) => result,
-            Either::Right(_) => Ok(()),
-        }
+        task::run(&self.outbox, &self.settings, &self.monitor, &self.publisher, Box::pin(stop)).await
     }
 
     /// A handle to the health of [`run`](Self::run). The relay is stalled if an event that is in turn has not left the
@@ -240,15 +193,7 @@ impl<DB: Backend, P: Publisher> Relay<DB, P> {
     /// The first [`Error::Database`], which includes a missed [deadline](Self::database_timeout). [`Error::Unfit`],
     /// after it has sent what it sees, for the same reasons as [`Outbox::status`].
     pub async fn flush(&self) -> Result<u64, Error> {
-        let pool = &self.outbox.pool;
-        let deadline = self.settings.database_timeout;
-        let session = Session::new(pool, deadline);
-        let sent = Box::pin(Run::new(&session, &self.publisher, &self.settings).flush()).await?;
-        drop(session);
-        match timeout(deadline, reach::check_own(pool)).await {
-            Ok(Err(unfit @ Error::Unfit { .. })) => Err(unfit),
-            _ => Ok(sent),
-        }
+        task::flush(&self.outbox, &self.settings, &self.publisher).await
     }
 
     /// How often the broker may refuse an event before it becomes a dead letter; at least once. Default: 10.

@@ -12,7 +12,7 @@ use std::time::Instant;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 
-use crate::outbox::publisher::Publisher;
+use crate::outbox::relay::any_publisher::AnyPublisher;
 use crate::outbox::relay::calls::Calls;
 use crate::outbox::relay::outages::Outages;
 use crate::outbox::relay::send::{Fate, QueuedEvent, Sender};
@@ -70,7 +70,7 @@ struct OutageQueue {
 }
 
 impl<'r> Lanes<'r> {
-    pub(super) fn new(publisher: &'r impl Publisher, settings: &'r Settings) -> Self {
+    pub(super) fn new(publisher: &'r dyn AnyPublisher, settings: &'r Settings) -> Self {
         let calls = Calls::default();
         let outages = Arc::default();
         let sender = Arc::new(Sender {

@@ -14,7 +14,7 @@ use crate::background::schedule::Schedule;
 use crate::error::Error;
 use crate::event::wakeup;
 use crate::health::Monitor;
-use crate::outbox::publisher::Publisher;
+use crate::outbox::relay::any_publisher::AnyPublisher;
 use crate::outbox::relay::lanes::Lanes;
 use crate::outbox::relay::progress::Progress;
 use crate::outbox::relay::ranges::Ranges;
@@ -61,7 +61,7 @@ pub(super) struct Run<'r, DB: Backend> {
 }
 
 impl<'r, DB: Backend> Run<'r, DB> {
-    pub(super) fn new(session: &'r Session<'r, DB>, publisher: &'r impl Publisher, settings: &'r Settings) -> Self {
+    pub(super) fn new(session: &'r Session<'r, DB>, publisher: &'r dyn AnyPublisher, settings: &'r Settings) -> Self {
         Self {
             session,
             settings,

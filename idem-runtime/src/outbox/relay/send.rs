@@ -11,7 +11,8 @@ use futures_util::FutureExt as _;
 
 use crate::duration;
 use crate::outbox::outgoing::Outgoing;
-use crate::outbox::publisher::{PublishError, Publisher};
+use crate::outbox::publisher::PublishError;
+use crate::outbox::relay::any_publisher::AnyPublisher;
 use crate::outbox::relay::calls::Calls;
 use crate::outbox::relay::outages::Outages;
 use crate::outbox::relay::settings::{STAY, Settings, WINDOW};
@@ -96,14 +97,14 @@ enum SendError {
 }
 
 /// What all calls of one relay share.
-pub(super) struct Sender<'r, P> {
-    pub(super) publisher: &'r P,
+pub(super) struct Sender<'r> {
+    pub(super) publisher: &'r dyn AnyPublisher,
     pub(super) settings: &'r Settings,
     pub(super) calls: Calls,
     pub(super) outages: Arc<Outages>,
 }
 
-impl<P: Publisher> Sender<'_, P> {
+impl Sender<'_> {
     /// Sends the event, and returns it with the outcome. While the broker is unavailable, it retries for a few seconds.
     pub(super) async fn send(self: Arc<Self>, mut queued: QueuedEvent) -> (QueuedEvent, Fate) {
         let started = Instant::now();
