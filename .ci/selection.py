@@ -2,16 +2,9 @@
 
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
-from fractions import Fraction
-from functools import cache
 
 # The declared minutes of all slices in one run.
-BUDGET = 8
-# The part of the budget that is kept for the rotation. Only the most specific slice may use it up.
-FOR_ROTATION = 2
-
-# `.ci/slices.py --start` rewrites these for every change.
-BOOKKEEPING = {".ci/base", ".ci/next-slice"}
+BUDGET = 14
 
 
 @dataclass(frozen=True)
@@ -28,9 +21,9 @@ class Choice:
     """The tiers and the slices of one run, by name."""
 
     tiers: list[str]
-    # The slices that run because they guard a changed file, the most specific first.
+    # The slices that run because they guard a changed file.
     touched: list[str]
-    # The slice that runs because it is its turn.
+    # The slice that runs in the minutes that those leave.
     rotating: str | None
     # The slices that guard a changed file, but do not fit into the budget.
     left: list[str]
@@ -44,9 +37,8 @@ def matches(path: str, file: str) -> bool:
     return fnmatchcase(file, f"{path}*" if path.endswith("/") else path)
 
 
-@cache
-def guarded(entry: Slice, files: frozenset[str]) -> set[str]:
-    return {file for file in files if any(matches(path, file) for path in entry.paths)}
+def guards(entry: Slice, files: frozenset[str]) -> bool:
+    return any(matches(path, file) for path in entry.paths for file in files)
 
 
 def stale_paths(slices: list[Slice], files: frozenset[str]) -> list[str]:
@@ -59,51 +51,30 @@ def stale_paths(slices: list[Slice], files: frozenset[str]) -> list[str]:
     return errors
 
 
-def by_specificity(slices: list[Slice], files: frozenset[str], changed: frozenset[str]) -> list[Slice]:
-    """The slices that guard a changed file. The larger the share of its files that have changed, the earlier one comes."""
-    touched = [entry for entry in slices if guarded(entry, changed)]
-
-    def share(entry: Slice) -> Fraction:
-        # A file that was deleted is no longer among the repository's.
-        return Fraction(len(guarded(entry, changed)), len(guarded(entry, files) | guarded(entry, changed)))
-
-    return sorted(touched, key=share, reverse=True)
-
-
 def is_only_documentation(changed: frozenset[str]) -> bool:
-    changed = changed - BOOKKEEPING
     return bool(changed) and all(file.startswith("guide/") or file.endswith(".md") for file in changed)
 
 
-def choose(slices: list[Slice], files: frozenset[str], changed: frozenset[str], due: str) -> Choice:
-    """Fills the budget. `files` are all of the repository's, and `due` names the slice whose turn it is."""
-    touched = by_specificity(slices, files, changed)
-    chosen: list[Slice] = []
-
-    def fits(entry: Slice, limit: int) -> bool:
-        return entry not in chosen and sum(other.minutes for other in chosen) + entry.minutes <= limit
-
-    for entry in touched:
-        if fits(entry, BUDGET if entry == touched[0] else BUDGET - FOR_ROTATION):
-            chosen.append(entry)
+def choose(slices: list[Slice], changed: frozenset[str], turn: int) -> Choice:
+    """Fills the budget. `slices` are in the order of their rank, and `turn` says at which of them the rotation starts."""
+    touched: list[Slice] = []
+    left: list[Slice] = []
+    minutes_left = BUDGET
+    for entry in slices:
+        if not guards(entry, changed):
+            continue
+        if entry.minutes <= minutes_left:
+            touched.append(entry)
+            minutes_left -= entry.minutes
+        else:
+            left.append(entry)
 
     # Documentation cannot break the brokers' contracts, nor a slice that does not guard it.
     tiers, rotating = ["ci"], None
     if not is_only_documentation(changed):
         tiers.append("contracts")
-        turn = [entry.name for entry in slices].index(due)
-        rotating = next((entry for entry in slices[turn:] + slices[:turn] if fits(entry, BUDGET)), None)
-        if rotating:
-            chosen.append(rotating)
+        start = turn % len(slices)
+        others = (entry for entry in slices[start:] + slices[:start] if entry not in touched)
+        rotating = next((entry.name for entry in others if entry.minutes <= minutes_left), None)
 
-    # The rotation may have left some minutes.
-    for entry in touched:
-        if fits(entry, BUDGET):
-            chosen.append(entry)
-
-    return Choice(
-        tiers=tiers,
-        touched=[entry.name for entry in touched if entry in chosen and entry != rotating],
-        rotating=rotating.name if rotating else None,
-        left=[entry.name for entry in touched if entry not in chosen],
-    )
+    return Choice(tiers, [entry.name for entry in touched], rotating, [entry.name for entry in left])

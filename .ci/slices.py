@@ -1,13 +1,14 @@
 #!/usr/bin/env -S python3 -B
 """Runs slices of `tests/tiers.toml`: the checks that are too slow for every change.
 
-Without arguments, it runs the slices that `selection.py` chooses for the files that differ from the commit in `.ci/base`,
-and for the turn in `.ci/next-slice`. Both files are committed, so a commit always gets the same slices.
+Without arguments, it runs the slices that `selection.py` chooses for the files that differ from the base. The base is
+the commit in `IDEM_CI_BASE`, or the commit at which this branch left `origin/main`. On `main` itself it is the newest
+release. The base also decides the rotation, so a change always gets the same slices.
 """
 
 import argparse
+import json
 import os
-import re
 import subprocess
 import sys
 import time
@@ -19,8 +20,7 @@ from typing import Any
 from selection import BUDGET, Choice, Slice, choose, stale_paths
 
 ROOT = Path(__file__).resolve().parent.parent
-BASE = ROOT / ".ci/base"
-NEXT = ROOT / ".ci/next-slice"
+RELEASES = ROOT / "tests/compat/api/releases"
 TIERS: dict[str, Any] = tomllib.loads((ROOT / "tests/tiers.toml").read_text())
 SLICES: dict[str, Any] = TIERS["slices"]
 
@@ -43,14 +43,32 @@ def repository_files() -> frozenset[str]:
     return list_files("--cached", "--others") - list_files("--deleted")
 
 
+def branch_point(commit: str) -> str:
+    """The commit at which this checkout branched off that one."""
+    found = git("merge-base", "--", "HEAD", commit)
+    if not found:
+        sys.exit(
+            f"the base `{commit}` shares no history with this checkout: run `git fetch --unshallow` if the clone is "
+            "shallow, or else set IDEM_CI_BASE to the commit that your change is based on"
+        )
+    return found[0]
+
+
+def find_base() -> str:
+    if named := os.environ.get("IDEM_CI_BASE"):
+        return branch_point(named)
+    if git("rev-list", "--max-count=1", "origin/main..HEAD"):
+        return branch_point("origin/main")
+    releases = [folder.name for folder in RELEASES.iterdir() if folder.is_dir()]
+    newest = git("rev-list", "--max-count=1", *releases, "--")
+    return branch_point(newest[0] if newest else releases[0])
+
+
 def changed_since(base: str) -> frozenset[str]:
     """The files that differ from this commit, also if that is not committed yet. A moved file counts in both places."""
-    changed = git("diff", "--name-only", "--no-renames", base, "--") if re.fullmatch("[0-9a-f]{7,}", base) else None
+    changed = git("diff", "--name-only", "--no-renames", base, "--")
     if changed is None:
-        sys.exit(
-            f".ci/base names `{base}`, which is not a commit of this clone: run `git fetch --unshallow` if the clone is "
-            "shallow, or else `.ci/slices.py --start COMMIT` with the commit that your change is based on"
-        )
+        sys.exit(f"git cannot compare this checkout with {base}")
     return frozenset(changed) | list_files("--others")
 
 
@@ -58,49 +76,26 @@ def declared_slices() -> list[Slice]:
     return [Slice(name, table["minutes"], tuple(table.get("paths", []))) for name, table in SLICES.items()]
 
 
-def recorded(file: Path) -> str:
-    return file.read_text().strip() if file.exists() else ""
-
-
-def due() -> str:
-    """The slice whose turn it is."""
-    name = recorded(NEXT)
-    if name not in SLICES:
-        sys.exit(f".ci/next-slice names `{name}`, which is not a slice: write one of {', '.join(SLICES)}")
-    return name
-
-
-def plan() -> Choice:
-    slices, files = declared_slices(), repository_files()
-    if errors := stale_paths(slices, files):
+def plan(base: str) -> Choice:
+    slices = declared_slices()
+    if errors := stale_paths(slices, repository_files()):
         sys.exit("\n".join(f"tests/tiers.toml: {error}" for error in errors))
-    return choose(slices, files, changed_since(recorded(BASE)), due())
+    return choose(slices, changed_since(base), turn=int(base, 16))
 
 
-def describe(choice: Choice) -> str:
+def describe(choice: Choice, base: str) -> str:
     def listed(names: list[str]) -> str:
         return ", ".join(names) or "none"
 
     minutes = sum(SLICES[name]["minutes"] for name in choice.slices())
     others = [name for name in SLICES if name not in choice.slices() + choice.left]
     return (
-        f"== slices for the changes since {recorded(BASE)[:7]}: {minutes} of {BUDGET} minutes\n"
+        f"== slices for the changes since {base[:7]}: {minutes} of {BUDGET} minutes\n"
         f"touched: {listed(choice.touched)}\n"
         f"by turn: {choice.rotating or 'none'}\n"
         f"left for .ci/release, although touched: {listed(choice.left)}\n"
         f"left for .ci/release, and not touched: {listed(others)}"
     )
-
-
-def start(commit: str) -> None:
-    """Records where a new change branches off the commit, and gives the next slice its turn."""
-    base = git("merge-base", "HEAD", commit)
-    if not base:
-        sys.exit(f"`{commit}` is not a commit that shares history with this checkout")
-    names = list(SLICES)
-    NEXT.write_text(f"{names[(names.index(due()) + 1) % len(names)]}\n")
-    BASE.write_text(f"{base[0]}\n")
-    print(f"the base is now {base[0][:7]}; commit .ci/base and .ci/next-slice with your change")
 
 
 def commands_of(names: list[str]) -> list[tuple[str, str]]:
@@ -142,29 +137,23 @@ def main() -> int:
     choice.add_argument("--all", action="store_true", help="run every slice")
     choice.add_argument("--plan", action="store_true", help="print which slices would run, and run nothing")
     choice.add_argument("--tiers", action="store_true", help="print which tiers the change needs, and run nothing")
-    choice.add_argument(
-        "--start", nargs="?", const="main", metavar="COMMIT", help="begin a change that is based on `main`, or on COMMIT"
-    )
+    choice.add_argument("--matrix", action="store_true", help="print the slices for parallel jobs, which need no budget")
     arguments = parser.parse_args()
 
     if unknown := [name for name in arguments.names if name not in SLICES]:
         parser.error(f"`{unknown[0]}` is not a slice: choose from {', '.join(SLICES)}")
-    if arguments.start:
-        start(arguments.start)
-        return 0
     if arguments.all or arguments.names:
         return 0 if run(arguments.names or list(SLICES)) else 1
-    chosen = plan()
+    base = find_base()
+    chosen = plan(base)
     if arguments.tiers:
         print(",".join(chosen.tiers))
         return 0
-    print(describe(chosen), flush=True)
-    if arguments.plan:
+    if arguments.matrix:
+        print(json.dumps(chosen.slices() + chosen.left))
         return 0
-    if not run(chosen.slices()):
-        return 1
-    print("Begin your next change with `.ci/slices.py --start`, so that it gets the slices that it touches.")
-    return 0
+    print(describe(chosen, base), flush=True)
+    return 0 if arguments.plan or run(chosen.slices()) else 1
 
 
 if __name__ == "__main__":

@@ -4,35 +4,36 @@ import unittest
 from collections.abc import Iterable
 
 from selection import BUDGET, Choice, Slice, choose, stale_paths
-from slices import SLICES, TIERS, changed_since, declared_slices, repository_files
+from slices import SLICES, TIERS, branch_point, declared_slices, repository_files
 
-FILES = frozenset({"cli/args.rs", "cli/main.rs", "core/a.rs", "core/b.rs", "core/c.rs", "guide/a.md", "LICENSE"})
+FILES = frozenset({"cli/args.rs", "core/a.rs", "guide/a.md", "LICENSE"})
 EXAMPLES = [
-    Slice("everything", 4, ("cli/", "core/")),
-    Slice("core", 3, ("core/",)),
+    Slice("core", BUDGET - 4, ("core/",)),
+    Slice("everything", 3, ("cli/", "core/")),
     Slice("cli", 2, ("cli/",)),
     Slice("licenses", 1, ("LICENSE*",)),
 ]
 
 
 def example(*changed: str, due: str) -> Choice:
-    return choose(EXAMPLES, FILES, frozenset(changed), due)
+    return choose(EXAMPLES, frozenset(changed), [entry.name for entry in EXAMPLES].index(due))
 
 
 class Examples(unittest.TestCase):
-    def test_the_most_specific_slice_comes_first_and_one_more_rotates(self) -> None:
+    def test_the_touched_slices_run_and_one_more_rotates(self) -> None:
         choice = example("cli/args.rs", due="licenses")
-        self.assertEqual(choice, Choice(["ci", "contracts"], ["cli", "everything"], "licenses", []))
+        self.assertEqual(choice, Choice(["ci", "contracts"], ["everything", "cli"], "licenses", []))
 
-    def test_what_does_not_fit_is_left(self) -> None:
-        choice = example("cli/args.rs", "core/a.rs", "core/b.rs", due="licenses")
-        self.assertEqual((choice.slices(), choice.left), (["core", "cli", "licenses"], ["everything"]))
+    def test_the_slice_of_the_lowest_rank_is_left_if_not_all_fit(self) -> None:
+        choice = example("cli/args.rs", "core/a.rs", due="licenses")
+        self.assertEqual((choice.touched, choice.left), (["core", "everything"], ["cli"]))
+
+    def test_the_rotation_takes_no_minutes_from_a_touched_slice(self) -> None:
+        choice = example("core/a.rs", "LICENSE", due="cli")
+        self.assertEqual((choice.touched, choice.rotating), (["core", "everything", "licenses"], None))
 
     def test_the_turn_passes_over_a_slice_that_does_not_fit(self) -> None:
         self.assertEqual(example("cli/args.rs", due="core").rotating, "licenses")
-
-    def test_a_deleted_file_counts_as_changed(self) -> None:
-        self.assertEqual(example("cli/gone.rs", due="licenses").touched[0], "cli")
 
     def test_a_path_that_matches_no_file_is_an_error(self) -> None:
         errors = stale_paths([Slice("moved", 1, ("cli/", "commands/")), Slice("bare", 1, ())], FILES)
@@ -47,8 +48,7 @@ class Repository(unittest.TestCase):
     files = repository_files()
 
     def choices(self, changed: Iterable[str]) -> list[Choice]:
-        committed = frozenset({*changed, ".ci/base", ".ci/next-slice"})
-        return [choose(self.slices, self.files, committed, due) for due in SLICES]
+        return [choose(self.slices, frozenset(changed), turn) for turn in range(len(SLICES))]
 
     def suites(self, choice: Choice) -> set[str]:
         tables = [TIERS[tier] for tier in choice.tiers] + [SLICES[name] for name in choice.slices()]
@@ -56,6 +56,19 @@ class Repository(unittest.TestCase):
 
     def test_every_guarded_path_matches_a_file(self) -> None:
         self.assertEqual(stale_paths(self.slices, self.files), [])
+
+    def test_a_change_to_the_transaction_runs_the_models_and_the_soaks_whatever_else_has_changed(self) -> None:
+        for name in ["postgres/seal", "postgres/commit", "postgres/shortcut", "protocol/session", "mysql/transactions"]:
+            file = f"idem-runtime/src/{name}.rs"
+            self.assertIn(file, self.files)
+            for choice in self.choices({file}) + self.choices(self.files):
+                self.assertLessEqual({"models", "soaks"}, set(choice.slices()), file)
+
+    def test_a_change_to_what_the_broker_is_told_runs_the_brokers(self) -> None:
+        file = "idem-consume/src/delivery/decide.rs"
+        self.assertIn(file, self.files)
+        for choice in self.choices({file}):
+            self.assertIn("brokers", choice.slices())
 
     def test_a_change_to_any_one_file_of_the_command_line_runs_its_suite(self) -> None:
         files = [file for file in self.files if file.startswith("idem-cli/")]
@@ -77,7 +90,6 @@ class Repository(unittest.TestCase):
     def test_a_change_to_every_file_stays_within_the_budget_and_names_the_rest(self) -> None:
         for choice in self.choices(self.files):
             self.assertLessEqual(sum(SLICES[name]["minutes"] for name in choice.slices()), BUDGET)
-            self.assertIsNotNone(choice.rotating)
             self.assertCountEqual(choice.slices() + choice.left, SLICES)
 
     def test_every_slice_within_the_budget_gets_its_turn_if_no_other_is_touched(self) -> None:
@@ -90,9 +102,9 @@ class Repository(unittest.TestCase):
             self.assertEqual(choice.left, ["features"])
 
     def test_an_unknown_base_is_an_error_that_says_what_to_do(self) -> None:
-        for base in ["", "--all", "0" * 40]:
-            with self.assertRaisesRegex(SystemExit, "--start"):
-                changed_since(base)
+        for base in ["--all", "0" * 40]:
+            with self.assertRaisesRegex(SystemExit, "IDEM_CI_BASE"):
+                branch_point(base)
 
 
 if __name__ == "__main__":
