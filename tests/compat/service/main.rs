@@ -1,8 +1,8 @@
 //! P17: today's service takes over what the service of a release has left behind: its inbox, schedules, pauses, reports,
-//! history and jobs.
+//! history and jobs, and its declarations, acceptances, named senders and reservations.
 //!
 //! `data` has a folder for each release since these tables exist, with what `program.rs` stored when it ran on that
-//! release. `RELEASING.md` says how to add one.
+//! release, and `guarded` has the same for `guarded.rs`. `RELEASING.md` says how to add one.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -15,6 +15,8 @@
 mod postgres {
     type Db = sqlx::Postgres;
     const DATABASE: &str = "postgres";
+    mod data;
+    mod guarded;
     mod program;
     mod takeover;
 }
@@ -23,6 +25,8 @@ mod postgres {
 mod mysql {
     type Db = sqlx::MySql;
     const DATABASE: &str = "mysql";
+    mod data;
+    mod guarded;
     mod program;
     mod takeover;
 }
@@ -31,6 +35,8 @@ mod mysql {
 mod sqlite {
     type Db = sqlx::Sqlite;
     const DATABASE: &str = "sqlite";
+    mod data;
+    mod guarded;
     mod program;
     mod takeover;
 }

@@ -1,65 +1,25 @@
 //! Loads the data of each release, reads it as an operator would, and lets today's service finish the work.
 
-use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::Command;
-
 use idem::DeadLetters;
 use idem::inbox::{Filter, State};
 use idem::operator::{Action, Actions, InboxAction, LetterAction};
 use idem::replicas::{Presence, Replicas};
 use idem_tests::consuming::until;
-use idem_tests::examples::succeeded;
-use idem_tests::{Fixture, release};
-use sqlx::{AssertSqlSafe, Pool};
+use sqlx::Pool;
 
 use super::program::{self, Shop, address, entries, event, send, service};
-use super::{DATABASE, Db};
-
-fn compat() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("compat")
-}
+use super::{Db, data};
 
 #[tokio::test]
 async fn p17_a_service_finishes_the_pending_work_in_a_database_from_each_earlier_release() {
-    if let Some(release) = release::to_record() {
-        Box::pin(record(&release)).await;
-    }
-    let releases: Vec<_> = fs::read_dir(compat().join("service/data")).unwrap().collect();
-    assert!(!releases.is_empty());
-    for release in releases {
-        let file = release.unwrap().path().join(format!("{DATABASE}.sql"));
+    for dump in data::dumps("data", program::write).await {
         for migrates in [false, true] {
-            println!("{}, with migrations: {migrates}", file.display());
-            let fixture = Fixture::<Db>::new().await;
-            let pool = fixture.pool(5).await;
-            let dump = AssertSqlSafe(fs::read_to_string(&file).unwrap());
-            sqlx::raw_sql(dump).execute(&pool).await.unwrap();
+            let (_fixture, pool) = data::load(&dump).await;
             assert_inbox_is_read(&pool).await;
             assert_operators_work_is_read(&pool).await;
             Box::pin(assert_work_is_finished(&pool, migrates)).await;
         }
     }
-}
-
-/// An existing record is never replaced.
-async fn record(release: &str) {
-    let fixture = Fixture::<Db>::new().await;
-    Box::pin(program::write(&fixture.pool(5).await)).await;
-    let name = match fixture.url.strip_prefix("sqlite://") {
-        Some(file) => file.trim_end_matches("?mode=rwc"),
-        None => fixture.name(),
-    };
-    let dump = Command::new(compat().join("dump.py")).args([DATABASE, name]).output();
-    let dump = format!(
-        "-- Stored by the release {release}. Do not edit.\n{}",
-        succeeded(&dump.unwrap())
-    );
-    let folder = compat().join("service/data").join(release);
-    let file = folder.join(format!("{DATABASE}.sql"));
-    assert!(!file.exists(), "{} is already recorded", file.display());
-    fs::create_dir_all(folder).unwrap();
-    fs::write(file, dump).unwrap();
 }
 
 async fn assert_inbox_is_read(pool: &Pool<Db>) {

@@ -9,12 +9,6 @@ last=$(git rev-list --topo-order --max-count=1 "${releases[@]##*/}" --)
 tree=$target/released/$last
 mkdir -p "$tree"
 git archive "$last" | tar -x -C "$tree"
-# A release from before the subscriptions gets today's source of them.
-package=$(dirname "$(grep -rl --include=Cargo.toml '^name = "idem-shop-tests"' "$tree/tests")")
-if ! grep -q subscriptions-process "$package/Cargo.toml"; then
-    cp -a tests/stress/shop/subscriptions "$package"
-    printf '\n[[bin]]\nname = "subscriptions-process"\npath = "subscriptions/process.rs"\n' >>"$package/Cargo.toml"
-fi
 cd "$tree"
 
 # The build reuses today's compiled dependencies. The release gets another version number, so that its own crates do not
