@@ -56,11 +56,7 @@ pub(super) struct Assembly<DB: Backend> {
 impl<DB: Backend> Assembly<DB> {
     /// Builds all parts of a service from its routers and settings, without starting any: the consumers' loops, the
     /// schedules, and the reporter that tells other replicas about this process.
-    pub(super) fn new(
-        routers: Vec<Router<DB>>,
-        settings: &Settings<DB>,
-        context: Arc<Context>,
-    ) -> Result<Self, Error> {
+    pub(super) fn new(routers: Vec<Router<DB>>, settings: &Settings<DB>, context: Arc<Context>) -> Result<Self, Error> {
         // Describe the handlers and routes, for startup to compare with those that the database has recorded.
         let mut program = declarations::program(&routers, settings)?;
 

@@ -162,7 +162,14 @@ impl<DB: Backend, P: Publisher> Relay<DB, P> {
     ///
     /// [`Error::Database`] once the pool is closed.
     pub async fn run(&self, stop: impl Future<Output = ()> + Send) -> Result<(), Error> {
-        task::run(&self.outbox, &self.settings, &self.monitor, &self.publisher, Box::pin(stop)).await
+        task::run(
+            &self.outbox,
+            &self.settings,
+            &self.monitor,
+            &self.publisher,
+            Box::pin(stop),
+        )
+        .await
     }
 
     /// A handle to the health of [`run`](Self::run). The relay is stalled if an event that is in turn has not left the

@@ -10,8 +10,8 @@ use futures_util::future::{BoxFuture, Either, FutureExt as _, join, select};
 use crate::backend::Backend;
 use crate::error::Error;
 use crate::health::Monitor;
-use crate::outbox::relay::any_publisher::AnyPublisher;
 use crate::outbox::reach;
+use crate::outbox::relay::any_publisher::AnyPublisher;
 use crate::outbox::relay::run::Run;
 use crate::outbox::relay::settings::Settings;
 use crate::outbox::session::{DEADLINE, Session};
@@ -36,9 +36,7 @@ pub(super) fn run<'r, DB: Backend>(
             if settings.notifications
                 && let Some(listen) = DB::NOTIFICATIONS.map(|notifications| notifications.listen)
             {
-                join(outbox.notify_others(), listen(pool, &notified, DEADLINE))
-                    .await
-                    .0
+                join(outbox.notify_others(), listen(pool, &notified, DEADLINE)).await.0
             } else {
                 pending().await
             }
