@@ -7,3 +7,5 @@ export CARGO_INCREMENTAL=0 CARGO_TERM_COLOR=${CARGO_TERM_COLOR:-always}
 export CFLAGS="-O0 -g0"
 # Keeps the installed toolchain as it is. Compile-time messages are tested to the letter, and change with rust-src.
 export RUSTUP_AUTO_INSTALL=${RUSTUP_AUTO_INSTALL:-0}
+# Many tests panic or fail on purpose, and each backtrace takes processor time.
+export RUST_BACKTRACE=0

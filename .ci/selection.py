@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from fnmatch import fnmatchcase
 
 # The declared minutes of all slices in one run.
-BUDGET = 14
+BUDGET = 10
 
 
 @dataclass(frozen=True)
