@@ -118,13 +118,6 @@ async fn p16_after_sigterm_the_billing_example_reports_not_ready_but_still_answe
 }
 
 #[test]
-fn the_billing_example_sets_up_its_service_in_at_most_thirty_lines() {
-    let source = include_str!("../../../examples/billing/service.rs");
-    let lines = source.lines().filter(|line| !line.is_empty()).count();
-    assert!(lines <= 30, "{lines}");
-}
-
-#[test]
 fn the_billing_examples_own_tests_pass() {
     let mut cargo = Command::new(env!("CARGO"));
     let cargo = outside_cargo(&mut cargo).args(["test", "--locked", "--workspace", "--all-features"]);

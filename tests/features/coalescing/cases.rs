@@ -134,11 +134,9 @@ async fn p16_a_queued_call_that_is_no_longer_polled_does_not_block_the_shared_tr
 }
 
 /// SQLite has no server to end the session. There a body that is no longer polled keeps the lock, as it would alone.
+#[only_on(postgres, mysql)]
 #[tokio::test]
 async fn p16_the_server_ends_a_shared_transaction_whose_running_handler_is_no_longer_polled() {
-    if WIRE.is_none() {
-        return;
-    }
     let world = World::new(1).await;
     set_turn_limit(&world.pool, Duration::from_millis(500));
     let held = world.pool.acquire().await.unwrap();

@@ -11,6 +11,8 @@ mod reruns;
 mod service;
 
 mod postgres {
+    use idem_tests_macros::postgres as only_on;
+
     type Db = sqlx::Postgres;
     type Conn = sqlx::PgConnection;
     const WIRE: Option<idem_tests::Wire> = Some(idem_tests::Wire::Postgres);
@@ -181,6 +183,8 @@ mod postgres {
 }
 
 mod mysql {
+    use idem_tests_macros::mysql as only_on;
+
     type Db = sqlx::MySql;
     type Conn = sqlx::MySqlConnection;
     const WIRE: Option<idem_tests::Wire> = Some(idem_tests::Wire::MySql);
@@ -269,6 +273,8 @@ mod mysql {
 }
 
 mod sqlite {
+    use idem_tests_macros::sqlite as only_on;
+
     type Db = sqlx::Sqlite;
     type Conn = sqlx::SqliteConnection;
     const WIRE: Option<idem_tests::Wire> = None;

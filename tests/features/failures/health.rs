@@ -148,11 +148,9 @@ async fn p16_a_pruning_batch_that_exceeds_the_timeout_succeeds_on_a_later_try() 
     beside(pruner(&world.pool).run(), world.empties("processed_messages")).await;
 }
 
+#[super::only_on(postgres, mysql)]
 #[tokio::test]
 async fn p16_a_pruner_waiting_for_another_pruners_lock_is_healthy_until_its_timeout() {
-    if WIRE.is_none() {
-        return;
-    }
     let world = World::new().await;
     world.old_claim().await;
     let lock = world.lock().await;

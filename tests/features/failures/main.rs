@@ -18,6 +18,8 @@ macro_rules! suite {
         #[path = "."]
         #[allow(clippy::duplicate_mod, reason = "the same tests on each database")]
         mod $name {
+            use idem_tests_macros::$name as only_on;
+
             type Db = sqlx::$database;
             const WIRE: Option<idem_tests::Wire> = $wire;
 

@@ -74,11 +74,9 @@ async fn p16_dead_letters_events_and_pruning_work_under_unusual_session_settings
 }
 
 /// On PostgreSQL, the database also has the only other encoding that claims accept.
+#[super::only_on(postgres, mysql)]
 #[tokio::test]
 async fn p16_dead_letters_events_and_pruning_work_for_a_database_user_who_owns_no_table() {
-    if WIRE.is_none() {
-        return;
-    }
     let _turn = crate::PROCESS.read().await;
     let fixture = Fixture::<Db>::new().await;
     let admin = fixture.pool(1).await;
@@ -120,11 +118,9 @@ async fn p16_dead_letters_events_and_pruning_work_for_a_database_user_who_owns_n
 }
 
 /// Deliveries refuse such a session, but a relay may have a pool of its own.
+#[super::only_on(postgres)]
 #[tokio::test]
 async fn p14_the_relay_sends_text_unchanged_whatever_its_client_encoding() {
-    if Db::NAME != "PostgreSQL" {
-        return;
-    }
     let world = World::new().await;
     migrate(&world.pool).await;
     Box::pin(letters(&world.pool)).await;

@@ -273,11 +273,9 @@ async fn p19_a_replica_fetches_no_more_slow_messages_than_its_concurrency_limit(
 }
 
 /// The health check reports the snapshot.
+#[super::only_on(postgres)]
 #[tokio::test]
 async fn p19_a_long_running_snapshot_does_not_make_fetching_from_the_inbox_more_expensive() {
-    if DATABASE != "PostgreSQL" {
-        return;
-    }
     let world = World::new().await;
     let mut dump = world.begin_elsewhere().await;
     let snapshot = sqlx::raw_sql("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM applied");

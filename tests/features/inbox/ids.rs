@@ -267,12 +267,10 @@ async fn p19_messages_queued_while_the_database_clock_was_ahead_are_reported_and
     assert_eq!(world.applied("").await, ["book k/0", "book k/1", "book k/2"]);
 }
 
+/// Only MySQL lets a session set its own time.
+#[super::only_on(mysql)]
 #[tokio::test]
 async fn p18_clock_skew_between_the_process_and_the_database_is_reported() {
-    // Only MySQL lets a session set its own time.
-    if DATABASE != "MySQL" {
-        return;
-    }
     let mut world = World::new().await;
     let options = world.fixture.options(5).after_connect(|conn, _| {
         Box::pin(async { conn.execute("SET timestamp = UNIX_TIMESTAMP() - 7200").await.map(drop) })
@@ -322,12 +320,10 @@ async fn multiply(world: &World, doublings: u32) {
     }
 }
 
+/// The limit does not depend on the database, and this one is the quickest to fill.
+#[super::only_on(sqlite)]
 #[tokio::test]
 async fn p18_setting_a_custom_inbox_lease_does_not_limit_the_size_of_the_inbox() {
-    // The limit does not depend on the database, and this one is the quickest to fill.
-    if DATABASE != "SQLite" {
-        return;
-    }
     let world = World::new().await;
     world.send_for("filler", in_days(1)).await;
     world.execute("UPDATE idem_inbox SET handler = 'mails'").await;

@@ -11,6 +11,8 @@ mod statement_log;
 
 #[path = "."]
 mod postgres {
+    use idem_tests_macros::postgres as only_on;
+
     type Db = sqlx::Postgres;
     const SERIAL: &str = "bigserial PRIMARY KEY";
     mod batches;
@@ -30,6 +32,8 @@ mod postgres {
 
 #[path = "."]
 mod mysql {
+    use idem_tests_macros::mysql as only_on;
+
     type Db = sqlx::MySql;
     const SERIAL: &str = "bigint AUTO_INCREMENT PRIMARY KEY";
     mod batches;
@@ -49,6 +53,8 @@ mod mysql {
 
 #[path = "."]
 mod sqlite {
+    use idem_tests_macros::sqlite as only_on;
+
     type Db = sqlx::Sqlite;
     const SERIAL: &str = "integer PRIMARY KEY";
     mod batches;

@@ -50,12 +50,10 @@ async fn p19_an_outage_of_a_handler_registered_with_on_lagging_does_not_delay_ot
     }
 }
 
+/// SQLite has one writer, so a handler that hangs in its transaction stops all others.
+#[super::only_on(postgres, mysql)]
 #[tokio::test]
 async fn p19_a_handler_that_hangs_after_an_outage_does_not_block_other_handlers() {
-    // SQLite has one writer, so a handler that hangs in its transaction stops all others.
-    if <Db as sqlx::Database>::NAME == "SQLite" {
-        return;
-    }
     let world = World::new().await;
     world.script.fail("mail first", Fault::Outage);
     world.script.fail("mail", Fault::Hang);

@@ -95,11 +95,9 @@ async fn the_relays_health_reports_that_it_is_waiting_for_an_uncommitted_event()
 }
 
 /// The servers only object to statements with more than one key.
+#[super::only_on(mysql)]
 #[tokio::test]
 async fn p16_bulk_outbox_operations_work_with_mysqls_sql_safe_updates() {
-    if WIRE != Some(idem_tests::Wire::MySql) {
-        return;
-    }
     let world = World::new().await;
     let options = world.fixture.options(2).after_connect(|conn, _| {
         Box::pin(async move {

@@ -17,6 +17,7 @@ mod servers;
 #[path = "."]
 mod postgres {
     pub(crate) mod db {
+        pub(crate) use idem_tests_macros::postgres as only_on;
         pub(crate) use sqlx::{PgConnection as Conn, Postgres as Db};
 
         pub(crate) const NAME: &str = "PostgreSQL";
@@ -79,6 +80,7 @@ mod postgres {
 #[path = "."]
 mod mysql {
     pub(crate) mod db {
+        pub(crate) use idem_tests_macros::mysql as only_on;
         pub(crate) use sqlx::{MySql as Db, MySqlConnection as Conn};
 
         pub(crate) const NAME: &str = "MySQL and MariaDB";
@@ -145,6 +147,7 @@ mod mysql {
 #[path = "."]
 mod sqlite {
     pub(crate) mod db {
+        pub(crate) use idem_tests_macros::sqlite as only_on;
         pub(crate) use sqlx::{Sqlite as Db, SqliteConnection as Conn};
 
         pub(crate) const NAME: &str = "SQLite";

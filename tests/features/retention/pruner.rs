@@ -268,11 +268,10 @@ async fn p12_the_pruner_leaves_a_locked_claim_for_a_later_run() {
 }
 
 /// If the database has one writer at a time, it has one pruner at a time, and there is no lock to hold.
+#[db::only_on(postgres, mysql)]
 #[tokio::test]
 async fn p12_a_pruner_skips_its_run_while_another_pruner_holds_the_lock() {
-    let Some(lock) = db::PRUNERS_LOCK else {
-        return;
-    };
+    let lock = db::PRUNERS_LOCK.unwrap();
     let (fixture, pool) = table(2).await;
     many(&pool, "billing", "old ", 30.0 * DAY, 20).await;
     let pruner = Pruner::new(&pool).window("billing", WEEK);

@@ -145,12 +145,10 @@ async fn p9_a_second_delivery_waits_until_the_first_commits_or_rolls_back() {
     test.assert_pool_is_clean("waited").await;
 }
 
+/// On SQLite, a transaction that writes blocks every other delivery before it can be in flight.
+#[db::only_on(postgres, mysql)]
 #[tokio::test]
 async fn p9_an_in_flight_error_leaves_the_outer_transaction_usable() {
-    // On SQLite, a transaction that writes blocks every other delivery before it can be in flight.
-    if db::WIRE.is_none() {
-        return;
-    }
     let test = Test::new(2).await;
     for way in WAYS {
         for in_flight in [InFlight::Fail, A_LITTLE] {
@@ -223,12 +221,10 @@ async fn p9_the_in_flight_timeout_applies_to_every_kind_of_claim() {
 }
 
 /// Whatever a delivery looks up, it only meets the claims of its own message.
+/// SQLite has one writer at a time.
+#[db::only_on(postgres, mysql)]
 #[tokio::test]
 async fn p9_a_delivery_does_not_wait_for_concurrent_deliveries_of_other_messages() {
-    // SQLite has one writer at a time.
-    if db::WIRE.is_none() {
-        return;
-    }
     let test = Test::new(6).await;
     let mut others = Vec::new();
     for id in ["a", "m", "z", "|m"] {

@@ -28,6 +28,7 @@ mod of_days;
 
 mod db {
     pub(crate) use idem_tests_macros::by_day as idempotent;
+    pub(crate) use idem_tests_macros::postgres as only_on;
 
     pub(crate) use crate::by_day::*;
     pub(crate) use crate::on_postgres::*;

@@ -24,6 +24,7 @@ mod server;
 
 mod db {
     pub(crate) use idem_tests_macros::by_day_from_plain as idempotent;
+    pub(crate) use idem_tests_macros::postgres as only_on;
 
     pub(crate) use crate::by_day::*;
     pub(crate) use crate::on_postgres::*;

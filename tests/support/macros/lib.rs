@@ -1,7 +1,37 @@
-//! `#[idempotent]` as the contract's handlers have it where they are claimed in the table by days: with a `time` that
-//! they do not name.
+//! Attributes for tests that are compiled more than once: for each database, and for each table of claims.
 
 use proc_macro::{Literal, TokenStream, TokenTree};
+
+/// `#[only_on(postgres, mysql)]`, for a module that is compiled for PostgreSQL and imports this under that name. It goes
+/// above `#[tokio::test]`. On a database that it does not list, the function is no test, and no code is generated for it.
+#[proc_macro_attribute]
+pub fn postgres(databases: TokenStream, test: TokenStream) -> TokenStream {
+    only_on("postgres", databases, test)
+}
+
+/// As [`macro@postgres`], for a module that is compiled for MySQL.
+#[proc_macro_attribute]
+pub fn mysql(databases: TokenStream, test: TokenStream) -> TokenStream {
+    only_on("mysql", databases, test)
+}
+
+/// As [`macro@postgres`], for a module that is compiled for SQLite.
+#[proc_macro_attribute]
+pub fn sqlite(databases: TokenStream, test: TokenStream) -> TokenStream {
+    only_on("sqlite", databases, test)
+}
+
+fn only_on(database: &str, listed: TokenStream, test: TokenStream) -> TokenStream {
+    if listed.into_iter().any(|token| token.to_string() == database) {
+        return test;
+    }
+    // Keep the function without its attributes, or what only it uses would be reported as unused.
+    let function = test
+        .into_iter()
+        .skip_while(|token| !matches!(token, TokenTree::Ident(_)));
+    let allow: Result<TokenStream, _> = "#[allow(dead_code)]".parse();
+    allow.into_iter().flatten().chain(function).collect()
+}
 
 /// `#[idempotent(.., time = "crate::db::time_of(&KEY)")]`. A handler with `version` stays as it is, since it goes with
 /// no `time`.
