@@ -64,7 +64,7 @@ use crate::{dead_letters, effects, engines, format};
 /// | `references` | no foreign key of another table keeps claims from being pruned |
 /// | `triggers`, `row-security` | the table of claims has no triggers, rules or policies, and no policy hides rows of the side tables or the outbox |
 /// | `isolation`, `clock`, `pooler` | the session's settings; whether there is a pooler in between, and prepared statements survive it |
-/// | `pooler-unchecked` | on PostgreSQL, the check for a pooler could not run; it needs two connections beside the pool's |
+/// | `pooler-unchecked` | on PostgreSQL, the check for a pooler could not run; it needs two connections |
 /// | `web-roles` | on PostgreSQL, the tables are not granted to the roles of a web API, such as Supabase's `anon` |
 /// | `primaries` | on MySQL, the server is not one of several primaries of a group |
 /// | `server` | the server is no unsupported engine that only speaks the protocol of PostgreSQL or MySQL |
@@ -197,9 +197,9 @@ async fn examine<DB: Backend>(
         weigh_growth(&mut guard, &mut findings).await;
     }
 
-    // Give the connection back first, because the check for a pooler opens its own.
+    // Give the connection back first, because the check for a pooler may need it.
     drop(guard);
-    findings.extend(DB::find_pooler(&pool.connect_options()).await);
+    findings.extend(DB::find_pooler(pool).await);
     Ok(sorted(findings, &record))
 }
 
@@ -296,7 +296,7 @@ async fn examine_features<DB: Backend>(
 /// connection pooler, or if the check could not run.
 #[doc(hidden)]
 pub async fn unsafe_pooler<DB: Backend>(pool: &Pool<DB>) -> Option<Finding> {
-    let finding = DB::find_pooler(&pool.connect_options()).await;
+    let finding = DB::find_pooler(pool).await;
     finding.filter(|finding| finding.severity != Severity::Note)
 }
 

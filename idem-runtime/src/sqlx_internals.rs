@@ -30,6 +30,9 @@ impl PoolEnd {
 /// sqlx names a savepoint with this prefix and the depth from which the savepoint was set.
 pub(crate) const SQLX_SAVEPOINT: &str = "_sqlx_savepoint_";
 
+/// sqlx names a prepared statement on PostgreSQL with this prefix and a number.
+pub(crate) const SQLX_STATEMENT: &str = "sqlx_s_";
+
 /// sqlx's transaction depth, and the operations that change it by one.
 pub(crate) mod nesting {
     use sqlx::{Database, SqlStr};

@@ -296,7 +296,8 @@ impl<DB: Backend, S> Service<DB, S> {
     /// How many connections may pass straight from one delivery to the next while messages are waiting, as
     /// [`Workers`](idem::delivery::Workers) describes. Default: all that deliveries may hold.
     ///
-    /// The pool's `before_acquire` and `after_release` do not run in between. Pass 0 if each delivery needs them.
+    /// No connection does if the pool's `before_acquire` or `after_release` runs a statement. Hooks that run none, or only
+    /// now and then, are skipped in between. Pass 0 if each delivery needs those.
     pub fn workers(mut self, workers: u32) -> Self {
         self.settings.workers = workers;
         self

@@ -3,7 +3,7 @@
 use std::future::ready;
 use std::time::Duration;
 
-use sqlx::Connection;
+use sqlx::Pool;
 
 use crate::backend::group::Hazard;
 use crate::backend::tables::SideTable;
@@ -61,7 +61,7 @@ pub trait Inspect: Transactions {
     ) -> impl Future<Output = sqlx::Result<(String, Vec<Hazard>)>> + Send;
 
     /// Finds a pooler that gives each transaction a different session.
-    fn find_pooler(_: &<Self::Connection as Connection>::Options) -> impl Future<Output = Option<Finding>> + Send {
+    fn find_pooler(_: &Pool<Self>) -> impl Future<Output = Option<Finding>> + Send {
         ready(None)
     }
 }

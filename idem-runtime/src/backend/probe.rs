@@ -1,4 +1,4 @@
-//! What a new connection can find out about a transaction whose own connection may have gone silent.
+//! What a connection can find out about its own session, and about those whose connections may have gone silent.
 
 use std::time::Duration;
 
@@ -6,6 +6,16 @@ use crate::backend::transactions::Transactions;
 
 /// How a database identifies its transactions and its server. The defaults suit one that runs inside this process.
 pub trait Probe: Transactions {
+    /// Queries whose first row has the session's id, and whose last row has a counter as text in its second column. Each
+    /// statement of the session raises that counter, but a ping does not. `None` if the database has no such counter.
+    const STATEMENT_COUNTER: Option<&str> = None;
+
+    /// Returns a query that counts this user's sessions whose current statement has run for at least this long, and
+    /// which may be writing. `None` for a database without sessions.
+    fn count_stuck_sessions(_age: Duration) -> Option<String> {
+        None
+    }
+
     /// Returns the id of the transaction whose state was captured. `None` if it has no id, or if this database cannot
     /// lose a transaction without an error.
     fn transaction_id(_: &Self::TxState) -> Option<TransactionId> {

@@ -18,6 +18,7 @@ use crate::protocol::checkout::{SILENCE, has_room};
 use crate::protocol::connection::{ConnectionGuard, GiveBack, Lender};
 use crate::protocol::driver::Begin;
 use crate::protocol::failpoints;
+use crate::protocol::hooks::Hooks;
 use crate::protocol::quota::{Place, Quota};
 use crate::protocol::received::PoolSource;
 use crate::protocol::request::Request;
@@ -44,8 +45,10 @@ const TENURE: Duration = Duration::from_secs(1);
 ///
 /// A connection goes back to the pool, open and as it was found, once no delivery has needed it for 50 ms, or for 2 ms
 /// if the pool has no other. It also goes back after a failed delivery, and otherwise once a second. The pool's
-/// `before_acquire`, `after_release`, `test_before_acquire` and `max_lifetime` apply at those times. If the hooks have
-/// to run for each delivery, use the pool itself.
+/// `test_before_acquire` and `max_lifetime` apply at those times.
+///
+/// If the pool's `after_release` or `before_acquire` runs a statement, for example to reset the session, each connection
+/// goes back after each delivery. The first delivery tests for that. SQLite has no such test, so there they always do.
 pub struct Workers<DB: Backend>(Arc<WorkersState<DB>>);
 
 struct WorkersState<DB: Backend> {
@@ -54,6 +57,7 @@ struct WorkersState<DB: Backend> {
     /// Set if deliveries have to leave some of the pool's connections to its other users.
     deliveries: Option<Arc<Waitlist<ConnectionGuard<'static, DB>>>>,
     watchdog: Watchdog,
+    hooks: Arc<Hooks>,
     /// Set to false once a server lost a statement that was prepared with SQL's PREPARE, as happens behind a pooler.
     may_prepare: AtomicBool,
     idle: Mutex<Idle<DB>>,
@@ -99,6 +103,7 @@ impl<DB: Backend> Workers<DB> {
             workers: Quota::new(pool, Purpose::Workers, most),
             deliveries: quota.map(|quota| Arc::new(Waitlist::new(quota))),
             watchdog: Watchdog::new(pool),
+            hooks: Hooks::of(pool),
             may_prepare: AtomicBool::new(true),
             idle: Mutex::new(Idle {
                 workers: Vec::new(),
@@ -170,15 +175,19 @@ impl<DB: Backend> WorkersState<DB> {
         Ok(guard)
     }
 
-    /// Takes a connection from the pool, and keeps it for later deliveries if the quota allows. Its first delivery
-    /// sends BEGIN separately, because setting up pipelining only pays if more deliveries follow.
+    /// Takes a connection from the pool, and keeps it for later deliveries if the quota and the pool's hooks allow. Its
+    /// first delivery sends BEGIN separately, because setting up pipelining only pays if more deliveries follow.
     async fn check_out<'c>(self: &Arc<Self>) -> Result<ConnectionGuard<'c, DB>, Error> {
+        let mut place = self.workers.try_take();
+        if place.is_some() && !self.hooks.may_be_skipped(&self.pool).await? {
+            place = None;
+        }
         let mut guard = Source::connect(&self.pool).await?;
         // Do not keep a connection on which other code has left a transaction open. On a kept connection, BEGIN is
         // pipelined (sent together with the claim), and sqlx always counts one open transaction. The stray transaction
         // would then go unnoticed.
         let is_forgotten = DB::PIPELINES_BEGIN && nesting::depth::<DB>(guard.connection()) > 0;
-        if let Some(place) = self.workers.try_take()
+        if let Some(place) = place
             && !is_forgotten
         {
             let lifetime = self.pool.options().get_max_lifetime().unwrap_or(TENURE);

@@ -10,6 +10,17 @@ use crate::mysql::query::desynced;
 use crate::mysql::tx_state::{SERVER_NAME, TxState};
 
 impl Probe for MySql {
+    const STATEMENT_COUNTER: Option<&str> =
+        Some("SELECT CAST(CONNECTION_ID() AS SIGNED); SHOW SESSION STATUS LIKE 'Questions'");
+
+    fn count_stuck_sessions(age: Duration) -> Option<String> {
+        Some((Self::SYNTAX.committed)(&format!(
+            "SELECT count(*) FROM information_schema.processlist WHERE user = SUBSTRING_INDEX(USER(), '@', 1) \
+             AND command IN ('Query', 'Execute') AND id <> CONNECTION_ID() AND time >= {}",
+            age.as_secs()
+        )))
+    }
+
     fn transaction_id(tx_state: &TxState) -> Option<TransactionId> {
         tx_state.captured.as_ref()?.id.clone()
     }

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use crate::outbox::queries::read_rows;
 use crate::sqlx_internals::timeout;
 use sqlx::Pool;
-use sqlx::pool::PoolConnection;
 
 use crate::backend::Backend;
 use crate::backend::query::Row;
@@ -36,7 +35,7 @@ pub(super) struct Session<'p, DB: Backend> {
 
 struct SessionState<DB: Backend> {
     /// The connection, and until when it is kept between passes of the relay's loop instead of returning to the pool.
-    held: Option<(PoolConnection<DB>, Instant)>,
+    held: Option<(ConnectionGuard<'static, DB>, Instant)>,
     /// The current timeout for each kind of query, by its `purpose`.
     deadlines: HashMap<&'static str, Duration>,
 }
@@ -65,36 +64,20 @@ impl<'p, DB: Backend> Session<'p, DB> {
         }
 
         // Reuse the connection of the previous query. `until` is how long the session may keep it between rounds.
-        let (mut connection, until) = match held {
+        let (mut guard, until) = match held {
             Some(held) => held,
             None => self.connect().await?,
         };
+        let statements = (DB::SYNTAX.committed)(statements);
+        let queried = autonomous::send_or(&mut guard, statements, Error::at_outbox);
+        let result = self.in_time(purpose, queried).await;
 
-        let queried = async {
-            let mut guard = ConnectionGuard::held_of_pool(&mut connection);
-            // Arm the guard to close the connection if this future is dropped, so that it never returns to the pool in
-            // the middle of a request.
-            if DB::CLOSES {
-                guard.close();
-            }
-
-            let result = autonomous::send_or(&mut guard, (DB::SYNTAX.committed)(statements), Error::at_outbox).await;
-            Ok((result, guard.is_usable()))
-        };
-
-        // After a timeout, the connection is in the middle of a request, and cannot be used again.
-        let answer = self.in_time(purpose, queried).await;
-        let (result, is_usable) = answer.unwrap_or_else(|late| (Err(late), false));
-        // Whatever broke this connection has probably broken the pool's idle ones too.
-        if !is_usable {
-            checkout::close_idle(self.pool);
-        }
-
-        if is_usable {
-            self.state().held = Some((connection, until));
+        // After a timeout, the connection is in the middle of a request, and dropping the guard closes it. Whatever broke
+        // this connection has probably broken the pool's idle ones too.
+        if guard.is_usable() {
+            self.state().held = Some((guard, until));
         } else {
-            drop(connection);
-            self.state().held = None;
+            checkout::close_idle(self.pool);
         }
         read_rows(&result?, read)
     }
@@ -107,18 +90,19 @@ impl<'p, DB: Backend> Session<'p, DB> {
     /// Returns the connection to the pool between rounds. If getting it took long, the session keeps it for a while,
     /// since the relay would otherwise spend most of its time in the pool's queue.
     pub(super) fn rest(&self) {
-        if let Some((mut connection, _)) = self.state().held.take_if(|(_, until)| *until <= Instant::now()) {
-            checkout::release(&mut connection);
-        }
+        let held = self.state().held.take_if(|(_, until)| *until <= Instant::now());
+        drop(held);
     }
 
     /// Acquires a connection. Also returns until when the session may keep it between rounds.
-    async fn connect(&self) -> Result<(PoolConnection<DB>, Instant), Error> {
+    async fn connect(&self) -> Result<(ConnectionGuard<'static, DB>, Instant), Error> {
         let started = Instant::now();
-        let connection = self.in_time("get a connection", checkout::acquire(self.pool)).await?;
+        let guard = self
+            .in_time("get a connection", ConnectionGuard::acquire(self.pool))
+            .await?;
         // Keep a small pool's connection for a shorter time, because its other users depend on it more.
         let others = self.pool.options().get_max_connections().saturating_sub(1);
-        Ok((connection, Instant::now() + started.elapsed() * others.min(TENURE)))
+        Ok((guard, Instant::now() + started.elapsed() * others.min(TENURE)))
     }
 
     /// Runs `wait` under the timeout of its purpose. That timeout doubles when it is exceeded, and shrinks after a fast
@@ -147,13 +131,5 @@ impl<'p, DB: Backend> Session<'p, DB> {
 
     fn state(&self) -> MutexGuard<'_, SessionState<DB>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl<DB: Backend> Drop for Session<'_, DB> {
-    fn drop(&mut self) {
-        if let Some((mut connection, _)) = self.state().held.take() {
-            checkout::release(&mut connection);
-        }
     }
 }

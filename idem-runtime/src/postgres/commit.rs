@@ -39,8 +39,8 @@ pub(crate) async fn seal_and_commit(
     let mut packet = Packet::new(session);
     add_seal(&mut packet, tx_state, nonce);
     if let Some(events) = tx_state.after_seal.take() {
-        match Box::pin(events.stage(conn, &mut packet)).await {
-            Ok(()) => {}
+        match Box::pin(events.stage(conn)).await {
+            Ok((insert, body)) => tx_state.with_claims_settings(&mut packet, &body, |packet| insert.add_to(packet)),
             // The session's prepared statements are not the expected ones, as happens behind a pooler.
             Err(error) if is_disagreement(&error) => return Err(CommitFailure::Unprepared(error)),
             Err(error) => return Err(CommitFailure::Seal(error)),
@@ -97,10 +97,10 @@ pub(crate) async fn seal_and_commit(
     let Some((next, claim)) = chained else {
         return Ok(None);
     };
-    // The first row comes from the check before COMMIT. There is a second row only if the next delivery's claim was
-    // newly inserted. In that case, keep its transaction open and return its state. Otherwise roll it back.
+    // The next delivery's claim has returned the last row if it was newly inserted. In that case, keep its transaction
+    // open and return its state. Otherwise the last row has another nonce, and the transaction is rolled back.
     if !has_claim_failed
-        && let Some(row) = result.rows.get(1)
+        && let Some(row) = result.rows.last()
         && let Ok(Some(mut claimed)) = claim.read(row)
     {
         claimed.chained = Some(next);
@@ -122,7 +122,7 @@ pub(crate) fn begin(isolation: Option<Isolation>) -> &'static str {
 }
 
 /// Adds the *seal* to the packet: the check before COMMIT, which fails unless the transaction still holds the claim. It
-/// also restores the session's settings. The claim has chosen the cheapest form that this connection allows.
+/// also makes the commit restore the session's settings. The claim has chosen the cheapest form that this connection allows.
 ///
 /// The first statement of each form selects `nonce`, a unique number by which the caller recognises the result.
 fn add_seal(packet: &mut Packet<'_>, tx_state: &TxState, nonce: i64) {

@@ -6,9 +6,10 @@ use std::sync::LazyLock;
 use sqlx::{PgConnection, Postgres};
 
 use crate::backend::query::Query as _;
-use crate::postgres::data::{stage, stage_pair};
+use crate::postgres::data::{stage_after_body, stage_pair};
 use crate::postgres::packet::Packet;
 use crate::postgres::query::Template;
+use crate::postgres::seal::Settings;
 
 /// Inserts one event, whose payload and headers were stored beforehand in the settings `idem.data_1` and `idem.data_2`.
 static INSERT_ONE: LazyLock<Template> = LazyLock::new(|| {
@@ -59,19 +60,37 @@ impl EventInsert {
         }
     }
 
-    /// Sends the events' payloads and headers ahead, and adds the INSERT that reads them to the packet.
-    pub(crate) async fn stage(self, conn: &mut PgConnection, packet: &mut Packet<'_>) -> sqlx::Result<()> {
+    /// Sends the events' payloads and headers ahead. Returns the INSERT that reads them, and the settings that the
+    /// handler's body has left.
+    pub(crate) async fn stage(self, conn: &mut PgConnection) -> sqlx::Result<(StagedInsert, Settings)> {
         match self {
-            Self::Text(insert) => packet.push(stage(conn, insert).await?),
+            Self::Text(insert) => {
+                let (insert, settings) = stage_after_body(conn, &insert).await?;
+                Ok((StagedInsert::Text(insert), settings))
+            }
             Self::Prepared {
                 constants,
                 payload,
                 headers,
             } => {
-                stage_pair(conn, &payload, &headers).await?;
-                packet.execute(&INSERT_ONE, &constants);
+                let settings = stage_pair(conn, &payload, &headers).await?;
+                Ok((StagedInsert::Prepared(constants), settings))
             }
         }
-        Ok(())
+    }
+}
+
+/// An [`EventInsert`] whose data the server already has.
+pub(crate) enum StagedInsert {
+    Text(String),
+    Prepared(Vec<String>),
+}
+
+impl StagedInsert {
+    pub(crate) fn add_to(self, packet: &mut Packet<'_>) {
+        match self {
+            Self::Text(insert) => packet.push(insert),
+            Self::Prepared(constants) => packet.execute(&INSERT_ONE, &constants),
+        }
     }
 }

@@ -7,7 +7,6 @@ use crate::backend::options::GroupOptions;
 use crate::backend::transactions::next_nonce;
 use crate::postgres::packet::Packet;
 use crate::postgres::query::query;
-use crate::postgres::seal::SEAL;
 use crate::postgres::tx_state::TxState;
 
 /// The first value of the setting `idem.turn`, called the *mark*. The setting gets a new value after each delivery's
@@ -62,7 +61,7 @@ pub(crate) fn guard(options: GroupOptions) -> [String; 4] {
 
 /// Adds the statements that allow a shared transaction to commit, by closing the cursor that makes COMMIT fail. They
 /// replace the usual check before COMMIT: closing the cursor fails in any other transaction, and they restore the
-/// session's settings in the same way.
+/// session's settings. A group has no deferred triggers that would have to see a body's.
 ///
 /// They also restore the session's own lock timeout. A deferred trigger could otherwise hit the group's short timeout
 /// and swallow the error, which nobody would notice.
@@ -90,9 +89,9 @@ pub(crate) async fn check_turn(conn: &mut PgConnection, tx_state: &mut TxState) 
 
     let settings = found.strip_prefix(&expected_marks).ok_or_else(lost)?;
     if !tx_state.is_session(settings) {
-        // The body changed the encoding, the user, the role or the `search_path`. Run the seal (the statement that
-        // normally precedes COMMIT), because it restores those settings.
-        query(conn, SEAL.with(&tx_state.seal(nonce))).await.whole(nonce)?;
+        // The body changed the encoding, the user, the role or the `search_path`. Restore them for the session.
+        let restore = format!("SELECT {nonce}::pg_catalog.int8{}", tx_state.restoring_all());
+        query(conn, restore).await.whole(nonce)?;
     }
     Ok(())
 }

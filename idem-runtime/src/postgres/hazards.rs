@@ -42,9 +42,8 @@ const SETTINGS: &str = "transaction_isolation transaction_read_only synchronous_
     row_security lock_timeout statement_timeout application_name TimeZone DateStyle IntervalStyle extra_float_digits \
     bytea_output lc_monetary lc_numeric lc_time default_text_search_config";
 
-/// The settings that the check after each body does not reset itself. If it finds one of them changed, it runs the seal
-/// (the statement that normally precedes COMMIT), which restores them for the whole session. Resetting them for the
-/// transaction first would hide the change from the seal.
+/// The settings that the check after each body does not reset itself. If it finds one of them changed, a further
+/// statement restores them for the whole session.
 const SEALED: [&str; 2] = ["role", "search_path"];
 
 /// Selects the name and value of each setting in $1, and a flag. The flag is true if the setting could select a tenant,

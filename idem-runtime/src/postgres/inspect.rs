@@ -7,8 +7,7 @@ mod table;
 
 use std::time::Duration;
 
-use sqlx::postgres::PgConnectOptions;
-use sqlx::{PgConnection, Postgres};
+use sqlx::{PgConnection, PgPool, Postgres};
 
 use crate::backend::group::Hazard;
 #[cfg(feature = "outbox")]
@@ -146,8 +145,8 @@ impl Inspect for Postgres {
         outbox::examine(conn).await
     }
 
-    async fn find_pooler(options: &PgConnectOptions) -> Option<Finding> {
-        pooler::examine(options).await
+    async fn find_pooler(pool: &PgPool) -> Option<Finding> {
+        pooler::examine(pool).await
     }
 }
 

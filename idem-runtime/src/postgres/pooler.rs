@@ -8,13 +8,14 @@ use std::io;
 use std::time::Duration;
 
 use sqlx::postgres::PgConnectOptions;
-use sqlx::{AssertSqlSafe, Connection as _, PgConnection};
+use sqlx::{AssertSqlSafe, Connection as _, PgConnection, PgPool};
 
 use crate::backend::transactions::random_number;
 use crate::codes::{self, ErrorClass};
 use crate::finding::Finding;
-use crate::postgres::query::{run, scalar};
-use crate::sqlx_internals::timeout;
+use crate::postgres::query::{code, quote, run, scalar};
+use crate::protocol::connection::ConnectionGuard;
+use crate::sqlx_internals::{SQLX_STATEMENT, timeout};
 
 /// The timeout for the whole test. It is generous, because a busy pooler queues each of the test's transactions.
 const LIMIT: Duration = Duration::from_secs(15);
@@ -22,6 +23,9 @@ const LIMIT: Duration = Duration::from_secs(15);
 /// Which of two clients runs each transaction. With this order, a client either changes its session or gets the other
 /// client's session, whether the pooler reuses the last session or assigns them round-robin.
 const TURNS: [usize; 8] = [0, 1, 1, 0, 0, 0, 1, 0];
+
+const IS_ROLE_AT_ITS_LIMIT: &str = "SELECT rolconnlimit BETWEEN 0 AND \
+    (SELECT count(*) FROM pg_stat_activity WHERE usename = session_user) FROM pg_roles WHERE rolname = session_user";
 
 /// What the test's two clients observed.
 #[derive(Default)]
@@ -42,17 +46,21 @@ impl Observations {
 
 /// Returns whether the connections go through a pooler in transaction mode. Fails if the test could not be completed.
 pub(super) async fn is_present(options: &PgConnectOptions) -> sqlx::Result<bool> {
-    Ok(observe(options, false).await?.is_pooled())
+    let clients = async {
+        let first = PgConnection::connect_with(options).await?;
+        Ok(Some([first, PgConnection::connect_with(options).await?]))
+    };
+    Ok(observe(clients, false).await?.is_pooled())
 }
 
 /// Tests whether there is a connection pooler in front of the server, and whether prepared statements work through it.
 /// Returns the doctor's finding, or `None` if the connection is direct.
-pub(super) async fn examine(options: &PgConnectOptions) -> Option<Finding> {
-    match observe(options, true).await {
+pub(super) async fn examine(pool: &PgPool) -> Option<Finding> {
+    match observe(clients(pool), true).await {
         Err(error) => Some(Finding::warning(
             "pooler-unchecked",
             format!("the check for a pooler could not run, so prepared statements may not be safe: {error}"),
-            "leave room for two connections beside the pool's own, which the check opens for a moment",
+            "allow this program at least two connections, which the check needs for a moment",
         )),
         Ok(seen) if !seen.is_pooled() => None,
         Ok(seen) if seen.has_failed => Some(Finding::warning(
@@ -69,10 +77,56 @@ pub(super) async fn examine(options: &PgConnectOptions) -> Option<Finding> {
     }
 }
 
-/// Runs the transactions on two new connections. With `prepares`, each client runs a statement of its own in them.
-async fn observe(options: &PgConnectOptions, prepares: bool) -> sqlx::Result<Observations> {
+/// Opens two connections for the test. If a limit leaves no room beside the pool, it takes them out of the pool, which
+/// replaces them later. Returns `None` if that limit shows that there is no pooler.
+async fn clients(pool: &PgPool) -> sqlx::Result<Option<[PgConnection; 2]>> {
+    let options = pool.connect_options();
+    let mut spare = pool.size();
+    let mut clients = Vec::new();
+    while clients.len() < 2 {
+        let refusal = match PgConnection::connect_with(&options).await {
+            Ok(conn) => {
+                clients.push(conn);
+                continue;
+            }
+            Err(refusal @ sqlx::Error::Database(_)) => refusal,
+            Err(error) => return Err(error),
+        };
+
+        // A pooler admits more clients than it has sessions. So if the role's own limit on the server has refused the
+        // connection (too_many_connections), each of this pool's connections has a session of its own.
+        if code(&refusal).as_deref() == Some("53300") && spare > 0 {
+            let mut guard = ConnectionGuard::pooled(pool.acquire().await?, pool);
+            if guard.run(|conn| scalar(conn, IS_ROLE_AT_ITS_LIMIT, &[])).await? {
+                return Ok(None);
+            }
+            guard.return_to_pool().await;
+        }
+
+        // Take nothing out of the pool unless that is enough.
+        if clients.len() + (spare as usize) < 2 {
+            return Err(refusal);
+        }
+        spare -= 1;
+        clients.push(pool.acquire().await?.detach());
+    }
+    Ok(clients.try_into().ok())
+}
+
+/// Runs the transactions on two connections, and closes them. With `prepares`, each client runs a statement of its own
+/// in them.
+async fn observe(
+    clients: impl Future<Output = sqlx::Result<Option<[PgConnection; 2]>>>,
+    prepares: bool,
+) -> sqlx::Result<Observations> {
     let mut seen = Observations::default();
-    let ended = timeout(LIMIT, Box::pin(take_turns(options, prepares, &mut seen))).await;
+    let test = async {
+        match clients.await? {
+            Some(clients) => take_turns(clients, prepares, &mut seen).await,
+            None => Ok(()),
+        }
+    };
+    let ended = timeout(LIMIT, Box::pin(test)).await;
     let ended = ended.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into()));
     // Ignore an error or a timeout of the test if its result is already certain: a pooler was found and, if prepared
     // statements are tested, one of them has failed.
@@ -83,19 +137,19 @@ async fn observe(options: &PgConnectOptions, prepares: bool) -> sqlx::Result<Obs
     Ok(seen)
 }
 
-async fn take_turns(options: &PgConnectOptions, prepares: bool, seen: &mut Observations) -> sqlx::Result<()> {
-    let connect = async || Ok::<_, sqlx::Error>((PgConnection::connect_with(options).await?, random_number()));
-    let mut clients = [connect().await?, connect().await?];
+async fn take_turns(mut clients: [PgConnection; 2], prepares: bool, seen: &mut Observations) -> sqlx::Result<()> {
+    let numbers = [random_number(), random_number()];
     for client in TURNS {
-        let (conn, number) = &mut clients[client];
+        let conn = &mut clients[client];
         let session = scalar(conn, "BEGIN; SELECT pg_backend_pid()", &[]).await?;
         seen.sessions.insert((client, session));
         if prepares && !seen.has_failed {
-            seen.has_failed = !returns_its_own_result(conn, *number).await?;
+            seen.has_failed = finds_statement(conn, numbers[1 - client]).await?
+                || !returns_its_own_result(conn, numbers[client]).await?;
         }
         run(conn, "ROLLBACK".to_owned()).await?;
     }
-    for (mut conn, _) in clients {
+    for mut conn in clients {
         // Close the prepared statement, which a pooler that does not track it would leave in the server's session.
         conn.clear_cached_statements().await.ok();
         conn.close().await.ok();
@@ -103,10 +157,21 @@ async fn take_turns(options: &PgConnectOptions, prepares: bool, seen: &mut Obser
     Ok(())
 }
 
+/// Returns whether the session has the other client's statement under sqlx's own name. A pooler that tracks statements
+/// renames them. Without this check, two clients whose names happen to differ would pass the test.
+async fn finds_statement(conn: &mut PgConnection, number: i64) -> sqlx::Result<bool> {
+    let select = "SELECT EXISTS (SELECT FROM pg_prepared_statements WHERE statement = $1 AND starts_with(name, $2))";
+    scalar(conn, select, &[quote(&statement(number)), quote(SQLX_STATEMENT)]).await
+}
+
+fn statement(number: i64) -> String {
+    format!("SELECT {number}::int8")
+}
+
 /// Runs a prepared statement, and returns whether it gave this client's `number`. Fails if the statement was
 /// interrupted, since that says nothing about the pooler.
 async fn returns_its_own_result(conn: &mut PgConnection, number: i64) -> sqlx::Result<bool> {
-    let select = sqlx::query_scalar::<_, i64>(AssertSqlSafe(format!("SELECT {number}::int8")));
+    let select = sqlx::query_scalar::<_, i64>(AssertSqlSafe(statement(number)));
     match select.fetch_one(conn).await {
         Ok(result) => Ok(result == number),
         Err(error) => match codes::classify(&error) {

@@ -14,6 +14,21 @@ const SERVER: &str =
     "SELECT CASE WHEN NOT pg_is_in_recovery() THEN date_part('epoch', pg_postmaster_start_time())::text END";
 
 impl Probe for Postgres {
+    // Each transaction of a session holds a lock, and gets the next number of that session:
+    // <https://www.postgresql.org/docs/current/transaction-id.html>
+    const STATEMENT_COUNTER: Option<&str> = Some(
+        "SELECT pid::int8, split_part(virtualtransaction, '/', 2) FROM pg_catalog.pg_locks \
+         WHERE pid = pg_backend_pid() LIMIT 1",
+    );
+
+    fn count_stuck_sessions(age: Duration) -> Option<String> {
+        Some(format!(
+            "SELECT count(*) FROM pg_catalog.pg_stat_activity WHERE usename = session_user AND state = 'active' \
+             AND backend_xid IS NOT NULL AND query_start <= now() - interval '{} ms'",
+            age.as_millis()
+        ))
+    }
+
     fn transaction_id(tx_state: &TxState) -> Option<TransactionId> {
         Some(TransactionId {
             number: tx_state.xid()?.unsigned_abs(),

@@ -5,17 +5,18 @@ use std::sync::LazyLock;
 use crate::postgres::query::{Template, quote};
 
 /// The *seal*: the check before COMMIT that the transaction is still the one that holds the claim. It selects the nonce
-/// $1, and divides by zero unless the transaction's id is $2. It also restores the settings that the claim ran with:
-/// the user, the role, the `search_path` and the encoding. Names are qualified, since the body may have put its own
+/// $1, and divides by zero unless the transaction's id is $2. Names are qualified, since the body may have put its own
 /// schemas first.
 ///
-/// Without the restore, a body's `SET` would remain in the session after COMMIT, and the next claim could use another
-/// table or another key. The result has only one column, since each further column costs the server and the client
-/// time.
+/// It also gives the session back the settings that the claim ran with: the user $3, the role $4, the `search_path` $5
+/// and the encoding. Otherwise a body's `SET` would remain after COMMIT, and the next claim could use another table or
+/// another key. The first three only take effect with the commit, so deferred triggers still see the body's values.
+///
+/// The result has only one column, since each further column costs the server and the client time.
 pub(crate) static SEAL: LazyLock<Template> = LazyLock::new(|| seal_template("$3", "$4", "$5"));
 
 /// The settings that decide which tables a session uses, and with which rights.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Settings {
     /// The setting `session_authorization`.
     pub(crate) user: String,
@@ -35,9 +36,14 @@ impl Settings {
         )
     }
 
-    /// Returns columns that set these settings for the whole session, as the seal does.
+    /// Returns columns that set these settings for the whole session, at once.
     pub(crate) fn set_columns(&self) -> String {
         set_all(&quote(&self.user), &quote(&self.role), &quote(&self.search_path))
+    }
+
+    /// Returns a query that makes these the settings for the rest of the transaction. It returns one row.
+    pub(crate) fn set_locally(&self) -> String {
+        format!("SELECT {}", self.restore_columns(|_, _| "true".to_owned()))
     }
 
     /// Returns columns that restore those of these settings that have changed. A column is NULL if its setting is
@@ -60,11 +66,24 @@ impl Settings {
 }
 
 /// Builds [`SEAL`] with these SQL expressions for the settings.
+///
+/// The seal sets the claim's values for the session, and then the body's values for the rest of the transaction. As
+/// after a `SET` that a `SET LOCAL` follows, the former return when the transaction has committed:
+/// <https://www.postgresql.org/docs/current/sql-set.html>. `OFFSET 0` makes the server read the body's values first.
 fn seal_template(user: &str, role: &str, search_path: &str) -> Template {
+    let for_the_session = set_all(user, role, search_path);
+    let until_commit = [
+        set_if_changed("session_authorization", "body.user", "true"),
+        set_if_changed("role", "body.role", "true"),
+        set_if_changed("search_path", "body.path", "true"),
+    ]
+    .join(", ");
     Template::new(format!(
-        "SELECT CASE WHEN pg_catalog.concat({}) IS NOT NULL THEN $1::pg_catalog.int8 OPERATOR(pg_catalog./) \
-           (coalesce(pg_catalog.txid_current_if_assigned(), '0') OPERATOR(pg_catalog.=) $2)::pg_catalog.int4 END",
-        set_all(user, role, search_path),
+        "SELECT CASE WHEN pg_catalog.concat({for_the_session}, {until_commit}) IS NOT NULL \
+           THEN $1::pg_catalog.int8 OPERATOR(pg_catalog./) \
+             (coalesce(pg_catalog.txid_current_if_assigned(), '0') OPERATOR(pg_catalog.=) $2)::pg_catalog.int4 END \
+         FROM (SELECT pg_catalog.current_setting('session_authorization') AS user, \
+           pg_catalog.current_setting('role') AS role, pg_catalog.current_setting('search_path') AS path OFFSET 0) AS body"
     ))
 }
 

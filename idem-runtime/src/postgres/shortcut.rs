@@ -82,11 +82,17 @@ fn claim_template(detail: &str) -> Template {
 /// A transaction stays in one session, so all of this also holds behind a pooler.
 fn has_seal() -> String {
     let name = POOLED_SEAL.name();
-    let found = format!("concat('{name} ', 'now'::timestamptz)");
+    // Each function in this expression is immutable, so the server computes the text once, when it plans the claim.
+    let found = format!("'{name} ' || (date_part('epoch', 'now'::timestamp) * 1000000)::int8::text");
+    // The server would set a subquery up for every claim, even if it never runs. `query_to_xml` costs nothing until it
+    // is called. It returns an empty text if there is no row, and needs no XML library for rows without columns.
+    let listing = quote(&format!(
+        "SELECT FROM pg_catalog.pg_prepared_statements WHERE name = '{name}'"
+    ));
     format!(
         "CASE WHEN count(*) = 0 THEN false WHEN current_setting('idem.seal', true) = {found} THEN true \
-         ELSE (SELECT set_config('idem.seal', {found}, false) FROM pg_catalog.pg_prepared_statements WHERE name = '{name}') \
-           IS NOT NULL END"
+         WHEN query_to_xml({listing}, false, true, '')::text = '' THEN false \
+         ELSE set_config('idem.seal', {found}, false) IS NOT NULL END"
     )
 }
 

@@ -124,7 +124,7 @@ impl Transactions for Postgres {
     }
 
     /// Keeps the INSERT to be sent right after the seal (the check before COMMIT), in the same round trip. The seal
-    /// stops the INSERT if the transaction is gone, and restores `search_path` first.
+    /// stops the INSERT if the transaction is gone.
     #[cfg(feature = "outbox")]
     async fn publish(_: &mut PgConnection, tx_state: &mut TxState, events: &[EventRow]) -> sqlx::Result<()> {
         let is_own_session = matches!(tx_state.sealing, Sealing::Known(_));
@@ -175,7 +175,9 @@ impl Transactions for Postgres {
             tx_state.seal_released()
         ));
         if let Some(events) = tx_state.after_seal.take() {
-            Box::pin(events.stage(conn, &mut packet)).await?;
+            // The statement in front of the INSERT has restored the settings, which belong to the caller from here on.
+            let (insert, _) = Box::pin(events.stage(conn)).await?;
+            insert.add_to(&mut packet);
         }
         release(conn, packet, nonce).await
     }

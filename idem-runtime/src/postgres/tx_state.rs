@@ -10,6 +10,7 @@ use crate::backend::shortcut::Shortcut;
 use crate::backend::transactions::{NextClaim, PipelinedBegin, next_nonce};
 use crate::postgres::events::EventInsert;
 use crate::postgres::kept_session::{KeptSession, KnownSession};
+use crate::postgres::packet::Packet;
 use crate::postgres::query::{check, desynced, query, quote};
 use crate::postgres::seal::{Settings, is_the_callers, never_local};
 
@@ -174,6 +175,25 @@ impl TxState {
         })
     }
 
+    /// Adds one of the library's own statements to a packet, behind the seal. If the `body` has changed its settings,
+    /// the statement runs with the claim's, so that it finds the library's tables. The body's then apply again, for
+    /// whatever runs at COMMIT.
+    pub(crate) fn with_claims_settings(
+        &self,
+        packet: &mut Packet<'_>,
+        body: &Settings,
+        add_statement: impl FnOnce(&mut Packet<'_>),
+    ) {
+        match &self.captured {
+            Some(captured) if *captured.settings != *body => {
+                packet.push(captured.settings.set_locally());
+                add_statement(packet);
+                packet.push(body.set_locally());
+            }
+            _ => add_statement(packet),
+        }
+    }
+
     /// A query that returns a row, and restores the session, if the claim's transaction has been committed.
     pub(crate) fn commit_probe(&self) -> Option<String> {
         let captured = self.captured.as_ref()?;
@@ -194,7 +214,8 @@ impl TxState {
         format!(", {columns}")
     }
 
-    /// Like [`restoring`](Self::restoring), but the columns also set what seems unchanged, as is needed before COMMIT.
+    /// Like [`restoring`](Self::restoring), but the columns also set what seems unchanged, which undoes a `SET`
+    /// that a `SET LOCAL` hides.
     pub(crate) fn restoring_all(&self) -> String {
         let Some(captured) = &self.captured else {
             return String::new();

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use futures_util::future::select;
 use sqlx::Pool;
 use sqlx::pool::PoolConnection;
@@ -39,8 +40,13 @@ pub(crate) async fn acquire<DB: Backend>(pool: &Pool<DB>) -> Result<PoolConnecti
 /// connection would occupy its slot in the pool forever.
 pub(crate) fn release<DB: Backend>(connection: &mut PoolConnection<DB>) {
     if DB::CLOSES {
-        drop(spawn(timeout(2 * SILENCE, return_to_pool(connection))));
+        drop(spawn(give_back(connection)));
     }
+}
+
+/// Like [`release`], but returns the work instead of spawning it.
+pub(crate) fn give_back<DB: Backend>(connection: &mut PoolConnection<DB>) -> impl Future<Output = ()> + use<DB> {
+    timeout(2 * SILENCE, return_to_pool(connection)).map(drop)
 }
 
 /// Closes the pool's idle connections, so that the next request connects to wherever the address leads now.

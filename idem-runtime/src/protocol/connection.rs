@@ -26,6 +26,7 @@ use crate::error::Error;
 use crate::error::transient::stale;
 use crate::protocol::checkout::{self, SILENCE};
 use crate::protocol::quota::Place;
+use crate::protocol::unanswered;
 use crate::protocol::waitlist::{Successor, Waitlist};
 use crate::protocol::watchdog::Watch;
 use crate::sqlx_internals::nesting;
@@ -127,14 +128,17 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
             }
         }
         if self.cleanup.close {
-            match &mut self.connection {
+            match std::mem::replace(&mut self.connection, Connection::GivenBack) {
                 Connection::Pooled(connection)
                 | Connection::Lent(connection, _)
-                | Connection::Borrowed(connection, _) => return connection.close_on_drop(),
+                | Connection::Borrowed(connection, _) => return self.close_own(connection),
                 // The connection is the caller's, who may go on using it. Mark it to be closed when it goes back to the
                 // pool, and also queue the rollback below.
-                Connection::HeldOfPool(connection) => connection.close_on_drop(),
-                Connection::Held(_) | Connection::GivenBack => {}
+                Connection::HeldOfPool(connection) => {
+                    connection.close_on_drop();
+                    self.connection = Connection::HeldOfPool(connection);
+                }
+                held => self.connection = held,
             }
         }
         // The connection stays open, so queue a rollback and restore the session's settings.
@@ -149,6 +153,29 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
         DB::start_lifting_write_guard(conn, &mut cleanup.tx_state);
         if let Some(limit) = cleanup.limit {
             DB::start_lifting_limit(conn, limit);
+        }
+    }
+
+    /// Closes a connection that the library has taken from a pool. If it has been in use for long, and no error has
+    /// ended its statement, that statement may be stuck on the server.
+    fn close_own(&mut self, mut connection: PoolConnection<DB>) {
+        let may_be_stuck = DB::CLOSES && self.cleanup.stale.is_none();
+        match self.origin.take() {
+            Some((pool, since)) if may_be_stuck && since.elapsed() >= unanswered::LONG_WAIT => {
+                unanswered::close(connection, pool, (self.place.take(), self.permit.take()));
+            }
+            _ => connection.close_on_drop(),
+        }
+    }
+
+    /// Like dropping the guard, but waits until a connection from the pool is back there.
+    pub(crate) async fn return_to_pool(mut self) {
+        if self.is_usable()
+            && let Connection::Pooled(connection) = &mut self.connection
+        {
+            let returning = checkout::give_back(connection);
+            self.connection = Connection::GivenBack;
+            returning.await;
         }
     }
 

@@ -2,9 +2,11 @@
 //! delivery's COMMIT. `connection/chain.rs` describes that protocol. Here, `T` is the connection that is passed on.
 
 use std::collections::VecDeque;
+use std::future::{pending, poll_fn};
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use futures_util::future::{Either, select};
 
@@ -12,6 +14,11 @@ use crate::backend::pool::lock;
 use crate::backend::transactions::NextClaim;
 use crate::protocol::mailbox::Mailbox;
 use crate::protocol::quota::{Place, Quota, Waiter};
+use crate::sqlx_internals::sleep;
+
+/// How long a delivery at least relies on a claim that another one is sending for it, and half as long as it does at
+/// most. The COMMIT in front of that claim can wait for a lock or a standby, which must not hold up other keys.
+const PATIENCE: Duration = Duration::from_millis(100);
 
 /// Lets a delivery wait for two things at once: a permit to take a connection, and another delivery that inserts its
 /// claim and hands over its own connection.
@@ -63,15 +70,12 @@ impl<T> Waitlist<T> {
             return Turn::Place(place);
         }
 
-        // Put the claim on the list, and count this delivery as waiting until `waiter` is dropped.
+        // Put the claim on the list, and count this delivery as waiting there until `waiter` is dropped.
         let ticket = Ticket::new(self, claim);
         let waiter = Waiter::count_in(&self.waiters);
-        let chained = match select(pin!(ticket.mailbox.receive()), pin!(self.quota.take())).await {
-            Either::Left((chained, _)) => {
-                drop(waiter);
-                chained
-            }
-            Either::Right((place, chained)) => {
+        match select(pin!(ticket.answered_or_overdue()), pin!(self.quota.take())).await {
+            Either::Left(_) => drop(waiter),
+            Either::Right((place, answered_or_overdue)) => {
                 drop(waiter);
 
                 // Use the permit if the claim can still be taken off the list.
@@ -79,17 +83,23 @@ impl<T> Waitlist<T> {
                     return Turn::Place(place);
                 }
                 // A permit became free, but another delivery has already taken this claim from the list and is sending
-                // it. Give the permit back and wait for that delivery's connection, because inserting the claim again
-                // would only block on the first insert.
+                // it. Give the permit back, because that delivery's connection is usually about to come.
                 drop(place);
-                chained.await
+                answered_or_overdue.await;
+            }
+        }
+
+        // Take the connection if it has come. Otherwise the other delivery could not make the claim, or its COMMIT is
+        // waiting, so also wait for a permit. If that comes first, dropping the ticket refuses the connection.
+        let chained = async {
+            match ticket.mailbox.receive().await {
+                Some(connection) => connection,
+                None => pending().await,
             }
         };
-
-        // `None` means that the other delivery could not make the claim, so wait for a permit after all.
-        match chained {
-            Some(connection) => Turn::Chained(connection),
-            None => Turn::Place(self.quota.take().await),
+        match select(pin!(chained), pin!(self.quota.take())).await {
+            Either::Left((connection, _)) => Turn::Chained(connection),
+            Either::Right((place, _)) => Turn::Place(place),
         }
     }
 
@@ -120,11 +130,31 @@ impl<'w, T> Ticket<'w, T> {
         Self { waitlist, mailbox }
     }
 
+    /// Completes once the delivery that took the claim has answered, or has not done so within [`PATIENCE`].
+    async fn answered_or_overdue(&self) {
+        let answered = poll_fn(|context| self.mailbox.poll_ready(context));
+        let overdue = async {
+            loop {
+                let was_taken = self.position(&lock(&self.waitlist.entries)).is_none();
+                sleep(PATIENCE).await;
+                if was_taken {
+                    return;
+                }
+            }
+        };
+        select(pin!(answered), pin!(overdue)).await;
+    }
+
+    fn position(&self, entries: &VecDeque<Entry<T>>) -> Option<usize> {
+        entries
+            .iter()
+            .position(|entry| Arc::ptr_eq(&entry.mailbox, &self.mailbox))
+    }
+
     /// Removes the entry from the list. Returns `false` if it is too late, because the claim was already taken.
     fn leave(&self) -> bool {
         let mut entries = lock(&self.waitlist.entries);
-        let is_own = |entry: &Entry<T>| Arc::ptr_eq(&entry.mailbox, &self.mailbox);
-        let Some(position) = entries.iter().position(is_own) else {
+        let Some(position) = self.position(&entries) else {
             return false;
         };
         entries.remove(position);

@@ -14,7 +14,7 @@ async fn ping(tx: &mut PgConnection, MessageId(id): MessageId) -> sqlx::Result<(
     tx.ping().await
 }
 
-/// A pooler that is one connection below its limit once the service and `other` have connected.
+/// A pooler that is at its limit once the service and `other` have connected, so the check gets only one connection.
 struct Crowded {
     service: Service<sqlx::Postgres>,
     other: PgConnection,
@@ -24,7 +24,7 @@ struct Crowded {
 
 async fn crowded(tenant: &str, url_options: &str) -> Crowded {
     let server = Postgres::start(Settings::default());
-    let pooler = PgBouncer::start(&server, &Settings::default().set("max_client_conn", 3));
+    let pooler = PgBouncer::start(&server, &Settings::default().set("max_client_conn", 2));
     let url = pooler.url("postgres") + url_options;
     let pool = PgPoolOptions::new().max_connections(1).connect(&url).await.unwrap();
     let service = Service::new(&pool, "tests")

@@ -17,6 +17,8 @@ mod server;
 mod bounds;
 #[path = "../contract/dropped_wait.rs"]
 mod dropped_wait;
+#[path = "../contract/hooks.rs"]
+mod hooks;
 #[path = "../contract/index_work.rs"]
 mod index_work;
 #[path = "../contract/limits_sent.rs"]
@@ -32,6 +34,7 @@ mod upgrade;
 
 mod db {
     pub(crate) use crate::plain::*;
+    pub(crate) use idem_tests_macros::mysql as only_on;
     pub(crate) use sqlx::{MySql as Db, MySqlConnection as Conn};
 
     /// How its protocol is framed, if it has one.

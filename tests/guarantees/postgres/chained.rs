@@ -7,7 +7,10 @@ use futures_util::poll;
 use idem::Error;
 use idem::delivery::Workers;
 use idem_tests::Proxy;
+use idem_tests::consuming::until;
 use sqlx::Connection as _;
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
 
 use crate::contract::*;
 
@@ -277,4 +280,64 @@ async fn p11_workers_restore_tcp_keepalive_settings_before_returning_connections
             held.push(conn);
         }
     }
+}
+
+/// Keeps its connection until the token is cancelled.
+#[idempotent(key = "message", consumer = "billing")]
+async fn occupies(#[tx] _: &mut Conn, message: &str, started: &Notify, end: &CancellationToken) -> Result<(), Fail> {
+    started.notify_one();
+    end.cancelled().await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn p16_a_claim_pipelined_behind_a_commit_that_waits_for_a_lock_takes_another_connection() {
+    const WAITING: &str =
+        "SELECT count(*) FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY (pg_blocking_pids(pid))";
+    let mut chain = Chain::new().await;
+    chain.workers = Workers::with_quota(&chain.test.pool, 2, Some(2));
+    let tables = "CREATE TABLE parents (id int PRIMARY KEY); INSERT INTO parents VALUES (1); \
+        CREATE TABLE children (parent int REFERENCES parents DEFERRABLE INITIALLY DEFERRED)";
+    chain.aside(tables).await;
+    let scenario = async |first: &str, second: &str| {
+        let mut user = chain.aside("BEGIN; SELECT FROM parents FOR UPDATE").await;
+        let started = Notify::new();
+        let end = CancellationToken::new();
+        let occupant = format!("beside {first}");
+        let occupant = occupies(chain.workers.clone(), &occupant, &started, &end);
+
+        // The second message finds both connections in use, so its claim is sent behind the first one's COMMIT.
+        let pair = async {
+            started.notified().await;
+            for number in 0..3 {
+                chain
+                    .process(&format!("before {first} {number}"))
+                    .await
+                    .unwrap()
+                    .value();
+            }
+            let blocked = misbehaves(chain.workers.clone(), first, "INSERT INTO children VALUES (1)");
+            let other_key = async {
+                let free_a_connection = async {
+                    until("the COMMIT to wait", async || {
+                        number(&mut user, WAITING).await.unwrap() > 0
+                    })
+                    .await;
+                    end.cancel();
+                };
+                let processing = tokio::time::timeout(Duration::from_mins(1), chain.process(second));
+                let (outcome, ()) = tokio::join!(processing, free_a_connection);
+                run(&mut user, "ROLLBACK").await.unwrap();
+                outcome.expect("the second message has waited for the first one's COMMIT")
+            };
+            tokio::join!(blocked, other_key)
+        };
+        let (occupied, outcomes) = tokio::join!(occupant, pair);
+        assert_eq!(occupied.unwrap(), Outcome::Processed(()));
+        assert_eq!(outcomes.0.unwrap(), Outcome::Processed(()));
+        assert_eq!(outcomes.1.unwrap(), Outcome::Processed(7));
+        chain.assert_is_done(first).await;
+        chain.assert_is_done(second).await;
+    };
+    chain.until_chained(scenario).await;
 }

@@ -17,6 +17,8 @@ mod server;
 mod bounds;
 #[path = "../contract/dropped_wait.rs"]
 mod dropped_wait;
+#[path = "../contract/hooks.rs"]
+mod hooks;
 #[path = "../contract/index_work.rs"]
 mod index_work;
 #[path = "../contract/limits_sent.rs"]
@@ -36,6 +38,7 @@ mod upgrade;
 mod db {
     pub(crate) use crate::on_postgres::*;
     pub(crate) use crate::plain::*;
+    pub(crate) use idem_tests_macros::postgres as only_on;
 
     /// What an operator does to the table of claims while consumers run.
     pub(crate) const INDEX_WORK: &[&str] = &[
@@ -91,6 +94,7 @@ mod particular_copying;
 mod particular_deferred;
 mod particular_schema;
 mod particular_session;
+mod settings_at_commit;
 mod shortcut;
 
 #[path = "../contract/blame.rs"]

@@ -14,6 +14,8 @@ use support::{Fixture, Proxy, Wire, cancelled_after, poll_times, shuffled};
 #[path = "../contract/mod.rs"]
 mod contract;
 
+#[path = "../contract/hooks.rs"]
+mod hooks;
 #[path = "../contract/memory.rs"]
 mod memory;
 #[path = "../contract/plain.rs"]
@@ -23,6 +25,7 @@ mod upgrade;
 
 mod db {
     pub(crate) use crate::plain::*;
+    pub(crate) use idem_tests_macros::sqlite as only_on;
     pub(crate) use sqlx::{Sqlite as Db, SqliteConnection as Conn};
 
     /// How its protocol is framed, if it has one.

@@ -7,6 +7,8 @@
 //! 3. If the *chained* claim is fresh, the guard's drop passes the connection to the waiting delivery, which adopts the
 //!    open transaction and runs its body. After any other result, the claim is rolled back, and that delivery waits for
 //!    a connection as usual. So only its own claim can find it to be a duplicate, or make it fail.
+//! 4. If the COMMIT is not answered soon, the waiting delivery takes the next free connection and makes its own claim.
+//!    The chained claim is then just a rival, and is never adopted.
 //!
 //! Until the waiting delivery adopts the transaction, no handler has run for the chained claim, so committing it would
 //! lose the message. So any other use of the connection rolls the claim back first, and a guard that is dropped with no

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use idem::{Error, Outcome};
 use sqlx::PgPool;
+use sqlx::postgres::PgPoolOptions;
 use tokio::task::JoinHandle;
 
 use crate::cluster::{Cluster, applied, pool, until};
@@ -106,4 +107,71 @@ async fn limit_a_cancelled_commit_reports_success_before_the_standby_has_it() {
     let primary = cluster.fail_over();
     let workers = pool(&primary.url("postgres"), 1).await;
     assert_eq!(applied(&workers, 1).await, (0, false), "acknowledged, and lost");
+}
+
+const STUCK: &str = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+
+/// Returns a pool of two connections, after it has given up four deliveries whose COMMIT waits for the frozen standby.
+async fn pool_after_four_timeouts(cluster: &Cluster, monitor: &PgPool) -> PgPool {
+    let options = PgPoolOptions::new().max_connections(2);
+    let options = options.acquire_timeout(Duration::from_secs(5));
+    let workers = options.connect(&cluster.primary.url("postgres")).await.unwrap();
+    cluster.standby.freeze();
+    for first in [1, 3] {
+        let deliveries = [first, first + 1].map(|message| {
+            let workers = workers.clone();
+            tokio::spawn(async move { bill(&workers, message).await })
+        });
+        idem_tests::consuming::until("two more COMMITs to wait", async || {
+            sqlx::query_scalar::<_, i64>(STUCK).fetch_one(monitor).await.unwrap() == first + 1
+        })
+        .await;
+        // A delivery that is dropped within a second counts as cancelled, and not as unanswered.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        for delivery in deliveries {
+            delivery.abort();
+            assert!(delivery.await.unwrap_err().is_cancelled());
+        }
+    }
+    workers
+}
+
+async fn until_connected(workers: &PgPool) {
+    idem_tests::consuming::until("a connection", async || workers.acquire().await.is_ok()).await;
+}
+
+#[tokio::test]
+async fn p16_a_pool_abandons_only_its_own_size_in_sessions_that_wait_for_the_standby() {
+    let cluster = Cluster::synchronous().await;
+    let monitor = pool(&cluster.primary.url("postgres"), 1).await;
+    let workers = pool_after_four_timeouts(&cluster, &monitor).await;
+    let refused = workers.acquire().await.map(drop);
+    assert!(matches!(refused, Err(sqlx::Error::PoolTimedOut)), "{refused:?}");
+
+    // No COMMIT was cancelled, so no claim is visible that the standby lacks.
+    let stuck: i64 = sqlx::query_scalar(STUCK).fetch_one(&monitor).await.unwrap();
+    assert_eq!(stuck, 4);
+
+    cluster.standby.thaw();
+    until("the standby has caught up", &monitor, CAUGHT_UP).await;
+    until_connected(&workers).await;
+    for message in 1..=4 {
+        assert_eq!(bill(&workers, message).await.unwrap(), Outcome::Duplicate);
+    }
+    assert_eq!(bill(&workers, 5).await.unwrap(), Outcome::Processed(()));
+}
+
+/// The old primary is frozen, so the connections that the pool has kept are never answered and never closed.
+#[tokio::test]
+async fn p16_a_pool_that_waits_for_stuck_sessions_recovers_after_a_failover() {
+    let cluster = Cluster::synchronous().await;
+    let monitor = pool(&cluster.primary.url("postgres"), 1).await;
+    let workers = pool_after_four_timeouts(&cluster, &monitor).await;
+    cluster.primary.freeze();
+    cluster.standby.thaw();
+    cluster.standby.promote();
+    workers.set_connect_options(cluster.standby.url("postgres").parse().unwrap());
+    until_connected(&workers).await;
+    assert_eq!(bill(&workers, 5).await.unwrap(), Outcome::Processed(()));
+    cluster.primary.thaw();
 }

@@ -110,6 +110,8 @@ pub enum Action {
     PassOn,
     /// The second delivery takes its next step.
     Deliver,
+    /// The second delivery stops waiting for the first one's connection.
+    GiveUp,
     /// The second delivery is dropped.
     Drop,
     /// The other process claims the second message.
@@ -138,6 +140,7 @@ impl World {
             Action::Use => self.use_connection(state)?,
             Action::PassOn => self.pass_on(state)?,
             Action::Deliver => state.deliver()?,
+            Action::GiveUp if state.second == Second::Waiting => state.release_second(),
             Action::Drop if state.second != Second::Acknowledged => {
                 if state.second == Second::Adopted {
                     self.orphan(state);
@@ -291,8 +294,8 @@ impl Model for World {
     }
 
     fn actions(&self, _: &State, actions: &mut Vec<Action>) {
-        use Action::{Deliver, Drop, Lose, Notice, PassOn, Read, RivalClaims, RivalEnds, Serve, Use};
-        actions.extend([Read, Lose, Use, PassOn, Deliver, Drop, RivalClaims, Notice]);
+        use Action::{Deliver, Drop, GiveUp, Lose, Notice, PassOn, Read, RivalClaims, RivalEnds, Serve, Use};
+        actions.extend([Read, Lose, Use, PassOn, Deliver, GiveUp, Drop, RivalClaims, Notice]);
         actions.extend([Serve(true), Serve(false), RivalEnds(true), RivalEnds(false)]);
     }
 
@@ -314,6 +317,9 @@ impl Model for World {
             Property::always(INDEPENDENT, |_, state: &State| !state.was_first_misreported),
             Property::sometimes("a chained claim is adopted", |_, state: &State| {
                 state.second == Second::Adopted
+            }),
+            Property::sometimes("a delivery overtakes its chained claim", |_, state: &State| {
+                state.second == Second::Acknowledged && state.packet == Packet::Sent && state.first == First::Waiting
             }),
             Property::sometimes("a delivery waits for its own abandoned claim", |_, state: &State| {
                 state.second == Second::Alone && state.holder == Some(Holder::Closed)

@@ -1,0 +1,97 @@
+//! Bounds how many sessions a pool leaves behind on its server, when statements get no answer.
+//!
+//! Closing a connection does not end a session whose statement waits, as a COMMIT does for a synchronous standby. The
+//! pool opens another connection, whose COMMIT waits too, and so on until the server is full. Ending such a session is
+//! no remedy: its claim would become visible although no standby has it, and the redelivery would count as a duplicate.
+//!
+//! So a pool *abandons* only as many connections as it may have open. After that, a connection keeps its place in the
+//! pool until its answer comes. It only does so while the server confirms that so many sessions are stuck, so a
+//! connection to a server that is gone is replaced as quickly as ever.
+
+use std::pin::pin;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use futures_util::future::select;
+use sqlx::pool::PoolConnection;
+use sqlx::{Connection as _, Pool};
+
+use crate::backend::Backend;
+use crate::backend::pool::{PoolState, lock};
+use crate::protocol::checkout::SILENCE;
+use crate::sqlx_internals::{sleep, spawn, timeout};
+
+/// A connection that was given up sooner than this after its checkout is closed without being counted. An ordinary
+/// cancellation then costs nothing.
+pub(crate) const LONG_WAIT: Duration = Duration::from_secs(1);
+
+/// How often the server is asked again while connections keep their places.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The connections that one pool has abandoned.
+#[derive(Default)]
+struct Abandoned {
+    /// When each was closed, the oldest first. Their sessions may still exist.
+    closed: Mutex<Vec<Instant>>,
+    /// When the server was last asked about them. The lock lets one task ask at a time.
+    asked: futures_util::lock::Mutex<Option<Instant>>,
+}
+
+/// Closes a connection whose statement may still be running, as soon as the pool may leave another session behind.
+/// `permits` are kept until then.
+pub(crate) fn close<DB: Backend>(mut connection: PoolConnection<DB>, pool: Pool<DB>, permits: impl Send + 'static) {
+    connection.close_on_drop();
+    let abandoned: Arc<Abandoned> = PoolState::for_pool(&pool).shared(Abandoned::default);
+    if abandoned.try_add(&pool) {
+        return;
+    }
+    drop(spawn(async move {
+        // A ping returns once the statements before it have ended, or the connection has failed.
+        let ping = pin!(connection.ping());
+        let answered = select(ping, pool.close_event());
+        select(answered, pin!(abandoned.add(&pool))).await;
+        drop(permits);
+    }));
+}
+
+impl Abandoned {
+    /// Counts one more connection, unless that would be too many.
+    fn try_add<DB: Backend>(&self, pool: &Pool<DB>) -> bool {
+        let mut closed = lock(&self.closed);
+        let has_room = closed.len() < pool.options().get_max_connections() as usize;
+        if has_room {
+            closed.push(Instant::now());
+        }
+        has_room
+    }
+
+    /// Counts one more connection, once enough of the earlier ones' sessions have ended.
+    async fn add<DB: Backend>(&self, pool: &Pool<DB>) {
+        let mut asked = self.asked.lock().await;
+        while !self.try_add(pool) {
+            if let Some(asked) = *asked {
+                sleep(INTERVAL.saturating_sub(asked.elapsed())).await;
+            }
+
+            // The statement of each abandoned connection began before the last of them was closed. If the server cannot
+            // be asked, it is gone or full, so closing a connection does not add a session.
+            let age = lock(&self.closed).last().map(Instant::elapsed).unwrap_or_default();
+            let stuck = timeout(SILENCE, Box::pin(count_stuck(pool, age))).await;
+            let stuck = stuck.ok().flatten().unwrap_or_default();
+            let mut closed = lock(&self.closed);
+            let ended = closed.len().saturating_sub(stuck);
+            closed.drain(..ended);
+            *asked = if ended == 0 { Some(Instant::now()) } else { None };
+        }
+    }
+}
+
+/// Asks the server, on a new connection, how many of this user's statements have run for at least this long.
+async fn count_stuck<DB: Backend>(pool: &Pool<DB>, age: Duration) -> Option<usize> {
+    let query = DB::count_stuck_sessions(age)?;
+    let mut conn = DB::Connection::connect_with(&pool.connect_options()).await.ok()?;
+    let result = DB::query(&mut conn, query).await;
+    conn.close().await.ok();
+    let count = result.ok()?.rows.first()?.number(0).ok()?;
+    count.try_into().ok()
+}
