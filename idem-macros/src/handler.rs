@@ -7,7 +7,6 @@ use syn::{Attribute, FnArg, Ident, ItemFn, ReturnType, Signature, Token, TraitIt
 use crate::errors::Errors;
 use crate::types::{find_impl_trait, future_output, is_not_a_result, returns_boxed_future, text};
 
-mod body;
 mod effects;
 pub(crate) mod misplaced;
 mod transaction;
@@ -70,10 +69,6 @@ impl Handler {
         let errors_before = errors.count();
         check_kind(&item.sig, errors);
         let transaction = transaction::find(&mut item.sig, errors);
-        if let Some(transaction) = &transaction {
-            // Replace calls such as `tx.commit()` with compile errors.
-            body::refuse_wrong_calls(&mut item.block, transaction);
-        }
 
         Self {
             item,

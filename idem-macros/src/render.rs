@@ -12,6 +12,7 @@ use crate::types;
 
 mod body;
 mod effects;
+mod ending;
 mod lifetimes;
 mod message;
 mod pools;
@@ -262,6 +263,10 @@ impl DeliveryPrinter<'_> {
         // With `retries` or `coalesce`, put that run in a loop.
         if let Some(spans) = self.runs_again() {
             steps = self.again(&steps, spans);
+            let kept = effects::mutable_results(all, self.args, &self.runtime).before_runs;
+            if !kept.is_empty() {
+                steps = quote!({ #kept #steps });
+            }
             // The body may run again, so add a compile-time check that it moves no parameter. Leave the check out for a
             // batch: its body gets the messages in a new variable with the parameter's name, which it may move.
             let probes = pools::reusable(self.handler, all, &self.item.block, &self.runtime);
@@ -417,10 +422,7 @@ impl DeliveryPrinter<'_> {
             let messages = message::located(batch);
             quote!(let #pattern = #delivery.fresh(#messages);)
         });
-        let clones = match self.runs_again() {
-            Some(_) => effects::clone_mutable_results(&self.handler.effects, &self.runtime),
-            None => TokenStream::new(),
-        };
+        let clones = effects::mutable_results(&self.handler.effects, self.args, &self.runtime).in_each_run;
 
         let pattern = &self.transaction.pattern;
         let ty = lifetimes::replaced(&self.transaction.ty, "'_");
@@ -429,7 +431,7 @@ impl DeliveryPrinter<'_> {
         let transaction = own("transaction");
         let body = body::body(
             &quote!(let #pattern = #transaction;),
-            &self.item.block,
+            &ending::explained(&self.item.block, self.transaction, &self.runtime),
             self.result,
             self.runs_again().is_some(),
             &self.runtime,

@@ -16,6 +16,8 @@ mod coalesce;
 #[cfg(feature = "effects")]
 pub mod effects;
 mod ended;
+pub mod ending;
+mod kept;
 pub mod pools;
 #[cfg(debug_assertions)]
 mod precompile;
@@ -63,6 +65,7 @@ pub use crate::error::mark::{Judge, Listed};
 pub use crate::expansion::attempts::view;
 pub use crate::expansion::coalesce::lane;
 pub use crate::expansion::ended::{Ended, Failed, Retries, Unit, clone_for_run, reusable};
+pub use crate::expansion::kept::cloner;
 #[cfg(debug_assertions)]
 pub use crate::expansion::precompile::Precompile;
 pub use crate::expansion::probe::{Opaque, opaque, probe};

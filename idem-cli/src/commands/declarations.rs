@@ -65,6 +65,8 @@ pub(super) async fn adopt<DB: Backend>(database: &Database<DB>, args: &AdoptArgs
             "from": plan.from,
             "handlers": plan.handlers,
             "outbox": plan.has_outbox,
+            "locked_out": plan.locked_out,
+            "shares_outbox_with": plan.shares_outbox_with,
             "recorded": is_recorded,
         })
     };

@@ -123,6 +123,7 @@ mod state;
 mod topology;
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use futures_util::future::BoxFuture;
@@ -191,6 +192,7 @@ impl Topic {
             ahead: 256,
             dead_letters: None,
             declared: None,
+            needs_long_session: Arc::default(),
         })
     }
 
@@ -208,7 +210,7 @@ impl Topic {
     /// | Property | Default | Why |
     /// |---|---|---|
     /// | `auto.offset.reset` | `earliest` | A new group [skips nothing]. |
-    /// | `session.timeout.ms` | 15 s, or three heartbeats up to 45 s; 45 s with a `group.instance.id` | The group waits this long for a process that was killed. |
+    /// | `session.timeout.ms` | 15 s, or three heartbeats up to 45 s; 45 s with a `group.instance.id`, or if the broker refuses less | The group waits this long for a process that was killed. |
     /// | `topic.metadata.refresh.interval.ms` | 5 s | New partitions are noticed at a refresh. |
     /// | `statistics.interval.ms` | 3 s, also in place of 0 | The statistics show open transactions. They are only logged if you set this. |
     ///

@@ -125,7 +125,17 @@ impl<DB: Backend> Delivery<'_, DB> {
             workers: self.shared.workers.clone(),
             opened: self.opened.clone(),
         };
+        if let Some(handler) = &self.calls[index].holds_up {
+            message.mark_as_holding_up(handler);
+        }
         let judgement = self.judge(&target.handler, &message, place).await;
+        if judgement.may_wait_for_later_message()
+            && let Some(caller) = target.consumer()
+            // Box the future, because otherwise this rare path would enlarge the task of every message.
+            && let Some(handler) = Box::pin(self.next_to_be_held_up(caller)).await
+        {
+            message.mark_as_holding_up(&handler);
+        }
         self.note_call(&target, &judgement, &message);
         let call = &mut self.calls[index];
         call.end(judgement, message.received);
@@ -149,6 +159,7 @@ impl<DB: Backend> Delivery<'_, DB> {
             }
             (_, Reason::InFlight | Reason::Early) => return,
             (_, Reason::Outage) => "waits for the outage to end",
+            _ if judgement.may_wait_for_later_message() => &message.with_held_up("is tried again"),
             (Verdict::Redeliver { .. }, _) => "is tried again",
             _ => DEAD_LETTER,
         };

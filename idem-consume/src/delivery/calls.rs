@@ -22,6 +22,8 @@ pub(super) struct HandlerCall<DB: Backend> {
     /// The message as the handler received it. Set only if the handler failed permanently without storing a dead
     /// letter, so that the consumer has to store one.
     letter: Option<Received>,
+    /// Another handler that has a later message of the key, and waits for this call.
+    pub(super) holds_up: Option<String>,
 }
 
 impl<DB: Backend> HandlerCall<DB> {
@@ -32,6 +34,7 @@ impl<DB: Backend> HandlerCall<DB> {
             error: String::new(),
             counted_at: Instant::now(),
             letter: None,
+            holds_up: None,
         }
     }
 
@@ -58,11 +61,12 @@ impl<DB: Backend> HandlerCall<DB> {
 
     /// Updates the state from the handler's result: done, dead-lettered, or to be retried. Keeps `received` if the
     /// consumer has to store the dead letter, because the handler did not.
-    pub(super) fn end(&mut self, judgement: Judgement, received: Received) {
+    pub(super) fn end(&mut self, mut judgement: Judgement, received: Received) {
         self.state = match judgement.verdict {
             Verdict::Acknowledge { reason: Reason::Done } => CallState::Done,
             Verdict::Acknowledge { .. } => CallState::Dead { is_stored: true },
-            Verdict::DeadLetter { .. } => {
+            Verdict::DeadLetter { reason } => {
+                judgement.error = received.text_of_letter(&judgement.error, reason);
                 self.letter = Some(received);
                 CallState::Dead { is_stored: false }
             }

@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use idem::coalescing::Admission as _;
 use idem::delivery::{Abandoned, Watchdog};
 use idem::error::{AsError, Marked};
-use idem::failures::{Culprit, Handled};
+use idem::failures::{Culprit, Handled, Reason};
 use idem::{Backend, BatchOutcome, Received, Verdict};
 
 use crate::delivery::admission::Limit;
@@ -40,6 +40,13 @@ pub(crate) struct Judgement {
 }
 
 impl Judgement {
+    /// Whether the handler is retried after an error that keeps later messages of its key waiting, although one of them
+    /// may be what it needs.
+    pub(crate) fn may_wait_for_later_message(&self) -> bool {
+        let is_retried = matches!(self.verdict.reason(), Reason::Failed | Reason::Undecided);
+        is_retried && matches!(self.culprit, Culprit::Other)
+    }
+
     pub(crate) fn from_result<T: Handled, E: AsError<Kind>, Kind>(received: &Received, result: &Result<T, E>) -> Self {
         Self::new(received.verdict(result), result)
     }

@@ -8,7 +8,7 @@ use crate::delivery::context::{Delivery, Interruption};
 use crate::delivery::decide::{Lane, Precedence, precedence};
 use crate::delivery::replicas::Need;
 use crate::delivery::shared::ServiceParts;
-use crate::delivery::state::Blocker;
+use crate::delivery::state::{Blocker, Standing};
 use crate::delivery::store::{Search, Watch};
 
 /// A message's place in its key's order.
@@ -48,6 +48,25 @@ impl<DB: Backend> Delivery<'_, DB> {
             }
         }
         Ok(())
+    }
+
+    /// After a message's first failure, finds another handler whose message is next in the inbox with the same key, and
+    /// will have to wait for the retry.
+    pub(super) async fn next_to_be_held_up(&self, caller: &str) -> Option<String> {
+        let service = self.shared.service.get()?;
+        let key = &self.key_permit.as_ref()?.key;
+        let mut standings = service.replicas.handlers();
+        if standings.remove(caller) != Some(Standing::Running) {
+            return None;
+        }
+        let replicas = &service.replicas;
+        standings.retain(|handler, _| !replicas.is_routed_to(&self.received, handler));
+        if standings.is_empty() {
+            return None;
+        }
+        let next = service.store.next_messages(key).await;
+        let has_message = |handler: &String| next.iter().any(|message| replicas.is_routed_to(message, handler));
+        standings.into_keys().find(has_message)
     }
 
     /// Looks up, for each handler, the first message with this ordering key that waits in the inbox. Then blocks each
@@ -94,7 +113,7 @@ impl<DB: Backend> Delivery<'_, DB> {
                     call.block(Blocker::OtherHandler, held_up_by(lane.handler));
                     watched = Some(lane);
                 }
-                None => {}
+                None => call.holds_up = turn.held_up(&self.received, &lanes),
             }
         }
 
@@ -118,6 +137,16 @@ impl<DB: Backend> Delivery<'_, DB> {
 }
 
 impl KeyPosition<'_> {
+    /// Finds another handler whose first copy has to wait for this message, which is a copy itself.
+    fn held_up(&self, message: &Received, lanes: &[Lane<'_>]) -> Option<String> {
+        let own = lanes.iter().find(|lane| Some(lane.first.position) == self.position)?;
+        let waits = |lane: &&Lane<'_>| {
+            precedence(lane.handler, Some(lane.first.position), own) == Precedence::UnlessRoutedToBoth
+                && !self.service.replicas.is_routed_to(message, lane.handler)
+        };
+        Some(lanes.iter().find(waits)?.handler.to_owned())
+    }
+
     /// Finds the queue, among `lanes`, that has a message which must finish before the handler `caller` may be called.
     /// Each lane holds the messages with this ordering key that wait in the inbox for one handler.
     async fn lane_ahead<'l>(

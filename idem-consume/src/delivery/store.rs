@@ -25,6 +25,12 @@ pub(crate) trait Store: Send + Sync {
     /// handler, `search.caller`, has to wait for any of them.
     fn finds<'a>(&'a self, search: Search<'a>) -> BoxFuture<'a, Result<bool, String>>;
 
+    /// Returns the first few messages with this ordering key that the inbox has accepted and not yet acknowledged. This
+    /// only serves a warning, so it may return none instead.
+    fn next_messages<'a>(&'a self, _key: &'a [u8]) -> BoxFuture<'a, Vec<Received>> {
+        Box::pin(async { Vec::new() })
+    }
+
     /// Registers a check that runs once the inbox row at `position` has been updated or deleted. `watch` names one
     /// handler's queue of rows for one key. If the first row of that queue has changed by then, the key's rows that
     /// were waiting for that handler become due.

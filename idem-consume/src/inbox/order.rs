@@ -15,6 +15,8 @@ use idem::{Backend, Received};
 
 use crate::delivery::store::{Search, Watch};
 use crate::inbox::statement::{SharedStatement, bounded};
+use crate::log::Limiter;
+use crate::message::origin;
 
 /// The most rows that a search reads at once. Each comes with its payload.
 const LARGEST_PAGE: usize = 32;
@@ -33,6 +35,7 @@ pub(crate) struct CopyOrder<DB: Backend> {
     /// For each inbox row that is being delivered, by its id: the queue to check for movement once that row has been
     /// updated or deleted.
     watches: Mutex<HashMap<i64, Watch>>,
+    reads_for_warnings: Limiter,
 }
 
 /// A request for the first inbox row with this ordering key, for each of these handlers.
@@ -68,6 +71,7 @@ impl<DB: Backend> CopyOrder<DB> {
             lookups: SharedStatement::new(|_| 0, look_up),
             bookmarks: tokio::sync::Mutex::default(),
             watches: Mutex::default(),
+            reads_for_warnings: Limiter::default(),
         }
     }
 
@@ -148,6 +152,22 @@ impl<DB: Backend> CopyOrder<DB> {
                 None => page_size = (page_size * 4).min(LARGEST_PAGE),
             }
         }
+    }
+
+    /// Reads the first messages with this ordering key that are not copies. Returns none after an error, and if it is
+    /// called more often than failures are logged.
+    pub(crate) async fn next_messages(&self, key: &[u8]) -> Vec<Received> {
+        if self.reads_for_warnings.admit().is_none() {
+            return Vec::new();
+        }
+        let queue = &self.lanes.queue;
+        let rows = bounded(queue.read_lane(lane(queue.name(), "", key), 0, 3)).await;
+        let with_topic = |mut row: Taken| {
+            let topic = std::mem::take(&mut row.topic);
+            row.headers.retain(|(name, _)| name != origin::TOPIC);
+            received(row).header(origin::TOPIC, topic)
+        };
+        rows.unwrap_or_default().into_iter().map(with_topic).collect()
     }
 
     pub(crate) fn watch(&self, position: i64, watch: Watch) {

@@ -121,6 +121,15 @@ impl<DB: Backend> Store for DatabaseStore<DB> {
         Box::pin(async move { self.waits()?.order.finds(search).await })
     }
 
+    fn next_messages<'a>(&'a self, key: &'a [u8]) -> BoxFuture<'a, Vec<Received>> {
+        Box::pin(async move {
+            match &self.waits {
+                Some(waits) if self.reads_inbox => waits.order.next_messages(key).await,
+                _ => Vec::new(),
+            }
+        })
+    }
+
     fn watch(&self, position: i64, watch: Watch) {
         if let Some(waits) = &self.waits {
             waits.order.watch(position, watch);

@@ -5,7 +5,7 @@ use syn::{FnArg, Pat, PatIdent, PatType, Type};
 use crate::args::Each;
 use crate::errors::{Errors, nearest};
 use crate::handler::{Handler, Transaction};
-use crate::types::{bare, bindings, last_segment, referent, text, vec_item};
+use crate::types::{bare, bindings, generic_types, last_segment, referent, text, vec_item};
 
 /// The parts of the handler that `each` refers to.
 pub(crate) struct Batch {
@@ -63,7 +63,7 @@ impl Batch {
         }
 
         // `events: Json<Vec<..>>` is not a `Vec` either, but it needs different advice.
-        if is_whole && last_segment(ty).is_some_and(|segment| segment.ident == "Json") {
+        if is_whole && is_json_of_vec(ty) {
             let name = &messages.ident;
             let text = format!(
                 "`each` goes through a `Vec`; for a batch of messages, write `{name}: Vec<Json<Order>>`, and for the parts of one message, `Json({name}): {}`",
@@ -102,6 +102,12 @@ fn report_missing(each: &Each, handler: &Handler, errors: &mut Errors) {
         ),
     };
     errors.at(&each.messages, format!("{fault}; {hint}"));
+}
+
+/// Whether the type is written as `Json<Vec<..>>`. Any other `Json` may be the user's own alias of a `Vec`.
+fn is_json_of_vec(ty: &Type) -> bool {
+    let json = last_segment(ty).filter(|segment| segment.ident == "Json");
+    json.is_some_and(|json| generic_types(json).any(|inner| vec_item(inner).is_some()))
 }
 
 /// Whether the type is certainly not an owned `Vec`. Any named type passes, because it may be an alias of a `Vec`.

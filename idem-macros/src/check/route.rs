@@ -23,7 +23,13 @@ pub(super) fn check(args: &Args, handler: &Handler, errors: &mut Errors) {
     }
 }
 
+/// Whether this is axum's `#[debug_handler]`, and not another crate's attribute with that name.
 pub(crate) fn is_debug_handler(attribute: &Attribute) -> bool {
-    let name = attribute.path().segments.last();
-    name.is_some_and(|segment| segment.ident == "debug_handler")
+    let path = attribute.path().segments.iter();
+    let names: Vec<String> = path.map(|segment| segment.ident.to_string()).collect();
+    match &names[..] {
+        [name] => name == "debug_handler",
+        [root, name] => (root == "axum" || root == "axum_macros") && name == "debug_handler",
+        _ => false,
+    }
 }

@@ -4,6 +4,7 @@
 use proc_macro2::{Ident, Span, TokenStream};
 use quote::{quote, quote_spanned};
 use syn::Expr;
+use syn::ext::IdentExt as _;
 use syn::spanned::Spanned as _;
 
 use crate::args::Args;
@@ -111,19 +112,40 @@ pub(super) fn before(
     }}
 }
 
-/// Generates a statement for each `mut` variable in the effects' parameters, which shadows it with a clone. A body that
-/// runs again would otherwise find the result as its previous run left it.
-pub(super) fn clone_mutable_results(effects: &[Effect], runtime: &RuntimePath) -> TokenStream {
-    let mut statements = TokenStream::new();
+/// The code that gives each run of the body the `mut` variables of the effects' parameters as the effects left them.
+#[derive(Default)]
+pub(super) struct MutableResults {
+    /// The statements before the first run.
+    pub(super) before_runs: TokenStream,
+    /// The statements at the start of each run, which shadow the variables.
+    pub(super) in_each_run: TokenStream,
+}
+
+/// Generates the code for the `mut` results of a body that may run again. Each run gets a clone.
+///
+/// With `retries`, a result has to be `Clone`. With only `coalesce`, a handler whose result is not `Clone` runs in a
+/// transaction of its own, and so only once.
+pub(super) fn mutable_results(effects: &[Effect], args: &Args, runtime: &RuntimePath) -> MutableResults {
+    let mut code = MutableResults::default();
+    let runs = own("runs");
     for binding in effects.iter().flat_map(|effect| bindings(&effect.parameter.pat)) {
         let Some(mutability) = binding.mutability else {
             continue;
         };
         let name = &binding.ident;
         let private = runtime.at(name.span());
-        statements.extend(quote_spanned!(name.span()=> let #mutability #name = #private::clone_for_run(&mut #name);));
+        if args.has("retries") {
+            code.in_each_run
+                .extend(quote_spanned!(name.span()=> let #mutability #name = #private::clone_for_run(&mut #name);));
+        } else if args.has("coalesce") {
+            let kept = own(&format!("kept_{}", name.unraw()));
+            code.before_runs
+                .extend(quote!(let mut #kept = #runs.keep(#private::cloner(&mut #name).find(), #name);));
+            code.in_each_run
+                .extend(quote!(let #mutability #name = #kept.for_run();));
+        }
     }
-    statements
+    code
 }
 
 /// The code that prepares an effect's request.

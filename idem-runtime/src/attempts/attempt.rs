@@ -395,7 +395,8 @@ impl<DB: Backend> Attempt<DB> {
             // `give_up` returns the error `GivenUp`, or `None` if another delivery has settled the message meanwhile.
             Verdict::DeadLetter { reason } => {
                 let why = Why::Failed(reason);
-                let given_up = self.give_up(&mut guard, message, why, &failure.text, count).await?;
+                let error = self.received.text_of_letter(&failure.text, reason);
+                let given_up = self.give_up(&mut guard, message, why, &error, count).await?;
                 given_up.map_or(Ok(overtaken), Err)
             }
             // Store the error for operators, except under the testing kit, which would not clean that row up.

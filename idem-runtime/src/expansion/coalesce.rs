@@ -72,6 +72,8 @@ pub(super) struct Member<'c, DB: Backend> {
     /// What is needed to share a transaction with other deliveries. `None` if the connection's source does not allow
     /// that.
     pub(super) sharing: Option<Sharing<DB>>,
+    /// Whether the body cannot run again, and so must not share a transaction.
+    pub(super) runs_alone: bool,
     /// The future that acquires a connection. It is not polled until the delivery needs a connection of its own.
     connecting: Option<Connecting<'c, DB>>,
 }
@@ -111,6 +113,7 @@ impl<'c, DB: Backend> Member<'c, DB> {
             consumer,
             lane,
             sharing: None,
+            runs_alone: false,
             connecting: None,
         }
     }
@@ -144,7 +147,8 @@ impl<'c, DB: Backend> Member<'c, DB> {
 
         // Nor share one if the delivery has been through the queue before, if it is called from the body of a handler
         // with `coalesce` (it could wait behind its own caller), or if the testing kit watches it.
-        let may_join = self.ticket.is_none() && !has_started && !IN_BODY.get() && !failpoints::is_watched();
+        let may_join =
+            !self.runs_alone && self.ticket.is_none() && !has_started && !IN_BODY.get() && !failpoints::is_watched();
         let sharing = if may_join { self.sharing.as_ref() } else { None };
         let queue =
             sharing.and_then(|sharing| queues::find_or_create(sharing, self.consumer, message.isolation, nests));

@@ -124,7 +124,7 @@ where
 #[diagnostic::on_unimplemented(
     message = "the body may run again, so each run needs its own clone of this `mut` result",
     label = "implement `Clone` for `{T}`, or remove `mut`",
-    note = "`retries` and `coalesce` may repeat the body"
+    note = "`retries` may repeat the body"
 )]
 pub trait CloneForRun<T> {
     fn clone_for_run(result: &T) -> T;

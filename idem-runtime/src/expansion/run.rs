@@ -24,6 +24,7 @@ use crate::error::Error;
 use crate::error::transient::BodyError;
 use crate::expansion::coalesce::{GroupResult, Member, Placement, Turn, Watch};
 use crate::expansion::ended::{Ended, Failed, Origin};
+use crate::expansion::kept::{CloneFn, Kept};
 use crate::message::replay::Codec;
 use crate::protocol::connection::{Cleanup, TransactionHandle};
 use crate::protocol::driver::{Begin, Driver, EarlyExit, Fresh, Hold, SourceAnswer};
@@ -73,6 +74,19 @@ impl<'c, DB: Backend> Runs<'c, DB> {
     /// Lets the delivery share its transaction. Those with the same lane do so one group at a time.
     pub fn coalesce(&mut self, consumer: &'static str, lane: Option<u64>) {
         self.member = Some(Box::new(Member::new(consumer, lane)));
+    }
+
+    /// Keeps an effect's `mut` result for the body. If it cannot be cloned, the delivery shares no transaction.
+    pub fn keep<T>(&mut self, clone: CloneFn<T>, result: T) -> Kept<T> {
+        if clone.is_none()
+            && let Some(member) = &mut self.member
+        {
+            member.runs_alone = true;
+        }
+        Kept {
+            result: Some(result),
+            clone,
+        }
     }
 
     /// Returns the result of a run once it is final, or `None` if the run's group was rolled back.

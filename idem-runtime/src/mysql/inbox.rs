@@ -10,12 +10,15 @@ use crate::backend::syntax::one_of;
 /// Turns `sql_safe_updates` off for one statement, because MariaDB would refuse these forms of UPDATE and DELETE.
 const ALLOW: &str = "/*M!100102 SET STATEMENT sql_safe_updates = 0 FOR */";
 
+const DUE_INDEX: &str = "FORCE INDEX (idem_inbox_due)";
+const LANE_INDEX: &str = "FORCE INDEX (idem_inbox_lane)";
+
 impl InboxQueries for sqlx::MySql {
     const INBOX: &InboxSql = &InboxSql {
         by_index: "",
         // Force the index, because MariaDB may otherwise search only by queue and handler, and then read all their
         // rows.
-        due_index: "FORCE INDEX (idem_inbox_due)",
+        due_index: DUE_INDEX,
         order_of_sleepers: "id",
         has_id: |ids| one_of("id", ids),
         skip_locked: "FOR UPDATE SKIP LOCKED",
@@ -30,6 +33,15 @@ impl InboxQueries for sqlx::MySql {
         // A payload must fit into one packet, and into a `mediumblob` column, which holds 16,777,215 bytes.
         largest_value: Some("SELECT CAST(LEAST(@@max_allowed_packet, 16777215) AS SIGNED) LIMIT 1"),
     };
+}
+
+/// Removes the hints that name the inbox's indexes. Returns `None` if the statements have none. No user's text can look
+/// like a hint, because constants are written in hexadecimal.
+pub(super) fn without_index_names(statements: &str) -> Option<String> {
+    if !statements.contains(DUE_INDEX) && !statements.contains(LANE_INDEX) {
+        return None;
+    }
+    Some(statements.replace(DUE_INDEX, "").replace(LANE_INDEX, ""))
 }
 
 /// Joins the rows that could be locked with the table, as `i`. The LIMIT keeps the optimizer from merging the subquery

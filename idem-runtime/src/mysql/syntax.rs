@@ -8,7 +8,8 @@ use crate::backend::query::{Query, QueryResult, Row};
 use crate::backend::side_queries::SideQueries as _;
 use crate::backend::syntax::Syntax;
 use crate::mysql::data;
-use crate::mysql::query::constant;
+use crate::mysql::inbox::without_index_names;
+use crate::mysql::query::{constant, has_number};
 
 impl Query for MySql {
     const SYNTAX: &Syntax = &Syntax {
@@ -44,7 +45,16 @@ impl Query for MySql {
 
     fn query(conn: &mut MySqlConnection, sql: String) -> BoxFuture<'_, sqlx::Result<QueryResult>> {
         Box::pin(async move {
-            let result = data::query(conn, sql).await;
+            let unhinted = without_index_names(&sql);
+            let mut result = data::query(conn, sql).await;
+
+            // A program's own migration may have given the inbox's indexes other names (ER_KEY_DOES_NOT_EXITS).
+            // Statements that name those indexes begin by rolling back, and are safe to repeat.
+            if let Some(unhinted) = unhinted
+                && result.error.as_ref().is_some_and(|error| has_number(error, 1176))
+            {
+                result = data::query(conn, unhinted).await;
+            }
             if let Some(error) = result.error {
                 return Err(error);
             }

@@ -13,6 +13,7 @@ use crate::protocol::decide::Decision;
 use crate::protocol::request::{MessageRequest, Request};
 use crate::protocol::source::{Cached, Connecting, EffectSource, Sharing, Source, Unprepared};
 use crate::verdict::admission::{Admission, Deadline};
+use crate::verdict::kind::Reason;
 use crate::verdict::received::{Received, hash};
 
 impl Received {
@@ -70,6 +71,36 @@ impl Received {
     #[must_use]
     pub fn last_failure(&self) -> Option<String> {
         self.trail().failure.clone()
+    }
+
+    /// Says that this other handler waits for the delivery, because it has a later message of the same key.
+    #[doc(hidden)]
+    pub fn mark_as_holding_up(&self, handler: &str) {
+        self.trail().held_up = Some(handler.to_owned());
+    }
+
+    /// Appends the handler that this delivery holds up, if any, to a text about its failure. The failing handler may be
+    /// waiting for a row which that other handler would write, so that neither can ever go on.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_held_up(&self, text: &str) -> String {
+        match &self.trail().held_up {
+            Some(handler) => format!(
+                "{text}; it holds up `{handler}`, which has a later message of its key. If the failing handler needs that \
+                 message first, have it return `sqlx::Error::RowNotFound`, or route it with `on_lagging`"
+            ),
+            None => text.to_owned(),
+        }
+    }
+
+    /// Returns the error to store with a dead letter. Only one whose retries have run out has held up another handler.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn text_of_letter(&self, error: &str, reason: Reason) -> String {
+        match reason {
+            Reason::Exhausted | Reason::TooOld => self.with_held_up(error),
+            _ => error.to_owned(),
+        }
     }
 
     /// Says that the caller logs this delivery's failure. The runtime then logs its own events about it at INFO.

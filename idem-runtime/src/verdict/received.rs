@@ -109,6 +109,8 @@ pub(crate) struct Trail {
     pub(crate) failure: Option<String>,
     /// Whether a service logs the delivery's failure, so that the runtime's own events about it are only details.
     pub(crate) is_logged_by_service: bool,
+    /// A handler that waits for this delivery, because it has a later message of the same key.
+    pub(crate) held_up: Option<String>,
     /// The id of the last dead letter that was stored for the delivery.
     pub(crate) stored_letter: Option<i64>,
     pub(crate) admission: Option<Weak<dyn Admission>>,

@@ -10,7 +10,7 @@ async fn charge(key: &idem::effects::EffectKey) -> std::io::Result<Receipt> {
     Ok(Receipt { cents: 100 })
 }
 
-#[idem::idempotent(key = "id", consumer = "billing", coalesce)]
+#[idem::idempotent(key = "id", consumer = "billing", retries = 3)]
 async fn bill(
     tx: &mut sqlx::PgConnection,
     id: &str,

@@ -1,5 +1,7 @@
 //! A consumer's settings, and the configurations of librdkafka's clients that follow from them.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use idem_connect::kafka::{TokenSource, Tokens};
@@ -22,6 +24,8 @@ pub(super) struct Settings {
     pub(super) dead_letters: Option<String>,
     /// Set if a missing topic is to be created.
     pub(super) declared: Option<Layout>,
+    /// Set once a broker has refused our default for `session.timeout.ms`. Clones share it.
+    pub(super) needs_long_session: Arc<AtomicBool>,
 }
 
 /// How many partitions and replicas a topic has.
@@ -102,11 +106,20 @@ impl Settings {
         const CLIENTS_DEFAULT: Duration = Duration::from_secs(45);
         // A static member (one with a `group.instance.id`) keeps the client's long default, because it has to restart
         // within this timeout to avoid a rebalance. Other members only need time for a few heartbeats.
-        let default = match self.instance_id() {
-            Some(_) => CLIENTS_DEFAULT,
-            None => (3 * self.heartbeat()).clamp(Duration::from_secs(15), CLIENTS_DEFAULT),
+        let default = if self.instance_id().is_some() || self.needs_long_session.load(Relaxed) {
+            CLIENTS_DEFAULT
+        } else {
+            (3 * self.heartbeat()).clamp(Duration::from_secs(15), CLIENTS_DEFAULT)
         };
         self.millis("session.timeout.ms").unwrap_or(default)
+    }
+
+    /// Gives later connections the client's own, longer default for `session.timeout.ms`. Returns whether that changes
+    /// their timeout.
+    pub(super) fn lengthen_session(&self) -> bool {
+        let refused = self.session_timeout();
+        self.needs_long_session.store(true, Relaxed);
+        self.session_timeout() != refused
     }
 
     /// How long a rebalance may take if all members are alive. Each member learns of the rebalance with its next

@@ -254,6 +254,13 @@ impl Member {
                     }
                 }
                 Some(Err(error @ KafkaError::MessageConsumptionFatal(_))) => return Err(Error::cannot(RECEIVE)(error)),
+                // The broker's `group.min.session.timeout.ms` is above our default, so reconnect with a longer timeout.
+                Some(Err(error))
+                    if error.rdkafka_error_code() == Some(Code::InvalidSessionTimeout)
+                        && self.settings.lengthen_session() =>
+                {
+                    return Err(Error::cannot("join the group with a short session timeout")(error));
+                }
                 // The client retries after any other error by itself, so only report it.
                 Some(Err(error)) => {
                     round.is_forbidden |= error.rdkafka_error_code() == Some(Code::TopicAuthorizationFailed);

@@ -76,7 +76,11 @@ pub(crate) fn contested(subject: &str, owner: &Owner) -> Option<Finding> {
         name(subject),
         consequence(subject)
     );
-    let remedy = "name the owner with `idem adopt NAMESPACE`, and give the others their own schema or database";
+    let remedy = if subject == OUTBOX {
+        "give all but one their own schema or database, or `relay_elsewhere()`; then name that one with `idem adopt NAMESPACE`"
+    } else {
+        "name the owner with `idem adopt NAMESPACE`, and give the others their own schema or database"
+    };
     Some(Finding::warning("owner", what, remedy))
 }
 

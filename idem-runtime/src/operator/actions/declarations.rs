@@ -1,7 +1,7 @@
 //! Lets an operator accept unsafe changes to handlers, and choose which program (namespace) owns a handler or the
 //! outbox.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::backend::Backend;
 use crate::backend::syntax::one_of;
@@ -22,6 +22,9 @@ use crate::protocol::connection::ConnectionGuard;
 use crate::replicas::statements::name;
 use crate::replicas::{self, Replicas};
 
+/// Whether each running service, by its name, relays the outbox.
+type Relays = BTreeMap<String, bool>;
+
 /// What [`Actions::apply_adoption`] would change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -35,6 +38,10 @@ pub struct AdoptionPlan {
     pub handlers: Vec<String>,
     /// Whether the new owner gets the outbox.
     pub has_outbox: bool,
+    /// The other namespaces that run one of these handlers, and that will be refused from then on.
+    pub locked_out: Vec<String>,
+    /// The other namespaces that relay the outbox too, if it stays shared for that reason.
+    pub shares_outbox_with: Vec<String>,
 }
 
 impl AdoptionPlan {
@@ -49,11 +56,31 @@ impl AdoptionPlan {
         if self.has_outbox {
             things.push("the outbox".to_owned());
         }
-        let mut sentences = vec![format!(
-            "`{}` becomes the owner of {}. A program with another namespace is refused.",
-            self.namespace,
-            listed(&things)
-        )];
+        let quoted = |names: &[String]| {
+            let names: Vec<String> = names.iter().map(|name| format!("`{name}`")).collect();
+            listed(&names)
+        };
+        let mut sentences = Vec::new();
+        if !things.is_empty() {
+            sentences.push(format!(
+                "`{}` becomes the owner of {}. A program with another namespace is refused.",
+                self.namespace,
+                listed(&things)
+            ));
+        }
+        if !self.locked_out.is_empty() {
+            sentences.push(format!(
+                "This locks out {}, which will be refused at the next start.",
+                quoted(&self.locked_out)
+            ));
+        }
+        if !self.shares_outbox_with.is_empty() {
+            sentences.push(format!(
+                "The outbox stays shared with {}, so each of them still starts with a warning. To end that, give the \
+                 others `relay_elsewhere()`, and adopt again while they run.",
+                quoted(&self.shares_outbox_with)
+            ));
+        }
         if let Some(from) = &self.from {
             sentences.push(format!(
                 "The consumers of `{from}` start paused, because waiting messages, dead letters and calls may be the \
@@ -114,13 +141,14 @@ impl<DB: Backend> Actions<DB> {
     /// Plans to make a namespace the owner of handlers and of the outbox.
     ///
     /// With `from`, the namespace gets everything that `from` owns, which is what a copy of a database needs. Without
-    /// `from`, it becomes the sole owner of what it has run here. If it has run nothing, and there is exactly one
-    /// confirmed owner, that owner is used as `from`.
+    /// `from`, it becomes the sole owner of what it has run here, except for an outbox that other namespaces relay too.
+    /// If it has run nothing, and there is exactly one confirmed owner, that owner is used as `from`.
     ///
     /// With `from`, it objects while a process of either namespace is running, because the database is then no fresh
     /// copy.
     pub async fn plan_adoption(&self, namespace: &str, from: Option<&str>) -> Result<AdoptionPlan, ActionError> {
-        let plan = plan(&self.stored().await?, namespace, from)?;
+        let relays = self.relays().await?;
+        let plan = plan(&self.stored().await?, &relays, namespace, from)?;
         self.replicas_unless_running(&plan).await?;
         Ok(plan)
     }
@@ -133,7 +161,8 @@ impl<DB: Backend> Actions<DB> {
 
             // Plan again from the stored declarations, and object if the result differs from what the operator
             // confirmed.
-            if self::plan(&stored, &plan.namespace, plan.from.as_deref()).ok().as_ref() != Some(plan) {
+            let current = self::plan(&stored, &self.relays().await?, &plan.namespace, plan.from.as_deref());
+            if current.ok().as_ref() != Some(plan) {
                 return Err(changed("record of declarations").into());
             }
 
@@ -164,6 +193,20 @@ impl<DB: Backend> Actions<DB> {
         let what = "the tables `idem_declarations` and `idem_changes` are missing, or this user may not read them";
         let remedy = "create them with `idem migrate --letters`, or grant SELECT, INSERT, UPDATE and DELETE on them";
         Ok(stored.ok_or_else(|| ObjectionKind::Missing.because(what, remedy))?)
+    }
+
+    /// Returns, for each service that is running, whether any of its processes relays the outbox.
+    async fn relays(&self) -> Result<Relays, ActionError> {
+        let replicas = Replicas::read_if_possible(&self.pool).await?.unwrap_or_default();
+        let mut relays = Relays::new();
+        for process in replicas.live() {
+            let has_loop = |name: &str| process.report.parts.iter().any(|part| part.name == name);
+            // Every service has a replayer. A process that reports none has not started its loops yet.
+            if has_loop("replayer") {
+                *relays.entry(process.service.clone()).or_default() |= has_loop("relay");
+            }
+        }
+        Ok(relays)
     }
 
     /// Reads the running processes and the pauses, and objects if a process of the old or the new namespace is running.
@@ -240,7 +283,7 @@ impl<DB: Backend> Actions<DB> {
 }
 
 /// Finds the handlers and the outbox that `namespace` would get, or objects to the adoption.
-fn plan(stored: &Snapshot, namespace: &str, from: Option<&str>) -> Result<AdoptionPlan, Objection> {
+fn plan(stored: &Snapshot, relays: &Relays, namespace: &str, from: Option<&str>) -> Result<AdoptionPlan, Objection> {
     if namespace.is_empty() || from == Some(namespace) {
         let what = "the new namespace is empty, or the same as the old one";
         return Err(
@@ -282,15 +325,65 @@ fn plan(stored: &Snapshot, namespace: &str, from: Option<&str>) -> Result<Adopti
         .records
         .iter()
         .filter(|(_, record)| users(record).contains(&source));
-    let mut handlers: Vec<String> = used.map(|(consumer, _)| consumer.clone()).collect();
-    let has_outbox = handlers.iter().any(|name| name == OUTBOX);
-    handlers.retain(|name| name != OUTBOX);
-    Ok(AdoptionPlan {
+    let mut plan = AdoptionPlan {
         namespace: namespace.to_owned(),
         from: from.map(str::to_owned),
-        handlers,
-        has_outbox,
-    })
+        handlers: Vec::new(),
+        has_outbox: false,
+        locked_out: Vec::new(),
+        shares_outbox_with: Vec::new(),
+    };
+    let others = |record| {
+        users(record)
+            .into_iter()
+            .filter(|user| ![source, namespace].contains(user))
+    };
+    let mut locked_out = BTreeSet::new();
+    let mut outbox = None;
+    for (name, record) in used {
+        if name == OUTBOX {
+            outbox = Some(record);
+        } else {
+            plan.handlers.push(name.clone());
+            locked_out.extend(others(record));
+        }
+    }
+
+    // Several services may relay one outbox to the same destination. Each confirms its own handlers without `from`,
+    // which must not lock the others out.
+    if let Some(outbox) = outbox {
+        let mut sharers = other_relays(&users(outbox), others(outbox), relays);
+        sharers.retain(|sharer| !locked_out.contains(sharer));
+        let is_confirmed = outbox.owner.as_ref().is_some_and(|owner| owner.is_confirmed);
+        if from.is_none() && !is_confirmed && !sharers.is_empty() {
+            plan.shares_outbox_with = sharers.into_iter().map(str::to_owned).collect();
+        } else {
+            plan.has_outbox = true;
+            locked_out.extend(others(outbox).filter(|other| sharers.contains(other)));
+        }
+    }
+    plan.locked_out = locked_out.into_iter().map(str::to_owned).collect();
+    Ok(plan)
+}
+
+/// Returns the other namespaces that relay the outbox: those of `others` that are not now running without a relay, and
+/// those that run with one but are not among the `recorded`, because their release is older than the records.
+fn other_relays<'a>(recorded: &[&str], others: impl Iterator<Item = &'a str>, relays: &'a Relays) -> BTreeSet<&'a str> {
+    let is_of = |service: &str, namespace: &str| tenant_suffix(service, namespace).is_some();
+    let may_relay = |namespace: &&str| {
+        let mut running = relays
+            .iter()
+            .filter(|(service, _)| is_of(service, namespace))
+            .peekable();
+        running.peek().is_none() || running.any(|(_, has_relay)| *has_relay)
+    };
+    let mut found: BTreeSet<&str> = others.filter(may_relay).collect();
+    for (service, has_relay) in relays {
+        if *has_relay && !recorded.iter().any(|namespace| is_of(service, namespace)) {
+            found.insert(service);
+        }
+    }
+    found
 }
 
 /// Returns the namespaces that use a handler or the outbox: its owner, and those that started despite the warning that
@@ -308,9 +401,9 @@ fn users(record: &ConsumerRecord) -> Vec<&str> {
 fn give(plan: &AdoptionPlan, stored: &mut Snapshot) -> BTreeSet<(Address, Address)> {
     let source = plan.from.as_deref().unwrap_or(&plan.namespace);
     let mut moves = BTreeSet::new();
-    for record in stored.records.values_mut() {
-        // Take over the records that the old namespace uses, and drop what other namespaces declared in them.
-        if users(record).contains(&source) {
+    for (consumer, record) in &mut stored.records {
+        // Take over the records of the plan, and drop what other namespaces declared in them.
+        if plan.handlers.contains(consumer) || consumer == OUTBOX && plan.has_outbox {
             record.owner = Some(Owner::confirmed(&plan.namespace));
             record.entries.retain(|entry| entry.namespace == source);
         }

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use idem_consume::kafka::Topic;
 use idem_consume::{Error, Message};
-use rdkafka::types::RDKafkaApiKey::{Fetch, OffsetCommit};
+use rdkafka::types::RDKafkaApiKey::{Fetch, JoinGroup, OffsetCommit};
+use rdkafka::types::RDKafkaRespErr::RD_KAFKA_RESP_ERR_INVALID_SESSION_TIMEOUT as INVALID_SESSION_TIMEOUT;
 
 use crate::stage::{KafkaProxy, MockKafka, until};
 
@@ -25,6 +26,21 @@ async fn p16_a_rebalance_waiting_for_a_dead_member_is_reported_as_a_stall() {
     let mut timeouts = proxy.session_timeouts();
     timeouts.dedup();
     assert_eq!(timeouts, [15_000]);
+}
+
+/// Release 763310c left the timeout at the client's 45 seconds, which suits a higher `group.min.session.timeout.ms`.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p17_a_consumer_joins_with_a_longer_session_timeout_if_the_broker_refuses_the_default() {
+    let kafka = MockKafka::new(1, 1).await;
+    let proxy = KafkaProxy::before(&kafka.cluster.bootstrap_servers()).await;
+    kafka.refuse(JoinGroup, INVALID_SESSION_TIMEOUT);
+    let topic = Topic::new(&proxy.address, "orders", "billing");
+    let running = kafka.run(MockKafka::consumer(topic)).await;
+    until("a longer timeout", async || proxy.session_timeouts().contains(&45_000)).await;
+    assert_eq!(proxy.session_timeouts()[0], 15_000);
+    kafka.cluster.clear_request_errors(JoinGroup);
+    kafka.send(0, "first", 1).await;
+    running.finish("first").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
