@@ -9,7 +9,7 @@ use std::ops::Deref;
 /// Clones a `T`, if that is possible.
 pub(crate) type CloneFn<T> = Option<fn(&T) -> T>;
 
-/// The expansion calls `cloner(&mut result).find()`. Method resolution derefs to [`NoCloner`] unless `T` is `Clone`. The
+/// The expansion calls `cloner(&mut result).find()`. Method resolution derefs to `NoCloner` unless `T` is `Clone`. The
 /// reference is mutable, because rustc would otherwise warn that the parameter's `mut` is unused.
 pub fn cloner<T>(_: &mut T) -> Cloner<T> {
     Cloner(NoCloner(PhantomData))
