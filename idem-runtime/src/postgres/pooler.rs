@@ -15,7 +15,7 @@ use crate::codes::{self, ErrorClass};
 use crate::finding::Finding;
 use crate::postgres::query::{code, quote, run, scalar};
 use crate::protocol::connection::ConnectionGuard;
-use crate::sqlx_internals::{SQLX_STATEMENT, timeout};
+use crate::sqlx_internals::{SQLX_STATEMENT, sleep, timeout};
 
 /// The timeout for the whole test. It is generous, because a busy pooler queues each of the test's transactions.
 const LIMIT: Duration = Duration::from_secs(15);
@@ -56,7 +56,12 @@ pub(super) async fn is_present(options: &PgConnectOptions) -> sqlx::Result<bool>
 /// Tests whether there is a connection pooler in front of the server, and whether prepared statements work through it.
 /// Returns the doctor's finding, or `None` if the connection is direct.
 pub(super) async fn examine(pool: &PgPool) -> Option<Finding> {
-    match observe(clients(pool), true).await {
+    let size = pool.size();
+    let seen = observe(clients(pool), true).await;
+    if pool.size() < size {
+        timeout(LIMIT, Box::pin(wait_for_room(pool))).await.ok();
+    }
+    match seen {
         Err(error) => Some(Finding::warning(
             "pooler-unchecked",
             format!("the check for a pooler could not run, so prepared statements may not be safe: {error}"),
@@ -111,6 +116,14 @@ async fn clients(pool: &PgPool) -> sqlx::Result<Option<[PgConnection; 2]>> {
         clients.push(pool.acquire().await?.detach());
     }
     Ok(clients.try_into().ok())
+}
+
+/// Waits until the pool can replace a connection that the test has taken. A server that is at its limit may see the new
+/// connection before it sees that the old one has closed, and would then refuse the pool's next user.
+async fn wait_for_room(pool: &PgPool) {
+    while let Err(sqlx::Error::Database(_)) = pool.acquire().await {
+        sleep(Duration::from_millis(20)).await;
+    }
 }
 
 /// Runs the transactions on two connections, and closes them. With `prepares`, each client runs a statement of its own

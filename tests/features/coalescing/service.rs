@@ -84,6 +84,9 @@ async fn a_backlog_is_processed_in_shared_transactions() {
     assert!(transactions.len() < 150, "{}", transactions.len());
 }
 
+/// The checkouts with which workers find out, once, that an idle pool's hooks run no statement.
+const TEST_OF_HOOKS: usize = 2;
+
 /// A pool that counts how often a connection is checked out.
 fn counting(fixture: &Fixture<Postgres>, connections: u32) -> (PgPool, Arc<AtomicUsize>) {
     let checkouts = Arc::new(AtomicUsize::new(0));
@@ -143,7 +146,7 @@ async fn p16_a_worker_acquires_a_fresh_connection_after_a_failed_delivery() {
     for id in 0..5 {
         failing(workers.clone(), id).await.unwrap_err();
     }
-    assert_eq!(checkouts.load(SeqCst), 5);
+    assert_eq!(checkouts.load(SeqCst), TEST_OF_HOOKS + 5);
 }
 
 #[tokio::test]
@@ -214,5 +217,5 @@ async fn two_worker_sets_on_one_pool_share_the_limit_on_connections_kept_between
         let delivered = single(other.clone(), MessageId(id.into())).await;
         assert!(delivered.unwrap().is_processed());
     }
-    assert_eq!(checkouts.load(SeqCst), 4);
+    assert_eq!(checkouts.load(SeqCst), TEST_OF_HOOKS + 4);
 }

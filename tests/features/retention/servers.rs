@@ -70,10 +70,10 @@ async fn walk_pooler(server: &Postgres, direct: &PgPool) -> [Place; 2] {
     [finding.place(), note.unwrap().place()]
 }
 
-/// The pooler has room for only one of the check's two connections, until another client leaves.
+/// The check can get only the pool's one connection, until another client leaves.
 async fn walk_unchecked_pooler(server: &Postgres) -> Place {
     const UNCHECKED: &str = "the check for a pooler could not run";
-    let pooler = PgBouncer::start(server, &Settings::default().set("max_client_conn", 3));
+    let pooler = PgBouncer::start(server, &Settings::default().set("max_client_conn", 2));
     let url = format!("{}&statement-cache-capacity=0", pooler.url("postgres"));
     let pool = PgPoolOptions::new().max_connections(1).connect(&url).await.unwrap();
     let other = PgPool::connect(&url).await.unwrap();
