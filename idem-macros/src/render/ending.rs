@@ -7,7 +7,7 @@ use proc_macro2::{Span, TokenStream, TokenTree};
 use quote::{quote, quote_spanned};
 use syn::visit::{self, Visit};
 use syn::visit_mut::{self, VisitMut};
-use syn::{Block, Expr, ExprMethodCall, Item, Macro, PatIdent, UnOp};
+use syn::{Block, Expr, ExprMethodCall, ExprReference, Item, Macro, PatIdent, UnOp};
 
 use crate::handler::Transaction;
 use crate::render::runtime_path::RuntimePath;
@@ -104,8 +104,8 @@ impl VisitMut for CallWrapper<'_> {
         }
         let receiver = match receiver {
             Expr::Unary(_) => quote!((&mut #receiver)),
-            Expr::Path(_) => quote_spanned!(method.span()=> #receiver),
-            _ => quote_spanned!(method.span()=> (#receiver)),
+            Expr::Reference(ExprReference { expr, .. }) => quote!((&mut #expr)),
+            _ => quote!(#receiver),
         };
 
         // A `commit` of sqlx's `AnyConnectionBackend` would count as the user's, so check that this trait is not in scope.
