@@ -187,6 +187,7 @@ pub mod guide {
     chapter!(databases);
     chapter!(deploying);
     chapter!(existing_code);
+    chapter!(fairness);
     chapter!(fault_injection);
     chapter!(features);
     chapter!(going_faster);

@@ -1,5 +1,7 @@
 //! Measures a service on the inbox against the usual job loop with `SKIP LOCKED`, and against pg-boss.
 
+mod backlog;
+mod fairness;
 mod pg_boss;
 
 use std::time::{Duration, Instant};
@@ -29,6 +31,11 @@ const CONTENDERS: &[(&str, u32, Way)] = &[
         Way::Service(|consumer| consumer.on("#", handlers::credit)),
     ),
     (
+        "beside-idle",
+        4000,
+        Way::Service(|consumer| consumer.on("credit", handlers::credit).on("never", handlers::record)),
+    ),
+    (
         "ordered",
         4000,
         Way::InOrder(|consumer| consumer.on("#", handlers::credit)),
@@ -49,6 +56,8 @@ const CONTENDERS: &[(&str, u32, Way)] = &[
 const PG_BOSS: &str = "pg-boss";
 /// The word that selects the time from a commit to the handler.
 const LATENCY: &str = "latency";
+/// The word that selects that time beside another handler's backlog.
+const FAIRNESS: &str = "fairness";
 
 #[derive(Clone, Copy)]
 enum Way {
@@ -60,7 +69,7 @@ enum Way {
 }
 
 pub(crate) fn words() -> impl Iterator<Item = &'static str> {
-    CONTENDERS.iter().map(|(word, ..)| *word).chain([LATENCY])
+    CONTENDERS.iter().map(|(word, ..)| *word).chain([LATENCY, FAIRNESS])
 }
 
 pub(crate) async fn run(scratch: &Scratch, chosen: &[String]) -> Result<()> {
@@ -74,7 +83,7 @@ pub(crate) async fn run(scratch: &Scratch, chosen: &[String]) -> Result<()> {
         "CREATE TABLE jobs (id bigserial PRIMARY KEY, account integer NOT NULL)",
     )
     .await?;
-    if chosen != [LATENCY] {
+    if CONTENDERS.iter().any(|(word, ..)| is_chosen(word, words(), chosen)) {
         Box::pin(rates(scratch, admin, chosen)).await?;
     }
     if is_chosen(LATENCY, words(), chosen) {
@@ -84,6 +93,9 @@ pub(crate) async fn run(scratch: &Scratch, chosen: &[String]) -> Result<()> {
         let router = inbox.consumer().on("#", handlers::credit);
         let [_, median, longest] = serve(&pool, router, Box::pin(latencies(&pool, &inbox))).await?;
         println!("\nFrom commit to handler in an idle process: {median:.1} ms, at most {longest:.1} ms");
+    }
+    if is_chosen(FAIRNESS, words(), chosen) {
+        Box::pin(fairness::run(scratch, admin)).await?;
     }
     Ok(())
 }
@@ -144,27 +156,9 @@ fn payments(messages: u32) -> Vec<Payment> {
     payments.take(messages as usize).collect()
 }
 
-/// Fills a new queue with one statement, which is much faster than sending, and times a service on it.
+/// Times a service on a new queue.
 async fn service(admin: &PgPool, pool: &PgPool, routes: Routes, accounts: &[i32], keys: Option<i64>) -> Result<f64> {
-    const FILL: &str = "INSERT INTO idem_inbox (version, queue, handler, message_id, topic, lane, is_fresh, \
-          is_redelivered, state, attempt, due_at, sent_at, waits_from, size, headers, payload) \
-        SELECT 1, $1, '', id, 'credit', lane, 1, 0, 'ready', 1, now, now, now, 100, \
-          convert_to('10:message-id' || length(id) || ':' || id \
-            || coalesce('9:event-key4:' || to_char(lane, 'FM0000'), ''), 'UTF8'), \
-          convert_to(json_build_object('number', n, 'account', account)::text, 'UTF8') \
-        FROM (SELECT n, account, n % $3 AS lane, (extract(epoch FROM now()) * 1000)::bigint AS now, \
-          $1 || to_char(n, 'FM0000000000000000') AS id \
-          FROM unnest($2) WITH ORDINALITY AS accounts (account, n)) AS series";
-    // On a shared queue, a service would take the last turn's for another version, and hand messages over to it.
-    let queue = format!("{:016x}", fastrand::u64(..));
-    execute(admin, "TRUNCATE idem_inbox").await?;
-    sqlx::query(FILL)
-        .bind(&queue)
-        .bind(accounts)
-        .bind(keys)
-        .execute(admin)
-        .await?;
-    execute(admin, "VACUUM ANALYZE idem_inbox").await?;
+    let queue = backlog::fill(admin, accounts, keys).await?;
     let committed = clock::until_committed(admin, u32::try_from(accounts.len())?);
     serve(pool, routes(Inbox::new(pool, queue).consumer()), committed).await
 }

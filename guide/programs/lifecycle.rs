@@ -4,14 +4,13 @@
 use std::time::Duration;
 
 use idem::Policy;
-use idem::consumer::Consumer;
 use idem::service::Service;
 use sqlx::{PgPool, Postgres};
 
-fn with_other_delays(consumer: Consumer) -> Consumer {
-    let policy = Policy::new().backoff(Duration::from_secs(5), Duration::from_mins(30));
-    let consumer = consumer.policy(&policy).timeout(Duration::from_secs(30));
-    consumer.stall_after(Duration::from_mins(2))
+fn with_other_delays(service: Service<Postgres>) -> Service<Postgres> {
+    let policy = Policy::patient().backoff(Duration::from_secs(5), Duration::from_mins(30));
+    let service = service.policy(&policy);
+    service.timeout(Duration::from_secs(30))
 }
 
 async fn for_production(url: &str) -> anyhow::Result<Service<Postgres>> {

@@ -19,6 +19,8 @@ mod existing_code;
 #[rustfmt::skip]
 mod failures;
 #[rustfmt::skip]
+mod fairness;
+#[rustfmt::skip]
 mod inbox;
 #[rustfmt::skip]
 mod keys;
@@ -28,6 +30,8 @@ mod lifecycle;
 mod observing;
 #[rustfmt::skip]
 mod other_brokers;
+#[rustfmt::skip]
+mod outgoing;
 #[rustfmt::skip]
 mod fault_injection;
 #[rustfmt::skip]

@@ -156,8 +156,8 @@ impl Stripe {
     }
 }
 
-#[idempotent(key = "id", consumer = "subscriptions")]
-async fn sync(tx: &mut Tx<Sqlite>, id: MessageId, Json(event): Json<Value>, State(stripe): State<Stripe>) -> anyhow::Result<()> {
+#[idempotent(key = "id", consumer = "subscriptions", timeout = "30s")]
+async fn sync(tx: &mut Tx<Postgres>, id: MessageId, Json(event): Json<Value>, State(stripe): State<Stripe>) -> anyhow::Result<()> {
     let subscription = event["data"]["object"]["id"].as_str().unwrap_or_default();
     // Lock the row first, so that an older response can never overwrite a newer one.
     let lock = "INSERT INTO subscriptions (id) VALUES ($1) ON CONFLICT (id) DO UPDATE SET id = excluded.id";
@@ -168,7 +168,7 @@ async fn sync(tx: &mut Tx<Sqlite>, id: MessageId, Json(event): Json<Value>, Stat
     Ok(())
 }
 
-fn subscriptions(pool: &sqlx::SqlitePool, stripe: Stripe, secret: &str) -> anyhow::Result<Service<Sqlite, Stripe>> {
+fn subscriptions(pool: &sqlx::PgPool, stripe: Stripe, secret: &str) -> anyhow::Result<Service<Postgres, Stripe>> {
     let service = Service::new(pool, "shop")
         .state(stripe)
         .webhook("/stripe", Webhook::stripe(secret)?.livemode(true)?.key("/data/object/id")?)
@@ -186,7 +186,8 @@ fn a_subscription_ends_in_its_last_state_in_whatever_order_its_events_arrive() -
 #[tokio::main]
 async fn post_in_every_order() -> anyhow::Result<()> {
     const HISTORY: [&str; 3] = ["incomplete", "past_due", "active"];
-    let pool = sqlx::SqlitePool::connect("sqlite::memory:").await?;
+    let sandbox = crate::sandbox::open().await?;
+    let pool = sandbox.pool.clone();
     sqlx::raw_sql("CREATE TABLE subscriptions (id text PRIMARY KEY, status text)").execute(&pool).await?;
     let stripe = Stripe::default();
     let of_service = pool.clone();
@@ -210,5 +211,6 @@ async fn post_in_every_order() -> anyhow::Result<()> {
     app.settle().await;
     let statuses: Vec<String> = sqlx::query_scalar("SELECT status FROM subscriptions").fetch_all(&pool).await?;
     assert_eq!(statuses, ["active"; 6]);
-    Ok(())
+    drop(app);
+    sandbox.close_with(0).await
 }

@@ -66,11 +66,17 @@ pub struct Capabilities {
     pub(crate) order: bool,
 }
 
+/// Returns a number for a message's topic, which is the same for topics that lead to the same handlers.
+pub(crate) type TypeGroups = Arc<dyn Fn(&str) -> u64 + Send + Sync>;
+
 /// What the consumer loop gives a broker for a new session.
 pub struct SessionOptions {
     /// How many messages the consumer can work on at once. A session (one connection to the broker) must limit its
     /// unacknowledged messages, but should allow at least this many.
     pub(crate) capacity: usize,
+    /// Set if the consumer has several handlers. Only the inbox can use this, to find one's messages behind another's.
+    #[cfg_attr(not(feature = "service"), allow(dead_code, reason = "only the inbox reads it"))]
+    pub(crate) type_groups: Option<TypeGroups>,
     /// Whether the consumer processes messages in order. If so, the session must not deliver a message while an earlier
     /// one is still unacknowledged elsewhere.
     pub(crate) is_ordered: bool,

@@ -29,6 +29,7 @@ use crate::consumer::stop::{StopSignal, with_signal};
 use crate::delivery::admission::{Gate, Limit};
 use crate::delivery::decide::LONG_WAIT;
 use crate::delivery::handler::{self, HandlerFn};
+use crate::delivery::pace::Rate;
 use crate::delivery::routing::{Route, always};
 use crate::delivery::settlement::{DEADLINE, Settlement};
 use crate::delivery::shared::ConsumerParts;
@@ -118,18 +119,11 @@ pub struct Consumer {
     stall_after: Duration,
     pub(crate) status: Arc<Status>,
     /// Whether the user called `policy`, so that `wait_in_inbox` must not replace the policy.
-    has_own_policy: bool,
+    pub(crate) has_own_policy: bool,
     #[cfg(feature = "service")]
     pub(crate) waiting: Option<Waiting>,
     /// The [`address`] of the pool, if the broker is an inbox.
     pub(crate) inbox_pool: Option<usize>,
-}
-
-/// At most this many deliveries start in each period.
-#[derive(Clone, Copy)]
-struct Rate {
-    deliveries: u32,
-    period: Duration,
 }
 
 impl Consumer {
@@ -179,8 +173,11 @@ impl Consumer {
     /// effects, which hold no connection during the call. The pool then bounds the transactions, and each effect's
     /// `Provider::concurrency` bounds its calls.
     ///
-    /// Messages that failed before take at most half of the limit. So do redelivered messages, until as many of them as
-    /// the limit have succeeded in a row.
+    /// A service's handlers share the limit fairly. If it is at least four, and there are several handlers, one place is
+    /// kept for those that have nothing running.
+    ///
+    /// A handler's messages that failed before take at most half of the limit. So do redelivered messages, until as many
+    /// of them as the limit have succeeded in a row.
     pub fn limit(mut self, limit: &Limit) -> Self {
         self.limit = Some(limit.clone());
         self
@@ -192,13 +189,17 @@ impl Consumer {
     /// With an inbox, any policy retries a missing row, and treats a missing table or column as an outage. To change
     /// that, give it a [rule](Policy::on) for `sqlx::Error`.
     pub fn policy(mut self, policy: &Policy) -> Self {
+        self.set_policy(policy);
+        self
+    }
+
+    pub(crate) fn set_policy(&mut self, policy: &Policy) {
         self.policy = policy.clone();
         self.has_own_policy = true;
         #[cfg(feature = "service")]
         if self.waiting.is_some() {
-            self.policy = self.policy.with_patient_rules();
+            self.policy = policy.clone().with_patient_rules();
         }
-        self
     }
 
     /// Lets a message that has to wait for a second or more wait in the service's database. The service stores a copy
@@ -241,7 +242,8 @@ impl Consumer {
     }
 
     /// Cancels a call of the closure after this time, and rolls it back. That counts as a failed attempt, unless the
-    /// database is unreachable. Under `coalesce`, the time starts again at a delivery's turn. Default: no timeout.
+    /// database is unreachable. Under `coalesce`, the time starts again at a delivery's turn. A routed handler's own
+    /// `timeout` replaces this one. Default: no timeout.
     pub fn timeout(mut self, time: Duration) -> Self {
         self.timeout = Some(time);
         self
@@ -250,12 +252,16 @@ impl Consumer {
     /// Starts at most this many deliveries in each period, evenly spaced. Further attempts and dead letters count too,
     /// and each process has its own rate. Default: no limit.
     pub fn rate(mut self, deliveries: u32, period: Duration) -> Self {
-        self.rate = Some(Rate { deliveries, period });
+        self.rate = Some(Rate {
+            starts: deliveries,
+            period,
+        });
         self
     }
 
     /// Sets how long messages may wait while none is settled, before the consumer is [unhealthy](Control::health). Keep
-    /// it above the duration of the slowest delivery. Default: a minute.
+    /// it above the duration of the slowest delivery, unless that has a `timeout` of its own. A service also reports each
+    /// call that runs for this long. Default: a minute.
     pub fn stall_after(mut self, time: Duration) -> Self {
         self.stall_after = time;
         self
@@ -386,7 +392,7 @@ impl Consumer {
         let size = size.max(1);
         // Admit enough messages for every running batch, plus one batch that fills up meanwhile.
         let messages = Limit::new(size.saturating_mul(limit.size + 1));
-        let handler = handler::batched(handler, size, limit, self.timeout);
+        let handler = handler::batched(handler, size, limit.share(&self.status.consumer), self.timeout);
         with_signal(stop.map(drop), |stop| self.serve(pool, stop, handler, messages).boxed()).await
     }
 
@@ -407,7 +413,7 @@ impl Consumer {
 
         // Let the deliveries keep some of the pool's connections, and send every message to the one handler.
         let workers = Workers::new(pool, share(pool, None));
-        let runner = self.runner(workers, always(handler), limit)?;
+        let runner = self.runner(workers, always(handler), &limit)?;
 
         // Fail the start only if the table of dead letters is missing. Any other error is an outage, and the deliveries
         // will wait for it to end.
@@ -428,7 +434,7 @@ impl Consumer {
         self,
         workers: Workers<DB>,
         route: Route<DB>,
-        limit: Limit,
+        limit: &Limit,
     ) -> Result<Runner<DB>, Error> {
         self.reader.check(&self.broker.capabilities())?;
         self.status
@@ -439,6 +445,7 @@ impl Consumer {
         #[cfg(not(feature = "service"))]
         let lease = Duration::ZERO;
 
+        let gate = Arc::new(Gate::new(&self.status.consumer, limit, spacing));
         let settlement = Settlement {
             status: self.status,
             letters: Box::new(DeadLetters::new(workers.pool())),
@@ -453,13 +460,14 @@ impl Consumer {
             stall_after: self.stall_after.saturating_add(spacing.unwrap_or_default()),
             lease,
             capacity: limit.capacity(),
+            type_groups: None,
             budget: Budget::new(self.max_bytes),
             shared: Arc::new(ConsumerParts {
                 system,
                 workers,
                 policy: self.policy,
                 route,
-                gate: Arc::new(Gate::new(limit, spacing)),
+                gate,
                 settlement,
                 long_wait: LONG_WAIT,
                 service: std::sync::OnceLock::new(),
@@ -475,18 +483,7 @@ impl Consumer {
             return Err(Error::Settings(what.to_owned()));
         }
 
-        let Some(Rate { deliveries, period }) = self.rate else {
-            return Ok(None);
-        };
-        if deliveries == 0 {
-            let what = "a `rate` of no deliveries would never start one; call `pause()` on the control instead";
-            return Err(Error::Settings(what.to_owned()));
-        }
-        if period > Duration::from_hours(24 * 366) {
-            let what = "the period of a `rate` can be at most a year; give a shorter one";
-            return Err(Error::Settings(what.to_owned()));
-        }
-        Ok(Some(period / deliveries))
+        self.rate.map(Rate::spacing).transpose()
     }
 
     /// Returns the user's limit, or the default one for the pool's size.

@@ -14,13 +14,16 @@ mod calls;
 pub(crate) mod context;
 pub(crate) mod decide;
 pub(crate) mod handler;
+mod judge;
 pub(crate) mod lanes;
 mod order;
 #[cfg(feature = "opentelemetry")]
 pub(crate) mod otel;
 pub(crate) mod outages;
+pub(crate) mod pace;
 mod park;
 pub(crate) mod place;
+pub(crate) mod places;
 pub(crate) mod replicas;
 pub(crate) mod routing;
 pub(crate) mod session;
@@ -30,6 +33,7 @@ pub(crate) mod shared;
 pub(crate) mod state;
 pub(crate) mod store;
 mod wait;
+pub(crate) mod workload;
 
 use idem::Backend;
 
@@ -42,14 +46,14 @@ pub(crate) async fn deliver<DB: Backend>(delivery: &mut Delivery<'_, DB>) -> Res
     // Wait for the earlier messages with the same ordering key.
     delivery.wait_for_turn().await?;
 
-    // The message cannot be given to any handler, for example because it has no id or matches no route.
-    if let Some(reason) = delivery.unroutable.take() {
-        return delivery.refuse(reason).await;
-    }
-
     // `decide::next` chooses each step from the state of every handler's call. This loop only carries the steps out.
     loop {
         match decide::next(&delivery.states(), &delivery.facts()) {
+            Step::CheckTurn => delivery.check_turn().await?,
+            Step::LeaveToOthers(wait) => {
+                delivery.leave_to_others(wait);
+                return Ok(());
+            }
             Step::Call => delivery.call().await?,
             // Store a copy in the inbox for each handler that has to wait long, so that the message itself need not
             // wait.
@@ -74,8 +78,13 @@ pub(crate) async fn deliver<DB: Backend>(delivery: &mut Delivery<'_, DB>) -> Res
                 delivery.return_to_inbox(call, wait, is_in_doubt);
                 return Ok(());
             }
+            Step::HandOver { ends_pause } => delivery.hand_over(ends_pause).await?,
+            Step::Refuse => return delivery.refuse().await,
             Step::DeadLetter { call } => return delivery.dead_letter(call).await,
-            Step::Acknowledge => return delivery.acknowledge().await,
+            Step::Acknowledge => {
+                delivery.acknowledge().await;
+                return Ok(());
+            }
         }
     }
 }

@@ -9,14 +9,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use futures_util::future::{BoxFuture, join_all};
 use tokio::sync::oneshot;
 
-use crate::delivery::admission::Limit;
+use crate::delivery::places::Share;
 
 /// Queues requests of type `T`, runs them in batches, and gives each caller its answer of type `R`.
 ///
 /// A request always goes into a batch that begins after it was made. Each batch runs in its own task, so a caller that
 /// gives up does not cancel the other requests.
 pub(crate) struct Gatherer<T, R> {
-    limit: Limit,
+    limit: Share,
     bounds: Bounds<T>,
     run: Box<Run<T, R>>,
     queue: Mutex<Queue<T, R>>,
@@ -58,7 +58,7 @@ impl<R> Callers<R> {
 impl<T: Send + 'static, R: Send + 'static> Gatherer<T, R> {
     /// Creates a gatherer that calls `run` for each batch. `limit` bounds how many batches run at once.
     pub(crate) fn new<F>(
-        limit: Limit,
+        limit: Share,
         bounds: Bounds<T>,
         run: impl Fn(Vec<T>, Callers<R>) -> F + Send + Sync + 'static,
     ) -> Arc<Self>
@@ -146,6 +146,7 @@ impl<T: Send + 'static, R: Send + 'static> Gatherer<T, R> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::delivery::admission::Limit;
 
     /// Each request is its own size, and is answered with its whole batch.
     fn echo() -> Arc<Gatherer<usize, Vec<usize>>> {
@@ -154,7 +155,7 @@ mod tests {
             most_bytes: 10,
             bytes: |size| *size,
         };
-        Gatherer::new(Limit::new(1), bounds, async |requests, callers| {
+        Gatherer::new(Limit::new(1).share(""), bounds, async |requests, callers| {
             callers.answer(std::iter::repeat(requests));
         })
     }

@@ -28,6 +28,7 @@
 //!
 //! To add a message in a transaction of your own, use an [`Inbox`].
 
+mod backlogs;
 pub(crate) mod order;
 pub(crate) mod session;
 pub(crate) mod statement;

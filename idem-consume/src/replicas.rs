@@ -9,8 +9,8 @@ use idem::Received;
 use idem::replicas::{Address, Consumer, Handler, Knowledge, LEASE};
 use tokio::sync::watch;
 
-use crate::delivery::replicas::{Need, Recipient, Replicas, Turn};
-use crate::delivery::state::Standing;
+use crate::delivery::replicas::{Need, Recipient, Replicas};
+use crate::delivery::state::{Standing, Turn};
 use crate::message::origin;
 use crate::message::pattern::Pattern;
 

@@ -1,5 +1,7 @@
 //! Parses the arguments of `#[idempotent(..)]`.
 
+use std::time::Duration;
+
 use proc_macro2::{Literal, Span, TokenStream, TokenTree};
 use syn::ext::IdentExt;
 use syn::parse::{ParseStream, Parser};
@@ -14,6 +16,7 @@ mod in_flight;
 mod isolation;
 mod numbers;
 mod reader;
+mod timing;
 mod window;
 mod written;
 
@@ -21,13 +24,14 @@ pub(crate) use crate::args::each::Each;
 pub(crate) use crate::args::in_flight::InFlight;
 pub(crate) use crate::args::numbers::{ArgumentSpans, Retries};
 use crate::args::reader::{Reader, skip_to_comma};
+pub(crate) use crate::args::timing::Backoff;
 pub(crate) use crate::args::window::{CENTURY, Window};
 pub(crate) use crate::args::written::ExprWithText;
 
 /// One argument: its name, an example of it for error messages, and the function that reads its value into [`Args`].
 type Row = (&'static str, &'static str, fn(&mut Args, &mut Reader<'_, '_>));
 
-const ARGUMENTS: [Row; 24] = [
+const ARGUMENTS: [Row; 26] = [
     ("key", "key = \"event.id\"", |args, reader| {
         args.key = reader.expression_with_text();
     }),
@@ -60,6 +64,12 @@ const ARGUMENTS: [Row; 24] = [
     }),
     ("attempts", "attempts = 5", |args, reader| {
         args.attempts = numbers::attempts(reader);
+    }),
+    ("timeout", "timeout = \"30s\"", |args, reader| {
+        args.timeout = timing::timeout(reader);
+    }),
+    ("backoff", "backoff = \"1s..5m\"", |args, reader| {
+        args.backoff = timing::backoff(reader);
     }),
     ("letter_retain", "letter_retain = \"30d\"", |args, reader| {
         args.letter_retain = window::retain(reader);
@@ -110,11 +120,21 @@ fn synonym(name: &str) -> Option<&'static str> {
     match name {
         "retry" => Some("retries"),
         "max_attempts" | "tries" | "max_deliveries" | "dead_letter" | "dead_letters" | "dlq" => Some("attempts"),
-        "timeout" => Some("in_flight"),
+        "deadline" | "time_limit" | "max_duration" => Some("timeout"),
+        "delay" | "retry_delay" | "retry_after" | "policy" => Some("backoff"),
         "batch" => Some("each"),
         "group" | "group_commit" => Some("coalesce"),
         "ttl" | "expire" | "expires" | "expiry" | "retention" | "keep" | "keep_for" | "window" => Some("retain"),
         "timestamp" | "occurred_at" | "created_at" | "event_time" => Some("time"),
+        _ => None,
+    }
+}
+
+/// For a setting that belongs to the deployment, returns the call of the service's builder that makes it.
+fn builder_call(name: &str) -> Option<&'static str> {
+    match name {
+        "limit" | "concurrency" | "max_concurrency" | "parallelism" | "workers" => Some(".limit_of(handler, 2)"),
+        "rate" | "rate_limit" | "throttle" => Some(".rate_of(handler, 10, Duration::from_secs(1))"),
         _ => None,
     }
 }
@@ -137,6 +157,8 @@ pub(crate) struct Args {
     pub(crate) isolation: Option<Ident>,
     pub(crate) retries: Option<Retries>,
     pub(crate) attempts: Option<Literal>,
+    pub(crate) timeout: Option<Duration>,
+    pub(crate) backoff: Option<Backoff>,
     pub(crate) letter_retain: Option<Window>,
     pub(crate) each: Option<Each>,
     /// The value of `coalesce`. Calls with the same value are queued for the same connection.
@@ -260,6 +282,10 @@ impl Args {
     /// Reports an unknown argument, and suggests the name that the user probably meant.
     fn unknown(&mut self, at: &Ident, errors: &mut Errors) {
         let name = at.to_string();
+        if let Some(call) = builder_call(&name) {
+            let text = format!("`{name}` depends on the deployment, so it is set on the service; write `{call}` there");
+            return errors.at(at, text);
+        }
         let meant = synonym(&name).or_else(|| nearest(&name, ARGUMENTS.map(|(argument, ..)| argument)));
         let Some(meant) = meant else {
             let names = names();

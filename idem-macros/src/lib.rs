@@ -37,7 +37,7 @@ mod types;
 /// | What identifies a message? | `key`, `consumer`, `business_key`, `version`, `gapless` |
 /// | What happens to a duplicate? | `replay`, `fingerprint`, `in_flight` |
 /// | How does the delivery run? | `isolation`, `retries`, `each`, `coalesce` |
-/// | What if it keeps failing? | `attempts`, `letter_retain`, `received` |
+/// | What if it keeps failing? | `attempts`, `timeout`, `backoff`, `letter_retain`, `received` |
 /// | How long are claims kept? | `retain`, `redelivery`, `business_retain`, `time`, `from_plain` |
 /// | How does it fit your code? | `pool`, `allow_pool`, `keep_type`, `crate` |
 ///

@@ -366,6 +366,9 @@ impl DeliveryPrinter<'_> {
             let lane = message::lane(self.args, &self.runtime);
             statements.extend(quote!(#runs.coalesce(#consumer, #lane);));
         }
+        if let Some(settings) = register::settings(self.handler, self.args, &self.runtime) {
+            statements.extend(quote!(#runs.settings(#settings);));
+        }
 
         // Start from the caller's argument or the pool. With the argument `received`, attach the message as it was
         // received, which a dead letter would store.

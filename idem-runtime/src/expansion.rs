@@ -76,6 +76,7 @@ pub use crate::protocol::source::Source;
 pub use crate::registry::retain::Retain;
 pub use crate::registry::{EffectFacts, Handler};
 pub use crate::verdict::received::Received;
+pub use crate::verdict::settings::HandlerSettings;
 
 macro_rules! databases {
     ($($feature:literal $database:ident $connection:ident)*) => {

@@ -10,6 +10,8 @@ pub use crate::dead_letters::give_up::Put;
 pub use crate::dead_letters::replayer::Holds;
 pub use crate::dead_letters::replayer::{Replayer, Replaying, Replays};
 pub use crate::error::letter::MAX_LETTER_BYTES;
+#[doc(hidden)]
+pub use crate::error::mark::panic_message;
 pub use crate::protocol::letter::discard::Discarded;
 pub use crate::protocol::received::{On, PoolSource, ReceivedSource};
 #[doc(hidden)]

@@ -19,13 +19,21 @@ pub struct Condition {
     pub reason: String,
     /// When the obstacle appeared.
     pub since: SystemTime,
+    /// The handler whose trouble this is, if it concerns only one.
+    pub handler: Option<String>,
+    /// Whether that handler waits for an outage to end.
+    pub is_outage: bool,
 }
 
 impl Condition {
     #[doc(hidden)]
     pub fn new(reason: impl Into<String>, since: SystemTime) -> Self {
-        let reason = reason.into();
-        Self { reason, since }
+        Self {
+            reason: reason.into(),
+            since,
+            handler: None,
+            is_outage: false,
+        }
     }
 }
 

@@ -17,6 +17,7 @@ mod sleepers;
 mod statements;
 mod subscription;
 mod ticks;
+mod type_search;
 mod wait;
 
 #[doc(hidden)]
@@ -28,7 +29,8 @@ pub use crate::inbox::{
     order::Occupied,
     queue::listen,
     row::{NewRow, Taken, lane},
-    subscription::{Settled, Subscription},
+    subscription::{Leased, Settled, Subscription},
     ticks::{Expression, Ticks},
+    type_search::TypeGroup,
     wait::Wait,
 };

@@ -44,6 +44,10 @@ pub struct Handler {
     pub business_retain: Option<Retain>,
     /// How often a message is tried before it becomes a dead letter, if declared: `attempts`.
     pub attempts: Option<u32>,
+    /// How long a call may take, if declared: `timeout`.
+    pub timeout: Option<Duration>,
+    /// The first and the longest delay between attempts, if declared: `backoff`.
+    pub backoff: Option<(Duration, Duration)>,
     /// How long the dead letters are kept, if declared: `letter_retain`.
     pub letter_retain: Option<Retain>,
     /// The names of the effects that use the ledger.
@@ -135,6 +139,8 @@ impl Handler {
             redelivery: None,
             business_retain: None,
             attempts: None,
+            timeout: None,
+            backoff: None,
             effects: &[],
             longest_call: Duration::ZERO,
             letter_retain: None,
@@ -175,6 +181,18 @@ impl Handler {
     #[must_use]
     pub const fn attempts(mut self, attempts: u32) -> Self {
         self.attempts = Some(attempts);
+        self
+    }
+
+    #[must_use]
+    pub const fn timeout_ms(mut self, milliseconds: u64) -> Self {
+        self.timeout = Some(Duration::from_millis(milliseconds));
+        self
+    }
+
+    #[must_use]
+    pub const fn backoff_ms(mut self, first: u64, longest: u64) -> Self {
+        self.backoff = Some((Duration::from_millis(first), Duration::from_millis(longest)));
         self
     }
 

@@ -12,6 +12,6 @@ mod survey;
 pub use crate::replicas::member::{Knowledge, LEASE, Member};
 pub use crate::replicas::pause::{Address, Pause};
 pub use crate::replicas::report::{
-    Consumer, Handler, Load, Note, Part, Presence, Process, Report, Requests, WebhookRoute,
+    Consumer, Handler, Load, Note, Part, Presence, Process, Report, Requests, RunningCall, WebhookRoute,
 };
 pub use crate::replicas::survey::{Replicas, Summary, Unhandled};

@@ -11,6 +11,7 @@ pub(crate) mod judge;
 pub(crate) mod kind;
 pub(crate) mod policy;
 pub(crate) mod received;
+pub(crate) mod settings;
 #[cfg(test)]
 mod simulation;
 pub(crate) mod telemetry;

@@ -59,7 +59,8 @@ const LAYERS: [(&str, &[&str]); 9] = [
     ]),
     ("idem-consume", &[
         "error log consumer/meters message/pattern consumer/progress consumer/stop brokers/budget delivery/state",
-        "delivery/decide",
+        "delivery/decide delivery/pace delivery/places",
+        "delivery/workload",
         "delivery/admission delivery/lanes",
         "gather",
         "consumer/doctor",

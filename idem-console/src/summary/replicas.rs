@@ -1,6 +1,7 @@
 //! Finds what needs an operator's attention in the status that each process writes to the database.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use idem::replicas::{Note, Pause, Process, Replicas, Unhandled};
 
@@ -14,6 +15,7 @@ use crate::text::{count, duration};
 pub(super) fn concerns(replicas: &Replicas, inbox: &Waiting) -> Vec<Concern> {
     let mut all = absences(replicas);
     all.extend(stalls(replicas, inbox));
+    all.extend(long_calls(replicas));
     all.extend(losses(replicas));
     all.extend(webhooks::concerns(replicas));
 
@@ -75,7 +77,7 @@ fn stalls(replicas: &Replicas, inbox: &Waiting) -> Vec<Concern> {
     for process in replicas.live() {
         for part in &process.report.parts {
             let notes = stalls.entry((&process.service, &part.name)).or_default();
-            let is_unexplained = |stall: &&Note| !inbox.explains_stall(replicas, &part.name, &stall.reason);
+            let is_unexplained = |stall: &&Note| !inbox.explains_stall(replicas, &part.name, stall);
             notes.extend(part.stall.iter().filter(is_unexplained));
         }
     }
@@ -83,23 +85,67 @@ fn stalls(replicas: &Replicas, inbox: &Waiting) -> Vec<Concern> {
     // Describe each loop by its longest stall. A loop without notes yields `None`.
     let concern = |((service, part), notes): ((&str, &str), Vec<&Note>)| {
         let oldest = notes.iter().max_by_key(|note| note.seconds)?;
-        let what = format!(
-            "`{part}` of `{service}` has been stalled for {} in {}",
-            duration(std::time::Duration::from_secs(oldest.seconds)),
-            processes(notes.len() as u64)
-        );
-        let concern = Concern::new(
-            "stalled",
-            what,
-            "It resumes automatically once the cause is fixed. A restart rarely helps.",
-        );
+        let time = duration(Duration::from_secs(oldest.seconds));
+        let processes = processes(notes.len() as u64);
+        let concern = match stuck_handler(oldest) {
+            Some(handler) => Concern::new(
+                "stalled",
+                format!("The handler `{handler}` of `{service}` has been stuck for {time} in {processes}"),
+                "Its calls do not end. Give it a `timeout`, or a timeout to the client that it waits for. A restart \
+                 frees its places.",
+            ),
+            None => Concern::new(
+                "stalled",
+                format!("`{part}` of `{service}` has been stalled for {time} in {processes}"),
+                "It resumes automatically once the cause is fixed. A restart rarely helps.",
+            ),
+        };
         Some(
             concern
                 .counting(notes.len() as u64, false)
                 .because(Some(oldest.reason.clone())),
         )
     };
-    stalls.into_iter().filter_map(concern).collect()
+    let mut concerns: Vec<Concern> = stalls.into_iter().filter_map(concern).collect();
+
+    // Each consumer of a stuck handler reports it.
+    concerns.dedup_by(|one, other| one.what == other.what);
+    concerns
+}
+
+fn stuck_handler(stall: &Note) -> Option<&str> {
+    if stall.is_outage {
+        None
+    } else {
+        stall.handler.as_deref()
+    }
+}
+
+/// Returns one concern for each handler that has long calls, unless it is already reported as stuck.
+fn long_calls(replicas: &Replicas) -> Vec<Concern> {
+    let parts = replicas.live().flat_map(|process| &process.report.parts);
+    let stuck: Vec<&str> = parts.filter_map(|part| stuck_handler(part.stall.as_ref()?)).collect();
+    let mut by_handler: BTreeMap<&str, Vec<(Duration, &str)>> = BTreeMap::new();
+    for process in replicas.live() {
+        for call in &process.report.long_calls {
+            let age = process.silence.saturating_add(Duration::from_secs(call.seconds));
+            by_handler
+                .entry(&call.handler)
+                .or_default()
+                .push((age, &call.message_id));
+        }
+    }
+    by_handler.retain(|handler, _| !stuck.contains(handler));
+
+    let concern = |(handler, calls): (&str, Vec<(Duration, &str)>)| {
+        let (age, message_id) = calls.iter().max()?;
+        let what = format!("A call of `{handler}` has been running for {}", duration(*age));
+        let next_step = "Later messages of its key wait for it. Give the handler a `timeout`: a short one if it hangs, \
+            or a long one if it is meant to take this long.";
+        let concern = Concern::new("long_call", what, next_step).counting(calls.len() as u64, false);
+        Some(concern.because(Some(format!("the message is {message_id}"))))
+    };
+    by_handler.into_iter().filter_map(concern).collect()
 }
 
 /// Reports, for each loop, the last time that its broker dropped messages.

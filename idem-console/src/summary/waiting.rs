@@ -1,11 +1,12 @@
 //! Counts the messages in the inbox, and finds those that need attention.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
 use idem::Backend;
 use idem::inbox::{Filter, Group, State};
-use idem::replicas::Replicas;
+use idem::replicas::{Note, Replicas};
 use sqlx::Pool;
 
 use crate::summary::concern::Concern;
@@ -51,6 +52,8 @@ pub(crate) struct Waiting {
     pub(crate) groups: Vec<Group>,
     /// For each group, at the same index, a sample error if the group waits for an outage to end.
     errors: Vec<Option<String>>,
+    /// For each queue and handler, the other handlers that wait for it, because they have later messages of its keys.
+    held_up: BTreeMap<(String, String), BTreeSet<String>>,
 }
 
 impl Waiting {
@@ -68,7 +71,27 @@ impl Waiting {
             errors.push(entries.into_iter().find_map(|entry| entry.error));
         }
 
-        Ok(Self { groups, errors })
+        // A sample of each handler's messages shows whom it waits for. That only matters during an outage.
+        let mut held_up: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+        let has_outage = groups.iter().any(|group| group.state == State::Outage);
+        for group in groups.iter().filter(|group| has_outage && group.state == State::Behind) {
+            let Some(handler) = &group.handler else { continue };
+            let filter = first_rows().queue(&group.queue).handler(handler);
+            for entry in filter.state(State::Behind).list(pool, 20).await? {
+                if let Some(holder) = entry.held_up_by {
+                    held_up
+                        .entry((entry.queue, holder))
+                        .or_default()
+                        .insert(handler.clone());
+                }
+            }
+        }
+
+        Ok(Self {
+            groups,
+            errors,
+            held_up,
+        })
     }
 
     /// Returns the groups' concerns, except for groups that wait because of a pause or a missing handler.
@@ -81,12 +104,12 @@ impl Waiting {
     }
 
     /// Whether this part of a service is stalled by an outage that [`concerns`](Self::concerns) already reports.
-    pub(super) fn explains_stall(&self, replicas: &Replicas, part: &str, reason: &str) -> bool {
+    pub(super) fn explains_stall(&self, replicas: &Replicas, part: &str, stall: &Note) -> bool {
         self.groups.iter().any(|group| {
-            let handler = group.handler.as_deref().unwrap_or_default();
             group.state == State::Outage
                 && part.strip_prefix("consumer ") == Some(&group.queue)
-                && reason.starts_with(&format!("`{handler}` waits for an outage"))
+                && stall.is_outage
+                && stall.handler == group.handler
                 && !is_explained(group, replicas)
         })
     }
@@ -106,11 +129,20 @@ impl Waiting {
 
         let messages = at_least(total.messages, total.may_be_more, "message");
         let concern = match group.state {
-            State::Outage => Concern::new(
-                "inbox_outage",
-                format!("An outage is delaying {messages} for `{whose}`"),
-                "Check the error. Processing resumes automatically once the outage is over.",
-            ),
+            State::Outage => {
+                let mut what = format!("An outage is delaying {messages} for `{whose}`");
+                let mut next_step =
+                    "Check the error. Processing resumes automatically once the outage is over.".to_owned();
+                if let Some(others) = self.held_up.get(&(group.queue.clone(), whose.clone())) {
+                    let others: Vec<&str> = others.iter().map(String::as_str).collect();
+                    what = format!("{what}, which holds up `{}`", others.join("` and `"));
+                    next_step = format!(
+                        "{next_step} Later messages with the same keys wait until then. If they do not depend on \
+                         `{whose}`, route that handler with `on_lagging`."
+                    );
+                }
+                Concern::new("inbox_outage", what, &next_step)
+            }
             // Do not report a lag that the same handler's outage already explains.
             State::Ready if group.overdue > Duration::from_mins(1) && !self.groups.iter().any(has_outage) => {
                 Concern::new(

@@ -12,8 +12,9 @@ use crate::consumer::doctor::Finding;
 use crate::consumer::meters::{GaugeGuard, Meters};
 use crate::consumer::progress::Progress;
 use crate::consumer::stop::Deadline;
+use crate::delivery::workload::Workload;
 use crate::error::{Error, describe};
-use crate::log::{FailureLog, announce};
+use crate::log::{FailureLog, announce, shown};
 
 /// Pauses and resumes a consumer, and reports its health. Get one from [`Consumer::control`](crate::Consumer::control).
 #[derive(Clone)]
@@ -56,6 +57,9 @@ impl fmt::Debug for Control {
 /// | an outage holds a message, or a dead letter cannot be stored | messages wait behind one that does not move, in its key or at the broker |
 /// | three connections in a row have soon failed, and settled nothing | messages fail in a suspected outage, and none succeeds |
 /// | the broker reports a fault, such as a forbidden group | the broker has messages, but delivers none (after half that time, the loop reconnects) |
+///
+/// In a service, a long call alone is no stall. A handler is stuck once its messages have waited for `stall_after` while
+/// it has started none, beyond the time that its own `timeout` and rate allow.
 ///
 /// While nothing arrives, the loop asks the broker for its backlog every ten seconds, which also finds a silent
 /// connection. Each of the loop's own requests has a deadline, of 40 seconds at most.
@@ -104,6 +108,8 @@ pub(crate) struct Status {
     pub(crate) deadline: Arc<Deadline>,
     /// The log for handlers' failures, which a service sets. Without a service, the user's closure has to log them.
     pub(crate) failures: OnceLock<FailureLog>,
+    /// The work of the consumer's routed handlers, which a service sets.
+    pub(crate) handlers: OnceLock<Vec<Arc<Workload>>>,
     notes: Mutex<Notes>,
 }
 
@@ -145,6 +151,7 @@ impl Status {
             progress: Progress::default(),
             deadline: Arc::default(),
             failures: OnceLock::new(),
+            handlers: OnceLock::new(),
             notes: Mutex::new(Notes {
                 stall_after: None,
                 changed: SystemTime::now(),
@@ -195,7 +202,10 @@ impl Status {
             } else if let Some(impairment) = impairment {
                 Some(Condition::clone(&impairment))
             } else {
-                self.progress.stall(stall_after)
+                // Prefer a handler whose own calls are stuck to one that only waits for their places.
+                let stalls = self.handlers().filter_map(|handler| handler.stall(stall_after));
+                let stalls = stalls.chain(self.progress.stall(stall_after));
+                stalls.min_by_key(|stall| stall.handler.is_none())
             }
         } else {
             Some(Condition::new("the consumer is not running", notes.changed))
@@ -231,10 +241,52 @@ impl Status {
         let _running = RunningGuard(self);
         loop {
             self.meters.stalled.set(!self.health().is_healthy());
-            self.meters
-                .oldest
-                .set_to(self.progress.oldest().unwrap_or_default().as_secs());
+            self.meters.oldest.set_to(self.oldest().unwrap_or_default().as_secs());
+            self.handlers()
+                .for_each(|handler| self.warn_of_long_calls(handler, stall_after));
             tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    }
+
+    pub(crate) fn handlers(&self) -> impl Iterator<Item = &Arc<Workload>> {
+        self.handlers.get().into_iter().flatten()
+    }
+
+    /// The time after which a call counts as long.
+    pub(crate) fn long_call(&self) -> Duration {
+        self.notes().stall_after.unwrap_or(Duration::MAX)
+    }
+
+    /// The age of the oldest message in the process.
+    pub(crate) fn oldest(&self) -> Option<Duration> {
+        self.progress.oldest(self.long_call())
+    }
+
+    /// Logs each of the handler's calls once it has run for `stall_after`. On SQLite, also warns if a call has kept
+    /// everybody else from writing for a second.
+    fn warn_of_long_calls(&self, workload: &Workload, stall_after: Duration) {
+        let consumer = workload.declared.consumer;
+        let handler = workload.declared.name;
+        for call in workload.new_long_calls(stall_after) {
+            let id = shown(&call.message_id);
+            let seconds = call.age.as_secs();
+            announce!(
+                WARN,
+                "a call is taking long, and has no timeout",
+                consumer,
+                handler,
+                id,
+                seconds
+            );
+        }
+
+        if workload.longest_write() >= Duration::from_secs(1) {
+            let what = format!(
+                "`{handler}` has kept its transaction open for over a second; SQLite has one writer, so other handlers \
+                 wait meanwhile, and webhooks may get a 503"
+            );
+            let remedy = "move its slow work into an `#[effect]`, which runs before the transaction, or use PostgreSQL";
+            self.warn(Some(Finding::warning("long-write", what, remedy)));
         }
     }
 
@@ -267,7 +319,11 @@ impl Status {
     /// Makes the consumer unhealthy for this reason, until the returned guard is dropped. The guard may be kept across
     /// reconnections.
     pub(crate) fn impair(&self, reason: impl Into<String>) -> Impairment {
-        let condition = Arc::new(Condition::new(reason, SystemTime::now()));
+        self.impair_with(Condition::new(reason, SystemTime::now()))
+    }
+
+    pub(crate) fn impair_with(&self, condition: Condition) -> Impairment {
+        let condition = Arc::new(condition);
         let impairments = &mut self.notes().impairments;
         impairments.retain(|impairment| impairment.strong_count() > 0);
         impairments.push(Arc::downgrade(&condition));

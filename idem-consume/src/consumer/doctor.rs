@@ -150,6 +150,12 @@ pub(crate) fn findings(
     findings
 }
 
+/// Returns the policy's limit of attempts, and the handler's longest delay between them.
+fn bounds(handler: &Handler, policy: &Policy) -> (u32, Duration) {
+    let (attempts, delay) = policy.bounds();
+    (attempts, handler.backoff.map_or(delay, |(_, longest)| longest))
+}
+
 /// Checks that the handler keeps its claims for longer than the broker may redeliver. A handler with a `version` always
 /// passes, because its claims are never pruned. Returns a finding if the check fails.
 fn window(handler: &Handler, most_attempts: u32, policy: &Policy, info: &RedeliveryInfo) -> Option<Finding> {
@@ -166,7 +172,7 @@ fn window(handler: &Handler, most_attempts: u32, policy: &Policy, info: &Redeliv
             return time;
         }
         // Each delayed attempt restarts the broker's time limit, so add one limit and one delay for each retry.
-        let (attempts, delay) = policy.bounds();
+        let (attempts, delay) = bounds(handler, policy);
         let delays = handler
             .attempts
             .unwrap_or(attempts)
@@ -255,7 +261,7 @@ fn limit(handler: &Handler, info: &RedeliveryInfo) -> Option<Finding> {
 /// Checks that the broker keeps a message through all its attempts, and through an outage that nobody notices at once.
 fn expiry(handler: &Handler, policy: &Policy, info: &RedeliveryInfo) -> Option<Finding> {
     let expiry = info.expiry?;
-    let (attempts, delay) = policy.bounds();
+    let (attempts, delay) = bounds(handler, policy);
     let delays = delay.saturating_mul(handler.attempts.unwrap_or(attempts).saturating_sub(1));
     let (severity, risk) = if expiry <= delays {
         let risk = format!("the attempts of `{}` may take {}", handler.name, write(delays));

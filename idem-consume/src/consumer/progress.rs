@@ -37,6 +37,12 @@ struct MessageProgress {
     due: Instant,
     /// The error of the message's last failed call.
     error: Option<String>,
+    /// Whether the last call ended in a wait that uses up no attempt, and so could repeat forever.
+    is_retried_in_vain: bool,
+    /// The function of the routed handler that the message waits for, or is in.
+    handler: Option<&'static str>,
+    /// Until when that handler's own timeout or rate explains why the message does not move.
+    excused_until: Option<Instant>,
 }
 
 /// What a message is doing. The variants are sorted by how much each says about the cause of a stall.
@@ -75,6 +81,9 @@ impl Progress {
             leading: now,
             due: now,
             error: None,
+            is_retried_in_vain: false,
+            handler: None,
+            excused_until: None,
         };
         state.messages.insert(number, entry);
         let progress = self.clone();
@@ -109,9 +118,12 @@ impl Progress {
         self.state().last_settled.is_some_and(|settled| settled > time)
     }
 
-    /// The age of the oldest message in the process.
-    pub(crate) fn oldest(&self) -> Option<Duration> {
-        let sent = self.state().messages.values().map(|entry| entry.sent).min()?;
+    /// The age of the oldest message in the process. One that has been in a routed handler for `long_call` does not
+    /// count, because a long call alone is no backlog.
+    pub(crate) fn oldest(&self, long_call: Duration) -> Option<Duration> {
+        let state = self.state();
+        let counts = |entry: &&MessageProgress| !(entry.is_in_handler() && entry.leading.elapsed() >= long_call);
+        let sent = state.messages.values().filter(counts).map(|entry| entry.sent).min()?;
         Some(sent.elapsed().unwrap_or_default())
     }
 
@@ -136,7 +148,7 @@ impl Progress {
         // furthest, since it says most about the cause.
         let overdue = state
             .leaders()
-            .filter(|entry| state.idle_since(entry).elapsed() >= stall_after);
+            .filter(|entry| !entry.is_left_to_handler() && state.idle_since(entry).elapsed() >= stall_after);
         if let Some(entry) = overdue.max_by_key(|entry| (entry.phase, entry.due.elapsed())) {
             let reason = format!("no progress: a message {}", entry.describe());
             return Some(condition(reason, state.idle_since(entry)));
@@ -148,7 +160,7 @@ impl Progress {
                 "a backlog of {followers} with the same key is waiting behind a message that {}",
                 entry.describe()
             );
-            return Some(condition(reason, entry.leading));
+            return Some(entry.stall(reason, entry.leading));
         }
 
         // Report a stall if messages keep being returned to the broker in a suspected outage.
@@ -159,18 +171,17 @@ impl Progress {
 
         // Report a stall if the broker has messages for this consumer, but none has been acknowledged for too long.
         let since = state.backlog?;
-        let (reason, stall_after) = match state.leaders().max_by_key(|entry| entry.phase) {
-            Some(entry) => (
-                format!("other messages are waiting behind a message that {}", entry.describe()),
-                stall_after,
-            ),
-            None => ("the broker is not delivering any messages".to_owned(), stall_after / 2),
+        let Some(entry) = state.leaders().max_by_key(|entry| entry.phase) else {
+            if since.elapsed() < stall_after / 2 {
+                return None;
+            }
+            return Some(condition("the broker is not delivering any messages".to_owned(), since));
         };
-        if since.elapsed() >= stall_after {
-            Some(condition(reason, since))
-        } else {
-            None
+        if since.elapsed() < stall_after || state.leaders().any(MessageProgress::is_excused) {
+            return None;
         }
+        let reason = format!("other messages are waiting behind a message that {}", entry.describe());
+        Some(entry.stall(reason, since))
     }
 
     /// Describes the oldest wait of a message that has lasted for `stall_after`, or is scheduled to. The health shows
@@ -222,7 +233,7 @@ impl ProgressState {
         let is_stuck = |entry: &&MessageProgress| entry.phase != Phase::Ready || entry.error.is_some();
         self.leaders()
             .filter(is_stuck)
-            .filter(|entry| entry.lane.is_some() && entry.lasts(stall_after))
+            .filter(|entry| entry.lane.is_some() && entry.lasts(stall_after) && !entry.is_excused())
             .find_map(|entry| Some((entry, *followers.get(&entry.lane)?)))
     }
 }
@@ -241,6 +252,28 @@ impl MessageProgress {
         self.phase = phase;
     }
 
+    fn is_in_handler(&self) -> bool {
+        self.handler.is_some() && self.phase == Phase::Running
+    }
+
+    /// Whether the message waits for a routed handler or is in one. That handler's workload then detects a stall.
+    fn is_left_to_handler(&self) -> bool {
+        self.handler.is_some() && matches!(self.phase, Phase::Ready | Phase::Running) && !self.is_retried_in_vain
+    }
+
+    fn is_excused(&self) -> bool {
+        self.is_left_to_handler() && self.excused_until.is_some_and(|until| until > Instant::now())
+    }
+
+    /// Creates a stall that this message causes.
+    fn stall(&self, reason: String, since: Instant) -> Condition {
+        let mut stall = condition(reason, since);
+        if self.is_in_handler() {
+            stall.handler = self.handler.map(str::to_owned);
+        }
+        stall
+    }
+
     /// Whether the message has been first in its key's queue for `time`, or will have been when its retry delay ends.
     fn lasts(&self, time: Duration) -> bool {
         self.due.max(Instant::now()) - self.leading >= time
@@ -253,7 +286,10 @@ impl MessageProgress {
             Phase::Behind | Phase::Ready => "is waiting for a free slot".to_owned(),
             Phase::Delayed if left > 0 => format!("will be retried in {}", write(Duration::from_secs(left))),
             Phase::Delayed => "is being retried repeatedly".to_owned(),
-            Phase::Running => "is still in its handler".to_owned(),
+            Phase::Running => match self.handler {
+                Some(handler) => format!("is still in its handler, `{handler}`"),
+                None => "is still in its handler".to_owned(),
+            },
             Phase::Settling => "is waiting for its dead letter to be stored, or for the broker".to_owned(),
         };
         match &self.error {
@@ -305,12 +341,31 @@ impl ProgressHandle {
     /// Records the error of the message's last call, for the health's text.
     pub(crate) fn failed(&self, error: &str) {
         let error = error[..error.floor_char_boundary(500)].to_owned();
-        self.change(|entry| entry.error = Some(error));
+        self.change(|entry| {
+            entry.error = Some(error);
+            entry.is_retried_in_vain = true;
+        });
+    }
+
+    /// Notes the function of the routed handler that the message now waits for, or is in.
+    pub(crate) fn is_with(&self, handler: &'static str) {
+        self.change(|entry| entry.handler = Some(handler));
+    }
+
+    /// Notes that the handler's own timeout or rate, if it has one, may hold the message for this long.
+    pub(crate) fn excuse(&self, time: Option<Duration>) {
+        if let Some(time) = time {
+            let until = Some(later(Instant::now(), time));
+            self.change(|entry| entry.excused_until = entry.excused_until.max(until));
+        }
     }
 
     /// Notes that the message is not expected to move for this long.
     pub(crate) fn allow_delay(&self, time: Duration) {
-        self.change(|entry| entry.due = later(Instant::now(), time));
+        self.change(|entry| {
+            entry.due = later(Instant::now(), time);
+            entry.is_retried_in_vain = false;
+        });
     }
 
     /// Notes that the message no longer blocks the later messages of its key.
@@ -368,7 +423,7 @@ pub(crate) fn later(now: Instant, time: Duration) -> Instant {
 }
 
 /// Creates a `Condition`, converting `since` from the monotonic clock to the system's.
-fn condition(reason: String, since: Instant) -> Condition {
+pub(crate) fn condition(reason: String, since: Instant) -> Condition {
     // Read both clocks only once, so that an instant converts to the same time in every health report.
     static ORIGIN: LazyLock<(Instant, SystemTime)> = LazyLock::new(|| (Instant::now(), SystemTime::now()));
     let (instant, time) = *ORIGIN;

@@ -19,7 +19,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, timeout, time
 use tokio_util::sync::CancellationToken;
 
 use crate::brokers::budget::Budget;
-use crate::brokers::{Broker, Incoming, Session, SessionOptions};
+use crate::brokers::{Broker, Incoming, Session, SessionOptions, TypeGroups};
 use crate::consumer::control::{Impairment, Status};
 use crate::consumer::hazards::{self, Sample};
 use crate::consumer::progress::later;
@@ -62,6 +62,7 @@ pub(crate) struct Runner<DB: Backend> {
     /// extended.
     pub(crate) lease: Duration,
     pub(crate) capacity: usize,
+    pub(crate) type_groups: Option<TypeGroups>,
     pub(crate) budget: Budget,
     pub(crate) shared: Arc<ConsumerParts<DB>>,
 }
@@ -210,6 +211,7 @@ impl<DB: Backend> Runner<DB> {
         };
         let connecting = self.broker.connect(SessionOptions {
             capacity: self.capacity,
+            type_groups: self.type_groups.clone(),
             is_ordered: self.reader.order != Order::Any,
             cancelled: guard.cancelled.clone(),
             budget: self.budget.clone(),

@@ -1,28 +1,29 @@
-//! Decides when a delivery may start: not during the pause after an outage, and within the concurrency limit and the
-//! rate limit.
+//! Decides when a call may start: not during the pause after an outage, and within the concurrency limits and the rates.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use idem::backoff::Backoff;
 use idem::coalescing::MAX_GROUP_SIZE;
-use tokio::sync::{Mutex, Notify, OwnedSemaphorePermit, Semaphore, SemaphorePermit};
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout_at};
 
 use crate::delivery::decide::LONGEST_PAUSE;
+use crate::delivery::pace::{Pace, paced};
+use crate::delivery::places::{Owner, Permit, Places, Share};
+use crate::delivery::workload::Workload;
 
-/// How many deliveries may run at once. Consumers that get clones of it share the bound, and take turns.
+/// How many deliveries may run at once. Consumers that get clones of it share the bound, and their handlers take turns.
 #[derive(Debug, Clone)]
 pub struct Limit {
-    permits: Arc<Semaphore>,
+    places: Arc<Places>,
     pub(crate) size: usize,
-    /// Set if deliveries may share transactions. A delivery gives up its concurrency permit while it waits for a shared
-    /// transaction to start, so this second, larger semaphore bounds the running and the waiting deliveries together.
-    under_way: Option<Arc<Semaphore>>,
+    /// Whether deliveries may share transactions. A delivery gives up its place while it waits for a shared transaction.
+    has_groups: bool,
     /// Whether this is the default limit, which only reflects how many database connections deliveries may hold. False
     /// if the user chose the limit.
-    pub(crate) is_default: bool,
+    is_default: bool,
 }
 
 impl Limit {
@@ -31,9 +32,9 @@ impl Limit {
     pub fn new(deliveries: usize) -> Self {
         let size = deliveries.clamp(1, Semaphore::MAX_PERMITS);
         Self {
-            permits: Arc::new(Semaphore::new(size)),
+            places: Places::new(size),
             size,
-            under_way: None,
+            has_groups: false,
             is_default: false,
         }
     }
@@ -46,75 +47,183 @@ impl Limit {
         }
     }
 
-    /// Returns a limit that shares this one's permits, for handlers whose deliveries share transactions. It lets
-    /// `MAX_GROUP_SIZE` deliveries, a full transaction's worth, be in progress for each permit.
+    /// Returns a limit that shares this one's places, for handlers whose deliveries share transactions. It lets
+    /// `MAX_GROUP_SIZE` deliveries, a full transaction's worth, be in progress for each place.
     pub(crate) fn with_groups(&self) -> Self {
-        let members = Self::new(self.size.saturating_mul(MAX_GROUP_SIZE));
         Self {
-            under_way: Some(members.permits),
+            has_groups: true,
             ..self.clone()
         }
     }
 
     /// Returns how many deliveries can be in progress at once, including those that wait for a shared transaction.
     pub(crate) fn capacity(&self) -> usize {
-        self.size
-            .saturating_mul(self.under_way.as_ref().map_or(1, |_| MAX_GROUP_SIZE))
+        let members = if self.has_groups { MAX_GROUP_SIZE } else { 1 };
+        self.size.saturating_mul(members).min(Semaphore::MAX_PERMITS)
     }
 
-    pub(crate) async fn enter(&self) -> Option<OwnedSemaphorePermit> {
-        // Nothing closes the semaphore, so the result is never `None`.
-        Arc::clone(&self.permits).acquire_owned().await.ok()
+    /// Returns the share of the consumer with this name, for work that is not a routed handler's.
+    pub(crate) fn share(&self, consumer: &str) -> Share {
+        self.places.share(Owner::Consumer(consumer.to_owned()))
     }
 }
 
-/// The permits that a running delivery holds: those that every delivery needs and, if the message failed before, one
-/// from the smaller limit for such messages ([`Gate::failing`]).
-pub(crate) type Permits<'a> = (Pass, Option<SemaphorePermit<'a>>);
-
-/// The semaphore permits that a delivery acquired in [`Gate::enter`] in order to start. Dropping this releases them.
+/// The permits that a call acquired in [`Gate::enter`] in order to start. Dropping this releases them.
 pub(crate) struct Pass {
-    /// The permit of the concurrency limit. `None` while the delivery waits for a shared transaction.
-    pub(crate) permit: Option<OwnedSemaphorePermit>,
+    /// The place in the default limit. `None` while the call needs no connection of its own.
+    pub(crate) connection: Option<Permit>,
     front: Option<OwnedSemaphorePermit>,
     under_way: Option<OwnedSemaphorePermit>,
+    _chosen: Option<Permit>,
+    _own_limit: Option<OwnedSemaphorePermit>,
+    _failing: Option<OwnedSemaphorePermit>,
 }
 
 impl Pass {
-    /// Releases the concurrency permit while this delivery waits for a shared transaction, so that another delivery can
-    /// start. Does nothing unless the limit was made by [`Limit::with_groups`].
+    /// Releases the place while this delivery waits for a shared transaction, so that another delivery can start. Does
+    /// nothing unless the limit was made by [`Limit::with_groups`].
     pub(crate) fn step_aside(&mut self) {
         if self.under_way.is_some() {
             self.release();
         }
     }
 
-    /// Releases the concurrency permit, so that another delivery can start.
+    /// Releases the place in the default limit, so that another delivery can start. A limit that the user chose is a hard
+    /// bound, so its place is kept.
     pub(crate) fn release(&mut self) {
-        self.permit = None;
+        self.connection = None;
         self.front = None;
     }
 }
 
-/// Decides when each of a consumer's deliveries may start. It applies the concurrency limit, the rate limit, and the
-/// pause after an outage. Deliveries start first come, first served, so a message that keeps failing cannot starve the
-/// other messages, whose success would show that an outage is over.
-///
-/// New messages and retries wait in separate queues, and a failed retry pauses only the retries. The results of new
-/// messages distinguish an outage from a poison message, so messages that keep failing must not delay them.
-pub(crate) struct Gate {
-    pub(crate) limit: Limit,
-    new: WaitQueue,
-    retries: WaitQueue,
+/// Where the calls of one handler of a consumer wait to start. Nothing that they wait for here is shared with another
+/// handler, except for the places, which are shared fairly.
+pub(crate) struct HandlerGate {
+    /// The share of the limit that the user chose.
+    chosen: Option<Share>,
+    /// The share of the default limit, which stands for the connections.
+    pub(crate) connections: Option<Share>,
+    /// Whether the calls wait in a queue for shared transactions, so that only each transaction takes a connection.
+    pub(crate) counts_transactions: bool,
+    /// `None` for a closure.
+    pub(crate) workload: Option<Arc<Workload>>,
+    size: usize,
+    /// A call needs a permit of its round before it may wait for a place, so only as many calls wait there as the limit
+    /// has places. New messages, retries and the handler's other consumers therefore get equal chances, however many
+    /// messages each has waiting.
+    new: Arc<Semaphore>,
+    retries: Arc<Semaphore>,
+    /// If deliveries share transactions, this bounds the running and the waiting ones together.
+    under_way: Option<Arc<Semaphore>>,
     /// Bounds how many messages that failed before may run at once. They get only half of the limit, because each may
     /// run until its timeout.
-    failing: Semaphore,
+    failing: Arc<Semaphore>,
     /// How many previously failed messages have succeeded since any call last failed. A broker counts every redelivery
     /// as a failure. Once this count reaches the size of the limit, the redeliveries are treated as a backlog that is
     /// catching up, and may use the whole limit.
     recovered: AtomicUsize,
-    /// The rate limit, if any: the minimum time between two calls, and when the next call may start.
-    pace: Option<(Duration, Mutex<Instant>)>,
+}
+
+impl HandlerGate {
+    fn new(limit: &Limit, share: Share) -> Self {
+        let permits = |permits| Arc::new(Semaphore::new(permits));
+        let (chosen, connections) = if limit.is_default {
+            (None, Some(share))
+        } else {
+            (Some(share), None)
+        };
+        Self {
+            chosen,
+            connections,
+            counts_transactions: false,
+            workload: None,
+            size: limit.size,
+            new: permits(limit.size),
+            retries: permits(limit.size),
+            under_way: limit.has_groups.then(|| permits(limit.capacity())),
+            failing: permits(limit.size.div_ceil(2)),
+            recovered: AtomicUsize::new(0),
+        }
+    }
+
+    /// Creates the gate of a routed handler, in a consumer with this `limit`. `connections` is the service's default limit.
+    #[cfg(any(feature = "service", test))]
+    pub(crate) fn routed(workload: &Arc<Workload>, has_queue: bool, limit: &Limit, connections: &Limit) -> Arc<Self> {
+        let declared = workload.declared;
+        let owner = Owner::Handler(declared.module, declared.name);
+        let mut gate = Self::new(limit, limit.places.share(owner.clone()));
+
+        // Under a limit that the user chose, the handlers have to share the connections fairly too. A call with effects
+        // holds none for most of its time, which is why that limit may be larger.
+        let has_effects = !declared.effects.is_empty() || !declared.longest_call.is_zero();
+        let share = connections.places.share(owner);
+        if !has_effects {
+            gate.connections = Some(share);
+        }
+        gate.counts_transactions = has_queue && !has_effects;
+        gate.workload = Some(Arc::clone(workload));
+        Arc::new(gate)
+    }
+
+    /// Takes a place in each limit. Returns that of the chosen one first.
+    async fn take_places(&self) -> (Option<Permit>, Option<Permit>) {
+        let chosen = match &self.chosen {
+            Some(share) => share.enter().await,
+            None => None,
+        };
+        match &self.connections {
+            Some(share) if !self.counts_transactions => (chosen, share.enter().await),
+            _ => (chosen, None),
+        }
+    }
+
+    fn shares(&self) -> impl Iterator<Item = &Share> {
+        self.chosen.iter().chain(&self.connections)
+    }
+
+    /// Whether another handler could start a call now.
+    pub(crate) fn has_idle_place(&self) -> bool {
+        self.shares().all(Share::has_idle_place)
+    }
+
+    /// Whether this handler's calls always leave a place to the others.
+    pub(crate) fn leaves_place(&self) -> bool {
+        self.shares().all(Share::keeps_place)
+    }
+
+    /// Updates [`Self::recovered`] after a call. Any failure resets the count, and the success of a message that had
+    /// failed before adds one.
+    pub(crate) fn called(&self, has_failed_before: bool, has_succeeded: bool) {
+        if !has_succeeded {
+            self.recovered.store(0, Relaxed);
+        } else if has_failed_before {
+            self.recovered.fetch_add(1, Relaxed);
+        }
+    }
+}
+
+/// What all handlers of a consumer have to pass: its rate, and the pause after an outage. A handler's calls start first
+/// come, first served, so a message that keeps failing cannot starve the other messages, whose success would show that an
+/// outage is over.
+///
+/// New messages and retries wait in separate queues, and a failed retry pauses only the retries. The results of new
+/// messages distinguish an outage from a poison message, so messages that keep failing must not delay them.
+pub(crate) struct Gate {
+    /// The gate of the consumer's closure, and of messages that reach no handler.
+    pub(crate) own: Arc<HandlerGate>,
+    new: Pause,
+    retries: Pause,
+    pace: Option<Pace>,
+}
+
+/// What a call has to wait for, besides a place.
+#[derive(Clone, Copy)]
+pub(crate) struct Entry {
+    pub(crate) round: Round,
+    /// Whether the message has failed before, anywhere.
+    pub(crate) has_failed: bool,
+    /// Whether the consumer's rate counts this call. It counts each message once, however many handlers that has.
+    pub(crate) is_paced: bool,
 }
 
 /// Whether this process calls a message's handlers for the first time since the message arrived, or retries them.
@@ -124,20 +233,19 @@ pub(crate) enum Round {
     Retry,
 }
 
-/// The deliveries that wait for a concurrency permit. After an outage, none of them may start before `closed_until`.
-struct WaitQueue {
-    /// A delivery needs one of these permits before it may wait for the concurrency limit, so only as many deliveries
-    /// wait there as the limit has permits. Consumers that share the limit therefore get equal chances, however many
-    /// messages each has waiting. A consumer that has the limit to itself wakes each delivery only once.
-    front: Arc<Semaphore>,
-    closed_until: std::sync::Mutex<Option<Instant>>,
+/// The time before which no call may start, after an outage.
+#[derive(Default)]
+struct Pause {
+    closed_until: Mutex<Option<Instant>>,
     /// Wakes the deliveries when `closed_until` changes. A `watch` channel would wake them in a random order.
     changed: Notify,
 }
 
-impl WaitQueue {
+impl Pause {
+    /// The end of the pause, unless that has passed.
     fn closed_until(&self) -> Option<Instant> {
-        *self.closed_until.lock().unwrap_or_else(PoisonError::into_inner)
+        let until = *self.closed_until.lock().unwrap_or_else(PoisonError::into_inner);
+        until.filter(|until| *until > Instant::now())
     }
 
     fn set_closed_until(&self, until: Option<Instant>) {
@@ -149,105 +257,81 @@ impl WaitQueue {
 }
 
 impl Gate {
-    pub(crate) fn new(limit: Limit, spacing: Option<Duration>) -> Self {
-        let wait_queue = || WaitQueue {
-            front: Arc::new(Semaphore::new(limit.size)),
-            closed_until: std::sync::Mutex::new(None),
-            changed: Notify::new(),
-        };
-        let new = wait_queue();
-        let retries = wait_queue();
+    pub(crate) fn new(consumer: &str, limit: &Limit, spacing: Option<Duration>) -> Self {
         Self {
-            failing: Semaphore::new(limit.size.div_ceil(2)),
-            recovered: AtomicUsize::new(0),
-            pace: spacing.map(|spacing| (spacing, Mutex::new(Instant::now()))),
-            limit,
-            new,
-            retries,
+            own: Arc::new(HandlerGate::new(limit, limit.share(consumer))),
+            new: Pause::default(),
+            retries: Pause::default(),
+            pace: spacing.map(Pace::new),
         }
     }
 
-    /// Waits until a delivery may start, and returns its permits. While its queue is paused, the delivery holds no
-    /// permit of the limit, because other consumers may share the limit. `round` says whether this is the message's
-    /// first call in this process, and `has_failed` whether it has failed before, anywhere. The semaphores are never
-    /// closed, so the result is never `None`.
-    pub(crate) async fn enter(&self, round: Round, has_failed: bool) -> Option<Permits<'_>> {
-        // Messages that have failed before get only half of the limit, because each may run until its timeout.
-        let failing_permit = if has_failed {
-            Some(self.failing.acquire().await.ok()?)
-        } else {
-            None
+    /// Waits until a call of this handler may start, and returns its permits. During a pause, the call holds no place,
+    /// because other consumers may share the limit. The semaphores are never closed, so the result is never `None`.
+    pub(crate) async fn enter(&self, handler: &HandlerGate, entry: Entry) -> Option<Pass> {
+        let workload = handler.workload.as_deref();
+        let waiting = workload.map(Workload::wait);
+        let (front, pause) = match entry.round {
+            Round::First => (&handler.new, &self.new),
+            Round::Retry => (&handler.retries, &self.retries),
         };
 
-        // First calls and retries queue separately, so that an outage can pause the retries alone. `front` bounds how
-        // many of a queue wait for the limit, so that consumers which share the limit get equal chances.
-        let queue = if round == Round::First {
-            &self.new
-        } else {
-            &self.retries
-        };
-        let front = Arc::clone(&queue.front).acquire_owned().await.ok()?;
-
-        // If deliveries share transactions, a larger limit also counts those that wait for one.
-        let under_way = match &self.limit.under_way {
+        let mut failing = None;
+        if entry.has_failed {
+            failing = Some(Arc::clone(&handler.failing).acquire_owned().await.ok()?);
+        }
+        let front = Arc::clone(front).acquire_owned().await.ok()?;
+        let under_way = match &handler.under_way {
             Some(bound) => Arc::clone(bound).acquire_owned().await.ok(),
             None => None,
         };
+
+        let own_pace = workload.and_then(|workload| workload.pace.as_ref());
+        let pace = if entry.is_paced { self.pace.as_ref() } else { None };
         loop {
-            // Wait for the rate limit, and then for the concurrency limit.
-            let permit = self.paced(self.limit.enter()).await?;
-            // Subscribe before reading `closed_until`, so that no change is missed.
-            let changed = queue.changed.notified();
-            let Some(until) = queue.closed_until().filter(|until| *until > Instant::now()) else {
-                // The queue is not paused, so the delivery may start.
-                let pass = Pass {
-                    permit: Some(permit),
-                    front: Some(front),
-                    under_way,
-                };
-
-                // Many redeliveries in a row have succeeded, so they are only a backlog, and may use the whole limit.
-                let is_catching_up = round == Round::First && self.recovered.load(Relaxed) >= self.limit.size;
-                if is_catching_up {
-                    drop(failing_permit);
-                    return Some((pass, None));
-                }
-                return Some((pass, failing_permit));
+            let own_limit = match workload {
+                Some(workload) => workload.enter().await,
+                None => None,
             };
+            let (chosen, connection) = paced(own_pace, || paced(pace, || handler.take_places())).await;
 
-            // The queue is paused after an outage. Try again when the pause ends or changes.
-            drop(permit);
-            timeout_at(until, changed).await.ok();
+            // Subscribe before reading `closed_until`, so that no change is missed.
+            let changed = pause.changed.notified();
+            if let Some(until) = pause.closed_until() {
+                drop((own_limit, chosen, connection));
+                timeout_at(until, changed).await.ok();
+                continue;
+            }
+
+            // Many redeliveries in a row have succeeded, so they are only a backlog, and may use the whole limit.
+            if entry.round == Round::First && handler.recovered.load(Relaxed) >= handler.size {
+                failing = None;
+            }
+            // A call that only joins a queue has not got a place yet.
+            if let Some(waiting) = waiting
+                && (!handler.counts_transactions || own_pace.is_some() || own_limit.is_some())
+            {
+                waiting.starts();
+            }
+            return Some(Pass {
+                connection,
+                front: Some(front),
+                under_way,
+                _chosen: chosen,
+                _own_limit: own_limit,
+                _failing: failing,
+            });
         }
     }
 
-    /// Updates [`Self::recovered`] after a message's handlers were called. Any failure resets the count, and the
-    /// success of a message that had failed before adds one.
-    pub(crate) fn called(&self, has_failed_before: bool, has_succeeded: bool) {
-        if !has_succeeded {
-            self.recovered.store(0, Relaxed);
-        } else if has_failed_before {
-            self.recovered.fetch_add(1, Relaxed);
-        }
+    /// Takes places for the consumer's own work, whatever its pause and its rate are.
+    pub(crate) async fn take_own_places(&self) -> impl Send + use<> {
+        self.own.take_places().await
     }
 
-    /// Sleeps as long as the rate limit requires, and then awaits `start`. The interval is counted from the previous
-    /// start. The sleep comes first, so that another consumer can use the permit meanwhile.
-    async fn paced<T>(&self, start: impl Future<Output = T>) -> T {
-        /// How late a timer may fire without delaying later calls. Otherwise timers would cap every rate at a thousand
-        /// a second.
-        const LATENESS: Duration = Duration::from_millis(2);
-        let Some((spacing, next)) = &self.pace else {
-            return start.await;
-        };
-        let mut next = next.lock().await;
-        if *next > Instant::now() {
-            sleep_until(*next).await;
-        }
-        let started = start.await;
-        let behind = next.elapsed().saturating_sub(LATENESS);
-        *next += behind + *spacing;
-        started
+    /// Whether a call of another handler would have to wait for the consumer's pause or rate.
+    pub(crate) fn holds_all(&self) -> bool {
+        self.pace.is_some() || self.new.closed_until().is_some()
     }
 
     /// Pauses retries after a call failed with an outage. If that call was a message's first, new messages pause too.
@@ -288,20 +372,25 @@ mod tests {
 
     /// How many messages that have failed before can run at once.
     fn places(gate: &Gate, round: Round) -> usize {
-        let running: Vec<_> = std::iter::from_fn(|| gate.enter(round, true).now_or_never()?).collect();
+        let entry = Entry {
+            round,
+            has_failed: true,
+            is_paced: true,
+        };
+        let running: Vec<_> = std::iter::from_fn(|| gate.enter(&gate.own, entry).now_or_never()?).collect();
         running.len()
     }
 
     #[test]
     fn redeliveries_may_use_the_whole_concurrency_limit_only_while_they_keep_succeeding() {
-        let gate = Gate::new(Limit::new(4), None);
+        let gate = Gate::new("", &Limit::new(4), None);
         for _ in 0..4 {
-            gate.called(false, true);
+            gate.own.called(false, true);
             assert_eq!(places(&gate, Round::First), 2);
-            gate.called(true, true);
+            gate.own.called(true, true);
         }
         assert_eq!([Round::First, Round::Retry].map(|round| places(&gate, round)), [4, 2]);
-        gate.called(false, false);
+        gate.own.called(false, false);
         assert_eq!(places(&gate, Round::First), 2);
     }
 }

@@ -1,20 +1,18 @@
 //! Holds a message back until its handlers may be called: until the earlier messages with its ordering key are
-//! finished, the process has recently read the status of the service's other processes, and no pause or outage blocks
-//! the handler.
+//! finished, and the process has recently read the status of the service's other processes.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use idem::Backend;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::consumer::progress::Phase;
 use crate::delivery::context::{Delivery, Interruption};
-use crate::delivery::decide::RECHECK;
 use crate::delivery::lanes::KeyPermit;
-use crate::delivery::replicas::{Need, Turn};
-use crate::delivery::state::{Blocker, Wait};
+use crate::delivery::replicas::Need;
+use crate::delivery::state::{Turn, Wait};
 
 /// How often a message tries to share a transaction with the previous message of its key, before it just waits for that
 /// message to finish. Each failure cancels the handler calls of all later messages of the key. Without this bound, a
@@ -29,13 +27,14 @@ impl<DB: Backend> Delivery<'_, DB> {
     /// Waits until the earlier messages with the same ordering key have left the process. If the message can share a
     /// transaction with the previous one, its handler is already called during this wait.
     pub(super) async fn wait_for_turn(&mut self) -> Result<(), Interruption> {
+        let arrived = Instant::now();
         self.follow().await;
         // Wait even if the message was cancelled. Otherwise the next message of its key could start while the previous one
         // still runs.
         if let Some(key_permit) = self.key_permit {
             key_permit.wait().await;
         }
-        self.check_copy().await?;
+        self.waited_for_key = arrived.elapsed();
         if self.unroutable.is_none() {
             self.tracked.enter(Phase::Ready);
         }
@@ -86,7 +85,7 @@ impl<DB: Backend> Delivery<'_, DB> {
             if self.has_outage() {
                 return;
             }
-            if self.call_when_admitted(Some(before)).await != Err(Interruption::Withdrawn) {
+            if self.call_due(Some(before)).await != Err(Interruption::Withdrawn) {
                 // Release the concurrency permit, because the previous message of the key may still need one to finish.
                 self.slot = None;
                 return;
@@ -100,32 +99,26 @@ impl<DB: Backend> Delivery<'_, DB> {
         handlers.any(|handler| inbox.outages.contains(handler))
     }
 
-    /// If the message is a copy that was stored in the inbox for one handler, checks that this version of the service
-    /// is the one to deliver it. If not, fails with `ForeignCopy`, after returning the row to the inbox for another
-    /// running version, or deleting it if no version routes it to that handler.
-    async fn check_copy(&self) -> Result<(), Interruption> {
-        let Some(handler) = &self.copy_for else {
-            return Ok(());
-        };
-        let Some(service) = self.shared.service.get() else {
-            return Ok(());
-        };
-
-        // Wait until we have recent knowledge of the other running versions' routes.
-        self.unless_cancelled(self.until_known(Need::Routes)).await?;
-        match service.replicas.turn_of_copy(&self.received, handler) {
-            Turn::Ours => return Ok(()),
-            Turn::Nobodys => self.send_acknowledgement().await,
-            Turn::Theirs => {
-                // Stop fetching this handler's rows for a few seconds, so that the other version gets them. Returning
-                // the row counts as progress for the health check.
-                service.store.leave_to_others(handler);
-                self.tracked.settled();
-                let wait = Wait::for_other_version(RECHECK, self.count.attempt);
-                self.upstream.handle.wait_again(wait, None);
-            }
+    /// Finds out which version of the service has to deliver this message, which is a copy from the inbox.
+    pub(super) async fn check_turn(&mut self) -> Result<(), Interruption> {
+        let mut turn = Turn::Ours;
+        if let Some((replicas, handler)) = self.shared.replicas().zip(self.copy_for.as_ref()) {
+            // Wait until we have recent knowledge of the other running versions' routes.
+            self.unless_cancelled(self.until_known(Need::Routes)).await?;
+            turn = replicas.turn_of_copy(&self.received, handler);
         }
-        Err(Interruption::ForeignCopy)
+        self.turn = Some(turn);
+        Ok(())
+    }
+
+    /// Puts a copy back into the inbox, and stops fetching its handler's rows for a few seconds, so that another version
+    /// of the service gets them. That counts as progress for the health check.
+    pub(super) fn leave_to_others(&self, wait: Wait) {
+        if let Some((store, handler)) = self.shared.store().zip(self.copy_for.as_ref()) {
+            store.leave_to_others(handler);
+        }
+        self.tracked.settled();
+        self.upstream.handle.wait_again(wait, None);
     }
 
     /// Waits until the process has recently confirmed in the database that no operator has paused the consumer. If one
@@ -154,21 +147,5 @@ impl<DB: Backend> Delivery<'_, DB> {
             replicas.until_known(need).await;
         })
         .await;
-    }
-
-    /// Marks the call at `index` as blocked if an operator has paused its handler, or if the handler is waiting for an
-    /// outage to end.
-    pub(super) fn block_by_handler(&mut self, index: usize) {
-        let call = &mut self.calls[index];
-        let Some(handler) = call.target.consumer() else { return };
-        if self
-            .shared
-            .replicas()
-            .is_some_and(|replicas| replicas.has_paused(handler))
-        {
-            call.block(Blocker::Paused, format!("the handler `{handler}` is paused"));
-        } else if self.shared.inbox().is_some_and(|inbox| !inbox.outages.admit(handler)) {
-            call.block(Blocker::Outage, "its handler waits for an outage to end");
-        }
     }
 }

@@ -1,23 +1,44 @@
-//! Calls a message's handlers, and decides what happens after a call that panicked or was cancelled.
+//! Gets each of a message's calls a place, and runs the calls so that a slow one does not hold up the others.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
-use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
+use idem::Backend;
 use idem::coalescing::{Link, Stage};
-use idem::error::Marked;
-use idem::failures::Reason;
-use idem::{Backend, Received, Verdict};
+use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::brokers::INBOX;
 use crate::consumer::progress::Phase;
-use crate::delivery::admission::Round;
-use crate::delivery::context::{DEAD_LETTER, Delivery, Interruption, Slot};
-use crate::delivery::handler::{AbortCause, HandlerFn, Judgement};
+use crate::delivery::admission::{Entry, HandlerGate, Pass, Round};
+use crate::delivery::calls::{CallResult, HandlerCall};
+use crate::delivery::context::{Delivery, Interruption};
+use crate::delivery::decide::{self, BUSY_WAIT, HEAD_START, Inbox, Waited};
 use crate::delivery::place::Place;
+use crate::delivery::replicas::Need;
 use crate::delivery::routing::Target;
 use crate::delivery::state::{Blocker, CallState};
-use crate::error::describe;
-use crate::message::{Message, origin};
+use crate::delivery::store::Store;
+
+/// What is needed to call one handler. It does not borrow the handler's call, whose state others read meanwhile.
+struct Start<DB: Backend> {
+    target: Arc<Target<DB>>,
+    holds_up: Option<String>,
+    /// Whether no other call of the message has been started in this round.
+    is_first: bool,
+    may_make_way: bool,
+}
+
+/// The result of a call, and its place if it got one.
+type Called = (CallResult, Option<Arc<Place>>);
+
+/// Something that has happened to the call with this index.
+enum Event {
+    Called(usize, Result<Called, Interruption>),
+    /// The inbox has stored a copy for the call, or has refused to.
+    Parked(usize, bool),
+}
 
 impl<DB: Backend> Delivery<'_, DB> {
     /// Calls each of the message's handlers that is due and not blocked, once. The earlier messages with the same
@@ -31,26 +52,147 @@ impl<DB: Backend> Delivery<'_, DB> {
             self.was_admitted = true;
             return Ok(());
         }
-        self.call_when_admitted(None).await
+        self.call_due(None).await
     }
 
-    /// Waits for a concurrency permit, and calls the handlers that are due. `before` links to the previous message of
-    /// the key, if this call may share that message's transaction. If the broker connection ends, a running handler may
-    /// finish, but a call that still waits for a shared transaction is dropped.
-    pub(super) async fn call_when_admitted(&mut self, before: Option<Arc<Link>>) -> Result<(), Interruption> {
-        let gate = &*self.shared.gate;
-        let is_follower = before.is_some();
-        let has_failed = self.count.attempt > 1 || self.copy_for.is_some();
+    /// Calls the handlers that are due. `before` links to the previous message of the key, if this call may share that
+    /// message's transaction. The last call's place is kept until the message's calls have ended or it begins to wait.
+    pub(super) async fn call_due(&mut self, before: Option<Arc<Link>>) -> Result<(), Interruption> {
+        self.slot = None;
+        self.calls.iter_mut().for_each(HandlerCall::count_down);
+        if self.calls.iter().all(|call| call.state() != CallState::Due) {
+            // Take a place all the same, so that the limit bounds how many messages are being stored in the inbox.
+            let gate = &self.shared.gate.own;
+            let pass = self.enter(gate, true).await?;
+            self.slot = Some(Place::new(gate, pass, None));
+        } else if let [call] = &self.calls[..] {
+            // A message from the inbox table has nothing to gain from a copy there, because its own row can wait.
+            let start = self.start(call, true, self.shared.system != INBOX && before.is_none());
+            let (result, place) = self.call_one(start, before).await?;
+            self.calls[0].end(result);
+            self.slot = place;
+        } else {
+            // Box the future, because otherwise it would enlarge the task of every message with one handler.
+            let mut calls = std::mem::take(&mut self.calls);
+            let called = Box::pin(self.call_several(&mut calls)).await;
+            self.calls = calls;
+            self.slot = called?;
+        }
+        self.was_admitted = true;
+        Ok(())
+    }
 
-        // Wait for the permits. A message that has failed before needs a second one, from a smaller limit.
-        let permits = self.unless_cancelled(gate.enter(self.round, has_failed)).await?;
-        let (pass, failing_permit) = permits.ok_or(Interruption::Cancelled)?;
-        self.until_unpaused().await?;
+    /// Starts the calls that are due in their order, each when the previous one has ended or has had its head start. One
+    /// handler's failure does not skip the others. Returns the place of the call that ends last.
+    async fn call_several(&self, calls: &mut [HandlerCall<DB>]) -> Result<Option<Arc<Place>>, Interruption> {
+        let is_due = |index: &usize| calls[*index].state() == CallState::Due;
+        let mut unstarted: Vec<usize> = (0..calls.len()).rev().filter(is_due).collect();
+        let mut events = FuturesUnordered::<BoxFuture<'_, Event>>::new();
+        let mut running: Vec<usize> = Vec::new();
+        let mut latest = None;
+        let mut head_start_ends = Instant::now();
+        let mut offered_to_inbox = vec![false; calls.len()];
+        let mut ended = Ok(None);
+
+        loop {
+            let is_late = Instant::now() >= head_start_ends;
+            let has_latest_ended = latest.is_none_or(|latest| !running.contains(&latest));
+            if (is_late || has_latest_ended)
+                && let Some(index) = unstarted.pop()
+            {
+                let start = self.start(&calls[index], latest.is_none(), true);
+                let called = self.call_one(start, None);
+                events.push(called.map(move |called| Event::Called(index, called)).boxed());
+                running.push(index);
+                latest = Some(index);
+                head_start_ends = Instant::now() + HEAD_START;
+                continue;
+            }
+
+            // Calls that have to wait must not wait for a slow call too, so they move to the inbox now.
+            if is_late && !running.is_empty() {
+                let states: Vec<CallState> = calls.iter().map(HandlerCall::state).collect();
+                for (index, wait) in decide::park_beside_long_call(&states, &self.facts()) {
+                    if !std::mem::replace(&mut offered_to_inbox[index], true) {
+                        let handler = calls[index].target.consumer();
+                        let error = calls[index].failure().map(str::to_owned);
+                        events.push(Box::pin(async move {
+                            let stored = self.store_copy(handler, wait, error.as_deref()).await;
+                            Event::Parked(index, stored.is_ok())
+                        }));
+                    }
+                }
+            }
+
+            let event = tokio::select! {
+                biased;
+                event = events.next() => event,
+                () = sleep_until(head_start_ends), if !is_late => continue,
+            };
+            match event {
+                None => return ended,
+                Some(Event::Parked(index, is_stored)) => calls[index].park(is_stored),
+                Some(Event::Called(index, called)) => {
+                    running.retain(|other| *other != index);
+                    match called {
+                        Ok((result, place)) => {
+                            calls[index].end(result);
+                            if ended.is_ok() && unstarted.is_empty() && events.is_empty() {
+                                ended = Ok(place);
+                            }
+                        }
+                        // Let the running calls finish, but start no more.
+                        Err(interruption) => {
+                            unstarted.clear();
+                            ended = Err(interruption);
+                        }
+                    }
+                    if let Some(declared) = running.first().and_then(|index| calls[*index].target.declared) {
+                        self.tracked.is_with(declared.name);
+                    }
+                }
+            }
+        }
+    }
+
+    fn start(&self, call: &HandlerCall<DB>, is_first: bool, may_make_way: bool) -> Start<DB> {
+        Start {
+            target: Arc::clone(&call.target),
+            holds_up: call.holds_up.clone(),
+            is_first,
+            may_make_way: may_make_way
+                && call.may_make_way
+                && call.target.has_rivals
+                && self.facts().inbox == Inbox::Available,
+        }
+    }
+
+    /// Waits for a place, and calls one handler. If the broker connection ends, a running handler may finish, but a call
+    /// that still waits for a place or for a shared transaction is dropped.
+    async fn call_one(&self, start: Start<DB>, before: Option<Arc<Link>>) -> Result<Called, Interruption> {
+        let target = &*start.target;
+        let gate = target.gate.as_ref().unwrap_or(&self.shared.gate.own);
+        let is_follower = before.is_some();
+        if let Some(workload) = &gate.workload {
+            self.tracked.is_with(workload.declared.name);
+            self.tracked.excuse(workload.wait_for_rate());
+        }
+
+        let pass = if start.may_make_way {
+            Box::pin(self.enter_or_make_way(gate, &start)).await?
+        } else {
+            Some(self.enter(gate, start.is_first).await?)
+        };
+        let Some(pass) = pass else {
+            return Ok((CallResult::blocked(Blocker::Busy, "its handler is busy"), None));
+        };
 
         // A follower still counts as waiting behind the previous message in the health check.
         if !is_follower {
             self.tracked.enter(Phase::Running);
         }
+        self.tracked
+            .excuse(target.declared.and_then(|declared| declared.timeout));
 
         // If the handler shares transactions, give it this message's position among those of its key.
         let order = self.key_permit.as_ref().zip(self.queue()).map(|(permit, queue)| {
@@ -65,197 +207,76 @@ impl<DB: Backend> Delivery<'_, DB> {
 
         // `place` holds the permits during the call, and tracks whether the call runs or waits for a shared
         // transaction.
-        let place = Place::new(&gate.limit, pass, order);
-
-        let cancelled = self.cancelled.clone();
-        tokio::select! {
+        let place = Place::new(gate, pass, order);
+        let result = tokio::select! {
             biased;
-            () = self.call_due(&place) => {}
+            result = self.call_unless_blocked(target, start.holds_up.as_deref(), &place) => result,
             // The connection has ended. Drop the call, but only while it is queued for a shared transaction.
-            () = cancelled.cancelled().then(|()| place.until(Stage::Queued)) => return Err(Interruption::Cancelled),
+            () = self.cancelled.cancelled().then(|()| place.until(Stage::Queued)) => return Err(Interruption::Cancelled),
             // The previous message did not succeed, so this call has to be made again in its turn.
             () = place.until(Stage::Withdrawn), if is_follower => return Err(Interruption::Withdrawn),
-        }
+        };
 
         // Report the result to the gate, which lets redeliveries use the whole limit while they keep succeeding.
-        let has_not_failed = |state| {
-            matches!(
-                state,
-                CallState::Done | CallState::Parked | CallState::Blocked(Blocker::Paused)
-            )
-        };
-        gate.called(has_failed, self.calls.iter().all(|call| has_not_failed(call.state())));
-
-        // Keep the permits until the message's calls have ended or it begins to wait.
-        self.was_admitted = true;
-        self.slot = Some(Slot {
-            _place: place,
-            _share: failing_permit,
-        });
-        Ok(())
+        let has_not_failed = matches!(result.state, CallState::Done | CallState::Blocked(Blocker::Paused));
+        gate.called(self.has_failed(), has_not_failed);
+        Ok((result, Some(place)))
     }
 
-    /// Calls each handler that is due, one after the other. One handler's failure does not skip the others.
-    async fn call_due(&mut self, place: &Arc<Place>) {
-        for index in 0..self.calls.len() {
-            self.calls[index].count_down();
-            if self.calls[index].state() == CallState::Due {
-                self.block_by_handler(index);
+    fn has_failed(&self) -> bool {
+        self.count.attempt > 1 || self.copy_for.is_some()
+    }
+
+    /// Waits for a place at this gate, and until the process knows that no operator has paused the consumer.
+    async fn enter(&self, gate: &HandlerGate, is_first: bool) -> Result<Pass, Interruption> {
+        let entry = Entry {
+            round: self.round,
+            has_failed: self.has_failed(),
+            is_paced: is_first,
+        };
+        let entering = async {
+            let pass = self.shared.gate.enter(gate, entry).await;
+            self.until_known(Need::Unpaused).await;
+            pass
+        };
+        // A stop lets a message that has begun go through its other handlers too, unless those are busy.
+        let pass = tokio::select! {
+            biased;
+            () = self.cancelled.cancelled(), if is_first => None,
+            pass = entering => pass,
+            () = self.cancelled.cancelled().then(|()| sleep(HEAD_START)), if !is_first => None,
+        };
+        pass.ok_or(Interruption::Cancelled)
+    }
+
+    /// Like [`enter`](Self::enter), but returns `None` if the call should wait in the inbox instead.
+    async fn enter_or_make_way(&self, gate: &HandlerGate, start: &Start<DB>) -> Result<Option<Pass>, Interruption> {
+        let is_first_try = self.round == Round::First && !start.target.takes_followers;
+        if is_first_try && self.makes_way(gate, Waited::ForKey(self.waited_for_key)) {
+            // Storing the copy must not overtake the previous message of the key, which may have been cancelled.
+            self.unless_cancelled(self.until_known(Need::Unpaused)).await?;
+            return Ok(None);
+        }
+
+        let began = Instant::now();
+        let making_way = async {
+            while !self.makes_way(gate, Waited::ForPlace(began.elapsed())) {
+                sleep(BUSY_WAIT / 2).await;
             }
-            if self.calls[index].state() == CallState::Due {
-                self.call_one(index, place).await;
-            }
+        };
+        tokio::select! {
+            biased;
+            pass = self.enter(gate, start.is_first) => pass.map(Some),
+            () = making_way => Ok(None),
         }
     }
 
-    /// Calls the message's handler at `index` once, and records the result in that call's state, the metrics and the
-    /// log.
-    async fn call_one(&mut self, index: usize, place: &Arc<Place>) {
-        let target = Arc::clone(&self.calls[index].target);
-
-        // After the last handler, nothing needs the concurrency permit, so the next message may have it as soon as the
-        // commit starts.
-        if target.releases_at_commit && index + 1 == self.calls.len() {
-            place.release_at_commit();
-        }
-
-        let message = Message {
-            id: Arc::clone(&self.id),
-            received: self.received_by(&target),
-            workers: self.shared.workers.clone(),
-            opened: self.opened.clone(),
-        };
-        if let Some(handler) = &self.calls[index].holds_up {
-            message.mark_as_holding_up(handler);
-        }
-        let judgement = self.judge(&target.handler, &message, place).await;
-        if judgement.may_wait_for_later_message()
-            && let Some(caller) = target.consumer()
-            // Box the future, because otherwise this rare path would enlarge the task of every message.
-            && let Some(handler) = Box::pin(self.next_to_be_held_up(caller)).await
-        {
-            message.mark_as_holding_up(&handler);
-        }
-        self.note_call(&target, &judgement, &message);
-        let call = &mut self.calls[index];
-        call.end(judgement, message.received);
-
-        // With an inbox, outages are tracked for each handler. Let this result begin, prolong or end this handler's.
-        if let Some(inbox) = self.shared.inbox()
-            && let Some(handler) = target.consumer()
-        {
-            inbox.outages.note_call(handler, call.state(), call.error());
-        }
-    }
-
-    /// Counts a handler call in the metrics, and logs it if it failed. A call does not count as failed if it only has
-    /// to wait, either for a concurrent delivery of the same message or for a message with an earlier `version`.
-    fn note_call(&self, target: &Target<DB>, judgement: &Judgement, message: &Message<DB>) {
-        let meters = &self.status().meters;
-        let next = match (judgement.verdict, judgement.verdict.reason()) {
-            (_, Reason::Done) => {
-                meters.succeeded.fetch_add(1, Relaxed);
-                return;
-            }
-            (_, Reason::InFlight | Reason::Early) => return,
-            (_, Reason::Outage) => "waits for the outage to end",
-            _ if judgement.may_wait_for_later_message() => &message.with_held_up("is tried again"),
-            (Verdict::Redeliver { .. }, _) => "is tried again",
-            _ => DEAD_LETTER,
-        };
-        meters.failed.fetch_add(1, Relaxed);
-        self.log(
-            target.consumer(),
-            message,
-            message.last_failure().as_deref().unwrap_or(&judgement.error),
-            next,
-        );
-    }
-
-    /// Returns the message as this handler receives it. A routed handler gets its own `Received`, with headers that
-    /// name the handler, so that a replay of its dead letter goes to that handler alone.
-    fn received_by(&self, target: &Target<DB>) -> Received {
-        let Some(declared) = target.declared else {
-            return self.received.clone();
-        };
-        self.received_anew()
-            .header(origin::LOOP, self.status().consumer.as_str())
-            .header(origin::HANDLER, declared.name)
-    }
-
-    /// Calls the handler, and returns the verdict: whether to acknowledge, retry or dead-letter the message. A panic, a
-    /// timeout or a lost database connection also results in a verdict.
-    async fn judge(&mut self, handler: &HandlerFn<DB>, message: &Message<DB>, place: &Arc<Place>) -> Judgement {
-        match self.call_handler(handler, message, place).await {
-            Ok(judgement) => judgement,
-            // Mark the retry as a redelivery, so that a handler with `attempts` counts the panic as a crash when it is
-            // called again.
-            Err(AbortCause::Panicked) => {
-                self.count.is_redelivered = true;
-                Judgement::failed(message, Marked::panicked())
-            }
-            Err(AbortCause::TimedOut(time)) => {
-                let error = format!("the handler was cancelled after its timeout of {time:?}");
-                // Box the future, because otherwise this rare path would enlarge the task of every message.
-                Box::pin(self.judge_cancelled(handler, message, place, error)).await
-            }
-            // The call was dropped because its database stopped answering or ended the transaction. `excuse` returns an
-            // error if the message cannot be at fault, which then costs no attempt. Otherwise treat it like a timeout.
-            Err(AbortCause::Abandoned(why)) => match why.excuse() {
-                Some(error) => Judgement::from_result(message, &Err::<(), _>(error)),
-                None => Box::pin(self.judge_cancelled(handler, message, place, why.to_string())).await,
-            },
-        }
-    }
-
-    /// Decides whether to retry or dead-letter a message whose handler the consumer has cancelled, for example after a
-    /// timeout. The call counts as a failed attempt, unless the database is unreachable, in which case it counts as an
-    /// outage.
-    async fn judge_cancelled(
-        &self,
-        handler: &HandlerFn<DB>,
-        message: &Message<DB>,
-        place: &Arc<Place>,
-        error: String,
-    ) -> Judgement {
-        if message.time_out(&error) {
-            // The cancelled handler has `attempts`, so it counts its own failures in the database. Call it once more:
-            // it then records this failure, and does not run its body.
-            let unrecorded = Marked::outage(format!("{error}, and the database has not recorded that in time"));
-            let recorded = self.call_handler(handler, message, place).await;
-            return recorded.unwrap_or_else(|_| Judgement::failed(message, unrecorded));
-        }
-        let error = match self.shared.settlement.probe_database().await {
-            Ok(()) => Marked::transient(error),
-            Err(cause) => Marked::outage(format!("{error}: {}", describe(&cause))),
-        };
-        Judgement::failed(message, error)
-    }
-
-    /// Calls the handler once, within a tracing span if that feature is on.
-    async fn call_handler(
-        &self,
-        handler: &HandlerFn<DB>,
-        message: &Message<DB>,
-        place: &Arc<Place>,
-    ) -> Result<Judgement, AbortCause> {
-        // Pass on a shutdown's deadline, so that the handler begins no external call that it would cut off.
-        message.stop_by(Arc::clone(&self.status().deadline) as _);
-        let call = handler(message.clone(), Arc::clone(place));
-        #[cfg(feature = "opentelemetry")]
-        let call = {
-            let consumer = &self.status().consumer;
-            let span = crate::delivery::otel::span(self.shared.system, consumer, Some(self.count.attempt), message);
-            crate::delivery::otel::run(span, call, crate::delivery::otel::error_type)
-        };
-        #[cfg(all(feature = "tracing", not(feature = "opentelemetry")))]
-        let call = {
-            let consumer = &self.status().consumer;
-            let attempt = self.count.attempt;
-            let redelivered = message.is_redelivered();
-            let span = tracing::info_span!(target: "idem", "consume", consumer, attempt, redelivered);
-            tracing::Instrument::instrument(call, span)
-        };
-        call.await
+    /// Whether the handler is busy, while another handler's message could start if it reached the process.
+    fn makes_way(&self, gate: &HandlerGate, waited: Waited) -> bool {
+        let pressure = gate.workload.as_ref().map(|workload| workload.pressure());
+        decide::makes_way(waited, pressure.unwrap_or_default())
+            && gate.has_idle_place()
+            && !self.shared.gate.holds_all()
+            && self.shared.store().is_some_and(Store::has_room_for_backlog)
     }
 }

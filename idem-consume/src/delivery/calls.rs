@@ -24,6 +24,47 @@ pub(super) struct HandlerCall<DB: Backend> {
     letter: Option<Received>,
     /// Another handler that has a later message of the key, and waits for this call.
     pub(super) holds_up: Option<String>,
+    /// Whether the call may move to the inbox if its handler is busy.
+    pub(super) may_make_way: bool,
+}
+
+/// What a try to call a handler has come to. The fields become those of its [`HandlerCall`].
+pub(super) struct CallResult {
+    pub(super) state: CallState,
+    pub(super) error: String,
+    letter: Option<Received>,
+}
+
+impl CallResult {
+    pub(super) fn blocked(blocker: Blocker, why: impl Into<String>) -> Self {
+        Self {
+            state: CallState::Blocked(blocker),
+            error: why.into(),
+            letter: None,
+        }
+    }
+
+    /// Converts a handler's verdict: done, dead-lettered, or to be retried. Keeps `received` if the consumer has to store
+    /// the dead letter, because the handler did not.
+    pub(super) fn judged(judgement: Judgement, received: Received) -> Self {
+        let mut error = judgement.error;
+        let mut letter = None;
+        let state = match judgement.verdict {
+            Verdict::Acknowledge { reason: Reason::Done } => CallState::Done,
+            Verdict::Acknowledge { .. } => CallState::Dead { is_stored: true },
+            Verdict::DeadLetter { reason } => {
+                error = received.text_of_letter(&error, reason);
+                letter = Some(received);
+                CallState::Dead { is_stored: false }
+            }
+            Verdict::Redeliver { after, reason } => CallState::Failed(Failure {
+                kind: kind(reason),
+                culprit: culprit(judgement.culprit),
+                after,
+            }),
+        };
+        Self { state, error, letter }
+    }
 }
 
 impl<DB: Backend> HandlerCall<DB> {
@@ -35,6 +76,7 @@ impl<DB: Backend> HandlerCall<DB> {
             counted_at: Instant::now(),
             letter: None,
             holds_up: None,
+            may_make_way: true,
         }
     }
 
@@ -59,30 +101,23 @@ impl<DB: Backend> HandlerCall<DB> {
         self.error = why.into();
     }
 
-    /// Updates the state from the handler's result: done, dead-lettered, or to be retried. Keeps `received` if the
-    /// consumer has to store the dead letter, because the handler did not.
-    pub(super) fn end(&mut self, mut judgement: Judgement, received: Received) {
-        self.state = match judgement.verdict {
-            Verdict::Acknowledge { reason: Reason::Done } => CallState::Done,
-            Verdict::Acknowledge { .. } => CallState::Dead { is_stored: true },
-            Verdict::DeadLetter { reason } => {
-                judgement.error = received.text_of_letter(&judgement.error, reason);
-                self.letter = Some(received);
-                CallState::Dead { is_stored: false }
-            }
-            Verdict::Redeliver { after, reason } => CallState::Failed(Failure {
-                kind: kind(reason),
-                culprit: culprit(judgement.culprit),
-                after,
-            }),
-        };
-        self.error = judgement.error;
+    /// Updates the state from the result of a try to call the handler.
+    pub(super) fn end(&mut self, result: CallResult) {
+        self.state = result.state;
+        self.error = result.error;
+        self.letter = result.letter;
         self.counted_at = Instant::now();
     }
 
-    /// Ends the call, because the inbox now has a copy of the message from which the handler is retried.
-    pub(super) fn park(&mut self) {
-        self.state = CallState::Parked;
+    /// Updates the state after a try to store a copy of the message in the inbox. If that has worked, the handler is
+    /// retried from the copy. Otherwise a call that only made way waits for its place after all.
+    pub(super) fn park(&mut self, is_stored: bool) {
+        if is_stored {
+            self.state = CallState::Parked;
+        } else if self.state == CallState::Blocked(Blocker::Busy) {
+            self.state = CallState::Due;
+            self.may_make_way = false;
+        }
     }
 
     /// Updates the state after the message has slept. A blocked call becomes due, so that whatever blocked it is

@@ -1,11 +1,10 @@
 //! The state of one message while this process delivers it.
 
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use idem::failures::ID_HEADER;
 use idem::{Backend, Received};
-use tokio::sync::SemaphorePermit;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -16,18 +15,23 @@ use crate::consumer::meters::GaugeGuard;
 use crate::consumer::progress::ProgressHandle;
 use crate::delivery::admission::Round;
 use crate::delivery::calls::HandlerCall;
-use crate::delivery::decide::{Facts, Inbox, Order};
+use crate::delivery::decide::{Facts, HandOver, Inbox, Order};
 use crate::delivery::lanes::KeyPermit;
 use crate::delivery::place::Place;
 use crate::delivery::session::SessionLink;
 use crate::delivery::settlement::Upstream;
 use crate::delivery::shared::ConsumerParts;
-use crate::delivery::state::CallState;
+use crate::delivery::state::{CallState, Turn};
 use crate::message::origin;
 use crate::message::reader::OpenEnvelope;
 
-/// What the log says about a message that is not tried again.
-pub(super) const DEAD_LETTER: &str = "is a dead letter";
+/// What happens to a message after a failure that is logged.
+#[derive(Clone, Copy)]
+pub(super) enum Sequel<'a> {
+    /// The message is tried again. The text says so, and when.
+    Retry(&'a str),
+    DeadLetter,
+}
 
 /// Why a delivery, or one try at calling its handlers, ended early. The caller has nothing to clean up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,9 +41,6 @@ pub(crate) enum Interruption {
     /// The call tried to share a transaction with its key's previous message, which did not succeed. The call has to be
     /// made again later.
     Withdrawn,
-    /// The message is an inbox row for a handler that this version of the service must not call with it. The row has
-    /// been returned to the inbox for another version, or deleted.
-    ForeignCopy,
 }
 
 /// A message's id and what its envelope holds, or why the message cannot be read.
@@ -64,6 +65,11 @@ pub(crate) struct Delivery<'a, DB: Backend> {
     /// Why the message cannot be read or routed. `None` for a message that has handlers, or is ignored on purpose.
     pub(super) unroutable: Option<String>,
 
+    /// `None` for a copy, until it is known which version of the service has to deliver it.
+    pub(super) turn: Option<Turn>,
+    pub(super) hand_over: HandOver,
+    /// How long the message has waited in this process for the earlier messages of its key.
+    pub(super) waited_for_key: Duration,
     pub(super) was_admitted: bool,
     pub(super) round: Round,
     /// Whether the delivery has already tried, since it last slept, to store the message in the inbox for a later
@@ -75,7 +81,7 @@ pub(crate) struct Delivery<'a, DB: Backend> {
 
     /// The concurrency permits. They are kept after the handlers return, until the message waits or is acknowledged, so
     /// that the limit also bounds how many messages are being inserted into the inbox for a retry.
-    pub(super) slot: Option<Slot<'a>>,
+    pub(super) slot: Option<Arc<Place>>,
     /// Keeps the consumer unhealthy while an outage or a pause holds up the message.
     pub(super) hold: Option<(GaugeGuard<'a>, Impairment)>,
     pub(super) cancelled: CancellationToken,
@@ -93,13 +99,6 @@ pub(crate) struct CopyPlace {
     pub(crate) key: Vec<u8>,
     /// The id of the copy's row in the inbox table.
     pub(crate) position: i64,
-}
-
-/// The permits that a message holds while its handlers are called: one of the concurrency limit and, if the message
-/// failed before, one of the smaller limit for such messages.
-pub(super) struct Slot<'a> {
-    pub(super) _place: Arc<Place>,
-    pub(super) _share: Option<SemaphorePermit<'a>>,
 }
 
 /// What a handler is told about the earlier deliveries of a message.
@@ -144,6 +143,12 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
             received: count.describe(shared, received),
             opened: None,
             count,
+            turn: match incoming.origin.copy_for {
+                Some(_) => None,
+                None => Some(Turn::Ours),
+            },
+            hand_over: HandOver::Pending,
+            waited_for_key: Duration::ZERO,
             copy_for: incoming.origin.copy_for,
             copy_place,
             key: key_permit.as_ref().map(|permit| permit.key.clone()),
@@ -198,6 +203,9 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
     pub(super) fn facts(&self) -> Facts {
         let inbox = self.shared.inbox();
         Facts {
+            turn: self.turn,
+            is_routed: self.unroutable.is_none(),
+            hand_over: self.hand_over,
             was_admitted: self.was_admitted,
             inbox: match inbox {
                 None => Inbox::None,
@@ -233,18 +241,19 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
         self.count.describe(self.shared, received)
     }
 
-    /// Logs a failure of the message. `next` says what happens to the message now, such as [`DEAD_LETTER`].
-    pub(super) fn log(&self, consumer: Option<&str>, received: &Received, error: &str, next: &str) {
+    /// Logs a failure of the message.
+    pub(super) fn log(&self, consumer: Option<&str>, received: &Received, error: &str, sequel: Sequel<'_>) {
         let status = self.status();
         let Some(failures) = status.failures.get() else { return };
         // Mark the failure as logged, so that storing its dead letter later does not log it again.
         received.mark_as_logged();
         let consumer = consumer.unwrap_or(&status.consumer);
         let id = origin::text(&self.received, ID_HEADER).unwrap_or_default();
-        if next == DEAD_LETTER {
-            failures.write_letter(consumer, id, error, next, received.stored_letter());
-        } else {
-            failures.write(consumer, id, error, next);
+        match sequel {
+            Sequel::Retry(next) => failures.write(consumer, id, error, next),
+            Sequel::DeadLetter => {
+                failures.write_letter(consumer, id, error, "is a dead letter", received.stored_letter())
+            }
         }
     }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use idem::inbox::FirstCopy;
 
-use super::state::{Blocker, CallState, Culprit, Failure, FailureKind, Standing, Wait, WaitReason};
+use super::state::{Blocker, CallState, Culprit, Failure, FailureKind, Standing, Turn, Wait, WaitReason};
 
 /// If a message's retry delays add up to less than this, it waits in the process, even if there is an inbox.
 const SHORT_WAIT: Duration = Duration::from_secs(1);
@@ -31,9 +31,27 @@ pub(crate) const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 /// The longest that a waiting message is returned to the broker for, to make room for others.
 const LONGEST_POSTPONEMENT: Duration = Duration::from_mins(5);
 
+/// The handlers of one message start in the order of their routes. Each waits this long for the previous one to end.
+pub(crate) const HEAD_START: Duration = Duration::from_millis(250);
+
+/// A call that has waited this long for a place, or would have to, makes way for other handlers' messages.
+pub(crate) const BUSY_WAIT: Duration = Duration::from_millis(500);
+
+/// A handler that starts its waiting calls at this interval, or more slowly, loses little if they go through the inbox.
+const SLOW_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The same holds for a handler whose calls take this long, and wait for each other because they have one key.
+const SLOW_CALL: Duration = Duration::from_millis(50);
+
 /// All that the next step depends on, besides the states of the calls.
 #[derive(Debug, Clone, Copy)]
+#[allow(clippy::struct_excessive_bools, reason = "the facts are independent")]
 pub(crate) struct Facts {
+    /// Which version of the service has to deliver the message. `None` for a copy until that has been checked.
+    pub(crate) turn: Option<Turn>,
+    /// Whether the message can be read, and has handlers or is ignored on purpose.
+    pub(crate) is_routed: bool,
+    pub(crate) hand_over: HandOver,
     /// Whether the message has been allowed to start at least once, by the consumer's concurrency limit, rate limit and
     /// pause.
     pub(crate) was_admitted: bool,
@@ -52,6 +70,37 @@ pub(crate) struct Facts {
     pub(crate) was_held: bool,
     /// The threshold for returning a waiting message to the broker. It is [`LONG_WAIT`], except in the simulation.
     pub(crate) long_wait: Duration,
+}
+
+/// Whether the message has been stored for the handlers that this process will not call: those that only another running
+/// version of the service has, and those that are paused. Without that, they would never get it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum HandOver {
+    Pending,
+    Done,
+    /// The message has a route in another version, and none in this one.
+    DoneForOthersOnly,
+}
+
+/// How fast one handler's calls get to start in this process.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Pressure {
+    /// How many calls wait for a place, or for the handler's own limit or rate.
+    pub(crate) waiting: u32,
+    /// For how long calls have waited without any of them starting.
+    pub(crate) standstill: Duration,
+    /// The usual time until the next waiting call starts.
+    pub(crate) interval: Duration,
+    /// The usual duration of a call.
+    pub(crate) duration: Duration,
+}
+
+/// How long a call has waited.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Waited {
+    /// For the earlier messages of its key. It has not asked for a place yet.
+    ForKey(Duration),
+    ForPlace(Duration),
 }
 
 /// Whether a message can wait for its retry in the inbox table, as a copy for each handler that is not done.
@@ -102,7 +151,11 @@ pub(crate) enum Precedence {
 /// What a delivery does next. Each `call` is the index of a handler in the slice of states that `next` was given.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// Wait for a concurrency permit, and call the handlers that are due.
+    /// Find out which version of the service has to deliver this copy.
+    CheckTurn,
+    /// Put the copy back into the inbox, for another version of the service.
+    LeaveToOthers(Wait),
+    /// Call the handlers that are due, each once it has a place.
     Call,
     /// Store a copy of the message in the inbox for each of these handlers, to be retried from there, and then decide
     /// again.
@@ -124,10 +177,17 @@ pub(crate) enum Step {
     },
     /// Keep the message in the process, and call the handlers again after the delay.
     Sleep(Delay),
+    /// No call has to wait any more, so carry out the [`HandOver`].
+    HandOver {
+        /// Whether the message has shown that the database works, which ends any pause that an outage has caused.
+        ends_pause: bool,
+    },
+    /// Store a dead letter for a message that cannot be read or routed, and then acknowledge it.
+    Refuse,
     /// Store the missing dead letters, and then acknowledge the message. This call's error is the reason.
-    DeadLetter { call: usize },
-    /// Acknowledge the message. For a handler that is still [paused](Blocker::Paused), the message is first stored as a
-    /// dead letter that is marked for replay, so that the handler gets it later.
+    DeadLetter {
+        call: usize,
+    },
     Acknowledge,
 }
 
@@ -147,9 +207,11 @@ pub(crate) struct Delay {
 /// Why a whole message waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Cause {
-    /// A call failed with an outage, or is blocked and cannot move to the inbox. Other messages would fare no better,
-    /// so the consumer starts none during the delay.
+    /// A call failed with an outage, or is blocked by one and cannot move to the inbox. Other messages would fare no
+    /// better, so the consumer starts none during the delay.
     Outage,
+    /// A call has to wait for earlier messages, and cannot move to the inbox. Other messages are not affected.
+    Behind,
     /// An operator has paused a handler, and the message cannot be stored for that handler, so it stays in the process.
     Pause,
     /// A handler failed with a transient error. Only this cause uses up an attempt.
@@ -165,13 +227,27 @@ pub(crate) enum Cause {
 
 /// Decides what to do with a message whose handlers' calls are in these states.
 pub(crate) fn next(calls: &[CallState], facts: &Facts) -> Step {
+    match facts.turn {
+        None => return Step::CheckTurn,
+        Some(Turn::Theirs) => return Step::LeaveToOthers(Wait::for_other_version(RECHECK, facts.attempt)),
+        Some(Turn::Nobodys) => return Step::Acknowledge,
+        Some(Turn::Ours) => {}
+    }
+    if !facts.is_routed {
+        return match facts.hand_over {
+            HandOver::Pending => Step::HandOver { ends_pause: false },
+            HandOver::Done => Step::Refuse,
+            HandOver::DoneForOthersOnly => Step::Acknowledge,
+        };
+    }
+
     // A message without handlers also goes through `Step::Call` once, so that it is not acknowledged while the consumer
     // is paused.
     if !facts.was_admitted || calls.contains(&CallState::Due) {
         return Step::Call;
     }
     let Some(delay) = delay(calls, facts) else {
-        return settle(calls);
+        return settle(calls, facts);
     };
     let in_inbox = match facts.inbox {
         Inbox::IsSource => return_to_inbox(calls, facts, delay),
@@ -179,8 +255,36 @@ pub(crate) fn next(calls: &[CallState], facts: &Facts) -> Step {
         Inbox::None | Inbox::Tried => None,
     };
     in_inbox
-        .or_else(|| return_to_broker(delay, facts))
+        .or_else(|| return_to_broker(calls, delay, facts))
         .unwrap_or(Step::Sleep(delay))
+}
+
+/// Decides whether a call stops waiting in the process, and waits in the inbox instead. That frees its part of the
+/// prefetch, so that messages for other handlers can arrive. The caller only asks while such a message could start.
+pub(crate) fn makes_way(waited: Waited, pressure: Pressure) -> bool {
+    match waited {
+        Waited::ForKey(time) => time >= 2 * BUSY_WAIT && pressure.duration >= SLOW_CALL,
+        Waited::ForPlace(time) => {
+            let expected = pressure.interval.saturating_mul(pressure.waiting);
+            time.max(expected).max(pressure.standstill) >= BUSY_WAIT || pressure.interval >= SLOW_INTERVAL
+        }
+    }
+}
+
+/// Chooses the calls that move to the inbox while another call of their message is still running. Even a short wait moves
+/// there, because that other call may never end.
+pub(crate) fn park_beside_long_call(calls: &[CallState], facts: &Facts) -> Vec<(usize, Wait)> {
+    if facts.inbox != Inbox::Available {
+        return Vec::new();
+    }
+    let is_movable = |(call, wait): &(usize, Wait)| {
+        let long_wait = Wait {
+            after: LONG_WAIT,
+            ..*wait
+        };
+        belongs_in_inbox(calls[*call], long_wait, facts)
+    };
+    waits(calls, facts).filter(is_movable).collect()
 }
 
 /// Decides whether the handler `caller` has to wait for `lane`: the messages with the same ordering key that wait in
@@ -207,10 +311,15 @@ pub(crate) fn precedence(caller: &str, position: Option<i64>, lane: &Lane<'_>) -
     }
 }
 
-/// Chooses the last step once no call has to wait: a dead letter if any call is dead, and otherwise the
-/// acknowledgement.
-fn settle(calls: &[CallState]) -> Step {
+/// Chooses the last steps once no call has to wait: the hand-over, and then a dead letter if any call is dead, and
+/// otherwise the acknowledgement.
+fn settle(calls: &[CallState], facts: &Facts) -> Step {
     let dead = |is_stored| calls.iter().rposition(|call| *call == CallState::Dead { is_stored });
+    if facts.hand_over == HandOver::Pending {
+        // A letter that the handler has not stored may be due to a failing database.
+        let ends_pause = dead(false).is_none();
+        return Step::HandOver { ends_pause };
+    }
     match dead(false).or(dead(true)) {
         Some(call) => Step::DeadLetter { call },
         None => Step::Acknowledge,
@@ -241,6 +350,16 @@ fn delay(calls: &[CallState], facts: &Facts) -> Option<Delay> {
             after,
             // Make the consumer unhealthy at once.
             is_held: true,
+            is_expected: false,
+        });
+    }
+    // A message that is behind another keeps its place in its key's order, and looks again soon.
+    if let Some((call, after)) = longest(&[Cause::Behind]) {
+        return Some(Delay {
+            call,
+            cause: Cause::Behind,
+            after,
+            is_held: false,
             is_expected: false,
         });
     }
@@ -275,6 +394,9 @@ fn own_delay(call: CallState, facts: &Facts) -> Option<(Cause, Duration)> {
         // to wait, because later messages of its key would overtake a dead letter.
         CallState::Blocked(Blocker::Paused) if facts.inbox == Inbox::None && facts.order == Order::None => None,
         CallState::Blocked(Blocker::Paused) => Some((Cause::Pause, RECHECK)),
+        CallState::Blocked(Blocker::EarlierCopy | Blocker::OtherHandler | Blocker::Busy) => {
+            Some((Cause::Behind, RECHECK))
+        }
         CallState::Blocked(_) => Some((Cause::Outage, RECHECK)),
         CallState::Failed(Failure { kind, after, .. }) => {
             let cause = match kind {
@@ -364,14 +486,15 @@ fn wait_of_blocked(blocker: Blocker, facts: &Facts) -> Wait {
         // when that handler's queue moves. So the delay only serves to notice rarer changes, such as a pause, and grows
         // with the message's age.
         Blocker::OtherHandler if is_copy => (facts.age / 4).clamp(RECHECK, LONGEST_PAUSE),
-        Blocker::LookupFailed => RECHECK,
+        Blocker::LookupFailed | Blocker::RepeatedOutage => RECHECK,
         // Give the inbox row no delay, so that a message whose handler was never called runs before those that failed.
         _ => Duration::ZERO,
     };
     Wait {
         reason: match blocker {
             Blocker::EarlierCopy | Blocker::OtherHandler => WaitReason::Behind,
-            Blocker::LookupFailed | Blocker::Outage => WaitReason::Outage,
+            Blocker::LookupFailed | Blocker::Outage | Blocker::RepeatedOutage => WaitReason::Outage,
+            Blocker::Busy => WaitReason::Busy,
             // Nothing is wrong with the message, which can run as soon as the pause ends.
             Blocker::Paused => WaitReason::Ready,
         },
@@ -415,13 +538,17 @@ fn wait_of_failed(failure: Failure, facts: &Facts) -> Wait {
 /// Decides whether the message waits at the broker, and for how long. The broker counts each return as a delivery, so a
 /// wait for an outage or for a concurrent delivery goes there only if it is long. Returns `None` if the message stays
 /// in the process.
-fn return_to_broker(delay: Delay, facts: &Facts) -> Option<Step> {
+fn return_to_broker(calls: &[CallState], delay: Delay, facts: &Facts) -> Option<Step> {
     // Keep an ordered message in the process, because the later messages of its key would overtake it at the broker.
     if facts.order == Order::InLane && delay.cause != Cause::Early {
         return None;
     }
     let after = delay.after;
     let long = facts.long_wait;
+    // A redelivery would call a parked handler again before its own delay is over, and would use up its attempts.
+    if calls.contains(&CallState::Parked) && after < long {
+        return None;
+    }
     // A message that is returned to free its prefetch slot stays away for longer than it has waited so far. Brokers
     // deliver a due message before a new one, so it would otherwise take the slot that the next returned message frees.
     let to_make_room = facts.waited.saturating_mul(2).min(LONGEST_POSTPONEMENT).max(after);
@@ -438,7 +565,7 @@ fn return_to_broker(delay: Delay, facts: &Facts) -> Option<Step> {
         // Accept a much shorter delay if the broker cannot do the full one. If the message comes back too soon, its
         // handler call just returns how much longer to wait.
         Cause::InFlight if after.max(facts.waited) >= long => (after.min(long / 10), to_make_room),
-        Cause::Outage | Cause::InFlight | Cause::Pause => return None,
+        Cause::Outage | Cause::Behind | Cause::InFlight | Cause::Pause => return None,
     };
     // If the retry needs no delay, keep the message in this process, and save the trip through the broker.
     if least.is_zero() {

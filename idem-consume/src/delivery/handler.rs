@@ -9,11 +9,11 @@ use futures_util::future::BoxFuture;
 use idem::coalescing::Admission as _;
 use idem::delivery::{Abandoned, Watchdog};
 use idem::error::{AsError, Marked};
-use idem::failures::{Culprit, Handled, Reason};
+use idem::failures::{Culprit, Handled, Reason, panic_message};
 use idem::{Backend, BatchOutcome, Received, Verdict};
 
-use crate::delivery::admission::Limit;
 use crate::delivery::place::Place;
+use crate::delivery::places::Share;
 use crate::error::describe;
 use crate::gather::{Bounds, Gatherer};
 use crate::message::Message;
@@ -23,11 +23,19 @@ pub(crate) type HandlerFn<DB> =
     Box<dyn Fn(Message<DB>, Arc<Place>) -> BoxFuture<'static, Result<Judgement, AbortCause>> + Send + Sync>;
 
 /// Why the user's closure ended without returning a result.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub(crate) enum AbortCause {
-    Panicked,
+    /// The closure panicked, with this message.
+    Panicked(String),
     TimedOut(Duration),
     Abandoned(Abandoned),
+}
+
+impl AbortCause {
+    /// A batch's task has died without an answer, which only a panic can cause.
+    fn lost_batch() -> Self {
+        Self::Panicked("its batch has ended without a result".to_owned())
+    }
 }
 
 /// The result of one call of a handler: whether to acknowledge, retry or dead-letter the message, and what went wrong.
@@ -60,6 +68,14 @@ impl Judgement {
         }
     }
 
+    /// Replaces the error of a call that has only recorded a timeout or a panic with the text of that failure.
+    pub(crate) fn of_aborted_call(mut self, received: &Received) -> Self {
+        if let Some(failure) = received.last_failure() {
+            self.error = failure;
+        }
+        self
+    }
+
     pub(crate) fn failed(received: &Received, error: Marked) -> Self {
         Self::from_result(received, &Err::<(), _>(error))
     }
@@ -83,7 +99,8 @@ pub(crate) async fn guarded<T, C: Future>(
         },
         None => call.await,
     };
-    ended.map_err(AbortCause::Abandoned)?.map_err(|_| AbortCause::Panicked)
+    let returned = ended.map_err(AbortCause::Abandoned)?;
+    returned.map_err(|panic| AbortCause::Panicked(panic_message(&*panic).to_owned()))
 }
 
 /// Wraps the closure of `Consumer::run`. The closure may call any `#[idempotent]` function, or none, so its own result
@@ -116,7 +133,9 @@ where
         Box::pin(async move {
             // Acquire a concurrency permit again if the message has none. Its previous call may have released the
             // permit to wait for a shared transaction, and then been cancelled.
-            place.come_back().await;
+            if !place.counts_transactions() {
+                place.come_back().await;
+            }
             let received = message.received.clone();
             let watchdog = message.workers.watchdog().clone();
             let call = Box::pin(async { handler(message).await });
@@ -139,7 +158,7 @@ where
 pub(crate) fn batched<DB, F, Fut, T, E, Kind>(
     handler: F,
     size: usize,
-    limit: Limit,
+    limit: Share,
     timeout: Option<Duration>,
 ) -> HandlerFn<DB>
 where
@@ -193,11 +212,10 @@ where
         }
     });
 
-    // A message gets no answer only if its batch's task has died, so treat that as a panic.
     Box::new(move |message, _| {
         let answer = gatherer.submit(message);
         answer
-            .map(|judgement| judgement.unwrap_or(Err(AbortCause::Panicked)))
+            .map(|judgement| judgement.unwrap_or_else(|_| Err(AbortCause::lost_batch())))
             .boxed()
     })
 }
@@ -215,7 +233,7 @@ async fn isolate<DB: Backend>(handler: &BatchFn<DB>, messages: Vec<Message<DB>>)
             let mut results = Vec::new();
             for message in messages {
                 let alone = handler(vec![message]).await;
-                results.push(alone.and_then(|mut judgements| judgements.pop().ok_or(AbortCause::Panicked)));
+                results.push(alone.and_then(|mut judgements| judgements.pop().ok_or_else(AbortCause::lost_batch)));
             }
             results
         }

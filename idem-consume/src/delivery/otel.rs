@@ -55,7 +55,7 @@ pub(crate) fn error_type(result: &Result<Judgement, AbortCause>) -> Option<Strin
     match result.as_ref().map(|judgement| judgement.verdict.reason()) {
         Ok(Reason::Done) => None,
         Ok(reason) => Some(reason.to_string()),
-        Err(AbortCause::Panicked) => Some("panicked".to_owned()),
+        Err(AbortCause::Panicked(_)) => Some("panicked".to_owned()),
         Err(AbortCause::TimedOut(_)) => Some("timed_out".to_owned()),
         Err(AbortCause::Abandoned(_)) => Some("abandoned".to_owned()),
     }

@@ -1,26 +1,66 @@
 //! Pauses a handler that has met an outage, while the other handlers go on. Only a consumer with an inbox can do that.
+//!
+//! An outage is taken to be no wider than its evidence. A failure only counts against the whole handler if the message is
+//! new to it, and no other message has succeeded since the call began. Any other failure holds up only its own key.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
+use idem::health::Condition;
 use tokio::time::Instant;
 
 use crate::consumer::control::{Impairment, Status};
 use crate::delivery::decide::{LONGEST_PAUSE, RECHECK};
-use crate::delivery::state::{CallState, Culprit, FailureKind};
+use crate::delivery::state::{Blocker, CallState, Culprit, FailureKind};
+
+/// This many new messages may fail in a row before the next one has to wait.
+const FREE_PROBES: u32 = 3;
+/// The pause after the next new message has failed. It doubles with each further one.
+const FIRST_PAUSE: Duration = Duration::from_millis(250);
+
+/// If new messages fail, the consumer becomes unhealthy once the handler has had no success for this long.
+const QUIET_WITH_EVIDENCE: Duration = Duration::from_secs(10);
+/// The same, if only messages fail that other messages have overtaken.
+const QUIET_WITHOUT_EVIDENCE: Duration = Duration::from_mins(10);
+
+/// The most failing messages that are remembered for a handler.
+const MOST_FAILING: usize = 10_000;
 
 /// The outages of one consumer's handlers.
 pub(crate) struct Outages {
     status: Arc<Status>,
-    by_handler: Mutex<BTreeMap<&'static str, Outage>>,
+    by_handler: Mutex<BTreeMap<&'static str, History>>,
 }
 
-/// One handler's outage. It keeps the consumer unhealthy until a call of the handler gets through, or no message waits
-/// for the handler.
+/// One call of a handler, whose result says something about an outage.
+pub(crate) struct Probe<'a> {
+    pub(crate) handler: &'static str,
+    pub(crate) message_id: &'a str,
+    pub(crate) started: Instant,
+}
+
+#[derive(Default)]
+struct History {
+    last_success: Option<Instant>,
+    /// The hashes of the ids of the messages whose last call may have met an outage.
+    failing: HashSet<u64>,
+    outage: Option<Outage>,
+}
+
+/// The failures since a handler's last success. They are forgotten when a call gets through, or no message waits.
 struct Outage {
-    paused_until: Instant,
-    _impairment: Impairment,
+    error: String,
+    /// How many of the failures count against the whole handler. Without any, its calls are not held back.
+    evidence: u32,
+    /// When the next message may be called that has not failed yet.
+    new_at: Instant,
+    /// When the next message may be called that has failed.
+    retry_at: Instant,
+    /// Whether messages that have not failed may be waiting in the inbox.
+    may_have_new: bool,
+    impairment: Option<Impairment>,
 }
 
 impl Outages {
@@ -31,78 +71,179 @@ impl Outages {
         }
     }
 
-    /// Returns whether the handler may be called now. When the pause after an outage ends, only one call is let
-    /// through, and the pause is renewed. Otherwise calls to an external API that hangs would take all concurrency
-    /// permits from the other handlers.
-    pub(crate) fn admit(&self, handler: &str) -> bool {
-        let now = Instant::now();
-        match self.lock().get_mut(handler) {
-            Some(outage) if outage.paused_until > now => return false,
-            Some(outage) => outage.paused_until = now + LONGEST_PAUSE,
-            None => {}
+    /// Decides whether the handler may be called now. During an outage, one new message and one that has failed are let
+    /// through at a time, so a message that keeps failing never takes the turn of a new one.
+    ///
+    /// If that call hangs, the next new one is let through soon, provided that the handler `leaves_place` to the others.
+    pub(crate) fn admit(&self, probe: &Probe<'_>, leaves_place: impl FnOnce() -> bool) -> Result<(), Blocker> {
+        let mut handlers = self.lock();
+        let Some(History { failing, outage, .. }) = handlers.get_mut(probe.handler) else {
+            return Ok(());
+        };
+        let Some(outage) = outage.as_mut().filter(|outage| outage.evidence > 0) else {
+            return Ok(());
+        };
+
+        let now = probe.started;
+        if failing.contains(&probe.hash()) {
+            if outage.retry_at > now {
+                // The inbox delivers the messages that have not failed first, so none of those is left.
+                outage.may_have_new &= outage.new_at > now;
+                return Err(Blocker::RepeatedOutage);
+            }
+            outage.retry_at = now + LONGEST_PAUSE;
+            return Ok(());
         }
-        true
+
+        outage.may_have_new = true;
+        if outage.new_at > now {
+            return Err(Blocker::Outage);
+        }
+        let shortest = if leaves_place() { RECHECK } else { LONGEST_PAUSE };
+        outage.new_at = now + outage.pause_of_new().max(shortest);
+        Ok(())
     }
 
-    /// Whether [`admit`](Self::admit) would refuse a call.
+    /// Whether [`admit`](Self::admit) would refuse all of the handler's messages that wait in the inbox.
     pub(crate) fn refuses(&self, handler: &str) -> bool {
-        let outages = self.lock();
-        outages
-            .get(handler)
-            .is_some_and(|outage| outage.paused_until > Instant::now())
+        let now = Instant::now();
+        let handlers = self.lock();
+        let outage = handlers.get(handler).and_then(|history| history.outage.as_ref());
+        outage.is_some_and(|outage| {
+            outage.evidence > 0 && outage.retry_at > now && (outage.new_at > now || !outage.may_have_new)
+        })
     }
 
     pub(crate) fn contains(&self, handler: &str) -> bool {
-        self.lock().contains_key(handler)
+        self.lock().get(handler).is_some_and(|history| history.outage.is_some())
     }
 
-    /// Begins, prolongs or ends the handler's outage, depending on how its latest call ended.
-    pub(crate) fn note_call(&self, handler: &'static str, state: CallState, error: &str) {
+    /// Whether other messages show that the handler works.
+    pub(crate) fn works(&self, handler: &str) -> bool {
+        self.lock().get(handler).is_some_and(History::works)
+    }
+
+    /// Begins, prolongs or ends the handler's outage, depending on how this call ended.
+    pub(crate) fn note_call(&self, probe: &Probe<'_>, state: CallState, error: &str) {
+        let mut handlers = self.lock();
+        let history = handlers.entry(probe.handler).or_default();
         let CallState::Failed(failure) = state else {
-            return self.end(handler);
+            history.last_success = Some(Instant::now());
+            return history.end_outage(probe);
         };
         match (failure.kind, failure.culprit) {
             // Do not treat `RowNotFound` as an outage, although the circuit breaker reports a run of such errors as
             // one. Pausing the handler would hold up the messages that write the missing rows.
-            (_, Culprit::MissingRow) | (FailureKind::Error | FailureKind::Early, _) => self.end(handler),
-            (FailureKind::Outage, Culprit::Other) => self.begin(handler, failure.after, error),
-            (FailureKind::Outage | FailureKind::Undecided | FailureKind::InFlight, _) => self.try_again(handler),
+            (_, Culprit::MissingRow) | (FailureKind::Error | FailureKind::Early, _) => history.end_outage(probe),
+            (FailureKind::Outage, Culprit::Other) => history.note_outage(probe, failure.after, error),
+            (FailureKind::Undecided, Culprit::Other) => {
+                history.note_failing(probe);
+                history.try_again();
+            }
+            (FailureKind::Outage | FailureKind::Undecided | FailureKind::InFlight, _) => history.try_again(),
         }
-    }
-
-    /// Pauses the handler. The pause is capped, so that one message's `Retry-After` cannot stop all other messages for
-    /// long.
-    fn begin(&self, handler: &'static str, pause: Duration, error: &str) {
-        let paused_until = Instant::now() + pause.min(LONGEST_PAUSE);
-        let error = &error[..error.floor_char_boundary(500)];
-        let begin = || Outage {
-            paused_until,
-            _impairment: self
-                .status
-                .impair(format!("`{handler}` waits for an outage to end: {error}")),
-        };
-        self.lock().entry(handler).or_insert_with(begin).paused_until = paused_until;
-    }
-
-    /// Shortens the handler's pause, because its latest call did not show whether the outage is over.
-    fn try_again(&self, handler: &str) {
-        if let Some(outage) = self.lock().get_mut(handler) {
-            outage.paused_until = outage.paused_until.min(Instant::now() + RECHECK);
-        }
-    }
-
-    fn end(&self, handler: &str) {
-        self.lock().remove(handler);
+        history.update_health(probe.handler, &self.status);
     }
 
     /// Ends each outage whose pause is over, if no message waits in the inbox for its handler. Only a call of the
-    /// handler would end the outage otherwise, and none may ever come.
+    /// handler would end the outage otherwise, and none may ever come. Updates the health for the others.
     pub(crate) fn end_idle(&self, has_copies: impl Fn(&str) -> bool) {
-        self.lock()
-            .retain(|handler, outage| outage.paused_until > Instant::now() || has_copies(handler));
+        for (handler, history) in self.lock().iter_mut() {
+            let is_idle = |outage: &mut Outage| outage.retry_at <= Instant::now() && !has_copies(handler);
+            history.outage.take_if(is_idle);
+            history.update_health(handler, &self.status);
+        }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<&'static str, Outage>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<&'static str, History>> {
         self.by_handler.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Probe<'_> {
+    fn hash(&self) -> u64 {
+        BuildHasherDefault::<DefaultHasher>::new().hash_one(self.message_id)
+    }
+}
+
+impl History {
+    fn works(&self) -> bool {
+        let quiet = match &self.outage {
+            Some(outage) if outage.evidence > 0 => QUIET_WITH_EVIDENCE,
+            _ => QUIET_WITHOUT_EVIDENCE,
+        };
+        self.last_success.is_some_and(|success| success.elapsed() < quiet)
+    }
+
+    /// Remembers that the message has failed. Returns whether it had not before.
+    fn note_failing(&mut self, probe: &Probe<'_>) -> bool {
+        if self.failing.len() >= MOST_FAILING {
+            self.failing.clear();
+        }
+        self.failing.insert(probe.hash())
+    }
+
+    /// Notes a call that has met an outage. The pause is capped, so that one message's `Retry-After` cannot stop all other
+    /// messages for long.
+    fn note_outage(&mut self, probe: &Probe<'_>, pause: Duration, error: &str) {
+        let now = Instant::now();
+        let pause = pause.min(LONGEST_PAUSE);
+        let is_new = self.note_failing(probe);
+        let outage = self.outage.get_or_insert_with(|| Outage {
+            error: error[..error.floor_char_boundary(500)].to_owned(),
+            evidence: 0,
+            new_at: now,
+            retry_at: now,
+            may_have_new: true,
+            impairment: None,
+        });
+
+        outage.retry_at = now + pause;
+        if is_new && self.last_success.is_none_or(|success| success < probe.started) {
+            outage.evidence = outage.evidence.saturating_add(1);
+            outage.new_at = now + outage.pause_of_new().min(pause);
+        }
+    }
+
+    /// Shortens the handler's pause, because its latest call did not show whether the outage is over.
+    fn try_again(&mut self) {
+        if let Some(outage) = &mut self.outage {
+            let soon = Instant::now() + RECHECK;
+            outage.new_at = outage.new_at.min(soon);
+            outage.retry_at = outage.retry_at.min(soon);
+        }
+    }
+
+    fn end_outage(&mut self, probe: &Probe<'_>) {
+        self.outage = None;
+        if !self.failing.is_empty() {
+            self.failing.remove(&probe.hash());
+        }
+    }
+
+    /// Makes the consumer unhealthy until the outage ends, unless other messages show that the handler works.
+    fn update_health(&mut self, handler: &str, status: &Status) {
+        if self.works() {
+            return;
+        }
+        if let Some(Outage { error, impairment, .. }) = &mut self.outage {
+            impairment.get_or_insert_with(|| {
+                let reason = format!("`{handler}` waits for an outage to end: {error}");
+                let mut condition = Condition::new(reason, SystemTime::now());
+                condition.handler = Some(handler.to_owned());
+                condition.is_outage = true;
+                status.impair_with(condition)
+            });
+        }
+    }
+}
+
+impl Outage {
+    /// The pause between two messages that have not failed yet.
+    fn pause_of_new(&self) -> Duration {
+        match self.evidence.checked_sub(FREE_PROBES) {
+            Some(doublings) => (FIRST_PAUSE * 2_u32.pow(doublings.min(10))).min(LONGEST_PAUSE),
+            None => Duration::ZERO,
+        }
     }
 }

@@ -7,6 +7,7 @@ use tokio::time::{sleep, timeout};
 use crate::consumer::progress::Phase;
 use crate::delivery::admission::next_pause;
 use crate::delivery::context::{Delivery, Interruption};
+use crate::delivery::decide::HandOver;
 use crate::delivery::replicas::{Need, Recipient, Replicas};
 use crate::delivery::state::{Blocker, CallState, Wait};
 use crate::delivery::store::{Parcel, Purpose, Store};
@@ -32,46 +33,63 @@ impl From<Error> for StoreError {
 
 impl<DB: Backend> Delivery<'_, DB> {
     /// Tries once to store a copy of the message in the inbox for each of these calls. If the inbox refuses a copy,
-    /// that call keeps its state and is retried as without an inbox: it may well succeed before the inbox has room
-    /// again.
+    /// that call is retried as without an inbox: it may well succeed before the inbox has room again.
     pub(super) async fn park(&mut self, copies: Vec<(usize, Wait)>) {
         self.has_tried_inbox = true;
         for (index, wait) in copies {
             let call = &self.calls[index];
-            let Some(store) = self.shared.store() else { continue };
-            let Some(handler) = call.target.consumer() else {
-                continue;
-            };
-            let parcel = Parcel {
-                handler,
-                message: &self.received,
-                sent: self.count.sent,
-                // If the message has given up its place in its key's order, its copy gets no key either.
-                key: self.key_permit.as_ref().map(|permit| &permit.key[..]),
-                purpose: Purpose::Wait {
-                    wait,
-                    error: call.failure(),
-                },
-            };
-            match store.put(parcel).await {
-                Ok(()) => self.calls[index].park(),
-                Err(error) => self.inbox_error = Some(error),
-            }
+            let stored = self.store_copy(call.target.consumer(), wait, call.failure()).await;
+            self.calls[index].park(stored.is_ok());
+            self.inbox_error = stored.err().or(self.inbox_error.take());
         }
     }
 
-    /// Stores the message in the database for each handler that this process will not call: those that only another
-    /// running version of the service has, and those that are still paused. Call this before any acknowledgement, or
-    /// they would never get the message. Returns `true` if only other versions have a route for the message, so that it
-    /// needs no dead letter.
-    pub(super) async fn hand_over(&self) -> Result<bool, Interruption> {
+    /// Stores a copy of the message in the inbox for this handler, with its last error.
+    pub(super) async fn store_copy(
+        &self,
+        handler: Option<&str>,
+        wait: Wait,
+        error: Option<&str>,
+    ) -> Result<(), String> {
+        let (Some(store), Some(handler)) = (self.shared.store(), handler) else {
+            return Err("the consumer has no inbox".to_owned());
+        };
+        let parcel = Parcel {
+            handler,
+            message: &self.received,
+            sent: self.count.sent,
+            // If the message has given up its place in its key's order, its copy gets no key either.
+            key: self.key_permit.as_ref().map(|permit| &permit.key[..]),
+            purpose: Purpose::Wait { wait, error },
+        };
+        store.put(parcel).await
+    }
+
+    /// Ends the message's calls, and carries out its [`HandOver`].
+    pub(super) async fn hand_over(&mut self, ends_pause: bool) -> Result<(), Interruption> {
+        if ends_pause {
+            self.shared.gate.open();
+        }
+        self.slot = None;
+        self.hold = None;
+
+        // A message without a route has had no call, so nothing has checked for a pause yet.
+        if self.unroutable.is_some() {
+            self.until_unpaused().await?;
+        }
+        self.hand_over = self.store_for_others().await?;
+        Ok(())
+    }
+
+    /// Stores the message in the database for each handler that this process will not call.
+    async fn store_for_others(&self) -> Result<HandOver, Interruption> {
         // Store nothing for a copy from the inbox. It is meant for one handler only, and this step already ran for the
         // original message.
         if self.copy_for.is_some() {
-            return Ok(false);
+            return Ok(HandOver::Done);
         }
         let Some(service) = self.shared.service.get() else {
-            return Ok(false);
+            return Ok(HandOver::Done);
         };
 
         // Wait for recent knowledge of the other versions' routes, and list the handlers that only they have.
@@ -101,7 +119,10 @@ impl<DB: Backend> Delivery<'_, DB> {
             // Box the future, because otherwise this rare path would enlarge the task of every message.
             Box::pin(self.until_stored(|_| self.hand_over_once(&*service.store, recipient))).await?;
         }
-        Ok(is_theirs && service.replicas.has_no_route(&self.received))
+        if is_theirs && service.replicas.has_no_route(&self.received) {
+            return Ok(HandOver::DoneForOthersOnly);
+        }
+        Ok(HandOver::Done)
     }
 
     /// Returns the handlers that only other running versions of the service have for this message. If one of them could
@@ -128,7 +149,7 @@ impl<DB: Backend> Delivery<'_, DB> {
     async fn hand_over_once(&self, store: &dyn Store, recipient: &Recipient) -> Result<(), StoreError> {
         // Take a concurrency permit, so that storing messages for other versions uses no more connections than handling
         // them would.
-        let _permit = self.unless_cancelled(self.shared.gate.limit.enter()).await?;
+        let _permit = self.unless_cancelled(self.shared.gate.take_own_places()).await?;
         let parcel = Parcel {
             handler: &recipient.handler,
             message: &self.received,

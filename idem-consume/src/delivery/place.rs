@@ -1,8 +1,9 @@
-//! A running message's permit of the concurrency limit, and the timer of its timeout.
+//! A running call's permit of the concurrency limit, and the timer of its timeout.
 //!
-//! Every message starts with a permit. With `coalesce`, several deliveries share one transaction, and the runtime tells
+//! Every call starts with a permit. With `coalesce`, several deliveries share one transaction, and the runtime tells
 //! this module when a delivery waits for that transaction. During that wait, the permit is released for the next
-//! message, and the timeout does not run.
+//! message, and the timeout does not run. If a routed handler has no effects, only the call that starts a transaction
+//! takes a permit, so that its transactions get their fair share of the connections.
 //!
 //! Under the default limit, a message that has nothing left to do but commit releases its permit too. The next message
 //! then waits for a connection inside the runtime, which can pipeline that message's claim behind the COMMIT.
@@ -18,19 +19,22 @@ use idem::coalescing::{Admission, Link, Position, Stage};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::delivery::admission::{Limit, Pass};
+use crate::delivery::admission::{HandlerGate, Pass};
 use crate::delivery::lanes::Invitation;
+use crate::delivery::workload::{RunningCall, Workload};
 
-/// Holds a message's concurrency permits while its handlers are called. The runtime tells it when the message starts
+/// Holds a call's concurrency permits while its handler runs. The runtime tells it when the message starts
 /// and stops waiting for a shared transaction, and it releases and reacquires the permit accordingly.
 pub(crate) struct Place {
-    limit: Limit,
+    gate: Arc<HandlerGate>,
     stage: watch::Sender<Stage>,
     state: Mutex<PlaceState>,
 }
 
 struct PlaceState {
     pass: Pass,
+    /// Lists the call of a routed handler as running.
+    running: Option<RunningCall>,
     /// Whether a delivery began to wait for a shared transaction during the current poll of the call's future.
     may_step_aside: bool,
     /// How many of the `#[idempotent]` functions that the call has started are not waiting for a shared transaction.
@@ -46,13 +50,14 @@ impl Place {
     /// Takes over the permits of a call that has been allowed to start. `order` is set if the call may share a
     /// transaction with other messages of its ordering key. It has the message's position among them, and the handle
     /// that lets the next message join.
-    pub(crate) fn new(limit: &Limit, pass: Pass, order: Option<(Position, Option<Invitation>)>) -> Arc<Self> {
+    pub(crate) fn new(gate: &Arc<HandlerGate>, pass: Pass, order: Option<(Position, Option<Invitation>)>) -> Arc<Self> {
         let (position, invitation) = order.unzip();
         Arc::new(Self {
-            limit: limit.clone(),
+            gate: Arc::clone(gate),
             stage: watch::Sender::new(Stage::Running),
             state: Mutex::new(PlaceState {
                 pass,
+                running: None,
                 may_step_aside: false,
                 ungrouped: 0,
                 releases_at_commit: false,
@@ -64,6 +69,15 @@ impl Place {
 
     fn state(&self) -> MutexGuard<'_, PlaceState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Lists the call among its handler's running calls, until [`end`](Self::end).
+    pub(crate) fn begin(&self, message_id: &Arc<str>) {
+        self.state().running = self.gate.workload.as_ref().map(|workload| workload.run(message_id));
+    }
+
+    pub(crate) fn end(&self) {
+        self.state().running = None;
     }
 
     /// Lets the permit be released as soon as the next handler's commit starts, if the limit is the default one.
@@ -114,9 +128,19 @@ impl Admission for Place {
 
     fn commit_starts(&self) {
         let mut state = self.state();
-        if state.releases_at_commit && self.limit.is_default {
+        if state.releases_at_commit {
             state.pass.release();
         }
+    }
+
+    fn holds_only_writer(&self) {
+        if let Some(running) = &self.state().running {
+            running.writes();
+        }
+    }
+
+    fn counts_transactions(&self) -> bool {
+        self.gate.counts_transactions
     }
 
     fn step_aside(&self) {
@@ -128,9 +152,16 @@ impl Admission for Place {
     fn come_back(&self) -> BoxFuture<'_, ()> {
         self.state().may_step_aside = false;
         Box::pin(async {
-            if self.state().pass.permit.is_none() {
-                let permit = self.limit.enter().await;
-                self.state().pass.permit = permit;
+            let Some(connections) = &self.gate.connections else {
+                return;
+            };
+            if self.state().pass.connection.is_none() {
+                let waiting = self.gate.workload.as_deref().map(Workload::wait);
+                let permit = connections.enter().await;
+                self.state().pass.connection = permit;
+                if let Some(waiting) = waiting {
+                    waiting.starts();
+                }
             }
         })
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use futures_util::future::BoxFuture;
 use idem::Received;
 
-use crate::delivery::state::Standing;
+use crate::delivery::state::{Standing, Turn};
 
 /// What this process last read from the database about the service's other processes: their routes, and what operators
 /// have paused. A delivery may act on that only while it [is recent](Self::is_known).
@@ -60,14 +60,4 @@ pub(crate) struct Recipient {
     /// description of that way. Only that version can then tell whether the message is for the handler.
     pub(crate) offered_to: Option<String>,
     pub(crate) has_inbox: bool,
-}
-
-/// Which version of the service should deliver a copy from the inbox, or replay a dead letter.
-#[derive(PartialEq, Eq)]
-pub(crate) enum Turn {
-    Ours,
-    Theirs,
-    /// No version should. A version that could not tell whether the message is for the handler stored it just in case,
-    /// and it has turned out not to be.
-    Nobodys,
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use idem::{Backend, Received};
 
+use crate::delivery::admission::HandlerGate;
 use crate::delivery::handler::HandlerFn;
 use crate::message::reader::OpenEnvelope;
 
@@ -17,6 +18,10 @@ pub(crate) struct Target<DB: Backend> {
     /// What `#[idempotent]` registered for the handler, including the name under which its dead letters are stored.
     /// `None` for the closure of `Consumer::run`.
     pub(crate) declared: Option<&'static idem::retention::Handler>,
+    /// Where the handler's calls wait to start. `None` for a closure, which uses the consumer's own gate.
+    pub(crate) gate: Option<Arc<HandlerGate>>,
+    /// Whether the consumer has other handlers, whose messages this one's could hold up.
+    pub(crate) has_rivals: bool,
     /// Whether several messages of one key may wait in the handler's queue together, to share a transaction.
     pub(crate) takes_followers: bool,
     /// Whether the next message may start once this handler's commit starts. It may not if a closure or a hook has more
@@ -35,6 +40,8 @@ pub(crate) fn always<DB: Backend>(handler: HandlerFn<DB>) -> Route<DB> {
     let target = Arc::new(Target {
         handler,
         declared: None,
+        gate: None,
+        has_rivals: false,
         takes_followers: false,
         releases_at_commit: false,
     });

@@ -6,54 +6,31 @@ use idem::{Backend, Received};
 
 use crate::brokers::Letter;
 use crate::consumer::progress::Phase;
-use crate::delivery::admission::Round;
+use crate::delivery::admission::{Entry, Round};
 use crate::delivery::calls::HandlerCall;
-use crate::delivery::context::{DEAD_LETTER, Delivery, Interruption};
+use crate::delivery::context::{Delivery, Interruption, Sequel};
 use crate::delivery::park::StoreError;
 use crate::delivery::settlement::PendingLetter;
 use crate::message::origin;
 
 impl<DB: Backend> Delivery<'_, DB> {
-    /// Acknowledges the message. First stores it for any handler that is paused, or that only another running version
-    /// of the service has.
-    pub(super) async fn acknowledge(&mut self) -> Result<(), Interruption> {
-        // The message got through, so end any pause that an outage caused.
-        self.shared.gate.open();
-        self.end_calls();
-        self.hand_over().await?;
-        self.send_acknowledgement().await;
-        Ok(())
-    }
-
     /// Dead-letters and acknowledges a message for which at least one handler failed permanently. If the message is
     /// also forwarded to the broker's dead-letter destination, the reason is the error of the call with this index.
-    pub(super) async fn dead_letter(&mut self, call: usize) -> Result<(), Interruption> {
+    pub(super) async fn dead_letter(&self, call: usize) -> Result<(), Interruption> {
         let letters: Vec<_> = self.calls.iter().filter_map(HandlerCall::unstored_letter).collect();
-        if letters.is_empty() {
-            // A handler stored its own dead letter, so the database works. End any pause that an outage caused.
-            self.shared.gate.open();
-        }
-        self.end_calls();
-        self.hand_over().await?;
         self.settle_as_dead(self.calls[call].error(), &letters).await
     }
 
-    /// Dead-letters a message that cannot be read or has no route in this process. If another running version of the
-    /// service has a route for it, the message is stored for that version instead.
-    pub(super) async fn refuse(&self, reason: String) -> Result<(), Interruption> {
-        self.until_unpaused().await?;
-        let is_for_other_versions = self.hand_over().await?;
-        if is_for_other_versions {
-            self.send_acknowledgement().await;
-            return Ok(());
-        }
+    /// Dead-letters and acknowledges a message that cannot be read or has no route.
+    pub(super) async fn refuse(&self) -> Result<(), Interruption> {
+        let reason = self.unroutable.as_deref().unwrap_or_default();
         let letter = PendingLetter {
             consumer: self.copy_for.clone(),
             received: self.received_for_letter(),
-            reason: reason.clone(),
+            reason: reason.to_owned(),
         };
-        self.log(letter.consumer.as_deref(), &letter.received, &reason, DEAD_LETTER);
-        self.settle_as_dead(&reason, &[letter]).await
+        self.log(letter.consumer.as_deref(), &letter.received, reason, Sequel::DeadLetter);
+        self.settle_as_dead(reason, &[letter]).await
     }
 
     /// Returns the message to store as a dead letter. For a copy from the inbox, adds headers that limit a replay to
@@ -67,12 +44,6 @@ impl<DB: Backend> Delivery<'_, DB> {
             .header(origin::HANDLER, origin::ANY_FUNCTION)
     }
 
-    /// Releases the message's concurrency permits, and stops reporting it in the health check.
-    fn end_calls(&mut self) {
-        self.slot = None;
-        self.hold = None;
-    }
-
     /// Stores the dead letters that no handler stored, then forwards the message to the broker's own dead-letter
     /// destination, and only then acknowledges it. Retries until the first two steps succeed.
     async fn settle_as_dead(&self, reason: &str, letters: &[PendingLetter]) -> Result<(), Interruption> {
@@ -80,7 +51,7 @@ impl<DB: Backend> Delivery<'_, DB> {
         let store = |has_failed| self.store_and_forward(reason, letters, &left, has_failed);
         // Box the future, because otherwise this rare path would enlarge the task of every message.
         Box::pin(self.until_stored(store)).await?;
-        self.send_acknowledgement().await;
+        self.acknowledge().await;
         Ok(())
     }
 
@@ -96,9 +67,13 @@ impl<DB: Backend> Delivery<'_, DB> {
         // Go through the concurrency limit, so that a flood of bad messages takes no more connections than good ones
         // would.
         self.tracked.enter(Phase::Ready);
-        let permits = self
-            .unless_cancelled(self.shared.gate.enter(Round::First, has_failed))
-            .await?;
+        let gate = &self.shared.gate;
+        let entry = Entry {
+            round: Round::First,
+            has_failed,
+            is_paced: true,
+        };
+        let permits = self.unless_cancelled(gate.enter(&gate.own, entry)).await?;
         self.tracked.enter(Phase::Settling);
         let settlement = &self.shared.settlement;
 
@@ -120,7 +95,7 @@ impl<DB: Backend> Delivery<'_, DB> {
         Ok(settlement.forward(&self.upstream, letter).await?)
     }
 
-    pub(super) async fn send_acknowledgement(&self) {
+    pub(super) async fn acknowledge(&self) {
         self.tracked.enter(Phase::Settling);
         if self.shared.settlement.acknowledge(&self.upstream).await {
             self.tracked.settled();

@@ -34,6 +34,10 @@ pub(crate) enum Blocker {
     LookupFailed,
     /// This handler failed with an outage for another message. Only a consumer with an inbox blocks calls for that.
     Outage,
+    /// Like `Outage`, for a message that has met that outage itself. Messages that were never tried go first.
+    RepeatedOutage,
+    /// The handler has no place for the call, which keeps messages for other handlers out of the process.
+    Busy,
     /// An operator has paused the handler.
     Paused,
 }
@@ -46,6 +50,16 @@ pub(crate) enum Standing {
     Paused,
     /// A route has declared that the handler may lag behind.
     Lagging,
+}
+
+/// Which version of the service should deliver a copy from the inbox, or replay a dead letter.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Turn {
+    Ours,
+    Theirs,
+    /// No version should. A version that could not tell whether the message is for the handler stored it just in case,
+    /// and it has turned out not to be.
+    Nobodys,
 }
 
 /// A failure after which the call is retried.
@@ -107,6 +121,8 @@ pub(crate) struct Wait {
 pub(crate) enum WaitReason {
     /// Nothing is wrong with the message: its handler is paused, or belongs to another version of the service.
     Ready,
+    /// The handler has a backlog. Operators see this as `Ready`.
+    Busy,
     /// An earlier message of the same key has to be handled first.
     Behind,
     Failed,

@@ -14,6 +14,9 @@ pub(crate) trait Store: Send + Sync {
     /// Stores the message for its handler. After an error, it may or may not have been stored.
     fn put<'a>(&'a self, parcel: Parcel<'a>) -> BoxFuture<'a, Result<(), String>>;
 
+    /// Whether the inbox takes the copy of a message that only waits because its handler is busy.
+    fn has_room_for_backlog(&self) -> bool;
+
     /// Returns each handler's oldest waiting inbox row with this ordering key, in the order of `handlers`.
     fn first_copies<'a>(
         &'a self,

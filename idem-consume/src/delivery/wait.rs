@@ -93,7 +93,8 @@ impl<DB: Backend> Delivery<'_, DB> {
             return;
         }
 
-        if is_in_doubt {
+        let is_handler_working = |handler| self.shared.inbox().is_some_and(|inbox| inbox.outages.works(handler));
+        if is_in_doubt && (call.failure().is_none() || !call.target.consumer().is_some_and(is_handler_working)) {
             // The failure may be an outage, so do not call `settled`. The consumer then becomes unhealthy if no
             // other message succeeds.
             self.tracked.returned_in_doubt(wait.after);

@@ -20,6 +20,7 @@ use crate::consumer::control::Impairment;
 use crate::consumer::doctor::RedeliveryInfo;
 use crate::delivery::state;
 use crate::error::Error;
+use crate::inbox::backlogs::Backlogs;
 use crate::inbox::waits::{Waits, stored_form};
 use crate::inbox::window::Window;
 
@@ -76,6 +77,8 @@ impl<DB: Backend> Broker for Source<DB> {
             let has_backlog = Arc::default();
             let pump = Pump {
                 window: Window::new(options.capacity, options.prefetch(None).into()),
+                backlogs: Backlogs::new(options.type_groups.clone()),
+                copies_left: vec![false; self.waits.as_ref().map_or(0, |waits| waits.handlers.len())],
                 options,
                 waits: self.waits.clone(),
                 deliveries,
@@ -172,6 +175,10 @@ impl Session for InboxSession {
 struct Pump<DB: Backend> {
     options: SessionOptions,
     window: Window,
+    /// For messages that were sent to the inbox, which types are leased apart from the others.
+    backlogs: Backlogs,
+    /// For copies, whether each handler's last search may have left rows behind.
+    copies_left: Vec<bool>,
     waits: Option<Arc<Waits<DB>>>,
     deliveries: mpsc::UnboundedSender<Incoming>,
     commands: mpsc::UnboundedSender<Command>,
@@ -228,12 +235,17 @@ impl<DB: Backend> Pump<DB> {
             // Choose when to poll next. Without room for more rows, there is no hurry. With room, poll after the pause,
             // or at once if the last query left due rows behind. `linger` is how long a result may wait for others to
             // be written with; it is longer while messages finish very quickly.
-            let has_room = self.room() > 0;
+            let rooms = self.rooms();
+            let has_room = rooms.iter().any(|room| *room > 0);
+            let can_lease_more = rooms
+                .iter()
+                .zip(self.has_more())
+                .any(|(room, has_more)| *room > 0 && has_more);
             let linger = if self.window.is_rushed() { RUSHED_LINGER } else { LINGER };
             let mut next_poll = Instant::now();
             if !has_room {
                 next_poll += pause.max(linger);
-            } else if !self.has_backlog.load(Relaxed) {
+            } else if !can_lease_more {
                 next_poll += pause;
             }
 
@@ -266,12 +278,36 @@ impl<DB: Backend> Pump<DB> {
         }
     }
 
-    /// Returns how many more rows may be leased now.
-    fn room(&self) -> usize {
+    /// Returns how many more rows may be leased now: for each handler if the rows are copies, and otherwise for each group
+    /// of types that is set apart and then for the rest.
+    fn rooms(&self) -> Vec<usize> {
         if self.options.cancelled.is_cancelled() || self.options.budget.room() == 0 {
-            return 0;
+            return Vec::new();
         }
-        self.window.room(self.options.status.progress.resting())
+        let resting = self.options.status.progress.resting();
+        let Some(waits) = &self.waits else {
+            let groups = self.backlogs.groups(&self.window, resting);
+            let rest = self.backlogs.room_of_rest(&self.window, resting);
+            return groups.iter().map(|group| group.room).chain([rest]).collect();
+        };
+
+        // Lease nothing for a handler that is paused, has an outage, or is left to another version of the service.
+        let room = |(index, handler)| {
+            if waits.takes_copies_of(handler) {
+                self.window.room(resting, |group| group == index)
+            } else {
+                0
+            }
+        };
+        (0..).zip(waits.handlers.iter().copied()).map(room).collect()
+    }
+
+    /// In the order of [`rooms`](Self::rooms), whether the last search may have left rows behind.
+    fn has_more(&self) -> Vec<bool> {
+        match &self.waits {
+            Some(_) => self.copies_left.clone(),
+            None => self.backlogs.has_more(),
+        }
     }
 
     /// Makes the consumer unhealthy once a row has been locked for too long. The queries skip locked rows, so nothing
@@ -298,34 +334,65 @@ impl<DB: Backend> Pump<DB> {
     /// leased.
     async fn round(&mut self, subscription: &mut Subscription<DB>, settled: &[Settled]) -> Result<bool, idem::Error> {
         // A row that waits for a retry names its handler. A message that was sent to the inbox has the empty name.
-        let mut handlers = self.waits.as_ref().map_or(vec![""], |waits| waits.handlers.clone());
+        let handlers = self.waits.as_ref().map_or(vec![""], |waits| waits.handlers.clone());
         self.settle(subscription, settled).await?;
         subscription.keep(&handlers).await?;
 
         // Make the consumer unhealthy if another transaction has kept a row locked for too long.
         self.report_lock(subscription.locked_for());
 
-        // Lease nothing for a handler that is paused, has an outage, or is left to another version of the service.
-        if let Some(waits) = &self.waits {
-            handlers.retain(|handler| waits.takes_copies_of(handler));
-        }
+        let taken = match self.waits.clone() {
+            Some(waits) => self.lease_copies(subscription, &waits).await?,
+            None => self.lease_messages(subscription).await?,
+        };
+        self.has_backlog.store(self.has_more().contains(&true), Relaxed);
 
-        let room = self.room();
-        if room == 0 {
-            return Ok(false);
-        }
-
-        // Lease the rows, and send them to the consumer. The window times each, to decide how many to lease in future.
-        let is_ordered = self.options.is_ordered || self.waits.is_some();
-        let bytes = self.options.budget.fetch_bytes();
-        let (taken, has_more) = subscription.take(&handlers, is_ordered, room, bytes).await?;
-        self.has_backlog.store(has_more, Relaxed);
+        // Send the rows to the consumer. The window times each, to decide how many to lease in future.
         let has_taken = !taken.is_empty();
         for row in taken {
-            self.window.note_taken(row.position);
+            let group = match (0..).zip(&handlers).find(|(_, handler)| **handler == row.handler) {
+                Some((index, _)) if self.waits.is_some() => index,
+                _ => self.backlogs.group(&row.topic),
+            };
+            self.window.note_taken(row.position, group);
             self.deliveries.send(self.incoming(row)).ok();
         }
         Ok(has_taken)
+    }
+
+    async fn lease_messages(&mut self, subscription: &mut Subscription<DB>) -> Result<Vec<Taken>, idem::Error> {
+        let resting = self.options.status.progress.resting();
+        self.backlogs.arrange(&self.window, resting);
+        if self.rooms().iter().all(|room| *room == 0) {
+            return Ok(Vec::new());
+        }
+
+        let groups = self.backlogs.groups(&self.window, resting);
+        let room = self.backlogs.room_of_rest(&self.window, resting);
+        let rooms: Vec<usize> = groups.iter().map(|group| group.room).chain([room]).collect();
+        let bytes = self.options.budget.fetch_bytes();
+        let leased = subscription
+            .take_by_type(&groups, room, self.options.is_ordered, bytes)
+            .await?;
+        self.backlogs.note_search(&rooms, &leased.has_more);
+        Ok(leased.rows)
+    }
+
+    async fn lease_copies(
+        &mut self,
+        subscription: &mut Subscription<DB>,
+        waits: &Waits<DB>,
+    ) -> Result<Vec<Taken>, idem::Error> {
+        let rooms: Vec<(&str, usize)> = waits.handlers.iter().copied().zip(self.rooms()).collect();
+        let leased = subscription
+            .take(&rooms, true, self.options.budget.fetch_bytes())
+            .await?;
+
+        // A handler without room was not searched, and keeps its backlog. One whose copies are not taken has none.
+        for ((is_left, (handler, room)), has_more) in self.copies_left.iter_mut().zip(rooms).zip(leased.has_more) {
+            *is_left = has_more || (*is_left && room == 0 && waits.takes_copies_of(handler));
+        }
+        Ok(leased.rows)
     }
 
     fn incoming(&self, row: Taken) -> Incoming {

@@ -39,7 +39,8 @@ impl<T: Send + 'static, R: Clone + Send + 'static> SharedStatement<T, R> {
             most_bytes: NewRow::MAX_BYTES,
             bytes,
         };
-        Self(Gatherer::new(Limit::new(1), bounds, move |requests, callers| {
+        let one_at_a_time = Limit::new(1).share("");
+        Self(Gatherer::new(one_at_a_time, bounds, move |requests, callers| {
             let running = bounded(run(requests));
             async move { callers.answer(std::iter::repeat(running.await)) }
         }))

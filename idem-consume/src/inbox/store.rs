@@ -99,7 +99,7 @@ impl<DB: Backend> Store for DatabaseStore<DB> {
                     if !self.fits(&copy) {
                         return Err("the message is too large to wait in the inbox".to_owned());
                     }
-                    self.waits()?.store(copy).await
+                    self.waits()?.store(copy, wait.reason).await
                 }
                 Purpose::HandOver { has_inbox, offered_to } => {
                     let stored = self.hand_over(&parcel, has_inbox, offered_to).await;
@@ -107,6 +107,10 @@ impl<DB: Backend> Store for DatabaseStore<DB> {
                 }
             }
         })
+    }
+
+    fn has_room_for_backlog(&self) -> bool {
+        self.waits.as_ref().is_some_and(|waits| waits.has_room_for_backlog())
     }
 
     fn first_copies<'a>(

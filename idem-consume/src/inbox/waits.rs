@@ -43,7 +43,8 @@ impl Waiting {
 
     /// How many copies may wait for this consumer's handlers. Beyond that, it holds messages as it would without an
     /// inbox, soon takes no more, and is unhealthy. Processes count every five seconds, so several can exceed the limit
-    /// together. Default: 100,000, and no limit for messages that come from an inbox.
+    /// together. The messages of a busy handler may fill nine tenths of this, to let those of
+    /// other handlers pass. Default: 100,000, and no limit for messages that come from an inbox.
     pub fn max_messages(mut self, messages: u64) -> Self {
         self.max_messages = messages;
         self.has_own_limit = true;
@@ -94,6 +95,8 @@ struct WaitsState {
     /// process does not fetch them.
     left_until: BTreeMap<String, Instant>,
     copies: u64,
+    /// Whether a busy handler's message has been stored since the inbox was last empty.
+    has_backlog: bool,
     full: Option<Impairment>,
     postdated: Option<Impairment>,
 }
@@ -122,21 +125,31 @@ impl<DB: Backend> Waits<DB> {
 
     /// Inserts a message into the inbox for one handler, and wakes the task that delivers such rows. Fails if the inbox
     /// is full.
-    pub(crate) async fn store(&self, row: NewRow) -> Result<(), String> {
-        self.reserve()?;
+    pub(crate) async fn store(&self, row: NewRow, reason: WaitReason) -> Result<(), String> {
+        self.reserve(reason)?;
         let stored = self.inserts.submit(row).await;
         self.stored.notify_one();
         stored
     }
 
-    /// Counts one more waiting row. If there are already `max_messages`, fails instead, and makes the consumer
-    /// unhealthy.
-    fn reserve(&self) -> Result<(), String> {
+    /// Whether a busy handler's messages may move to the inbox. They leave a tenth of it to messages that fail.
+    pub(crate) fn has_room_for_backlog(&self) -> bool {
+        let most = self.settings.max_messages;
+        self.state().copies < most - most / 10
+    }
+
+    /// Counts one more waiting row. If there are already `max_messages`, fails instead. That makes the consumer
+    /// unhealthy, unless a handler's backlog has filled the inbox, which is no worse than a backlog at the broker.
+    fn reserve(&self, reason: WaitReason) -> Result<(), String> {
         let mut state = self.state();
         let most = self.settings.max_messages;
+        state.has_backlog |= reason == WaitReason::Busy;
         if state.copies < most {
             state.copies += 1;
             return Ok(());
+        }
+        if state.has_backlog && matches!(reason, WaitReason::Busy | WaitReason::Behind) {
+            return Err("the inbox has no room for more of the backlog".to_owned());
         }
         let reason = format!("the inbox is full: {most} messages wait, which is the consumer's `max_messages`");
         state.full.get_or_insert_with(|| self.status.impair(&reason));
@@ -243,6 +256,7 @@ impl<DB: Backend> Waits<DB> {
         let mut state = self.state();
         state.copies = copies.iter().map(|(_, count)| count).sum();
         self.status.meters.waiting.set_to(state.copies);
+        state.has_backlog &= state.copies > 0;
         if state.copies < self.settings.max_messages {
             state.full = None;
         }
@@ -263,7 +277,7 @@ impl<DB: Backend> Waits<DB> {
 pub(crate) fn stored_form(wait: Wait, error: Option<&str>) -> idem::inbox::Wait {
     idem::inbox::Wait {
         state: match wait.reason {
-            WaitReason::Ready => State::Ready,
+            WaitReason::Ready | WaitReason::Busy => State::Ready,
             WaitReason::Behind => State::Behind,
             WaitReason::Failed | WaitReason::MissingRow => State::Failed,
             WaitReason::Outage => State::Outage,

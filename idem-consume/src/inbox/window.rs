@@ -3,7 +3,7 @@
 //! No other process can take a row that this process has leased. So prefetching rows pays only for quick messages,
 //! where it saves round trips.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -26,9 +26,15 @@ pub(super) struct Window {
     capacity: usize,
     largest: usize,
     /// When each row that is still in progress was leased, by its id.
-    unsettled: HashMap<i64, Instant>,
+    unsettled: HashMap<i64, Row>,
     /// When each of the latest rows finished that took less than `SOON` from lease to result, oldest first.
-    quick: VecDeque<Instant>,
+    quick: VecDeque<Row>,
+}
+
+struct Row {
+    time: Instant,
+    /// The handler or the group of types that the row belongs to. Each may get a window's worth of rows.
+    group: u64,
 }
 
 impl Window {
@@ -41,28 +47,37 @@ impl Window {
         }
     }
 
-    pub(super) fn note_taken(&mut self, position: i64) {
-        self.unsettled.insert(position, Instant::now());
+    pub(super) fn note_taken(&mut self, position: i64, group: u64) {
+        let time = Instant::now();
+        self.unsettled.insert(position, Row { time, group });
     }
 
     pub(super) fn note_settled(&mut self, position: i64) {
-        let taken_at = self.unsettled.remove(&position);
-        if taken_at.is_some_and(|time| time.elapsed() < SOON) {
-            self.quick.push_back(Instant::now());
+        if let Some(Row { time, group }) = self.unsettled.remove(&position)
+            && time.elapsed() < SOON
+        {
+            let time = Instant::now();
+            self.quick.push_back(Row { time, group });
         }
         if self.quick.len() > self.largest.max(MOST_RUSHED) {
             self.quick.pop_front();
         }
     }
 
-    /// How many more rows may be leased. `resting` is the number of leased rows that need no concurrency permit at the
-    /// moment, and so do not count.
-    pub(super) fn room(&self, resting: usize) -> usize {
-        let reserve = self.quick_within(SOON);
+    /// How many more rows may be leased for the groups that `counts` accepts. `resting` is the number of leased rows that
+    /// need no concurrency permit at the moment, and so do not count.
+    pub(super) fn room(&self, resting: usize, counts: impl Fn(u64) -> bool) -> usize {
+        let reserve = self.quick_within(SOON, &counts);
         let size = self.capacity.saturating_add(reserve + resting).min(self.largest);
         let most_rushed = self.largest.saturating_mul(RUSH_FACTOR).min(MOST_RUSHED);
-        let rushed = self.quick_within(RUSH).min(most_rushed);
-        size.max(rushed).saturating_sub(self.unsettled.len())
+        let rushed = self.quick_within(RUSH, &counts).min(most_rushed);
+        let unsettled = self.unsettled.values().filter(|row| counts(row.group)).count();
+        size.max(rushed).saturating_sub(unsettled)
+    }
+
+    /// The groups that have rows in progress.
+    pub(super) fn groups(&self) -> BTreeSet<u64> {
+        self.unsettled.values().map(|row| row.group).collect()
     }
 
     /// Whether more rows are leased than the prefetch normally allows, because messages have been finishing very
@@ -72,9 +87,10 @@ impl Window {
     }
 
     /// Counts the rows that finished within the last `time`, and took less than `SOON` from lease to result.
-    fn quick_within(&self, time: Duration) -> usize {
+    fn quick_within(&self, time: Duration, counts: impl Fn(u64) -> bool) -> usize {
         let now = Instant::now();
-        self.quick.len() - self.quick.partition_point(|settled_at| now - *settled_at >= time)
+        let first = self.quick.partition_point(|row| now - row.time >= time);
+        self.quick.range(first..).filter(|row| counts(row.group)).count()
     }
 }
 
@@ -86,11 +102,12 @@ mod tests {
 
     /// Leases as many rows as the window allows, and finishes them all after `time`. Returns their number.
     async fn round(window: &mut Window, time: Duration) -> usize {
-        let room = window.room(0);
+        let room = window.room(0, |group| group == 0);
         let positions = (0..).take(room);
-        positions.clone().for_each(|position| window.note_taken(position));
-        assert_eq!(window.room(0), 0);
-        assert_eq!(window.room(1), usize::from(room < 32));
+        positions.clone().for_each(|position| window.note_taken(position, 0));
+        assert_eq!(window.room(0, |group| group == 0), 0);
+        assert_eq!(window.room(1, |group| group == 0), usize::from(room < 32));
+        assert_eq!(window.room(0, |group| group == 1), 4);
         assert_eq!(window.is_rushed(), room > 32);
         advance(time).await;
         positions.for_each(|position| window.note_settled(position));

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use crate::consumer::doctor::Finding;
 use crate::consumer::hazards;
 use crate::consumer::{address, share};
-use crate::delivery::admission::Limit;
+use crate::delivery::admission::{HandlerGate, Limit};
 use crate::error::Error;
 use crate::log::FailureLog;
 use crate::message::id::Id;
@@ -237,8 +237,14 @@ fn build<DB: Backend>(
         let waits = consumer.waiting.clone();
         let peers = Arc::new(routes.peers(&settings.monitor.health().name, &consumer));
         let mut statuses = vec![Arc::clone(&consumer.status)];
-        let route = || routes.for_loop(context, workers, default_limit.size);
-        let runner = consumer.runner(workers.clone(), route(), limit)?;
+        let workloads = routes.entries.iter().map(|entry| Arc::clone(&entry.workload));
+        consumer.status.handlers.get_or_init(|| workloads.collect());
+        let gate =
+            |entry: &RouteEntry<DB>| HandlerGate::routed(&entry.workload, entry.has_queue(), &limit, &default_limit);
+        let gates: Vec<_> = routes.entries.iter().map(gate).collect();
+        let route = || routes.for_loop(context, workers, default_limit.size, &gates);
+        let mut runner = consumer.runner(workers.clone(), route(), &limit)?;
+        runner.type_groups = routes.type_groups();
 
         // Connect the consumer to its replicas. With an inbox, also build the loop that delivers the messages that wait
         // there. Without one, warn.

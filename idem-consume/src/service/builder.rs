@@ -18,6 +18,7 @@ use crate::inbox::Inbox;
 use crate::service::address::ListenAddress;
 use crate::service::health::Monitor;
 use crate::service::hook::{Call, Hook, HookResult};
+use crate::service::quotas::Quotas;
 use crate::service::router::{IntoRouter, Router};
 #[cfg(feature = "serve")]
 use crate::service::server::{Listen, Served};
@@ -54,6 +55,7 @@ use crate::service::server::{Listen, Served};
 /// |---|---|
 /// | route messages | [`on`](Self::on), after [`state`](Self::state) if a handler takes one; `S` is its type |
 /// | receive them | `webhook`, `schedule` or [`broker`](Self::broker) |
+/// | bound all handlers, or one | [`timeout`](Self::timeout), [`limit`](Self::limit), [`limit_of`](Self::limit_of), [`rate_of`](Self::rate_of) |
 /// | send published events to a broker | [`publish_to`](Self::publish_to) |
 /// | serve your API, and health checks | `serve` and `admin` |
 /// | give each queue its own routes and settings | [`consume`](Self::consume) |
@@ -88,6 +90,7 @@ pub(super) struct Settings<DB: Backend> {
     #[cfg(feature = "webhooks")]
     pub(super) sender_names: std::collections::BTreeSet<String>,
     pub(super) pruner: Option<Pruner<DB>>,
+    pub(super) quotas: Quotas,
     pub(super) workers: u32,
     pub(super) reserve: Option<u32>,
     pub(super) migrates: bool,
@@ -147,6 +150,7 @@ impl<DB: Backend> Service<DB> {
             #[cfg(feature = "webhooks")]
             sender_names: std::collections::BTreeSet::new(),
             pruner: Some(Pruner::new(pool)),
+            quotas: Quotas::default(),
             workers: u32::MAX,
             reserve: None,
             migrates: true,
@@ -339,7 +343,7 @@ impl<DB: Backend, S> Service<DB, S> {
     /// ```
     ///
     /// The hook has to return what [`Call::run`] has returned, so it can neither skip a handler nor hide a failure. It
-    /// runs outside the transaction, and its time counts towards the consumer's `timeout`. A timeout or a stop may drop
+    /// runs outside the transaction, and its time counts towards the handler's `timeout`. A timeout or a stop may drop
     /// it. If it panics, the message is delivered again.
     ///
     /// Extractors run just before the hook, which sees their errors. A message without an id or a route reaches no

@@ -1,6 +1,7 @@
 //! Calls a handler within the service's hooks.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use idem::Backend;
 use idem::error::{AsError as _, Marked};
@@ -20,6 +21,8 @@ pub(super) struct Context {
     pub(super) monitor: Monitor,
     /// Whether anything sends the events that handlers publish.
     pub(super) has_relay: bool,
+    /// The service's default timeout. Unlike a consumer's, it also applies to replays.
+    pub(super) timeout: Option<Duration>,
     pub(super) hooks: Vec<Hook>,
     pub(super) own_inbox: Option<AnyInbox>,
     /// Whether the program has waived the warning about duplicates.
@@ -64,7 +67,13 @@ impl Context {
             None => call(message.worker(), (&content, &[]), &())
                 .unwrap_or_else(|(_, error)| Box::pin(std::future::ready(Err(HandlerError::new(error))))),
         };
-        let result = hook::run(&self.hooks, name, content, message, delivery).await;
+        // The hooks have already seen a panic, so they skip the call that only counts it.
+        let hooks = if !self.hooks.is_empty() && message.has_panicked() {
+            &[]
+        } else {
+            &self.hooks[..]
+        };
+        let result = hook::run(hooks, name, content, message, delivery).await;
 
         // Make the service unhealthy if the handler has published an event that nothing will send.
         if !self.has_relay && message.has_published() {

@@ -79,7 +79,7 @@ const LONGEST: Duration = Duration::from_hours(24 * 365 * 30);
 ///
 /// Each consumer has to read an [`Inbox`](crate::Inbox) or an [`InMemory`], which you create outside the closure. Events
 /// go to the service's own publisher. Every consumer lets its retries [wait in the
-/// inbox](crate::Consumer::wait_in_inbox), where the harness can move their time. The pruner and the admin port are off,
+/// inbox](crate::Consumer::wait_in_inbox), where the harness can move their time. The pruner, the admin port and handlers' rates are off,
 /// and no declaration is recorded or compared.
 ///
 /// # Panics
@@ -349,6 +349,11 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
         // Turn off the check `inbox-lag`, because skipping ahead in time makes the inbox's messages look overdue.
         let mut service = service.pruner(None).without_migrations().waive("inbox-lag");
         service.state = self.state.clone();
+
+        // Rates are in real time, which a test does not wait for.
+        for quota in &mut service.settings.quotas.of_handlers {
+            quota.rate = None;
+        }
 
         // Let retries wait in the inbox, where `advance` can move their times.
         for (router, (_, broker)) in service.routers.iter_mut().zip(&self.consumers) {

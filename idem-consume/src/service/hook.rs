@@ -9,7 +9,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use idem::Received;
 use idem::error::{AsError as _, Marked};
-use idem::failures::Handled as _;
+use idem::failures::{Handled as _, panic_message};
 
 use crate::error::describe;
 use crate::service::content::Content;
@@ -53,7 +53,10 @@ impl Call {
     pub async fn run(self) -> Finished {
         let (result, panic) = match AssertUnwindSafe(self.delivery).catch_unwind().await {
             Ok(result) => (result, None),
-            Err(panic) => (Err(HandlerError::new(Marked::panicked())), Some(panic)),
+            Err(panic) => {
+                let error = Marked::panicked_with(panic_message(&*panic));
+                (Err(HandlerError::new(error)), Some(panic))
+            }
         };
         let about = self.about;
         Finished { about, result, panic }

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use idem::delivery::Watchdog;
@@ -13,7 +14,7 @@ use idem::{Backend, DeadLetters, Pruner};
 use tokio::time::timeout_at;
 
 use crate::consumer::control::Control;
-use crate::delivery::replicas::Turn;
+use crate::delivery::state::Turn;
 use crate::error::describe;
 use crate::log::FailureLog;
 use crate::message::origin;
@@ -23,7 +24,7 @@ use crate::service::context::Context;
 use crate::service::handler::HandlerError;
 use crate::service::health::Probe;
 use crate::service::lifecycle::{Loop, LoopError, Stage, Stop};
-use crate::service::routes::{Routes, UNROUTED};
+use crate::service::routes::{RouteEntry, Routes, UNROUTED};
 use crate::service::start::CheckedLoop;
 
 impl<DB: Backend> Loop for CheckedLoop<DB> {
@@ -108,6 +109,11 @@ impl<DB: Backend> Replays<DB> {
         let consumers: BTreeSet<&str> = routes.iter().flat_map(|routes| routes.consumers()).collect();
         let consumers = consumers.into_iter().map(str::to_owned).collect();
 
+        // Let a replay take as long as its handler's timeout allows.
+        let entries = routes.iter().flat_map(|routes| &routes.entries);
+        let timeouts = entries.filter_map(|entry| entry.declared.timeout.or(context.timeout));
+        let longest_call = timeouts.fold(Duration::from_mins(1), Duration::max);
+
         // `holds` postpones a letter whose handler is paused, or that only another version can replay.
         let holds = ReplayHolds {
             consumers: routes.iter().cloned().zip(peers).collect(),
@@ -147,6 +153,7 @@ impl<DB: Backend> Replays<DB> {
         };
 
         let replayer = DeadLetters::worker(&settings.pool)
+            .timeout(longest_call)
             .every(settings.replay_every)
             .holding(holds);
         Self {
@@ -197,10 +204,15 @@ impl<DB: Backend> Holds<DB> for ReplayHolds<DB> {
             None => peers.leads_to(letter, Some(paused)) == Some(true),
         };
 
+        let is_full =
+            |entry: &RouteEntry<DB>| entry.workload.is_full() && is_called(&entry.declared.consumer.to_owned());
+
         let why = if !view.is_current() {
             "the process cannot tell whether it is paused"
         } else if view.is_paused || view.paused_handlers.iter().any(is_called) {
             "it is paused"
+        } else if routes.entries.iter().any(is_full) {
+            "long calls fill its handler's limit"
         } else if peers.turn(&view, letter, handler, origin::text(letter, origin::OFFERED_TO)) == Turn::Theirs {
             THEIRS
         } else {
@@ -214,7 +226,6 @@ impl<DB: Backend> Holds<DB> for ReplayHolds<DB> {
 /// queries are, the less often they run.
 #[cfg(feature = "metrics")]
 pub(super) async fn measure<DB: Backend>(pool: sqlx::Pool<DB>, monitor: super::health::Monitor) {
-    use std::time::Duration;
     use tokio::time::{Instant, sleep, timeout};
     const MINUTE: Duration = Duration::from_mins(1);
     // Wait before the first query. A shutdown cancels this task even in the middle of a query, which can cost the pool

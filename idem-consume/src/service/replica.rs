@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use idem::Backend;
 use idem::health::Condition;
-use idem::replicas::{Knowledge, LEASE, Load, Member, Note, Part, Presence, Report};
+use idem::replicas::{Knowledge, LEASE, Load, Member, Note, Part, Presence, Report, RunningCall};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use crate::consumer::control::Status;
@@ -33,6 +33,9 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// If the process cannot update its status row for this long, the service is unhealthy, even if no message waits.
 const STALL_AFTER: Duration = Duration::from_mins(1);
+
+/// The most calls of one handler that a report lists.
+const MOST_CALLS: usize = 10;
 
 /// How long a shutdown waits for each of the last two updates of the process's status row.
 const FAREWELL: Duration = Duration::from_secs(1);
@@ -211,10 +214,12 @@ impl<DB: Backend> Reporter<DB> {
     /// Builds this process's status row from its current health and load.
     fn compose(&self, presence: Presence) -> Report {
         let note = |condition: Option<Condition>| {
-            let Condition { reason, since, .. } = condition?;
+            let condition = condition?;
             let mut note = Note::default();
-            note.reason = clipped(&reason);
-            note.seconds = since.elapsed().unwrap_or_default().as_secs();
+            note.reason = clipped(&condition.reason);
+            note.seconds = condition.since.elapsed().unwrap_or_default().as_secs();
+            note.handler = condition.handler;
+            note.is_outage = condition.is_outage;
             Some(note)
         };
         let has_started = presence == Presence::Running && self.monitor.has_started();
@@ -232,11 +237,35 @@ impl<DB: Backend> Reporter<DB> {
         report.is_declared = self.record.get() != Some(&RecordState::Missing);
         report.parts = parts.collect();
         report.loads = self.consumers.iter().map(ReportedConsumer::load).collect();
+        report.long_calls = self.long_calls();
         #[cfg(feature = "webhooks")]
         for route in crate::inbox::webhook::traffic::Traffic::all(&self.pool) {
             report.webhooks.push(route.report());
         }
         report
+    }
+
+    /// Lists each handler's oldest long calls.
+    fn long_calls(&self) -> Vec<RunningCall> {
+        let mut seen = Vec::new();
+        let mut calls = Vec::new();
+        for status in self.consumers.iter().filter_map(|consumer| consumer.statuses.first()) {
+            for workload in status.handlers() {
+                // Several consumers may have the same handler.
+                if seen.iter().any(|other| Arc::ptr_eq(other, workload)) {
+                    continue;
+                }
+                seen.push(Arc::clone(workload));
+                for long in workload.long_calls(status.long_call()).into_iter().take(MOST_CALLS) {
+                    let mut call = RunningCall::default();
+                    workload.declared.name.clone_into(&mut call.handler);
+                    call.message_id = clipped(&long.message_id);
+                    call.seconds = long.age.as_secs();
+                    calls.push(call);
+                }
+            }
+        }
+        calls
     }
 }
 
@@ -271,7 +300,7 @@ impl ReportedConsumer {
             load.is_paused = status.paused.borrow().here;
             load.backlog = status.backlog();
             load.unsettled = status.meters.unsettled.get() as u64;
-            load.oldest_seconds = status.progress.oldest().map(|age| age.as_secs());
+            load.oldest_seconds = status.oldest().map(|age| age.as_secs());
         }
         for status in &self.statuses {
             load.succeeded += status.meters.succeeded.load(Relaxed);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use idem::Backend;
 
 use crate::consumer::Consumer;
+use crate::delivery::workload::Workload;
 use crate::error::Error;
 use crate::message::id::Id;
 use crate::message::pattern::Pattern;
@@ -114,8 +115,9 @@ impl<DB: Backend, S> Router<DB, S> {
     /// for any number, and a final `>` for at least one. If a wildcard stands next to `:`, `/`, `-` or `_`, that
     /// character separates words too, as in `ObjectCreated:*` and `shop/#`.
     ///
-    /// Every handler that matches is called, one after the other, and has its own claim, attempts and dead letter. A
-    /// message that matches no route becomes a dead letter.
+    /// Every handler that matches is called, and has its own claim, attempts and dead letter. They are called one after
+    /// the other, except that none waits for the previous one for more than 250 ms. A message that matches no route becomes
+    /// a dead letter.
     ///
     /// A message that has to be tried again holds up its key, and waits for the longest of its handlers' delays.
     /// Handlers without `attempts` share the broker's count.
@@ -160,6 +162,7 @@ impl<DB: Backend, S> Router<DB, S> {
             declared,
             takes_batches,
             is_lagging: false,
+            workload: Workload::new(declared, None, None),
             call: erase(handler, counts_attempts),
         });
         Ok(())

@@ -1,5 +1,6 @@
 //! Finds the handlers of a message, and of a dead letter that is replayed.
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,11 +12,14 @@ use idem::failures::Replaying;
 use idem::retention::{Handler as Declared, Retain};
 use idem::{Backend, Policy, Received, replicas};
 
-use crate::brokers::Capabilities;
+use crate::brokers::{Capabilities, TypeGroups};
 use crate::consumer::Consumer;
 use crate::consumer::hazards::{self, Sample};
+use crate::delivery::admission::HandlerGate;
 use crate::delivery::handler::{Judgement, single};
+use crate::delivery::pace::paced;
 use crate::delivery::routing::{Route, Target};
+use crate::delivery::workload::Workload;
 use crate::error::Error;
 use crate::message::Message;
 use crate::message::origin;
@@ -39,7 +43,7 @@ pub(super) struct Routes<DB: Backend, S = ()> {
     pub(super) name: String,
     pub(super) reader: Reader,
     pub(super) policy: Policy,
-    timeout: Option<Duration>,
+    pub(super) timeout: Option<Duration>,
     pub(super) entries: Vec<RouteEntry<DB, S>>,
     pub(super) ignored: Vec<Pattern>,
     pub(super) by: RouteBy,
@@ -53,6 +57,7 @@ pub(super) struct RouteEntry<DB: Backend, S = ()> {
     pub(super) declared: &'static Declared,
     pub(super) takes_batches: bool,
     pub(super) is_lagging: bool,
+    pub(super) workload: Arc<Workload>,
     pub(super) call: ErasedHandler<DB, S>,
 }
 
@@ -62,6 +67,7 @@ impl<DB: Backend, S> RouteEntry<DB, S> {
         Self {
             patterns: self.patterns.clone(),
             call: Arc::clone(&self.call),
+            workload: Arc::clone(&self.workload),
             ..*self
         }
     }
@@ -101,6 +107,7 @@ impl<DB: Backend, S> Routes<DB, S> {
             declared: entry.declared,
             takes_batches: entry.takes_batches,
             is_lagging: entry.is_lagging,
+            workload: entry.workload,
             call: wrap(entry.call),
         });
         Routes {
@@ -239,13 +246,16 @@ impl<DB: Backend, S> Routes<DB, S> {
 
 impl<DB: Backend> Routes<DB> {
     /// Converts the routes to the function with which a running consumer finds a message's handlers. A batch handler
-    /// (one with `each`) runs at most `transactions` batches at once.
+    /// (one with `each`) runs at most `transactions` batches at once. `gates` has the gate of each entry.
     pub(super) fn for_loop(
         self: &Arc<Self>,
         context: &Arc<Context>,
         workers: &Workers<DB>,
         transactions: usize,
+        gates: &[Arc<HandlerGate>],
     ) -> Route<DB> {
+        let timeout = |entry: &RouteEntry<DB>| entry.declared.timeout.or(self.timeout);
+
         // Builds the queue that collects a batch handler's messages, with the function that delivers one batch.
         let batcher = |entry: &RouteEntry<DB>| {
             let context = Arc::clone(context);
@@ -258,12 +268,12 @@ impl<DB: Backend> Routes<DB> {
                 Ok(delivering.inspect(move |result| context.inspect(name, result)).boxed())
             };
             let queue = Batches::new(entry.declared.consumer, workers.pool(), transactions);
-            Batcher::new(queue, workers, self.timeout, Box::new(deliver))
+            Batcher::new(queue, workers, timeout(entry), Box::new(deliver))
         };
 
         // Builds what the consumer calls for one handler: a function that runs it within the service's hooks, warns if
         // it skips most messages as duplicates, and turns its result into a verdict.
-        let target = |entry: &RouteEntry<DB>| {
+        let target = |(entry, gate): (&RouteEntry<DB>, &Arc<HandlerGate>)| {
             let call = Arc::clone(&entry.call);
             let batcher = if entry.takes_batches {
                 Some(batcher(entry))
@@ -283,17 +293,19 @@ impl<DB: Backend> Routes<DB> {
                 }
             };
             Arc::new(Target {
-                handler: single(handler, self.timeout),
+                handler: single(handler, timeout(entry)),
                 declared: Some(entry.declared),
+                gate: Some(Arc::clone(gate)),
+                has_rivals: self.entries.len() > 1,
                 // Whether a key's next message may join this one's transaction.
                 takes_followers: entry.takes_followers(),
                 // Let the next message start as soon as this commit does, unless a hook may have more to do afterwards,
                 // or that message's timeout would run while it waits for the connection.
-                releases_at_commit: context.hooks.is_empty() && self.timeout.is_none(),
+                releases_at_commit: context.hooks.is_empty() && timeout(entry).is_none(),
             })
         };
 
-        let targets: Vec<_> = self.entries.iter().map(target).collect();
+        let targets: Vec<_> = self.entries.iter().zip(gates).map(target).collect();
         let routes = Arc::clone(self);
         let monitor = context.monitor.clone();
         let sample = Sample::default();
@@ -308,6 +320,24 @@ impl<DB: Backend> Routes<DB> {
             let found = routes.find(received, opened)?;
             Ok(found.iter().filter_map(|index| targets.get(*index)).cloned().collect())
         })
+    }
+
+    /// Returns the function that tells which topics lead to the same handlers, or `None` if there is only one handler.
+    pub(super) fn type_groups(self: &Arc<Self>) -> Option<TypeGroups> {
+        if self.entries.len() < 2 {
+            return None;
+        }
+        let routes = Arc::clone(self);
+        Some(Arc::new(move |topic| {
+            // If the type is read from elsewhere, the topic is still the best guess at which messages are alike.
+            let is_type = matches!(routes.by, RouteBy::AnyName | RouteBy::Topic) && routes.envelope.is_none();
+            let hasher = BuildHasherDefault::<DefaultHasher>::new();
+            if is_type {
+                hasher.hash_one(routes.matching(&[topic.to_owned()]))
+            } else {
+                hasher.hash_one(topic)
+            }
+        }))
     }
 
     /// Describes the routes to the other replicas.
@@ -396,10 +426,32 @@ impl<DB: Backend> Routes<DB> {
                     }
                 })
             };
-            result = result.and(called.await.map(drop));
+            let timeout = entry.declared.timeout.or(context.timeout);
+            result = result.and(
+                within_quota(&entry.workload, timeout, &message.id, called)
+                    .await
+                    .map(drop),
+            );
         }
         result
     }
+}
+
+/// Runs a replay's call within its handler's own limit, rate and timeout.
+async fn within_quota<T>(
+    workload: &Arc<Workload>,
+    timeout: Option<Duration>,
+    message_id: &Arc<str>,
+    call: impl Future<Output = Result<T, HandlerError>>,
+) -> Result<T, HandlerError> {
+    let _permit = workload.enter().await;
+    paced(workload.pace.as_ref(), || async {}).await;
+    let _running = workload.run(message_id);
+    let Some(time) = timeout else { return call.await };
+    tokio::time::timeout(time, call).await.unwrap_or_else(|_| {
+        let error = format!("the handler was cancelled after its timeout of {time:?}");
+        Err(HandlerError::new(Marked::transient(error)))
+    })
 }
 
 /// Names a consumer's source, as in `kafka orders`. Replicas compare this to find out whether they read the same queue.

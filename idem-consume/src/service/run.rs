@@ -125,7 +125,8 @@ impl<DB: Backend> Service<DB> {
 
     /// Takes the service through its life: checks the database and the brokers, starts the loops, waits for `stop` or a
     /// fatal error, and shuts down within the grace period.
-    async fn start_and_run(self, mut stop: StopSignal<StopCause>) -> Result<(), Error> {
+    async fn start_and_run(mut self, mut stop: StopSignal<StopCause>) -> Result<(), Error> {
+        self.apply_quotas()?;
         let mut settings = self.settings;
 
         // Set the namespace and the tenant, which go into the keys of effects and the ids of events.
@@ -133,6 +134,7 @@ impl<DB: Backend> Service<DB> {
         let context = Arc::new(Context {
             monitor: settings.monitor.clone(),
             has_relay: !matches!(settings.events, Events::Nobody),
+            timeout: settings.quotas.timeout,
             hooks: std::mem::take(&mut settings.hooks),
             own_inbox: settings.own_inbox.clone().map(|inbox| Arc::new(inbox) as _),
             expects_duplicates: settings.waived.iter().any(|check| check == super::duplicates::CHECK),

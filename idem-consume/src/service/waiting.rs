@@ -72,6 +72,7 @@ impl<DB: Backend> WaitingLoop<DB> {
         Self(Runner {
             broker: Box::new(Source::new(queue, Some(waits))),
             reader: Arc::clone(&first.reader),
+            type_groups: None,
             budget: Budget::new(first.budget.limit()),
             shared: Arc::new(ConsumerParts {
                 workers: shared.workers.clone(),

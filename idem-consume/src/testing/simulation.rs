@@ -5,6 +5,8 @@
 //! to a file in that folder.
 
 mod broker;
+#[cfg(feature = "service")]
+mod contract;
 mod inbox;
 mod ledger;
 mod safeguards;
@@ -34,7 +36,7 @@ use crate::message::id::{Id, Order};
 use crate::message::reader::Reader;
 use inbox::Inbox;
 use safeguards::{SHIPPED, STALL_AFTER, Safeguards};
-use world::{FAULTS_END, Fault, PERMITS, SUSPENSION, World};
+use world::{CONNECTIONS, FAULTS_END, Fault, PERMITS, SUSPENSION, World};
 
 const GRACE: Duration = Duration::from_secs(20);
 /// How long the loop may need after the last fault.
@@ -46,6 +48,8 @@ const NEVER: Duration = Duration::from_hours(1000);
 enum Program {
     Consumer,
     Service,
+    /// A service whose only fault is that the calls of `mail` hang for ten minutes.
+    ServiceBesideHang,
 }
 
 #[test]
@@ -66,6 +70,8 @@ fn p19_p20_under_random_faults_each_handler_of_a_service_gets_all_its_messages_i
         "refuse to take",
         "reason: Behind",
         "reason: Ready",
+        "reason: Busy",
+        "`mail` is stuck",
         "reason: Failed",
         "reason: MissingRow",
         "reason: Outage",
@@ -77,7 +83,7 @@ fn p19_p20_under_random_faults_each_handler_of_a_service_gets_all_its_messages_i
         "waits for `stats`",
         "to the other version",
         "HandOver { has_inbox: true",
-        "for mail, key None: HandOver",
+        "for bill, key None: HandOver",
         "no route leads it there",
         "the inbox is full",
         "is paused",
@@ -85,6 +91,20 @@ fn p19_p20_under_random_faults_each_handler_of_a_service_gets_all_its_messages_i
     ] {
         assert!(traces.iter().any(|line| line.contains(event)), "no run has: {event}");
     }
+}
+
+#[test]
+fn p22_no_handler_with_due_work_starves_while_another_handlers_calls_hang() {
+    assert_holds(Program::ServiceBesideHang);
+}
+
+#[test]
+fn the_simulation_detects_starvation_when_a_busy_handlers_messages_stay_in_the_prefetch() {
+    let safeguards = Safeguards {
+        stores_backlog: false,
+        ..SHIPPED
+    };
+    assert_violates(Program::ServiceBesideHang, safeguards, "starves");
 }
 
 #[test]
@@ -202,8 +222,11 @@ fn run(program: Program, seed: u64, safeguards: Safeguards) -> Run {
     runtime.block_on(async {
         let world = World::new(seed);
         let mut statuses = vec![Arc::new(Status::new("billing".to_owned()))];
-        if program == Program::Service {
+        if program != Program::Consumer {
             world.state().add_service(seed);
+            if program == Program::ServiceBesideHang {
+                world.state().keep_only_a_hang();
+            }
             if world.state().ledger().has_inbox {
                 // Start with inbox rows that no route leads to, and add a status for the loop that reads the inbox.
                 Inbox::add_strays(&world);
@@ -227,6 +250,9 @@ async fn simulate(world: &World, statuses: &[Arc<Status>], safeguards: Safeguard
         .acquire_timeout(NEVER)
         .connect_lazy_with(PgConnectOptions::new());
     idem::coalescing::set_turn_limit(&pool, NEVER);
+    if world.state().service.is_some() {
+        statuses[0].handlers.get_or_init(service::workloads);
+    }
     let serving = async {
         loop {
             let runners = process(world, statuses, &pool, safeguards);
@@ -282,10 +308,11 @@ fn process(world: &World, statuses: &[Arc<Status>], pool: &PgPool, safeguards: S
         },
     });
     let limit = match service {
-        Some(_) => Limit::new(PERMITS).with_groups(),
+        Some(_) => Limit::for_connections(CONNECTIONS).with_groups(),
         None => Limit::new(PERMITS),
     };
-    let gate = Arc::new(Gate::new(limit, None));
+    let gate = Arc::new(Gate::new("billing", &limit, None));
+    let gates = service::gates(&statuses[0], &limit);
     let order = if world.state().is_ordered {
         Order::Key
     } else {
@@ -294,7 +321,7 @@ fn process(world: &World, statuses: &[Arc<Status>], pool: &PgPool, safeguards: S
     let reader = Arc::new(Reader::new("simulation", Id::Position, order));
     let route = || {
         if service.is_some() {
-            return world.routes(pool);
+            return world.routes(pool, &gates);
         }
         let world = world.clone();
         always(Box::new(move |message, _| Box::pin(world.clone().handle(message))))
@@ -307,6 +334,7 @@ fn process(world: &World, statuses: &[Arc<Status>], pool: &PgPool, safeguards: S
         stall_after: safeguards.stall_after,
         lease: Duration::ZERO,
         capacity: PERMITS,
+        type_groups: None,
         budget: Budget::new(safeguards.budget),
         shared: Arc::new(ConsumerParts {
             system: "simulation",
@@ -343,6 +371,7 @@ async fn observe(world: &World, statuses: &[Arc<Status>]) -> Result<(), String> 
         // Fail on any violation that was recorded meanwhile, and add each change of health to the trace.
         let mut state = world.state();
         state.violation.clone().map_or(Ok(()), Err)?;
+        state.check_starvation()?;
         let report = report(statuses);
         if report != last_report {
             state.record(&report);

@@ -5,7 +5,7 @@ use proc_macro2::{Ident, Literal, Span, TokenStream};
 use quote::quote;
 use syn::ext::IdentExt;
 
-use crate::args::{Args, ExprWithText, Window};
+use crate::args::{Args, Backoff, ExprWithText, Window};
 use crate::handler::{Effect, Handler};
 use crate::normal_form;
 use crate::render::effects::constant;
@@ -49,6 +49,11 @@ pub(super) fn call(handler: &Handler, args: &Args, key: &ExprWithText, runtime: 
     if let Some(attempts) = &args.attempts {
         builder.extend(quote!(.attempts(#attempts)));
     }
+    if let Some(timeout) = args.timeout {
+        let timeout = Literal::u128_unsuffixed(timeout.as_millis());
+        builder.extend(quote!(.timeout_ms(#timeout)));
+    }
+    builder.extend(args.backoff.as_ref().map(backoff));
     if let Some(window) = &args.letter_retain {
         let retain = kept(window, runtime);
         builder.extend(quote!(.letter_retain(#retain)));
@@ -85,6 +90,26 @@ pub(super) fn call(handler: &Handler, args: &Args, key: &ExprWithText, runtime: 
     // Add the description of the keys and the body, which startup compares with the previous deploy's.
     builder.extend(declaration(handler, args, runtime));
     quote!(#private::register!(#builder);)
+}
+
+/// Generates the constant with which a delivery knows its handler's `timeout` and `backoff`. Returns `None` if the
+/// handler has neither.
+pub(super) fn settings(handler: &Handler, args: &Args, runtime: &RuntimePath) -> Option<TokenStream> {
+    if args.timeout.is_none() && args.backoff.is_none() {
+        return None;
+    }
+    let private = runtime.path();
+    let consumer = &args.consumer;
+    let name = handler.item.sig.ident.unraw().to_string();
+    let timeout = args.timeout.map(|_| quote!(.timeout()));
+    let backoff = args.backoff.as_ref().map(backoff);
+    Some(quote!(const { &#private::HandlerSettings::new(#consumer, #name) #timeout #backoff }))
+}
+
+fn backoff(backoff: &Backoff) -> TokenStream {
+    let first = Literal::u128_unsuffixed(backoff.first.as_millis());
+    let longest = Literal::u128_unsuffixed(backoff.longest.as_millis());
+    quote!(.backoff_ms(#first, #longest))
 }
 
 /// Generates the builder calls that add the handler's normal form and its effects' providers, which startup compares

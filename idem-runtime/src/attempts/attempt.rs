@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use sqlx::{Connection as _, Pool};
 
-use crate::attempts::alone::{self, Permit};
+use crate::attempts::alone::{self, Permit, Solitude};
 use crate::attempts::batch::BatchAttempt;
 use crate::attempts::journal::JournalEntry;
 use crate::attempts::queries::{Count, Counts};
@@ -20,7 +20,6 @@ use crate::dead_letters::queries::delete_attempts;
 use crate::error::Error;
 use crate::error::cause::Cause;
 use crate::error::letter::LetterError;
-use crate::error::mark::Marked;
 use crate::error::step::Step;
 use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::driver::SourceAnswer;
@@ -33,7 +32,7 @@ use crate::verdict::circuit::Charge;
 use crate::verdict::judge::Standing;
 use crate::verdict::kind::{Reason, Verdict};
 use crate::verdict::received::{Moment, Received, hash};
-use crate::verdict::timeout::Cancellation;
+use crate::verdict::timeout::{Abort, Cancellation};
 
 /// One delivery of a message whose attempts are counted.
 #[allow(clippy::struct_excessive_bools, reason = "they are independent")]
@@ -54,9 +53,9 @@ pub(crate) struct Attempt<DB: Backend> {
     entry: Option<JournalEntry<DB>>,
     pub(crate) batch: BatchAttempt<DB>,
     is_alone: bool,
-    /// The error to record if the consumer's timeout cancelled the handler's previous call. The present call then only
-    /// counts that failure, and does not run the body.
-    timeout: Option<String>,
+    /// Set if the handler's previous call timed out or panicked. The present call then only counts that failure, and
+    /// does not run the body.
+    abort: Option<Abort>,
     pub(crate) has_run_body: bool,
     pub(crate) has_failed_effect: bool,
 }
@@ -75,7 +74,7 @@ impl<DB: Backend> Attempt<DB> {
             entry: None,
             batch: BatchAttempt::new(),
             is_alone: false,
-            timeout: None,
+            abort: None,
             has_run_body: false,
             has_failed_effect: false,
         }
@@ -101,7 +100,7 @@ impl<DB: Backend> Attempt<DB> {
     }
 
     /// Takes a permit to run, which waits while a message that may have crashed a process is running alone. Fails
-    /// instead if this call only has to count the timeout of the previous call. Does nothing if the delivery already
+    /// instead if this call only has to count the failure of the previous call. Does nothing if the delivery already
     /// has a permit.
     pub(crate) async fn admit(&mut self, message: &MessageRequest<'_>) -> Result<(), Error> {
         if self.permit.is_some() {
@@ -109,8 +108,8 @@ impl<DB: Backend> Attempt<DB> {
         }
         failpoints::uses(ATTEMPTS.name, Request::Message(message));
         if let Some(cancelled) = self.received.unfinished().called(hash(message.identity())) {
-            if let Cancellation::After(error) = cancelled {
-                self.timeout = Some(error);
+            if let Cancellation::After(abort) = cancelled {
+                self.abort = Some(abort);
             }
             return Err(Error::Suspended(Cause::suspended()));
         }
@@ -256,9 +255,16 @@ impl<DB: Backend> Attempt<DB> {
             Some(guard)
         };
 
-        // Release the ordinary permit first, because running alone takes all permits.
+        // Release the ordinary permit first, because running alone waits for all permits.
         self.permit = None;
-        self.permit = Some(alone::alone(crashes).await?);
+        let solitude = if !self.received.trail().is_logged_by_service {
+            Solitude::Complete
+        } else if crashes + 1 < self.limit {
+            Solitude::Brief
+        } else {
+            Solitude::BesideLongCalls
+        };
+        self.permit = Some(alone::alone(crashes, solitude).await?);
         self.is_alone = true;
 
         // Get a connection from the same source as before (`lender` is set for `Workers`), and restore the settings.
@@ -302,9 +308,9 @@ impl<DB: Backend> Attempt<DB> {
         message: &MessageRequest<'_>,
         mut failure: Failure,
     ) -> (Verdict, Option<Error>) {
-        // If this call was only made to count the timeout of the previous call, that timeout is the failure.
-        if let Some(error) = &self.timeout {
-            failure = Failure::from_error(&Marked::transient(error.clone()), &self.received.0.policy);
+        // If this call was only made to count the timeout or the panic of the previous call, that is the failure.
+        if let Some(abort) = &self.abort {
+            failure = Failure::from_error(&abort.error(), &self.received.0.policy);
         }
         self.received.trail().failure = Some(failure.text.clone());
 
@@ -339,7 +345,7 @@ impl<DB: Backend> Attempt<DB> {
 
         // `charge` says what the failure costs in attempts, and `judge` turns that into the verdict.
         let charge = self.charge(message, &mut unrecorded);
-        let verdict = self.judge(&unrecorded, charge, Count::default());
+        let verdict = self.judge(message, &unrecorded, charge, Count::default());
 
         // Return the second error if it explains why the message did not become a dead letter.
         let is_more_useful = matches!(error, Error::Letter(_)) || failure.reason == Reason::Permanent;
@@ -360,12 +366,12 @@ impl<DB: Backend> Attempt<DB> {
 
         // If the delivery failed before any of the user's code could, store no count. Only take back the record that it
         // started, so that it does not look like a crash.
-        if !self.has_run_body && !self.has_failed_effect && self.timeout.is_none() {
+        if !self.has_run_body && !self.has_failed_effect && self.abort.is_none() {
             if let Some(mut guard) = guard {
                 self.give_back(&mut guard, message, failure).await?;
             }
             let charge = self.charge(message, failure);
-            return Ok(self.judge(failure, charge, Count::default()));
+            return Ok(self.judge(message, failure, charge, Count::default()));
         }
 
         // Add the failure's cost in attempts (its `charge`) to the message's row, and record that the delivery ended.
@@ -391,7 +397,7 @@ impl<DB: Backend> Attempt<DB> {
         };
 
         telemetry::charged(message, charge.attempts, count.failures, self.limit);
-        match self.judge(failure, charge, count) {
+        match self.judge(message, failure, charge, count) {
             // `give_up` returns the error `GivenUp`, or `None` if another delivery has settled the message meanwhile.
             Verdict::DeadLetter { reason } => {
                 let why = Why::Failed(reason);
@@ -483,7 +489,7 @@ impl<DB: Backend> Attempt<DB> {
         policy.charge(message.consumer, hash(message.identity()), failure, Instant::now())
     }
 
-    fn judge(&self, failure: &Failure, charge: Charge, count: Count) -> Verdict {
+    fn judge(&self, message: &MessageRequest<'_>, failure: &Failure, charge: Charge, count: Count) -> Verdict {
         let failures = count.failures;
         let limit = self.limit;
         let age = match failures {
@@ -491,6 +497,8 @@ impl<DB: Backend> Attempt<DB> {
             _ => count.age.max(self.received.0.age),
         };
         let standing = Standing { failures, limit, age };
-        self.received.0.policy.judge(failure, charge, standing)
+        self.received
+            .policy_of(message.consumer)
+            .judge(failure, charge, standing)
     }
 }

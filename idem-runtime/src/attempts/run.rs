@@ -12,7 +12,7 @@ use crate::sqlx_internals::{sleep, spawn};
 
 /// A delivery that the database has recorded as started. A start without a recorded end counts as a crash. So if this
 /// value is dropped early, because the delivery was cancelled or the database is down, a background task records the
-/// end as soon as it can. After a panic no end is recorded, so a panic counts as a crash.
+/// end as soon as it can. After a panic no end is recorded, so it counts as a crash unless a consumer records it as a failure.
 pub(crate) struct Run<DB: Backend> {
     pub(crate) run_id: i64,
     /// The pool and the statement with which to record the end, unless that is already done.

@@ -19,6 +19,9 @@ pub struct InboxSql {
     pub(crate) due_index: &'static str,
     /// The ORDER BY columns that sort one handler's rows without a due time by id, in a form that the index can serve.
     pub(crate) order_of_sleepers: &'static str,
+    /// Builds the comparison of a row's due time and id with these, in a form that the index can serve. The operator is
+    /// `<` or `>=`.
+    pub(crate) compare_position: fn(operator: &str, due_at: i64, id: i64) -> String,
     /// Builds the condition that a row has one of these ids.
     pub(crate) has_id: fn(ids: &[i64]) -> String,
     /// Makes a SELECT pass over locked rows.

@@ -87,17 +87,20 @@ impl<DB: Backend, M> Batches<DB, M> {
             .and_then(|admission| admission.upgrade());
         let ticket = Ticket::new(&self.0, message, None, admission);
 
-        // If the message's last delivery timed out, keep it out of any batch. Its handler is only called to record that
-        // timeout as a failed attempt, and a batch would not do that.
+        // If the message's last call timed out or panicked, keep it out of any batch. Its handler is only called to
+        // record that as a failed attempt, and a batch would not do that.
         ticket
             .seat
             .runs_alone
-            .store(received.unfinished().has_timed_out(), Relaxed);
+            .store(received.unfinished().was_aborted(), Relaxed);
 
         // Wait in the queue. `Lead` means that this message may start a transaction: it forms a batch with those that
         // are waiting and awaits the outcome, or runs alone if there are none.
         let mut call = ticket.enter(pool).await;
         if let Call::Lead(permit) = call {
+            if ticket.counts_transactions() {
+                ticket.come_back().await;
+            }
             call = match Members::gather(permit, &ticket.seat) {
                 Ok(members) => {
                     start(Gathered::new(members));
@@ -120,7 +123,7 @@ impl<DB: Backend, M> Batches<DB, M> {
 
         // The message gave up its slot in the consumer's concurrency limit when it was queued. Without a permit from
         // the queue, it has to wait for a slot again. `reach` tells the consumer's loop what the message is doing.
-        if permit.is_none() {
+        if permit.is_none() || ticket.counts_transactions() {
             ticket.reach(Stage::Queued);
             ticket.come_back().await;
         }

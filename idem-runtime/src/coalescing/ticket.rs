@@ -163,6 +163,12 @@ impl<DB: Backend, M> Ticket<DB, M> {
         }
     }
 
+    /// Whether the consumer's concurrency limit counts transactions, so that a permit from the queue is not enough to
+    /// start one.
+    pub(crate) fn counts_transactions(&self) -> bool {
+        self.admission.as_deref().is_some_and(Admission::counts_transactions)
+    }
+
     /// Waits for a slot in the consumer's concurrency limit. A delivery gives its slot up while it is in the queue, and
     /// needs one again if it runs without a permit from the queue.
     pub(crate) async fn come_back(&self) {

@@ -1,5 +1,6 @@
 //! Lets a user's error type say whether it is transient.
 
+use std::any::Any;
 use std::error::Error;
 use std::fmt;
 use std::time::Duration;
@@ -83,6 +84,13 @@ impl Marked {
         Self::saying(Says::Panicked, "the handler panicked")
     }
 
+    /// Like [`panicked`](Self::panicked), with the panic's message.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn panicked_with(message: &str) -> Self {
+        Self::saying(Says::Panicked, format!("the handler panicked: {message}"))
+    }
+
     fn saying(says: Says, error: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         Self(Mark {
             says: Some(says),
@@ -102,6 +110,15 @@ impl Marked {
     pub fn into_inner(self) -> Box<dyn Error + Send + Sync> {
         self.0.error
     }
+}
+
+/// Returns the message of a panic that was caught.
+#[must_use]
+pub fn panic_message(panic: &(dyn Any + Send)) -> &str {
+    let formatted = panic.downcast_ref::<String>().map(String::as_str);
+    formatted
+        .or_else(|| panic.downcast_ref().copied())
+        .unwrap_or("no message")
 }
 
 impl fmt::Debug for Marked {

@@ -175,6 +175,9 @@ impl<'c, DB: Backend> Member<'c, DB> {
         let mut call = ticket.enter(&sharing.pool).await;
         if let Call::Lead(permit) = call {
             // This delivery may start a transaction. It connects, takes along those that wait, and awaits its own turn.
+            if ticket.counts_transactions() {
+                ticket.come_back().await;
+            }
             ticket
                 .connect(&sharing.pool, connect(driver, self.connecting.take()))
                 .await?;
@@ -232,9 +235,9 @@ impl<'c, DB: Backend> Member<'c, DB> {
             // alone go ahead meanwhile.
             ticket.reach(Stage::Queued);
             match (&self.permit, &mut attempt) {
-                (Some(_), _) => {}
-                (None, Some(attempt)) => attempt.stand_by(ticket.come_back()).await?,
-                (None, None) => ticket.come_back().await,
+                (Some(_), _) if !ticket.counts_transactions() => {}
+                (_, Some(attempt)) => attempt.stand_by(ticket.come_back()).await?,
+                (_, None) => ticket.come_back().await,
             }
             ticket.connect(&sharing.pool, connect(driver, source)).await?;
         }
@@ -263,7 +266,11 @@ impl<'c, DB: Backend> Member<'c, DB> {
         let ticket = self.ticket.take()?;
         driver.slot.release();
         ticket.reach(Stage::Finishing);
-        Some(Box::pin(async move { ticket.come_back().await }))
+        Some(Box::pin(async move {
+            if !ticket.counts_transactions() {
+                ticket.come_back().await;
+            }
+        }))
     }
 
     /// Returns the delivery's span and metrics. They are reused if its body already ran in a shared transaction that

@@ -33,6 +33,7 @@ use crate::protocol::session::{Body, Nesting, Session};
 use crate::protocol::source::Source;
 use crate::protocol::trace::{SharedSpan, Trace};
 use crate::verdict::received::Received;
+use crate::verdict::settings::{Caller, HandlerSettings};
 
 /// Looks into a body's error, as far as its type allows.
 pub(super) type Classify<E> = fn(&E) -> BodyError;
@@ -50,6 +51,8 @@ pub struct Runs<'c, DB: Backend> {
     /// only possible if the handler needs none.
     pipelines: bool,
     is_logged_by_service: bool,
+    /// Set for a handler with `timeout` or `backoff`.
+    settings: Option<&'static HandlerSettings>,
     /// The conditions to check inside the transaction: one for each effect that was skipped, or whose result another
     /// request may use up.
     #[cfg(feature = "effects")]
@@ -66,6 +69,7 @@ impl<'c, DB: Backend> Runs<'c, DB> {
             number: 0,
             pipelines: TypeId::of::<P>() != TypeId::of::<Transaction<'static, DB>>(),
             is_logged_by_service: false,
+            settings: None,
             #[cfg(feature = "effects")]
             fences: Vec::new(),
         }
@@ -74,6 +78,11 @@ impl<'c, DB: Backend> Runs<'c, DB> {
     /// Lets the delivery share its transaction. Those with the same lane do so one group at a time.
     pub fn coalesce(&mut self, consumer: &'static str, lane: Option<u64>) {
         self.member = Some(Box::new(Member::new(consumer, lane)));
+    }
+
+    /// Gives the delivery its handler's `timeout` and `backoff`.
+    pub fn settings(&mut self, settings: &'static HandlerSettings) {
+        self.settings = Some(settings);
     }
 
     /// Keeps an effect's `mut` result for the body. If it cannot be cloned, the delivery shares no transaction.
@@ -231,12 +240,30 @@ impl<'c, DB: Backend> Runs<'c, DB> {
     ) -> SourceAnswer<'c, 'c, DB> {
         let begin = if self.pipelines { begin } else { Begin::Separate };
         source.map_or(SourceAnswer::Nothing, |source| {
-            self.is_logged_by_service = source.is_logged_by_service();
+            self.meet_caller(source.received());
             if let Some(member) = &mut self.member {
                 member.sharing = source.sharing();
             }
             self.driver.look_up(source, request, begin)
         })
+    }
+
+    /// Notes who has called the handler, and passes the handler's own settings on to that caller.
+    fn meet_caller(&mut self, received: Option<&Received>) {
+        let mut caller = Caller::Other;
+        if let Some(received) = received {
+            let mut trail = received.trail();
+            trail.settings = self.settings.or(trail.settings);
+            self.is_logged_by_service = trail.is_logged_by_service;
+            caller = if trail.is_logged_by_service {
+                Caller::Service
+            } else {
+                Caller::Loop
+            };
+        }
+        if let Some(settings) = self.settings {
+            settings.warn_if_ignored(caller);
+        }
     }
 
     /// Ends the delivery, after its last run.
@@ -345,6 +372,11 @@ impl<'l, DB: Backend> Open<'l, DB> {
     /// Wraps a transaction that holds a new claim, and builds the `Tx` that the body gets. `turn` is set if the
     /// transaction is shared with other deliveries.
     fn new(fresh: Fresh<'l, DB>, request: Request<'l>, attempt: u32, turn: Option<Turn<'l, DB>>) -> Self {
+        if DB::MOST_WRITERS == 1
+            && let Some(admission) = fresh.received.and_then(Received::admission)
+        {
+            admission.holds_only_writer();
+        }
         Self {
             tx: Tx {
                 transaction: fresh.held,

@@ -21,12 +21,12 @@ use crate::inbox::statements::{numbers, on_first_row, read, run_by_index};
 
 /// How many milliseconds a search's lower bound on due times (its floor) stays behind the clock, at least. The rows of
 /// a transaction that commits within this time are found without a full search (a sweep).
-const MARGIN: i64 = 1000;
+pub(super) const MARGIN: i64 = 1000;
 /// The pause after a search without a lower bound (a sweep), as a multiple of that search's duration.
 const SWEEP_PAUSE_FACTOR: u32 = 50;
 const LONGEST_SWEEP_PAUSE: Duration = Duration::from_secs(5);
 /// A lock that is held for less than this probably belongs to another process that is leasing the row.
-const BRIEF_LOCK: Duration = Duration::from_millis(100);
+pub(super) const BRIEF_LOCK: Duration = Duration::from_millis(100);
 /// For how long searches pass over locked rows, before one checks whether that is still necessary.
 const SKIP_FOR: Duration = Duration::from_secs(1);
 
@@ -40,6 +40,8 @@ pub(super) struct DueRow {
     pub(super) bytes: usize,
     /// Whether no earlier row of its key is in the inbox.
     pub(super) is_first: bool,
+    /// The index of the handler, or of the group of types, for which the row was found.
+    pub(super) part: usize,
 }
 
 /// What one subscription's searches have learned.
@@ -73,15 +75,14 @@ pub(super) enum Obstacle {
 }
 
 impl Search {
-    /// Finds up to `limit` due rows for each handler. The handlers' rows are interleaved in the result.
+    /// Finds due rows for each handler, up to its limit. A handler with a limit of zero is not searched.
     ///
     /// To skip deleted rows in the index, a search starts at each handler's *floor*, a lower bound on the due time. Now
     /// and then, a *sweep* searches without floors, to find rows that appeared below them.
     pub(super) async fn due<DB: Backend>(
         &mut self,
         queue: &Queue<DB>,
-        handlers: &[&str],
-        limit: usize,
+        limits: &[(&str, usize)],
     ) -> Result<Vec<DueRow>, Error> {
         let began = Instant::now();
 
@@ -99,7 +100,8 @@ impl Search {
 
         // Read the database's clock and each handler's rows in one round trip.
         let mut selects = vec![format!("SELECT {}", DB::SYNTAX.now)];
-        selects.extend(handlers.iter().map(|handler| self.select(queue, handler, limit)));
+        let searched = || limits.iter().enumerate().filter(|(_, (_, limit))| *limit > 0);
+        selects.extend(searched().map(|(part, (handler, limit))| self.select(queue, part, handler, *limit)));
         let rows = run_by_index(&queue.pool, &[selects.join("; ")]).await?.rows;
         if is_sweep {
             self.plan_sweep(began.elapsed());
@@ -107,36 +109,32 @@ impl Search {
 
         let (clock, rows) = rows.split_at(rows.len().min(1));
         let now = numbers(clock)?.pop().unwrap_or_default();
-        let mut due = read(rows, |row| Ok((row.text(4)?, DueRow::read(row)?)))?;
+        let due = read(rows, DueRow::read)?;
 
         // Move each floor to the handler's earliest due row, but keep it `MARGIN` behind the clock for late commits.
-        for handler in handlers {
-            let earliest = due.iter().find(|(name, _)| name == handler);
-            let floor = earliest.map_or(now, |(_, row)| row.since).min(now - MARGIN);
+        for (part, (handler, _)) in searched() {
+            let earliest = due.iter().find(|row| row.part == part);
+            let floor = earliest.map_or(now, |row| row.since).min(now - MARGIN);
             self.floors.insert((*handler).to_owned(), floor);
         }
-
-        // Interleave the handlers: first each handler's first row, then each one's second, and so on.
-        let mut turns: BTreeMap<String, usize> = BTreeMap::new();
-        due.sort_by_cached_key(|(handler, _)| *turns.entry(handler.clone()).and_modify(|turn| *turn += 1).or_default());
-        Ok(due.into_iter().map(|(_, row)| row).collect())
+        Ok(due)
     }
 
-    fn select<DB: Backend>(&self, queue: &Queue<DB>, handler: &str, limit: usize) -> String {
-        let floor = self.floors.get(handler);
-        let from_floor = floor.map_or(String::new(), |floor| format!("AND due_at >= {floor}"));
-        let lock = if self.skips_locked { DB::INBOX.skip_locked } else { "" };
-        // Read the clock in a subquery, because PostgreSQL does not use an index for a direct comparison with
-        // `clock_timestamp()`.
+    fn select<DB: Backend>(&self, queue: &Queue<DB>, part: usize, handler: &str, limit: usize) -> String {
+        let from_floor = self.floor(handler).map(|floor| format!("AND due_at >= {floor}"));
         format!(
-            "SELECT l.id, l.lane, l.size, CASE WHEN l.lane IS NULL THEN l.id ELSE {} END, l.handler, l.due_at \
-             FROM idem_inbox AS l {} WHERE {} {from_floor} AND due_at <= (SELECT {}) AND version <= {VERSION} \
-             ORDER BY l.due_at, l.id LIMIT {limit} {lock}",
-            on_first_row("h.id"),
+            "SELECT {} FROM idem_inbox AS l {} WHERE {} {} AND {} ORDER BY l.due_at, l.id LIMIT {limit} {}",
+            DueRow::columns(&part.to_string()),
             DB::INBOX.due_index,
             queue.rows_of(handler),
-            DB::SYNTAX.now
+            from_floor.unwrap_or_default(),
+            is_due::<DB>(),
+            if self.skips_locked { DB::INBOX.skip_locked } else { "" },
         )
+    }
+
+    pub(super) fn floor(&self, handler: &str) -> Option<i64> {
+        self.floors.get(handler).copied()
     }
 
     /// Schedules the next sweep, which is a search without a lower bound on the due time. The faster of the last two
@@ -195,14 +193,28 @@ impl MissedRow {
     }
 }
 
+/// The condition that a row is due, and that this release can read it.
+pub(super) fn is_due<DB: Backend>() -> String {
+    // Read the clock in a subquery, because PostgreSQL does not use an index for a direct comparison with
+    // `clock_timestamp()`.
+    format!("due_at <= (SELECT {}) AND version <= {VERSION}", DB::SYNTAX.now)
+}
+
 impl DueRow {
-    fn read(row: &dyn Row) -> sqlx::Result<Self> {
+    /// The columns that [`read`](Self::read) expects, of the table `l`. `part` is the SQL for [`part`](Self::part).
+    pub(super) fn columns(part: &str) -> String {
+        let first = on_first_row("h.id");
+        format!("l.id, l.lane, l.size, CASE WHEN l.lane IS NULL THEN l.id ELSE {first} END, {part}, l.due_at")
+    }
+
+    pub(super) fn read(row: &dyn Row) -> sqlx::Result<Self> {
         Ok(Self {
             id: row.number(0)?,
             since: row.number(5)?,
             lane: row.optional_number(1)?,
             bytes: row.count(2)? as usize,
             is_first: row.number(0)? == row.number(3)?,
+            part: row.count(4)? as usize,
         })
     }
 }

@@ -38,8 +38,8 @@ impl Sleepers {
         Ok(!ids.is_empty())
     }
 
-    /// Gives the found rows a due time again, except those that are locked, and returns the earliest of those times.
-    pub(super) async fn wake<DB: Backend>(&mut self, pool: &Pool<DB>) -> Result<Option<i64>, Error> {
+    /// Gives the found rows a due time again, except those that are locked, and returns those times by id.
+    pub(super) async fn wake<DB: Backend>(&mut self, pool: &Pool<DB>) -> Result<Vec<(i64, i64)>, Error> {
         let wake = |ids: String| {
             let update = (DB::INBOX.update_unlocked)("due_at = waits_from", &format!("{ids} AND due_at IS NULL"));
             format!("{update}; SELECT id, due_at FROM idem_inbox WHERE {ids} ORDER BY id")
@@ -49,7 +49,8 @@ impl Sleepers {
         let due_times = read(&rows, |row| Ok((row.number(0)?, row.optional_number(1)?)))?;
         let due_times = BTreeMap::from_iter(due_times);
         self.found.retain(|id, _| due_times.get(id) == Some(&None));
-        Ok(due_times.into_values().flatten().min())
+        let woken = due_times.into_iter().filter_map(|(id, due_at)| Some((id, due_at?)));
+        Ok(woken.collect())
     }
 
     /// Looks for rows that are the first of their key but have no due time, as a crash can leave them. Each call reads

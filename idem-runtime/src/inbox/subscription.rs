@@ -20,6 +20,7 @@ use crate::inbox::row::Taken;
 use crate::inbox::search::{DueRow, Obstacle, Search};
 use crate::inbox::sleepers::Sleepers;
 use crate::inbox::statements::{MOST_IDS, SLEEPER, firsts, id_lists, numbers, read, run_by_index};
+use crate::inbox::type_search::{TypeGroup, TypeSearch};
 use crate::inbox::wait::Wait;
 
 /// Leases and settles the rows of one queue for one process. After an error, call [`release`](Self::release) before
@@ -34,6 +35,8 @@ pub struct Subscription<DB: Backend> {
     /// The leased rows whose outcome, a deletion or a new due time, is not committed yet.
     settlements: BTreeMap<i64, Settlement>,
     search: Search,
+    /// Set while groups of types are searched apart.
+    by_type: Option<TypeSearch>,
     sleepers: Sleepers,
     extended: Instant,
     /// Whether the last search found more *followers*, rows that wait behind an earlier row of their key, than rows to
@@ -44,6 +47,23 @@ pub struct Subscription<DB: Backend> {
 
 /// A row's position, and why it has to wait again. `None` means that the row is done, and is deleted.
 pub type Settled = (i64, Option<Wait>);
+
+/// The result of one search.
+#[derive(Debug)]
+pub struct Leased {
+    /// The rows that were leased.
+    pub rows: Vec<Taken>,
+    /// For each handler or group that was named, whether to search again as soon as it has room, because more may be due.
+    pub has_more: Vec<bool>,
+}
+
+/// What became of the rows that a search found and that were not leased.
+struct Remainder {
+    /// There was no room for these.
+    left: Vec<DueRow>,
+    /// These were locked, were taken by another process, or are behind an earlier row of their key.
+    missed: Vec<DueRow>,
+}
 
 #[derive(Debug)]
 struct Settlement {
@@ -64,6 +84,7 @@ impl<DB: Backend> Subscription<DB> {
             held: BTreeMap::new(),
             settlements: BTreeMap::new(),
             search: Search::default(),
+            by_type: None,
             sleepers: Sleepers::default(),
             extended: Instant::now(),
             meets_followers: false,
@@ -83,63 +104,139 @@ impl<DB: Backend> Subscription<DB> {
             .settlements
             .values()
             .map(|settlement| settlement.asked_at.elapsed());
-        unsettled.fold(self.search.locked_for().max(self.sleepers.locked_for()), Duration::max)
+        let unleased = match &self.by_type {
+            Some(by_type) => by_type.locked_for(),
+            None => self.search.locked_for(),
+        };
+        unsettled.fold(unleased.max(self.sleepers.locked_for()), Duration::max)
     }
 
-    /// Leases up to `room` due rows of these handlers, and stops once their sizes add up to `bytes`. With `is_ordered`,
-    /// it only leases the first row of each key. Returns the rows, and whether to call again at once because more may
-    /// be due.
-    pub async fn take(
-        &mut self,
-        handlers: &[&str],
-        is_ordered: bool,
-        room: usize,
-        mut bytes: usize,
-    ) -> Result<(Vec<Taken>, bool), Error> {
-        if handlers.is_empty() {
+    /// Leases due rows of these handlers, up to each one's room, and stops once their sizes add up to `bytes`. With
+    /// `is_ordered`, it only leases the first row of each key.
+    pub async fn take(&mut self, rooms: &[(&str, usize)], is_ordered: bool, bytes: usize) -> Result<Leased, Error> {
+        if self.by_type.take().is_some() {
             self.search = Search::default();
-            return Ok((Vec::new(), false));
+        }
+        if rooms.iter().all(|(_, room)| *room == 0) {
+            self.search.note_miss(None);
+            return Ok(Leased {
+                rows: Vec::new(),
+                has_more: vec![false; rooms.len()],
+            });
         }
 
-        // *Followers* are rows that wait behind an earlier row of their key. `lease_rows` clears their due times, which
-        // hides them from later searches. If the last search found mostly followers, read a full page to do that
-        // quickly.
-        let room = room.min(MOST_IDS);
-        let limit = if self.meets_followers { MOST_IDS } else { room };
-        let due = self.search.due(&self.queue, handlers, limit).await?;
+        let limit = |(handler, room): &(_, usize)| (*handler, self.limit(*room));
+        let limits: Vec<(&str, usize)> = rooms.iter().map(limit).collect();
+        let due = self.search.due(&self.queue, &limits).await?;
+        let rooms: Vec<usize> = rooms.iter().map(|(_, room)| *room).collect();
+        let (mut leased, remainder) = self.lease_due(due, &rooms, is_ordered, bytes).await?;
 
-        // Leave out the rows that we already hold. They show up as due again if their lease could not be extended.
-        let (already_held, due): (Vec<DueRow>, Vec<DueRow>) =
+        // A row that keeps being missed is probably locked by another transaction.
+        match self.search.note_miss(remainder.missed.first().map(|row| row.id)) {
+            // Another search would only find the same row, so do not spin on it.
+            Obstacle::BriefLock if leased.rows.is_empty() => leased.has_more.fill(false),
+            // The next search passes over the locked row, and may find others.
+            Obstacle::LastingLock => leased.has_more.fill(true),
+            Obstacle::None | Obstacle::BriefLock => {}
+        }
+        Ok(leased)
+    }
+
+    /// Like [`take`](Self::take), for the messages that were sent to the inbox. Each of the `groups` has its own room,
+    /// and `room` is that of all other types.
+    pub async fn take_by_type(
+        &mut self,
+        groups: &[TypeGroup<'_>],
+        room: usize,
+        is_ordered: bool,
+        bytes: usize,
+    ) -> Result<Leased, Error> {
+        if groups.is_empty() {
+            return self.take(&[("", room)], is_ordered, bytes).await;
+        }
+        let rooms: Vec<usize> = groups.iter().map(|group| group.room).chain([room]).collect();
+        let limits: Vec<usize> = rooms.iter().map(|room| self.limit(*room)).collect();
+
+        let floor = self.search.floor("").unwrap_or(0);
+        let mut search = self.by_type.take().unwrap_or_else(|| TypeSearch::new(floor));
+        search.arrange(groups);
+        let due = search.due(&self.queue, &limits).await?;
+        let (mut leased, remainder) = self.lease_due(due, &rooms, is_ordered, bytes).await?;
+        let has_more_to_read = search.advance(&remainder.left, &remainder.missed);
+        for row in &leased.rows {
+            search.remove_straggler(row.position);
+        }
+        self.by_type = Some(search);
+
+        for (has_more, has_more_to_read) in leased.has_more.iter_mut().zip(has_more_to_read) {
+            *has_more |= has_more_to_read;
+        }
+        Ok(leased)
+    }
+
+    /// How many rows to search for, to fill this room.
+    ///
+    /// *Followers* are rows that wait behind an earlier row of their key. `lease_rows` clears their due times, which
+    /// hides them from later searches. If the last search found mostly followers, read a full page to do that quickly.
+    fn limit(&self, room: usize) -> usize {
+        if self.meets_followers && room > 0 {
+            MOST_IDS
+        } else {
+            room.min(MOST_IDS)
+        }
+    }
+
+    /// Leases those of the rows that are first of their key, and for which their part has room.
+    async fn lease_due(
+        &mut self,
+        mut due: Vec<DueRow>,
+        rooms: &[usize],
+        is_ordered: bool,
+        mut bytes: usize,
+    ) -> Result<(Leased, Remainder), Error> {
+        // Interleave the parts, so that they share the bytes: first each part's first row, then each one's second.
+        let mut turns = vec![0; rooms.len()];
+        due.sort_by_cached_key(|row| {
+            turns[row.part] += 1;
+            turns[row.part]
+        });
+
+        // Rows that we already hold show up as due again if their lease could not be extended.
+        let (mut missed, due): (Vec<DueRow>, Vec<DueRow>) =
             due.into_iter().partition(|row| self.held.contains_key(&row.id));
+        let found_in = |rows: &[DueRow], part| rows.iter().filter(|row| row.part == part).count();
+        let is_full = |(part, room): (usize, &usize)| *room > 0 && found_in(&due, part) >= self.limit(*room);
+        let mut has_more: Vec<bool> = rooms.iter().enumerate().map(is_full).collect();
+
         let (first, mut followers): (Vec<DueRow>, Vec<DueRow>) =
             due.iter().partition(|row| row.is_first || !is_ordered);
-        followers.truncate(MOST_IDS);
+        let mut left = followers.split_off(followers.len().min(MOST_IDS));
         self.meets_followers = followers.len() > first.len();
 
         // The row that exceeds the byte limit is still taken, so that a large one cannot get stuck.
-        let fits = |row: &&DueRow| {
-            let left = bytes;
-            bytes = bytes.saturating_sub(row.bytes);
-            left > 0
-        };
+        let mut rooms = rooms.to_vec();
+        let mut chosen = Vec::new();
+        for row in first {
+            if rooms[row.part] > 0 && bytes > 0 && chosen.len() < MOST_IDS {
+                rooms[row.part] -= 1;
+                bytes = bytes.saturating_sub(row.bytes);
+                chosen.push(row);
+            } else {
+                left.push(row);
+            }
+        }
+        let (rows, has_sleepers) = self.lease_rows(&chosen, &followers).await?;
 
-        let chosen: Vec<DueRow> = first.iter().take(room).take_while(fits).copied().collect();
-        let (taken, has_sleepers) = self.lease_rows(&chosen, &followers).await?;
-
-        // More may be due if the page was full, if rows were left over, or if a key's first row has to be woken.
-        let has_more = due.len() >= limit || taken.len() < first.len() || has_sleepers;
-
-        // A row that keeps showing up like this is probably locked by another transaction.
-        let not_leased = chosen.iter().filter(|row| !self.held.contains_key(&row.id));
-        let missed = already_held.iter().chain(not_leased).chain(&followers).next();
-        let has_more = match self.search.note_miss(missed.map(|row| row.id)) {
-            Obstacle::None => has_more,
-            // Another search would only find the same row, so do not spin on it.
-            Obstacle::BriefLock => has_more && !taken.is_empty(),
-            // The next search passes over the locked row, and may find others.
-            Obstacle::LastingLock => true,
-        };
-        Ok((taken, has_more))
+        // More may also be due if rows were left over or lost to another process, or if a key's first row has to be woken.
+        chosen.retain(|row| !self.held.contains_key(&row.id));
+        for row in left.iter().chain(&chosen) {
+            has_more[row.part] = true;
+        }
+        for row in &followers {
+            has_more[row.part] |= has_sleepers;
+        }
+        missed.extend(chosen.into_iter().chain(followers));
+        Ok((Leased { rows, has_more }, Remainder { left, missed }))
     }
 
     /// Leases the chosen rows, and clears the due times of the `followers`, which wait behind an earlier row of their
@@ -251,9 +348,9 @@ impl<DB: Backend> Subscription<DB> {
                 continue;
             }
 
-            // A row that returns with its old due time may lie below where searches start, so make them start earlier.
+            // A row that returns with its old due time may lie below where searches start.
             if settlement.wait.as_ref().is_some_and(keeps_its_place) {
-                self.search.lower_floors(settlement.row.since);
+                self.note_due(id, settlement.row.since);
             }
             self.held.remove(&id);
             positions.push(id);
@@ -288,10 +385,18 @@ impl<DB: Backend> Subscription<DB> {
             self.update_held(&format!("due_at = {}", self.lease_end())).await?;
         }
         self.sleepers.search(&self.queue, handlers, self.lease).await?;
-        if let Some(due_at) = self.sleepers.wake(&self.queue.pool).await? {
-            self.search.lower_floors(due_at);
+        for (id, due_at) in self.sleepers.wake(&self.queue.pool).await? {
+            self.note_due(id, due_at);
         }
         Ok(())
+    }
+
+    /// Makes the next search find a row that just got this due time, even if that is long ago.
+    fn note_due(&mut self, id: i64, due_at: i64) {
+        match &mut self.by_type {
+            Some(by_type) => by_type.add_straggler(id),
+            None => self.search.lower_floors(due_at),
+        }
     }
 
     /// Returns all leased rows to their places in the queue. One that is locked returns when its lease ends.

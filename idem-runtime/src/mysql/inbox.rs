@@ -20,6 +20,10 @@ impl InboxQueries for sqlx::MySql {
         // rows.
         due_index: DUE_INDEX,
         order_of_sleepers: "id",
+        compare_position: |operator, due_at, id| {
+            let strict = operator.trim_end_matches('=');
+            format!("(due_at {strict} {due_at} OR (due_at = {due_at} AND id {operator} {id}))")
+        },
         has_id: |ids| one_of("id", ids),
         skip_locked: "FOR UPDATE SKIP LOCKED",
         update_unlocked: |assignments, rows| {

@@ -25,6 +25,7 @@ impl InboxQueries for sqlx::Postgres {
         by_index: BY_INDEX,
         due_index: "",
         order_of_sleepers: "due_at, id",
+        compare_position: |operator, due_at, id| format!("(due_at, id) {operator} ({due_at}, {id})"),
         has_id,
         skip_locked: "FOR UPDATE SKIP LOCKED",
         update_unlocked: |assignments, rows| change_unlocked(&format!("UPDATE idem_inbox SET {assignments}"), rows),

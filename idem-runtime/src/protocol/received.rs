@@ -227,8 +227,8 @@ impl<'c, S: Source<'c>> Source<'c> for On<S> {
         Some((&self.received, self.source.shared_pool()?))
     }
 
-    fn is_logged_by_service(&self) -> bool {
-        self.received.trail().is_logged_by_service
+    fn received(&self) -> Option<&Received> {
+        Some(&self.received)
     }
 
     /// Returns `None` for the replay of a dead letter, and if an earlier handler has dead-lettered the message. Both

@@ -99,10 +99,10 @@ pub trait Source<'c>: Send {
         None
     }
 
-    /// Whether a service logs the delivery's failure.
+    /// What was received, if the source carries that.
     #[doc(hidden)]
-    fn is_logged_by_service(&self) -> bool {
-        false
+    fn received(&self) -> Option<&Received> {
+        None
     }
 
     /// Looks the request up in memory, before the connection is taken.
@@ -260,6 +260,10 @@ impl<'c, S: Source<'c>> Source<'c> for Unprepared<S> {
 
     fn shared_pool(&self) -> Option<&Pool<S::Database>> {
         self.0.shared_pool()
+    }
+
+    fn received(&self) -> Option<&Received> {
+        self.0.received()
     }
 
     fn sharing(&self) -> Option<Sharing<S::Database>> {

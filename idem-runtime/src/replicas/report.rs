@@ -141,6 +141,9 @@ pub struct Report {
     /// The routes on which it receives webhooks.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub webhooks: Vec<WebhookRoute>,
+    /// The oldest calls of each handler without a `timeout` that have run for their consumer's `stall_after`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub long_calls: Vec<RunningCall>,
 }
 
 /// What one webhook route of a process has seen.
@@ -193,6 +196,25 @@ pub struct Note {
     /// What the condition is. It may quote a handler's error.
     pub reason: String,
     /// How many seconds before the report the condition began.
+    pub seconds: u64,
+    /// The handler whose trouble this is, if it concerns only one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub handler: Option<String>,
+    /// Whether that handler waits for an outage to end.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_outage: bool,
+}
+
+/// A call of a handler that has not ended.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct RunningCall {
+    /// The name of the handler's function.
+    pub handler: String,
+    /// The id of its message.
+    pub message_id: String,
+    /// How many seconds before the report the call began.
     pub seconds: u64,
 }
 

@@ -8,6 +8,7 @@ impl InboxQueries for sqlx::Sqlite {
         by_index: "",
         due_index: "",
         order_of_sleepers: "due_at, id",
+        compare_position: |operator, due_at, id| format!("(due_at, id) {operator} ({due_at}, {id})"),
         has_id: |ids| one_of("id", ids),
         skip_locked: "",
         update_unlocked: |assignments, rows| format!("UPDATE idem_inbox SET {assignments} WHERE {rows}"),

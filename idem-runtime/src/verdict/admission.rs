@@ -23,6 +23,15 @@ pub trait Admission: Send + Sync {
     /// Reports that the delivery's body has succeeded, and that its connection can serve the next delivery's claim.
     fn commit_starts(&self) {}
 
+    /// Reports that the delivery has begun a transaction on a database that has only one writer.
+    fn holds_only_writer(&self) {}
+
+    /// Whether the loop's limit counts transactions instead of deliveries. A delivery from a queue then needs a slot
+    /// if, and only if, it takes a connection.
+    fn counts_transactions(&self) -> bool {
+        false
+    }
+
     /// Frees the call's slot in the loop's limit. The delivery entered a queue that bounds its transactions itself.
     fn step_aside(&self);
 

@@ -1,5 +1,6 @@
 //! `Received`: one delivery from the broker, and the decision what to tell the broker about its handlers' results.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
@@ -14,8 +15,9 @@ use crate::verdict::http_trail::HttpTrail;
 use crate::verdict::judge::Standing;
 use crate::verdict::kind::{Reason, Verdict};
 use crate::verdict::policy::Policy;
+use crate::verdict::settings::HandlerSettings;
 use crate::verdict::telemetry;
-use crate::verdict::timeout::UnfinishedCalls;
+use crate::verdict::timeout::{Abort, UnfinishedCalls};
 
 /// What came from the broker in one delivery: the payload, its headers, and whether it was delivered before.
 ///
@@ -113,6 +115,8 @@ pub(crate) struct Trail {
     pub(crate) held_up: Option<String>,
     /// The id of the last dead letter that was stored for the delivery.
     pub(crate) stored_letter: Option<i64>,
+    /// The settings of the last handler that has any.
+    pub(crate) settings: Option<&'static HandlerSettings>,
     pub(crate) admission: Option<Weak<dyn Admission>>,
     pub(crate) deadline: Option<Arc<dyn Deadline>>,
     pub(crate) current_span: Option<CurrentSpan>,
@@ -209,7 +213,8 @@ impl Received {
     ///
     /// Under `attempts`, a flagged delivery first commits that it has started, unless the message is done. If a later
     /// delivery finds a start without an end, the message runs alone: the process's other deliveries with `attempts`
-    /// wait, and are redelivered after two minutes. Only a crash while it runs alone counts as an attempt.
+    /// wait, and are redelivered after two minutes. Only a crash while it runs alone counts as an attempt. A service
+    /// makes the others wait for only half a second, except during the message's last attempt.
     ///
     /// A kill from outside looks like a crash. It takes `attempts + 2` kills, all while the same message runs, to make
     /// a dead letter of a healthy message. It takes fewer if the broker hands that message to other processes while it
@@ -348,7 +353,7 @@ impl Received {
                         limit: policy.attempts,
                         age: self.0.age,
                     };
-                    policy.judge(&failure, charge, standing)
+                    self.policy_of(&consumer).judge(&failure, charge, standing)
                 })
             }
         };
@@ -410,7 +415,30 @@ impl Received {
     #[doc(hidden)]
     #[must_use]
     pub fn time_out(&self, error: &str) -> bool {
-        self.unfinished().time_out(error)
+        self.unfinished().abort(Abort::Timeout(error.to_owned()))
+    }
+
+    /// Like [`time_out`](Self::time_out), for a panic with this message.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn note_panic(&self, message: &str) -> bool {
+        self.unfinished().abort(Abort::Panic(message.to_owned()))
+    }
+
+    /// Whether the delivery has panicked, so that a further call only counts that failure.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_panicked(&self) -> bool {
+        self.unfinished().has_panicked()
+    }
+
+    /// Returns the policy for this consumer's handler, with the handler's own `backoff` if it has one.
+    pub(crate) fn policy_of(&self, consumer: &str) -> Cow<'_, Policy> {
+        let backoff = self.trail().settings.and_then(|settings| settings.backoff_of(consumer));
+        match backoff {
+            Some((first, longest)) => Cow::Owned(self.0.policy.clone().backoff(first, longest).immediate(0)),
+            None => Cow::Borrowed(&self.0.policy),
+        }
     }
 
     pub(crate) fn trail(&self) -> MutexGuard<'_, Trail> {

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::join_all;
-use idem::inbox::{Filter, Queue, State as Waits, Subscription};
+use idem::inbox::{Filter, Queue, State as Waits, Subscription, TypeGroup};
 use idem::{Event, Pruner, Tenant};
 use idem_consume::inbox::Waiting;
 use idem_consume::{Inbox, Limit, Service};
@@ -15,7 +15,7 @@ use sqlx::{AssertSqlSafe, MySqlPool, PgPool, Pool, SqlitePool, Transaction};
 use tokio::sync::Barrier;
 
 use super::Db;
-use super::world::{Fault, Running, World, book};
+use super::world::{Fault, Running, World, book, numbered};
 
 const DATABASE: &str = <Db as sqlx::Database>::NAME;
 
@@ -28,10 +28,6 @@ fn has_one_writer() -> bool {
 const LONG_AGO: &str = "1577840400000";
 /// 2100-01-01
 const FAR_AHEAD: &str = "4102444800000";
-
-fn numbered(prefix: &str, count: usize) -> Vec<String> {
-    (0..count).map(|number| format!("{prefix}{number}")).collect()
-}
 
 fn reminder() -> Event {
     Event::new("mail", &()).not_before(SystemTime::now() + Duration::from_hours(72))
@@ -292,7 +288,7 @@ async fn p19_a_long_running_snapshot_does_not_make_fetching_from_the_inbox_more_
         world.send("book", [format!("{id}/0")]).await;
         let before = meter.sum_of_statistic("pg_stat_get_blocks_fetched").await;
         until("the message", async || {
-            let (taken, _) = subscription.take(&[""], true, 1, 1000).await.unwrap();
+            let taken = subscription.take(&[("", 1)], true, 1000).await.unwrap().rows;
             let done: Vec<_> = taken.iter().map(|row| (row.position, None)).collect();
             subscription.settle(&done).await.unwrap();
             !done.is_empty()
@@ -334,7 +330,7 @@ async fn p19_startup_does_not_scan_a_large_backlog_of_delayed_messages() {
     queue.copies().await.unwrap();
     readings.push(meter.rows().await);
     subscription.keep(&[""]).await.unwrap();
-    assert_eq!(subscription.take(&[""], true, 8, 1000).await.unwrap().0.len(), 1);
+    assert_eq!(subscription.take(&[("", 8)], true, 1000).await.unwrap().rows.len(), 1);
     readings.push(meter.rows().await);
     let rows: Vec<i64> = readings.windows(2).map(|pair| pair[1] - pair[0]).collect();
     assert!(rows.iter().all(|rows| *rows < 20_000), "{rows:?}");
@@ -360,7 +356,7 @@ async fn p19_a_message_without_a_due_time_is_found_without_scanning_the_whole_in
     assert!(rows < 20_000, "{rows}");
     until("the sleeper", async || {
         subscription.keep(&[""]).await.unwrap();
-        let (taken, _) = subscription.take(&[""], true, 8, 1000).await.unwrap();
+        let taken = subscription.take(&[("", 8)], true, 1000).await.unwrap().rows;
         taken.iter().any(|row| row.id == "k/0")
     })
     .await;
@@ -433,4 +429,88 @@ async fn a_sqlite_lock_error_on_send_recommends_idem_begin() {
     join_all(numbered("caller-", 8).into_iter().map(requests)).await;
     world.finish([running]).await;
     assert_eq!(world.applied("").await.len(), 40);
+}
+
+/// Searches for the messages of other types than `book`, and settles them, until one is found. Returns its id.
+async fn next_beside_books(subscription: &mut Subscription<Db>) -> String {
+    let topics = ["book".to_owned()].into();
+    let books = [TypeGroup {
+        id: 1,
+        topics: &topics,
+        room: 0,
+    }];
+    let mut found = Vec::new();
+    until("a message of another type", async || {
+        subscription.keep(&[""]).await.unwrap();
+        found = subscription.take_by_type(&books, 1, true, 1000).await.unwrap().rows;
+        !found.is_empty()
+    })
+    .await;
+    subscription.settle(&[(found[0].position, None)]).await.unwrap();
+    found.remove(0).id
+}
+
+/// All rows of the backlog have one due time, as after `idem inbox run`, so only their ids tell them apart.
+#[tokio::test]
+async fn p22_a_search_for_other_types_reads_past_a_backlog_only_once() {
+    let world = World::new().await;
+    let due = format!("'', NULL, 1, 'ready', {LONG_AGO}, {LONG_AGO}");
+    world.fill(27_000, &due).await;
+    world.send("mail", ["between"]).await;
+    let move_back = format!("UPDATE idem_inbox SET due_at = {LONG_AGO} WHERE message_id = 'between'");
+    world.execute(&move_back).await;
+    world.fill(27_000, &due).await;
+    world.send("mail", ["k/0", "k/1"]).await;
+
+    let meter = Meter::new(&world).await;
+    let mut subscription = Subscription::new(Queue::new(&meter.pool, "billing"), Duration::from_mins(1));
+    for id in ["between", "k/0", "k/1"] {
+        assert_eq!(next_beside_books(&mut subscription).await, id);
+    }
+    let mut rows = Vec::new();
+    for id in numbered("later-", 9) {
+        world.send("mail", [&id]).await;
+        let before = meter.rows().await;
+        assert_eq!(next_beside_books(&mut subscription).await, id);
+        rows.push(meter.rows().await - before);
+    }
+    // A sweep still reads a step of the backlog now and then.
+    rows.sort_unstable();
+    assert!(rows[4] < 2000, "{rows:?}");
+}
+
+#[tokio::test]
+async fn p22_a_message_that_commits_late_is_found_beside_a_backlog() {
+    let world = World::new().await;
+    world
+        .fill(2000, &format!("'', NULL, 1, 'ready', {LONG_AGO}, {LONG_AGO}"))
+        .await;
+    world.send("mail", ["first"]).await;
+    let mut subscription = Subscription::new(Queue::new(&world.pool, "billing"), Duration::from_mins(1));
+    assert_eq!(next_beside_books(&mut subscription).await, "first");
+
+    // A row that is due in the past looks like one whose transaction took that long.
+    for (id, due_at) in [("late", "due_at - 5000"), ("released", LONG_AGO)] {
+        let mut tx = idem::begin(&world.pool).await.unwrap();
+        world.inbox.send(&mut tx, id, Event::new("mail", &())).await.unwrap();
+        let move_back = format!("UPDATE idem_inbox SET due_at = {due_at} WHERE message_id = '{id}'");
+        sqlx::raw_sql(AssertSqlSafe(move_back)).execute(&mut *tx).await.unwrap();
+        tx.commit().await.unwrap();
+        assert_eq!(next_beside_books(&mut subscription).await, id);
+    }
+}
+
+#[super::only_on(postgres, mysql)]
+#[tokio::test]
+async fn p22_a_locked_row_beside_a_backlog_is_passed_over_and_found_again() {
+    let world = World::new().await;
+    world
+        .fill(2000, &format!("'', NULL, 1, 'ready', {LONG_AGO}, {LONG_AGO}"))
+        .await;
+    world.send("mail", ["locked", "free"]).await;
+    let lock = world.lock_row("locked").await;
+    let mut subscription = Subscription::new(Queue::new(&world.pool, "billing"), Duration::from_mins(1));
+    assert_eq!(next_beside_books(&mut subscription).await, "free");
+    lock.rollback().await.unwrap();
+    assert_eq!(next_beside_books(&mut subscription).await, "locked");
 }

@@ -6,7 +6,7 @@ use axum::body::Body;
 use axum::http::Request;
 use idem::error::Marked;
 use idem::inbox::State as Waits;
-use idem::{Event, Tenant, Tx, idempotent};
+use idem::{Event, Tx, idempotent};
 use idem_consume::inbox::{Waiting, Webhook};
 use idem_consume::service::{Harness, Json, MessageId, State};
 use idem_consume::testing::InMemory;
@@ -72,14 +72,6 @@ async fn with_parts(_: &mut Tx<'_, Db>, Json(lines): Json<Vec<u32>>) -> anyhow::
     Ok(())
 }
 
-/// A service without routes, whose own inbox would be `billing`.
-fn short(world: &World) -> Service<Db, Script> {
-    let service = Service::new(&world.pool, "tests").tenant(&Tenant::new(world.fixture.name()).unwrap());
-    let service = service.state(world.script.clone()).inbox("billing").pruner(None);
-    let waived = ["durability", "in-memory", "shared-consumer"];
-    waived.into_iter().fold(service, Service::waive)
-}
-
 /// Runs the service until it has started, and returns its findings.
 async fn start_and_stop(service: Service<Db, Script>) -> String {
     let running = Running::start(service);
@@ -130,7 +122,7 @@ async fn p16_a_broker_message_whose_handler_has_an_outage_does_not_block_other_h
     let world = World::new().await;
     let broker = InMemory::new();
     world.script.fail("mail", Fault::Outage);
-    let service = short(&world).on("paid", mail).broker(broker.clone(), Id::Producer);
+    let service = world.short_form().on("paid", mail).broker(broker.clone(), Id::Producer);
     let running = Running::start(service.on("paid", book).admin("127.0.0.1:0"));
     for number in 0..10 {
         broker.publish_to("paid", &format!("m{number}"), &[], "{}");
@@ -180,7 +172,7 @@ async fn p15_handlers_registered_directly_on_the_service_count_attempts_in_the_d
         failures
     };
     let world = World::new().await;
-    let service = short(&world).on("fail", with_own_error).on("fail", with_any_error);
+    let service = world.short_form().on("fail", with_own_error).on("fail", with_any_error);
     let service = service.on("fail", with_a_batch).on("fail", with_parts);
     assert_eq!(counted(&world, service).await, [1, 1, 1]);
 
@@ -197,7 +189,7 @@ async fn p15_handlers_registered_directly_on_the_service_count_attempts_in_the_d
 #[tokio::test]
 async fn startup_is_refused_with_advice_for_invalid_webhook_or_route_settings() {
     let world = World::new().await;
-    let routed = || short(&world).on("book", book);
+    let routed = || world.short_form().on("book", book);
     let served = || routed().on("#", mail).serve("127.0.0.1:0", ()).webhook("/a", stripe());
     let github = || Webhook::github("secret").unwrap();
     let cases = [
@@ -209,7 +201,7 @@ async fn startup_is_refused_with_advice_for_invalid_webhook_or_route_settings() 
             routed().ignore("#").webhook("/a", stripe()),
             "whose types begin with `stripe:`",
         ),
-        (short(&world).webhook("/a", stripe()), "no route for its messages"),
+        (world.short_form().webhook("/a", stripe()), "no route for its messages"),
         (
             world.service(world.inbox.consumer().on("order", order)),
             "no inbox of its own",
@@ -237,7 +229,7 @@ async fn p21_switching_to_the_services_built_in_inbox_repeats_no_message() {
     drop(long_form);
 
     // With its default name, the sender's ids would change, for an exact pattern and for a wildcard alike.
-    let named = || short(&world).serve("127.0.0.1:0", ()).webhook("/", stripe());
+    let named = || world.short_form().serve("127.0.0.1:0", ()).webhook("/", stripe());
     for pattern in ["stripe:paid", "paid"] {
         let refusal = refusal(named().on(pattern, book).on("#", mail)).await;
         assert!(refusal.contains("a sender under another name"), "{refusal}");
@@ -246,7 +238,10 @@ async fn p21_switching_to_the_services_built_in_inbox_repeats_no_message() {
     }
 
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let moved = short(&world).serve_on(listener, ()).webhook("/", stripe().unnamed());
+    let moved = world
+        .short_form()
+        .serve_on(listener, ())
+        .webhook("/", stripe().unnamed());
     let running = Running::start(moved.on("paid", book).on("#", mail));
     let unnamed = axum::Router::new().route("/", world.inbox.webhook(stripe().unnamed()));
     for id in ["done", "waiting", "new"] {
@@ -262,17 +257,20 @@ async fn p21_switching_to_the_services_built_in_inbox_repeats_no_message() {
 async fn p21_adding_a_webhook_sender_is_accepted_but_renaming_one_is_refused() {
     let world = World::new().await;
     world.send("eu:paid", ["eu:1"]).await;
-    world.finish([Running::start(short(&world).on("eu:paid", book))]).await;
-    let renamed = refusal(short(&world).on("europe:paid", book)).await;
+    world
+        .finish([Running::start(world.short_form().on("eu:paid", book))])
+        .await;
+    let renamed = refusal(world.short_form().on("europe:paid", book)).await;
     assert!(renamed.contains("a sender under another name"), "{renamed}");
-    start_and_stop(short(&world).on("eu:paid", book).on("us:paid", book)).await;
+    start_and_stop(world.short_form().on("eu:paid", book).on("us:paid", book)).await;
 }
 
 #[tokio::test]
 async fn p21_making_a_named_webhook_sender_unnamed_is_refused_even_with_a_wildcard_route() {
     let world = World::new().await;
     let service = |webhook| {
-        short(&world)
+        world
+            .short_form()
             .serve("127.0.0.1:0", ())
             .webhook("/", webhook)
             .on("#", book)
@@ -294,8 +292,8 @@ async fn p14_a_service_refuses_to_start_its_default_relay_while_another_process_
         parts.any(|part| part.name == "relay")
     })
     .await;
-    let refusal = refusal(short(&world).on("book", book)).await;
+    let refusal = refusal(world.short_form().on("book", book)).await;
     assert!(refusal.contains("call `relay_elsewhere()`"), "{refusal}");
-    start_and_stop(short(&world).on("book", book).relay_elsewhere()).await;
+    start_and_stop(world.short_form().on("book", book).relay_elsewhere()).await;
     other_role.stop().await;
 }

@@ -25,6 +25,12 @@ pub(super) enum Fault {
     Later,
     /// The handler waits until the fault is gone.
     Hang,
+    /// The handler takes 300 ms.
+    #[allow(dead_code, reason = "no case on SQLite has it")]
+    Slow,
+    Panic,
+    /// A connection is refused. Nothing says whether that is an outage.
+    Refused,
     /// The handler fetches one row with this query.
     Needs(&'static str),
 }
@@ -76,6 +82,9 @@ impl Script {
             Some(Fault::Outage) => return Err(Marked::outage("the provider is down").into()),
             Some(Fault::Later) => return Err(Marked::transient("not yet").retry_after(Duration::from_hours(1)).into()),
             Some(Fault::Needs(query)) => drop(sqlx::query(query).fetch_one(&mut **tx).await?),
+            Some(Fault::Slow) => tokio::time::sleep(Duration::from_millis(300)).await,
+            Some(Fault::Panic) => panic!("no price for {call}"),
+            Some(Fault::Refused) => return Err(std::io::Error::from(std::io::ErrorKind::ConnectionRefused).into()),
             Some(Fault::Hang) | None => {}
         }
         let insert = format!("INSERT INTO applied (name) VALUES ('{call}')");
@@ -113,8 +122,12 @@ pub(super) struct World {
 
 impl World {
     pub(super) async fn new() -> Self {
+        Self::with_connections(5).await
+    }
+
+    pub(super) async fn with_connections(connections: u32) -> Self {
         let fixture = Fixture::<Db>::new().await;
-        let pool = fixture.pool(5).await;
+        let pool = fixture.pool(connections).await;
         let world = Self {
             inbox: Inbox::new(&pool, "billing"),
             fixture,
@@ -175,6 +188,17 @@ impl World {
     pub(super) fn service(&self, routes: Router<Db, Script>) -> Service<Db, Script> {
         let service = Service::new(&self.pool, "tests").tenant(&Tenant::new(self.fixture.name()).unwrap());
         let service = service.state(self.script.clone()).consume(routes).pruner(None);
+        let waived = ["durability", "in-memory", "shared-consumer"];
+        waived.into_iter().fold(service, Service::waive)
+    }
+
+    /// A service in the short form without routes. Its own inbox is `billing`, and it also reads the broker, if any.
+    pub(super) fn short_form(&self) -> Service<Db, Script> {
+        let service = Service::new(&self.pool, "tests").tenant(&Tenant::new(self.fixture.name()).unwrap());
+        let mut service = service.state(self.script.clone()).inbox("billing").pruner(None);
+        if let Some(broker) = &self.broker {
+            service = service.broker_with(Consumer::new("orders", broker.clone(), Id::Producer).order(Order::EventKey));
+        }
         let waived = ["durability", "in-memory", "shared-consumer"];
         waived.into_iter().fold(service, Service::waive)
     }
@@ -258,6 +282,10 @@ impl Running {
         self.stop.cancel();
         self.task.await.unwrap().unwrap();
     }
+}
+
+pub(super) fn numbered(prefix: &str, count: usize) -> Vec<String> {
+    (0..count).map(|number| format!("{prefix}{number}")).collect()
 }
 
 pub(super) async fn refusal(service: Service<Db, Script>) -> String {

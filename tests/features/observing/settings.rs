@@ -143,3 +143,31 @@ fn the_documented_table_of_metrics_matches_the_codes_catalog() {
     assert!(read(REFERENCE) == expected, "run this test with IDEM_OVERWRITE=1");
     assert!(reference.contains(&format!("the first {MAX_CONSUMERS} names")));
 }
+
+#[idem::idempotent(key = "key", consumer = "timed", timeout = "30s", backoff = "1s..5m")]
+async fn timed(_tx: &mut sqlx::SqliteConnection, key: &str) -> sqlx::Result<()> {
+    Ok(())
+}
+
+#[tokio::test]
+async fn p22_a_direct_call_warns_once_of_each_setting_that_it_cannot_honour() {
+    let (watch, _fixture, pool) = set_up().await;
+    let warnings = || -> Vec<String> {
+        watch
+            .take("idem")
+            .iter()
+            .map(|event| event["warning"].clone())
+            .collect()
+    };
+
+    // A loop that asks for a verdict gets the handler's backoff.
+    timed(idem::Received::new("{}").on(&pool), "a").await.unwrap();
+    let [timeout] = warnings().try_into().unwrap();
+    assert!(timeout.starts_with("`timed` was called directly, so its `timeout` has no effect"));
+
+    for key in ["b", "c"] {
+        timed(&pool, key).await.unwrap();
+    }
+    let [backoff] = warnings().try_into().unwrap();
+    assert!(backoff.starts_with("`timed` was called directly, so its `backoff` has no effect"));
+}

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use idem::error::Marked;
 use idem::inbox::{Filter, State};
 use idem::{Event, Tx, idempotent};
-use idem_console::{Access, Console};
+use idem_console::{Access, Concern, Console};
 use idem_consume::service::MessageId;
 use idem_consume::{Inbox, Service};
 use sqlx::{PgPool, Postgres};
@@ -209,4 +209,70 @@ async fn p16_status_flags_a_message_queued_while_the_clock_was_ahead_until_an_op
     );
     store.idem("inbox run --state postdated --yes").done();
     assert_eq!(idem_console::concerns(&store.pool).await, []);
+}
+
+#[idempotent(key = "id", consumer = "stamps", attempts = 5, retain = "forever")]
+async fn stamp(_: &mut Tx<'_, Postgres>, MessageId(id): MessageId) -> anyhow::Result<()> {
+    if id.starts_with("endless") {
+        std::future::pending::<()>().await;
+    }
+    Ok(())
+}
+
+/// Runs a service with both handlers until something of this kind needs attention. Returns all that does, and whether
+/// the service was healthy then.
+async fn until_concern(store: &Store<Postgres>, kind: &str, text: &str) -> (Vec<Concern>, bool) {
+    let consumer = Inbox::new(&store.pool, "post").consumer();
+    let consumer = consumer.stall_after(Duration::from_secs(2));
+    let service = Service::new(&store.pool, "test")
+        .consume(consumer.on("card", post).on("stamp", stamp))
+        .waive("durability")
+        .grace(Duration::from_secs(1));
+    let monitor = service.monitor();
+    let mut seen = (Vec::new(), false);
+    let watch = until(kind, async || {
+        seen = (idem_console::concerns(&store.pool).await, monitor.health().is_healthy());
+        let is_wanted = |concern: &Concern| concern.kind == kind && concern.what.contains(text);
+        seen.0.iter().any(is_wanted)
+    });
+    Box::pin(service.run_until(watch)).await.unwrap();
+    seen
+}
+
+#[tokio::test]
+async fn p22_a_long_call_needs_attention_under_its_handlers_name_but_leaves_the_service_healthy() {
+    let store = store().await;
+    send(&store, "endless-1", Event::new("stamp", &())).await;
+    let (concerns, is_healthy) = until_concern(&store, "long_call", "`stamp`").await;
+    assert!(is_healthy && concerns.len() == 1, "{concerns:?}");
+    assert!(
+        concerns[0].cause.as_ref().unwrap().contains("endless-1"),
+        "{concerns:?}"
+    );
+    assert!(concerns[0].next_step.contains("`timeout`"), "{concerns:?}");
+}
+
+#[tokio::test]
+async fn p22_a_stuck_handler_is_one_problem_under_its_own_name() {
+    let store = store().await;
+    for number in 0..20 {
+        send(&store, &format!("endless-{number}"), Event::new("stamp", &())).await;
+    }
+    let (concerns, is_healthy) = until_concern(&store, "stalled", "The handler `stamp`").await;
+    assert!(!is_healthy && concerns.len() == 1, "{concerns:?}");
+    assert!(!concerns[0].next_step.contains("rarely helps"), "{concerns:?}");
+}
+
+#[tokio::test]
+async fn p22_an_outage_that_holds_up_another_handler_names_both_and_on_lagging() {
+    let store = store().await;
+    send(&store, "card", Event::new("card", &()).key("ann")).await;
+    send(&store, "stamp", Event::new("stamp", &()).key("ann")).await;
+    let (concerns, _) = until_concern(&store, "inbox_outage", "`postcards`, which holds up `stamps`").await;
+    assert!(
+        concerns
+            .iter()
+            .any(|concern| concern.next_step.contains("`on_lagging`")),
+        "{concerns:?}"
+    );
 }

@@ -105,6 +105,7 @@ impl Acker for SlowBroker {
 async fn stop_after(held: Duration, broker: &SlowBroker, prefetch: u16) {
     let cancelled = CancellationToken::new();
     let options = SessionOptions {
+        type_groups: None,
         capacity: 1,
         lease: Duration::ZERO,
         is_ordered: true,

@@ -17,6 +17,9 @@ const fn failed(kind: FailureKind, culprit: Culprit, milliseconds: u64) -> CallS
 
 /// The facts for a message whose handlers were called once, in a consumer with neither an inbox nor an order.
 const PLAIN: Facts = Facts {
+    turn: Some(Turn::Ours),
+    is_routed: true,
+    hand_over: HandOver::Done,
     was_admitted: true,
     inbox: Inbox::None,
     overtakes_missing_rows: false,
@@ -81,7 +84,11 @@ fn describe(step: &Step) -> String {
         )
     };
     match step {
+        Step::CheckTurn => "check the turn".to_owned(),
+        Step::LeaveToOthers(wait) => format!("leave: {}", describe_copy(&0, wait)),
         Step::Call => "call".to_owned(),
+        Step::HandOver { ends_pause } => format!("hand over{}", flag(*ends_pause, ", end the pause")),
+        Step::Refuse => "refuse".to_owned(),
         Step::Park(copies) => {
             let copies: Vec<_> = copies.iter().map(|(call, wait)| describe_copy(call, wait)).collect();
             format!("inbox: {}", copies.join("; "))
@@ -123,6 +130,78 @@ fn a_message_is_acknowledged_or_dead_lettered_once_no_handler_has_to_wait() {
         (&[Done, Dead { is_stored: true }], PLAIN, "dead letter #1"),
         (&[Dead { is_stored: false }, Dead { is_stored: true }], PLAIN, "dead letter #0"),
     ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn a_message_is_handed_over_before_it_is_settled_even_if_it_has_no_route() {
+    const PENDING: Facts = Facts { hand_over: HandOver::Pending, ..PLAIN };
+    const UNROUTED: Facts = Facts { is_routed: false, was_admitted: false, ..PENDING };
+    assert_steps(&[
+        (&[Done], PENDING, "hand over, end the pause"),
+        (&[Dead { is_stored: true }], PENDING, "hand over, end the pause"),
+        (&[Dead { is_stored: false }], PENDING, "hand over"),
+        (&[failed(Error, Other, 0)], PENDING, "process: #0 Error 0ns, expected"),
+        (&[], UNROUTED, "hand over"),
+        (&[], Facts { hand_over: HandOver::Done, ..UNROUTED }, "refuse"),
+        (&[], Facts { hand_over: HandOver::DoneForOthersOnly, ..UNROUTED }, "acknowledge"),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn a_short_retry_stays_in_the_process_if_another_handler_of_the_message_waits_in_the_inbox() {
+    assert_steps(&[
+        (&[Done, failed(Error, Other, 400)], REFUSED, "broker 400ms..400ms: #1 Error 400ms, expected"),
+        (&[Parked, failed(Error, Other, 400)], REFUSED, "process: #1 Error 400ms, expected"),
+        (&[Parked, failed(Error, Other, 10_000)], REFUSED, "broker 10s..10s: #1 Error 10s, expected"),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn a_copy_is_only_called_or_refused_by_the_version_whose_turn_it_is() {
+    for is_routed in [true, false] {
+        assert_steps(&[
+            (&[Due], Facts { turn: None, is_routed, ..COPY }, "check the turn"),
+            (&[Due], Facts { turn: Some(Turn::Theirs), is_routed, ..COPY }, "leave: #0 Ready 1s, attempt 1"),
+            (&[Due], Facts { turn: Some(Turn::Nobodys), is_routed, ..COPY }, "acknowledge"),
+        ]);
+    }
+}
+
+#[test]
+#[rustfmt::skip]
+fn a_call_makes_way_only_if_its_handler_is_slow_or_has_stopped() {
+    let quick = Pressure { waiting: 60, standstill: ms(20), interval: ms(2), duration: ms(14) };
+    for (waited, pressure, expected) in [
+        (Waited::ForPlace(ms(499)), quick, false),
+        (Waited::ForPlace(ms(500)), quick, true),
+        (Waited::ForPlace(ms(0)), Pressure { waiting: 250, ..quick }, true),
+        (Waited::ForPlace(ms(0)), Pressure { standstill: ms(500), ..quick }, true),
+        (Waited::ForPlace(ms(0)), Pressure { waiting: 1, interval: ms(10), ..quick }, true),
+        (Waited::ForKey(ms(5000)), quick, false),
+        (Waited::ForKey(ms(999)), Pressure { duration: ms(50), ..quick }, false),
+        (Waited::ForKey(ms(1000)), Pressure { duration: ms(50), ..quick }, true),
+    ] {
+        assert_eq!(makes_way(waited, pressure), expected, "{waited:?}, {pressure:?}");
+    }
+}
+
+#[test]
+fn beside_a_long_call_even_a_short_wait_moves_to_the_inbox_unless_the_database_is_down() {
+    let calls = [
+        Due,
+        failed(Error, Other, 1),
+        failed(Outage, Database, 1),
+        Blocked(Blocker::Busy),
+    ];
+    let parked: Vec<usize> = park_beside_long_call(&calls, &INBOX)
+        .iter()
+        .map(|(call, _)| *call)
+        .collect();
+    assert_eq!(parked, [1, 3]);
+    assert_eq!(park_beside_long_call(&calls, &ORDERED), []);
 }
 
 #[test]
@@ -170,10 +249,12 @@ fn with_an_inbox_a_message_that_has_to_wait_long_is_stored_there() {
         (&[Blocked(EarlierCopy)], INBOX, "inbox: #0 Behind 0ns, attempt 1"),
         (&[Blocked(OtherHandler)], INBOX, "inbox: #0 Behind 0ns, attempt 1"),
         (&[Blocked(Blocker::Outage)], INBOX, "inbox: #0 Outage 0ns, attempt 1"),
+        (&[Blocked(Blocker::Busy)], INBOX, "inbox: #0 Busy 0ns, attempt 1"),
         (&[Blocked(Paused)], Facts { order: Order::None, ..INBOX }, "inbox: #0 Ready 0ns, attempt 1"),
         (&[Blocked(LookupFailed)], INBOX, "process: #0 Outage 1s, held"),
         // In these cases, storing the message in the inbox was tried and has failed.
-        (&[Blocked(EarlierCopy)], REFUSED, "process: #0 Outage 1s, held"),
+        (&[Blocked(EarlierCopy)], REFUSED, "process: #0 Behind 1s"),
+        (&[Blocked(Blocker::Outage)], REFUSED, "process: #0 Outage 1s, held"),
         (&[Blocked(Paused)], REFUSED, "process: #0 Pause 1s, held"),
         (&[failed(Error, Other, 2000)], REFUSED, "broker 2s..2s: #0 Error 2s, expected"),
     ]);
@@ -190,6 +271,7 @@ fn a_message_from_the_inbox_that_has_to_wait_always_goes_back_there() {
         (&[Blocked(OtherHandler)], COPY, "back: #0 Behind 1s, attempt 1"),
         (&[Blocked(OtherHandler)], Facts { age: ms(20_000), ..COPY }, "back: #0 Behind 5s, attempt 1"),
         (&[Blocked(OtherHandler)], Facts { age: Duration::MAX, ..COPY }, "back: #0 Behind 30s, attempt 1"),
+        (&[Blocked(Blocker::RepeatedOutage)], COPY, "back: #0 Outage 1s, attempt 1"),
         (&[Blocked(Paused)], COPY, "back: #0 Ready 0ns, attempt 1"),
         (&[failed(Error, Other, 3000), failed(Error, Other, 2000)], COPY, "back: #0 Failed 3s, attempt 2"),
         (&[failed(Error, Other, 2000), failed(Early, Other, 9000)], COPY, "back: #0 Failed 2s, attempt 2"),
@@ -253,6 +335,7 @@ fn a_message_waits_for_an_earlier_retry_of_another_handler_unless_that_handler_i
 fn all_states() -> Vec<CallState> {
     let mut states = vec![Due, Parked, Done, Dead { is_stored: false }, Dead { is_stored: true }];
     states.extend([EarlierCopy, OtherHandler, LookupFailed, Blocker::Outage, Paused].map(Blocked));
+    states.extend([Blocker::RepeatedOutage, Blocker::Busy].map(Blocked));
     for kind in [Error, Outage, Undecided, InFlight, Early] {
         for culprit in [Database, MissingRow, Other] {
             for after in [Duration::ZERO, ms(400), SHORT_WAIT, LONG_WAIT, Duration::MAX] {
@@ -322,6 +405,9 @@ fn broken_rule(calls: &[CallState], facts: &Facts, step: &Step) -> Option<&'stat
     }
     let (holds, rule) = match step {
         Step::Call => return None,
+        Step::CheckTurn | Step::LeaveToOthers(_) | Step::HandOver { .. } | Step::Refuse => {
+            (false, "a routed message of ours is handed over only once")
+        }
         Step::Acknowledge => (
             calls.iter().all(|call| is_kept(call) && !is_dead(call)),
             "no handler loses an acknowledged message",
@@ -364,10 +450,12 @@ fn broken_rule(calls: &[CallState], facts: &Facts, step: &Step) -> Option<&'stat
             if delay.cause == Cause::Error && !has_kind(&calls[delay.call], Error) {
                 return Some("only an error uses up an attempt");
             }
-            let is_stuck = |call: &CallState| !is_kept(call) && (matches!(call, Blocked(_)) || has_kind(call, Outage));
+            let is_behind = |call: &CallState| matches!(call, Blocked(EarlierCopy | OtherHandler | Blocker::Busy));
+            let is_blocked = |call: &CallState| matches!(call, Blocked(_)) && !is_behind(call);
+            let is_stuck = |call: &CallState| !is_kept(call) && (is_blocked(call) || has_kind(call, Outage));
             (
                 !calls.iter().any(is_stuck) || (delay.is_held && !delay.is_expected),
-                "the health is false while a call is blocked, or has met an outage",
+                "the health is false while a call is paused, or has met an outage",
             )
         }
     };

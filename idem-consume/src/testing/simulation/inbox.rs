@@ -141,6 +141,10 @@ impl Store for Inbox {
         })
     }
 
+    fn has_room_for_backlog(&self) -> bool {
+        self.safeguards.stores_backlog
+    }
+
     fn first_copies<'a>(
         &'a self,
         key: &'a [u8],
@@ -229,9 +233,11 @@ impl Subscription {
         let copies = &mut state.ledger().copies;
         let has_copies = |handler: &str| copies.values().any(|copy| copy.handler == handler);
         self.inbox.outages.end_idle(has_copies);
-        if copies.values().filter(|copy| copy.holder.is_some()).count() >= PREFETCH {
-            return None;
-        }
+        let leased = |handler| {
+            let leased = copies.values().filter(|copy| copy.holder.is_some());
+            leased.filter(|copy| copy.handler == handler).count()
+        };
+        handlers.retain(|handler| leased(*handler) < PREFETCH);
         let (&position, _) = copies.iter().find(|(position, copy)| {
             let mut earlier = copies.range(..**position).map(|(_, earlier)| earlier);
             let is_behind = copy.key.is_some() && earlier.any(|row| row.key == copy.key && row.handler == copy.handler);

@@ -54,6 +54,8 @@ pub(super) struct Ledger {
     pub(super) paused: &'static str,
     pub(super) topics: Vec<Topic>,
     calls: BTreeMap<(usize, &'static str), Script>,
+    /// The number of each call's message, while that call is running.
+    pub(super) in_handler: Vec<usize>,
     /// The inbox, by the positions of its rows.
     pub(super) copies: BTreeMap<i64, CopyRow>,
     last_position: i64,
@@ -87,6 +89,7 @@ impl CopyRow {
 }
 
 /// What one handler does with one message.
+#[allow(clippy::struct_excessive_bools, reason = "they are independent")]
 struct Script {
     /// The results of the first calls, which are popped from the end.
     failures: Vec<(Verdict, Culprit)>,
@@ -95,6 +98,7 @@ struct Script {
     /// Whether the call has failed in a way that lets the later messages of its key go first.
     may_be_overtaken: bool,
     has_failed_for_good: bool,
+    was_called: bool,
     /// Whether the message has taken effect for this handler, or is its dead letter.
     is_finished: bool,
 }
@@ -151,6 +155,7 @@ impl Script {
             end,
             may_be_overtaken: false,
             has_failed_for_good: false,
+            was_called: false,
             is_finished: false,
         }
     }
@@ -175,6 +180,13 @@ impl Ledger {
             position,
             is_row_missing: copy.is_row_missing,
         })
+    }
+
+    pub(super) fn note_call(&mut self, number: usize, handler: &'static str) {
+        self.in_handler.push(number);
+        if let Some(call) = self.calls.get_mut(&(number, handler)) {
+            call.was_called = true;
+        }
     }
 
     pub(super) fn is_finished(&self, number: usize, handler: &'static str) -> bool {

@@ -10,6 +10,7 @@ use crate::delivery::settlement::DEADLINE;
 pub(super) const STALL_AFTER: Duration = Duration::from_mins(1);
 
 #[derive(Clone, Copy)]
+#[allow(clippy::struct_excessive_bools, reason = "each is one mechanism")]
 pub(super) struct Safeguards {
     pub(super) deadline: Duration,
     pub(super) long_wait: Duration,
@@ -17,6 +18,8 @@ pub(super) struct Safeguards {
     pub(super) stall_after: Duration,
     /// Whether the database keeps a message that is stored for a handler to process later.
     pub(super) stores_messages: bool,
+    /// Whether the inbox takes the messages of a handler that is only busy.
+    pub(super) stores_backlog: bool,
     /// Whether a delivery finds out that an earlier message with its key is waiting in the inbox.
     pub(super) finds_copies: bool,
     /// Whether a delivery also finds the earlier messages with its key that wait for other handlers.
@@ -29,6 +32,7 @@ pub(super) const SHIPPED: Safeguards = Safeguards {
     budget: BUDGET,
     stall_after: STALL_AFTER,
     stores_messages: true,
+    stores_backlog: true,
     finds_copies: true,
     searches_lanes: true,
 };

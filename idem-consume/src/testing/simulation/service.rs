@@ -13,10 +13,13 @@ use tokio::time::sleep;
 
 use super::ledger::{AUDIT, BILL, MAIL, STATS, Topic};
 use super::world::{Fault, World, number_of};
+use crate::consumer::control::Status;
+use crate::delivery::admission::{HandlerGate, Limit};
 use crate::delivery::handler::{Judgement, single};
-use crate::delivery::replicas::{Need, Recipient, Replicas, Turn};
+use crate::delivery::replicas::{Need, Recipient, Replicas};
 use crate::delivery::routing::{Route, Target};
-use crate::delivery::state::Standing;
+use crate::delivery::state::{Standing, Turn};
+use crate::delivery::workload::Workload;
 use crate::message::Message;
 
 static HANDLERS: [Declared; 3] = [
@@ -28,23 +31,39 @@ static HANDLERS: [Declared; 3] = [
 /// A member of a batch is a message's number.
 type Queue = Batches<Postgres, usize>;
 
+pub(super) fn workloads() -> Vec<Arc<Workload>> {
+    HANDLERS
+        .iter()
+        .map(|declared| Workload::new(declared, None, None))
+        .collect()
+}
+
+/// Creates a gate for each of the consumer's handlers.
+pub(super) fn gates(status: &Status, limit: &Limit) -> Vec<Arc<HandlerGate>> {
+    let gate =
+        |workload: &Arc<Workload>| HandlerGate::routed(workload, workload.declared.consumer == STATS, limit, limit);
+    status.handlers().map(gate).collect()
+}
+
 impl World {
     /// Returns the simulated service's routing function, which finds a message's handlers by its type. It fails for
     /// `Audited`, which only the other version has a route for.
-    pub(super) fn routes(&self, pool: &PgPool) -> Route<Postgres> {
+    pub(super) fn routes(&self, pool: &PgPool, gates: &[Arc<HandlerGate>]) -> Route<Postgres> {
         let queue = Arc::new(Queue::new(STATS, pool, 1));
-        let target = |declared: &'static Declared| {
+        let target = |(declared, gate): (&'static Declared, &Arc<HandlerGate>)| {
             let world = self.clone();
             let queue = Arc::clone(&queue);
             let handler = move |message| world.clone().call(declared.consumer, Arc::clone(&queue), message);
             Arc::new(Target {
                 handler: single(handler, None),
                 declared: Some(declared),
+                gate: Some(Arc::clone(gate)),
+                has_rivals: true,
                 takes_followers: declared.consumer == STATS,
                 releases_at_commit: false,
             })
         };
-        let targets: Vec<_> = HANDLERS.iter().map(target).collect();
+        let targets: Vec<_> = HANDLERS.iter().zip(gates).map(target).collect();
         let world = self.clone();
         Box::new(move |message, _| {
             let topic = world.topic(message);
@@ -71,7 +90,12 @@ impl World {
         self.state()
             .require(!is_paused, || format!("`{handler}` is called while it is paused"));
         self.state().record(format!("start {handler} for {number}"));
+        self.state().ledger().note_call(number, handler);
+        let _running = RunningGuard(self.clone(), number);
         if handler != STATS {
+            while handler == MAIL && self.state().has(Fault::MailHangs) {
+                sleep(Duration::from_secs(1)).await;
+            }
             self.work().await;
             return self.state().run_call(number, handler, message.delivery_count());
         }
@@ -128,6 +152,19 @@ impl World {
         sleep(Duration::from_millis(100)).await;
         while self.state().has(Fault::DatabaseSilent) {
             sleep(Duration::from_secs(1)).await;
+        }
+    }
+}
+
+/// Records that the call for the message with this number has ended.
+struct RunningGuard(World, usize);
+
+impl Drop for RunningGuard {
+    fn drop(&mut self) {
+        let mut state = self.0.state();
+        let in_handler = &mut state.ledger().in_handler;
+        if let Some(index) = in_handler.iter().position(|number| *number == self.1) {
+            in_handler.remove(index);
         }
     }
 }

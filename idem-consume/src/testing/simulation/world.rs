@@ -19,7 +19,8 @@ use crate::delivery::handler::{AbortCause, Judgement};
 use crate::delivery::settlement::Letters;
 use crate::message::Message;
 
-pub(super) const PERMITS: usize = 4;
+pub(super) const CONNECTIONS: u32 = 4;
+pub(super) const PERMITS: usize = CONNECTIONS as usize;
 pub(super) const PREFETCH: usize = 12;
 pub(super) const BUDGET: usize = 4000;
 pub(super) const LARGEST: usize = 1000;
@@ -43,6 +44,8 @@ pub(super) enum Fault {
     // The faults below are only injected if the consumer is part of a service.
     /// The external API that the handler `mail` calls is down.
     MailDown,
+    /// The calls of the handler `mail` do not return.
+    MailHangs,
     InboxFull,
     /// Storing a message for a handler commits, but returns an error.
     AnswersLost,
@@ -340,13 +343,18 @@ impl WorldState {
     }
 
     /// The time since which a good message has been waiting without any message being acknowledged. `None` if no good
-    /// message waits.
+    /// message waits. In a service, a message that is in a handler does not wait, because a long call is no stall.
     pub(super) fn idle_since(&self) -> Option<Instant> {
-        let waiting = self
-            .messages
-            .iter()
-            .find(|message| message.kind == Kind::Good && !message.is_acknowledged);
-        waiting.map(|message| message.published.max(self.last_acknowledged))
+        let is_in_handler = |number| {
+            self.service
+                .as_ref()
+                .is_some_and(|ledger| ledger.in_handler.contains(&number))
+        };
+        let mut messages = self.messages.iter().enumerate();
+        let (_, waiting) = messages.find(|(number, message)| {
+            message.kind == Kind::Good && !message.is_acknowledged && !is_in_handler(*number)
+        })?;
+        Some(waiting.published.max(self.last_acknowledged))
     }
 
     pub(super) fn has_suspended(&self) -> bool {

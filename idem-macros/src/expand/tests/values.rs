@@ -163,9 +163,35 @@ fn in_flight_accepts_wait_fail_or_a_duration_up_to_an_hour() {
 }
 
 #[test]
+fn a_timeout_is_a_duration_and_a_backoff_is_two() {
+    pass(r#"timeout = "1m30s", backoff = "500ms..1h""#);
+    pass(r#"backoff = "5s ..= 5s""#);
+    for (bad, part) in [
+        ("timeout = 30", r#"in quotes; write `timeout = "30s"`"#),
+        (r#"timeout = "0s""#, "would cancel every call"),
+        (r#"timeout = "400d""#, "at most a year"),
+        (r#"timeout = "2 minutes""#, r#"write `timeout = "2m"`"#),
+        (r#"backoff = "5s""#, r#"`backoff = "5s..5s"` for a constant one"#),
+        (r#"backoff = "5m..1s""#, "the first delay comes first"),
+        (r#"backoff = "0s..1s""#, "would never grow"),
+        (r#"backoff = "1s..""#, r#"write `backoff = "1s..5m"`"#),
+        (r#"backoff = "1s..400d""#, "at most a year"),
+        (r#"backoff = ("1s", "5m")"#, r#"in quotes; write `backoff = "1s..5m"`"#),
+    ] {
+        fail(bad, part);
+    }
+}
+
+#[test]
+fn the_error_for_a_setting_of_the_deployment_names_the_services_method() {
+    fail("concurrency = 2", "write `.limit_of(handler, 2)` there");
+    fail(r#"rate = "10/s""#, "write `.rate_of(handler, 10, ");
+}
+
+#[test]
 fn the_error_for_an_option_of_another_library_suggests_our_argument() {
     fail("retry = 3", "did you mean `retries`?");
-    fail("timeout = \"5s\"", "did you mean `in_flight`?");
+    fail("deadline = \"5s\"", "did you mean `timeout`?");
     fail("batch = \"event in events\"", "did you mean `each`?");
     for name in [
         "ttl",

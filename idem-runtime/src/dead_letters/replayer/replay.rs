@@ -12,6 +12,7 @@ use crate::dead_letters::replayer::{Pass, ReplayHandler, Replayer, Replaying};
 use crate::delivery::fallback::caught;
 use crate::duration::write;
 use crate::error::Error;
+use crate::error::mark::{Marked, panic_message};
 use crate::protocol::autonomous;
 use crate::protocol::letter::progress::Progress;
 use crate::registry::handlers;
@@ -245,12 +246,7 @@ impl<DB: Backend> Replayer<'_, DB> {
                 Reason::Outage => End::Outage(failure.text),
                 _ => End::Failed(failure.text),
             },
-            Err(panic) => {
-                // A panic's message is a `String` or a `&str`.
-                let text = panic.downcast_ref::<String>().map(String::as_str);
-                let text = text.or_else(|| panic.downcast_ref().copied()).unwrap_or("no message");
-                End::Failed(format!("the handler panicked: {text}"))
-            }
+            Err(panic) => End::Failed(Marked::panicked_with(panic_message(&*panic)).to_string()),
         }
     }
 

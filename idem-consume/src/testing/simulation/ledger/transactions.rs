@@ -13,13 +13,21 @@ use crate::testing::simulation::world::{Fault, Kind, WorldState};
 impl WorldState {
     /// Makes the consumer part of a service, with the handlers and the faults that only a service has.
     pub(in crate::testing::simulation) fn add_service(&mut self, seed: u64) {
-        use Fault::{AnswersLost, Deploy, HandlerPaused, InboxFull, MailDown, ReportsFail};
+        use Fault::{AnswersLost, Deploy, HandlerPaused, InboxFull, MailDown, MailHangs, ReportsFail};
         use Topic::{Audited, Ignored, Paid, Refunded, Viewed};
         let mut random = fastrand::Rng::with_seed(!seed);
 
         // Keep three of the general faults, and add each of a service's own with a chance of two in three.
         self.faults.truncate(3);
-        for fault in [MailDown, InboxFull, AnswersLost, HandlerPaused, Deploy, ReportsFail] {
+        for fault in [
+            MailDown,
+            InboxFull,
+            AnswersLost,
+            HandlerPaused,
+            Deploy,
+            ReportsFail,
+            MailHangs,
+        ] {
             if random.u8(..3) > 0 {
                 let from = self.start + Duration::from_secs(random.u64(1..500));
                 self.faults
@@ -61,12 +69,36 @@ impl WorldState {
             is_mail_lagging: random.bool(),
             topics,
             calls,
+            in_handler: Vec::new(),
             copies: BTreeMap::new(),
             last_position: 0,
             row_missing_at: BTreeMap::new(),
             handed_over: Vec::new(),
             unrouted: Vec::new(),
         });
+    }
+
+    /// Replaces the service's faults with one long hang of `mail`. The service gets an inbox, which fairness needs, and no
+    /// order, because a message may wait for an earlier one of its key for any time.
+    pub(in crate::testing::simulation) fn keep_only_a_hang(&mut self) {
+        self.faults = vec![(Fault::MailHangs, self.start..self.start + Duration::from_mins(10))];
+        self.is_ordered = false;
+        self.ledger().has_inbox = true;
+    }
+
+    /// Fails if only `mail` hangs, and another handler has not been called for a message that is a minute old. That
+    /// handler's own scripted failures can pause it for half of that time.
+    pub(in crate::testing::simulation) fn check_starvation(&self) -> Result<(), String> {
+        let (Some(ledger), [(Fault::MailHangs, _)]) = (&self.service, &self.faults[..]) else {
+            return Ok(());
+        };
+        for (&(number, handler), call) in &ledger.calls {
+            if handler != MAIL && !call.was_called && self.messages[number].published.elapsed() > Duration::from_mins(1)
+            {
+                return Err(format!("`{handler}` starves: it has not got message {number}"));
+            }
+        }
+        Ok(())
     }
 
     #[expect(clippy::expect_used, reason = "only the parts of a service call it")]

@@ -1,0 +1,210 @@
+//! Calls one handler, and decides what happens after its result, its panic or its cancellation.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use idem::error::Marked;
+use idem::failures::Reason;
+use idem::{Backend, Received, Verdict};
+use tokio::time::Instant;
+
+use crate::delivery::calls::CallResult;
+use crate::delivery::context::{Delivery, Sequel};
+use crate::delivery::handler::{AbortCause, HandlerFn, Judgement};
+use crate::delivery::outages::Probe;
+use crate::delivery::place::Place;
+use crate::delivery::routing::Target;
+use crate::delivery::state::Blocker;
+use crate::error::describe;
+use crate::message::{Message, origin};
+
+impl<DB: Backend> Delivery<'_, DB> {
+    /// Calls the handler once, unless an operator has paused it or it waits for an outage to end. Records the result in
+    /// the metrics and the log. `holds_up` is another handler that waits for this call.
+    pub(super) async fn call_unless_blocked(
+        &self,
+        target: &Target<DB>,
+        holds_up: Option<&str>,
+        place: &Arc<Place>,
+    ) -> CallResult {
+        if let Some((replicas, handler)) = self.shared.replicas().zip(target.consumer())
+            && replicas.has_paused(handler)
+        {
+            return CallResult::blocked(Blocker::Paused, format!("the handler `{handler}` is paused"));
+        }
+
+        // With an inbox, outages are tracked for each handler.
+        let Some((inbox, handler)) = self.shared.inbox().zip(target.consumer()) else {
+            return self.call_and_log(target, holds_up, place).await;
+        };
+        let probe = Probe {
+            handler,
+            message_id: &self.id,
+            started: Instant::now(),
+        };
+        let leaves_place = || target.gate.as_ref().is_some_and(|gate| gate.leaves_place());
+        if let Err(blocker) = inbox.outages.admit(&probe, leaves_place) {
+            return CallResult::blocked(blocker, "its handler waits for an outage to end");
+        }
+        let result = self.call_and_log(target, holds_up, place).await;
+        inbox.outages.note_call(&probe, result.state, &result.error);
+        result
+    }
+
+    async fn call_and_log(&self, target: &Target<DB>, holds_up: Option<&str>, place: &Arc<Place>) -> CallResult {
+        if target.releases_at_commit {
+            place.release_at_commit();
+        }
+        let message = Message {
+            id: Arc::clone(&self.id),
+            received: self.received_by(target),
+            workers: self.shared.workers.clone(),
+            opened: self.opened.clone(),
+        };
+        if let Some(handler) = holds_up {
+            message.mark_as_holding_up(handler);
+        }
+
+        place.begin(&self.id);
+        let judgement = self.judge(&target.handler, &message, place).await;
+        place.end();
+
+        if judgement.may_wait_for_later_message()
+            && let Some(caller) = target.consumer()
+            // Box the future, because otherwise this rare path would enlarge the task of every message.
+            && let Some(handler) = Box::pin(self.next_to_be_held_up(caller)).await
+        {
+            message.mark_as_holding_up(&handler);
+        }
+        self.note_call(target, &judgement, &message);
+        CallResult::judged(judgement, message.received)
+    }
+
+    /// Counts a handler call in the metrics, and logs it if it failed. A call does not count as failed if it only has
+    /// to wait, either for a concurrent delivery of the same message or for a message with an earlier `version`.
+    fn note_call(&self, target: &Target<DB>, judgement: &Judgement, message: &Message<DB>) {
+        let meters = &self.status().meters;
+        let sequel = match (judgement.verdict, judgement.verdict.reason()) {
+            (_, Reason::Done) => {
+                meters.succeeded.fetch_add(1, Relaxed);
+                return;
+            }
+            (_, Reason::InFlight | Reason::Early) => return,
+            (_, Reason::Outage) => Sequel::Retry("waits for the outage to end"),
+            _ if judgement.may_wait_for_later_message() => Sequel::Retry(&message.with_held_up("is tried again")),
+            (Verdict::Redeliver { .. }, _) => Sequel::Retry("is tried again"),
+            _ => Sequel::DeadLetter,
+        };
+        meters.failed.fetch_add(1, Relaxed);
+        let error = message.last_failure();
+        self.log(
+            target.consumer(),
+            message,
+            error.as_deref().unwrap_or(&judgement.error),
+            sequel,
+        );
+    }
+
+    /// Returns the message as this handler receives it. A routed handler gets its own `Received`, with headers that
+    /// name the handler, so that a replay of its dead letter goes to that handler alone.
+    fn received_by(&self, target: &Target<DB>) -> Received {
+        let Some(declared) = target.declared else {
+            return self.received.clone();
+        };
+        self.received_anew()
+            .header(origin::LOOP, self.status().consumer.as_str())
+            .header(origin::HANDLER, declared.name)
+    }
+
+    /// Calls the handler, and returns the verdict: whether to acknowledge, retry or dead-letter the message. A panic, a
+    /// timeout or a lost database connection also results in a verdict.
+    async fn judge(&self, handler: &HandlerFn<DB>, message: &Message<DB>, place: &Arc<Place>) -> Judgement {
+        match self.call_handler(handler, message, place).await {
+            Ok(judgement) => judgement,
+            Err(AbortCause::Panicked(panic)) => Box::pin(self.judge_panicked(handler, message, place, panic)).await,
+            Err(AbortCause::TimedOut(time)) => {
+                let error = format!("the handler was cancelled after its timeout of {time:?}");
+                // Box the future, because otherwise this rare path would enlarge the task of every message.
+                Box::pin(self.judge_cancelled(handler, message, place, error)).await
+            }
+            // The call was dropped because its database stopped answering or ended the transaction. `excuse` returns an
+            // error if the message cannot be at fault, which then costs no attempt. Otherwise treat it like a timeout.
+            Err(AbortCause::Abandoned(why)) => match why.excuse() {
+                Some(error) => Judgement::from_result(message, &Err::<(), _>(error)),
+                None => Box::pin(self.judge_cancelled(handler, message, place, why.to_string())).await,
+            },
+        }
+    }
+
+    /// Decides whether to retry or dead-letter a message whose handler has panicked. That counts as a failed attempt.
+    async fn judge_panicked(
+        &self,
+        handler: &HandlerFn<DB>,
+        message: &Message<DB>,
+        place: &Arc<Place>,
+        panic: String,
+    ) -> Judgement {
+        // A handler with `attempts` counts its own failures in the database. Call it once more: it then records this
+        // failure, and does not run its body.
+        if message.note_panic(&panic)
+            && let Ok(recorded) = self.call_handler(handler, message, place).await
+        {
+            return recorded.of_aborted_call(message);
+        }
+        Judgement::failed(message, Marked::panicked_with(&panic))
+    }
+
+    /// Decides whether to retry or dead-letter a message whose handler the consumer has cancelled, for example after a
+    /// timeout. The call counts as a failed attempt, unless the database is unreachable, in which case it counts as an
+    /// outage.
+    async fn judge_cancelled(
+        &self,
+        handler: &HandlerFn<DB>,
+        message: &Message<DB>,
+        place: &Arc<Place>,
+        error: String,
+    ) -> Judgement {
+        if message.time_out(&error) {
+            // The cancelled handler has `attempts`, so it counts its own failures in the database. Call it once more:
+            // it then records this failure, and does not run its body.
+            let unrecorded = Marked::outage(format!("{error}, and the database has not recorded that in time"));
+            let recorded = self.call_handler(handler, message, place).await;
+            return match recorded {
+                Ok(recorded) => recorded.of_aborted_call(message),
+                Err(_) => Judgement::failed(message, unrecorded),
+            };
+        }
+        let error = match self.shared.settlement.probe_database().await {
+            Ok(()) => Marked::transient(error),
+            Err(cause) => Marked::outage(format!("{error}: {}", describe(&cause))),
+        };
+        Judgement::failed(message, error)
+    }
+
+    /// Calls the handler once, within a tracing span if that feature is on.
+    async fn call_handler(
+        &self,
+        handler: &HandlerFn<DB>,
+        message: &Message<DB>,
+        place: &Arc<Place>,
+    ) -> Result<Judgement, AbortCause> {
+        // Pass on a shutdown's deadline, so that the handler begins no external call that it would cut off.
+        message.stop_by(Arc::clone(&self.status().deadline) as _);
+        let call = handler(message.clone(), Arc::clone(place));
+        #[cfg(feature = "opentelemetry")]
+        let call = {
+            let consumer = &self.status().consumer;
+            let span = crate::delivery::otel::span(self.shared.system, consumer, Some(self.count.attempt), message);
+            crate::delivery::otel::run(span, call, crate::delivery::otel::error_type)
+        };
+        #[cfg(all(feature = "tracing", not(feature = "opentelemetry")))]
+        let call = {
+            let consumer = &self.status().consumer;
+            let attempt = self.count.attempt;
+            let redelivered = message.is_redelivered();
+            let span = tracing::info_span!(target: "idem", "consume", consumer, attempt, redelivered);
+            tracing::Instrument::instrument(call, span)
+        };
+        call.await
+    }
+}

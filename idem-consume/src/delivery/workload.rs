@@ -1,0 +1,256 @@
+//! One handler's work in this process, over all its routes: its own limit and rate, its running calls, and those that
+//! wait to start.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use idem::duration::write;
+use idem::health::Condition;
+use idem::retention::Handler as Declared;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
+
+use crate::consumer::progress::condition;
+use crate::delivery::decide::Pressure;
+use crate::delivery::pace::Pace;
+
+pub(crate) struct Workload {
+    pub(crate) declared: &'static Declared,
+    limit: Option<Arc<Semaphore>>,
+    pub(crate) pace: Option<Pace>,
+    state: Mutex<State>,
+}
+
+struct State {
+    calls: u64,
+    /// The running calls, oldest first.
+    running: VecDeque<Call>,
+    waiting: usize,
+    /// Since when calls have been waiting without any of them starting.
+    waiting_since: Instant,
+    /// The moving average of the time that passes until a waiting call starts.
+    interval: Duration,
+    /// The moving average of a call's duration.
+    duration: Duration,
+    /// The longest time for which a call that has ended held the database's only writer.
+    longest_write: Duration,
+}
+
+struct Call {
+    number: u64,
+    message_id: Arc<str>,
+    started: Instant,
+    writes_since: Option<Instant>,
+    is_logged: bool,
+}
+
+/// A call that has not ended.
+pub(crate) struct LongCall {
+    pub(crate) message_id: Arc<str>,
+    pub(crate) age: Duration,
+}
+
+impl Workload {
+    /// `limit` is the most calls at once, and `spacing` the least time between their starts.
+    pub(crate) fn new(declared: &'static Declared, limit: Option<usize>, spacing: Option<Duration>) -> Arc<Self> {
+        let state = State {
+            calls: 0,
+            running: VecDeque::new(),
+            waiting: 0,
+            waiting_since: Instant::now(),
+            interval: Duration::ZERO,
+            duration: Duration::ZERO,
+            longest_write: Duration::ZERO,
+        };
+        Arc::new(Self {
+            declared,
+            limit: limit.map(|calls| Arc::new(Semaphore::new(calls.min(Semaphore::MAX_PERMITS)))),
+            pace: spacing.map(Pace::new),
+            state: Mutex::new(state),
+        })
+    }
+
+    /// Waits until the handler's own limit allows another call. Returns `None` if it has no limit.
+    pub(crate) async fn enter(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(self.limit.as_ref()?).acquire_owned().await.ok()
+    }
+
+    /// Whether calls that have all run for ten seconds fill the handler's own limit, so that another may wait long.
+    #[cfg(feature = "service")]
+    pub(crate) fn is_full(&self) -> bool {
+        let is_long = |call: &Call| call.started.elapsed() >= Duration::from_secs(10);
+        self.limit.as_ref().is_some_and(|limit| limit.available_permits() == 0)
+            && self.state().running.back().is_some_and(is_long)
+    }
+
+    /// Counts a call as waiting, until the result is dropped.
+    pub(crate) fn wait(&self) -> WaitingCall<'_> {
+        let mut state = self.state();
+        if state.waiting == 0 {
+            state.waiting_since = Instant::now();
+        }
+        state.waiting += 1;
+        WaitingCall(self)
+    }
+
+    /// Lists a call as running, until the result is dropped.
+    pub(crate) fn run(self: &Arc<Self>, message_id: &Arc<str>) -> RunningCall {
+        let mut state = self.state();
+        state.calls += 1;
+        let number = state.calls;
+        state.running.push_back(Call {
+            number,
+            message_id: Arc::clone(message_id),
+            started: Instant::now(),
+            writes_since: None,
+            is_logged: false,
+        });
+        RunningCall {
+            workload: Arc::clone(self),
+            number,
+        }
+    }
+
+    pub(crate) fn pressure(&self) -> Pressure {
+        let state = self.state();
+        Pressure {
+            waiting: u32::try_from(state.waiting).unwrap_or(u32::MAX),
+            standstill: state.standstill(),
+            interval: state.interval,
+            duration: state.duration,
+        }
+    }
+
+    /// How long the handler's own rate may keep a call waiting that arrives now.
+    pub(crate) fn wait_for_rate(&self) -> Option<Duration> {
+        let spacing = self.pace.as_ref()?.spacing;
+        Some(spacing.saturating_mul(self.pressure().waiting.saturating_add(1)))
+    }
+
+    /// Returns a stall if the handler's messages wait, and it has started none for `stall_after`. The time that its own
+    /// rate and timeout allow does not count.
+    pub(crate) fn stall(&self, stall_after: Duration) -> Option<Condition> {
+        let state = self.state();
+        let spacing = self.pace.as_ref().map_or(Duration::ZERO, |pace| pace.spacing);
+        let timeout = state.running.front().and(self.declared.timeout).unwrap_or_default();
+        if state.waiting == 0 || state.standstill() < stall_after.saturating_add(spacing + timeout) {
+            return None;
+        }
+
+        let name = self.declared.name;
+        let Some(oldest) = state.running.front() else {
+            let reason = format!("no progress: the messages of `{name}` are waiting for a free slot");
+            return Some(condition(reason, state.waiting_since));
+        };
+        let reason = format!(
+            "`{name}` is stuck: its messages wait, and none of its calls ends ({} running, the oldest for {})",
+            state.running.len(),
+            write(Duration::from_secs(oldest.started.elapsed().as_secs())),
+        );
+        let mut stall = condition(reason, state.waiting_since);
+        stall.handler = Some(name.to_owned());
+        Some(stall)
+    }
+
+    /// Returns the calls that have run for this time, oldest first. A handler with a timeout of its own has none.
+    pub(crate) fn long_calls(&self, time: Duration) -> Vec<LongCall> {
+        self.find_long_calls(time, |_| true)
+    }
+
+    /// Like [`long_calls`](Self::long_calls), but returns each call only once.
+    pub(crate) fn new_long_calls(&self, time: Duration) -> Vec<LongCall> {
+        self.find_long_calls(time, |call| !std::mem::replace(&mut call.is_logged, true))
+    }
+
+    fn find_long_calls(&self, time: Duration, is_wanted: impl Fn(&mut Call) -> bool) -> Vec<LongCall> {
+        let mut found = Vec::new();
+        for call in &mut self.state().running {
+            let age = call.started.elapsed();
+            if age < time || self.declared.timeout.is_some() {
+                break;
+            }
+            if is_wanted(call) {
+                let message_id = Arc::clone(&call.message_id);
+                found.push(LongCall { message_id, age });
+            }
+        }
+        found
+    }
+
+    /// The longest time for which a call has held the only writer of its database, as on SQLite.
+    pub(crate) fn longest_write(&self) -> Duration {
+        let state = self.state();
+        let running = state.running.iter().filter_map(|call| call.writes_since);
+        running
+            .map(|since| since.elapsed())
+            .fold(state.longest_write, Duration::max)
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    fn standstill(&self) -> Duration {
+        if self.waiting == 0 {
+            return Duration::ZERO;
+        }
+        self.waiting_since.elapsed()
+    }
+
+    fn index_of(&self, number: u64) -> Option<usize> {
+        self.running.binary_search_by_key(&number, |call| call.number).ok()
+    }
+}
+
+/// Moves an average towards a sample, by one part in `inertia`.
+fn blend(average: Duration, sample: Duration, inertia: u32) -> Duration {
+    average.saturating_sub(average / inertia) + sample / inertia
+}
+
+/// A call that waits for a place, or for its handler's limit or rate.
+pub(crate) struct WaitingCall<'a>(&'a Workload);
+
+impl WaitingCall<'_> {
+    pub(crate) fn starts(self) {
+        let mut state = self.0.state();
+        let now = Instant::now();
+        state.interval = blend(state.interval, now - state.waiting_since, 32);
+        state.waiting_since = now;
+    }
+}
+
+impl Drop for WaitingCall<'_> {
+    fn drop(&mut self) {
+        self.0.state().waiting -= 1;
+    }
+}
+
+pub(crate) struct RunningCall {
+    workload: Arc<Workload>,
+    number: u64,
+}
+
+impl RunningCall {
+    /// Notes that the call holds the only writer of its database from now on.
+    pub(crate) fn writes(&self) {
+        let mut state = self.workload.state();
+        if let Some(index) = state.index_of(self.number) {
+            state.running[index].writes_since = Some(Instant::now());
+        }
+    }
+}
+
+impl Drop for RunningCall {
+    fn drop(&mut self) {
+        let mut state = self.workload.state();
+        let index = state.index_of(self.number);
+        if let Some(call) = index.and_then(|index| state.running.remove(index)) {
+            state.duration = blend(state.duration, call.started.elapsed(), 8);
+            let write = call.writes_since.map(|since| since.elapsed());
+            state.longest_write = state.longest_write.max(write.unwrap_or_default());
+        }
+    }
+}

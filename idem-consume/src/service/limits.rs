@@ -1,0 +1,152 @@
+//! The settings that bound a service's handlers: defaults for all of them, and a limit and a rate for one.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use idem::{Backend, Policy};
+
+use crate::delivery::admission::Limit;
+use crate::delivery::pace::Rate;
+use crate::delivery::workload::Workload;
+use crate::error::Error;
+use crate::service::builder::Service;
+use crate::service::handler::{Handler, declared};
+use crate::service::quotas::Quota;
+use crate::service::router::Router;
+
+impl<DB: Backend, S> Service<DB, S> {
+    /// Cancels a call after this time, and rolls it back. That counts as a failed attempt. A handler's own `timeout`
+    /// replaces this one, and so does that of a [`Consumer`](crate::Consumer). Default: no timeout.
+    pub fn timeout(mut self, time: Duration) -> Self {
+        self.settings.quotas.timeout = Some(time);
+        self
+    }
+
+    /// Sets the delays between attempts, and what counts as an outage. A handler's own `backoff` replaces the delays, and
+    /// a [`Consumer`](crate::Consumer) keeps its own policy. Default: [`Policy::patient`] for the routes of
+    /// [`on`](Self::on).
+    pub fn policy(mut self, policy: &Policy) -> Self {
+        self.settings.quotas.policy = Some(policy.clone());
+        self
+    }
+
+    /// Sets how many calls run at once in each process, for all handlers together: see
+    /// [`Consumer::limit`](crate::Consumer::limit). Default: the pool's size less its [reserve](Self::reserve).
+    pub fn limit(mut self, calls: usize) -> Self {
+        if calls == 0 {
+            self.settings.quotas.refuse(NO_CALLS.to_owned());
+        }
+        self.settings.quotas.limit = Some(Limit::new(calls));
+        self
+    }
+
+    /// Sets how many calls of this handler run at once in each process, on all its routes and in replays. For a handler
+    /// that takes batches, each message counts as a call.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    ///
+    /// use idem::prelude::*;
+    ///
+    /// #[idempotent(key = "id", consumer = "exports", timeout = "10m", backoff = "1m..1h")]
+    /// async fn export(tx: &mut Tx<Postgres>, id: MessageId) -> anyhow::Result<()> {
+    ///     sqlx::query("INSERT INTO exports SELECT * FROM orders").execute(tx).await?;
+    ///     Ok(())
+    /// }
+    ///
+    /// async fn run(pool: sqlx::PgPool) -> anyhow::Result<()> {
+    ///     let service = Service::new(&pool, "shop")
+    ///         .on("export.requested", export)
+    ///         .limit_of(export, 2)
+    ///         .rate_of(export, 10, Duration::from_mins(1));
+    ///     Ok(service.run().await?)
+    /// }
+    /// ```
+    ///
+    /// The service does not start if the handler has no route.
+    pub fn limit_of<H: Handler<DB, P, Kind>, P, Kind>(mut self, _handler: H, calls: usize) -> Self {
+        if calls == 0 {
+            self.settings.quotas.refuse(NO_CALLS.to_owned());
+        }
+        self.settings
+            .quotas
+            .change(declared::<H>(), |quota| quota.limit = Some(calls));
+        self
+    }
+
+    /// Starts at most this many calls of this handler in each period, evenly spaced. Further attempts and replays count
+    /// too, and each process has its own rate. See [`limit_of`](Self::limit_of) for an example.
+    ///
+    /// The service does not start if the handler has no route.
+    pub fn rate_of<H: Handler<DB, P, Kind>, P, Kind>(mut self, _handler: H, calls: u32, period: Duration) -> Self {
+        let rate = Some(Rate { starts: calls, period });
+        self.settings.quotas.change(declared::<H>(), |quota| quota.rate = rate);
+        self
+    }
+
+    /// Does not compile: a handler's timeout goes into its attribute.
+    #[doc(hidden)]
+    pub fn timeout_of(self, _handler: impl InAttribute, _time: Duration) -> Self {
+        self
+    }
+
+    /// Does not compile: a handler's backoff goes into its attribute.
+    #[doc(hidden)]
+    pub fn backoff_of(self, _handler: impl InAttribute, _first: Duration, _longest: Duration) -> Self {
+        self
+    }
+
+    /// Gives each handler its limit and rate, and gives the service's defaults to each consumer that has no such setting
+    /// of its own. Fails if a setting cannot work, or is for a handler without a route.
+    pub(super) fn apply_quotas(&mut self) -> Result<(), Error> {
+        let quotas = &self.settings.quotas;
+        if let Some(fault) = &quotas.fault {
+            return Err(Error::Settings(fault.clone()));
+        }
+
+        // A handler has one workload, however many consumers call it.
+        let mut workloads = Vec::new();
+        for Quota { declared, limit, rate } in &quotas.of_handlers {
+            let mut entries = self.routers.iter().flat_map(|router| &router.routes.entries);
+            if !entries.any(|entry| std::ptr::eq(entry.declared, *declared)) {
+                let name = declared.name;
+                let what =
+                    format!("`{name}` has a limit or a rate, but no route; add one with `on`, or remove the setting");
+                return Err(Error::Settings(what));
+            }
+            workloads.push(Workload::new(declared, *limit, rate.map(Rate::spacing).transpose()?));
+        }
+        for entry in self.routers.iter_mut().flat_map(|router| &mut router.routes.entries) {
+            match workloads
+                .iter()
+                .find(|known| std::ptr::eq(known.declared, entry.declared))
+            {
+                Some(known) => entry.workload = Arc::clone(known),
+                None => workloads.push(Arc::clone(&entry.workload)),
+            }
+        }
+
+        for Router { consumer, routes, .. } in &mut self.routers {
+            consumer.timeout = consumer.timeout.or(quotas.timeout);
+            consumer.limit = consumer.limit.take().or_else(|| quotas.limit.clone());
+            if let Some(policy) = &quotas.policy
+                && !consumer.has_own_policy
+            {
+                consumer.set_policy(policy);
+            }
+            routes.timeout = consumer.timeout;
+            routes.policy = consumer.policy.clone();
+        }
+        Ok(())
+    }
+}
+
+const NO_CALLS: &str = "a limit of no calls would never start one; give a higher one, or run `idem pause`";
+
+/// Nothing implements this. Its error says where a setting goes.
+#[diagnostic::on_unimplemented(
+    message = "a handler's timeout and backoff belong to its code, so they are not set on the service",
+    label = "set it on this function",
+    note = "write it beside `attempts`: `#[idempotent(.., timeout = \"30s\", backoff = \"1s..5m\")]`"
+)]
+pub trait InAttribute {}

@@ -1,0 +1,53 @@
+//! What a service's builder has been told about timeouts, limits and rates, until the service applies it at its start.
+
+use std::time::Duration;
+
+use idem::Policy;
+use idem::retention::Handler as Declared;
+
+use crate::delivery::admission::Limit;
+use crate::delivery::pace::Rate;
+
+#[derive(Default)]
+pub(super) struct Quotas {
+    pub(super) timeout: Option<Duration>,
+    pub(super) policy: Option<Policy>,
+    pub(super) limit: Option<Limit>,
+    pub(super) of_handlers: Vec<Quota>,
+    /// The first setting that cannot work, which the start reports.
+    pub(super) fault: Option<String>,
+}
+
+/// One handler's limit and rate.
+pub(super) struct Quota {
+    pub(super) declared: &'static Declared,
+    pub(super) limit: Option<usize>,
+    pub(super) rate: Option<Rate>,
+}
+
+impl Quotas {
+    pub(super) fn refuse(&mut self, fault: String) {
+        self.fault.get_or_insert(fault);
+    }
+
+    /// Changes a handler's quota. An error says that the function is no handler.
+    pub(super) fn change(&mut self, declared: Result<&'static Declared, String>, change: impl FnOnce(&mut Quota)) {
+        let declared = match declared {
+            Ok(declared) => declared,
+            Err(fault) => return self.refuse(fault),
+        };
+        let known = self
+            .of_handlers
+            .iter()
+            .position(|quota| std::ptr::eq(quota.declared, declared));
+        let index = known.unwrap_or_else(|| {
+            self.of_handlers.push(Quota {
+                declared,
+                limit: None,
+                rate: None,
+            });
+            self.of_handlers.len() - 1
+        });
+        change(&mut self.of_handlers[index]);
+    }
+}

@@ -1,0 +1,87 @@
+//! A handler's own `timeout` and `backoff`, and the warning for a call that cannot honour them.
+
+use std::collections::BTreeSet;
+use std::io::Write as _;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+/// What a handler's attribute says about its timeout and its retry delays.
+#[derive(Debug)]
+pub struct HandlerSettings {
+    consumer: &'static str,
+    handler: &'static str,
+    has_timeout: bool,
+    /// The first and the longest delay.
+    backoff: Option<(Duration, Duration)>,
+}
+
+/// Who has called a handler.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Caller {
+    Service,
+    /// A loop that asks the message's `Received` for a verdict.
+    Loop,
+    Other,
+}
+
+/// The code that `#[idempotent]` generates calls the builder methods.
+#[doc(hidden)]
+impl HandlerSettings {
+    #[must_use]
+    pub const fn new(consumer: &'static str, handler: &'static str) -> Self {
+        Self {
+            consumer,
+            handler,
+            has_timeout: false,
+            backoff: None,
+        }
+    }
+
+    #[must_use]
+    pub const fn timeout(mut self) -> Self {
+        self.has_timeout = true;
+        self
+    }
+
+    #[must_use]
+    pub const fn backoff_ms(mut self, first: u64, longest: u64) -> Self {
+        self.backoff = Some((Duration::from_millis(first), Duration::from_millis(longest)));
+        self
+    }
+
+    /// The first and the longest delay, if these are the settings of this consumer's handler.
+    pub(crate) fn backoff_of(&self, consumer: &str) -> Option<(Duration, Duration)> {
+        if self.consumer == consumer { self.backoff } else { None }
+    }
+
+    /// Warns, once in a process, of each setting that has no effect for this caller.
+    pub(crate) fn warn_if_ignored(&self, caller: Caller) {
+        if self.has_timeout && caller != Caller::Service {
+            let remedy = "route it with `Service::on`, or bound the call with `tokio::time::timeout`";
+            self.warn("timeout", remedy);
+        }
+        if self.backoff.is_some() && caller == Caller::Other {
+            let remedy = "route it with `Service::on`, or pass `received.on(&pool)` and follow `received.verdict(..)`";
+            self.warn("backoff", remedy);
+        }
+    }
+
+    fn warn(&self, setting: &'static str, remedy: &str) {
+        static WARNED: Mutex<BTreeSet<[&str; 3]>> = Mutex::new(BTreeSet::new());
+        let Self { consumer, handler, .. } = *self;
+        let mut warned = WARNED.lock().unwrap_or_else(PoisonError::into_inner);
+        if !warned.insert([consumer, handler, setting]) {
+            return;
+        }
+        drop(warned);
+
+        let warning = format!("`{handler}` was called directly, so its `{setting}` has no effect; {remedy}");
+        #[cfg(feature = "tracing")]
+        if tracing::event_enabled!(target: "idem", tracing::Level::WARN) {
+            tracing::warn!(target: "idem", consumer, handler, warning, "a setting has no effect");
+            return;
+        }
+        // Use `writeln!` and ignore its error, because `eprintln!` would panic if stderr is closed.
+        writeln!(std::io::stderr(), "idem: {warning}").ok();
+    }
+}
