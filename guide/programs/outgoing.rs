@@ -31,7 +31,7 @@ impl Client {
 const CUSTOMERS: Provider = Provider::keyed(Duration::from_hours(72)).timeout(Duration::from_secs(15));
 
 async fn post(client: &Client, key: &EffectKey, hook: &Hook) -> Result<u16, Failed> {
-    match client.post(&hook.url, key.as_str(), &hook.body).await {
+    match client.post(&hook.url, &key.to_string(), &hook.body).await {
         Ok(status @ 200..300) => Ok(status),
         Ok(status) => Err(Failed::rejected(Marked::declined(format!("{} answered {status}", hook.url)))),
         Err(error) => Err(Failed::rejected(Marked::declined(error))),

@@ -68,10 +68,13 @@ impl Judgement {
         }
     }
 
-    /// Replaces the error of a call that has only recorded a timeout or a panic with the text of that failure.
+    /// Corrects the result of a call that has only recorded a timeout or a panic, so that it describes that failure.
     pub(crate) fn of_aborted_call(mut self, received: &Received) -> Self {
-        if let Some(failure) = received.last_failure() {
+        if let Some(failure) = received.last_failure()
+            && self.verdict.reason() != Reason::Outage
+        {
             self.error = failure;
+            self.culprit = Culprit::Other;
         }
         self
     }
