@@ -245,10 +245,10 @@ groups:
       - alert: IdemWebhooksRefused
         expr: |
           time() - 3600
-            < max by (job, route) (max_over_time(idem_webhook_last_request_timestamp_seconds{outcome=~"wrong_signature|too_old|too_large|busy"}[1h]))
+            < max by (job, route) (max_over_time(idem_webhook_last_request_timestamp_seconds{outcome=~"wrong_signature|too_old|too_large|wrong_path|busy"}[1h]))
             unless (
               max by (job, route) (max_over_time(idem_webhook_last_request_timestamp_seconds{outcome="accepted"}[1h]))
-                > max by (job, route) (max_over_time(idem_webhook_last_request_timestamp_seconds{outcome=~"wrong_signature|too_old|too_large|busy"}[1h]))
+                > max by (job, route) (max_over_time(idem_webhook_last_request_timestamp_seconds{outcome=~"wrong_signature|too_old|too_large|wrong_path|busy"}[1h]))
             )
         labels:
           severity: warning

@@ -75,7 +75,7 @@ async fn notify_each_customer() -> anyhow::Result<()> {
         app.send(url, Event::new("hook", &hook).key(url)).await;
     }
     app.allow_letters(3);
-    app.advance(Duration::from_hours(24)).await;
+    app.advance(Duration::from_hours(48)).await;
 
     let sent: Vec<String> = sqlx::query_scalar("SELECT url FROM sent_hooks").fetch_all(&pool).await?;
     assert_eq!(sent, urls[3..]);

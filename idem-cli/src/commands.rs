@@ -20,6 +20,7 @@ mod pause;
 mod prune;
 mod schema;
 mod send;
+mod senders;
 mod shared;
 mod status;
 
@@ -79,6 +80,7 @@ async fn dispatch<DB: Backend>(database: &Database<DB>, command: Command, is_jso
         idem::doctor::check_format(&database.pool).await.map_err(explain)?;
         idem::doctor::check_search_path(&database.pool).await.map_err(explain)?;
     }
+    senders::note_stored_ids(database, &command).await;
 
     match command {
         Command::Migrate {

@@ -141,6 +141,7 @@ mod loops;
 mod own_inbox;
 mod quotas;
 mod replica;
+mod route_watch;
 mod router;
 mod routes;
 mod run;
@@ -151,6 +152,7 @@ mod server;
 mod settled;
 mod start;
 mod transparent;
+mod twins;
 mod waiting;
 #[cfg(feature = "webhooks")]
 mod webhooks;

@@ -7,6 +7,7 @@
 mod scope;
 mod tokens;
 
+use proc_macro2::TokenStream;
 use quote::ToTokens as _;
 use syn::ext::IdentExt as _;
 use syn::{Expr, ExprMethodCall, UnOp};
@@ -30,7 +31,8 @@ const CONVERSIONS: [&str; 9] = [
 
 /// Returns the handler's normal form, a description that harmless edits do not change, and that startup compares with
 /// the previous deploy's. It consists of pairs of a name and a value. They cover the arguments that decide which
-/// messages are duplicates, the message's type if the key shows it, and a hash of the body.
+/// messages are duplicates, the message's type if the key shows it, and two hashes of the body: `body`, and `shape`,
+/// which rustfmt's braces do not change either.
 pub(crate) fn parts(handler: &Handler, args: &Args) -> Vec<(&'static str, String)> {
     let scope = Variables::new(handler, args.each.as_ref());
     let key = args.key.as_ref().map(|key| &key.expression);
@@ -54,7 +56,8 @@ pub(crate) fn parts(handler: &Handler, args: &Args) -> Vec<(&'static str, String
     if let Some(message_type) = key.and_then(|key| message_type(key, &scope)) {
         parts.push(("message_type", message_type));
     }
-    parts.push(("body", body_hash(handler)));
+    parts.push(("body", tokens::hash(code(handler))));
+    parts.push(("shape", tokens::hash(tokens::unformatted(code(handler)))));
     parts
 }
 
@@ -86,14 +89,14 @@ fn message_type(key: &Expr, scope: &Variables<'_>) -> Option<String> {
     }
 }
 
-/// Hashes the body together with the `call` of each effect. Startup uses the hash to detect work that was moved to
+/// Returns the body together with the `call` of each effect. Startup uses their hash to detect work that was moved to
 /// another handler, and an effect may be all that was moved.
-fn body_hash(handler: &Handler) -> String {
+fn code(handler: &Handler) -> TokenStream {
     let mut code = handler.item.block.to_token_stream();
     for effect in &handler.effects {
         effect.args.call.to_tokens(&mut code);
     }
-    tokens::hash(code)
+    code
 }
 
 fn text(expression: &Expr, scope: &Variables<'_>) -> String {

@@ -10,6 +10,7 @@ pub(crate) mod declaration;
 mod facts;
 pub(crate) mod hazard;
 mod history;
+mod lost_routes;
 mod plan;
 pub(crate) mod program;
 pub(crate) mod record;
@@ -25,6 +26,8 @@ pub use crate::declarations::survey::{Records, Summary};
 #[doc(hidden)]
 pub use crate::declarations::{
     declaration::{Address, Route, Switch},
+    lost_routes::FormerRoute,
     program::Program,
+    rules::senders::split_sender,
     start::Started,
 };

@@ -71,7 +71,7 @@ impl<DB: Backend> Declare<DB> {
     ///
     /// # Errors
     ///
-    /// Returns the errors that [`declare`] would return.
+    /// Returns the errors that [`declare`] would return. Also fails if the records cannot be read.
     pub async fn check(self) -> Result<Report, DeclareError> {
         let started = self.program.check(&self.pool).await?;
         Ok(Report::new(started.findings))

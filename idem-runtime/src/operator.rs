@@ -45,8 +45,8 @@ pub use crate::operator::rates::Rate;
 #[cfg(all(feature = "effects", feature = "outbox"))]
 pub use crate::{
     operator::actions::Actions,
+    operator::actions::adopt::AdoptionPlan,
     operator::actions::correct::CorrectionPlan,
-    operator::actions::declarations::AdoptionPlan,
     operator::actions::erase::ErasurePlan,
     operator::actions::events::{EventAction, EventGroup, EventPlan},
     operator::actions::forget::ForgetPlan,

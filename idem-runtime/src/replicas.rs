@@ -12,6 +12,7 @@ mod survey;
 pub use crate::replicas::member::{Knowledge, LEASE, Member};
 pub use crate::replicas::pause::{Address, Pause};
 pub use crate::replicas::report::{
-    Consumer, Handler, Load, Note, Part, Presence, Process, Report, Requests, RunningCall, WebhookRoute,
+    Consumer, Handler, IgnoredType, Load, Note, Part, Presence, Process, Report, Requests, RunningCall, Warning,
+    WebhookRoute,
 };
 pub use crate::replicas::survey::{Replicas, Summary, Unhandled};

@@ -78,7 +78,7 @@ const LAYERS: [(&str, &[&str]); 9] = [
         "consumer",
         "brokers/ack_deadline",
         "brokers/custom brokers/kafka brokers/nats brokers/rabbitmq brokers/redis brokers/sqs inbox testing",
-        "brokers/contract service",
+        "brokers/contract service testing/simulation/contract",
         "compiled",
     ]),
     ("idem-outbox", &[

@@ -4,8 +4,8 @@ use clap::Args;
 
 #[derive(Debug, Args)]
 pub(crate) struct AcceptArgs {
-    /// The name of each change, as the refused start or `idem status` shows it
-    #[arg(required = true, value_name = "CHANGE")]
+    /// The name of each change, as the refused start or `idem status` shows it [default: show the last refusal, and ask]
+    #[arg(value_name = "CHANGE")]
     pub(crate) changes: Vec<String>,
 }
 

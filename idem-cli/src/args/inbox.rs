@@ -71,7 +71,7 @@ pub(crate) struct MessageFilterArgs {
 
     /// Only the message with this id
     #[arg(long)]
-    id: Option<String>,
+    pub(crate) id: Option<String>,
 
     /// Only the messages of this inbox, or of the consumer with this name
     #[arg(long, value_name = "NAME")]
@@ -148,4 +148,8 @@ pub(crate) struct SendArgs {
     /// Deliver the message after this time, such as 90s or 3d
     #[arg(long, value_name = "TIME", value_parser = super::time::duration)]
     pub(crate) delay: Option<std::time::Duration>,
+
+    /// Do not ask if the type has a sender's name and the id lacks it
+    #[arg(long, short)]
+    pub(crate) yes: bool,
 }

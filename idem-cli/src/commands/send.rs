@@ -3,21 +3,36 @@
 use std::io::Read as _;
 use std::time::SystemTime;
 
+use idem::declarations::{Records, split_sender};
 use idem::inbox::{NewRow, Queue};
 use idem::{Backend, Event};
 use serde_json::json;
 
+use super::shared::confirm;
+use super::{action, senders};
 use crate::args::SendArgs;
 use crate::database::Database;
 use crate::failure::Failure;
 use crate::report::Report;
-use crate::text;
+use crate::{terminal, text};
 
 pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &SendArgs) -> Result<Report, Failure> {
     let message = message(args).map_err(|what| {
         Failure::usage(format!("the message cannot be sent: {}", text::shown(&what)))
             .remedy("correct that, and try again")
     })?;
+    if let Some(warning) = check_sender(database, args).await {
+        if args.yes || !terminal::can_ask() {
+            terminal::note(warning);
+        } else {
+            confirm(
+                "send asks for confirmation",
+                &warning,
+                "Send it with this id anyway?",
+                "sent",
+            )?;
+        }
+    }
     let sent = Queue::new(&database.pool, &args.inbox).put(&[message]).await;
     sent.map_err(database.explain("INSERT on idem_inbox"))?;
     let text = format!(
@@ -26,6 +41,31 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &SendArgs) -
         text::shown(&args.inbox)
     );
     Report::new(text, &json!({ "inbox": args.inbox, "id": args.id }))
+}
+
+/// Returns a warning if the type is a webhook's, and the id lacks its sender's name.
+async fn check_sender<DB: Backend>(database: &Database<DB>, args: &SendArgs) -> Option<String> {
+    let (sender, _) = split_sender(&args.kind);
+    let after_name = args.id.strip_prefix(sender);
+    if sender.is_empty() || after_name.is_some_and(|rest| rest.starts_with([':', '/', '#'])) {
+        return None;
+    }
+    let stored = format!("{sender}:{}", args.id);
+    let records = Records::read(&database.pool).await.unwrap_or_default();
+    if !records.stored_ids(&args.id).contains(&stored) {
+        return None;
+    }
+
+    let consequence = if senders::find(database, vec![stored.clone()]).await.is_empty() {
+        "if that arrives too, the event takes effect twice"
+    } else {
+        "that has already arrived, so the event takes effect twice"
+    };
+    let stored = text::shown(&stored);
+    let consequences = [format!(
+        "this message is no duplicate of the webhook, whose id is `{stored}`; {consequence}; pass `--id {stored}` instead"
+    )];
+    Some(action::sentences(&[], &consequences))
 }
 
 /// Builds the inbox's row for `idem send`, with the payload from the command line or from a file. The error says what

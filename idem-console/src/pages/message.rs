@@ -7,6 +7,7 @@ pub(super) mod story;
 mod timeline;
 
 use idem::Backend;
+use idem::declarations::Records;
 use idem::message::MAX_KEY_BYTES;
 use idem::replicas::Replicas;
 use maud::{Markup, html};
@@ -69,7 +70,10 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
 /// Tries the spellings of the pasted text. Returns the first under which anything is stored, or else the first that
 /// occurs inside some row. Also returns what is stored under that id, and the rows that mention it.
 async fn find<DB: Backend>(app: &App<DB>, visit: &Visit, pasted: &str) -> Result<(String, Story, Matches), Problem> {
-    let spellings = spellings::candidates(pasted);
+    // A webhook is stored under its sender's name, which someone who has its id from the sender does not have.
+    let mut spellings = spellings::candidates(pasted);
+    let records = Records::read(&app.pool).await.unwrap_or_default();
+    spellings.extend(records.stored_ids(&spellings::core(pasted)));
     let mut story = Story::default();
     for id in &spellings {
         story = Story::read(app, visit, id).await?;

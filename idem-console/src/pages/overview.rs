@@ -2,6 +2,7 @@
 
 mod declarations;
 mod handlers;
+mod ignored;
 pub(crate) mod pause;
 mod replicas;
 mod webhooks;
@@ -89,7 +90,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
             div.columns {
                 div {
                     (handlers::card(rates.as_deref(), statuses, inbox.unwrap_or_default()))
-                    @if let Some(statuses) = statuses { (webhooks::card(statuses)) }
+                    @if let Some(statuses) = statuses { (webhooks::card(statuses)) (ignored::card(statuses)) }
                     @if let Some(tables) = tables { (declarations::card(&tables.records)) }
                     (doctor(report.as_deref()))
                 }

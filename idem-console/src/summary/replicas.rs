@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use idem::replicas::{Note, Pause, Process, Replicas, Unhandled};
 
+use crate::problem::capitalized;
 use crate::summary::concern::Concern;
 use crate::summary::waiting::Waiting;
 use crate::summary::webhooks;
@@ -18,6 +19,7 @@ pub(super) fn concerns(replicas: &Replicas, inbox: &Waiting) -> Vec<Concern> {
     all.extend(long_calls(replicas));
     all.extend(losses(replicas));
     all.extend(webhooks::concerns(replicas));
+    all.extend(route_warnings(replicas));
 
     // Merge the processes that recently stopped reporting into one concern, which names the latest of them.
     let silent = replicas.processes.iter().filter(|process| process.is_missed());
@@ -146,6 +148,14 @@ fn long_calls(replicas: &Replicas) -> Vec<Concern> {
         Some(concern.because(Some(format!("the message is {message_id}"))))
     };
     by_handler.into_iter().filter_map(concern).collect()
+}
+
+/// Reports each warning that a running process has about its routes, once.
+fn route_warnings(replicas: &Replicas) -> Vec<Concern> {
+    let warnings = replicas.live().flat_map(|process| &process.report.route_warnings);
+    let distinct: BTreeMap<&str, &str> = warnings.map(|warning| (&*warning.what, &*warning.remedy)).collect();
+    let concern = |(what, remedy)| Concern::new("route", capitalized(what), &format!("{}.", capitalized(remedy)));
+    distinct.into_iter().map(concern).collect()
 }
 
 /// Reports, for each loop, the last time that its broker dropped messages.

@@ -14,7 +14,7 @@ const ACCEPTED: &str = "accepted";
 const MALFORMED: &str = "malformed";
 
 /// The refusals that a genuine sender can get: the outcome's name, its description, and the remedy.
-const REFUSALS: [(&str, &str, &str); 5] = [
+const REFUSALS: [(&str, &str, &str); 6] = [
     (
         "wrong_signature",
         "a wrong signature",
@@ -26,6 +26,11 @@ const REFUSALS: [(&str, &str, &str); 5] = [
         "busy",
         "no memory to spare",
         "Limit the size and the rate of requests at your proxy.",
+    ),
+    (
+        "wrong_path",
+        "a wrong path",
+        "Correct the URL at the sender; the service's log has the path that it uses.",
     ),
     (MALFORMED, "no usable id or type", "The service's log has the reason."),
 ];

@@ -252,7 +252,7 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
         match sequel {
             Sequel::Retry(next) => failures.write(consumer, id, error, next),
             Sequel::DeadLetter => {
-                failures.write_letter(consumer, id, error, "is a dead letter", received.stored_letter())
+                failures.write_letter(consumer, id, error, "is a dead letter", received.stored_letter());
             }
         }
     }

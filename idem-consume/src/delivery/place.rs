@@ -146,7 +146,12 @@ impl Admission for Place {
     fn step_aside(&self) {
         let mut state = self.state();
         state.ungrouped = state.ungrouped.saturating_sub(1);
-        state.may_step_aside = true;
+        // A call that goes on to lead a transaction takes a connection at once, but must still let the next call in.
+        if self.gate.counts_transactions {
+            state.pass.step_aside();
+        } else {
+            state.may_step_aside = true;
+        }
     }
 
     fn come_back(&self) -> BoxFuture<'_, ()> {

@@ -5,6 +5,7 @@ mod message;
 mod route;
 mod secrets;
 mod senders;
+pub(crate) mod strays;
 pub(crate) mod traffic;
 mod verified;
 
@@ -91,14 +92,16 @@ impl Webhook {
         Self::new(Check::Signed(Sender::Standard, Vec::new())).or_secret(secret)
     }
 
-    /// Verifies Stripe's webhooks, and uses the event's `id` and `type`. Fails if the secret is empty.
+    /// Verifies Stripe's webhooks, and uses the event's `id` and `type`. Under [`Service::webhook`](crate::Service::webhook),
+    /// the sender's [name](Self::name) precedes both, as in `stripe:invoice.paid`. Fails if the secret is empty.
     pub fn stripe(secret: &str) -> Result<Self, Error> {
         Self::new(Check::Signed(Sender::Stripe, Vec::new())).or_secret(secret)
     }
 
     /// Verifies GitHub's webhooks, which must have the content type `application/json`. The id is the header
-    /// `X-GitHub-Delivery`. The type is the event and its action, as in `issues.opened` or `push`. Fails if the secret is
-    /// empty.
+    /// `X-GitHub-Delivery`. The type is the event and its action. Under [`Service::webhook`](crate::Service::webhook),
+    /// the sender's [name](Self::name) precedes it, so routes are `github:issues.opened` and `github:push`. Fails if the
+    /// secret is empty.
     ///
     /// GitHub signs neither these headers nor a time, so anyone who has seen a request can replay it under a new id.
     pub fn github(secret: &str) -> Result<Self, Error> {

@@ -59,6 +59,7 @@ impl<DB: Backend> Assembly<DB> {
     pub(super) fn new(routers: Vec<Router<DB>>, settings: &Settings<DB>, context: Arc<Context>) -> Result<Self, Error> {
         // Describe the handlers and routes, for startup to compare with those that the database has recorded.
         let mut program = declarations::program(&routers, settings)?;
+        settings.routes.senders.get_or_init(|| program.senders.clone());
 
         // Let deliveries use the pool's connections except for a reserve, which is left to the rest of the program.
         let connections = share(&settings.pool, settings.reserve);

@@ -19,6 +19,7 @@ use crate::service::address::ListenAddress;
 use crate::service::health::Monitor;
 use crate::service::hook::{Call, Hook, HookResult};
 use crate::service::quotas::Quotas;
+use crate::service::route_watch::RouteWatch;
 use crate::service::router::{IntoRouter, Router};
 #[cfg(feature = "serve")]
 use crate::service::server::{Listen, Served};
@@ -83,10 +84,11 @@ pub(super) struct Settings<DB: Backend> {
     pub(super) own_inbox: Option<Inbox<DB>>,
     /// The name of the service's own inbox, if events are sent there only because the program named no publisher.
     pub(super) default_publisher: Option<String>,
+    pub(super) routes: Arc<RouteWatch>,
     /// The webhooks that are not yet among the server's routes, with their paths.
     #[cfg(feature = "webhooks")]
-    pub(super) webhooks: Vec<(String, crate::inbox::Webhook)>,
-    /// The sender names of the service's webhooks, such as `stripe`.
+    pub(super) webhooks: Vec<(Vec<String>, crate::inbox::Webhook)>,
+    /// The sender names of the service's webhooks, such as `stripe`. An unnamed sender has the empty name.
     #[cfg(feature = "webhooks")]
     pub(super) sender_names: std::collections::BTreeSet<String>,
     pub(super) pruner: Option<Pruner<DB>>,
@@ -145,6 +147,7 @@ impl<DB: Backend> Service<DB> {
             events: Events::Nobody,
             own_inbox: None,
             default_publisher: None,
+            routes: Arc::default(),
             #[cfg(feature = "webhooks")]
             webhooks: Vec::new(),
             #[cfg(feature = "webhooks")]

@@ -15,6 +15,7 @@ use crate::service::duplicates::DuplicateWatch;
 use crate::service::handler::{ErasedHandler, HandlerError, HandlerRun};
 use crate::service::health::Monitor;
 use crate::service::hook::{self, Hook};
+use crate::service::route_watch::RouteWatch;
 
 /// What all handlers of a service are called with.
 pub(super) struct Context {
@@ -23,6 +24,7 @@ pub(super) struct Context {
     pub(super) has_relay: bool,
     /// The service's default timeout. Unlike a consumer's, it also applies to replays.
     pub(super) timeout: Option<Duration>,
+    pub(super) routes: Arc<RouteWatch>,
     pub(super) hooks: Vec<Hook>,
     pub(super) own_inbox: Option<AnyInbox>,
     /// Whether the program has waived the warning about duplicates.

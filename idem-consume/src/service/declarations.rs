@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use idem::declarations::{Address, DeclareError, Program, Route, Started, Switch};
+use idem::declarations::{Address, DeclareError, Program, Route, Switch};
 use idem::doctor::{Finding, Severity};
 use idem::retention::{Handler as Declared, handlers};
 use idem::{Backend, replicas};
@@ -29,8 +29,8 @@ impl<DB: Backend, S> Service<DB, S> {
     /// Accepts a change to a handler that startup would otherwise refuse, or a shorter `retain`. The refusal shows the name
     /// to pass, and what can go wrong. See [deploying your changes](https://docs.rs/idem-sqlx/latest/idem/guide/deploying/index.html).
     ///
-    /// The name stands for the new declaration, so it fits every environment, and accepts no other change. A rollback to the
-    /// earlier declaration is accepted too. Once each environment has started with this call, you can remove it.
+    /// The name stands for what the handlers have become, so it fits every environment, and accepts no other change. A rollback
+    /// to the earlier declaration is accepted too. Once each environment has started with this call, you can remove it.
     pub fn accept(mut self, change: impl Into<String>) -> Self {
         self.settings.accepted.push(change.into());
         self
@@ -53,13 +53,15 @@ impl<DB: Backend, S> Service<DB, S> {
     ///
     /// # Errors
     ///
-    /// [`Error::Settings`] if startup would refuse a change, with the same text. [`Error::Database`] if the database fails.
+    /// [`Error::Settings`] if startup would refuse a change, with the same text, or if the records cannot be read.
+    /// [`Error::Database`] if the database fails.
     pub fn check_declarations(&self) -> impl Future<Output = Result<Vec<Finding>, Error>> + Send + use<DB, S> {
         let program = program(&self.routers, &self.settings);
         let pool = self.settings.pool.clone();
         async move {
             let checked = program?.check(&pool).await;
-            let started = checked.map_err(|error| explain(error, "the service would fail to start"))?;
+            let started =
+                checked.map_err(|error| explain(error, "the service would fail to start, or cannot be checked"))?;
             Ok(started.findings)
         }
     }
@@ -68,12 +70,15 @@ impl<DB: Backend, S> Service<DB, S> {
 /// Collects what the service declares: every handler in the binary, and the routes that lead to some of them.
 pub(super) fn program<DB: Backend, S>(routers: &[Router<DB, S>], settings: &Settings<DB>) -> Result<Program, Error> {
     let service = settings.monitor.health().name;
+    let mut program = Program::new(&settings.namespace, handlers().collect());
     let mut all = Vec::new();
     for router in routers {
         router.check()?;
-        all.extend(routes_of(router, &service, &sender_names(router, settings)));
+        let senders = sender_names(router, settings);
+        all.extend(routes_of(router, &service, &senders));
+        program.senders.insert(router.routes.name.clone(), senders);
     }
-    let mut program = Program::new(&settings.namespace, handlers().collect());
+    program.version.clone_from(&settings.version);
     program.tenant = settings.tenant.as_ref().map(|tenant| tenant.name().to_owned());
     program.routes = Some(all);
     program.overlap = overlap;
@@ -91,12 +96,13 @@ pub(super) fn program<DB: Backend, S>(routers: &[Router<DB, S>], settings: &Sett
 /// service's health. Returns whether the tables could be used.
 pub(super) async fn record<DB: Backend>(program: &Program, settings: &Settings<DB>) -> Result<bool, Error> {
     let started = program.start(&settings.pool).await;
-    let Started { findings, is_recorded } = started.map_err(|error| explain(error, "the service failed to start"))?;
-    for finding in findings {
+    let started = started.map_err(|error| explain(error, "the service failed to start"))?;
+    settings.routes.set_former_routes(started.former_routes);
+    for finding in started.findings {
         let is_warning = finding.severity == Severity::Warning;
         settings.monitor.add_finding(finding.to_string(), is_warning);
     }
-    Ok(is_recorded)
+    Ok(started.is_recorded)
 }
 
 fn explain(error: DeclareError, result: &str) -> Error {
@@ -106,7 +112,7 @@ fn explain(error: DeclareError, result: &str) -> Error {
     }
 }
 
-/// The names of the webhooks' senders whose messages this router gets.
+/// The names of the webhooks' senders whose messages this router gets. An unnamed sender has the empty name.
 #[cfg(feature = "webhooks")]
 fn sender_names<DB: Backend, S>(router: &Router<DB, S>, settings: &Settings<DB>) -> BTreeSet<String> {
     if router.consumer.inbox_pool.is_none() {
@@ -117,7 +123,9 @@ fn sender_names<DB: Backend, S>(router: &Router<DB, S>, settings: &Settings<DB>)
     }
     let webhooks = crate::inbox::webhook::traffic::Traffic::all(&settings.pool);
     let same_inbox = webhooks.iter().filter(|route| route.inbox == router.routes.name);
-    same_inbox.filter_map(|route| route.sender.clone()).collect()
+    same_inbox
+        .map(|route| route.sender.clone().unwrap_or_default())
+        .collect()
 }
 
 #[cfg(not(feature = "webhooks"))]
@@ -161,8 +169,9 @@ fn routes_of<DB: Backend, S>(
             .iter()
             .filter(|pattern| pattern.text.starts_with(['*', '#', '>']))
         {
+            let named = senders.iter().filter(|sender| !sender.is_empty());
             own.patterns
-                .extend(senders.iter().map(|sender| format!("{sender}:{}", pattern.text)));
+                .extend(named.map(|sender| format!("{sender}:{}", pattern.text)));
         }
         all.push((entry.declared, own));
     }

@@ -68,6 +68,9 @@ impl<DB: Backend, S> Service<DB, S> {
 
     /// Drops the messages that match this pattern and no route of [`on`](Self::on), as `stripe:#` does for the rest of a
     /// sender's events. Any other message without a route becomes a dead letter.
+    ///
+    /// The console and `idem status` count the ignored messages by type. A wildcard does not drop a message that was already
+    /// waiting when its route was removed: that becomes a dead letter too.
     pub fn ignore(self, pattern: &str) -> Self {
         self.with_own_routes(|router| router.ignore(pattern))
     }
@@ -167,12 +170,24 @@ impl<DB: Backend, S> Service<DB, S> {
     ///
     /// At startup, as [`axum::Router::route`] does: if the path is invalid, or if your router has a POST route for it.
     #[cfg(feature = "webhooks")]
-    pub fn webhook(mut self, path: impl Into<String>, webhook: Webhook) -> Self {
+    pub fn webhook(self, path: impl Into<String>, webhook: Webhook) -> Self {
+        self.webhook_at([path], webhook)
+    }
+
+    /// Like [`webhook`](Self::webhook), for one sender on several paths, as while it moves to a new path or API version.
+    /// An event that arrives on two of them takes effect once. If the paths have different secrets, add each with
+    /// [`Webhook::or_secret`].
+    ///
+    /// # Panics
+    ///
+    /// As [`webhook`](Self::webhook) does.
+    #[cfg(feature = "webhooks")]
+    pub fn webhook_at(mut self, paths: impl IntoIterator<Item: Into<String>>, webhook: Webhook) -> Self {
         let webhook = webhook.named_by_default();
-        self.settings
-            .sender_names
-            .extend(webhook.sender_name().map(str::to_owned));
-        self.settings.webhooks.push((path.into(), webhook));
+        let name = webhook.sender_name().unwrap_or_default();
+        self.settings.sender_names.insert(name.to_owned());
+        let paths = paths.into_iter().map(Into::into).collect();
+        self.settings.webhooks.push((paths, webhook));
         self.with_own_routes(|router| router)
     }
 

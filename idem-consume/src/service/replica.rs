@@ -23,6 +23,7 @@ use crate::service::builder::{Service, Settings};
 use crate::service::declarations::RecordState;
 use crate::service::health::{Monitor, Probe};
 use crate::service::lifecycle::{Loop, LoopError, Stage, Stop};
+use crate::service::route_watch::RouteWatch;
 
 /// How often a process writes its status row, and reads those of its replicas. What it read stays valid long enough for
 /// one such report to fail.
@@ -63,6 +64,7 @@ pub(super) struct Reporter<DB: Backend> {
     pool: sqlx::Pool<DB>,
     consumers: Vec<ReportedConsumer>,
     monitor: Monitor,
+    routes: Arc<RouteWatch>,
     /// The fields of this process's status row that never change.
     identity: Report,
     contact: Arc<Mutex<Contact>>,
@@ -108,6 +110,7 @@ impl<DB: Backend> Reporter<DB> {
             pool: settings.pool.clone(),
             consumers,
             monitor: settings.monitor.clone(),
+            routes: Arc::clone(&settings.routes),
             identity,
             contact: Arc::new(Mutex::new(contact)),
             record: OnceLock::new(),
@@ -238,6 +241,7 @@ impl<DB: Backend> Reporter<DB> {
         report.parts = parts.collect();
         report.loads = self.consumers.iter().map(ReportedConsumer::load).collect();
         report.long_calls = self.long_calls();
+        self.routes.add_to(&mut report);
         #[cfg(feature = "webhooks")]
         for route in crate::inbox::webhook::traffic::Traffic::all(&self.pool) {
             report.webhooks.push(route.report());

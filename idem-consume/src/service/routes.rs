@@ -2,7 +2,7 @@
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_util::FutureExt as _;
 use idem::coalescing::batches::Batches;
@@ -12,7 +12,7 @@ use idem::failures::Replaying;
 use idem::retention::{Handler as Declared, Retain};
 use idem::{Backend, Policy, Received, replicas};
 
-use crate::brokers::{Capabilities, TypeGroups};
+use crate::brokers::{Capabilities, INBOX, TypeGroups};
 use crate::consumer::Consumer;
 use crate::consumer::hazards::{self, Sample};
 use crate::delivery::admission::HandlerGate;
@@ -32,6 +32,8 @@ use crate::service::context::Context;
 use crate::service::duplicates::DuplicateWatch;
 use crate::service::envelope::Envelope;
 use crate::service::handler::{ErasedHandler, HandlerError, Messages};
+use crate::service::route_watch::IgnoredMessage;
+use crate::service::twins::TwinWatch;
 
 pub(super) const UNROUTED: &str = "no route leads this letter to its handler; add one, or drop the letter";
 
@@ -281,14 +283,22 @@ impl<DB: Backend> Routes<DB> {
                 None
             };
             let watch = DuplicateWatch::new(entry.declared);
-            let shared = Arc::new((Arc::clone(context), call, batcher, self.reader.clone(), watch));
+            let senders = context.routes.senders_of(&self.name);
+            let twins = TwinWatch::new(entry.declared, &entry.patterns, senders, workers.pool());
+            let twins = twins.filter(|_| self.reader.system == INBOX);
+            let shared = Arc::new((Arc::clone(context), call, batcher, self.reader.clone(), watch, twins));
             let name = entry.declared.name;
             let handler = move |message: Message<DB>| {
                 let shared = Arc::clone(&shared);
                 async move {
-                    let (context, call, batcher, reader, watch) = &*shared;
+                    let (context, call, batcher, reader, watch, twins) = &*shared;
                     let result = context.call(name, call, batcher.as_ref(), reader, &message).await;
                     context.watch_duplicates(watch, &message, &result);
+                    if let Some(twins) = twins
+                        && result.as_ref().is_ok_and(|run| run.has_run)
+                    {
+                        twins.note(&message.id, context);
+                    }
                     Judgement::new(message.verdict_of_handler(&result), &result)
                 }
             };
@@ -307,7 +317,7 @@ impl<DB: Backend> Routes<DB> {
 
         let targets: Vec<_> = self.entries.iter().zip(gates).map(target).collect();
         let routes = Arc::clone(self);
-        let monitor = context.monitor.clone();
+        let context = Arc::clone(context);
         let sample = Sample::default();
         Box::new(move |received, opened| {
             // On a sample of the messages, warn of a payload that looks like an envelope which nobody opens.
@@ -315,11 +325,38 @@ impl<DB: Backend> Routes<DB> {
                 && sample.takes_next()
                 && let Some(finding) = hazards::unopened(&routes.name, received.payload())
             {
-                monitor.warn(&finding);
+                context.monitor.warn(&finding);
             }
             let found = routes.find(received, opened)?;
+            if found.is_empty() {
+                routes.ignore(received, opened, &context)?;
+            }
             Ok(found.iter().filter_map(|index| targets.get(*index)).cloned().collect())
         })
+    }
+
+    /// Counts an ignored message, and warns if it seems meant for a handler. Fails if it has waited for a route that has gone.
+    fn ignore(&self, received: &Received, opened: Option<&OpenEnvelope>, context: &Context) -> Result<(), String> {
+        let message = IgnoredMessage {
+            consumer: &self.name,
+            types: &self.by.types(received, opened)?,
+            ignores: &self.ignored,
+        };
+        let sent = SystemTime::now().checked_sub(received.age_at_delivery());
+        context
+            .routes
+            .check_former_routes(&message, sent.unwrap_or(UNIX_EPOCH))?;
+
+        // Only the messages of an inbox have senders.
+        if context.routes.count(&message) && self.reader.system == INBOX {
+            for entry in &self.entries {
+                let near_miss = |route| context.routes.near_miss(&message, route, entry.declared.name);
+                if let Some(finding) = entry.patterns.iter().find_map(near_miss) {
+                    context.routes.warn(&context.monitor, finding);
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Returns the function that tells which topics lead to the same handlers, or `None` if there is only one handler.

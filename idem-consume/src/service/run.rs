@@ -135,6 +135,7 @@ impl<DB: Backend> Service<DB> {
             monitor: settings.monitor.clone(),
             has_relay: !matches!(settings.events, Events::Nobody),
             timeout: settings.quotas.timeout,
+            routes: Arc::clone(&settings.routes),
             hooks: std::mem::take(&mut settings.hooks),
             own_inbox: settings.own_inbox.clone().map(|inbox| Arc::new(inbox) as _),
             expects_duplicates: settings.waived.iter().any(|check| check == super::duplicates::CHECK),
@@ -145,7 +146,11 @@ impl<DB: Backend> Service<DB> {
         // GET are served.
         #[cfg(feature = "serve")]
         let server = match settings.server.take() {
-            Some((listen, router)) => Some(Server::start(listen, router, &settings.monitor).await?),
+            Some((listen, router)) => {
+                #[cfg(feature = "webhooks")]
+                let router = crate::inbox::webhook::strays::watch(router, &settings.pool);
+                Some(Server::start(listen, router, &settings.monitor).await?)
+            }
             None => None,
         };
         tokio::select! {

@@ -49,7 +49,7 @@ impl<S> FromMessage<S> for TenantId {
 /// Refuses a named sender whose messages no route can match. That happens when a route lacks the sender's name, and under
 /// `ignore("#")`, it would drop every message in silence.
 pub(super) fn require_routes<DB: Backend, S>(settings: &Settings<DB>, routes: &Routes<DB, S>) -> Result<(), Error> {
-    for name in &settings.sender_names {
+    for name in settings.sender_names.iter().filter(|name| !name.is_empty()) {
         let prefix = format!("{name}:");
         let mut patterns = routes.entries.iter().flat_map(|entry| &entry.patterns);
         let has_route =
@@ -67,28 +67,37 @@ pub(super) fn require_routes<DB: Backend, S>(settings: &Settings<DB>, routes: &R
 
 /// Adds the routes of `Service::webhook` to the router that the service serves.
 pub(super) fn mount<DB: Backend>(settings: &mut Settings<DB>, inbox: &Inbox<DB>) -> Result<(), Error> {
-    let mut paths = BTreeSet::new();
+    let mut taken = BTreeSet::new();
     let mut names = BTreeSet::new();
-    for (path, webhook) in std::mem::take(&mut settings.webhooks) {
-        let refuse = |fault: &str| Err(Error::Settings(format!("the webhook at `{path}` {fault}")));
+    for (paths, webhook) in std::mem::take(&mut settings.webhooks) {
+        let refuse = |fault: &str| {
+            Err(Error::Settings(format!(
+                "the webhook at `{}` {fault}",
+                paths.join("`, `")
+            )))
+        };
         let Some((_, router)) = &mut settings.server else {
             return refuse("has no address; call `.serve(\"0.0.0.0:8080\", app)`, or pass `()` if you have no routes");
         };
-        if !path.starts_with('/') {
+        if paths.is_empty() || !paths.iter().all(|path| path.starts_with('/')) {
             return refuse("needs a path that begins with `/`");
         }
-        if !paths.insert(path.clone()) {
+        if !paths.iter().all(|path| taken.insert(path.clone())) {
             return refuse("has the same path as another; give each its own, or rotate secrets with `or_secret`");
         }
         if let Some(name) = webhook.sender_name()
             && !names.insert(name.to_owned())
         {
             return refuse(&format!(
-                "has the same name as another, `{name}`, so one sender's message could be taken for the other's; give \
-                 each its own with `Webhook::name`"
+                "has the same name as another, `{name}`; if both are one sender, keep one webhook, and add the second \
+                 secret with `or_secret` and the second path with `Service::webhook_at`, because an event that arrives under \
+                 two names takes effect twice; only if they never send the same event, name one with `Webhook::name`"
             ));
         }
-        *router = std::mem::take(router).route(&path, inbox.webhook(webhook));
+        let route = inbox.webhook_at(webhook, &paths);
+        for path in &paths {
+            *router = std::mem::take(router).route(path, route.clone());
+        }
     }
     Ok(())
 }
@@ -169,8 +178,8 @@ impl<DB: Backend> Watcher<DB> {
             route.label(),
             route.inbox
         );
-        let remedy =
-            "give each sender its own name with `Webhook::name`, and begin its routes with that name and a colon";
+        let remedy = "give one sender one route, with `or_secret` for a second secret; give each other sender its own name \
+            with `Webhook::name`, and begin its routes with that name and a colon";
         Some(Finding::warning("webhook-sender", what, remedy))
     }
 

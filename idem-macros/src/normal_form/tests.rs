@@ -125,6 +125,27 @@ fn p21_the_hash_of_a_body_changes_with_its_code_but_not_with_layout_or_comments(
 }
 
 #[test]
+fn p21_the_shape_of_a_body_changes_with_its_code_but_not_with_the_braces_that_rustfmt_adds() {
+    let shape = |body| part("shape", "key = id", "id: &str", body).unwrap();
+    assert_eq!(shape("book(tx, id).await?; Ok(())"), "0d84c42bcc65e64e");
+    for (short, long) in [
+        ("ids.map(|id| book(id))", "ids.map(|id| { book(id) })"),
+        ("match id { 1 => a(), _ => b() }", "match id { 1 => { a() } _ => b(), }"),
+        (
+            "match id { 1 => return, _ => b() }",
+            "match id { 1 => { return; } _ => b() }",
+        ),
+        (
+            "let Some(a) = id else { return }; a",
+            "let Some(a) = id else { return; }; a",
+        ),
+    ] {
+        assert_eq!(shape(short), shape(long), "{long}");
+    }
+    assert_ne!(shape("if id { a(); } b()"), shape("if id { a(); b() }"));
+}
+
+#[test]
 fn p21_adding_an_effect_changes_the_hash_of_the_body() {
     let hash = |parameters| part("body", "key = id", parameters, "Ok(())");
     assert_ne!(

@@ -1,6 +1,6 @@
 //! Prints and hashes tokens without regard to their layout. `TokenStream`'s own text differs between versions of rustc.
 
-use proc_macro2::{Delimiter, TokenStream, TokenTree};
+use proc_macro2::{Delimiter, Group, TokenStream, TokenTree};
 use syn::ext::IdentExt as _;
 
 /// A function that returns the replacement for a name, or `None` to print the name unchanged.
@@ -21,6 +21,37 @@ pub(super) fn hash(tokens: TokenStream) -> String {
         hash = (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
     }
     format!("{hash:016x}")
+}
+
+/// Removes what rustfmt adds and removes as lines grow and shrink: the braces around the body of a closure or a match
+/// arm, all commas, and a semicolon at the end of a block.
+pub(super) fn unformatted(tokens: TokenStream) -> TokenStream {
+    let mut kept: Vec<TokenTree> = Vec::new();
+    for token in tokens {
+        match token {
+            TokenTree::Group(group) => {
+                let inner = unformatted(group.stream());
+                let begins_body = match &kept[..] {
+                    [.., first, second] if is_punct(first, '=') && is_punct(second, '>') => true,
+                    [.., last] => is_punct(last, '|'),
+                    [] => false,
+                };
+                if begins_body && group.delimiter() == Delimiter::Brace {
+                    kept.extend(inner);
+                } else {
+                    kept.push(Group::new(group.delimiter(), inner).into());
+                }
+            }
+            token if is_punct(&token, ',') => {}
+            token => kept.push(token),
+        }
+    }
+    kept.pop_if(|last| is_punct(last, ';'));
+    kept.into_iter().collect()
+}
+
+fn is_punct(token: &TokenTree, wanted: char) -> bool {
+    matches!(token, TokenTree::Punct(punct) if punct.as_char() == wanted)
 }
 
 /// Appends the tokens to `text` in a form that does not depend on their layout. `resolve` returns the replacement for a

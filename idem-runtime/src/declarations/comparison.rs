@@ -1,6 +1,8 @@
 //! Holds the handlers' *declarations* (their keys, effects and routes), both as recorded in the database and as the
 //! starting program has them, and answers the questions that several rules ask about them.
 
+use std::collections::BTreeSet;
+
 use crate::declarations::declaration::{Address, Declaration};
 use crate::declarations::facts::Facts;
 use crate::declarations::program::{NewDeclaration, Program};
@@ -37,6 +39,26 @@ impl OldDeclaration<'_> {
 
     pub(super) fn is_routed(&self) -> bool {
         self.declaration.route.is_some()
+    }
+
+    /// Names the version and the tenant that had this declaration, as far as they are known. Each begins with a comma.
+    pub(super) fn origin(&self) -> String {
+        let version = self.entry.version.as_ref().map(|name| format!(", in version {name}"));
+        let tenant = self
+            .entry
+            .tenant
+            .as_ref()
+            .map(|name| format!(", for the tenant `{name}`"));
+        version.into_iter().chain(tenant).collect()
+    }
+
+    /// Names the handler in a sentence about its body, with its function if that has another name.
+    pub(super) fn body(&self) -> String {
+        if self.declaration.name() == self.consumer {
+            format!("the body of `{}`", self.consumer)
+        } else {
+            format!("the body of `{}` (`{}`)", self.consumer, self.declaration.function)
+        }
     }
 }
 
@@ -142,6 +164,19 @@ impl<'a> Comparison<'a> {
             functions.retain(|function| self.share_a_type(function, beside));
         }
         !functions.is_empty() && functions.iter().all(|function| function.body != old.declaration.body)
+    }
+
+    /// Returns the shapes of the program's bodies that get the same messages as `new`, including its own. They tell one
+    /// move of work from another.
+    pub(super) fn shapes_beside(&self, new: &NewDeclaration) -> BTreeSet<&'a str> {
+        let own = &new.declaration;
+        let is_beside = |other: &Declaration| {
+            let has_same_type =
+                own.route.is_none() && own.message_type.is_some() && own.message_type == other.message_type;
+            other == own || has_same_type || self.share_a_type(own, other)
+        };
+        let beside = self.declared.iter().filter(|other| is_beside(&other.declaration));
+        beside.map(|other| other.shape.as_str()).collect()
     }
 
     /// Guesses whether two functions without routes receive the same messages: they are in the same crate, and have the

@@ -190,6 +190,10 @@ impl Keys {
 }
 
 impl Address {
+    pub(super) fn is_inbox(&self) -> bool {
+        self.queue.starts_with("idem_inbox ")
+    }
+
     /// Whether two addresses have the same `Consumer` name or the same queue, so that one may be a rename of the other.
     pub(super) fn resembles(&self, other: &Self) -> bool {
         let names_its_queue = self.queue.contains(' ');

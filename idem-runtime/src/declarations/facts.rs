@@ -10,22 +10,32 @@ use crate::backend::ledger::NOT_APPLIED;
 use crate::backend::query::QueryResult;
 use crate::backend::tables::{EFFECTS, INBOX_TABLE, LETTERS};
 use crate::declarations::declaration::Address;
+use crate::declarations::lost_routes;
 use crate::declarations::program::Program;
 use crate::declarations::record::RecordEntry;
 use crate::declarations::table::{Snapshot, failed};
 use crate::error::Error;
 use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
+use crate::registry::recorded::decode;
+use crate::registry::retain::Retain;
 
 /// For how many milliseconds after its recorded start a process counts as running, although it has not yet written its
 /// first heartbeat to `idem_processes`.
 const TIME_TO_REPORT: i64 = 15_000;
+
+/// After this many minutes, which are 30 days, a message is taken not to come again, unless its handler's `retain` is a
+/// longer time.
+const LONGEST_REDELIVERY: u16 = 30 * 24 * 60;
 
 /// What the tables hold for each consumer, and which processes run. This decides whether an unsafe change has anything
 /// to lose.
 #[derive(Debug, Default)]
 pub(super) struct Facts {
     pub(super) with_claims: BTreeSet<String>,
+    /// Of the consumers whose messages another handler is about to get, those whose claims are all so old that their
+    /// messages cannot come again.
+    pub(super) with_old_claims_only: BTreeSet<String>,
     /// The consumers with effect calls that happened or may have happened, and whose messages are not known to be
     /// processed.
     pub(super) with_effects: BTreeSet<String>,
@@ -33,6 +43,8 @@ pub(super) struct Facts {
     pub(super) with_waiting_work: BTreeSet<String>,
     /// The names of the `Consumer`s that have rows in the inbox.
     pub(super) with_inbox_rows: BTreeSet<String>,
+    /// For each inbox that loses a route, the types of its messages, each with the time when its last one is due.
+    waiting_types: BTreeMap<String, BTreeMap<String, i64>>,
     /// Whether any consumer has a claim.
     pub(super) has_any_claim: bool,
     pub(super) fleet: Fleet,
@@ -65,7 +77,7 @@ impl Facts {
     /// Finds out what each consumer of the program and of the records has to lose: claims, unsettled effects and
     /// waiting messages. Also reads which processes are running (the `fleet`).
     ///
-    /// Each lookup only asks an index whether a row exists, and counts nothing.
+    /// Each lookup only asks an index whether a row exists, and counts nothing. Only a start that changes routes reads more.
     pub(super) async fn gather<DB: Backend>(
         pool: &Pool<DB>,
         program: &Program,
@@ -100,7 +112,14 @@ impl Facts {
         {
             claim_tables.push("processed_messages_by_day");
         }
+        facts.with_old_claims_only = displaced(program, stored);
         for table in claim_tables {
+            for consumer in facts.with_old_claims_only.clone() {
+                let query = recent_claim::<DB>(table, &consumer, stored);
+                if !autonomous::run(&mut guard, &query).await?.rows.is_empty() {
+                    facts.with_old_claims_only.remove(&consumer);
+                }
+            }
             let lookups = for_consumers(table, "");
             let result = autonomous::run(&mut guard, &statements(&lookups)).await?;
             facts.with_claims.extend(found(&lookups, &result)?);
@@ -131,8 +150,81 @@ impl Facts {
         if let Some(result) = autonomous::run_if_possible(&mut guard, &LETTERS, &statements(&letters)).await? {
             facts.with_waiting_work.extend(found(&letters, &result)?);
         }
+
+        let losses = lost_routes::new_losses(program, stored, &facts.fleet);
+        let addresses = losses
+            .iter()
+            .map(|loss| loss.address)
+            .filter(|address| address.is_inbox());
+        for address in addresses.collect::<BTreeSet<_>>() {
+            let types = read_waiting_types(&mut guard, &address.name).await?;
+            facts.waiting_types.insert(address.name.clone(), types);
+        }
         Ok(facts)
     }
+
+    /// If this address is an inbox that loses a route, returns the types that wait there, each with the time when its
+    /// last message is due.
+    pub(super) fn waiting_types(&self, address: &Address) -> impl Iterator<Item = (&str, i64)> {
+        let types = self.waiting_types.get(&address.name).into_iter().flatten();
+        types.map(|(kind, due)| (kind.as_str(), *due))
+    }
+}
+
+async fn read_waiting_types<DB: Backend>(
+    guard: &mut ConnectionGuard<'_, DB>,
+    inbox: &str,
+) -> Result<BTreeMap<String, i64>, Error> {
+    // A delayed message counts as sent when it is due.
+    let query = format!(
+        "SELECT topic, max(sent_at) FROM idem_inbox WHERE queue = {} AND handler = '' GROUP BY topic LIMIT 10000",
+        DB::SYNTAX.text(inbox)
+    );
+    let mut types = BTreeMap::new();
+    if let Some(result) = autonomous::run_if_possible(guard, &INBOX_TABLE, &query).await? {
+        for row in &result.rows {
+            types.insert(row.text(0).map_err(failed)?, row.number(1).map_err(failed)?);
+        }
+    }
+    Ok(types)
+}
+
+/// Returns the consumers that the program does not route, and whose types one of its handlers is about to get.
+fn displaced(program: &Program, stored: &Snapshot) -> BTreeSet<String> {
+    let recorded = |consumer: &str| {
+        let entries = stored
+            .records
+            .get(consumer)
+            .into_iter()
+            .flat_map(|record| &record.entries);
+        entries.flat_map(|entry| entry.declaration.patterns())
+    };
+    let mut new_patterns = Vec::new();
+    for (handler, route) in program.routes.iter().flatten() {
+        let is_new = |pattern: &&String| !recorded(handler.consumer).any(|known| known == *pattern);
+        new_patterns.extend(route.patterns.iter().filter(is_new));
+    }
+
+    let owned = program.owned();
+    let is_displaced = |consumer: &&String| {
+        let is_taken = |old: &String| new_patterns.iter().any(|new| (program.overlap)(old, new));
+        !owned.contains(consumer.as_str()) && recorded(consumer).any(is_taken)
+    };
+    stored.records.keys().filter(is_displaced).cloned().collect()
+}
+
+/// Builds the query for a claim of this consumer whose message may still come again.
+fn recent_claim<DB: Backend>(table: &str, consumer: &str, stored: &Snapshot) -> String {
+    let sql = DB::OPERATOR_SQL;
+    let retain = stored.records.get(consumer).and_then(|record| record.windows.retain);
+    let is_recent = match retain.map(decode) {
+        Some(Retain::For(time)) if time.as_secs() / 60 > LONGEST_REDELIVERY.into() => {
+            format!("{} < {}", (sql.age)("processed_at"), time.as_secs())
+        }
+        _ => format!("processed_at > {}", (sql.minutes_ago)(LONGEST_REDELIVERY)),
+    };
+    let consumer = DB::SYNTAX.text(consumer);
+    format!("SELECT 1 FROM {table} WHERE consumer = {consumer} AND {is_recent} LIMIT 1")
 }
 
 /// A query for whether a table has any row for the consumer or queue `name`.

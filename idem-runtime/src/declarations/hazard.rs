@@ -12,6 +12,9 @@ const DIGITS: usize = 12;
 pub(super) struct Hazard<'a> {
     /// The name under which the user accepts the change. Hazards that come from the same edit share this name.
     pub(super) change: String,
+    /// The name that release 0.1.1 gave this change, if it differs. That name also fitted later changes, so it only
+    /// counts until a program has been deployed with it.
+    pub(super) former_name: Option<String>,
     /// What changed, and what would happen to messages.
     pub(super) what: String,
     /// The safe way to get what the user probably wants.
@@ -36,6 +39,8 @@ pub(super) enum HazardKind {
     ReplacesEnvelopeId,
     /// Like `Replaces`, for a renamed `Consumer` that is known to have a pause or waiting messages.
     Renames,
+    /// Like `Replaces`, for a handler with claims that gets other types of messages. The rule has checked the stake.
+    Reroutes,
     /// Both declarations stay in use.
     Joins,
 }
@@ -57,6 +62,8 @@ impl Hazard<'_> {
         let consumer = self.old.consumer;
         let stored = if self.kind == HazardKind::Renames {
             "a pause or waiting messages"
+        } else if self.kind == HazardKind::Reroutes && comparison.is_live(self.old) {
+            return Some(Stake::Running);
         } else if facts.with_claims.contains(consumer) {
             "claims"
         } else if facts.with_effects.contains(consumer) {
@@ -77,7 +84,8 @@ impl Hazard<'_> {
 
     /// Describes the change for an operator, on one line.
     pub(super) fn description(&self) -> String {
-        format!("{}. Before: {}. After: {}", self.what, self.old.declaration, self.new)
+        let Self { what, old, new, .. } = self;
+        format!("{what}. Before{}: {}. After: {new}", old.origin(), old.declaration)
     }
 }
 

@@ -45,6 +45,19 @@ pub(super) fn name_tenant(program: &Program, stored: &mut Snapshot) {
     }
 }
 
+/// Gives each body that has only been reformatted its recorded hash, so that no rule takes it for an edit.
+pub(super) fn undo_formatting(declared: &mut [NewDeclaration], stored: &Snapshot) {
+    for new in declared {
+        let entries = stored.records.get(new.consumer).into_iter();
+        let alike = entries
+            .flat_map(|record| &record.entries)
+            .filter(|entry| entry.shape.as_ref() == Some(&new.shape));
+        if let Some(latest) = alike.max_by_key(|entry| entry.last_start) {
+            new.declaration.body.clone_from(&latest.declaration.body);
+        }
+    }
+}
+
 /// Finds the recorded declarations to mark as superseded: a declaration of the program takes their place, and no
 /// process runs them any more. Each is identified by its consumer and its index in that consumer's record.
 pub(super) fn superseded(comparison: &Comparison<'_>) -> Vec<((String, usize), Fate)> {
@@ -116,6 +129,14 @@ pub(super) fn record_start(
         entry.status = EntryStatus::Current;
         entry.last_start = start;
         entry.started_at = now;
+        entry.version.clone_from(&program.version);
+        entry.shape = Some(new.shape.clone());
+        entry.adopted_from = None;
+        // Keep the senders of earlier starts, because another role of the same binary may receive the webhooks.
+        if let Some(address) = new.declaration.address().filter(|address| address.is_inbox()) {
+            let senders = entry.senders.get_or_insert_default();
+            senders.extend(program.senders_at(address));
+        }
         // Add this process to the entry only if the heartbeat table can be used. Without heartbeats, nobody could tell
         // later that the process has ended.
         if facts.fleet.is_known {

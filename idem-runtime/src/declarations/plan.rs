@@ -9,11 +9,13 @@ use crate::declarations::declaration::Address;
 use crate::declarations::facts::Facts;
 use crate::declarations::hazard::{Hazard, HazardKind, Stake};
 use crate::declarations::history::{self, Fate};
+use crate::declarations::lost_routes;
 use crate::declarations::program::{NewDeclaration, Program};
-use crate::declarations::record::EntryStatus;
+use crate::declarations::record::{Change, EntryStatus, THE_PROGRAM};
 use crate::declarations::refusal::{Refusal, how_to_accept};
-use crate::declarations::rules::{addresses, arrivals, ids, keys, owners, transfers, windows};
+use crate::declarations::rules::{addresses, arrivals, ids, keys, owners, routes, transfers, windows};
 use crate::declarations::table::Snapshot;
+use crate::duration;
 use crate::finding::{Finding, Report, Severity};
 use crate::message::tombstone::time_of;
 
@@ -31,6 +33,8 @@ pub(super) struct StartPlan {
     pub(super) may_pass_soon: bool,
     /// The pauses to copy after a `Consumer` was renamed, as pairs of its old and its new address.
     pub(super) carried_pauses: Vec<(Address, Address)>,
+    /// The same, for `Consumer`s that are named after a namespace that was adopted. The adoption's own pause ends.
+    pub(super) adopted: Vec<(Address, Address)>,
 }
 
 /// Collects what was decided about each unsafe change (hazard) that a starting program makes.
@@ -66,13 +70,15 @@ pub(super) fn plan(program: &Program, stored: &Snapshot, facts: &Facts) -> Start
 
     // Collect the unsafe changes (hazards) that each rule finds, and decide about each. If the program's tenant has
     // only been given a new name, `name_tenant` first moves the records to that name.
-    let declared = declarations(program, &next, &mut decisions.findings);
+    let mut declared = declarations(program, &next, &mut decisions.findings);
     history::name_tenant(program, &mut next);
+    history::undo_formatting(&mut declared, &next);
     let comparison = Comparison::new(program, &declared, &next, facts);
     let mut hazards = keys::hazards(&comparison);
     hazards.extend(ids::hazards(&comparison));
     hazards.extend(arrivals::hazards(&comparison, &mut decisions.findings));
     hazards.extend(transfers::hazards(&comparison));
+    hazards.extend(routes::hazards(&comparison, &mut decisions.findings));
     hazards.extend(addresses::hazards(&comparison, &mut decisions.findings));
     for hazard in &hazards {
         decisions.decide(hazard, &comparison, stored);
@@ -86,6 +92,11 @@ pub(super) fn plan(program: &Program, stored: &Snapshot, facts: &Facts) -> Start
     if hazards.is_empty() {
         decisions.findings.extend(returns(&comparison));
     }
+    let mut adopted = BTreeSet::new();
+    for (old, after) in addresses::adopted(&comparison, &mut decisions.findings) {
+        decisions.set_fate(old, Fate::Becomes(EntryStatus::Replaced));
+        adopted.extend(old.declaration.address().map(|before| (before.clone(), after.clone())));
+    }
     for (place, fate) in history::superseded(&comparison) {
         decisions.fates.entry(place).or_insert(fate);
     }
@@ -93,7 +104,7 @@ pub(super) fn plan(program: &Program, stored: &Snapshot, facts: &Facts) -> Start
     // Record the accepted changes, the retention periods (windows), and the start itself.
     for (name, description) in &decisions.accepted {
         note(&mut next, name, description);
-        next.accept(name, "the program");
+        next.accept(name, THE_PROGRAM);
     }
     let consumers: BTreeSet<&str> = declared.iter().map(|new| new.consumer).collect();
     for consumer in consumers {
@@ -102,6 +113,7 @@ pub(super) fn plan(program: &Program, stored: &Snapshot, facts: &Facts) -> Start
             .extend(update_windows(program, consumer, &mut next, facts));
     }
     history::record_start(program, &declared, &decisions.fates, &mut next, facts);
+    lost_routes::record(program, stored, facts, &mut next);
 
     // Forget changes that nobody accepted, once no program has tried them for a while.
     let oldest = time_of(next.now) - KEEP_REFUSED;
@@ -112,6 +124,7 @@ pub(super) fn plan(program: &Program, stored: &Snapshot, facts: &Facts) -> Start
         verdict: Ok(without_repeats(decisions.findings)),
         may_pass_soon: false,
         carried_pauses: decisions.carried_pauses.into_iter().collect(),
+        adopted: adopted.into_iter().collect(),
     }
 }
 
@@ -159,11 +172,15 @@ impl Decisions {
             return;
         };
 
-        if program.accepted.contains(&hazard.change) || stored.is_accepted(&hazard.change) {
+        let is_accepted = |name: &String| program.accepted.contains(name) || stored.is_accepted(name);
+        let is_unused = |name: &String| !stored.changes.get(name).is_some_and(Change::is_deployed);
+        let former_name = hazard.former_name.as_ref();
+        let former_name = former_name.filter(|name| is_accepted(name) && is_unused(name));
+        if is_accepted(&hazard.change) || former_name.is_some() {
             // The change is accepted, in the program's code or by an operator.
-            self.accepted
-                .entry(hazard.change.clone())
-                .or_insert(hazard.description());
+            for name in former_name.into_iter().chain([&hazard.change]) {
+                self.accepted.entry(name.clone()).or_insert(hazard.description());
+            }
 
             // A renamed `Consumer` inherits the pauses of its old name.
             if hazard.kind == HazardKind::Renames {
@@ -195,7 +212,7 @@ impl Decisions {
             self.has_lasting_refusal |= stake != Stake::Running;
             if !self.refused.contains_key(&hazard.change) {
                 self.refused.insert(hazard.change.clone(), hazard.description());
-                self.findings.push(error(hazard, stake));
+                self.findings.push(error(hazard, stake, comparison.now));
             }
         }
     }
@@ -219,22 +236,28 @@ impl Decisions {
             verdict: Err(refusal),
             may_pass_soon: !self.has_lasting_refusal,
             carried_pauses: Vec::new(),
+            adopted: Vec::new(),
         }
     }
 }
 
-fn error(hazard: &Hazard<'_>, stake: Stake) -> Finding {
+fn error(hazard: &Hazard<'_>, stake: Stake, now: i64) -> Finding {
     let check = match hazard.kind {
         HazardKind::ReplacesEnvelopeId => "id-change",
-        HazardKind::Replaces | HazardKind::Renames | HazardKind::Joins => "declaration",
+        HazardKind::Replaces | HazardKind::Renames | HazardKind::Reroutes | HazardKind::Joins => "declaration",
     };
     let stake = match stake {
         Stake::Stored(what) => what,
         Stake::Running => "a running process",
     };
+    let Hazard { what, old, new, .. } = hazard;
+    let seconds = now.saturating_sub(old.entry.started_at).max(0).unsigned_abs() / 1000;
+    let unit = if seconds < 3600 { 1 } else { 3600 };
     let what = format!(
-        "{}\n  recorded, with {stake}: {}\n  this program: {}",
-        hazard.what, hazard.old.declaration, hazard.new
+        "{what}\n  recorded, with {stake}: {}\n  last started: {} ago{}\n  this program: {new}",
+        old.declaration,
+        duration::write(Duration::from_secs((seconds / unit * unit).max(1))),
+        old.origin()
     );
     Finding::error(check, what, hazard.remedy)
 }
@@ -282,7 +305,7 @@ fn update_windows(program: &Program, consumer: &str, next: &mut Snapshot, facts:
     record.shortening = Some(shortening);
     note(next, &name, &description);
     if program.accepted.contains(&name) || next.is_accepted(&name) {
-        next.accept(&name, "the program");
+        next.accept(&name, THE_PROGRAM);
         return None;
     }
     let what = format!("{description}; the old window stays in force");

@@ -1,6 +1,6 @@
 //! Describes the handlers of a starting program, for the comparison with those recorded in the database.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::declarations::declaration::{Address, Declaration, Route};
 use crate::registry::Handler;
@@ -26,12 +26,18 @@ pub struct Program {
     pub waives_id_change: bool,
     /// The id under which the process is going to report.
     pub process: Option<i64>,
+    /// The version that the program has given itself.
+    pub version: Option<String>,
+    /// For each inbox, the names of the senders whose webhooks this program receives. An unnamed one has the empty name.
+    pub senders: BTreeMap<String, BTreeSet<String>>,
 }
 
 /// A declaration of the starting program, with its consumer's name.
 pub(super) struct NewDeclaration {
     pub(super) consumer: &'static str,
     pub(super) declaration: Declaration,
+    /// A hash of the body that formatting does not change.
+    pub(super) shape: String,
 }
 
 impl Program {
@@ -48,14 +54,21 @@ impl Program {
             accepted: Vec::new(),
             waives_id_change: false,
             process: None,
+            version: None,
+            senders: BTreeMap::new(),
         }
     }
 
     /// Returns a declaration for each route, and one for each handler that has no route.
     pub(super) fn declarations(&self) -> Vec<NewDeclaration> {
-        let declare = |handler: &'static Handler, route: Option<Route>| NewDeclaration {
-            consumer: handler.consumer,
-            declaration: Declaration::new(handler, self.tenant.as_deref(), route),
+        let declare = |handler: &'static Handler, route: Option<Route>| {
+            let declaration = Declaration::new(handler, self.tenant.as_deref(), route);
+            let shape = handler.normal_form.iter().find(|(name, _)| *name == "shape");
+            NewDeclaration {
+                consumer: handler.consumer,
+                shape: shape.map_or(declaration.body.as_str(), |(_, shape)| shape).to_owned(),
+                declaration,
+            }
         };
         let routes = self.routes.as_deref().unwrap_or_default();
         let mut all = Vec::new();
@@ -81,6 +94,11 @@ impl Program {
             Some(routes) => routes.iter().map(|(handler, _)| handler.consumer).collect(),
             None => self.handlers.iter().map(|handler| handler.consumer).collect(),
         }
+    }
+
+    /// The senders whose webhooks reach this address through this program.
+    pub(super) fn senders_at(&self, address: &Address) -> BTreeSet<String> {
+        self.senders.get(&address.name).cloned().unwrap_or_default()
     }
 
     pub(super) fn addresses(&self) -> BTreeSet<&Address> {

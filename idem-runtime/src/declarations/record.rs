@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
-use crate::declarations::declaration::Declaration;
+use crate::declarations::declaration::{Address, Declaration};
 use crate::registry::recorded::RecordedWindows;
 
 /// The consumer name under which the outbox's record is stored. That record holds only an owner. The name cannot
@@ -29,6 +29,19 @@ pub(crate) struct ConsumerRecord {
     pub(crate) shortening: Option<Shortening>,
     /// The last accepted shortening of the retention periods, with the periods that were in force before it.
     pub(crate) shortened: Option<Shortening>,
+    /// The routes that the handler has lost.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) lost_routes: Vec<LostRoute>,
+}
+
+/// A pattern that no longer leads to a handler, although messages may have been waiting for it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct LostRoute {
+    pub(super) address: Address,
+    pub(super) pattern: String,
+    /// Messages that were sent, or were due, until this time have counted on the route. In milliseconds since 1970.
+    pub(super) until: i64,
 }
 
 /// The namespace that a handler or the outbox belongs to.
@@ -73,6 +86,18 @@ pub(crate) struct RecordEntry {
     pub(super) started_at: i64,
     /// The ids of the processes that started with this declaration, and may still be running.
     pub(super) processes: Vec<i64>,
+    /// The version of the program that last started with this declaration, if it has named one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) version: Option<String>,
+    /// A hash of the body that formatting does not change. Release 0.1.1 does not store it, or the fields below.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) shape: Option<String>,
+    /// The names of the webhooks' senders that have written to the route's inbox. An unnamed one has the empty name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) senders: Option<BTreeSet<String>>,
+    /// The namespace that this entry was adopted from, until a program starts with it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) adopted_from: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -111,4 +136,14 @@ pub struct Change {
     pub accepted: Option<SystemTime>,
     /// Who accepted the change: an operator, or the program itself.
     pub accepted_by: Option<String>,
+}
+
+/// Who has accepted a change, if a program's own code has.
+pub(super) const THE_PROGRAM: &str = "the program";
+
+impl Change {
+    /// Whether a program has started with this change since it was accepted.
+    pub(super) fn is_deployed(&self) -> bool {
+        self.accepted_by.as_deref() == Some(THE_PROGRAM) || self.accepted.is_some_and(|accepted| self.seen > accepted)
+    }
 }

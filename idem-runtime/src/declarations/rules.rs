@@ -6,6 +6,7 @@ pub(super) mod arrivals;
 pub(super) mod ids;
 pub(super) mod keys;
 pub(super) mod owners;
-mod senders;
+pub(super) mod routes;
+pub(super) mod senders;
 pub(super) mod transfers;
 pub(super) mod windows;

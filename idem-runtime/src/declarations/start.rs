@@ -10,12 +10,13 @@ use crate::backend::Backend;
 use crate::codes;
 use crate::declarations::declaration::Address;
 use crate::declarations::facts::Facts;
+use crate::declarations::lost_routes::{self, FormerRoute};
 use crate::declarations::plan::{StartPlan, plan};
 use crate::declarations::program::Program;
-use crate::declarations::refusal::DeclareError;
+use crate::declarations::refusal::{DeclareError, Refusal};
 use crate::declarations::table::Snapshot;
 use crate::error::Error;
-use crate::finding::Finding;
+use crate::finding::{Finding, Report};
 use crate::protocol::connection::ConnectionGuard;
 use crate::sqlx_internals::sleep;
 
@@ -30,18 +31,31 @@ pub struct Started {
     pub findings: Vec<Finding>,
     /// Whether the tables of declarations could be used.
     pub is_recorded: bool,
+    /// The routes that the program's `Consumer`s have lost.
+    pub former_routes: Vec<FormerRoute>,
 }
 
 #[allow(clippy::missing_errors_doc, reason = "the type of the error says why")]
 impl Program {
-    /// Compares the program with the records, and writes nothing.
+    /// Compares the program with the records, and writes nothing. Unlike a start, it fails if it cannot read them.
     pub async fn check<DB: Backend>(&self, pool: &Pool<DB>) -> Result<Started, DeclareError> {
-        let Some((_, plan)) = self.plan(pool).await? else {
-            return Ok(unrecorded(Vec::new()));
+        let Some((stored, plan)) = self.plan(pool).await? else {
+            return Err(unchecked(
+                "the tables `idem_declarations` and `idem_changes` are missing, or may not be read",
+            ));
         };
+        if let Some(consumer) = self.owned().into_iter().find(|name| stored.unreadable.contains(*name)) {
+            let what = format!("the record of the handler `{consumer}` is damaged, or from a newer release of idem");
+            return Err(unchecked(&what));
+        }
+        self.started(plan)
+    }
+
+    fn started(&self, plan: StartPlan) -> Result<Started, DeclareError> {
         Ok(Started {
             findings: plan.verdict?,
             is_recorded: true,
+            former_routes: lost_routes::of_program(self, &plan.next),
         })
     }
 
@@ -62,21 +76,18 @@ impl Program {
             }
 
             // A renamed `Consumer` inherits the pauses of its old name, in the same transaction.
-            let pauses: Vec<String> = plan
-                .carried_pauses
-                .iter()
-                .map(|(from, to)| copy_pauses::<DB>(from, to))
-                .collect();
+            let mut pauses = Vec::new();
+            for (from, to) in &plan.carried_pauses {
+                pauses.push(copy_pauses::<DB>(from, to));
+            }
+            for (from, to) in &plan.adopted {
+                pauses.extend(end_adoption::<DB>(from, to));
+            }
             // Write the plan even if it refuses the start, because the write detects whether another program started in
             // the meantime. The refusal could then be caused by that program's new claims, so the comparison is
             // repeated.
             match stored.replace(pool, &plan.next, &pauses).await {
-                Ok(true) => {
-                    return Ok(Started {
-                        findings: plan.verdict?,
-                        is_recorded: true,
-                    });
-                }
+                Ok(true) => return self.started(plan),
                 // This user may read the tables but not write them. The verdict still applies.
                 Err(Error::Database { source, .. }) if codes::is_denied(&source) => {
                     return Ok(unrecorded(plan.verdict?));
@@ -125,7 +136,31 @@ fn unrecorded(mut findings: Vec<Finding>) -> Started {
     Started {
         findings,
         is_recorded: false,
+        former_routes: Vec::new(),
     }
+}
+
+fn unchecked(why: &str) -> DeclareError {
+    let what = format!("nothing could be checked, because {why}");
+    let remedy = "check the database's URL, and grant SELECT on idem's tables; before the first deploy, there is nothing to check";
+    DeclareError::Refused(Refusal {
+        report: Report::new(vec![Finding::error("declaration", what, remedy)]),
+        changes: Vec::new(),
+    })
+}
+
+/// The beginning of the reason of a pause that an adoption has made. The old namespace follows it.
+pub(crate) const ADOPTED_FROM: &str = "adopted from ";
+
+/// Builds the statements that move the pauses of an adopted address to the address `to`, except for the adoption's own.
+fn end_adoption<DB: Backend>(from: &Address, to: &Address) -> [String; 3] {
+    let [service, name, queue] = [&from.service, &from.name, &from.queue].map(|text| DB::SYNTAX.text(text));
+    let delete = format!("DELETE FROM idem_pauses WHERE service = {service} AND consumer = {name} AND queue = {queue}");
+    [
+        format!("{delete} AND reason LIKE '{ADOPTED_FROM}%'"),
+        copy_pauses::<DB>(from, to),
+        delete,
+    ]
 }
 
 /// Builds the statement that copies the pauses of the address `from` to the address `to`. Existing pauses of `to` stay

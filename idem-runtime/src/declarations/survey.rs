@@ -1,12 +1,14 @@
 //! Reads what is recorded about the handlers, in a form that operators can be shown.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::time::SystemTime;
 
 use sqlx::Pool;
 
 use crate::backend::Backend;
-use crate::declarations::record::{Change, ConsumerRecord, EntryStatus, OUTBOX, Owner};
+use crate::declarations::record::{Change, ConsumerRecord, EntryStatus, OUTBOX, Owner, RecordEntry};
+use crate::declarations::rules::senders;
 use crate::declarations::table::Snapshot;
 use crate::error::Error;
 use crate::message::tombstone::time_of;
@@ -24,6 +26,8 @@ pub struct Records {
     pub outbox: Option<Owner>,
     /// The accepted changes, and those that have waited for acceptance in the last week, the newest first.
     pub changes: Vec<Change>,
+    /// The names of the webhooks' senders that programs have had. Such a name precedes the stored id of each message.
+    pub senders: BTreeSet<String>,
 }
 
 /// The record of one consumer.
@@ -55,6 +59,8 @@ impl Records {
         let outbox = stored.records.remove(OUTBOX).and_then(|record| record.owner);
         let mut changes: Vec<Change> = stored.changes.into_values().collect();
         changes.sort_by_key(|change| Reverse(change.accepted.unwrap_or(change.seen)));
+        let entries = stored.records.values().flat_map(|record| &record.entries);
+        let senders = entries.flat_map(senders_of).filter(|name| !name.is_empty()).collect();
         let summaries = stored
             .records
             .into_iter()
@@ -63,8 +69,25 @@ impl Records {
             handlers: summaries.collect(),
             outbox,
             changes,
+            senders,
         })
     }
+
+    /// Returns the ids under which a webhook with this id of its sender's may be stored, such as `stripe:evt_1` for
+    /// `evt_1`. The default names of senders are always included.
+    #[must_use]
+    pub fn stored_ids(&self, id: &str) -> Vec<String> {
+        let mut names = BTreeSet::from(["custom", "github", "standard", "stripe"]);
+        names.extend(self.senders.iter().map(String::as_str));
+        names.into_iter().map(|name| format!("{name}:{id}")).collect()
+    }
+}
+
+/// The senders of an entry's inbox: those that it has recorded, and those that its patterns name.
+fn senders_of(entry: &RecordEntry) -> impl Iterator<Item = String> {
+    let route = entry.declaration.route.iter().filter(|route| route.address.is_inbox());
+    let named = route.flat_map(senders::names).map(str::to_owned);
+    entry.senders.iter().flatten().cloned().chain(named)
 }
 
 impl Summary {

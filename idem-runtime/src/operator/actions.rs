@@ -1,7 +1,8 @@
 //! `Actions`, through which operators make every change and read the history of those changes.
 
+mod accept;
+pub(super) mod adopt;
 pub(super) mod correct;
-pub(super) mod declarations;
 pub(super) mod erase;
 pub(super) mod events;
 pub(super) mod forget;

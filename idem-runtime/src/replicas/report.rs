@@ -144,6 +144,36 @@ pub struct Report {
     /// The oldest calls of each handler without a `timeout` that have run for their consumer's `stall_after`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub long_calls: Vec<RunningCall>,
+    /// The messages that it has ignored since its start, by their type.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub ignored: Vec<IgnoredType>,
+    /// What it has noticed about its routes that may lose or repeat messages.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub route_warnings: Vec<Warning>,
+}
+
+/// The messages of one type that a consumer of one process has ignored.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct IgnoredType {
+    /// The consumer's name.
+    pub consumer: String,
+    /// The type. `None` stands for all types that came after the consumer's first fifty.
+    pub kind: Option<String>,
+    /// How many messages there were.
+    pub count: u64,
+}
+
+/// A warning that a process has logged.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Warning {
+    /// What is wrong.
+    pub what: String,
+    /// What to do about it.
+    pub remedy: String,
 }
 
 /// What one webhook route of a process has seen.
@@ -165,7 +195,7 @@ pub struct WebhookRoute {
 #[non_exhaustive]
 pub struct Requests {
     /// `accepted`, `other_mode`, or why they were refused: `no_signature`, `wrong_signature`, `too_old`, `malformed`,
-    /// `too_large`, `incomplete`, `busy` or `unavailable`.
+    /// `too_large`, `incomplete`, `wrong_path`, `busy` or `unavailable`.
     pub outcome: String,
     /// How many there were.
     pub count: u64,

@@ -12,7 +12,7 @@ use crate::error::Error;
 use crate::inbox::{Group, State};
 use crate::protocol::connection::ConnectionGuard;
 use crate::replicas::pause::{Address, Pause};
-use crate::replicas::report::{Load, Process};
+use crate::replicas::report::{IgnoredType, Load, Process};
 use crate::replicas::statements::{exist, read, run};
 
 /// The processes of all services on one database, and their pauses.
@@ -63,6 +63,24 @@ pub struct Unhandled {
 }
 
 impl Replicas {
+    /// Adds up the messages that the processes have ignored since their starts. The most frequent type comes first.
+    #[must_use]
+    pub fn ignored(&self) -> Vec<IgnoredType> {
+        let mut counts = BTreeMap::new();
+        for ignored in self.processes.iter().flat_map(|process| &process.report.ignored) {
+            let count: &mut u64 = counts.entry((&ignored.consumer, &ignored.kind)).or_default();
+            *count = count.saturating_add(ignored.count);
+        }
+        let sums = counts.into_iter().map(|((consumer, kind), count)| IgnoredType {
+            consumer: consumer.clone(),
+            kind: kind.clone(),
+            count,
+        });
+        let mut sums: Vec<IgnoredType> = sums.collect();
+        sums.sort_by_key(|ignored| std::cmp::Reverse(ignored.count));
+        sums
+    }
+
     /// Reads the reports and the pauses. There are none without their tables.
     ///
     /// # Errors

@@ -239,6 +239,13 @@ impl Received {
         self.with(|inner| inner.age = age)
     }
 
+    /// How long before its delivery the message was sent.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn age_at_delivery(&self) -> Duration {
+        self.0.age
+    }
+
     /// Adds a header, which a dead letter keeps. Names may repeat.
     pub fn header(self, name: impl Into<String>, value: impl Into<Vec<u8>>) -> Self {
         self.with(|inner| inner.headers.push((name.into(), value.into())))

@@ -117,6 +117,10 @@ async fn each_warning_or_error_about_declarations_disappears_after_its_suggested
     let mut walk = Walk::default();
 
     walk.expect(&start(&first).await, "cannot use the tables");
+    let Err(DeclareError::Refused(unchecked)) = first.check(&pool).await else {
+        panic!("the check has passed");
+    };
+    walk.expect(&unchecked.report.findings, "nothing could be checked");
     DeadLetters::new(&pool).migrate().await.unwrap();
     execute(
         &pool,
@@ -183,6 +187,21 @@ async fn each_warning_or_error_about_declarations_disappears_after_its_suggested
     walk.expect(&start(&first).await, "is damaged");
     execute(&pool, "DELETE FROM idem_declarations WHERE consumer = 'book'").await;
     assert_eq!(start(&first).await, []);
+
+    walk.expect(&start(&service(&[book().on("settled")])).await, "in place of `paid`");
+    let mut on_two = service(&[book().on("settled"), book().on("settled").inbox("production")]);
+    walk.expect(&start(&on_two).await, "now also gets");
+    assert_eq!(start(&on_two).await, []);
+
+    let inbox = Inbox::new(&pool, "production");
+    inbox.migrate().await.unwrap();
+    let mut tx = pool.begin().await.unwrap();
+    inbox.send(&mut tx, "1", Event::new("settled", &())).await.unwrap();
+    tx.commit().await.unwrap();
+    let plan = actions.plan_adoption("copy", Some("production")).await.unwrap();
+    actions.apply_adoption(&plan).await.unwrap();
+    on_two = service_in("copy", &[book().on("settled"), book().on("settled").inbox("copy")]);
+    walk.expect(&start(&on_two).await, "before the adoption");
 
     assert_all(Suite::Declarations, &walk.0);
 }

@@ -21,10 +21,12 @@ mod strangers;
 #[path = "rules"]
 mod postgres {
     type Db = sqlx::Postgres;
+    mod acceptances;
     mod keys;
     mod moves;
     mod owners;
     mod random;
+    mod routes;
     mod starts;
     mod store;
     mod windows;
@@ -33,10 +35,12 @@ mod postgres {
 #[path = "rules"]
 mod mysql {
     type Db = sqlx::MySql;
+    mod acceptances;
     mod keys;
     mod moves;
     mod owners;
     mod random;
+    mod routes;
     mod starts;
     mod store;
     mod windows;
@@ -45,10 +49,12 @@ mod mysql {
 #[path = "rules"]
 mod sqlite {
     type Db = sqlx::Sqlite;
+    mod acceptances;
     mod keys;
     mod moves;
     mod owners;
     mod random;
+    mod routes;
     mod starts;
     mod store;
     mod windows;

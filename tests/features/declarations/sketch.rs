@@ -83,6 +83,13 @@ impl Sketch {
         self
     }
 
+    /// Sets the `Consumer` to the inbox with this name.
+    pub(crate) fn inbox(mut self, name: &str) -> Self {
+        self = self.from(name);
+        self.route.address.queue = format!("idem_inbox {name}");
+        self
+    }
+
     pub(crate) fn id(mut self, id: &str) -> Self {
         id.clone_into(&mut self.route.id);
         self

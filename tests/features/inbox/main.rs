@@ -24,6 +24,7 @@ mod postgres {
     mod order;
     mod outages;
     mod queue;
+    mod routes;
     mod settings;
     mod short_form;
     mod trips;
@@ -48,6 +49,7 @@ mod mysql {
     mod order;
     mod outages;
     mod queue;
+    mod routes;
     mod settings;
     mod short_form;
     mod trips;
@@ -71,6 +73,7 @@ mod sqlite {
     mod order;
     mod outages;
     mod queue;
+    mod routes;
     mod settings;
     mod short_form;
     mod waits;

@@ -193,7 +193,10 @@ async fn startup_is_refused_with_advice_for_invalid_webhook_or_route_settings() 
     let served = || routed().on("#", mail).serve("127.0.0.1:0", ()).webhook("/a", stripe());
     let github = || Webhook::github("secret").unwrap();
     let cases = [
-        (served().webhook("/b", stripe()), "same name as another, `stripe`"),
+        (
+            served().webhook("/b", stripe()),
+            "another, `stripe`; if both are one sender, keep one webhook",
+        ),
         (served().webhook("/a", github()), "same path as another"),
         (served().webhook("b", github()), "begins with `/`"),
         (routed().on("#", mail).webhook("/a", stripe()), "call `.serve("),

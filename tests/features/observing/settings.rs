@@ -161,12 +161,13 @@ async fn p22_a_direct_call_warns_once_of_each_setting_that_it_cannot_honour() {
     };
 
     // A loop that asks for a verdict gets the handler's backoff.
-    timed(idem::Received::new("{}").on(&pool), "a").await.unwrap();
+    let outcome = timed(idem::Received::new("{}").on(&pool), "a").await;
+    assert!(outcome.unwrap().is_processed());
     let [timeout] = warnings().try_into().unwrap();
     assert!(timeout.starts_with("`timed` was called directly, so its `timeout` has no effect"));
 
     for key in ["b", "c"] {
-        timed(&pool, key).await.unwrap();
+        assert!(timed(&pool, key).await.unwrap().is_processed());
     }
     let [backoff] = warnings().try_into().unwrap();
     assert!(backoff.starts_with("`timed` was called directly, so its `backoff` has no effect"));

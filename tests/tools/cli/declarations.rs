@@ -9,6 +9,10 @@ on_each_database! {
     p21_accepting_a_handler_change_applies_its_new_retention_window
     p21_adopt_takes_over_a_copied_database_with_its_consumers_paused
     status_lists_only_a_few_of_many_unresponsive_processes
+    p21_accept_without_a_name_shows_the_last_refusal_and_asks
+    p21_each_command_that_looks_up_a_webhooks_own_id_names_the_stored_one
+    p21_send_says_what_a_bare_id_would_do_and_asks_on_a_terminal
+    p21_status_shows_ignored_types_route_warnings_and_wrong_paths
 }
 
 const CHANGE: &str = "billing:0123456789ab";
@@ -109,4 +113,101 @@ async fn p21_drop_expired_keeps_partitions_within_a_declared_retention_window() 
         .await;
     db.line("days drop-expired --retain 30d --redelivery 1d --yes").done();
     assert_eq!(db.number("SELECT count(*) FROM processed_messages_by_day").await, 1);
+}
+
+async fn p21_accept_without_a_name_shows_the_last_refusal_and_asks(db: Db) {
+    record(&db).await;
+    db.line("accept").fails(1, &["no start has been refused"]);
+    db.sql(&format!(
+        "INSERT INTO idem_changes (name, description, seen_at) \
+         VALUES ('mail:000000000000', 'an older change', 1000), ('{CHANGE}', 'has another key', 2000)"
+    ))
+    .await;
+    db.line("accept")
+        .fails(2, &["has another key", &format!("idem accept {CHANGE}`")]);
+
+    for (answer, expected_code, accepted) in [("n\n", 7, 0), ("y\n", 0, 1)] {
+        let mut terminal = db.terminal(&["accept"]);
+        terminal.wait_for("[y/N] ");
+        terminal.type_in(answer);
+        let (code, screen) = terminal.end();
+        assert!(
+            screen.contains("has another key") && !screen.contains("older"),
+            "{screen}"
+        );
+        let count = db.number("SELECT count(accepted_at) FROM idem_changes").await;
+        assert_eq!((code, count), (expected_code, accepted));
+    }
+}
+
+async fn p21_each_command_that_looks_up_a_webhooks_own_id_names_the_stored_one(db: Db) {
+    db.line("migrate --letters --inbox").done();
+    db.insert("book", &["stripe:evt_1"], 0).await;
+    db.line("send shop github:push {} --id github:evt_1").done();
+    for line in [
+        "show book evt_1",
+        "forget book evt_1 --yes",
+        "erase evt_1 --yes",
+        "history evt_1",
+        "dead list --key evt_1",
+        "dead drop --key evt_1 --yes",
+        "effects list --message evt_1",
+        "inbox list --id evt_1",
+        "inbox drop --id evt_1 --yes",
+    ] {
+        let (_, screen) = db.terminal(&line.split(' ').collect::<Vec<_>>()).end();
+        for stored in ["stored as `stripe:evt_1`", "stored as `github:evt_1`"] {
+            assert!(screen.contains(stored), "{line}: {screen}");
+        }
+    }
+    assert_eq!(
+        [db.claims().await, db.number("SELECT count(*) FROM idem_inbox").await],
+        [1, 1]
+    );
+}
+
+async fn p21_send_says_what_a_bare_id_would_do_and_asks_on_a_terminal(db: Db) {
+    db.line("migrate --letters --inbox").done();
+    db.insert("book", &["stripe:evt_1"], 0).await;
+    let mut terminal = db.terminal(&["send", "shop", "stripe:invoice.paid", "{}", "--id", "evt_1"]);
+    terminal.wait_for("[y/N] ");
+    terminal.type_in("n\n");
+    let (code, screen) = terminal.end();
+    assert!(
+        screen.contains("already arrived") && screen.contains("stripe:evt_1"),
+        "{screen}"
+    );
+    assert_eq!((code, db.number("SELECT count(*) FROM idem_inbox").await), (7, 0));
+
+    for (kind, id) in [("stripe:invoice.paid", "stripe:evt_1"), ("ObjectCreated:Put", "1")] {
+        assert_eq!(db.terminal(&["send", "shop", kind, "{}", "--id", id]).end().0, 0);
+    }
+    // A script is warned, and keeps working.
+    let sent = db.line("send shop stripe:invoice.paid {} --id evt_2");
+    assert!(sent.stderr.contains("if that arrives too"), "{}", sent.stderr);
+    assert_eq!(db.number("SELECT count(*) FROM idem_inbox").await, 3);
+}
+
+async fn p21_status_shows_ignored_types_route_warnings_and_wrong_paths(db: Db) {
+    db.line("migrate --letters").done();
+    let report = json!({
+        "ignored": [{ "consumer": "shop", "kind": "github:issues.opened", "count": 3 }],
+        "route_warnings": [{ "what": "messages are ignored", "remedy": "write the route" }],
+        "webhooks": [{ "route": "/stripe", "requests": [{ "outcome": "wrong_path", "count": 2 }] }],
+    });
+    let seen = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() + 600_000;
+    let row = |id| format!("({id}, 1, 'shop', 'running', 0, {seen}, 0, '[]', '{report}')");
+    db.sql(&format!("INSERT INTO idem_processes VALUES {}, {}", row(1), row(2)))
+        .await;
+
+    let status = db.line("status").done();
+    for part in [
+        "6  github:issues.opened",
+        "Messages are ignored",
+        "4 requests with a wrong path",
+    ] {
+        assert_eq!(status.matches(part).count(), 1, "{part}: {status}");
+    }
+    let ignored = json!([{ "consumer": "shop", "type": "github:issues.opened", "messages": 6 }]);
+    assert_eq!(db.line("status --json").json()["ignored"], ignored);
 }

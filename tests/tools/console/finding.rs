@@ -20,6 +20,29 @@ async fn open() -> (Store<Db>, Site) {
 }
 
 #[tokio::test]
+async fn p21_search_finds_a_webhook_by_its_senders_id_and_the_overview_lists_ignored_types() {
+    let (store, site) = open().await;
+    store.give_up("stripe:evt_1", b"{}", "declined").await;
+    let page = site.get("/message?id=evt_1").await;
+    page.has(200, &["stripe:evt_1", "dead letter #1", "You searched for"]);
+
+    let mut ignored = idem::replicas::IgnoredType::default();
+    ignored.kind = Some("github:<issues>".to_owned());
+    ignored.count = 3;
+    let mut report = idem::replicas::Report::default();
+    report.ignored.push(ignored);
+    let process = idem::replicas::Member::new(&store.pool, "shop", Vec::new());
+    process
+        .report(idem::replicas::Presence::Running, &report)
+        .await
+        .unwrap();
+    let site = Site::of(Console::new(&store.pool)).await;
+    site.get("/")
+        .await
+        .has(200, &["Ignored messages", "github:&lt;issues&gt;", "3 messages"]);
+}
+
+#[tokio::test]
 async fn search_finds_a_message_by_key_id_or_payload() {
     const ID: &str = "0193b6a2-beef-7000-8000-00000000abcd";
     let (store, site) = open().await;

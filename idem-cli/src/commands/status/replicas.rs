@@ -4,7 +4,7 @@ use std::fmt::{self, Write as _};
 
 use idem::Backend;
 use idem::inbox::{Filter, Group, State};
-use idem::replicas::{Note, Pause, Process, Replicas, Summary};
+use idem::replicas::{IgnoredType, Note, Pause, Process, Replicas, Summary};
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
@@ -76,7 +76,25 @@ impl ReplicaSection {
             let more = text::count(left_out as u64, "more silent process", "more silent processes");
             writeln!(out, "and {more}, which --json shows")?;
         }
-        Ok(())
+        self.write_ignored(out)
+    }
+
+    fn write_ignored(&self, out: &mut String) -> fmt::Result {
+        let types = self.replicas.ignored();
+        if types.is_empty() {
+            return Ok(());
+        }
+        let mut table = text::Table::new(&[
+            ("consumer", Align::Left),
+            ("ignored", Align::Right),
+            ("type", Align::Left),
+        ]);
+        for ignored in types {
+            let kind = text::shown(ignored.kind.as_deref().unwrap_or("(others)"));
+            table.row([text::shown(&ignored.consumer), text::number(ignored.count), kind]);
+        }
+        table.clip_last_column();
+        write!(out, "\n{table}")
     }
 
     fn consumers_table(&self) -> text::Table {
@@ -154,6 +172,7 @@ impl Serialize for ReplicaSection {
             ),
             ("consumers", self.consumers.iter().map(consumer).collect()),
             ("pauses", self.replicas.pauses.iter().map(pause).collect()),
+            ("ignored", self.replicas.ignored().iter().map(ignored).collect()),
         ])
     }
 }
@@ -194,6 +213,10 @@ fn consumer(consumer: &Summary) -> Value {
         "succeeded": consumer.succeeded,
         "failed": consumer.failed,
     })
+}
+
+fn ignored(ignored: &IgnoredType) -> Value {
+    json!({ "consumer": ignored.consumer, "type": ignored.kind, "messages": ignored.count })
 }
 
 fn pause(pause: &Pause) -> Value {

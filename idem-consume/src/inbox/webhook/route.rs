@@ -44,7 +44,19 @@ impl<DB: Backend> Inbox<DB> {
     /// Refusals are logged at a bounded rate, and counted in the metrics. A service on the same pool shows them in the
     /// console, and is unhealthy while messages wait in an inbox that no process reads.
     pub fn webhook<S: Clone + Send + Sync + 'static>(&self, webhook: Webhook) -> MethodRouter<S> {
+        self.webhook_at(webhook, &[])
+    }
+
+    /// Like [`webhook`](Self::webhook), for a route whose paths are known.
+    pub(crate) fn webhook_at<S: Clone + Send + Sync + 'static>(
+        &self,
+        webhook: Webhook,
+        paths: &[String],
+    ) -> MethodRouter<S> {
         let route = Arc::new(Endpoint::new(self.clone(), webhook));
+        if !paths.is_empty() {
+            route.traffic.note_path(&paths.join(" "));
+        }
         post(move |request: Request| async move { route.respond(request).await })
     }
 }
@@ -58,8 +70,7 @@ struct Endpoint<DB: Backend> {
 
 impl<DB: Backend> Endpoint<DB> {
     fn new(inbox: Inbox<DB>, webhook: Webhook) -> Self {
-        let sender = webhook.sender_name();
-        let traffic = Traffic::register(inbox.pool(), inbox.name(), sender, webhook.kind(), webhook.max_bytes);
+        let traffic = Traffic::register(inbox.pool(), inbox.name(), &webhook);
         for doubt in &webhook.doubts {
             let what = format!(
                 "a secret of the webhook `{}` {doubt}, so the sender's requests are likely to be refused",

@@ -10,6 +10,8 @@ use idem::replicas::{Requests, WebhookRoute};
 use sqlx::Pool;
 
 use crate::consumer::doctor::Finding;
+use crate::inbox::webhook::senders::Sender;
+use crate::inbox::webhook::{Check, Webhook};
 use crate::log::{Limiter, announce, shown};
 
 /// How a request has ended.
@@ -24,6 +26,8 @@ pub(super) enum Outcome {
     Malformed,
     TooLarge,
     Incomplete,
+    /// The request looks like one of this sender's, but no route has its path.
+    WrongPath,
     Busy,
     Unavailable,
 }
@@ -41,6 +45,7 @@ impl Outcome {
             Self::Malformed => "malformed",
             Self::TooLarge => "too_large",
             Self::Incomplete => "incomplete",
+            Self::WrongPath => "wrong_path",
             Self::Busy => "busy",
             Self::Unavailable => "unavailable",
         }
@@ -68,9 +73,11 @@ pub(crate) struct Traffic {
     pub(crate) inbox: String,
     pub(crate) sender: Option<String>,
     pub(crate) max_bytes: usize,
+    /// How the route's requests are signed, if its sender is built in.
+    pub(super) scheme: Option<Sender>,
     /// The sender's name or kind, which stands for the route until its path is known.
     label: String,
-    /// The route's path. It is set at the first request, because axum reveals it only then.
+    /// The route's path, or its paths with spaces between them. axum only reveals it at the first request.
     path: OnceLock<String>,
     state: Mutex<TrafficState>,
 }
@@ -98,18 +105,17 @@ struct Registry(Mutex<Vec<Weak<Traffic>>>);
 impl Traffic {
     /// Creates a route's counters, and registers them with the pool. A service on that pool finds them there, whichever
     /// router serves the route.
-    pub(super) fn register<DB: Backend>(
-        pool: &Pool<DB>,
-        inbox: &str,
-        sender: Option<&str>,
-        kind: &str,
-        max_bytes: usize,
-    ) -> Arc<Self> {
+    pub(super) fn register<DB: Backend>(pool: &Pool<DB>, inbox: &str, webhook: &Webhook) -> Arc<Self> {
+        let sender = webhook.sender_name();
         let traffic = Arc::new(Self {
             inbox: inbox.to_owned(),
             sender: sender.map(str::to_owned),
-            max_bytes,
-            label: sender.unwrap_or(kind).to_owned(),
+            max_bytes: webhook.max_bytes,
+            scheme: match webhook.check {
+                Check::Signed(scheme, _) => Some(scheme),
+                Check::Custom(_) => None,
+            },
+            label: sender.unwrap_or(webhook.kind()).to_owned(),
             path: OnceLock::new(),
             state: Mutex::default(),
         });
@@ -136,7 +142,7 @@ impl Traffic {
         self.path.get_or_init(|| path.to_owned());
     }
 
-    fn route(&self) -> &str {
+    pub(super) fn route(&self) -> &str {
         self.path.get().unwrap_or(&self.label)
     }
 

@@ -25,6 +25,10 @@ pub(crate) fn hazards<'a>(comparison: &Comparison<'a>, findings: &mut Vec<Findin
             let Some(old_address) = old.declaration.address() else {
                 continue;
             };
+            let mut own = comparison.program.addresses().into_iter();
+            if own.any(|own| follows_namespace(comparison, old, own)) {
+                continue;
+            }
             // Only compare with an address that this program does not run, and that has the same name or queue
             // (`resembles`) or had the same handler.
             let is_related = old_address.resembles(address) || old.consumer == new.consumer;
@@ -45,6 +49,7 @@ pub(crate) fn hazards<'a>(comparison: &Comparison<'a>, findings: &mut Vec<Findin
                 // The `Consumer` was renamed, and would leave a pause or waiting messages behind.
                 hazards.push(Hazard {
                     change: name("rename", address),
+                    former_name: None,
                     what: format!(
                         "the consumer `{}` on `{}` is new, and `{}` on `{}` has gone; {waiting}",
                         address.name, address.queue, old_address.name, old_address.queue
@@ -70,6 +75,43 @@ pub(crate) fn pauses_to_carry(comparison: &Comparison<'_>, hazard: &Hazard<'_>) 
     let addresses = comparison.program.addresses().into_iter();
     let renamed = addresses.filter(|address| name("rename", address) == hazard.change);
     renamed.map(|address| (before.clone(), address.clone())).collect()
+}
+
+/// Finds the adopted declarations whose `Consumer` has a new name only because it is named after the namespace. Returns
+/// each with its new address. The original's messages stay behind under the old name, as a copy of a database needs.
+pub(crate) fn adopted<'a>(
+    comparison: &Comparison<'a>,
+    findings: &mut Vec<Finding>,
+) -> Vec<(OldDeclaration<'a>, &'a Address)> {
+    let mut found = Vec::new();
+    for old in comparison.recorded.iter().copied().filter(|old| !old.is_replaced()) {
+        let mut addresses = comparison.program.addresses().into_iter();
+        let after = addresses.find(|address| follows_namespace(comparison, old, address));
+        let Some((before, after)) = old.declaration.address().zip(after) else {
+            continue;
+        };
+        if comparison.facts.with_inbox_rows.contains(&before.name) {
+            let what = format!(
+                "the messages that waited for `{}` before the adoption are not delivered",
+                before.name
+            );
+            let remedy = "in a copy of a database, discard them with `idem inbox drop`; if the namespace was only renamed, keep \
+                the old names with `Service::inbox` and `broker_with`";
+            findings.push(Finding::warning("declaration", what, remedy));
+        }
+        found.push((old, after));
+    }
+    found
+}
+
+/// Whether `old` was adopted, and `address` is its `Consumer` with the new namespace in place of the old one in its name.
+fn follows_namespace(comparison: &Comparison<'_>, old: OldDeclaration<'_>, address: &Address) -> bool {
+    let Some((before, namespace)) = old.declaration.address().zip(old.entry.adopted_from.as_deref()) else {
+        return false;
+    };
+    let suffix = before.name.strip_prefix(namespace);
+    let is_derived = suffix.is_some_and(|suffix| suffix.is_empty() || suffix.starts_with('-'));
+    is_derived && suffix == address.name.strip_prefix(&comparison.program.namespace) && !comparison.runs(before)
 }
 
 /// Whether `address` is new. It also counts as new if it is a rename of `before`, was first used after `before`, and
@@ -133,6 +175,7 @@ fn left_behind(comparison: &Comparison<'_>, other: &Address, own: &Address) -> O
 fn second_program<'a>(new: &NewDeclaration, address: &Address, old: OldDeclaration<'a>) -> Hazard<'a> {
     Hazard {
         change: name("share", address),
+        former_name: None,
         what: format!(
             "another program in this namespace has a handler `{}` too, so each would skip as a duplicate what the other has \
              processed",

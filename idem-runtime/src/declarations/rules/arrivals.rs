@@ -107,16 +107,47 @@ fn replacements<'a>(
     new: &NewDeclaration,
     neighbours: &[OldDeclaration<'a>],
 ) -> Vec<Hazard<'a>> {
-    let gone = neighbours.iter().filter(|old| has_gone(comparison, **old, new));
+    let gone = neighbours
+        .iter()
+        .filter(|old| has_gone(comparison, **old, new) && !is_history(comparison, **old));
     let hazard = |old: &OldDeclaration<'a>| {
         let what = format!(
-            "the handler `{}` is new, and `{}` no longer gets the same messages; if one replaces the other, messages would \
-             take effect twice, and those that wait for the old one would be lost",
-            new.consumer, old.consumer
+            "{}, and `{}` no longer gets the same messages; if one replaces the other, messages would take effect twice, \
+             and those that wait for the old one would be lost",
+            news(comparison, new, *old),
+            old.consumer
         );
-        arrival(new, *old, what, KEEP_THE_CONSUMER)
+        arrival(comparison, new, *old, what, KEEP_THE_CONSUMER)
     };
     gone.map(hazard).collect()
+}
+
+/// Says how `new` has come to get the messages of its neighbour `old`.
+fn news(comparison: &Comparison<'_>, new: &NewDeclaration, old: OldDeclaration<'_>) -> String {
+    let consumer = new.consumer;
+    let mut patterns = new.declaration.patterns().iter();
+    let shared = patterns.find(|pattern| comparison.takes(old.declaration, pattern));
+    match shared.filter(|_| comparison.recorded_for(consumer).any(|own| own.is_routed())) {
+        Some(pattern) => format!("the handler `{consumer}` now gets `{pattern}`"),
+        None => format!("the handler `{consumer}` is new"),
+    }
+}
+
+/// Whether `old` was dropped in an earlier deploy, and has nothing left but claims whose messages cannot come again. A
+/// business key can come again at any time.
+fn is_history(comparison: &Comparison<'_>, old: OldDeclaration<'_>) -> bool {
+    let facts = comparison.facts;
+    let own = comparison.recorded_for(old.consumer).filter(OldDeclaration::is_routed);
+    let last_start = own.clone().map(|own| own.entry.last_start).max();
+    let has_started_since = |other: &OldDeclaration<'_>| {
+        other.declaration.address() == old.declaration.address() && Some(other.entry.last_start) > last_start
+    };
+    facts.with_old_claims_only.contains(old.consumer)
+        && !facts.with_effects.contains(old.consumer)
+        && !facts.with_waiting_work.contains(old.consumer)
+        && old.declaration.keys.business_key.is_none()
+        && !own.clone().any(|own| comparison.is_live(own))
+        && comparison.recorded.iter().any(has_started_since)
 }
 
 /// Whether the starting program has dropped the recorded handler `old`, which received the same messages as its new
@@ -179,11 +210,12 @@ fn splits<'a>(comparison: &Comparison<'a>, new: &NewDeclaration, neighbours: &[O
         for old in last_run(comparison, new, &candidates) {
             if comparison.is_edited(old, &new.declaration) {
                 let what = format!(
-                    "the handler `{}` is new, and the body of `{consumer}`, which gets the same messages, has changed; if \
-                     work has moved between them, it would be done twice",
-                    new.consumer
+                    "{}, and {}, which gets the same messages, has changed; if work has moved between them, it would be \
+                     done twice",
+                    news(comparison, new, old),
+                    old.body()
                 );
-                let mut hazard = arrival(new, old, what, SPLIT_OR_ACCEPT);
+                let mut hazard = arrival(comparison, new, old, what, SPLIT_OR_ACCEPT);
                 // If `new` already ran beside the neighbour's present body, this start is a rollback, which is allowed.
                 hazard.earlier = has_run_beside(comparison, new, consumer);
                 hazards.push(hazard);
@@ -215,9 +247,11 @@ fn last_run<'a>(
 
     // Also compare with the version that ran before any program contained the new handler. Another role of the new
     // version (the same binary with other routes) may have started first and stored the edited bodies, which would hide
-    // the edit.
+    // the edit. If this program routes the neighbour itself, a flag has only turned the new handler on.
     let own = comparison.recorded_for(new.consumer);
+    let is_routed_here = |old: &OldDeclaration<'_>| comparison.program.owned().contains(old.consumer);
     if !own.clone().any(|own| own.is_routed())
+        && !candidates.iter().any(is_routed_here)
         && let Some(linked_since) = own.map(|own| own.entry.first_start).min()
     {
         found.extend(last_before(linked_since));
@@ -252,16 +286,19 @@ fn addition(comparison: &Comparison<'_>, new: &NewDeclaration, neighbours: &[Old
     let old = neighbours
         .iter()
         .find(|old| old.is_current() && comparison.links(old.consumer))?;
+    let has_run = comparison.recorded_for(new.consumer).any(|own| own.is_routed());
+    let age = if has_run { "from now on, the " } else { "the new " };
     let what = format!(
-        "the new handler `{}` gets the same messages as `{}`; any work that both do is done twice",
+        "{age}handler `{}` gets the same messages as `{}`; any work that both do is done twice",
         new.consumer, old.consumer
     );
     Some(Finding::warning("declaration", what, SAFE_SPLIT))
 }
 
-/// Builds the unsafe change (hazard) that adding the handler `new` causes. The change's name depends only on `new`, so
-/// the user accepts all hazards of that addition at once.
+/// Builds the unsafe change (hazard) that adding the handler `new` causes. The change's name depends only on the
+/// starting program, so the user accepts all hazards of that addition at once.
 pub(super) fn arrival<'a>(
+    comparison: &Comparison<'_>,
     new: &NewDeclaration,
     old: OldDeclaration<'a>,
     what: String,
@@ -271,7 +308,11 @@ pub(super) fn arrival<'a>(
     let effects = new.declaration.effects.iter().map(|effect| effect.name.as_str());
     let parts = ["arrival"].into_iter().chain(patterns).chain([""]).chain(effects);
     Hazard {
-        change: change_name(new.consumer, parts),
+        change: change_name(
+            new.consumer,
+            parts.clone().chain([""]).chain(comparison.shapes_beside(new)),
+        ),
+        former_name: Some(change_name(new.consumer, parts)),
         what,
         remedy,
         old,

@@ -39,7 +39,7 @@ pub(crate) fn hazards<'a>(comparison: &Comparison<'a>) -> Vec<Hazard<'a>> {
         });
 
         // Two routes `agree` if they give the handler the same key for every message that can exist so far.
-        if reference.is_none_or(|(_, before)| agree(before, route, new, comparison)) {
+        if reference.is_none_or(|(old, before)| agree(*old, before, route, new, comparison)) {
             continue;
         }
 
@@ -47,12 +47,12 @@ pub(crate) fn hazards<'a>(comparison: &Comparison<'a>) -> Vec<Hazard<'a>> {
         // that an accepted change replaced. A return to an `Id` that a `switch_id` has ended is not allowed.
         let earlier = all
             .iter()
-            .find(|(old, before)| old.is_replaced() && agree(before, route, new, comparison));
+            .find(|(old, before)| old.is_replaced() && agree(*old, before, route, new, comparison));
 
         // Report each route in force that disagrees. `change` is the name under which the user can accept that.
-        for (old, before) in in_force.filter(|(_, before)| !agree(before, route, new, comparison)) {
+        for (old, before) in in_force.filter(|(old, before)| !agree(*old, before, route, new, comparison)) {
             let mut change = name(route);
-            let (what, remedy, kind) = if senders::is_renamed(before, route, comparison.program.overlap) {
+            let (what, remedy, kind) = if senders::is_renamed(comparison, *old, route) {
                 // A webhook sender's name is part of its messages' ids.
                 change = change_name(
                     &route.address.name,
@@ -72,6 +72,7 @@ pub(crate) fn hazards<'a>(comparison: &Comparison<'a>) -> Vec<Hazard<'a>> {
             };
             hazards.push(Hazard {
                 change,
+former_name: None,
                 what: format!(
                     "the consumer `{}` has {what}, so a message that is delivered again could get another key, and take \
                      effect twice",
@@ -110,9 +111,15 @@ fn predecessors<'a>(
 }
 
 /// Whether both routes give the handler the same key for every message that can exist so far. A `switch_id` whose time
-/// is still in the future makes no difference.
-fn agree(one: &Route, other: &Route, new: &NewDeclaration, comparison: &Comparison<'_>) -> bool {
-    if senders::is_renamed(one, other, comparison.program.overlap) {
+/// is still in the future makes no difference. `one` is the route of `old`.
+fn agree(
+    old: OldDeclaration<'_>,
+    one: &Route,
+    other: &Route,
+    new: &NewDeclaration,
+    comparison: &Comparison<'_>,
+) -> bool {
+    if senders::is_renamed(comparison, old, other) {
         return false;
     }
     let now = comparison.now;

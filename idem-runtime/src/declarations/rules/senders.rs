@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::declarations::comparison::{Comparison, OldDeclaration};
 use crate::declarations::declaration::Route;
 
 /// A pattern, split at the colon after a sender's name. The name is empty if there is none.
@@ -13,32 +14,42 @@ struct ScopedPattern<'a> {
     types: &'a str,
 }
 
+/// Splits a type, an id or a pattern into the name of its sender, which is empty if there is none, and the rest.
+#[must_use]
+pub fn split_sender(text: &str) -> (&str, &str) {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    match text.split_once(':') {
+        Some((sender, rest)) if sender.bytes().all(is_allowed) => (sender, rest),
+        _ => ("", text),
+    }
+}
+
 fn patterns(route: &Route) -> impl Iterator<Item = ScopedPattern<'_>> {
-    let is_name = |text: &str| {
-        text.bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
-    };
-    route.patterns.iter().map(move |pattern| match pattern.split_once(':') {
-        Some((sender, types)) if is_name(sender) => ScopedPattern { sender, types },
-        _ => ScopedPattern {
-            sender: "",
-            types: pattern,
-        },
+    route.patterns.iter().map(|pattern| {
+        let (sender, types) = split_sender(pattern);
+        ScopedPattern { sender, types }
     })
 }
 
-pub(super) fn names(route: &Route) -> BTreeSet<&str> {
+pub(crate) fn names(route: &Route) -> BTreeSet<&str> {
     patterns(route).map(|pattern| pattern.sender).collect()
 }
 
-/// Whether a sender seems to be renamed: `after` receives message types from a new sender, and `before` received the
+/// Whether a sender seems to be renamed: `after` receives message types from a new sender, and `old` received the
 /// same types from a sender that had no name or is gone. A sender that loses its name also counts as renamed. Adding
 /// a sender beside other named senders does not.
-pub(super) fn is_renamed(before: &Route, after: &Route, overlap: fn(&str, &str) -> bool) -> bool {
+pub(super) fn is_renamed(comparison: &Comparison<'_>, old: OldDeclaration<'_>, after: &Route) -> bool {
     // Only webhooks have senders, and they arrive through the inbox.
-    if !after.address.queue.starts_with("idem_inbox ") {
+    let Some(before) = old.declaration.route.as_ref().filter(|_| after.address.is_inbox()) else {
+        return false;
+    };
+    // If the webhooks themselves are known to be unchanged, the program has only corrected a route.
+    let senders = comparison.program.senders_at(&after.address);
+    if !senders.is_empty() && old.entry.senders.as_ref() == Some(&senders) {
         return false;
     }
+
+    let overlap = comparison.program.overlap;
     let old_names = names(before);
     let new_names = names(after);
     for old in patterns(before) {

@@ -46,7 +46,7 @@ fn moved_effects<'a>(comparison: &Comparison<'a>, new: &NewDeclaration) -> Vec<H
                     "the effect `{}` seems to have moved from the handler `{}` to `{}`, so a message could be charged twice",
                     effect.name, old.consumer, new.consumer
                 );
-                let mut hazard = arrival(new, *old, what, SPLIT_OR_ACCEPT);
+                let mut hazard = arrival(comparison, new, *old, what, SPLIT_OR_ACCEPT);
                 // If a program has started with exactly this declaration before, the change is a rollback.
                 hazard.earlier = comparison.entry_for(new.consumer, &new.declaration);
                 hazards.push(hazard);
@@ -68,11 +68,13 @@ fn merges<'a>(comparison: &Comparison<'a>, new: &NewDeclaration) -> Vec<Hazard<'
         for old in comparison.recorded.iter().copied().filter(OldDeclaration::is_current) {
             if has_left(comparison, old, &new.declaration) && was_in_same_version(comparison, old, before) {
                 hazards.push(Hazard {
-                    change: change_name(new.consumer, ["merge", old.consumer]),
+                    change: change_name(new.consumer, ["merge", old.consumer, &new.shape]),
+                    former_name: Some(change_name(new.consumer, ["merge", old.consumer])),
                     what: format!(
-                        "the handler `{}` has gone, and the body of `{}`, which gets the same messages, has changed; if the \
-                         two were merged, work would be done twice, or never",
-                        old.consumer, new.consumer
+                        "the handler `{}` has gone, and {}, which gets the same messages, has changed; if the two were \
+                         merged, work would be done twice, or never",
+                        old.consumer,
+                        before.body()
                     ),
                     remedy: KEEP_BOTH,
                     old,

@@ -1,4 +1,5 @@
-//! Random changes, deploys, rollbacks and redeliveries, of which none is accepted. Records and claims are real.
+//! Random changes, deploys, rollbacks and redeliveries. A refused change is only accepted if it is harmless. Records and claims
+//! are real.
 //!
 //! Each handler does some pieces of *work*, which a split or a merge moves, and which must never be done twice for a message.
 //! `IDEM_SEED` and `IDEM_RUNS` choose other runs.
@@ -30,7 +31,14 @@ struct Handler {
 struct Version {
     handlers: Vec<Handler>,
     id: u32,
+    /// The sender's name, which precedes each type and each id.
+    sender: u32,
+    /// Each thing is sent under two types, with an id for each. This says which of the two the handlers are routed.
+    alias: u32,
 }
+
+/// All that decides whether a piece of work finds the claim of its earlier run.
+type Claim = (u32, u32, &'static str, u32, u32, u32);
 
 impl Version {
     fn program(&self) -> Program {
@@ -44,9 +52,29 @@ impl Version {
                 .with("key", &key)
                 .with("body", &format!("{:?} {}", declared.work, declared.edit))
                 .id(&format!("header:{}", self.id))
-                .on(declared.kind)
+                .inbox("shop")
+                .on(&format!("sender-{}:{}.{}", self.sender, declared.kind, self.alias))
         };
-        service(&self.handlers.iter().map(sketch).collect::<Vec<Sketch>>())
+        let mut program = service(&self.handlers.iter().map(sketch).collect::<Vec<Sketch>>());
+        let senders = [format!("sender-{}", self.sender)];
+        program.senders.insert("shop".to_owned(), senders.into());
+        program
+    }
+
+    fn claims(&self) -> BTreeMap<u32, Claim> {
+        let mut claims = BTreeMap::new();
+        for handler in &self.handlers {
+            let claim = (
+                handler.consumer,
+                handler.key,
+                handler.kind,
+                self.id,
+                self.sender,
+                self.alias,
+            );
+            claims.extend(handler.work.iter().map(|work| (*work, claim)));
+        }
+        claims
     }
 
     /// Makes one change. `fresh` is a number that no name and no work has yet.
@@ -97,6 +125,10 @@ struct Run<'s> {
     /// How often each piece of work was done for each message.
     done: BTreeMap<(u32, u32), u32>,
     messages: u32,
+    /// The messages before this one were sent before the routes last changed, and do not come again.
+    first_repeatable: u32,
+    /// The names that the program's code accepts. Nobody ever removes one.
+    accepted: Vec<String>,
     refusals: u32,
     log: Vec<String>,
 }
@@ -112,18 +144,39 @@ impl Run<'_> {
         self.log
             .push(format!("deploy beside {} running: {version:?}", self.running.len()));
         // A start would wait for a running process to fall silent. The check gives the same answer at once.
-        let version = match version.program().check(&self.store.pool).await {
+        let version = match self.program(&version).check(&self.store.pool).await {
             Ok(_) => version,
+            Err(DeclareError::Refused(refusal)) if self.is_harmless(&version) => {
+                self.log.push(format!("accept: {refusal}"));
+                self.accepted.extend(refusal.changes);
+                version
+            }
             Err(DeclareError::Refused(refusal)) => {
                 self.log.push(refusal.to_string());
                 self.refusals += 1;
-                last.unwrap()
+                last.clone().unwrap()
             }
             Err(error) => panic!("{error:?}"),
         };
-        let process = self.store.run(&version.program()).await;
+        if last.is_some_and(|last| last.alias != version.alias) {
+            self.first_repeatable = self.messages;
+        }
+        let process = self.store.run(&self.program(&version)).await;
         self.history.push(version.clone());
         self.running.push((version, process));
+    }
+
+    fn program(&self, version: &Version) -> Program {
+        let mut program = version.program();
+        program.accepted.clone_from(&self.accepted);
+        program
+    }
+
+    /// Whether each piece of work has the same claim as in every earlier version that had it.
+    fn is_harmless(&self, version: &Version) -> bool {
+        let claims = version.claims();
+        let mut earlier = self.history.iter().flat_map(Version::claims);
+        earlier.all(|(work, claim)| claims.get(&work).is_none_or(|own| *own == claim))
     }
 
     async fn stop_all_but(&mut self, newest: usize) {
@@ -140,7 +193,7 @@ impl Run<'_> {
         for (version, _) in &self.running {
             for handler in version.handlers.iter().filter(|handler| handler.kind == kind) {
                 let key = match handler.key {
-                    0 => format!("id-{}-{message}", version.id),
+                    0 => format!("{}:id-{}-{}-{message}", version.sender, version.id, version.alias),
                     field => format!("field-{field}-{message}"),
                 };
                 if self.store.claim(&format!("consumer-{}", handler.consumer), &key).await {
@@ -153,7 +206,7 @@ impl Run<'_> {
     }
 
     async fn step(&mut self, fresh: u32) {
-        match self.rng.u32(..6) {
+        match self.rng.u32(..7) {
             0 | 1 => {
                 let mut version = self.running.last().unwrap().0.clone();
                 for change in 0..self.rng.u32(1..3) {
@@ -162,7 +215,14 @@ impl Run<'_> {
                 self.deploy(version).await;
             }
             2 => {
+                // The sender and the types stay, because a change to them in one deploy with others cannot be seen.
+                let Version { sender, alias, .. } = self.running.last().unwrap().0;
                 let earlier = self.history[self.rng.usize(..self.history.len())].clone();
+                let earlier = Version {
+                    sender,
+                    alias,
+                    ..earlier
+                };
                 self.deploy(earlier).await;
             }
             3 => {
@@ -181,8 +241,17 @@ impl Run<'_> {
                 }
             }
             4 => self.stop_all_but(1).await,
+            5 => {
+                let mut version = self.running.last().unwrap().0.clone();
+                if self.rng.bool() {
+                    version.sender = fresh;
+                } else {
+                    version.alias = fresh;
+                }
+                self.deploy(version).await;
+            }
             _ => {
-                for message in 0..self.messages {
+                for message in self.first_repeatable..self.messages {
                     self.deliver(message).await;
                 }
             }
@@ -195,6 +264,7 @@ async fn p21_random_deploys_are_either_refused_or_process_each_message_exactly_o
     let store = Store::new().await;
     let first_seed = setting("IDEM_SEED", 1);
     let mut refusals = 0;
+    let mut acceptances = 0;
     for seed in first_seed..first_seed + setting("IDEM_RUNS", 30) {
         store.clear().await;
         let mut run = Run {
@@ -204,6 +274,8 @@ async fn p21_random_deploys_are_either_refused_or_process_each_message_exactly_o
             running: Vec::new(),
             done: BTreeMap::new(),
             messages: 0,
+            first_repeatable: 0,
+            accepted: Vec::new(),
             refusals: 0,
             log: Vec::new(),
         };
@@ -218,6 +290,8 @@ async fn p21_random_deploys_are_either_refused_or_process_each_message_exactly_o
         run.deploy(Version {
             handlers: vec![first],
             id: 0,
+            sender: 0,
+            alias: 0,
         })
         .await;
         for step in 1..=25 {
@@ -226,6 +300,8 @@ async fn p21_random_deploys_are_either_refused_or_process_each_message_exactly_o
             assert_eq!(twice, None, "seed {seed}:\n{}", run.log.join("\n"));
         }
         refusals += run.refusals;
+        acceptances += run.accepted.len();
     }
     assert!(refusals > 0, "no run has met a refusal");
+    assert!(acceptances > 0, "no run has accepted a change");
 }

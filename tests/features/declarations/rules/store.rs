@@ -89,6 +89,14 @@ impl Store {
         findings.iter().map(Finding::to_string).collect()
     }
 
+    /// Like [`refusal`](Self::refusal), but does not wait for a running process to fall silent.
+    pub(super) async fn check_refused(&self, program: &Program) -> Refusal {
+        match program.check(&self.pool).await {
+            Err(DeclareError::Refused(refusal)) => refusal,
+            other => panic!("{other:?}"),
+        }
+    }
+
     pub(super) async fn refusal(&self, program: &Program) -> Refusal {
         self.try_start(program).await.expect_err("the program has started")
     }

@@ -1,21 +1,19 @@
-//! Lets an operator accept unsafe changes to handlers, and choose which program (namespace) owns a handler or the
-//! outbox.
+//! Lets an operator choose which program (namespace) owns a handler or the outbox.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::backend::Backend;
 use crate::backend::syntax::one_of;
-use crate::backend::tables::BLOCKS;
+use crate::backend::tables::{BLOCKS, LETTERS};
 use crate::declarations::declaration::Address;
-use crate::declarations::hazard::is_change_name;
 use crate::declarations::record::{ConsumerRecord, OUTBOX, Owner};
-use crate::declarations::start::copy_pauses;
+use crate::declarations::start::{ADOPTED_FROM, copy_pauses};
 use crate::declarations::table::Snapshot;
 use crate::error::step::Step;
 use crate::history::entry::Action;
 use crate::history::recorder::Subject;
 use crate::operator::actions::Actions;
-use crate::operator::actions::outcome::{ActionError, Applied, Disposition, Objection, ObjectionKind, changed, listed};
+use crate::operator::actions::outcome::{ActionError, Applied, Objection, ObjectionKind, changed, listed};
 use crate::operator::actions::replicas::insert_pause;
 use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
@@ -83,8 +81,9 @@ impl AdoptionPlan {
         }
         if let Some(from) = &self.from {
             sentences.push(format!(
-                "The consumers of `{from}` start paused, because waiting messages, dead letters and calls may be the \
-                 original's. Drop those, and then run `idem resume`."
+                "Waiting messages, dead letters and calls may be the original's, so no dead letter stays marked for replay. \
+                 An inbox or a consumer that is named after the namespace starts empty, and leaves the messages of `{from}` \
+                 behind. All others start paused: drop their work, and then run `idem resume`."
             ));
             if self.has_outbox {
                 sentences.push(
@@ -99,45 +98,6 @@ impl AdoptionPlan {
 
 #[allow(clippy::missing_errors_doc, reason = "the type describes the errors of all methods")]
 impl<DB: Backend> Actions<DB> {
-    /// Accepts the changes with these names, which a refused start shows. A program with such a change then starts, and
-    /// a shorter window takes effect with the pruner's next run. A change can be accepted before any program has tried
-    /// it.
-    ///
-    /// The result has an item for each name, identified by its index. It objects to a text that is not the name of a
-    /// change.
-    pub async fn accept(&self, changes: &[String]) -> Result<Applied, ActionError> {
-        if let Some(name) = changes.iter().find(|name| !is_change_name(name)) {
-            let what = format!(
-                "`{}` is not the name of a change",
-                &name[..name.floor_char_boundary(100)]
-            );
-            let remedy = "copy it from the error of the refused start, as in `billing:3f9a1c2e7b40`";
-            return Err(ObjectionKind::Invalid.because(what, remedy).into());
-        }
-        let recorder = self.recorder(Step::Declarations).await?;
-        loop {
-            let stored = self.stored().await?;
-            let mut next = stored.clone();
-            let mut applied = Applied::new(recorder.is_active);
-            let mut subjects = Vec::new();
-            for (index, name) in (0..).zip(changes) {
-                if next.is_accepted(name) {
-                    applied.items.push((index, Disposition::Already));
-                } else {
-                    applied.items.push((index, Disposition::Done));
-                    subjects.push(Subject::named(name));
-                }
-                next.accept(name, &self.who);
-            }
-            let history = Vec::from_iter(recorder.statement(DB::SYNTAX, Action::Accept, &subjects));
-            // `replace` writes nothing and returns `false` if another process changed the stored declarations in the
-            // meantime. The loop then reads them again.
-            if stored.replace(&self.pool, &next, &history).await? {
-                return Ok(applied);
-            }
-        }
-    }
-
     /// Plans to make a namespace the owner of handlers and of the outbox.
     ///
     /// With `from`, the namespace gets everything that `from` owns, which is what a copy of a database needs. Without
@@ -187,14 +147,6 @@ impl<DB: Backend> Actions<DB> {
         }
     }
 
-    /// Reads the tables of declarations, and objects if they are missing or unreadable.
-    async fn stored(&self) -> Result<Snapshot, ActionError> {
-        let stored = Snapshot::read(&mut ConnectionGuard::acquire(&self.pool).await?).await?;
-        let what = "the tables `idem_declarations` and `idem_changes` are missing, or this user may not read them";
-        let remedy = "create them with `idem migrate --letters`, or grant SELECT, INSERT, UPDATE and DELETE on them";
-        Ok(stored.ok_or_else(|| ObjectionKind::Missing.because(what, remedy))?)
-    }
-
     /// Returns, for each service that is running, whether any of its processes relays the outbox.
     async fn relays(&self) -> Result<Relays, ActionError> {
         let replicas = Replicas::read_if_possible(&self.pool).await?.unwrap_or_default();
@@ -238,7 +190,8 @@ impl<DB: Backend> Actions<DB> {
     }
 
     /// Builds the statements that keep a copied database from repeating the original's work. They pause the adopted
-    /// consumers, delete the rows of the original's processes, and dead-letter the events that wait in the outbox.
+    /// consumers, delete the rows of the original's processes, unmark the dead letters, and dead-letter the events that
+    /// wait in the outbox.
     ///
     /// `moves` has the old and the new address of each adopted consumer.
     async fn pause_copied_work(
@@ -248,7 +201,7 @@ impl<DB: Backend> Actions<DB> {
     ) -> Result<Vec<String>, ActionError> {
         let sql = DB::SYNTAX;
         let mut statements = Vec::new();
-        let why = format!("adopted from {}", plan.from.as_deref().unwrap_or_default());
+        let why = format!("{ADOPTED_FROM}{}", plan.from.as_deref().unwrap_or_default());
         if let Some(replicas) = self.replicas_unless_running(plan).await? {
             let ids = replicas.processes.iter().map(|process| process.id);
             statements.push(format!("DELETE FROM idem_processes WHERE {}", one_of("id", ids)));
@@ -268,6 +221,14 @@ impl<DB: Backend> Actions<DB> {
                 .into());
         }
         let mut guard = ConnectionGuard::acquire(&self.pool).await?;
+        if autonomous::exists(&mut guard, &LETTERS).await? {
+            // Letters of messages that reached no handler are stored under the name of their consumer.
+            let names = plan.handlers.iter().chain(moves.iter().map(|(from, _)| &from.name));
+            statements.push(format!(
+                "UPDATE idem_dead_letters SET state = 'dead', revision = revision + 1 WHERE state = 'replay' AND {}",
+                one_of("consumer", names.map(|name| sql.text(name)))
+            ));
+        }
         if plan.has_outbox && autonomous::exists(&mut guard, &BLOCKS).await? {
             // Dead-letter every event that waits in the outbox, by giving it a row in `idem_outbox_blocks` without a
             // due time. These rows hold up no ordering key, so events that are published later in this copy of the
@@ -412,6 +373,7 @@ fn give(plan: &AdoptionPlan, stored: &mut Snapshot) -> BTreeSet<(Address, Addres
         // stays.
         for entry in record.entries.iter_mut().filter(|entry| entry.namespace == source) {
             entry.namespace.clone_from(&plan.namespace);
+            entry.adopted_from = entry.adopted_from.take().or_else(|| plan.from.clone());
             let Some(route) = &mut entry.declaration.route else {
                 continue;
             };
