@@ -232,9 +232,9 @@ impl<DB: Backend> Pump<DB> {
             };
             results.clear();
 
-            // Choose when to poll next. Without room for more rows, there is no hurry. With room, poll after the pause,
-            // or at once if the last query left due rows behind. `linger` is how long a result may wait for others to
-            // be written with; it is longer while messages finish very quickly.
+            // Choose when to poll next. Poll at once if the last query left due rows behind that there is room for, and
+            // otherwise after the pause. While any handler is full, also wait for `linger`, so that its results are
+            // written together. That time is longer while messages finish very quickly.
             let rooms = self.rooms();
             let has_room = rooms.iter().any(|room| *room > 0);
             let can_lease_more = rooms
@@ -243,10 +243,9 @@ impl<DB: Backend> Pump<DB> {
                 .any(|(room, has_more)| *room > 0 && has_more);
             let linger = if self.window.is_rushed() { RUSHED_LINGER } else { LINGER };
             let mut next_poll = Instant::now();
-            if !has_room {
-                next_poll += pause.max(linger);
-            } else if !can_lease_more {
-                next_poll += pause;
+            if !can_lease_more {
+                let is_busy = !has_room || rooms.contains(&0);
+                next_poll += if is_busy { pause.max(linger) } else { pause };
             }
 
             // Collect results until half of the leased rows have one and no more are queued, a row is inserted, or it

@@ -29,6 +29,8 @@ pub(super) struct Context {
     pub(super) own_inbox: Option<AnyInbox>,
     /// Whether the program has waived the warning about duplicates.
     pub(super) expects_duplicates: bool,
+    /// Whether it has waived the warning about one id from two senders.
+    pub(super) expects_shared_ids: bool,
 }
 
 impl Context {

@@ -139,6 +139,7 @@ impl<DB: Backend> Service<DB> {
             hooks: std::mem::take(&mut settings.hooks),
             own_inbox: settings.own_inbox.clone().map(|inbox| Arc::new(inbox) as _),
             expects_duplicates: settings.waived.iter().any(|check| check == super::duplicates::CHECK),
+            expects_shared_ids: settings.waived.iter().any(|check| check == super::twins::CHECK),
         });
         let assembly = Assembly::new(self.routers, &settings, context)?;
 

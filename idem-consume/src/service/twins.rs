@@ -17,6 +17,9 @@ use crate::consumer::doctor::Finding;
 use crate::message::pattern::Pattern;
 use crate::service::context::Context;
 
+/// The name of the check, for `waive`.
+pub(super) const CHECK: &str = "same-sender";
+
 /// A handler's first messages are all looked up, and later ones once in this many.
 const SAMPLE: u64 = 64;
 
@@ -106,8 +109,10 @@ impl<DB: Backend> TwinWatch<DB> {
              each of its events takes effect twice",
             self.handler.name
         );
-        let remedy = "give one sender one webhook, with `Service::webhook_at` for several paths and `or_secret` for several \
-            secrets; then undo the repeated messages";
-        Finding::warning("webhook-sender", what, remedy)
+        let remedy = format!(
+            "give one sender one webhook, with `Service::webhook_at` for several paths and `or_secret` for several secrets, \
+             and undo the repeated messages; if they are two senders, call `waive(\"{CHECK}\")`"
+        );
+        Finding::warning(CHECK, what, &remedy)
     }
 }

@@ -189,10 +189,10 @@ async fn p21_webhooks_that_are_sent_to_a_wrong_path_are_counted_as_refused() {
 
     let signature = "stripe-signature: t=1,v1=00\r\n";
     for (path, header) in [
+        ("/login", ""),
         ("/stripe/", signature),
         ("/hooks", signature),
         ("/Stripe", ""),
-        ("/login", ""),
     ] {
         let request = format!("POST {path} HTTP/1.1\r\nhost: a\r\nconnection: close\r\n{header}\r\n");
         let mut stream = TcpStream::connect(address).await.unwrap();
@@ -201,8 +201,12 @@ async fn p21_webhooks_that_are_sent_to_a_wrong_path_are_counted_as_refused() {
         stream.read_to_string(&mut response).await.unwrap();
         assert!(response.starts_with("HTTP/1.1 404"), "{response}");
     }
+    until("three refusals", async || {
+        let process = reports(&world).await.processes.remove(0);
+        let route = &process.report.webhooks[0];
+        let requests = route.requests.iter().map(|all| (&*all.outcome, all.count));
+        route.route == "/stripe" && requests.eq([("wrong_path", 3)])
+    })
+    .await;
     running.stop().await;
-    let route = reports(&world).await.processes.remove(0).report.webhooks.remove(0);
-    let requests: Vec<_> = route.requests.iter().map(|all| (&*all.outcome, all.count)).collect();
-    assert_eq!((&*route.route, requests), ("/stripe", vec![("wrong_path", 3)]));
 }

@@ -85,7 +85,7 @@ async fn p16_only_the_message_that_hangs_or_panics_in_a_batch_is_dead_lettered()
             Fault::Hang,
             "batched: the handler was cancelled after its timeout of 3s",
         ),
-        (Fault::Panic, "batched: the handler panicked"),
+        (Fault::Panic, "batched: the handler panicked: a10 panics"),
     ] {
         let test = Test::with_panics().await;
         test.script.fail("a10", fault);

@@ -32,7 +32,7 @@ async fn p21_accepting_the_removal_of_a_handler_does_not_accept_a_later_merge() 
         }
         // An operator's acceptance has to be older than the start, by the database's clock.
         store
-            .execute("UPDATE idem_changes SET accepted_at = accepted_at - 1")
+            .execute("UPDATE idem_changes SET accepted_at = accepted_at - 1, seen_at = seen_at - 1")
             .await;
         store.start(&switched_off).await;
 

@@ -246,6 +246,11 @@ impl Run<'_> {
                 if self.rng.bool() {
                     version.sender = fresh;
                 } else {
+                    // A route that has never delivered a message may be corrected, so let each deliver one.
+                    for _ in TYPES {
+                        self.deliver(self.messages).await;
+                        self.messages += 1;
+                    }
                     version.alias = fresh;
                 }
                 self.deploy(version).await;
