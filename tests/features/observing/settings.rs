@@ -145,7 +145,7 @@ fn the_documented_table_of_metrics_matches_the_codes_catalog() {
 }
 
 #[idem::idempotent(key = "key", consumer = "timed", timeout = "30s", backoff = "1s..5m")]
-async fn timed(_tx: &mut sqlx::SqliteConnection, key: &str) -> sqlx::Result<()> {
+async fn timed(_: &mut sqlx::SqliteConnection, key: &str) -> sqlx::Result<()> {
     Ok(())
 }
 

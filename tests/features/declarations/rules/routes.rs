@@ -144,11 +144,11 @@ async fn p21_one_adoption_is_enough_for_a_copy_whose_consumers_are_named_after_i
     );
     assert_eq!(store.start(&short_form("pr-7")).await, "");
     let pauses = idem::replicas::Replicas::read(&store.pool).await.unwrap().pauses;
-    let paused: Vec<_> = pauses
+    let subjects: Vec<_> = pauses
         .iter()
         .map(|pause| (&*pause.address.consumer, pause.handler.as_deref()))
         .collect();
-    assert_eq!(paused, [("pr-7", Some("book"))]);
+    assert_eq!(subjects, [("pr-7", Some("book"))]);
     let marked = sqlx::query("SELECT 1 FROM idem_dead_letters WHERE state = 'replay'");
     assert!(marked.fetch_all(&store.pool).await.unwrap().is_empty());
 }
