@@ -10,7 +10,6 @@ use crate::backend::ledger::NOT_APPLIED;
 use crate::backend::query::QueryResult;
 use crate::backend::tables::{EFFECTS, INBOX_TABLE, LETTERS};
 use crate::declarations::declaration::Address;
-use crate::declarations::lost_routes;
 use crate::declarations::program::Program;
 use crate::declarations::record::RecordEntry;
 use crate::declarations::table::{Snapshot, failed};
@@ -150,17 +149,24 @@ impl Facts {
         if let Some(result) = autonomous::run_if_possible(&mut guard, &LETTERS, &statements(&letters)).await? {
             facts.with_waiting_work.extend(found(&letters, &result)?);
         }
-
-        let losses = lost_routes::new_losses(program, stored, &facts.fleet);
-        let addresses = losses
-            .iter()
-            .map(|loss| loss.address)
-            .filter(|address| address.is_inbox());
-        for address in addresses.collect::<BTreeSet<_>>() {
-            let types = read_waiting_types(&mut guard, &address.name).await?;
-            facts.waiting_types.insert(address.name.clone(), types);
-        }
         Ok(facts)
+    }
+
+    /// Reads which types wait in this inbox. That reads all its messages, so it is only done for one that loses a route.
+    pub(super) async fn read_waiting_types<DB: Backend>(&mut self, pool: &Pool<DB>, inbox: &str) -> Result<(), Error> {
+        // A delayed message counts as sent when it is due.
+        let query = format!(
+            "SELECT topic, max(sent_at) FROM idem_inbox WHERE queue = {} AND handler = '' GROUP BY topic LIMIT 10000",
+            DB::SYNTAX.text(inbox)
+        );
+        let mut guard = ConnectionGuard::acquire(pool).await?;
+        let types = self.waiting_types.entry(inbox.to_owned()).or_default();
+        if let Some(result) = autonomous::run_if_possible(&mut guard, &INBOX_TABLE, &query).await? {
+            for row in &result.rows {
+                types.insert(row.text(0).map_err(failed)?, row.number(1).map_err(failed)?);
+            }
+        }
+        Ok(())
     }
 
     /// If this address is an inbox that loses a route, returns the types that wait there, each with the time when its
@@ -169,24 +175,6 @@ impl Facts {
         let types = self.waiting_types.get(&address.name).into_iter().flatten();
         types.map(|(kind, due)| (kind.as_str(), *due))
     }
-}
-
-async fn read_waiting_types<DB: Backend>(
-    guard: &mut ConnectionGuard<'_, DB>,
-    inbox: &str,
-) -> Result<BTreeMap<String, i64>, Error> {
-    // A delayed message counts as sent when it is due.
-    let query = format!(
-        "SELECT topic, max(sent_at) FROM idem_inbox WHERE queue = {} AND handler = '' GROUP BY topic LIMIT 10000",
-        DB::SYNTAX.text(inbox)
-    );
-    let mut types = BTreeMap::new();
-    if let Some(result) = autonomous::run_if_possible(guard, &INBOX_TABLE, &query).await? {
-        for row in &result.rows {
-            types.insert(row.text(0).map_err(failed)?, row.number(1).map_err(failed)?);
-        }
-    }
-    Ok(types)
 }
 
 /// Returns the consumers that the program does not route, and whose types one of its handlers is about to get.

@@ -1,5 +1,6 @@
 //! Remembers the routes that handlers have lost, so that no wildcard ignores a message that was waiting for one.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
 use crate::declarations::declaration::Address;
@@ -28,15 +29,15 @@ pub struct FormerRoute {
 }
 
 /// A recorded pattern that the starting program does not have.
-pub(super) struct Loss<'s> {
+struct Loss<'s> {
     consumer: &'s str,
     entry: &'s RecordEntry,
-    pub(super) address: &'s Address,
+    address: &'s Address,
     pattern: &'s str,
 }
 
 /// Finds the patterns that the program's `Consumer`s have lost, unless that is recorded already and no process has them.
-pub(super) fn new_losses<'s>(program: &Program, stored: &'s Snapshot, fleet: &Fleet) -> Vec<Loss<'s>> {
+fn new_losses<'s>(program: &Program, stored: &'s Snapshot, fleet: &Fleet) -> Vec<Loss<'s>> {
     let addresses = program.addresses();
     let mut losses = Vec::new();
     for (consumer, record) in &stored.records {
@@ -64,6 +65,13 @@ pub(super) fn new_losses<'s>(program: &Program, stored: &'s Snapshot, fleet: &Fl
         }
     }
     losses
+}
+
+/// Returns the names of the inboxes that lose a route with this start.
+pub(super) fn inboxes<'s>(program: &Program, stored: &'s Snapshot, fleet: &Fleet) -> BTreeSet<&'s str> {
+    let addresses = new_losses(program, stored, fleet).into_iter().map(|loss| loss.address);
+    let inboxes = addresses.filter(|address| address.is_inbox());
+    inboxes.map(|address| address.name.as_str()).collect()
 }
 
 /// Adds the program's losses to the records in `next`, and removes the routes that have returned. `before` has the

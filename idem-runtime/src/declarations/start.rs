@@ -119,7 +119,10 @@ impl Program {
     async fn plan<DB: Backend>(&self, pool: &Pool<DB>) -> Result<Option<(Snapshot, StartPlan)>, Error> {
         let stored = Snapshot::read(&mut ConnectionGuard::acquire(pool).await?).await?;
         let Some(stored) = stored else { return Ok(None) };
-        let facts = Box::pin(Facts::gather(pool, self, &stored)).await?;
+        let mut facts = Box::pin(Facts::gather(pool, self, &stored)).await?;
+        for inbox in lost_routes::inboxes(self, &stored, &facts.fleet) {
+            facts.read_waiting_types(pool, inbox).await?;
+        }
         let plan = plan(self, &stored, &facts);
         Ok(Some((stored, plan)))
     }

@@ -72,6 +72,9 @@ async fn p16_a_message_that_hangs_behind_an_earlier_message_of_its_key_makes_the
     let running = test.start_together(BATCHED(consumer), 2).await;
     until("the follower's body", async || test.script.count("a01") == 1).await;
     until("the first message", async || test.effects().await == ["a00"]).await;
+
+    // A long call alone is no stall, so let more messages wait for it.
+    test.send_all("a", 3);
     running.until_health_says("is still in its handler").await;
     running.stop().await;
 }
