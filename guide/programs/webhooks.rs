@@ -91,7 +91,7 @@ async fn twilio(request: Request<Bytes>, token: String) -> Result<Acceptance, Re
     let fields: Vec<(String, String)> = serde_urlencoded::from_bytes(form).map_err(|_| WRONG)?;
     let fields = BTreeSet::from_iter(fields);
 
-    // It signs the public URL, which a proxy may have changed on the way here, and sometimes includes the port.
+    // Twilio signs the public URL, which a proxy may have changed on the way here, and sometimes includes the port.
     let signature = STANDARD.decode(header(&request, "x-twilio-signature")).map_err(|_| WRONG)?;
     let unused: Hmac<Sha1> = signer(&token)?;
     let is_signed_for = |origin: &str| {

@@ -284,8 +284,11 @@ impl<DB: Backend> Routes<DB> {
             };
             let watch = DuplicateWatch::new(entry.declared);
             let senders = context.routes.senders_of(&self.name);
-            let twins = TwinWatch::new(entry.declared, &entry.patterns, senders, workers.pool());
-            let twins = twins.filter(|_| self.reader.system == INBOX && !context.expects_shared_ids);
+            let twins = if self.reader.system == INBOX && !context.expects_shared_ids {
+                TwinWatch::new(entry.declared, &entry.patterns, senders, workers.pool())
+            } else {
+                None
+            };
             let shared = Arc::new((Arc::clone(context), call, batcher, self.reader.clone(), watch, twins));
             let name = entry.declared.name;
             let handler = move |message: Message<DB>| {

@@ -43,7 +43,8 @@ async fn count(State(routes): State<Routes>, request: Request, next: Next) -> Re
         response.status(),
         StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED
     );
-    if let Some(route) = by_path.or(by_signature.filter(|_| is_unknown)) {
+    let meant = if is_unknown { by_path.or(by_signature) } else { by_path };
+    if let Some(route) = meant {
         let why = format!("it was sent to {}", &path[..path.floor_char_boundary(200)]);
         route.refuse(&Refusal::new(Outcome::WrongPath, why));
     }

@@ -127,9 +127,10 @@ fn news(comparison: &Comparison<'_>, new: &NewDeclaration, old: OldDeclaration<'
     let consumer = new.consumer;
     let mut patterns = new.declaration.patterns().iter();
     let shared = patterns.find(|pattern| comparison.takes(old.declaration, pattern));
-    match shared.filter(|_| comparison.recorded_for(consumer).any(|own| own.is_routed())) {
-        Some(pattern) => format!("the handler `{consumer}` now gets `{pattern}`"),
-        None => format!("the handler `{consumer}` is new"),
+    let has_run = comparison.recorded_for(consumer).any(|own| own.is_routed());
+    match shared {
+        Some(pattern) if has_run => format!("the handler `{consumer}` now gets `{pattern}`"),
+        _ => format!("the handler `{consumer}` is new"),
     }
 }
 

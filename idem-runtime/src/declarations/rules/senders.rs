@@ -39,10 +39,13 @@ pub(crate) fn names(route: &Route) -> BTreeSet<&str> {
 /// same types from a sender that had no name or is gone. A sender that loses its name also counts as renamed. Adding
 /// a sender beside other named senders does not.
 pub(super) fn is_renamed(comparison: &Comparison<'_>, old: OldDeclaration<'_>, after: &Route) -> bool {
-    // Only webhooks have senders, and they arrive through the inbox.
-    let Some(before) = old.declaration.route.as_ref().filter(|_| after.address.is_inbox()) else {
+    let Some(before) = &old.declaration.route else {
         return false;
     };
+    // Only webhooks have senders, and they arrive through the inbox.
+    if !after.address.is_inbox() {
+        return false;
+    }
     // If the webhooks themselves are known to be unchanged, the program has only corrected a route.
     let senders = comparison.program.senders_at(&after.address);
     if !senders.is_empty() && old.entry.senders.as_ref() == Some(&senders) {
