@@ -13,7 +13,7 @@ pub(super) struct Hazard<'a> {
     /// The name under which the user accepts the change. Hazards that come from the same edit share this name.
     pub(super) change: String,
     /// The name that release 0.1.1 gave this change, if it differs. That name also fitted later changes, so it only
-    /// counts until a program has been deployed with it.
+    /// counts for the first program that is deployed with it.
     pub(super) former_name: Option<String>,
     /// What changed, and what would happen to messages.
     pub(super) what: String,

@@ -1,13 +1,14 @@
 //! Remembers the routes that handlers have lost, so that no wildcard ignores a message that was waiting for one.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use crate::declarations::declaration::Address;
 use crate::declarations::facts::{Facts, Fleet};
 use crate::declarations::program::Program;
 use crate::declarations::record::{LostRoute, RecordEntry};
 use crate::declarations::table::Snapshot;
+use crate::message::tombstone::time_of;
 
 /// The most lost routes that a consumer's record keeps.
 const MOST_ROUTES: usize = 50;
@@ -98,10 +99,9 @@ pub(super) fn record(program: &Program, before: &Snapshot, facts: &Facts, next: 
     }
 }
 
-/// Returns the recorded lost routes of the program's `Consumer`s, with their times on this machine's clock.
+/// Returns the recorded lost routes of the program's `Consumer`s.
 pub(super) fn of_program(program: &Program, stored: &Snapshot) -> Vec<FormerRoute> {
     let addresses = program.addresses();
-    let now = SystemTime::now();
     let mut routes = Vec::new();
     for (consumer, record) in &stored.records {
         for lost in record
@@ -109,17 +109,11 @@ pub(super) fn of_program(program: &Program, stored: &Snapshot) -> Vec<FormerRout
             .iter()
             .filter(|lost| addresses.contains(&lost.address))
         {
-            let distance = Duration::from_millis(lost.until.abs_diff(stored.now));
-            let until = if lost.until < stored.now {
-                now.checked_sub(distance)
-            } else {
-                now.checked_add(distance)
-            };
             routes.push(FormerRoute {
                 source: lost.address.name.clone(),
                 handler: consumer.clone(),
                 pattern: lost.pattern.clone(),
-                until: until.unwrap_or(now),
+                until: time_of(lost.until),
             });
         }
     }

@@ -173,9 +173,8 @@ impl Decisions {
         };
 
         let is_accepted = |name: &String| program.accepted.contains(name) || stored.is_accepted(name);
-        let is_unused = |name: &String| !stored.changes.get(name).is_some_and(Change::is_deployed);
         let former_name = hazard.former_name.as_ref();
-        let former_name = former_name.filter(|name| is_accepted(name) && is_unused(name));
+        let former_name = former_name.filter(|name| is_accepted(name) && is_for_this_change(name, comparison, stored));
         if is_accepted(&hazard.change) || former_name.is_some() {
             // The change is accepted, in the program's code or by an operator.
             for name in former_name.into_iter().chain([&hazard.change]) {
@@ -239,6 +238,20 @@ impl Decisions {
             adopted: Vec::new(),
         }
     }
+}
+
+/// Whether an acceptance under a name from release 0.1.1 was given for this program: either no program has used it yet,
+/// or this one has no body that has not run before, for any tenant.
+fn is_for_this_change(name: &str, comparison: &Comparison<'_>, stored: &Snapshot) -> bool {
+    let has_run = |new: &NewDeclaration| {
+        let mut entries = stored
+            .records
+            .get(new.consumer)
+            .into_iter()
+            .flat_map(|record| &record.entries);
+        entries.any(|entry| entry.declaration.body == new.declaration.body)
+    };
+    !stored.changes.get(name).is_some_and(Change::is_deployed) || comparison.declared.iter().all(has_run)
 }
 
 fn error(hazard: &Hazard<'_>, stake: Stake, now: i64) -> Finding {

@@ -45,6 +45,29 @@ async fn p21_accepting_the_removal_of_a_handler_does_not_accept_a_later_merge() 
 }
 
 #[tokio::test]
+async fn p17_a_name_that_was_used_for_one_tenant_still_accepts_the_same_change_for_another() {
+    let store = Store::new().await;
+    let version = |tenant: &str, handlers: &[Sketch]| {
+        let mut program = service(handlers);
+        program.tenant = Some(tenant.to_owned());
+        program.accepted.push(FORMER_NAME.to_owned());
+        program
+    };
+    for tenant in ["acme", "globex"] {
+        store.start(&version(tenant, &[book("books"), mail()])).await;
+    }
+    store.claim("mail", "1").await;
+    store.start(&version("acme", &[book("books, logs")])).await;
+
+    // Release 0.1.1 only stores its own name.
+    store
+        .execute(&format!("DELETE FROM idem_changes WHERE name <> '{FORMER_NAME}'"))
+        .await;
+    store.refusal(&version("globex", &[book("books, mails")])).await;
+    store.start(&version("globex", &[book("books, logs")])).await;
+}
+
+#[tokio::test]
 async fn p21_accepting_a_new_handler_does_not_accept_a_later_split_under_its_name() {
     let store = Store::new().await;
     store.begin_with(&[book("books, mails")]).await;
