@@ -70,7 +70,18 @@ struct Endpoint<DB: Backend> {
 
 impl<DB: Backend> Endpoint<DB> {
     fn new(inbox: Inbox<DB>, webhook: Webhook) -> Self {
-        let traffic = Traffic::register(inbox.pool(), inbox.name(), &webhook);
+        let scheme = match webhook.check {
+            Check::Signed(scheme, _) => Some(scheme),
+            Check::Custom(_) => None,
+        };
+        let traffic = Traffic::register(
+            inbox.pool(),
+            inbox.name(),
+            webhook.sender_name(),
+            webhook.kind(),
+            webhook.max_bytes,
+            move |headers| scheme.is_some_and(|scheme| scheme.require_signature(headers).is_ok()),
+        );
         for doubt in &webhook.doubts {
             let what = format!(
                 "a secret of the webhook `{}` {doubt}, so the sender's requests are likely to be refused",

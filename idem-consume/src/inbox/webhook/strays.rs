@@ -31,11 +31,7 @@ async fn count(State(routes): State<Routes>, request: Request, next: Next) -> Re
     let path = request.uri().path().to_owned();
     let is_alike = |own: &str| own.trim_matches('/').eq_ignore_ascii_case(path.trim_matches('/'));
     let by_path = routes.iter().find(|route| route.route().split(' ').any(is_alike));
-    let is_signed = |route: &&Arc<Traffic>| {
-        let scheme = route.scheme;
-        scheme.is_some_and(|scheme| scheme.require_signature(request.headers()).is_ok())
-    };
-    let by_signature = routes.iter().find(is_signed);
+    let by_signature = routes.iter().find(|route| (route.has_signature)(request.headers()));
 
     // The program's fallback may handle another of the sender's endpoints, so a signature alone is not enough.
     let response = next.run(request).await;

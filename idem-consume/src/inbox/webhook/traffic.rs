@@ -4,14 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Instant;
 
+use axum::http::HeaderMap;
 use idem::Backend;
 use idem::delivery::shared_by_pool;
 use idem::replicas::{Requests, WebhookRoute};
 use sqlx::Pool;
 
 use crate::consumer::doctor::Finding;
-use crate::inbox::webhook::senders::Sender;
-use crate::inbox::webhook::{Check, Webhook};
 use crate::log::{Limiter, announce, shown};
 
 /// How a request has ended.
@@ -73,8 +72,8 @@ pub(crate) struct Traffic {
     pub(crate) inbox: String,
     pub(crate) sender: Option<String>,
     pub(crate) max_bytes: usize,
-    /// How the route's requests are signed, if its sender is built in.
-    pub(super) scheme: Option<Sender>,
+    /// Whether a request has the signature header of this route's sender, if that is built in.
+    pub(super) has_signature: Box<dyn Fn(&HeaderMap) -> bool + Send + Sync>,
     /// The sender's name or kind, which stands for the route until its path is known.
     label: String,
     /// The route's path, or its paths with spaces between them. axum only reveals it at the first request.
@@ -105,17 +104,20 @@ struct Registry(Mutex<Vec<Weak<Traffic>>>);
 impl Traffic {
     /// Creates a route's counters, and registers them with the pool. A service on that pool finds them there, whichever
     /// router serves the route.
-    pub(super) fn register<DB: Backend>(pool: &Pool<DB>, inbox: &str, webhook: &Webhook) -> Arc<Self> {
-        let sender = webhook.sender_name();
+    pub(super) fn register<DB: Backend>(
+        pool: &Pool<DB>,
+        inbox: &str,
+        sender: Option<&str>,
+        kind: &str,
+        max_bytes: usize,
+        has_signature: impl Fn(&HeaderMap) -> bool + Send + Sync + 'static,
+    ) -> Arc<Self> {
         let traffic = Arc::new(Self {
             inbox: inbox.to_owned(),
             sender: sender.map(str::to_owned),
-            max_bytes: webhook.max_bytes,
-            scheme: match webhook.check {
-                Check::Signed(scheme, _) => Some(scheme),
-                Check::Custom(_) => None,
-            },
-            label: sender.unwrap_or(webhook.kind()).to_owned(),
+            max_bytes,
+            has_signature: Box::new(has_signature),
+            label: sender.unwrap_or(kind).to_owned(),
             path: OnceLock::new(),
             state: Mutex::default(),
         });
