@@ -4,6 +4,7 @@
 mod archives;
 mod arguments;
 mod connections;
+mod declarations;
 mod effects;
 mod inbox;
 mod letters;
@@ -51,6 +52,7 @@ async fn every_error_message_suggests_a_remedy_that_works() {
     outbox::walk(&mut operator).await;
     inbox::walk(&mut operator).await;
     replicas::walk(&mut operator).await;
+    declarations::walk(&mut operator).await;
     archives::walk(&mut operator).await;
     connections::urls(&mut operator).await;
     connections::addresses(&mut operator).await;
