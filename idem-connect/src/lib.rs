@@ -12,3 +12,6 @@ pub mod rabbitmq;
 #[cfg(feature = "redis")]
 #[doc(hidden)]
 pub mod redis;
+#[cfg(any(feature = "kafka", feature = "nats", feature = "rabbitmq", feature = "redis"))]
+#[doc(hidden)]
+pub mod tls;

@@ -2,17 +2,58 @@
 //! nor credentials from one string.
 
 use std::error::Error;
+use std::path::PathBuf;
 
-use async_nats::{Client, ConnectOptions, ServerAddr};
+use async_nats::{Client, ConnectErrorKind, ConnectOptions, ServerAddr};
 use percent_encoding::percent_decode_str;
+
+use crate::tls::{NoTls, catching, provider};
 
 /// The client may try to reconnect once for each listed server, plus this many times for servers that it discovered.
 const SPARE_ATTEMPTS: usize = 4;
 
+type BoxError = Box<dyn Error + Send + Sync>;
+
+/// Fails if no connection to these comma-separated URLs can succeed. It contacts no server.
+pub fn check(urls: &str) -> Result<(), BoxError> {
+    parse(urls, &ConnectOptions::new()).map(drop)
+}
+
 /// Connects to one of the comma-separated `urls`. Errors never quote the URLs, since a URL may contain a password.
-pub async fn connect(urls: &str, options: &ConnectOptions) -> Result<Client, Box<dyn Error + Send + Sync>> {
+pub async fn connect(urls: &str, options: &ConnectOptions) -> Result<Client, BoxError> {
+    let (servers, options) = parse(urls, options)?;
+    catching(async {
+        if servers.iter().any(asks_for_tls) {
+            provider::install();
+        }
+
+        // A server may demand TLS although its URL does not. Without a provider, the client would then panic, even
+        // when it reconnects later. A root certificate that cannot be read makes it fail before that.
+        if !provider::is_installed() {
+            let without_tls = options.clone().add_root_certificates(PathBuf::new());
+            match Box::pin(without_tls.connect(servers.as_slice())).await {
+                Err(_) if provider::is_available() => provider::install(),
+                Err(error) if error.kind() == ConnectErrorKind::Tls => {
+                    return Err(NoTls("the server or the options ask for TLS").into());
+                }
+                connected => return Ok(connected?),
+            }
+        }
+        Ok(Box::pin(options.connect(servers.as_slice())).await?)
+    })
+    .await
+}
+
+/// Returns the servers, and the options with their credentials.
+fn parse(urls: &str, options: &ConnectOptions) -> Result<(Vec<ServerAddr>, ConnectOptions), BoxError> {
     let servers = urls.split(',').map(|url| url.trim().parse());
     let servers: Vec<ServerAddr> = servers.collect::<Result<_, _>>()?;
+    if servers.iter().any(|server| server.host().is_empty()) {
+        return Err("a URL has no host; write it as `nats://HOST:4222`".into());
+    }
+    if servers.iter().any(asks_for_tls) && !provider::is_available() {
+        return Err(NoTls("a URL asks for TLS").into());
+    }
 
     // One client has one login for all servers, so the URLs that have credentials must agree.
     let mut credentials = servers
@@ -33,5 +74,9 @@ pub async fn connect(urls: &str, options: &ConnectOptions) -> Result<Client, Box
     // Limit the reconnects. Otherwise a client that has been dropped would keep reconnecting, and then send what it had
     // buffered.
     let options = options.max_reconnects(servers.len() + SPARE_ATTEMPTS);
-    Ok(Box::pin(options.connect(servers)).await?)
+    Ok((servers, options))
+}
+
+fn asks_for_tls(server: &ServerAddr) -> bool {
+    matches!(server.scheme(), "tls" | "wss")
 }

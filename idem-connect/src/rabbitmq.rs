@@ -20,6 +20,7 @@ use tokio::time::{sleep, timeout};
 
 pub use self::socket::Reader;
 use self::socket::{Cut, Cutter, Socket, Timers};
+use crate::tls::{NoTls, catching};
 
 /// How long a server may take to accept a connection, if there is another one to try.
 const PER_SERVER: Duration = Duration::from_secs(8);
@@ -66,6 +67,30 @@ impl Servers {
         self.tls.identity = Some(OwnedIdentity::PKCS8 { pem, key });
     }
 
+    /// Fails if no connection with these settings can succeed. It contacts no server.
+    pub fn check(&self) -> Result<(), BoxError> {
+        self.parse().map(drop)
+    }
+
+    /// Errors never quote a URL, since it may contain a password.
+    fn parse(&self) -> Result<Vec<AMQPUri>, BoxError> {
+        let uris: Result<Vec<AMQPUri>, _> = self.urls.iter().map(|url| url.parse()).collect();
+        let uris = uris.map_err(|_| {
+            "a URL is invalid; write it as `amqp://USER:PASSWORD@HOST:5672/%2f`, with special characters percent-encoded"
+        })?;
+        if self.tls != OwnedTLSConfig::default() && uris.iter().any(|uri| uri.scheme == AMQPScheme::AMQP) {
+            return Err("certificates are set, but a URL starts with `amqp:`, which has no TLS; write `amqps:`".into());
+        }
+        if !tcp_stream::HAS_ASYNC_TLS && uris.iter().all(|uri| uri.scheme == AMQPScheme::AMQPS) {
+            return Err(NoTls("the URL starts with `amqps:`").into());
+        }
+        let roots = self.tls.cert_chain.as_deref();
+        if roots.is_some_and(|pem| !pem.trim().is_empty() && !pem.contains("-----BEGIN")) {
+            return Err("the root certificates are not in PEM; pass the file's contents, and not its path".into());
+        }
+        Ok(uris)
+    }
+
     /// Connects to the first server that answers, trying each server once.
     ///
     /// `filter` wraps the socket's read half, so the caller sees incoming bytes before lapin does. `on_alarm` is called
@@ -75,10 +100,7 @@ impl Servers {
         filter: impl Fn(Reader) -> Reader + Clone + Send + Sync + 'static,
         on_alarm: impl Fn(&str) -> G + Send + 'static,
     ) -> Result<Connection, BoxError> {
-        let uris: Vec<AMQPUri> = self.urls.iter().map(|url| url.parse()).collect::<Result<_, _>>()?;
-        if self.tls != OwnedTLSConfig::default() && uris.iter().any(|uri| uri.scheme == AMQPScheme::AMQP) {
-            return Err("certificates are set, but a URL starts with `amqp:`, which has no TLS; write `amqps:`".into());
-        }
+        let uris = self.parse()?;
 
         // Start with the `preferred` server, which is the last one that worked, and go round the list once.
         let count = uris.len();
@@ -95,6 +117,7 @@ impl Servers {
             // Dropping `cutter` cuts the socket, so an attempt that fails or times out leaves no connection behind.
             let cutter = Cutter(Arc::default());
             let opening = open(uri, self.tls.clone(), Arc::clone(&cutter.0), filter.clone());
+            let opening = catching(async { Ok(opening.await?) });
 
             // The time limit only exists to leave time for other servers, so the last one gets none.
             let time_limit = if is_last { Duration::MAX } else { PER_SERVER };
@@ -105,7 +128,7 @@ impl Servers {
                     return Ok(Connection::watched(inner, cutter, on_alarm));
                 }
                 // With a single server, return its error unchanged, and not as text.
-                Ok(Err(error)) if count == 1 => return Err(error.into()),
+                Ok(Err(error)) if count == 1 => return Err(error),
                 Ok(Err(error)) => failures.push(format!("{server}: {error}")),
                 Err(_) => failures.push(format!("{server}: no answer")),
             }

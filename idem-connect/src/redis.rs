@@ -12,6 +12,8 @@ use redis::{AsyncConnectionConfig, Client, FromRedisValue as _, RedisError, Valu
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
+use crate::tls::{NoTls, catching};
+
 type BoxError = Box<dyn Error + Send + Sync>;
 
 /// A connection that was idle for this long is pinged before use, because the server may have closed it. The server's
@@ -34,6 +36,36 @@ pub enum Server {
 // A `Server` is unwind-safe: the `SentinelClient` in it only caches connections, and replaces one that is broken.
 impl UnwindSafe for Server {}
 impl RefUnwindSafe for Server {}
+
+impl Server {
+    /// Fails if no connection to this server can succeed. It contacts no server.
+    pub fn check(&self) -> Result<(), BoxError> {
+        let Self::Url(url) = self else { return Ok(()) };
+        // The client only parses this scheme if it has TLS.
+        if url.starts_with("rediss") && Client::open("rediss://localhost").is_err() {
+            return Err(NoTls("the URL starts with `rediss`").into());
+        }
+        if let Some(sentinels) = Sentinels::in_url(url) {
+            return sentinels.map(drop);
+        }
+        match Client::open(url.as_str()) {
+            Ok(_) => Ok(()),
+            Err(error) => Err(format!("{error}; write the URL as `redis://USER:PASSWORD@HOST:6379`").into()),
+        }
+    }
+
+    #[cfg(feature = "tls")]
+    fn may_use_tls(&self) -> bool {
+        match self {
+            Self::Url(url) => url.starts_with("rediss") || url.starts_with("valkeys"),
+            Self::Client(client) => matches!(
+                client.get_connection_info().addr(),
+                redis::ConnectionAddr::TcpTls { .. }
+            ),
+            Self::Sentinels(_) => true,
+        }
+    }
+}
 
 impl From<SentinelClient> for Server {
     fn from(client: SentinelClient) -> Self {
@@ -92,17 +124,23 @@ pub fn explain(error: RedisError) -> BoxError {
 }
 
 async fn connect(server: &Server, config: &AsyncConnectionConfig) -> Result<MultiplexedConnection, BoxError> {
-    let client = match server {
-        Server::Url(url) => match url.split_once("+sentinel://") {
-            Some((scheme @ ("redis" | "rediss"), rest)) => {
-                return Sentinels::parse(scheme, rest)?.connect(config).await;
-            }
-            _ => Client::open(url.as_str())?,
-        },
-        Server::Client(client) => Client::clone(client),
-        Server::Sentinels(sentinels) => sentinels.lock().await.async_get_client().await.map_err(explain_role)?,
-    };
-    connect_to_primary(&client, config).await
+    server.check()?;
+    #[cfg(feature = "tls")]
+    if server.may_use_tls() {
+        crate::tls::provider::install();
+    }
+    catching(async {
+        let client = match server {
+            Server::Url(url) => match Sentinels::in_url(url) {
+                Some(sentinels) => return sentinels?.connect(config).await,
+                None => Client::open(url.as_str())?,
+            },
+            Server::Client(client) => Client::clone(client),
+            Server::Sentinels(sentinels) => sentinels.lock().await.async_get_client().await.map_err(explain_role)?,
+        };
+        connect_to_primary(&client, config).await
+    })
+    .await
 }
 
 /// Adds a remedy to a `NOPERM` error. A `SentinelClient` checks each server with `ROLE`, which the ACL rule
@@ -151,6 +189,14 @@ struct Sentinels<'u> {
 }
 
 impl<'u> Sentinels<'u> {
+    /// Returns `None` if the URL is that of a single server.
+    fn in_url(url: &'u str) -> Option<Result<Self, BoxError>> {
+        match url.split_once("+sentinel://")? {
+            (scheme @ ("redis" | "rediss"), rest) => Some(Self::parse(scheme, rest)),
+            _ => None,
+        }
+    }
+
     /// Parses the part of the URL after the scheme. Errors never quote the URL, since it may contain a password.
     ///
     /// That part has the form `credentials@host1,host2/name/database?query`. The hosts are the Sentinels, and `name` is

@@ -35,6 +35,12 @@ use crate::error::Error;
 ///
 /// For a broker of your own, implement [`CustomBroker`](crate::custom::CustomBroker), which gives you this trait.
 pub trait Broker: std::any::Any + Send + Sync + 'static {
+    /// Fails if no connection with these settings can succeed. It contacts no server.
+    #[doc(hidden)]
+    fn check_settings(&self) -> Result<(), Error> {
+        Ok(())
+    }
+
     /// Declares the queue or checks that it exists, and opens a session that receives from it.
     #[doc(hidden)]
     fn connect(&self, options: SessionOptions) -> BoxFuture<'_, Result<Box<dyn Session>, Error>>;

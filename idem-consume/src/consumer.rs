@@ -295,10 +295,11 @@ impl Consumer {
     ///
     /// # Errors
     ///
-    /// If the broker is unreachable, or lacks the queue or topic.
+    /// If the settings cannot work, or if the broker is unreachable or lacks the queue or topic.
     pub async fn doctor(&self) -> Result<Vec<Finding>, Error> {
         let name = &self.status.consumer;
         let own: Vec<_> = handlers().filter(|handler| handler.consumer == name).collect();
+        self.broker.check_settings()?;
         let mut info = examine(&*self.broker, &self.reader.order).await?;
         info.losses.extend(hazards::check_settings(name, &self.reader));
         Ok(doctor::findings(name, &own, 0, &self.policy, &info))
@@ -436,6 +437,7 @@ impl Consumer {
         route: Route<DB>,
         limit: &Limit,
     ) -> Result<Runner<DB>, Error> {
+        self.broker.check_settings()?;
         self.reader.check(&self.broker.capabilities())?;
         self.status
             .warn(hazards::check_settings(&self.status.consumer, &self.reader));

@@ -53,6 +53,18 @@ impl Error {
         Self::Database(idem::Error::Database { step, source })
     }
 
+    /// Returns a function for `map_err` that says why no connection to this kind of broker can succeed.
+    #[cfg(any(
+        feature = "kafka",
+        feature = "nats",
+        feature = "rabbitmq",
+        feature = "redis",
+        feature = "sqs"
+    ))]
+    pub(crate) fn impossible<E: std::fmt::Display>(broker: &'static str) -> impl FnOnce(E) -> Self {
+        move |reason| Self::Settings(format!("the settings for {broker} cannot work: {reason}"))
+    }
+
     /// Returns a function for `map_err` that wraps a broker client's error in one that reads "cannot ACTION".
     pub(crate) fn cannot<E>(action: impl Into<String>) -> impl FnOnce(E) -> Self
     where

@@ -208,6 +208,11 @@ impl<DB: Backend, P: Publisher> Publisher for Split<DB, P> {
         self.broker.is_in_memory()
     }
 
+    fn check_settings(&self) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+        self.patterns.iter().try_for_each(Pattern::check)?;
+        self.broker.check_settings()
+    }
+
     fn inbox(&self) -> Option<&str> {
         Some(self.inbox.name())
     }

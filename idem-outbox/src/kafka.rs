@@ -4,11 +4,11 @@ use std::fmt;
 use std::time::SystemTime;
 
 use idem::outbox::{Outgoing, PublishError, Publisher};
-use idem_connect::kafka::{TokenSource, Tokens};
+use idem_connect::kafka::{Context, TokenSource, check};
 use rdkafka::ClientConfig;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::message::{Header, OwnedHeaders};
-use rdkafka::producer::{FutureProducer, FutureRecord};
+use rdkafka::producer::{BaseProducer, FutureProducer, FutureRecord};
 use tokio::runtime::Handle;
 
 use crate::headers;
@@ -103,8 +103,8 @@ impl Kafka {
         }
     }
 
-    /// Sets one of librdkafka's properties, other than `enable.idempotence` and `acks`. A wrong one makes the broker
-    /// unavailable, with an error that names it.
+    /// Sets one of librdkafka's properties, other than `enable.idempotence` and `acks`. A wrong one keeps the relay
+    /// from starting, with an error that names it.
     #[must_use]
     pub fn set(mut self, property: impl Into<String>, value: impl Into<String>) -> Self {
         self.config.set(property, value);
@@ -114,7 +114,7 @@ impl Kafka {
     /// Authenticates with SASL/OAUTHBEARER, as Amazon MSK's IAM needs. `fetch` returns a token and the time when it
     /// expires, within ten seconds. Each client calls it when it connects, and again before its token expires.
     ///
-    /// This needs rdkafka's feature `ssl`, and `security.protocol` defaults to `SASL_SSL`.
+    /// This needs the feature `tls`, and `security.protocol` defaults to `SASL_SSL`.
     #[must_use]
     pub fn oauth<F, E>(mut self, fetch: impl Fn() -> F + Send + Sync + 'static) -> Self
     where
@@ -138,13 +138,18 @@ impl Kafka {
         open.watch(open.send(event)).await
     }
 
-    fn create(&self, fixed: &[(&str, &str)]) -> Result<Producer, Failure> {
+    fn config(&self, fixed: &[(&str, &str)]) -> ClientConfig {
         let mut config = self.config.clone();
         for (property, value) in DURABLE.iter().chain(fixed) {
             config.set(*property, *value);
         }
-        let tokens = Tokens::new(self.oauth.as_ref());
-        let producer = config.create_with_context(tokens.clone()).map_err(|mut error| {
+        config
+    }
+
+    fn create(&self, fixed: &[(&str, &str)]) -> Result<Producer, Failure> {
+        let config = self.config(fixed);
+        let context = Context::new(self.oauth.as_ref());
+        let producer = config.create_with_context(context.clone()).map_err(|mut error| {
             // Remove the refused property's value from the error, since it may be a password.
             if let KafkaError::ClientConfig(.., value) = &mut error {
                 value.clear();
@@ -153,7 +158,7 @@ impl Kafka {
         });
         Ok(Producer {
             client: Some(producer?),
-            tokens,
+            context,
         })
     }
 }
@@ -173,12 +178,16 @@ impl Publisher for Kafka {
     fn isolates_refusals(&self) -> bool {
         true
     }
+
+    fn check_settings(&self) -> Result<(), Failure> {
+        check::<BaseProducer>(&self.config(&[]))
+    }
 }
 
 struct Producer {
     /// `None` only during `drop`.
-    client: Option<FutureProducer<Tokens>>,
-    tokens: Tokens,
+    client: Option<FutureProducer<Context>>,
+    context: Context,
 }
 
 impl Producer {
@@ -206,9 +215,9 @@ impl Producer {
         // Queue the record in the client, and then wait for its delivery report.
         let delivery = producer
             .send_result(record)
-            .map_err(|(error, _)| classify(error, &self.tokens))?;
+            .map_err(|(error, _)| classify(error, &self.context))?;
         let report = delivery.await.map_err(PublishError::unavailable)?;
-        report.map(drop).map_err(|(error, _)| classify(error, &self.tokens))
+        report.map(drop).map_err(|(error, _)| classify(error, &self.context))
     }
 }
 
@@ -222,7 +231,7 @@ impl Drop for Producer {
 }
 
 /// Tells a refusal of this record, which counts as an attempt, from an outage, which does not.
-fn classify(error: KafkaError, tokens: &Tokens) -> PublishError {
+fn classify(error: KafkaError, context: &Context) -> PublishError {
     match error.rdkafka_error_code() {
         Some(
             Code::UnknownTopic
@@ -235,7 +244,7 @@ fn classify(error: KafkaError, tokens: &Tokens) -> PublishError {
             | Code::InvalidRecord
             | Code::PolicyViolation,
         ) => PublishError::refused(error),
-        _ => PublishError::unavailable(tokens.explain(error)),
+        _ => PublishError::unavailable(context.explain(error)),
     }
 }
 

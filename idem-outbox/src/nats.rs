@@ -83,7 +83,7 @@ impl Nats {
         }
     }
 
-    /// The client's credentials and TLS. For TLS, also enable `ring` or `aws-lc-rs` of async-nats.
+    /// The client's credentials and TLS. TLS needs the feature `tls`.
     ///
     /// Allow the user to publish to `$JS.API.STREAM.NAMES`. Otherwise a subject without a stream looks like an outage.
     /// To refuse what an Interest stream would drop, it also needs `$JS.API.STREAM.INFO.*` and
@@ -116,6 +116,10 @@ impl Publisher for Nats {
     /// an outage and not as a refusal.
     fn isolates_refusals(&self) -> bool {
         true
+    }
+
+    fn check_settings(&self) -> Result<(), Failure> {
+        idem_connect::nats::check(&self.url)
     }
 }
 

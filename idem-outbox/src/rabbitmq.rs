@@ -82,7 +82,7 @@ struct Channels {
 
 impl RabbitMq {
     /// A publisher for the broker at this URL, such as `amqp://guest:guest@localhost:5672/%2f`. It connects when it is
-    /// first used. For `amqps`, enable one of lapin's TLS features.
+    /// first used. `amqps` needs the feature `tls`.
     ///
     /// The publisher declares nothing. With the default exchange, `""`, a topic is the name of a queue.
     #[must_use]
@@ -210,6 +210,13 @@ impl Publisher for RabbitMq {
     /// and not as a refusal.
     fn isolates_refusals(&self) -> bool {
         true
+    }
+
+    fn check_settings(&self) -> Result<(), Failure> {
+        if self.exchange.len() > 255 {
+            return Err("give the exchange a name of at most 255 bytes".into());
+        }
+        self.servers.check()
     }
 }
 

@@ -1,12 +1,10 @@
 //! One connection that all calls share, and that is replaced when it fails.
 
 use std::ops::Deref;
-use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use idem::outbox::PublishError;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -73,8 +71,7 @@ impl<C> Reconnecting<C> {
             }
         }
 
-        // `catching` turns a panic in the broker's client into an error.
-        let result = match timeout(CONNECT_TIMEOUT, catching(Box::pin(async { connect().await }))).await {
+        let result = match timeout(CONNECT_TIMEOUT, Box::pin(connect())).await {
             Ok(Ok(connection)) => Ok(Arc::new(SharedConnection {
                 connection,
                 is_retired: AtomicBool::new(false),
@@ -89,18 +86,6 @@ impl<C> Reconnecting<C> {
         });
         result.map_err(PublishError::unavailable)
     }
-}
-
-/// Turns a client's panic into a failure to connect. For example, rustls panics without a provider of cryptography.
-async fn catching<C>(connecting: impl Future<Output = Result<C, Failure>>) -> Result<C, Failure> {
-    AssertUnwindSafe(connecting)
-        .catch_unwind()
-        .await
-        .unwrap_or_else(|panic| {
-            let text = panic.downcast_ref::<String>().map(String::as_str);
-            let text = text.or_else(|| panic.downcast_ref().copied()).unwrap_or("no message");
-            Err(format!("its client has panicked while connecting: {text}").into())
-        })
 }
 
 impl<C> SharedConnection<C> {

@@ -8,7 +8,7 @@ use redis::sentinel::SentinelClient;
 use redis::{Client, RedisError, cmd};
 
 use crate::headers;
-use crate::reconnecting::Reconnecting;
+use crate::reconnecting::{Failure, Reconnecting};
 
 /// Adds an entry to the Redis stream whose key is the event's topic. Its fields are the headers, and last `payload`.
 ///
@@ -50,7 +50,7 @@ pub struct Redis {
 
 impl Redis {
     /// A publisher for the server at this URL, such as `redis://localhost:6379`: Redis 6.2 or later, and not a cluster.
-    /// It connects when it is first used, and creates no stream. For `rediss`, enable one of redis's TLS features.
+    /// It connects when it is first used, and creates no stream. `rediss` needs the feature `tls`.
     ///
     /// With `redis+sentinel://HOST:PORT,HOST:PORT/NAME`, each connection goes to the primary that these Sentinels name.
     /// `USER:PASSWORD@` and a final `/DATABASE` apply to the primary. The parameters `sentinel_username` and
@@ -64,7 +64,7 @@ impl Redis {
     }
 
     /// Like [`new`](Self::new), for this client's server. For a private CA or a client certificate, make the client
-    /// with `Client::build_with_tls`, which one of redis's TLS features adds.
+    /// with `Client::build_with_tls`, which the feature `tls` adds.
     #[must_use]
     pub fn from_client(client: Client) -> Self {
         Self {
@@ -96,6 +96,10 @@ impl Publisher for Redis {
     /// as an outage and not as a refusal.
     fn isolates_refusals(&self) -> bool {
         true
+    }
+
+    fn check_settings(&self) -> Result<(), Failure> {
+        self.server.check()
     }
 }
 

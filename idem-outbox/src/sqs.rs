@@ -153,6 +153,13 @@ impl Publisher for Sqs {
     fn isolates_refusals(&self) -> bool {
         true
     }
+
+    fn check_settings(&self) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+        match self.client.config().region() {
+            Some(_) => Ok(()),
+            None => Err("the client has no region; set `AWS_REGION`".into()),
+        }
+    }
 }
 
 fn entry(event: &Outgoing) -> Result<SendMessageBatchRequestEntry, PublishError> {

@@ -96,6 +96,10 @@ pub enum Error {
     #[error(transparent)]
     InvalidEvent(#[from] InvalidEvent),
 
+    /// A relay cannot start, because its publisher could never connect. Permanent.
+    #[error("the publisher's settings cannot work: {0}")]
+    Publisher(Box<dyn std::error::Error + Send + Sync>),
+
     /// A [`Delivery`](crate::Delivery) has arguments that cannot be combined. The attribute reports this at compile
     /// time. Permanent.
     #[error("these arguments cannot be combined: {0}")]

@@ -55,6 +55,7 @@ const LAYERS: [(&str, &[&str]); 9] = [
         "expand",
     ]),
     ("idem-connect", &[
+        "tls",
         "kafka nats rabbitmq redis",
     ]),
     ("idem-consume", &[

@@ -3,8 +3,8 @@
 //!
 //! # Connecting
 //!
-//! TLS, SCRAM and [OAuth](Topic::oauth) need rdkafka's feature `ssl` or `ssl-vendored`. Add rdkafka in the version that
-//! this crate uses, and then [`set`](Topic::set) `security.protocol`. A private CA's file goes into `ssl.ca.location`,
+//! TLS, SCRAM and [OAuth](Topic::oauth) need the feature `tls`, which links OpenSSL, or else rdkafka's own `ssl` or
+//! `ssl-vendored`. Then [`set`](Topic::set) `security.protocol`. A private CA's file goes into `ssl.ca.location`,
 //! and a client's certificate and key into `ssl.certificate.location` and `ssl.key.location`. The properties also apply
 //! to `declare`, the doctor and the copies of dead letters. All of Kafka's compression codecs are built in.
 //!
@@ -74,7 +74,9 @@
 //! claim makes it wait for the result. A partition that is lost with an expired session gets no last commit.
 //!
 //! A consumer that is paused leaves the group, so its partitions go to the other members. Partitions that are added to
-//! the topic cause a rebalance within about five seconds.
+//! the topic cause a rebalance within about ten seconds. If the group's leader reads another topic, the broker does not
+//! start that rebalance, so the owner of the first partition leaves the group and joins it again. Until then, it counts
+//! the new partitions' records in its backlog.
 //!
 //! # Health
 //!
@@ -88,7 +90,7 @@
 //! | A broker is silent, a partition has no leader, or commits fail | after 10 to 15 s |
 //! | The topic is deleted | after 6 to 9 s; `declare` creates it again |
 //! | The member waits to join its group, as all do while a rebalance waits for a killed process | after 6 s, or two heartbeats |
-//! | Records wait behind a transaction that a producer has left open | after half of the consumer's `stall_after` |
+//! | Records wait behind a transaction that a producer has left open | after twice the consumer's `stall_after`, or twice as long as the partition's longest transaction so far, up to 15 minutes |
 //! | Its partitions have records, and none arrives | as the consumer's `stall_after` says |
 //!
 //! The backlog includes the records behind an open transaction.
@@ -100,7 +102,7 @@
 //! # What is not tested
 //!
 //! The tests run on Tansu and on librdkafka's mock cluster, where most faults are injected error codes. Apache Kafka,
-//! compaction, TLS and Amazon MSK are untested. For OAuth, a proxy answers in the broker's place. Neither server can
+//! compaction and Amazon MSK are untested. For TLS and OAuth, a proxy answers in the broker's place. Neither server can
 //! add partitions or fence a static member, so a proxy hides partitions at first, and static membership is untested.
 //!
 //! Of cooperative rebalancing and the group protocol of Kafka 4, only joining and committing are tested. To avoid
@@ -112,6 +114,7 @@ mod commits;
 mod connection;
 mod consume;
 mod faults;
+mod growth;
 mod inspect;
 mod instance;
 mod member;
@@ -226,7 +229,7 @@ impl Topic {
     /// Authenticates with SASL/OAUTHBEARER, as Amazon MSK's IAM needs. `fetch` returns a token and the time when it
     /// expires, within ten seconds. Each client calls it when it connects, and again before its token expires.
     ///
-    /// This needs rdkafka's feature `ssl`, and `security.protocol` defaults to `SASL_SSL`.
+    /// This needs the feature `tls`, and `security.protocol` defaults to `SASL_SSL`.
     ///
     /// rdkafka cannot give such a token to its admin client. So [`declare`](Self::declare) cannot create a missing
     /// topic, and the doctor warns that it cannot read the topic's retention.
@@ -268,6 +271,10 @@ impl Topic {
 }
 
 impl Broker for Topic {
+    fn check_settings(&self) -> Result<(), Error> {
+        self.settings.check()
+    }
+
     fn connect(&self, options: SessionOptions) -> BoxFuture<'_, Result<Box<dyn Session>, Error>> {
         Box::pin(async move {
             self.instance.acquire(&self.settings)?;

@@ -185,7 +185,7 @@ impl Stream {
         }
     }
 
-    /// The client's credentials and TLS. For TLS, also enable `ring` or `aws-lc-rs` of async-nats. The loop
+    /// The client's credentials and TLS. TLS needs the feature `tls`. The loop
     /// connects again by itself, so it overrules `max_reconnects`.
     pub fn options(mut self, options: ConnectOptions) -> Self {
         self.topology.options = options;
@@ -248,6 +248,21 @@ impl Stream {
 }
 
 impl Broker for Stream {
+    fn check_settings(&self) -> Result<(), Error> {
+        let Topology {
+            url, stream, durable, ..
+        } = &self.topology;
+        let is_forbidden = |character: char| character.is_whitespace() || ".*>".contains(character);
+        if let Some(name) = [stream, durable]
+            .into_iter()
+            .find(|name| name.is_empty() || name.contains(is_forbidden))
+        {
+            let reason = format!("`{name}` cannot name a stream or a consumer; use letters, digits, `-` and `_`");
+            return Err(Error::impossible("NATS")(reason));
+        }
+        idem_connect::nats::check(url).map_err(Error::impossible("NATS"))
+    }
+
     fn connect(&self, options: SessionOptions) -> BoxFuture<'_, Result<Box<dyn Session>, Error>> {
         Box::pin(consume::open(&self.topology, self.prefetch, &self.history, options))
     }

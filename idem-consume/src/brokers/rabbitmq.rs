@@ -152,7 +152,7 @@ impl Clone for Queue {
 
 impl Queue {
     /// The queue with this name on the broker at this URL, such as `amqp://guest:guest@localhost:5672/%2f`. The queue
-    /// has to exist, unless you [`declare`](Self::declare) it. For `amqps`, enable one of lapin's TLS features.
+    /// has to exist, unless you [`declare`](Self::declare) it. `amqps` needs the feature `tls`.
     pub fn new(url: impl Into<String>, name: impl Into<String>) -> Self {
         let topology = Topology {
             servers: Servers::new(url.into()),
@@ -247,6 +247,13 @@ impl Queue {
 }
 
 impl Broker for Queue {
+    fn check_settings(&self) -> Result<(), Error> {
+        if !(1..=255).contains(&self.topology.name.len()) {
+            return Err(Error::impossible("RabbitMQ")("give the queue a name of 1 to 255 bytes"));
+        }
+        self.topology.servers.check().map_err(Error::impossible("RabbitMQ"))
+    }
+
     fn connect(&self, options: SessionOptions) -> BoxFuture<'_, Result<Box<dyn Session>, Error>> {
         let prefetch = options.prefetch(self.prefetch);
         let topology = Arc::new(self.topology.clone());

@@ -125,7 +125,7 @@ pub struct Stream {
 
 impl Stream {
     /// The stream with this key on the server at this URL, such as `redis://localhost:6379`, as this group. Both have
-    /// to exist, unless you [`declare`](Self::declare) them. For `rediss`, enable one of redis's TLS features.
+    /// to exist, unless you [`declare`](Self::declare) them. `rediss` needs the feature `tls`.
     ///
     /// The URL may also name [Sentinels]: `redis+sentinel://HOST:PORT,HOST:PORT/NAME`.
     ///
@@ -135,7 +135,7 @@ impl Stream {
     }
 
     /// Like [`new`](Self::new), on this client's server. For a private CA or a client certificate, make the client with
-    /// `Client::build_with_tls`, which one of redis's TLS features adds.
+    /// `Client::build_with_tls`, which the feature `tls` adds.
     pub fn from_client(client: Client, key: impl Into<String>, group: impl Into<String>) -> Self {
         Self::on(Server::Client(Box::new(client)), key.into(), group.into())
     }
@@ -208,6 +208,10 @@ impl Stream {
 }
 
 impl Broker for Stream {
+    fn check_settings(&self) -> Result<(), Error> {
+        self.group.server.check().map_err(Error::impossible("Redis"))
+    }
+
     fn connect(&self, options: SessionOptions) -> BoxFuture<'_, Result<Box<dyn Session>, Error>> {
         Box::pin(consume::open(&self.group, self.prefetch, options))
     }

@@ -61,7 +61,7 @@
 //!
 //! The tests run on moto, an imitation of SQS, which cannot show:
 //!
-//! - a restart of the broker, credentials, real permissions, TLS, throttling, quotas and the real latency;
+//! - a restart of the broker, credentials, real permissions, throttling, quotas and the real latency;
 //! - a standard queue's own duplicates and disorder, and counts that are only approximate;
 //! - a delete with an outdated receipt handle, which moto honours and SQS may ignore;
 //! - the order of a FIFO group after a crash, for which the tests correct moto;
@@ -184,6 +184,16 @@ impl Queue {
 }
 
 impl Broker for Queue {
+    fn check_settings(&self) -> Result<(), Error> {
+        if self.topology.name.is_empty() {
+            return Err(Error::impossible("SQS")("give the queue's name or URL"));
+        }
+        if self.topology.client.config().region().is_none() {
+            return Err(Error::impossible("SQS")("the client has no region; set `AWS_REGION`"));
+        }
+        Ok(())
+    }
+
     fn connect(&self, options: SessionOptions) -> BoxFuture<'_, Result<Box<dyn Session>, Error>> {
         Box::pin(consume::open(&self.topology, self.visibility, self.prefetch, options))
     }

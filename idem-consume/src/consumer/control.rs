@@ -143,6 +143,16 @@ struct Notes {
     backlog: Option<u64>,
 }
 
+impl Notes {
+    /// Returns the stall that began at the last change, with the last error if that has occurred since.
+    fn with_cause(&self, what: &str) -> Condition {
+        match self.last_error.as_ref().filter(|error| error.since >= self.changed) {
+            Some(error) => Condition::new(format!("{what}: {}", error.reason), self.changed),
+            None => Condition::new(what, self.changed),
+        }
+    }
+}
+
 impl Status {
     pub(crate) fn new(consumer: String) -> Self {
         Self {
@@ -194,11 +204,7 @@ impl Status {
                 // A pause is deliberate, so it is healthy, unless a message is held up by a failure.
                 None
             } else if !is_connected {
-                // Quote the last error only if it has occurred since the connection was lost.
-                let cause = notes.last_error.as_ref().filter(|error| error.since >= notes.changed);
-                let cause = cause.map(|error| format!(": {}", error.reason)).unwrap_or_default();
-                let reason = format!("not connected to the broker{cause}");
-                Some(Condition::new(reason, notes.changed))
+                Some(notes.with_cause("not connected to the broker"))
             } else if let Some(impairment) = impairment {
                 Some(Condition::clone(&impairment))
             } else {
@@ -208,7 +214,7 @@ impl Status {
                 stalls.min_by_key(|stall| stall.handler.is_none())
             }
         } else {
-            Some(Condition::new("the consumer is not running", notes.changed))
+            Some(notes.with_cause("the consumer is not running"))
         };
 
         Health {
@@ -371,6 +377,10 @@ impl Status {
         self.meters.errors.increment();
         #[cfg(feature = "tracing")]
         tracing::warn!(target: "idem", consumer = self.consumer, error = crate::log::loop_error(&error), "the consumer's loop met an error");
+        self.note_error(error);
+    }
+
+    pub(crate) fn note_error(&self, error: String) {
         self.notes().last_error = Some(Condition::new(error, SystemTime::now()));
     }
 

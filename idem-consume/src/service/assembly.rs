@@ -57,6 +57,11 @@ impl<DB: Backend> Assembly<DB> {
     /// Builds all parts of a service from its routers and settings, without starting any: the consumers' loops, the
     /// schedules, and the reporter that tells other replicas about this process.
     pub(super) fn new(routers: Vec<Router<DB>>, settings: &Settings<DB>, context: Arc<Context>) -> Result<Self, Error> {
+        if let Events::Relay(relay) = &settings.events {
+            let checked = relay.check_settings();
+            checked.map_err(|error| Error::Settings(error.to_string()))?;
+        }
+
         // Describe the handlers and routes, for startup to compare with those that the database has recorded.
         let mut program = declarations::program(&routers, settings)?;
         settings.routes.senders.get_or_init(|| program.senders.clone());

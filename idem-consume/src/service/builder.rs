@@ -475,6 +475,7 @@ pub(super) trait AnyRelay: Send + Sync {
     fn doctor(&self) -> BoxFuture<'_, Result<Report, idem::Error>>;
     fn monitor(&self) -> idem::health::Monitor;
     fn is_in_memory(&self) -> bool;
+    fn check_settings(&self) -> Result<(), idem::Error>;
     #[cfg(feature = "webhooks")]
     fn inbox(&self) -> Option<&str>;
     /// Returns the same relay, set to keep the events that it sent in the outbox, where the harness reads them. Returns
@@ -502,6 +503,10 @@ impl<DB: Backend, P: Publisher + 'static> AnyRelay for Relay<DB, P> {
 
     fn is_in_memory(&self) -> bool {
         self.publisher().is_in_memory()
+    }
+
+    fn check_settings(&self) -> Result<(), idem::Error> {
+        self.publisher().check_settings().map_err(idem::Error::Publisher)
     }
 
     #[cfg(feature = "webhooks")]

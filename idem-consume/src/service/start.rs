@@ -420,6 +420,11 @@ impl<DB: Backend> CheckedLoop<DB> {
         let order = &reader.order;
         let mut info = examine(&**broker, order).await;
         if !info.as_ref().is_ok_and(|info| !info.is_undeclared) {
+            // Show now why the broker is unreachable, because the next step may wait long for it.
+            if let Err(error @ Error::Broker { .. }) = &info {
+                shared.settlement.status.note_error(describe(error));
+            }
+
             // The queue may not exist yet, so declare it and examine it again. Declare it only once, even if this check
             // is retried: declaring opens and closes a connection, and the broker counts a delivery for each message
             // that it had prefetched.

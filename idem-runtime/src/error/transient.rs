@@ -111,6 +111,7 @@ impl Error {
             | Error::Expired { .. }
             | Error::TooFarAhead { .. }
             | Error::Combination(_)
+            | Error::Publisher(_)
             | Error::Mismatch
             | Error::EffectUncertain { .. }
             | Error::EffectTooOld { .. }

@@ -49,6 +49,16 @@ pub trait Publisher: Send + Sync {
         false
     }
 
+    /// Fails if the publisher can never work, as far as it can tell without contacting a server. A relay or a service
+    /// then refuses to start. A publisher that wraps another should pass this on. Default: `Ok`.
+    ///
+    /// # Errors
+    ///
+    /// What is wrong with the settings, and how to correct them.
+    fn check_settings(&self) -> Result<(), Box<dyn StdError + Send + Sync>> {
+        Ok(())
+    }
+
     /// The name of the inbox that gets some of the events.
     #[doc(hidden)]
     fn inbox(&self) -> Option<&str> {
@@ -69,6 +79,10 @@ impl<P: Publisher> Publisher for &P {
         P::is_in_memory(self)
     }
 
+    fn check_settings(&self) -> Result<(), Box<dyn StdError + Send + Sync>> {
+        P::check_settings(self)
+    }
+
     fn inbox(&self) -> Option<&str> {
         P::inbox(self)
     }
@@ -85,6 +99,10 @@ impl<P: Publisher> Publisher for Arc<P> {
 
     fn is_in_memory(&self) -> bool {
         P::is_in_memory(self)
+    }
+
+    fn check_settings(&self) -> Result<(), Box<dyn StdError + Send + Sync>> {
+        P::check_settings(self)
     }
 
     fn inbox(&self) -> Option<&str> {
@@ -107,6 +125,11 @@ impl<A: Publisher, B: Publisher> Publisher for (A, B) {
 
     fn is_in_memory(&self) -> bool {
         self.0.is_in_memory() || self.1.is_in_memory()
+    }
+
+    fn check_settings(&self) -> Result<(), Box<dyn StdError + Send + Sync>> {
+        self.0.check_settings()?;
+        self.1.check_settings()
     }
 
     fn inbox(&self) -> Option<&str> {

@@ -103,7 +103,7 @@ pub use crate::outbox::relay::settings::DEFAULT_MAX_AGE;
 /// the watermark back.
 ///
 /// Before the relay sends what it has read, it looks at the 1,024 positions behind its cursor. Every few seconds it
-/// looks at all of them, for at most a hundredth of its time. It finds something only if positions have gone back, as
+/// looks at all of them, for at most a hundredth of its time; an idle relay with postponed events does so every five minutes. It finds something only if positions have gone back, as
 /// after `TRUNCATE … RESTART IDENTITY`, or if someone has written to the tables by hand. It then reads again from the
 /// first position.
 ///
@@ -160,8 +160,9 @@ impl<DB: Backend, P: Publisher> Relay<DB, P> {
     ///
     /// # Errors
     ///
-    /// [`Error::Database`] once the pool is closed.
+    /// [`Error::Publisher`] at once if the publisher's settings cannot work. [`Error::Database`] once the pool is closed.
     pub async fn run(&self, stop: impl Future<Output = ()> + Send) -> Result<(), Error> {
+        self.publisher.check_settings().map_err(Error::Publisher)?;
         task::run(
             &self.outbox,
             &self.settings,

@@ -59,6 +59,7 @@ impl<'e> ErrorFields<'e> {
             Error::InvalidValue(_) => "invalid_value",
             Error::InvalidEvent(_) => "invalid_event",
             Error::Combination(_) => "combination",
+            Error::Publisher(_) => "publisher",
             Error::Mismatch => "mismatch",
             Error::UnknownFingerprint(_) => "unknown_fingerprint",
             Error::GivenUp { .. } => "given_up",

@@ -38,6 +38,7 @@ mod paired;
 mod publishers;
 mod rabbitmq;
 mod redis;
+mod settings;
 mod soak;
 mod sqs;
 mod stage;

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::Thread;
 
 use futures_util::future::BoxFuture;
-use idem_connect::kafka::Tokens;
+use idem_connect::kafka::Context;
 use rdkafka::error::RDKafkaErrorCode;
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{FutureProducer, FutureRecord};
@@ -27,7 +27,7 @@ pub(super) struct Common {
     pub(super) budget: Budget,
     pub(super) status: Arc<Status>,
     /// The producer and the topic for copies of dead letters, if the user asked for them.
-    pub(super) dead_letters: Option<(FutureProducer<Tokens>, String)>,
+    pub(super) dead_letters: Option<(FutureProducer<Context>, String)>,
     /// The bytes of all records that wait or are unsettled.
     pub(super) held_bytes: AtomicUsize,
     /// Set when a commit or a settled record may have made room for more records. The polling thread then checks all

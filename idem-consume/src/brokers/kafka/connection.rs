@@ -4,10 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use idem_connect::kafka::{TokenSource, Tokens};
+use idem_connect::kafka::{Context, TokenSource, check};
 use rdkafka::ClientConfig;
 use rdkafka::config::{FromClientConfigAndContext, RDKafkaLogLevel};
+use rdkafka::consumer::BaseConsumer;
 use rdkafka::error::KafkaError;
+use rdkafka::producer::BaseProducer;
 
 use crate::error::Error;
 
@@ -161,13 +163,26 @@ impl Settings {
         Some(Duration::from_millis(millis.into()))
     }
 
-    /// Creates the context that supplies a new client's OAuth tokens.
-    pub(super) fn tokens(&self) -> Tokens {
-        Tokens::new(self.oauth.as_ref())
+    /// Creates a new client's context, which supplies its OAuth tokens and keeps its errors.
+    pub(super) fn context(&self) -> Context {
+        Context::new(self.oauth.as_ref())
+    }
+
+    /// Fails if librdkafka refuses the properties for the consumer, or for the other clients.
+    pub(super) fn check(&self) -> Result<(), Error> {
+        if self.topic.is_empty() || self.group.is_empty() {
+            return Err(Error::impossible("Kafka")("the topic and the group each need a name"));
+        }
+        check::<BaseConsumer>(&self.consumer(usize::MAX)).map_err(Error::impossible("Kafka"))?;
+        check::<BaseProducer>(&self.producer()).map_err(Error::impossible("Kafka"))
     }
 
     /// Creates one of the clients that join no group: an admin client or a producer.
-    pub(super) fn create<C: FromClientConfigAndContext<Tokens>>(&self, tokens: Tokens) -> Result<C, Error> {
+    pub(super) fn create<C: FromClientConfigAndContext<Context>>(&self, context: Context) -> Result<C, Error> {
+        self.producer().create_with_context(context).map_err(cannot_create)
+    }
+
+    fn producer(&self) -> ClientConfig {
         let mut config = self.client.clone();
         // Raise the client's size limit, so that the broker decides what is too large. By default, the client can
         // receive larger records than it will send.
@@ -178,7 +193,7 @@ impl Settings {
             .set("acks", "all")
             .set("allow.auto.create.topics", "false")
             .set("message.timeout.ms", REQUEST_TIMEOUT.as_millis().to_string());
-        config.create_with_context(tokens).map_err(cannot_create)
+        config
     }
 }
 
@@ -187,10 +202,6 @@ pub(super) fn client_queue_bytes(limit: usize) -> usize {
     limit / 8
 }
 
-/// Wraps the error from creating a client. The value of a refused property is removed, since it may be a password.
-pub(super) fn cannot_create(mut error: KafkaError) -> Error {
-    if let KafkaError::ClientConfig(.., value) = &mut error {
-        value.clear();
-    }
+pub(super) fn cannot_create(error: KafkaError) -> Error {
     Error::cannot("create a client for Kafka")(error)
 }

@@ -25,7 +25,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Creates the consumer client, and starts the thread that polls it. If a new group starts at the topic's end, `ends`
 /// remembers those end offsets across failed sessions.
 pub(super) fn open(settings: &Settings, ends: &Ends, options: &SessionOptions) -> Result<Box<dyn Session>, Error> {
-    let with_producer = |topic| settings.create(settings.tokens()).map(|producer| (producer, topic));
+    let with_producer = |topic| settings.create(settings.context()).map(|producer| (producer, topic));
     let dead_letters = settings.dead_letters.clone().map(with_producer);
     let config = settings.consumer(options.budget.limit());
 
@@ -114,7 +114,7 @@ impl Session for Subscription {
     fn withheld(&self) -> u64 {
         let partitions = self.state.partitions();
         let withheld = partitions.values().map(|partition| partition.lag.withheld());
-        withheld.fold(0, u64::saturating_add)
+        withheld.fold(self.state.growth.unread(), u64::saturating_add)
     }
 
     fn close(mut self: Box<Self>) -> BoxFuture<'static, Result<(), Error>> {

@@ -122,6 +122,14 @@ impl Faults {
         }
     }
 
+    /// Whether the member is in its group, and no rebalance is under way.
+    pub(super) fn is_joined(&self) -> bool {
+        let state = self.state();
+        state
+            .as_ref()
+            .is_some_and(|state| !state.faults.contains_key(&Operation::Join))
+    }
+
     /// Whether no broker answers.
     pub(super) fn is_down(&self) -> bool {
         self.state().as_ref().is_some_and(|state| state.is_down)

@@ -16,7 +16,7 @@ pub(super) async fn examine(settings: &Settings) -> Result<RedeliveryInfo, Error
 
 async fn describe(admin: &Admin) -> Result<RedeliveryInfo, Error> {
     let topic = &admin.settings.topic;
-    let Some(metadata) = admin.find(topic)? else {
+    let Some(metadata) = admin.find(topic, false)? else {
         admin.settings.declared.ok_or_else(|| missing(topic))?;
         let what =
             format!("the topic `{topic}` does not exist yet, and will be created with the broker's own retention");

@@ -9,7 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use idem::duration::write;
-use idem_connect::kafka::Tokens;
+use idem_connect::kafka::Context;
 use rdkafka::client::{DefaultClientContext, OAuthToken};
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::consumer::{BaseConsumer, Consumer as _, ConsumerContext, Rebalance};
@@ -36,7 +36,7 @@ const NOT_JOINED: &str = "this consumer has not joined its group";
 /// The consumer client's context. It runs the polling loop, and receives librdkafka's callbacks.
 pub(super) struct Member {
     settings: Settings,
-    tokens: Tokens,
+    context: Context,
     state: Arc<MemberState>,
     cancelled: CancellationToken,
     stall_after: Duration,
@@ -73,7 +73,7 @@ impl Member {
             state.faults.review();
         }
         Self {
-            tokens: settings.tokens(),
+            context: settings.context(),
             settings,
             state,
             cancelled: options.cancelled.clone(),
@@ -99,7 +99,8 @@ impl Member {
             let committer = named("idem-commit").spawn_scoped(scope, || commits::run(client, state));
             let committer = committer.map_err(Error::cannot("start a thread"))?;
             state.common.committer.set(committer.thread().clone()).ok();
-            let prober = named("idem-probe").spawn_scoped(scope, || probe::run(client, state, &self.settings));
+            let prober =
+                named("idem-probe").spawn_scoped(scope, || probe::run(client, state, &self.settings, &self.context));
             let prober = prober.map_err(Error::cannot("start a thread"))?;
 
             // Poll until a stop is requested, a poll fails, or one of the other two threads ends.
@@ -161,6 +162,9 @@ impl Member {
             *last_tick = Instant::now();
             self.pass_markers(client)?;
             self.look_for_stalls();
+            if self.state.growth.take_rejoin() {
+                self.rejoin(client)?;
+            }
         }
 
         // Visit all partitions at a tick, and after whatever may affect them all: room was freed, the memory budget has
@@ -264,7 +268,7 @@ impl Member {
                 // The client retries after any other error by itself, so only report it.
                 Some(Err(error)) => {
                     round.is_forbidden |= error.rdkafka_error_code() == Some(Code::TopicAuthorizationFailed);
-                    note_error(state, &self.tokens, error);
+                    note_error(state, &self.context, error);
                 }
             }
         }
@@ -298,7 +302,7 @@ impl Member {
             }
             // Report a partition that is stuck behind a producer's open transaction. Skip a paused partition: it is not
             // fetched, so what we know of its offsets is out of date.
-            if let Some(offset) = partition.lag.blocking_transaction(self.stall_after / 2)
+            if let Some(offset) = partition.lag.blocking_transaction(self.stall_after)
                 && !partition.is_paused()
             {
                 behind_transaction.get_or_insert_with(|| {
@@ -351,6 +355,7 @@ impl Member {
             start.commit(client)?;
         }
         state.faults.clear(Operation::Join);
+        state.growth.note_assignment();
         for assigned in assigned.elements() {
             let partition = Partition::new(&state.common, self.cancelled.child_token());
             state.partitions().insert(assigned.partition(), partition);
@@ -382,6 +387,13 @@ impl Member {
         }
     }
 
+    /// Leaves the group and joins it again, which makes the group rebalance.
+    fn rejoin(&self, client: &Client) -> Result<(), Error> {
+        client.unsubscribe();
+        let subscribed = client.subscribe(&[&self.state.topic]);
+        subscribed.map_err(Error::cannot("subscribe to the topic"))
+    }
+
     /// Sets the deadline for joining the group, which `assign` clears. Only the classic protocol gets one, because
     /// there every join ends with an assignment, even an empty one for a standby.
     fn start_joining(&self) {
@@ -402,7 +414,7 @@ impl ClientContext for Member {
 
     fn generate_oauth_token(&self, config: Option<&str>) -> Result<OAuthToken, Box<dyn std::error::Error>> {
         self.was_called.store(true, Relaxed);
-        self.tokens.generate_oauth_token(config)
+        self.context.generate_oauth_token(config)
     }
 
     fn log(&self, level: RDKafkaLogLevel, facility: &str, message: &str) {
@@ -428,9 +440,7 @@ impl ClientContext for Member {
     }
 
     fn error(&self, error: KafkaError, reason: &str) {
-        if error.rdkafka_error_code() != Some(Code::PartitionEOF) {
-            DefaultClientContext.error(error, reason);
-        }
+        self.context.error(error, reason);
     }
 }
 
@@ -458,10 +468,10 @@ impl ConsumerContext for Member {
 
 /// Reports an error that the client retries by itself. Errors that an operator has to fix also make the consumer
 /// unhealthy.
-fn note_error(state: &MemberState, tokens: &Tokens, error: KafkaError) {
+fn note_error(state: &MemberState, context: &Context, error: KafkaError) {
     let faults = &state.faults;
     let code = error.rdkafka_error_code();
-    let error = Error::cannot(RECEIVE)(tokens.explain(error));
+    let error = Error::cannot(RECEIVE)(context.explain(error));
     state.common.status.report(&error);
     let error = describe(&error);
 

@@ -3,6 +3,9 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+/// The broker's default for `transaction.max.timeout.ms`.
+const LONGEST_TRANSACTION: Duration = Duration::from_mins(15);
+
 /// A partition's records that have started and are not committed. The window numbers records consecutively as they
 /// start, because offsets have holes: compaction removes records, and transaction markers take up offsets too.
 #[derive(Default)]
@@ -87,6 +90,8 @@ pub(super) struct Lag {
     /// Whether the client reported the end of the partition since its last record, and since `end` was updated.
     has_met_end: bool,
     transaction: Option<OpenTransaction>,
+    /// How long the longest transaction was open, among those that have ended.
+    longest_transaction: Duration,
 }
 
 /// A producer's transaction that is neither committed nor aborted. The broker withholds all records from its first one
@@ -121,9 +126,12 @@ impl Lag {
     /// Detects an open transaction from the watermarks of the last fetch response: one is open if the last stable
     /// offset is below the high watermark. Both are negative before the first response.
     pub(super) fn note_watermarks(&mut self, last_stable: i64, high_watermark: i64) {
-        let earlier = self.transaction.take();
+        let ended = self.transaction.take_if(|open| open.first_offset != last_stable);
+        if let Some(ended) = ended {
+            self.longest_transaction = self.longest_transaction.max(ended.since.elapsed());
+        }
+        let same = self.transaction.take();
         if (0..high_watermark).contains(&last_stable) {
-            let same = earlier.filter(|earlier| earlier.first_offset == last_stable);
             self.transaction = Some(OpenTransaction {
                 first_offset: last_stable,
                 high_watermark,
@@ -138,11 +146,13 @@ impl Lag {
         transaction.map_or(0, |open| open.high_watermark.abs_diff(open.first_offset))
     }
 
-    /// Returns the first offset of a transaction that has been open for at least `time`, if the client has received
-    /// every record before it.
-    pub(super) fn blocking_transaction(&self, time: Duration) -> Option<i64> {
+    /// Returns the first offset of a transaction that seems abandoned, if the client has received every record before
+    /// it. Some healthy producers commit only once a minute, or less often. So a transaction gets twice `stall_after`,
+    /// or twice as long as the longest earlier one took.
+    pub(super) fn blocking_transaction(&self, stall_after: Duration) -> Option<i64> {
         let open = self.transaction.as_ref()?;
-        if open.since.elapsed() >= time && self.offsets() == 0 {
+        let usual = (self.longest_transaction * 2).min(LONGEST_TRANSACTION);
+        if open.since.elapsed() >= stall_after.saturating_mul(2).max(usual) && self.offsets() == 0 {
             Some(open.first_offset)
         } else {
             None
@@ -165,6 +175,8 @@ impl Lag {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::{Lag, Window};
 
     #[test]
@@ -182,6 +194,23 @@ mod tests {
         assert_eq!(lag.offsets(), 2);
         lag.note_position(20);
         assert_eq!(lag.offsets(), 0);
+    }
+
+    #[test]
+    fn a_transaction_is_abandoned_only_if_it_is_open_for_much_longer_than_earlier_ones() {
+        let seconds = Duration::from_secs;
+        let open_for = |lag: &mut Lag, offset: i64, time: Duration| {
+            lag.note_watermarks(offset, offset + 5);
+            if let Some(open) = &mut lag.transaction {
+                open.since -= time;
+            }
+            lag.blocking_transaction(seconds(1))
+        };
+        let mut lag = Lag::default();
+        assert_eq!(open_for(&mut lag, 0, seconds(1)), None);
+        assert_eq!(open_for(&mut lag, 5, seconds(3)), Some(5));
+        assert_eq!(open_for(&mut lag, 10, seconds(3)), None);
+        assert_eq!(open_for(&mut lag, 10, seconds(4)), Some(10));
     }
 
     #[test]

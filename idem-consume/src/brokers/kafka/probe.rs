@@ -1,10 +1,11 @@
 //! Asks the brokers for the topic and for the end offsets of the member's partitions, every few seconds. Without these
 //! requests, an idle client would look the same as one whose brokers are silent or whose topic is gone.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use idem_connect::kafka::Context;
 use rdkafka::Offset;
 use rdkafka::consumer::{BaseConsumer, Consumer as _, ConsumerContext};
 use rdkafka::error::KafkaResult;
@@ -25,6 +26,7 @@ pub(super) fn run(
     client: &BaseConsumer<impl ConsumerContext>,
     state: &MemberState,
     settings: &Settings,
+    context: &Context,
 ) -> Result<(), Error> {
     let topic = &state.topic;
     let faults = &state.faults;
@@ -42,11 +44,13 @@ pub(super) fn run(
         // behind a fetch that the broker holds open.
         faults.set_deadline(Operation::Probe, TOLERANCE + 2 * settings.fetch_wait(), &silence);
         let found = ask(client, state, settings, &mut ends);
+        let found = found.map_err(|error| context.explain(error));
         match found.map_err(Error::cannot(&action)) {
             // The topic exists.
             Ok(true) => {
                 was_found = true;
                 missing_since = None;
+                context.note_answer();
                 faults.clear(Operation::Probe);
             }
             // The topic is missing, but not for long yet. The broker may just have started, or not have heard of a new
@@ -88,7 +92,8 @@ fn ask(
     let timeout = REQUEST_TIMEOUT + settings.fetch_wait();
     let metadata = client.fetch_metadata(Some(&state.topic), timeout);
     state.faults.set_down(metadata.is_err());
-    if !has_topic(&metadata?)? {
+    let metadata = metadata?;
+    if !has_topic(&metadata)? {
         return Ok(false);
     }
 
@@ -97,17 +102,32 @@ fn ask(
         start.note_ends(client)?;
     }
 
-    // Fetch the end offset of each assigned partition. `note_end` compares it with the previous one in `ends`, and
-    // reports a loss if it has moved back.
-    let own = state.list(state.partitions().keys().map(|&number| (number, Offset::End)))?;
-    if own.count() > 0 && !state.stop.is_cancelled() {
-        for end in client.offsets_for_times(own, timeout)?.elements() {
+    // In the protocol of Kafka 4, the broker assigns new partitions by itself.
+    let owned: Vec<i32> = state.partitions().keys().copied().collect();
+    let mut unassigned = BTreeSet::new();
+    if settings.is_classic() {
+        let partitions = metadata.topics().first().map_or(0, |topic| topic.partitions().len());
+        let partitions = i32::try_from(partitions).unwrap_or(i32::MAX);
+        let added = state.growth.note_probe(partitions, &owned, state.faults.is_joined());
+        unassigned.extend(added.filter(|number| !owned.contains(number)));
+    }
+
+    // Fetch the end offset of each of those partitions. `note_end` compares it with the previous one in `ends`, and
+    // reports a loss if it has moved back. A new partition begins at 0, so its end is its number of records.
+    let wanted = state.list(owned.iter().chain(&unassigned).map(|&number| (number, Offset::End)))?;
+    let mut unread = 0;
+    if wanted.count() > 0 && !state.stop.is_cancelled() {
+        for end in client.offsets_for_times(wanted, timeout)?.elements() {
             end.error()?;
-            if let Offset::Offset(offset) = end.offset() {
-                note_end(state, ends, end.partition(), offset);
+            match end.offset() {
+                Offset::Offset(offset) if unassigned.contains(&end.partition()) => unread += offset.unsigned_abs(),
+                Offset::Offset(offset) => note_end(state, ends, end.partition(), offset),
+                _ => {}
             }
         }
     }
+    state.growth.set_unread(unread);
+
     // Request a committed offset, only to check that the group's coordinator answers. Skip this under the classic
     // rebalance protocol, where joining the group already shows that, and this request would queue behind the join.
     if !settings.is_classic() {

@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::acks::Common;
 use super::faults::Faults;
+use super::growth::Growth;
 use super::partition::{Partition, Shares};
 use super::start::Start;
 
@@ -19,6 +20,7 @@ pub(super) struct MemberState {
     pub(super) topic: String,
     pub(super) common: Arc<Common>,
     pub(super) faults: Faults,
+    pub(super) growth: Growth,
     /// Commits the group's starting offsets. Only set if a new group is to start at the end of the topic.
     pub(super) start: Option<Start>,
     /// Ends the member's threads.
@@ -33,6 +35,7 @@ impl MemberState {
             topic,
             start,
             faults: Faults::new(&common.status),
+            growth: Growth::default(),
             common: Arc::new(common),
             stop: CancellationToken::new(),
             partitions: Mutex::default(),

@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use idem_connect::kafka::Tokens;
+use idem_connect::kafka::Context;
 use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
 use rdkafka::metadata::{Metadata, MetadataTopic};
@@ -17,8 +17,8 @@ use crate::error::Error;
 
 pub(super) struct Admin {
     /// The client for metadata requests. It is a producer, because rdkafka's admin client never fetches an OAuth token.
-    finder: FutureProducer<Tokens>,
-    tokens: Tokens,
+    finder: FutureProducer<Context>,
+    context: Context,
     pub(super) settings: Settings,
     /// Cancelled when nobody waits for the answer any more.
     abandoned: CancellationToken,
@@ -40,10 +40,10 @@ pub(super) async fn on_a_thread<T: Send + 'static>(
     let (result_tx, result_rx) = oneshot::channel();
     let _abandon = abandoned.clone().drop_guard();
 
-    let tokens = settings.tokens();
+    let context = settings.context();
     let admin = Admin {
-        finder: settings.create(tokens.clone())?,
-        tokens,
+        finder: settings.create(context.clone())?,
+        context,
         settings: settings.clone(),
         abandoned,
     };
@@ -63,7 +63,7 @@ async fn declare(admin: &Admin) -> Result<(), Error> {
     let settings = &admin.settings;
     for topic in std::iter::once(&settings.topic).chain(&settings.dead_letters) {
         // Look the topic up first, so that an existing topic needs no permission to create topics.
-        match (admin.find(topic)?, settings.declared) {
+        match (admin.find(topic, true)?, settings.declared) {
             (Some(_), _) => {}
             (None, Some(Layout { partitions, replicas })) => {
                 let new = NewTopic::new(topic, partitions, TopicReplication::Fixed(replicas));
@@ -88,23 +88,26 @@ async fn declare(admin: &Admin) -> Result<(), Error> {
 
 impl Admin {
     /// Creates an admin client. Returns `None` under OAuth, because rdkafka cannot give that client a token.
-    pub(super) fn client(&self) -> Result<Option<AdminClient<Tokens>>, Error> {
+    pub(super) fn client(&self) -> Result<Option<AdminClient<Context>>, Error> {
         if self.settings.oauth.is_some() {
             return Ok(None);
         }
-        self.settings.create(self.tokens.clone()).map(Some)
+        self.settings.create(self.context.clone()).map(Some)
     }
 
     /// Fetches the topic's metadata, or returns `None` if the topic does not exist. A request cannot be cancelled, so
-    /// this retries with growing timeouts, and stops early if the caller is gone.
-    pub(super) fn find(&self, topic: &str) -> Result<Option<Metadata>, Error> {
+    /// this retries with growing timeouts, and stops early if the caller is gone. Without `waits`, it also stops once
+    /// the connections to all brokers have failed.
+    pub(super) fn find(&self, topic: &str, waits: bool) -> Result<Option<Metadata>, Error> {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let mut wait = Duration::from_millis(500);
         loop {
             let until = deadline.min(Instant::now() + wait);
             let left = || until.saturating_duration_since(Instant::now());
             let metadata = self.finder.client().fetch_metadata(Some(topic), left());
-            if metadata.is_ok() || until == deadline || self.abandoned.is_cancelled() {
+            // Do not give up at the first failure: a name may have another address, which the client tries next.
+            let is_hopeless = !waits && wait >= Duration::from_secs(2) && self.context.have_all_failed();
+            if metadata.is_ok() || until == deadline || is_hopeless || self.abandoned.is_cancelled() {
                 let found = metadata.and_then(|metadata| {
                     if has_topic(&metadata)? {
                         Ok(Some(metadata))
@@ -112,7 +115,7 @@ impl Admin {
                         Ok(None)
                     }
                 });
-                let found = found.map_err(|error| self.tokens.explain(error));
+                let found = found.map_err(|error| self.context.explain(error));
                 return found.map_err(Error::cannot(format!("ask Kafka for the topic `{topic}`")));
             }
             thread::sleep(left());

@@ -43,7 +43,13 @@ pub(super) struct Durable {
 impl Topology {
     pub(super) async fn connect(&self) -> Result<(Client, Context), Error> {
         let client = idem_connect::nats::connect(&self.url, &self.options).await;
-        let client = client.map_err(Error::cannot("connect to NATS"))?;
+        let client = client.map_err(|error| {
+            if error.is::<idem_connect::tls::NoTls>() {
+                Error::impossible("NATS")(error)
+            } else {
+                Error::cannot("connect to NATS")(error)
+            }
+        })?;
         Ok((client.clone(), jetstream::new(client)))
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use idem_consume::kafka::Topic;
 use idem_consume::{Error, Message};
-use rdkafka::types::RDKafkaApiKey::{Fetch, JoinGroup, OffsetCommit};
+use rdkafka::types::RDKafkaApiKey::{Fetch, JoinGroup, LeaveGroup, OffsetCommit};
 use rdkafka::types::RDKafkaRespErr::RD_KAFKA_RESP_ERR_INVALID_SESSION_TIMEOUT as INVALID_SESSION_TIMEOUT;
 
 use crate::stage::{KafkaProxy, MockKafka, until};
@@ -71,6 +71,41 @@ async fn p18_a_second_running_consumer_with_the_same_group_instance_id_is_refuse
     let _own_group = kafka.run(consumer("refunds", "mail", "pod-0")).await;
     first.stop().await;
     kafka.run(consumer("refunds", "billing", "pod-0")).await;
+}
+
+/// Kafka does not rebalance if a member other than the leader joins again with the same subscription, but the mock
+/// cluster does. So the leader's proxy hides the new partition until a member has left.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p16_an_added_partition_is_read_although_the_groups_leader_reads_another_topic() {
+    let kafka = MockKafka::new(1, 2).await;
+    kafka.cluster.create_topic("refunds", 1, 1).unwrap();
+    let to_leader = KafkaProxy::before(&kafka.cluster.bootstrap_servers()).await;
+    let to_member = KafkaProxy::before(&kafka.cluster.bootstrap_servers()).await;
+    to_leader.hide_partitions(1);
+    to_member.hide_partitions(1);
+    kafka.send(1, "added", 1).await;
+
+    let refunds = Topic::new(&to_leader.address, "refunds", "billing").set("session.timeout.ms", "6000");
+    let _leader = kafka
+        .run(MockKafka::consumer(refunds.set("heartbeat.interval.ms", "500")))
+        .await;
+    until("the leader", async || to_leader.count(Fetch) > 0).await;
+    kafka.send(0, "first", 1).await;
+    let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
+    let orders = || MockKafka::consumer(MockKafka::topic_at(&to_member.address));
+    let orders = metrics::with_local_recorder(&recorder, orders).stall_after(Duration::from_secs(12));
+    let member = kafka.run(orders).await;
+    kafka.until_committed(&[1]).await;
+
+    to_member.hide_partitions(0);
+    let backlog = "idem_consumer_backlog{consumer=\"billing\"} 1\n";
+    let is_counted = until("the backlog", async || recorder.handle().render().contains(backlog));
+    let rebalance = async {
+        until("a member to leave", async || to_member.count(LeaveGroup) > 0).await;
+        to_leader.hide_partitions(0);
+    };
+    tokio::join!(is_counted, rebalance);
+    member.finish("added").await;
 }
 
 /// What a consumer has done for records that arrive one at a time, once it has caught up.

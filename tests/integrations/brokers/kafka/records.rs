@@ -123,8 +123,14 @@ async fn p16_health_reports_records_blocked_by_an_open_kafka_transaction() {
     let recorder = recorder();
     let consumer = metrics::with_local_recorder(&recorder, || world.setup.consumer());
     let running = Running::start(consumer.stall_after(Duration::from_secs(10)), &world.pool).await;
+    let began = std::time::Instant::now();
     let reason = "partition 0 waits behind a transaction that a producer has left open at offset 0";
     running.until_stalled(reason).await;
+    let patience = began.elapsed();
+    assert!(
+        patience > Duration::from_secs(15),
+        "a healthy producer may be this slow: {patience:?}"
+    );
     let backlog = "idem_consumer_backlog{consumer=\"billing\"} 21\n";
     until("the backlog", async || recorder.handle().render().contains(backlog)).await;
     assert_eq!(running.seen(), [""; 0]);

@@ -1,13 +1,12 @@
 //! From the outbox to a handler, through a server with a private CA that asks for a client certificate.
 
-use std::process::Command;
-
 use async_nats::ConnectOptions;
 use idem::outbox::Publisher;
 use idem::{Event, Outbox};
 use idem_consume::{Consumer, Id, Message};
+use idem_consume_tests::secure::Certificates;
 use idem_consume_tests::{Act, Kind, bill};
-use idem_tests::own::{MessageServer, free_port};
+use idem_tests::own::free_port;
 use redis::{Client, ClientTlsConfig, TlsCertificates};
 use sqlx::Postgres;
 use tokio::task::block_in_place;
@@ -19,7 +18,8 @@ use crate::stage::{World, until};
 async fn nats_clients_connect_with_tls_certificates_and_credentials_from_a_url_list() {
     let mut world = World::new(Kind::Nats).await;
     world.declare().await;
-    let [ca, certificate, key] = certificates(server(&mut world));
+    let files = Certificates::make();
+    let [ca, certificate, key] = files.paths();
     let configuration = format!(
         "tls {{ ca_file: '{ca}', cert_file: '{certificate}', key_file: '{key}', verify: true, timeout: 60 }}
          authorization {{ user: ada, password: 'p@ss,w/rd', timeout: 60 }}"
@@ -45,7 +45,8 @@ async fn redis_clients_connect_with_tls_client_certificates() {
     world.declare().await;
     let server = server(&mut world);
     let port = free_port().to_string();
-    let [ca, certificate, key] = certificates(server);
+    let made = Certificates::make();
+    let [ca, certificate, key] = made.paths();
     let files = [
         "--tls-ca-cert-file",
         &ca,
@@ -83,22 +84,4 @@ async fn pass_an_event(world: &World, publisher: impl Publisher, consumer: Consu
         .run(&world.pool, world.until_counts(1, 0), handler)
         .await
         .unwrap();
-}
-
-/// The paths of a CA's certificate, and of a certificate and its key that serve both the server and the client.
-fn certificates(server: &MessageServer) -> [String; 3] {
-    let make = |arguments: &str| {
-        let common = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2";
-        let mut openssl = Command::new("openssl");
-        openssl.args(common.split(' ')).args(arguments.split_whitespace());
-        let made = openssl.current_dir(server.path("")).output();
-        let made = made.expect("`openssl` is missing: run `./test.sh --full`");
-        assert!(made.status.success(), "{made:?}");
-    };
-    make("-subj /CN=authority -keyout ca.key -out ca.pem");
-    make(
-        "-subj /CN=peer -keyout peer.key -out peer.pem -CA ca.pem -CAkey ca.key
-         -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE",
-    );
-    ["ca.pem", "peer.pem", "peer.key"].map(|name| server.path(name))
 }

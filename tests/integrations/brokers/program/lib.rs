@@ -3,6 +3,7 @@
 
 mod lenders;
 mod publishers;
+pub mod secure;
 
 use std::collections::BTreeMap;
 use std::sync::{LazyLock, Mutex};
