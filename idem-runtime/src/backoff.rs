@@ -62,9 +62,11 @@ impl Retries {
     }
 }
 
-/// Returns how long to wait between two polls for rows that other processes wrote, after `idle` without work. The
-/// interval grows, so that an idle service puts almost no load on its database.
+/// A loop that has had no work for this long polls less often, and through the poll that all idle loops share.
+pub const IDLE_AFTER: Duration = Duration::from_secs(10);
+
+/// Returns how long to wait between two polls for rows that other processes wrote, after `idle` without work.
 #[must_use]
 pub fn poll_interval(idle: Duration) -> Duration {
-    Duration::from_millis(if idle < Duration::from_secs(10) { 250 } else { 1000 })
+    Duration::from_millis(if idle < IDLE_AFTER { 250 } else { 1000 })
 }

@@ -72,6 +72,7 @@ use crate::{dead_letters, effects, engines, format};
 /// | `lost-machines` | how long MySQL or MariaDB keeps the transactions of a machine that has disappeared without closing its connections |
 /// | `windows`, `prune-lag`, `growth` | windows that are too short, claims that should have been removed, claims that are kept forever |
 /// | `random-keys` | on PostgreSQL, whether a large table has mostly random UUIDs, which multiply its WAL |
+/// | `sequence` | on PostgreSQL, no sequence is behind its table; without the right to read one, the check uses up one of its values |
 /// | `days` | there are partitions for today and the days ahead |
 /// | `side-tables` | the tables for attempts, dead letters, effects and the outbox exist if they are needed, and have their columns and the right engine |
 /// | `letter-window` | dead letters that are kept forever, or should have been discarded |

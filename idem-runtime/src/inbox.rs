@@ -15,6 +15,7 @@ mod row;
 mod search;
 mod sleepers;
 mod statements;
+mod store;
 mod subscription;
 mod ticks;
 mod type_search;

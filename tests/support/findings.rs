@@ -45,6 +45,8 @@ pub enum Suite {
     Outbox,
     /// The suite `findings_letters`, too
     Reach,
+    /// The suite `findings_letters`, too
+    Sequences,
     /// The suite `group_replication`
     Group,
     /// The suite `citus`
@@ -65,6 +67,7 @@ impl Suite {
         let suites = [
             ("src/postgres/inspect/by_day.rs", "", Self::Days),
             ("src/postgres/citus.rs", "", Self::Citus),
+            ("src/postgres/inspect/sequences.rs", "", Self::Sequences),
             ("/inspect/outbox.rs", "", Self::Outbox),
             ("src/postgres/inspect", "", Self::Postgres),
             ("src/postgres/pooler.rs", "", Self::Postgres),

@@ -26,6 +26,8 @@ pub struct Proxy {
 struct State {
     wire: Wire,
     round_trips: AtomicUsize,
+    /// The bytes in both directions.
+    bytes: AtomicUsize,
     /// The statements seen, if they are text.
     statements: Mutex<Vec<String>>,
     /// Cuts the connection after a request with this text has reached the server, before its answer comes back.
@@ -48,6 +50,7 @@ impl Proxy {
         let state = Arc::new(State {
             wire,
             round_trips: AtomicUsize::new(0),
+            bytes: AtomicUsize::new(0),
             statements: Mutex::default(),
             cut_answer_to: Mutex::default(),
             cut: AtomicBool::new(false),
@@ -76,6 +79,12 @@ impl Proxy {
     pub fn take(&self) -> (usize, Vec<String>) {
         let statements = std::mem::take(&mut *self.state.statements.lock().unwrap());
         (self.state.round_trips.swap(0, Ordering::SeqCst), statements)
+    }
+
+    /// The bytes that have passed in either direction since the last call.
+    #[must_use]
+    pub fn take_bytes(&self) -> usize {
+        self.state.bytes.swap(0, Ordering::SeqCst)
     }
 
     /// Lets the next request that contains `text` reach the server, and cuts the connection instead of answering.
@@ -115,7 +124,7 @@ async fn serve(client: TcpStream, server: TcpStream, state: Arc<State>) {
     let (from_client, to_client) = client.into_split();
     let (from_server, to_server) = server.into_split();
     let fault = Arc::new(Fault::default());
-    let answers = tokio::spawn(answers(from_server, to_client, Arc::clone(&fault), state.delay));
+    let answers = tokio::spawn(answers(from_server, to_client, Arc::clone(&fault), Arc::clone(&state)));
     requests(from_client, to_server, &state, &fault).await;
     answers.await.ok();
 }
@@ -131,10 +140,11 @@ struct Fault {
 const MYSQL_OK: [u8; 11] = [7, 0, 0, 1, 0, 0, 0, 3, 0, 0, 0];
 
 /// Forwards answers until the connection is to be cut.
-async fn answers(mut server: OwnedReadHalf, mut client: OwnedWriteHalf, fault: Arc<Fault>, delay: Duration) {
+async fn answers(mut server: OwnedReadHalf, mut client: OwnedWriteHalf, fault: Arc<Fault>, state: Arc<State>) {
     let mut buffer = vec![0; 65536];
     while let Ok(read @ 1..) = server.read(&mut buffer).await {
-        tokio::time::sleep(delay).await;
+        state.bytes.fetch_add(read, Ordering::SeqCst);
+        tokio::time::sleep(state.delay).await;
         if fault.stale_answer.swap(false, Ordering::SeqCst) {
             client.write_all(&MYSQL_OK).await.ok();
         }
@@ -149,6 +159,7 @@ async fn requests(mut client: OwnedReadHalf, mut server: OwnedWriteHalf, state: 
     let mut started = state.wire == Wire::MySql;
     let mut buffer = vec![0; 65536];
     while let Ok(read @ 1..) = client.read(&mut buffer).await {
+        state.bytes.fetch_add(read, Ordering::SeqCst);
         pending.extend_from_slice(&buffer[..read]);
         while let Some(length) = frame(state.wire, started, &pending) {
             let message: Vec<u8> = pending.drain(..length).collect();

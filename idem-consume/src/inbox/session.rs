@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, try_join};
-use idem::backoff::poll_interval;
+use idem::backoff::{IDLE_AFTER, poll_interval};
 use idem::decode::exact_header;
 use idem::inbox::{Queue, Settled, State, Subscription, Taken, Wait, listen};
 use idem::{Backend, Received};
@@ -248,6 +248,20 @@ impl<DB: Backend> Pump<DB> {
                 next_poll += if is_busy { pause.max(linger) } else { pause };
             }
 
+            // After a while without work, leave the polling to the query that all idle loops share.
+            let is_idle = last_activity.elapsed() >= IDLE_AFTER && pause >= Duration::from_secs(1);
+            if is_idle && !can_lease_more && subscription.is_idle() {
+                let handlers = self.handlers();
+                tokio::select! {
+                    biased;
+                    // No row is leased, so the only possible command closes the session.
+                    _ = commands.recv() => return subscription.release().await.map_err(Error::cannot(READ)),
+                    () = &mut row_inserted, if has_room => pause = SHORTEST_PAUSE / 2,
+                    () = subscription.rest(&handlers, pause) => {}
+                }
+                continue;
+            }
+
             // Collect results until half of the leased rows have one and no more are queued, a row is inserted, or it
             // is time to poll.
             while results.is_empty() || 2 * results.len() < subscription.held() || !commands.is_empty() {
@@ -275,6 +289,11 @@ impl<DB: Backend> Pump<DB> {
                 }
             }
         }
+    }
+
+    /// A row that waits for a retry names its handler. A message that was sent to the inbox has the empty name.
+    fn handlers(&self) -> Vec<&'static str> {
+        self.waits.as_ref().map_or(vec![""], |waits| waits.handlers.clone())
     }
 
     /// Returns how many more rows may be leased now: for each handler if the rows are copies, and otherwise for each group
@@ -332,8 +351,7 @@ impl<DB: Backend> Pump<DB> {
     /// Writes the results, extends the leases, and leases new rows if there is room. Returns whether any row was
     /// leased.
     async fn round(&mut self, subscription: &mut Subscription<DB>, settled: &[Settled]) -> Result<bool, idem::Error> {
-        // A row that waits for a retry names its handler. A message that was sent to the inbox has the empty name.
-        let handlers = self.waits.as_ref().map_or(vec![""], |waits| waits.handlers.clone());
+        let handlers = self.handlers();
         self.settle(subscription, settled).await?;
         subscription.keep(&handlers).await?;
 

@@ -24,7 +24,7 @@ impl SharedStatement<NewRow, ()> {
     pub(crate) fn inserting<DB: Backend>(queue: Queue<DB>) -> Self {
         Self::new(NewRow::bytes, move |rows| {
             let queue = queue.clone();
-            async move { queue.put(&rows).await }
+            async move { queue.store(rows).await }
         })
     }
 }

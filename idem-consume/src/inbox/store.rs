@@ -67,7 +67,7 @@ impl<DB: Backend> DatabaseStore<DB> {
             let wait = stored_form(Wait::for_other_version(Duration::ZERO, 1), None);
             let copy = self.copy(parcel, &headers, wait);
             if self.fits(&copy) {
-                return Queue::new(&self.pool, &self.consumer).put(&[copy]).await;
+                return Queue::new(&self.pool, &self.consumer).store(vec![copy]).await;
             }
         }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use idem::Backend;
 use idem::inbox::{NewRow, Queue, State};
 use tokio::sync::Notify;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::consumer::control::{Impairment, Status};
@@ -186,8 +186,9 @@ impl<DB: Backend> Waits<DB> {
         while !stop.is_cancelled() {
             let began = Instant::now();
             let counted = timeout(DEADLINE, self.count()).await.map_err(Error::cannot(COUNT));
-            if let Err(error) = counted.and_then(|counted| counted.map_err(Error::cannot(COUNT))) {
-                self.status.report(&error);
+            let counted = counted.and_then(|counted| counted.map_err(Error::cannot(COUNT)));
+            if let Err(error) = &counted {
+                self.status.report(error);
             }
 
             // Rows that were written while the clock was ahead do not look due, so the health has to show them.
@@ -210,8 +211,31 @@ impl<DB: Backend> Waits<DB> {
             // Pause for ten times as long as the queries took, within bounds. A stop interrupts only this pause, never
             // a query. Dropping a query may close its connection, which would destroy an in-memory database.
             let pause = (began.elapsed() * 10).clamp(EVERY, DEADLINE);
-            timeout(pause, stop.cancelled()).await.ok();
+            let has_postdated_rows = self.state().postdated.is_some();
+            if counted.is_ok() && self.is_empty() && !has_postdated_rows && snapshot.is_none() {
+                stop.run_until_cancelled(self.rest(pause)).await;
+            } else {
+                timeout(pause, stop.cancelled()).await.ok();
+            }
         }
+    }
+
+    /// Waits until there may be something to count or to warn of, without a query of its own.
+    async fn rest(&self, every: Duration) {
+        let stored_here = async {
+            while self.is_empty() {
+                self.outages.end_idle(|_| false);
+                sleep(every).await;
+            }
+        };
+        tokio::select! {
+            () = self.queue.rest_from_counting(every) => {}
+            () = stored_here => {}
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.state().copies == 0
     }
 
     /// Keeps the consumer unhealthy while there are rows that were written when the database's clock was ahead. Such

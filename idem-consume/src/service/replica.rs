@@ -35,6 +35,13 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// If the process cannot update its status row for this long, the service is unhealthy, even if no message waits.
 const STALL_AFTER: Duration = Duration::from_mins(1);
 
+/// How long an idle process waits for the answer to its poll, before it reports instead. What it has read is still valid
+/// for a second then.
+const LONGEST_POLL: Duration = LEASE.saturating_sub(Duration::from_secs(1));
+
+/// How often an idle process writes a report in which only ages have changed.
+const REFRESH: Duration = Duration::from_mins(1);
+
 /// The most calls of one handler that a report lists.
 const MOST_CALLS: usize = 10;
 
@@ -165,15 +172,43 @@ impl<DB: Backend> Reporter<DB> {
     /// Writes this process's row, reads the other processes' rows, and updates each consumer's view of its replicas.
     /// Returns `Ok(None)` if the tables cannot be used.
     async fn report(&self, presence: Presence) -> Result<Option<Arc<Knowledge>>, String> {
-        let answer = match timeout(TIMEOUT, self.member.report(presence, &self.compose(presence))).await {
+        self.send(presence, &self.compose(presence)).await
+    }
+
+    async fn send(&self, presence: Presence, report: &Report) -> Result<Option<Arc<Knowledge>>, String> {
+        let answer = match timeout(TIMEOUT, self.member.report(presence, report)).await {
             Ok(answer) => answer
                 .map(|knowledge| knowledge.map(Arc::new))
                 .map_err(|error| describe(&error)),
             Err(_) => Err("the database did not respond in time".to_owned()),
         };
+        self.learn(&answer);
+        answer
+    }
 
+    /// Keeps renewing what the process knows, without writing a report, until there is something new to write or read.
+    async fn rest(&self, written: &Report, mut knowledge: Arc<Knowledge>) {
+        let began = Instant::now();
+        let gist = without_ages(written);
+        loop {
+            let patience = LONGEST_POLL.saturating_sub(knowledge.age());
+            let Ok(Some(renewed)) = timeout(patience, self.member.confirm(&knowledge, EVERY)).await else {
+                return;
+            };
+            knowledge = Arc::new(renewed);
+            self.learn(&Ok(Some(Arc::clone(&knowledge))));
+
+            let report = self.compose(Presence::Running);
+            if without_ages(&report) != gist || (report != *written && began.elapsed() >= REFRESH) {
+                return;
+            }
+        }
+    }
+
+    /// Passes the result of a report on to the health and to the consumers.
+    fn learn(&self, answer: &Result<Option<Arc<Knowledge>>, String>) {
         // Record the time of this success, or the error, for the health check.
-        match &answer {
+        match answer {
             Ok(_) => {
                 let mut contact = lock(&self.contact);
                 contact.at = SystemTime::now();
@@ -188,12 +223,12 @@ impl<DB: Backend> Reporter<DB> {
         for consumer in &self.consumers {
             // If nothing was read, derive the view from the old one. After an error, it keeps the old rows until they
             // expire. Without the tables, it forgets the replicas.
-            let view = match &answer {
+            let view = match answer {
                 Ok(Some(knowledge)) => consumer.peers.view_of(knowledge),
                 Ok(None) => consumer.peers.view().unrefreshed(None),
                 Err(error) => consumer.peers.view().unrefreshed(Some(error.clone())),
             };
-            if let Ok(Some(knowledge)) = &answer {
+            if let Ok(Some(knowledge)) = answer {
                 let mut findings = hazards::check_replicas(&consumer.peers, &view, knowledge);
                 // Warn of handlers that look renamed between the replicas' versions, which is only a guess. Skip that
                 // if startup compared the handlers with those recorded in the database, because that check has already
@@ -211,7 +246,6 @@ impl<DB: Backend> Reporter<DB> {
             }
             consumer.adopt(view);
         }
-        answer
     }
 
     /// Builds this process's status row from its current health and load.
@@ -346,11 +380,36 @@ impl<DB: Backend> Loop for Reporter<DB> {
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
             // Delay the first update of the status row a little, so that it shows the service's other loops as running.
             ticks.reset_after(EVERY / 4);
+            let mut last_gist = Report::default();
+            let mut changed_at = Instant::now();
             loop {
-                tokio::select! {
+                let (report, answer) = tokio::select! {
+                    biased;
                     () = stop.token.cancelled() => break,
-                    _ = ticks.tick() => reports.push(self.report(Presence::Running)),
-                    Some(_) = reports.next() => {}
+                    _ = ticks.tick() => {
+                        reports.push(async {
+                            let report = self.compose(Presence::Running);
+                            let answer = self.send(Presence::Running, &report).await;
+                            (report, answer)
+                        });
+                        continue;
+                    }
+                    Some(sent) = reports.next() => sent,
+                };
+
+                // A busy process has something new for each report. Any other process rests until it has.
+                let is_quiet = changed_at.elapsed() > EVERY + EVERY / 2;
+                let gist = without_ages(&report);
+                if gist != last_gist {
+                    last_gist = gist;
+                    changed_at = Instant::now();
+                }
+                if let Ok(Some(knowledge)) = answer
+                    && is_quiet
+                    && reports.is_empty()
+                {
+                    stop.token.run_until_cancelled(self.rest(&report, knowledge)).await;
+                    ticks.reset_immediately();
                 }
             }
             timeout(FAREWELL, reports.count()).await.ok();
@@ -358,6 +417,20 @@ impl<DB: Backend> Loop for Reporter<DB> {
             Ok(())
         })
     }
+}
+
+/// Returns the report without the ages of things that an idle process has too, so that time alone does not change it.
+fn without_ages(report: &Report) -> Report {
+    let mut report = report.clone();
+    for part in &mut report.parts {
+        for note in part.wait.iter_mut().chain(&mut part.loss) {
+            note.seconds = 0;
+        }
+    }
+    for requests in report.webhooks.iter_mut().flat_map(|route| &mut route.requests) {
+        requests.seconds = 0;
+    }
+    report
 }
 
 fn host() -> String {

@@ -102,8 +102,8 @@ pub(super) fn mount<DB: Backend>(settings: &mut Settings<DB>, inbox: &Inbox<DB>)
     Ok(())
 }
 
-/// A loop that shows the webhook routes' findings in the health. It makes the service unhealthy while webhooks wait in
-/// an inbox that no process reads.
+/// A loop that shows the webhook routes' findings in the health. It makes the service unhealthy while webhooks cannot
+/// be stored, or wait in an inbox that no process reads.
 pub(super) struct Watcher<DB: Backend> {
     pool: Pool<DB>,
     judge: Judge,
@@ -112,6 +112,7 @@ pub(super) struct Watcher<DB: Backend> {
     /// The inboxes that this service's relay or schedules write to.
     written: BTreeSet<String>,
     unread: watch::Sender<Option<Condition>>,
+    unstored: watch::Sender<Option<Condition>>,
 }
 
 impl<DB: Backend> Watcher<DB> {
@@ -145,6 +146,7 @@ impl<DB: Backend> Watcher<DB> {
             consumed,
             written,
             unread: watch::Sender::new(None),
+            unstored: watch::Sender::new(None),
         })
     }
 
@@ -238,16 +240,40 @@ impl<DB: Backend> Watcher<DB> {
     }
 
     fn note_unread(&self, inbox: Option<String>) {
-        let since = self.unread.borrow().as_ref().map(|condition| condition.since);
-        let condition = inbox.map(|inbox| {
-            let reason = format!(
+        let reason = inbox.map(|inbox| {
+            format!(
                 "webhooks wait in the inbox `{inbox}`, which no running process reads; start its service, or correct the \
                  inbox's name"
-            );
-            Condition::new(reason, since.unwrap_or_else(SystemTime::now))
+            )
         });
-        self.unread.send_replace(condition);
+        set_reason(&self.unread, reason);
     }
+
+    /// Shows the first route that has failed to store a message, and tests whether its inbox works again. Waiting for the
+    /// next request would not do, because a load balancer may send none to an unhealthy process.
+    async fn check_storage(&self, routes: &[Arc<Traffic>]) {
+        let failed = routes.iter().find_map(|route| Some((route, route.failure()?)));
+        let reason = failed.as_ref().map(|(route, error)| {
+            let label = route.label();
+            format!("the webhook `{label}` cannot store its messages, and answers 503: {error}; run `idem doctor`")
+        });
+        set_reason(&self.unstored, reason);
+        if let Some((route, _)) = failed {
+            match bounded(Queue::new(&self.pool, &route.inbox).check_insert()).await {
+                Ok(()) => route.note_recovery(),
+                Err(error) => route.note_failure(&error),
+            }
+        }
+    }
+}
+
+/// Begins, rewords or ends a stall.
+fn set_reason(stall: &watch::Sender<Option<Condition>>, reason: Option<String>) {
+    let since = stall
+        .borrow()
+        .as_ref()
+        .map_or_else(SystemTime::now, |condition| condition.since);
+    stall.send_replace(reason.map(|reason| Condition::new(reason, since)));
 }
 
 impl<DB: Backend> Loop for Watcher<DB> {
@@ -256,8 +282,8 @@ impl<DB: Backend> Loop for Watcher<DB> {
     }
 
     fn probe(&self) -> Probe {
-        let unread = self.unread.subscribe();
-        Probe::Stall(Box::new(move || unread.borrow().clone()))
+        let stalls = [self.unstored.subscribe(), self.unread.subscribe()];
+        Probe::Stall(Box::new(move || stalls.iter().find_map(|stall| stall.borrow().clone())))
     }
 
     fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), LoopError>> {
@@ -265,6 +291,7 @@ impl<DB: Backend> Loop for Watcher<DB> {
             while !stop.token.is_cancelled() {
                 let routes = Traffic::all(&self.pool);
                 self.adopt_findings(&routes);
+                self.check_storage(&routes).await;
                 // If the query fails, keep the last result. Another part of the service's health already shows a
                 // failing database.
                 if let Ok(inbox) = bounded(self.find_unread(&routes)).await {

@@ -52,7 +52,7 @@ pub(crate) fn is_in(statements: &str) -> bool {
 }
 
 /// What was passed to [`bytes`] or [`text`].
-pub(crate) struct Value {
+pub struct Value {
     pub(crate) bytes: Vec<u8>,
     pub(crate) is_text: bool,
 }

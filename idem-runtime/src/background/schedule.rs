@@ -46,6 +46,12 @@ impl Schedule {
         }
         self.closing.do_until(sleep(pause)).await.map_err(Error::at_begin)
     }
+
+    /// Like [`next`](Self::next) after a successful run, but waits for `rest` instead of the usual interval.
+    pub(crate) async fn next_after(&mut self, rest: impl Future<Output = ()>) -> Result<(), Error> {
+        self.failures = 0;
+        self.closing.do_until(rest).await.map_err(Error::at_begin)
+    }
 }
 
 #[cfg(feature = "metrics")]

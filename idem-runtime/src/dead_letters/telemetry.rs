@@ -83,34 +83,36 @@ pub(crate) fn replayer_failed(error: &Error) {
     }
 }
 
-/// Counts each consumer's dead letters by state, in one round trip.
+/// Counts each consumer's dead letters by state, in one round trip. Returns the total.
 #[cfg(feature = "metrics")]
 pub(crate) async fn measure<DB: crate::backend::Backend>(
     pool: &sqlx::Pool<DB>,
     consumers: &[String],
-) -> Result<(), Error> {
+) -> Result<u64, Error> {
     const STATES: [&str; 3] = ["dead", "waiting", "replay"];
     let counts = STATES
         .map(|state| format!("count(CASE WHEN state = '{state}' THEN 1 END)"))
         .join(", ");
     let select = |consumer: &String| {
         let name = DB::SYNTAX.text(consumer);
-        format!("SELECT {counts} FROM idem_dead_letters WHERE consumer = {name}")
+        format!("SELECT {counts}, count(*) FROM idem_dead_letters WHERE consumer = {name}")
     };
 
     let selects: Vec<String> = consumers.iter().map(select).collect();
     if selects.is_empty() {
-        return Ok(());
+        return Ok(0);
     }
 
     let rows = crate::protocol::autonomous::run_on(pool, &selects.join("; "))
         .await?
         .rows;
+    let mut total = 0;
     for (row, consumer) in rows.iter().zip(consumers) {
+        total += u64::from(row.count(STATES.len()).map_err(Error::at_letters)?);
         for (column, state) in STATES.into_iter().enumerate() {
             let letters = row.count(column).map_err(Error::at_letters)?;
             LETTERS_KEPT.series(&[label(consumer), state]).gauge().set(letters);
         }
     }
-    Ok(())
+    Ok(total)
 }

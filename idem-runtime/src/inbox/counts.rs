@@ -1,7 +1,10 @@
 //! The queries with which a service monitors the inbox's table: whether it exists, how many messages wait for each
 //! handler, whether rows are dated in the future, and whether an old snapshot keeps dead rows.
 
+use std::time::Duration;
+
 use crate::backend::Backend;
+use crate::background::poll::{self, Question, exists};
 use crate::error::Error;
 use crate::inbox::entry::State;
 use crate::inbox::queue::Queue;
@@ -30,19 +33,38 @@ impl<DB: Backend> Queue<DB> {
 
     /// Whether one of the rows that will be due next, for these handlers or for all, is in the state [`State::Postdated`].
     pub async fn has_postdated_rows(&self, handlers: &[&str]) -> Result<bool, Error> {
-        let sql = DB::SYNTAX;
-        let select = |handler: &&str| {
-            format!(
-                "SELECT 1 FROM (SELECT waits_from, state FROM idem_inbox {} WHERE {} AND due_at > (SELECT {}) \
-                   ORDER BY due_at, id LIMIT 1000) AS next_rows WHERE {} LIMIT 1",
-                DB::INBOX.due_index,
-                self.rows_of(handler),
-                sql.now,
-                State::is_postdated(sql)
-            )
-        };
+        let select = |handler: &&str| format!("SELECT 1 FROM {} LIMIT 1", self.postdated_rows(handler));
         let selects: Vec<String> = [""].iter().chain(handlers).map(select).collect();
         Ok(!run_by_index(&self.pool, &[selects.join("; ")]).await?.rows.is_empty())
+    }
+
+    fn postdated_rows(&self, handler: &str) -> String {
+        format!(
+            "(SELECT waits_from, state FROM idem_inbox {} WHERE {} AND due_at > (SELECT {}) \
+               ORDER BY due_at, id LIMIT 1000) AS next_rows WHERE {}",
+            DB::INBOX.due_index,
+            self.rows_of(handler),
+            DB::SYNTAX.now,
+            State::is_postdated(DB::SYNTAX)
+        )
+    }
+
+    /// Waits until one of the queries above may find something. It checks for copies at this interval, and less often for
+    /// the rest. It only adds to the poll that all idle loops share.
+    pub async fn rest_from_counting(&self, every: Duration) {
+        let copies = format!(
+            "idem_inbox {} WHERE queue = {} AND handler > ''",
+            DB::INBOX.due_index,
+            DB::SYNTAX.text(self.name())
+        );
+        let mut questions = vec![
+            Question::new(every, exists(&copies)),
+            Question::new(every * 3, exists(&self.postdated_rows(""))),
+        ];
+        if let Some(select) = DB::INBOX.oldest_snapshot {
+            questions.push(Question::new(every * 6, format!("EXISTS ({select})")));
+        }
+        poll::until(&self.pool, &questions).await;
     }
 
     /// Returns a number that identifies the server's oldest snapshot. Returns `None` if the table has few dead rows, or

@@ -160,11 +160,4 @@ impl<DB: Backend> Queue<DB> {
         let bytes = numbers(&result.rows)?.pop().unwrap_or_default();
         Ok(usize::try_from(bytes).unwrap_or_default().saturating_sub(RESERVE))
     }
-
-    /// Inserts and commits the rows, in this order.
-    pub async fn put(&self, rows: &[NewRow]) -> Result<(), Error> {
-        autonomous::run_on_or(&self.pool, &self.insert(rows)?, Error::at_inbox).await?;
-        wake();
-        Ok(())
-    }
 }

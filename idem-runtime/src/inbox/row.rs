@@ -135,6 +135,15 @@ impl NewRow {
 
     /// Returns the row's SQL values in parentheses, in the order of [`COLUMNS`](Self::COLUMNS).
     pub(super) fn values(&self, sql: &Syntax, queue: &str) -> String {
+        self.values_with(sql, queue, &self.payload)
+    }
+
+    /// Like [`values`](Self::values), with an empty payload. Also returns the real one.
+    pub(super) fn into_values_and_payload(self, sql: &Syntax, queue: &str) -> (String, Vec<u8>) {
+        (self.values_with(sql, queue, &[]), self.payload)
+    }
+
+    fn values_with(&self, sql: &Syntax, queue: &str, payload: &[u8]) -> String {
         let now = sql.now;
         // The values of the columns from `state` to `due_at`.
         let timing = match &self.timing {
@@ -172,7 +181,7 @@ impl NewRow {
             or_null(self.lane),
             self.bytes(),
             data::bytes(&self.headers),
-            data::bytes(&self.payload),
+            data::bytes(payload),
         )
     }
 }

@@ -30,6 +30,9 @@ pub(super) const BRIEF_LOCK: Duration = Duration::from_millis(100);
 /// For how long searches pass over locked rows, before one checks whether that is still necessary.
 const SKIP_FOR: Duration = Duration::from_secs(1);
 
+/// The idle loops' poll has no floor. So a subscription only relies on it while a sweep is faster than this.
+const QUICK_SWEEP: Duration = Duration::from_millis(200);
+
 /// A row that is due.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct DueRow {
@@ -131,6 +134,10 @@ impl Search {
             is_due::<DB>(),
             if self.skips_locked { DB::INBOX.skip_locked } else { "" },
         )
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.missed.is_none() && self.last_sweep_took < QUICK_SWEEP
     }
 
     pub(super) fn floor(&self, handler: &str) -> Option<i64> {

@@ -86,8 +86,8 @@ impl Sleepers {
             )
         };
 
-        let statements: Vec<String> = self.cursors.iter().map(select).collect();
-        let rows = run_by_index(&queue.pool, &statements).await?.rows;
+        let selects: Vec<String> = self.cursors.iter().map(select).collect();
+        let rows = run_by_index(&queue.pool, &[selects.join("; ")]).await?.rows;
 
         // Remember the first rows that were found, to wake them later.
         self.add(&rows)?;
@@ -103,6 +103,11 @@ impl Sleepers {
         }
         self.cursors.retain(|handler, _| page_sizes.get(handler) == Some(&PAGE));
         Ok(())
+    }
+
+    /// Whether no row has to be woken, and no search is under way.
+    pub(super) fn is_idle(&self) -> bool {
+        self.found.is_empty() && self.cursors.is_empty()
     }
 
     /// The longest time for which a found row has been waiting to get a due time again.

@@ -2,7 +2,7 @@
 //!
 //! Each change is sent together with its COMMIT, so a frozen process holds no lock.
 
-use sqlx::Pool;
+use sqlx::{Connection as _, Pool};
 
 use crate::backend::Backend;
 use crate::backend::query::{QueryResult, Row};
@@ -15,30 +15,53 @@ use crate::protocol::connection::ConnectionGuard;
 /// scans the table for a long list.
 pub(super) const MOST_IDS: usize = 400;
 
+/// A row with more bytes than this is written without staging, which would copy it many times. A connection that has
+/// carried more gives its buffers back, since it would otherwise keep them for as long as it is open.
+pub(super) const LARGE: usize = 256 << 10;
+
 /// Runs the statements in one round trip. Each commits before the next begins, and has to be safe to repeat.
 pub(super) async fn run<DB: Backend>(pool: &Pool<DB>, statements: &[String]) -> Result<QueryResult, Error> {
-    let statements: Vec<String> = statements
-        .iter()
-        .map(|statement| (DB::SYNTAX.committed)(statement))
-        .collect();
+    send(pool, "", statements, 0).await
+}
+
+/// Like [`run`], but tells the planner to prefer indexes.
+pub(super) async fn run_by_index<DB: Backend>(pool: &Pool<DB>, statements: &[String]) -> Result<QueryResult, Error> {
+    fetch_by_index(pool, statements, 0).await
+}
+
+/// Like [`run_by_index`], for a result of about this many bytes.
+pub(super) async fn fetch_by_index<DB: Backend>(
+    pool: &Pool<DB>,
+    statements: &[String],
+    bytes: usize,
+) -> Result<QueryResult, Error> {
+    send(pool, DB::INBOX.by_index, statements, bytes).await
+}
+
+/// Puts `settings` before each statement. If there are no statements, it takes no connection.
+async fn send<DB: Backend>(
+    pool: &Pool<DB>,
+    settings: &str,
+    statements: &[String],
+    bytes: usize,
+) -> Result<QueryResult, Error> {
+    if statements.is_empty() {
+        return Ok(QueryResult::default());
+    }
+    let committed = |statement: &String| (DB::SYNTAX.committed)(&format!("{settings}{statement}"));
+    let statements: Vec<String> = statements.iter().map(committed).collect();
     let mut guard = ConnectionGuard::acquire(pool).await?;
     let mut conflicts = 0;
     loop {
         match autonomous::send_or(&mut guard, statements.join("; "), Error::at_inbox).await {
             Err(error) if conflicts < 3 && is_conflict(&error) => conflicts += 1,
+            Ok(result) if bytes > LARGE => {
+                guard.connection().shrink_buffers();
+                return Ok(result);
+            }
             result => return result,
         }
     }
-}
-
-/// Like [`run`], but tells the planner to prefer indexes. If there are no statements, it takes no connection.
-pub(super) async fn run_by_index<DB: Backend>(pool: &Pool<DB>, statements: &[String]) -> Result<QueryResult, Error> {
-    if statements.is_empty() {
-        return Ok(QueryResult::default());
-    }
-    let by_index = |statement: &String| format!("{}{statement}", DB::INBOX.by_index);
-    let statements: Vec<String> = statements.iter().map(by_index).collect();
-    run(pool, &statements).await
 }
 
 /// Returns conditions that together name these rows, each short enough for one statement. A query should add

@@ -13,13 +13,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use crate::backend::Backend;
+use crate::backend::syntax::one_of;
 use crate::backend::transactions::random_number;
+use crate::background::poll::{self, Question, exists};
 use crate::error::Error;
 use crate::inbox::queue::Queue;
 use crate::inbox::row::Taken;
-use crate::inbox::search::{DueRow, Obstacle, Search};
+use crate::inbox::search::{DueRow, Obstacle, Search, is_due};
 use crate::inbox::sleepers::Sleepers;
-use crate::inbox::statements::{MOST_IDS, SLEEPER, firsts, id_lists, numbers, read, run_by_index};
+use crate::inbox::statements::{MOST_IDS, SLEEPER, fetch_by_index, firsts, id_lists, numbers, read, run_by_index};
 use crate::inbox::type_search::{TypeGroup, TypeSearch};
 use crate::inbox::wait::Wait;
 
@@ -272,7 +274,8 @@ impl<DB: Backend> Subscription<DB> {
 
         // Count the rows as held before sending, so that `release` covers them even if the response is lost.
         self.held.extend(chosen.iter().map(|row| (row.id, *row)));
-        let rows = run_by_index(&self.queue.pool, &statements).await?.rows;
+        let bytes = chosen.iter().map(|row| row.bytes).sum();
+        let rows = fetch_by_index(&self.queue.pool, &statements, bytes).await?.rows;
 
         // The result has one row for each of the followers' keys (`lanes`), and then the rows that were leased.
         let (sleepers, taken) = rows.split_at(lanes.len().min(rows.len()));
@@ -389,6 +392,29 @@ impl<DB: Backend> Subscription<DB> {
             self.note_due(id, due_at);
         }
         Ok(())
+    }
+
+    /// Whether the subscription has nothing to do but search, so that it may [rest](Self::rest).
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.held.is_empty() && self.by_type.is_none() && self.sleepers.is_idle() && self.search.is_idle()
+    }
+
+    /// Waits until one of these handlers may have a row that is due, which is checked at this interval, or a row that
+    /// was left without a due time. It only adds to the poll that all idle loops share.
+    pub async fn rest(&self, handlers: &[&str], every: Duration) {
+        let sql = DB::SYNTAX;
+        let rows = format!(
+            "idem_inbox {} WHERE queue = {} AND {}",
+            DB::INBOX.due_index,
+            sql.text(self.queue.name()),
+            one_of("handler", handlers.iter().map(|handler| sql.text(handler)))
+        );
+        let questions = [
+            Question::new(every, exists(&format!("{rows} AND {}", is_due::<DB>()))),
+            Question::new(self.lease, exists(&format!("{rows} AND due_at IS NULL"))),
+        ];
+        poll::until(&self.queue.pool, &questions).await;
     }
 
     /// Makes the next search find a row that just got this due time, even if that is long ago.

@@ -56,8 +56,8 @@ impl<DB: Backend> Queue<DB> {
 
         // Each cron expression has a row in `idem_leases`. Its `token` is the last tick, and its `ends_at` is when a
         // process last ran it. The row's name is `prefix`, followed by the expression.
-        let all = "SELECT name, token, ends_at FROM idem_leases WHERE name LIKE 'schedule %'".to_owned();
-        let rows = run(&self.pool, &[head, all]).await?.rows;
+        let all = "SELECT name, token, ends_at FROM idem_leases WHERE name LIKE 'schedule %'";
+        let rows = run(&self.pool, &[format!("{head}; {all}")]).await?.rows;
         let prefix = self.schedule(&format!("{kind} "));
         let read = || {
             let (head, rows) = rows.split_first().ok_or(sqlx::Error::RowNotFound)?;
@@ -90,7 +90,8 @@ impl<DB: Backend> Queue<DB> {
             (sql.or_update)("name"),
             now = sql.now,
         );
-        run(&self.pool, &[self.advance(schedule, last), upsert]).await.map(drop)
+        let advance = self.advance(schedule, last);
+        run(&self.pool, &[format!("{advance}; {upsert}")]).await.map(drop)
     }
 
     /// Passes over the schedule's ticks up to this one, without a message.

@@ -29,6 +29,11 @@ impl Query for MySql {
                  {statement}; COMMIT AND NO CHAIN NO RELEASE"
             )
         },
+        poll: |writes, select| match writes {
+            // With `autocommit` off, the first ROLLBACK ends an old snapshot, and the second the query's own.
+            "" => format!("ROLLBACK AND NO CHAIN NO RELEASE; {}", Self::SYNTAX.read(select)),
+            _ => (Self::SYNTAX.committed)(&format!("{writes}{select}")),
+        },
         #[cfg(feature = "effects")]
         begin_reading: "START TRANSACTION READ ONLY",
         #[cfg(feature = "effects")]

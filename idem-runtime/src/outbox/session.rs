@@ -94,6 +94,12 @@ impl<'p, DB: Backend> Session<'p, DB> {
         drop(held);
     }
 
+    /// Returns the connection to the pool now.
+    pub(super) fn release(&self) {
+        let held = self.state().held.take();
+        drop(held);
+    }
+
     /// Acquires a connection. Also returns until when the session may keep it between rounds.
     async fn connect(&self) -> Result<(ConnectionGuard<'static, DB>, Instant), Error> {
         let started = Instant::now();

@@ -3,6 +3,7 @@
 mod by_day;
 #[cfg(feature = "outbox")]
 mod outbox;
+mod sequences;
 mod table;
 
 use std::time::Duration;
@@ -102,6 +103,7 @@ impl Inspect for Postgres {
                 format!("`REVOKE ALL ON {tables} FROM {roles}`"),
             ));
         }
+        sequences::examine(conn, findings).await?;
         by_day::examine(conn, day_window, findings).await?;
         Ok(has_table)
     }

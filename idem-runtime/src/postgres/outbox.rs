@@ -9,6 +9,7 @@ use sqlx::{AssertSqlSafe, Executor as _, PgPool, Postgres};
 
 use crate::backend::outbox::{Notifications, OutboxQueries, OutboxSql, Schemas, Writers};
 use crate::backend::query::Query as _;
+use crate::backoff::Backoff;
 use crate::postgres::inbox::BY_INDEX;
 use crate::postgres::pooler;
 use crate::postgres::syntax::BOUND;
@@ -46,9 +47,13 @@ impl OutboxQueries for Postgres {
         notify: "NOTIFY idem_outbox",
         listen: |pool, wakeup, deadline| {
             Box::pin(async move {
+                // Back off while listening keeps failing, as it does on a server that has no connection to spare.
+                let backoff = Backoff::new(Duration::from_secs(1), Duration::from_mins(5));
+                let mut failures = 0_u32;
                 loop {
-                    listen(pool, wakeup, deadline).await;
-                    sleep(Duration::from_secs(1)).await;
+                    listen(pool, wakeup, deadline, &mut failures).await;
+                    sleep(backoff.delay(failures)).await;
+                    failures = failures.saturating_add(1);
                 }
             })
         },
@@ -90,8 +95,8 @@ fn without_relay(schemas: &[String], due_for: u32) -> String {
 }
 
 /// Listens for published events on a connection outside the user's pool, and notifies `wakeup` of each. It only ever
-/// returns `None`, when that connection fails or does not answer within `deadline`.
-async fn listen(pool: &PgPool, wakeup: &Event, deadline: Duration) -> Option<Infallible> {
+/// returns `None`, when that connection fails or does not answer within `deadline`. Resets `failures` once it listens.
+async fn listen(pool: &PgPool, wakeup: &Event, deadline: Duration, failures: &mut u32) -> Option<Infallible> {
     let options = (*pool.connect_options()).clone();
     // Never listen behind a pooler, where notifications would go to whichever client has the session. If the test for a
     // pooler fails, return, so that the caller retries.
@@ -101,19 +106,26 @@ async fn listen(pool: &PgPool, wakeup: &Event, deadline: Duration) -> Option<Inf
     let listener_pool = PgPoolOptions::new().max_lifetime(None).idle_timeout(None);
     let listener_pool = listener_pool.acquire_timeout(deadline).connect_lazy_with(options);
     let mut listener = PgListener::connect_with(&listener_pool).await.ok()?;
+    subscribe(&mut listener, deadline).await?;
+    *failures = 0;
     loop {
-        // Repeat LISTEN as a heartbeat. The server ignores the repetition, but its answer distinguishes a quiet channel
-        // from a dead connection.
-        let listen = listener.execute(AssertSqlSafe("LISTEN idem_outbox"));
-        timeout(deadline, listen).await.ok()?.ok()?;
-
-        // Wake all relays, because events may have been published while nobody listened.
+        // Wake all relays: at first because events may have been published while nobody listened, and then for each
+        // notification.
         wakeup.notify(usize::MAX);
 
-        // Pass notifications on until the channel has been quiet for a while. Return if the connection is lost.
-        while let Ok(received) = timeout(3 * deadline, listener.try_recv()).await {
-            received.ok()??;
-            wakeup.notify(usize::MAX);
+        // While the channel is quiet, repeat LISTEN as a heartbeat. The server ignores the repetition, but its answer
+        // shows that the connection is alive.
+        loop {
+            if let Ok(received) = timeout(3 * deadline, listener.try_recv()).await {
+                received.ok()??;
+                break;
+            }
+            subscribe(&mut listener, deadline).await?;
         }
     }
+}
+
+async fn subscribe(listener: &mut PgListener, deadline: Duration) -> Option<()> {
+    let listen = listener.execute(AssertSqlSafe("LISTEN idem_outbox"));
+    timeout(deadline, listen).await.ok()?.ok().map(drop)
 }

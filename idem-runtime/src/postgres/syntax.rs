@@ -39,6 +39,17 @@ impl Query for Postgres {
             let pause = if data::is_in(statement) { PAUSE } else { "" };
             format!("BEGIN ISOLATION LEVEL READ COMMITTED; {BOUND}; {pause}{statement}; COMMIT")
         },
+        poll: |writes, select| {
+            // A queue's statistics are always out of date, so the planner would scan the table. Without `jit = off`, it
+            // would then compile the scans that it cannot avoid.
+            const BY_INDEX: &str = "SET LOCAL enable_seqscan=off; SET LOCAL jit=off";
+            match writes {
+                "" => format!("{BY_INDEX}; {select}"),
+                _ => format!(
+                    "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout=2000; {BY_INDEX}; {writes}{select}; COMMIT"
+                ),
+            }
+        },
         #[cfg(feature = "effects")]
         begin_reading: "BEGIN READ ONLY",
         #[cfg(feature = "effects")]

@@ -185,6 +185,11 @@ impl<DB: Backend> Transaction<DB> {
     pub(crate) async fn end<T>(mut self, result: sqlx::Result<T>, failed: ErrorMapper) -> Result<T, Error> {
         end(&mut self.guard, self.level, result.map_err(failed)).await
     }
+
+    #[cfg(feature = "outbox")]
+    pub(crate) async fn roll_back(mut self) {
+        Session::on(&mut self.guard, self.level).roll_back().await;
+    }
 }
 
 /// Prepares a connection for a [pipelined BEGIN](crate::backend::transactions::PipelinedBegin): one that is sent in the

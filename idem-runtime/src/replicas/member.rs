@@ -8,9 +8,11 @@
 //!
 //! While one write of the row is still running, the following reports only read, so that slow commits neither queue up
 //! on the row nor use up the lease. Such a read counts only if the process's own row is recent enough for the others to
-//! take the process for alive during a whole lease. `tests/stress/model/src/replicas.rs` checks this protocol.
+//! take the process for alive during a whole lease. An idle process reads in the same way: it only asks whether anything
+//! has changed, and now and then updates its row's time if that is still recent. `tests/stress/model/src/replicas.rs` checks this protocol.
 
 use std::fmt;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -18,8 +20,10 @@ use sqlx::Pool;
 
 use crate::backend::Backend;
 use crate::backend::data;
-use crate::backend::syntax::one_of;
+use crate::backend::pool::lock;
+use crate::backend::syntax::{milliseconds, one_of};
 use crate::backend::transactions::random_number;
+use crate::background::poll::{self, Question, exists};
 use crate::codes::{self, ErrorClass};
 use crate::error::Error;
 use crate::event::id::key_hash;
@@ -39,6 +43,9 @@ const OLDEST_ROW: Duration = SILENT_AFTER
     .saturating_sub(LEASE)
     .saturating_sub(Duration::from_secs(1));
 
+/// An idle process updates the time in its row about this often, which leaves room for a late answer.
+const HEARTBEAT: Duration = Duration::from_secs(6);
+
 /// The tag in the first column of the query for the process's own row, which tells its result from those of other
 /// queries.
 const OWN_ROW: i64 = 3;
@@ -53,6 +60,8 @@ pub struct Member<DB: Backend> {
     has_tables: AtomicBool,
     /// A lock that is held while a heartbeat writes this process's row.
     writing: AsyncSemaphore,
+    /// When a statement that has updated the time in this process's row was last sent.
+    written_at: Mutex<Moment>,
 }
 
 impl<DB: Backend> fmt::Debug for Member<DB> {
@@ -102,6 +111,7 @@ impl<DB: Backend> Member<DB> {
             consumers,
             has_tables: AtomicBool::new(false),
             writing: AsyncSemaphore::new(true, 1),
+            written_at: Mutex::new(Moment::now()),
         }
     }
 
@@ -161,7 +171,7 @@ impl<DB: Backend> Member<DB> {
         // always writes, because it is reported only once.
         let only_reads = permit.is_none() && presence == Presence::Running;
         let first = if only_reads {
-            self.find_own_row()
+            format!("SELECT {OWN_ROW} FROM idem_processes WHERE {}", self.recent_row())
         } else {
             self.upsert(presence, report)
         };
@@ -179,6 +189,9 @@ impl<DB: Backend> Member<DB> {
         if only_reads && read(&result, OWN_ROW, |_| Ok(()))?.is_empty() {
             return Err(late());
         }
+        if !only_reads {
+            *lock(&self.written_at) = asked;
+        }
         Ok(Some(Knowledge {
             asked,
             others: read(&result, Process::TAG, Process::read)?,
@@ -186,13 +199,50 @@ impl<DB: Backend> Member<DB> {
         }))
     }
 
-    fn find_own_row(&self) -> String {
-        format!(
-            "SELECT {OWN_ROW} FROM idem_processes WHERE id = {} AND seen_at > {} - {}",
-            self.id,
-            DB::SYNTAX.now,
-            OLDEST_ROW.as_millis()
-        )
+    /// Waits for about `every`, and then renews `known` through the poll that all idle loops share. Returns `None` if
+    /// anything may have changed, or if the others may have stopped counting on this process. It then has to report.
+    pub async fn confirm(&self, known: &Knowledge, every: Duration) -> Option<Knowledge> {
+        let sql = DB::SYNTAX;
+        let recent_row = self.recent_row();
+
+        // Another process is identified by its id, which is negated unless the process is live.
+        let signed_id = format!(
+            "CASE WHEN state <> 'stopped' AND seen_at > {} - {} THEN id ELSE -id END",
+            sql.now,
+            SILENT_AFTER.as_millis()
+        );
+        let signed = |other: &Process| if other.presence.is_live() { other.id } else { -other.id };
+        let others = format!("idem_processes WHERE version <= {VERSION} AND {}", self.others());
+        let others = differ(&others, &signed_id, known.others.iter().map(signed).collect());
+        let pauses = format!("idem_pauses WHERE service = {}", sql.text(&self.service));
+        let times = known.pauses.iter().map(|pause| milliseconds(pause.since));
+        let pauses = differ(&pauses, "paused_at", times.collect());
+        let own = exists(&format!("idem_processes WHERE {recent_row}"));
+        let mut question = Question::new(every, format!("NOT {own} OR {others} OR {pauses}"));
+
+        // Never revive an old row here. The update commits only after the query, so a process that starts in between
+        // would neither be seen, nor see this one.
+        if lock(&self.written_at).elapsed() + every + every / 2 >= HEARTBEAT {
+            question.write = Some(format!(
+                "UPDATE idem_processes SET seen_at = {} WHERE {recent_row}",
+                sql.now
+            ));
+        }
+        let asked = poll::ask(&self.pool, &question).await?;
+        if question.write.is_some() {
+            *lock(&self.written_at) = asked;
+        }
+        Some(Knowledge {
+            asked,
+            others: known.others.clone(),
+            pauses: known.pauses.clone(),
+        })
+    }
+
+    /// Returns the SQL condition for this process's row, if it is recent enough for the process to act.
+    fn recent_row(&self) -> String {
+        let now = DB::SYNTAX.now;
+        format!("id = {} AND seen_at > {now} - {}", self.id, OLDEST_ROW.as_millis())
     }
 
     /// Returns an upsert of the process's row. It can insert the whole row each time, because an operator or a failover
@@ -253,6 +303,17 @@ impl<DB: Backend> Member<DB> {
         }
         Ok(())
     }
+}
+
+/// Returns the condition that the values of this expression in these rows are no longer the `known` ones.
+fn differ(rows: &str, expression: &str, known: Vec<impl ToString>) -> String {
+    let count = known.len();
+    if count == 0 {
+        return exists(rows);
+    }
+    // One unknown row outweighs all that are missing.
+    let weight = format!("CASE WHEN {} THEN 1 ELSE {count} + 1 END", one_of(expression, known));
+    format!("(SELECT coalesce(sum({weight}), 0) FROM {rows}) <> {count}")
 }
 
 fn late() -> Error {

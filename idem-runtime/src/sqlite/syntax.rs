@@ -24,6 +24,7 @@ impl Query for Sqlite {
         returning: |columns, _, _| format!("RETURNING {columns}"),
         after_reading: "",
         committed: str::to_owned,
+        poll: |writes, select| format!("{writes}{select}"),
         #[cfg(feature = "effects")]
         begin_reading: "BEGIN",
         #[cfg(feature = "effects")]

@@ -4,6 +4,8 @@
 //! cheapest one does not depend on how fast the machine is.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
+mod bodies;
+
 use std::sync::Arc;
 use std::time::Duration;
 

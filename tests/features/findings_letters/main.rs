@@ -25,6 +25,7 @@ mod postgres {
     pub(crate) mod letters;
     pub(crate) mod outbox;
     pub(crate) mod reach;
+    pub(crate) mod sequences;
 }
 
 #[path = "."]
@@ -61,4 +62,9 @@ async fn each_doctor_finding_about_the_outbox_disappears_after_its_suggested_fix
 #[tokio::test]
 async fn p16_doctor_reports_rows_that_a_background_worker_cannot_see_until_that_is_fixed() {
     findings::assert_all(Suite::Reach, &Box::pin(postgres::reach::walk()).await);
+}
+
+#[tokio::test]
+async fn p16_doctor_reports_each_sequence_that_is_behind_until_its_statement_has_run() {
+    findings::assert_all(Suite::Sequences, &Box::pin(postgres::sequences::walk()).await);
 }

@@ -18,8 +18,8 @@ use idem_tests::consuming::until;
 use sha2::Sha256;
 use tower::ServiceExt as _;
 
-use super::Db;
-use super::world::{Fault, Running, Script, World, book, mail};
+use super::world::{Fault, Running, Script, World, book, mail, numbered, refusal};
+use super::{Db, only_on};
 
 const SECRET: &str = "whsec_secret";
 const MIB: usize = 1 << 20;
@@ -439,4 +439,47 @@ async fn p19_a_custom_webhook_verifier_can_store_several_messages_from_one_reque
     assert_eq!(post("?ann", &format!("{numbers:?}")).await, "202 [accepted]");
     let ids = world.entries().await.into_iter().map(|entry| entry.id);
     assert!(ids.eq(numbers.iter().map(|number| format!("pay/ann:{number}"))));
+}
+
+#[tokio::test]
+async fn p16_webhooks_that_cannot_be_stored_make_the_service_unhealthy_until_they_can() {
+    let world = World::new().await;
+    let app = app(&world, stripe());
+    let running = started(&world).await;
+    let (refuse, allow) = match <Db as sqlx::Database>::NAME {
+        "SQLite" => (
+            "CREATE TRIGGER refuses BEFORE INSERT ON idem_inbox BEGIN SELECT raise(ABORT, 'refuses'); END",
+            "DROP TRIGGER refuses",
+        ),
+        _ => (
+            "ALTER TABLE idem_inbox ADD CONSTRAINT refuses CHECK (size < 0)",
+            "ALTER TABLE idem_inbox DROP CONSTRAINT refuses",
+        ),
+    };
+    world.execute(refuse).await;
+    assert_eq!(status(&app, stripe_event("/", "evt_1", "book")).await, 503);
+    running.until_health_says("cannot store its messages").await;
+    tokio::time::sleep(Duration::from_secs(8)).await;
+    assert!(!running.monitor.health().is_healthy(), "no further request is needed");
+
+    world.execute(allow).await;
+    world.finish([running]).await;
+}
+
+#[only_on(postgres)]
+#[tokio::test]
+async fn p16_a_service_whose_inbox_has_a_sequence_that_is_behind_refuses_to_start() {
+    let world = World::new().await;
+    world.send("book", numbered("m", 3)).await;
+    world.execute("ALTER SEQUENCE idem_inbox_id_seq RESTART").await;
+    let statement = "SELECT setval('idem_inbox_id_seq', max(id)) FROM idem_inbox";
+    let error = refusal(world.short_form().on("book", book)).await;
+    assert!(error.contains(statement), "{error}");
+
+    world.execute(statement).await;
+    world.send("book", ["later"]).await;
+    world
+        .finish([Running::start(world.short_form().on("book", book))])
+        .await;
+    assert_eq!(world.applied("book").await.len(), 4);
 }

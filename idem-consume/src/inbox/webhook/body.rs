@@ -17,7 +17,7 @@ const FREE_BYTES: usize = 64 << 10;
 const LEAST_BUDGET: usize = 64 << 20;
 const KIB: usize = 1024;
 
-/// The memory that one route's bodies may take together, in KiB.
+/// The memory that one route's bodies may take together until they are stored, in KiB.
 pub(super) struct BodyBudget(Semaphore);
 
 /// A body, and its share of the budget.

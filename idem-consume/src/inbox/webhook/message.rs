@@ -1,5 +1,6 @@
 //! Builds the inbox row for a verified message, and prefixes its id and type with the sender's name.
 
+use axum::body::Bytes;
 use axum::http::HeaderMap;
 use axum::http::header::CONTENT_TYPE;
 use idem::Event;
@@ -14,13 +15,14 @@ use crate::message::id::Id;
 const LONGEST_ID: usize = 255;
 
 /// The request's body, which becomes the payload of each message that has no `Verified::payload`.
+#[derive(Clone)]
 pub(super) struct RequestBody<'a> {
     content_type: &'a str,
-    bytes: &'a [u8],
+    bytes: Bytes,
 }
 
 impl<'a> RequestBody<'a> {
-    pub(super) fn new(headers: &'a HeaderMap, bytes: &'a [u8]) -> Self {
+    pub(super) fn new(headers: &'a HeaderMap, bytes: Bytes) -> Self {
         let given = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
         let usable = given.filter(|text| (1..256).contains(&text.len()) && !text.contains('\t'));
         Self {
@@ -33,13 +35,14 @@ impl<'a> RequestBody<'a> {
 /// Converts one verified message of a webhook request to a row for `inbox`. Its payload is the request's body, unless
 /// the verifier has set another. The sender's name, if any, precedes its type and its id. The error says why the
 /// message cannot be stored.
-pub(super) fn row(webhook: &Webhook, inbox: &str, message: Verified, body: &RequestBody<'_>) -> Result<NewRow, String> {
+pub(super) fn row(webhook: &Webhook, inbox: &str, message: Verified, body: RequestBody<'_>) -> Result<NewRow, String> {
     if message.id.is_empty() || message.kind.is_empty() {
         return Err("the id or the type of a message is empty".to_owned());
     }
     let payload = message.payload.unwrap_or_else(|| Payload {
         content_type: body.content_type.to_owned(),
-        bytes: body.bytes.to_vec(),
+        // This copies the bytes only if another message needs them too.
+        bytes: body.bytes.into(),
     });
     let sender = webhook.sender_name();
     let kind = match sender {

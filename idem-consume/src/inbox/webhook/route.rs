@@ -12,6 +12,7 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::{MethodRouter, post};
 use idem::Backend;
 use idem::inbox::NewRow;
+use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use crate::consumer::doctor::Finding;
@@ -42,7 +43,7 @@ impl<DB: Backend> Inbox<DB> {
     /// | 503 | The message may not have been stored, so the sender has to try again. |
     ///
     /// Refusals are logged at a bounded rate, and counted in the metrics. A service on the same pool shows them in the
-    /// console, and is unhealthy while messages wait in an inbox that no process reads.
+    /// console, and is unhealthy while messages cannot be stored, or wait in an inbox that no process reads.
     pub fn webhook<S: Clone + Send + Sync + 'static>(&self, webhook: Webhook) -> MethodRouter<S> {
         self.webhook_at(webhook, &[])
     }
@@ -65,6 +66,8 @@ struct Endpoint<DB: Backend> {
     inbox: Inbox<DB>,
     webhook: Webhook,
     bodies: BodyBudget,
+    /// Lets one request at a time store a batch or a large message, because the database's driver copies it.
+    storing: Mutex<()>,
     traffic: Arc<Traffic>,
 }
 
@@ -92,6 +95,7 @@ impl<DB: Backend> Endpoint<DB> {
         }
         Self {
             bodies: BodyBudget::new(webhook.max_bytes),
+            storing: Mutex::default(),
             inbox,
             webhook,
             traffic,
@@ -129,7 +133,7 @@ impl<DB: Backend> Endpoint<DB> {
     async fn receive(&self, request: Request) -> Result<Response, Refusal> {
         let (head, body) = request.into_parts();
         self.check_head(&head)?;
-        let upload = self.bodies.read(body, self.webhook.max_bytes).await?;
+        let mut upload = self.bodies.read(body, self.webhook.max_bytes).await?;
         let acceptance = self.verify(&head, &upload.bytes).await?;
 
         // Drop a Stripe event of the unwanted mode, test or live. Answer with a success, so that it is not sent again.
@@ -138,14 +142,19 @@ impl<DB: Backend> Endpoint<DB> {
             return Ok(StatusCode::NO_CONTENT.into_response());
         }
 
-        let body = RequestBody::new(&head.headers, &upload.bytes);
+        // `upload` keeps its share of the budget until the rows are stored.
+        let body = RequestBody::new(&head.headers, std::mem::take(&mut upload.bytes));
+        let bodies = std::iter::repeat_n(body, acceptance.messages.len());
         let mut rows = Vec::new();
-        for verified in acceptance.messages {
-            let row = message::row(&self.webhook, self.inbox.name(), verified, &body);
+        for (verified, body) in acceptance.messages.into_iter().zip(bodies) {
+            let row = message::row(&self.webhook, self.inbox.name(), verified, body);
             rows.push(row.map_err(|why| Refusal::new(Outcome::Malformed, why))?);
         }
         self.check_size(&rows).await?;
-        self.store(rows).await.map_err(unavailable)?;
+        let stored = self.store(rows).await;
+        stored
+            .inspect_err(|error| self.traffic.note_failure(error))
+            .map_err(unavailable)?;
         self.traffic.count(Outcome::Accepted);
         let default = || StatusCode::NO_CONTENT.into_response();
         Ok(acceptance.response.unwrap_or_else(default))
@@ -225,12 +234,14 @@ impl<DB: Backend> Endpoint<DB> {
             // A single message shares its statement with those of other requests, unless its size would hold them up.
             return self.inbox.inserts.submit(rows.remove(0)).await;
         }
-        let mut rest = rows.as_slice();
-        while !rest.is_empty() {
-            let (chunk, later) = rest.split_at(chunk_length(rest));
-            let stored = timeout(STORAGE, self.inbox.put(chunk)).await;
-            stored.map_err(|_| LATE.to_owned())?.map_err(|error| describe(&error))?;
-            rest = later;
+        while !rows.is_empty() {
+            let chunk = rows.drain(..chunk_length(&rows)).collect();
+            let stored = timeout(STORAGE, async {
+                let _turn = self.storing.lock().await;
+                self.inbox.store(chunk).await
+            });
+            let stored = stored.await.map_err(|_| LATE.to_owned())?;
+            stored.map_err(|error| describe(&error))?;
         }
         Ok(())
     }

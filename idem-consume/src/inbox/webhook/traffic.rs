@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use axum::http::HeaderMap;
 use idem::Backend;
@@ -87,6 +87,8 @@ struct TrafficState {
     /// The `livemode` of the first event that had one.
     first_mode: Option<bool>,
     findings: Vec<Finding>,
+    /// Why a message could not be stored, and when that last happened. `None` once storing works again.
+    failure: Option<(String, Instant)>,
 }
 
 struct Tally {
@@ -200,6 +202,22 @@ impl Traffic {
             }
             _ => announce!(WARN, "a webhook was refused", inbox, route, reason, why, omitted),
         }
+    }
+
+    /// Records that the inbox has not taken a message.
+    pub(crate) fn note_failure(&self, error: &str) {
+        lock(&self.state).failure = Some((error.to_owned(), Instant::now()));
+    }
+
+    /// Records that the inbox takes messages. That ends a failure only after a while, because some faults affect only a
+    /// part of the messages.
+    pub(crate) fn note_recovery(&self) {
+        const PROBATION: Duration = Duration::from_secs(5);
+        lock(&self.state).failure.take_if(|(_, at)| at.elapsed() >= PROBATION);
+    }
+
+    pub(crate) fn failure(&self) -> Option<String> {
+        lock(&self.state).failure.as_ref().map(|(error, _)| error.clone())
     }
 
     /// Records whether a Stripe event is live or a test, and warns once the route has seen both kinds.

@@ -10,8 +10,10 @@ use std::time::Duration;
 use futures_util::future::{Either, select};
 
 use crate::backend::Backend;
+use crate::backend::syntax::one_of;
 use crate::backend::tables::{LEASES, LETTERS};
 use crate::background::lease::Lease;
+use crate::background::poll::{self, MOST_COUNTED, Question, TICK, count_differs, exists};
 use crate::background::schedule::Schedule;
 use crate::dead_letters::entry::State;
 use crate::dead_letters::queries::read_all;
@@ -21,8 +23,12 @@ use crate::dead_letters::replayer::{Pass, ReplayHandler, Replayer, Replays};
 use crate::dead_letters::telemetry;
 use crate::error::Error;
 use crate::error::step::Step;
+use crate::sqlx_internals::timeout;
 use crate::verdict::group;
 use crate::{format, reach};
+
+/// How often an idle replayer counts its dead letters, if there are too many for its poll to notice a change.
+const RECOUNT: Duration = Duration::from_mins(1);
 
 /// Flags for a graceful shutdown. While the loop holds a lease, a shutdown waits for the current replay to end. At any
 /// other time, the loop is simply dropped.
@@ -47,6 +53,8 @@ struct RunTally {
     stuck: BTreeMap<i64, String>,
     /// By id, why a dead letter waits on purpose, such as for an earlier version. These leave the replayer healthy.
     waiting: BTreeMap<i64, String>,
+    /// How many dead letters the handlers have, if they were counted for the metrics.
+    letters: Option<u64>,
 }
 
 impl RunTally {
@@ -109,14 +117,42 @@ impl<DB: Backend> Replayer<'_, DB> {
         let runs = async {
             let mut schedule = Schedule::start("replayer", &self.pool, self.every);
             loop {
-                let result = Box::pin(self.replay_marked(shutdown)).await.inspect_err(&self.on_error);
+                let mut run = RunTally::default();
+                let result = Box::pin(self.replay_marked(&mut run, shutdown)).await;
+                let result = result.inspect_err(&self.on_error);
                 if shutdown.is_requested() {
                     return Ok(());
                 }
-                schedule.next(result).await?;
+                let is_idle = result.is_ok() && run.stuck.is_empty() && run.waiting.is_empty();
+                if is_idle && (TICK..=RECOUNT).contains(&self.every) {
+                    schedule.next_after(self.rest(run.letters)).await?;
+                } else {
+                    schedule.next(result).await?;
+                }
             }
         };
         self.supervisor.watch(&self.pool, runs).await
+    }
+
+    /// Waits until a dead letter may be marked for replay, or their number may have changed from `letters`. It only adds
+    /// to the poll that all idle loops share.
+    async fn rest(&self, letters: Option<u64>) {
+        let consumers = self.handlers.values().flat_map(|handler| &handler.consumers);
+        let consumers = one_of("consumer", consumers.map(|consumer| DB::SYNTAX.text(consumer)));
+        let rows = format!("idem_dead_letters WHERE {consumers}");
+        let is_marked = exists(&format!("{rows} AND state = 'replay'"));
+        let condition = match letters {
+            None => is_marked,
+            Some(0) => exists(&rows),
+            Some(letters) => format!("{is_marked} OR {}", count_differs(&rows, letters)),
+        };
+        let questions = [Question::new(self.every, condition)];
+        let polled = poll::until(&self.pool, &questions);
+        if letters < Some(MOST_COUNTED) {
+            polled.await;
+        } else {
+            timeout(RECOUNT, polled).await.ok();
+        }
     }
 
     /// Replays marked letters until none is left that can be replayed now. It skips a consumer that another worker is
@@ -127,16 +163,15 @@ impl<DB: Backend> Replayer<'_, DB> {
     /// [`Error`] if the letters cannot be read or updated, or have a newer [format](crate::sql::FORMAT). They stay
     /// marked. [`Error::Unfit`] if row-level security may hide some, after the others were replayed.
     pub async fn run_once(&self) -> Result<Replays, Error> {
-        self.replay_marked(&Shutdown::default()).await
+        self.replay_marked(&mut RunTally::default(), &Shutdown::default()).await
     }
 
     /// Replays the marked dead letters of every handler once, and updates the health monitor. Returns the counts of the
     /// replays, or the first error. One handler's error does not stop the others.
-    async fn replay_marked(&self, shutdown: &Shutdown) -> Result<Replays, Error> {
-        let mut run = RunTally::default();
+    async fn replay_marked(&self, run: &mut RunTally, shutdown: &Shutdown) -> Result<Replays, Error> {
         let mut result = Ok(());
         for (name, handler) in &self.handlers {
-            let replayed = self.under_lease(name, handler, &mut run, shutdown).await;
+            let replayed = self.under_lease(name, handler, run, shutdown).await;
             if shutdown.is_requested() {
                 return replayed.map(|()| run.replays);
             }
@@ -152,11 +187,11 @@ impl<DB: Backend> Replayer<'_, DB> {
 
         // An error or a stuck dead letter makes the run count as failed. One that only waits is reported separately.
         let error = result.as_ref().err().map(ToString::to_string);
-        match error.or(run.stuck.into_values().next()) {
+        match error.or(run.stuck.values().next().cloned()) {
             Some(reason) => self.supervisor.failed(reason),
             None => self.supervisor.completed(),
         }
-        self.supervisor.monitor.set_wait(run.waiting.into_values().next());
+        self.supervisor.monitor.set_wait(run.waiting.values().next().cloned());
         result.map(|()| run.replays)
     }
 
@@ -185,7 +220,10 @@ impl<DB: Backend> Replayer<'_, DB> {
             }
         }
         #[cfg(feature = "metrics")]
-        self.bounded(telemetry::measure(&self.pool, &handler.consumers)).await?;
+        {
+            let letters = self.bounded(telemetry::measure(&self.pool, &handler.consumers)).await?;
+            *run.letters.get_or_insert(0) += letters;
+        }
         Ok(())
     }
 

@@ -39,6 +39,8 @@ pub(super) struct Progress<'r, DB: Backend> {
     /// How long the last search took. The faster of the last two sets the pause, because one slow search may only have
     /// waited for a connection.
     took: Duration,
+    /// How many rows `idem_outbox_blocks` had at the last search.
+    blocks: Option<u64>,
 }
 
 struct WatchedEvent {
@@ -60,7 +62,13 @@ impl<'r, DB: Backend> Progress<'r, DB> {
             next_look: Instant::now(),
             next_search: Instant::now(),
             took: Duration::ZERO,
+            blocks: None,
         }
+    }
+
+    /// Returns how many events are postponed, if the last check has succeeded and found no event that is ready.
+    pub(super) fn blocks_if_idle(&self) -> Option<u64> {
+        self.blocks.filter(|_| self.watched.is_none())
     }
 
     /// Updates the health monitor, if a check is due. If the checks keep failing, the relay counts as stalled.
@@ -95,6 +103,7 @@ impl<'r, DB: Backend> Progress<'r, DB> {
 
         // A failed check becomes a stall if no check succeeds within `tolerance`.
         if let Err(error) = &checked {
+            self.blocks = None;
             let reason = format!("the relay cannot check its progress: {}", group::describe(error));
             self.monitor.obstruct(CHECK, reason, self.tolerance);
         }
@@ -172,11 +181,12 @@ impl<'r, DB: Backend> Progress<'r, DB> {
             }
         }
 
-        // Count the events that are postponed on purpose. The three columns match the three `kinds`.
+        // Count the events that are postponed on purpose. The first three columns match the three `kinds`.
         let select = "SELECT count(CASE WHEN due_at IS NULL THEN holds END), count(CASE WHEN attempts > 0 THEN due_at END), \
-             count(CASE WHEN error IS NULL THEN due_at END) FROM idem_outbox_blocks";
-        let read = |row: &dyn Row| Ok([row.number(0)?, row.number(1)?, row.number(2)?]);
+             count(CASE WHEN error IS NULL THEN due_at END), count(*) FROM idem_outbox_blocks";
+        let read = |row: &dyn Row| Ok([row.number(0)?, row.number(1)?, row.number(2)?, row.number(3)?]);
         let counts = self.session.select("count the blocks", select, read).await?.pop();
+        self.blocks = counts.map(|[.., all]| all.unsigned_abs());
         let kinds = [
             "keys that are halted by a dead letter, until it is retried or discarded",
             "events that back off after a refusal",

@@ -11,6 +11,7 @@ use crate::backend::query::Row;
 use crate::backend::syntax::one_of;
 use crate::backend::transactions::random_number;
 use crate::background::lease::{end_statement, is_held_by, take_statements};
+use crate::background::poll::{Question, TICK};
 use crate::error::Error;
 use crate::outbox::session::Session;
 use crate::outbox::status::{RANGE_LEASE, RANGES, RELAY_LEASE};
@@ -31,6 +32,8 @@ pub(super) struct Ranges<'r, DB: Backend> {
     share: usize,
     /// How many other relays are running and want key ranges.
     others: usize,
+    /// How many rows of the outbox's leases were live at the last listing. `None` if a range had no holder.
+    live: Option<usize>,
     /// When the leases were last listed.
     looked: Option<Instant>,
     renewed: Option<Instant>,
@@ -61,6 +64,7 @@ impl<'r, DB: Backend> Ranges<'r, DB> {
             held: BTreeMap::new(),
             share: 0,
             others: 0,
+            live: None,
             looked: None,
             renewed: None,
             absent: None,
@@ -119,6 +123,13 @@ impl<'r, DB: Backend> Ranges<'r, DB> {
             None => (RANGES as usize).div_ceil(self.others + 1),
         };
 
+        let is_held = |range| find(&listed, range).is_some_and(|lease| lease.is_live);
+        self.live = if (0..i64::from(RANGES)).all(is_held) {
+            Some(listed.iter().filter(|lease| lease.is_live).count())
+        } else {
+            None
+        };
+
         // After losing the lease on a range of keys, take no new leases until the relay's loop has dropped the events
         // that it read under the lost one. Another relay may have sent those events since.
         if !self.has_lost {
@@ -126,6 +137,27 @@ impl<'r, DB: Backend> Ranges<'r, DB> {
             self.looked = Some(started);
         }
         Ok(())
+    }
+
+    /// Returns the question that takes the place of [`keep`](Self::keep) while the relay is idle: it extends the leases,
+    /// and asks whether any has begun or ended. Returns `None` while the ranges are being divided anew.
+    pub(super) fn question(&self) -> Option<Question> {
+        let every = self.length / 3;
+        if every < TICK || self.absent.is_some() || self.has_lost || self.has_gained || self.has_too_many() {
+            return None;
+        }
+        let now = DB::SYNTAX.now;
+        let live = format!("name LIKE 'outbox %' AND ends_at > {now}");
+        let extend = format!(
+            "UPDATE idem_leases SET ends_at = {now} + {} WHERE {live} AND owner = {}",
+            self.length.as_millis(),
+            self.owner
+        );
+        Some(Question {
+            every,
+            condition: format!("(SELECT count(*) FROM idem_leases WHERE {live}) <> {}", self.live?),
+            write: Some(extend),
+        })
     }
 
     async fn take_free(&mut self, listed: &[LeaseRow]) -> Result<(), Error> {

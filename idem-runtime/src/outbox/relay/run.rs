@@ -5,12 +5,14 @@ use std::time::{Duration, Instant};
 
 use crate::outbox::prune::SentPruner;
 use crate::outbox::queries::{awaits_broker, by_index};
-use crate::sqlx_internals::sleep;
+use crate::sqlx_internals::{sleep, timeout};
 use event_listener::Event as Wakeup;
-use futures_util::future::{FutureExt as _, select};
+use futures_util::future::{Either, FutureExt as _, select};
 
 use crate::backend::Backend;
+use crate::background::poll::{self, Question, TICK, count_differs, exists};
 use crate::background::schedule::Schedule;
+use crate::backoff::IDLE_AFTER;
 use crate::error::Error;
 use crate::event::wakeup;
 use crate::health::Monitor;
@@ -40,6 +42,9 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// The full search for overlooked events (`sweep`) takes at most `1 / SWEEP_SHARE` of the relay's time, because it
 /// scans all rows behind the cursors, even deleted ones.
 const SWEEP_SHARE: u32 = 100;
+
+/// An idle relay only polls for events behind its cursor while that search is faster than this.
+const QUICK_SWEEP: Duration = Duration::from_millis(500);
 
 /// The label under which the health monitor is told that the relay's queries fail or hang. The relay then cannot know
 /// whether events wait.
@@ -118,7 +123,10 @@ impl<'r, DB: Backend> Run<'r, DB> {
                     if has_more || !self.lanes.is_empty() || !self.reader.lagging.is_empty() {
                         last_busy = Instant::now();
                     }
-                    if !has_more {
+                    let is_idle = self.settings.every.is_none() && last_busy.elapsed() >= IDLE_AFTER;
+                    if is_idle && let Some(questions) = self.questions(&progress) {
+                        self.rest(&questions, select(stop.clone(), woken)).await;
+                    } else if !has_more {
                         // Poll less often the longer the relay has been idle.
                         let every = self.settings.poll_interval(last_busy.elapsed());
                         // Wait for at least ten times as long as the last round of queries took, so that an idle relay
@@ -151,6 +159,47 @@ impl<'r, DB: Backend> Run<'r, DB> {
             self.settings.report(&error);
         }
         Ok(())
+    }
+
+    /// Returns the questions that take the place of the rounds while the relay is idle. Returns `None` if it still waits
+    /// for something that only a round can see.
+    fn questions(&self, progress: &Progress<'_, DB>) -> Option<Vec<Question>> {
+        let blocks = progress.blocks_if_idle()?;
+        if self.reader.watermark.held_since.is_some() || self.lanes.outages.has_refusals() {
+            return None;
+        }
+
+        // In an empty outbox, look for any event, even behind the cursor. Otherwise pass over the postponed events, and
+        // over deleted ones if an old snapshot keeps many.
+        let is_empty = blocks == 0 && self.sweep_took < QUICK_SWEEP;
+        let after = if is_empty { 0 } else { self.reader.front };
+        let mut condition = exists(&format!("outbox WHERE position > {after}"));
+        let mut questions = vec![self.ranges.question()?];
+        if blocks > 0 {
+            let due = format!("idem_outbox_blocks WHERE due_at <= (SELECT {})", DB::SYNTAX.now);
+            condition = format!("{condition} OR {}", exists(&due));
+            questions.push(Question::new(
+                SWEEP_INTERVAL,
+                count_differs("idem_outbox_blocks", blocks),
+            ));
+        }
+        questions.push(Question::new(TICK, condition));
+        Some(questions)
+    }
+
+    /// Waits until the relay is `woken`, or until the poll that all idle loops share finds a reason for a round.
+    async fn rest(&mut self, questions: &[Question], woken: impl Future) {
+        self.session.release();
+        let longest = self
+            .settings
+            .keep_sent
+            .unwrap_or(Duration::MAX)
+            .clamp(TICK, Duration::from_hours(1));
+        let polled = pin!(timeout(longest, poll::until(self.session.pool, questions)));
+        if let Either::Left(_) = select(pin!(woken), polled).await {
+            // An event has been published, which should not wait for the maintenance that is overdue by now.
+            self.next_sweep = self.next_sweep.max(Instant::now() + TICK);
+        }
     }
 
     /// Runs rounds until nothing is due, and returns how many events the broker confirmed.
@@ -322,13 +371,13 @@ impl<'r, DB: Backend> Run<'r, DB> {
 
     /// Waits for the calls in flight, records their outcomes, and drops all other events from memory. Those are read
     /// again, by this relay or by another.
-    async fn drain(&mut self, timeout: Duration) -> Result<(), Error> {
+    async fn drain(&mut self, longest: Duration) -> Result<(), Error> {
         self.reader.rewind();
         self.reader.lagging.clear();
         // Return the relay's connection to the pool before waiting for the calls, because the publisher may need a
         // connection of the same pool.
         self.session.rest();
-        self.lanes.drain(sleep(timeout.min(self.settings.lease / 3))).await;
+        self.lanes.drain(sleep(longest.min(self.settings.lease / 3))).await;
         self.record().await?;
         self.reader.lagging.clear();
         Ok(())
