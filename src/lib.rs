@@ -195,6 +195,7 @@ pub mod guide {
     chapter!(idempotency_keys);
     chapter!(keys);
     chapter!(lifecycle);
+    chapter!(managed);
     chapter!(measurements);
     chapter!(observing);
     chapter!(other_brokers);

@@ -27,6 +27,8 @@ mod keys;
 #[rustfmt::skip]
 mod lifecycle;
 #[rustfmt::skip]
+mod managed;
+#[rustfmt::skip]
 mod observing;
 #[rustfmt::skip]
 mod other_brokers;
