@@ -21,7 +21,7 @@ type KeyLock = Arc<tokio::sync::Mutex<Weak<()>>>;
 /// Limits the requests on one pool: one at a time for each key, and a bounded number of transactions.
 pub(crate) struct Running {
     /// The lock for each key, and how many requests are using it.
-    gates: Mutex<HashMap<FullKey, (KeyLock, usize)>>,
+    locks: Mutex<HashMap<FullKey, (KeyLock, usize)>>,
     transactions: Arc<Semaphore>,
 }
 
@@ -45,7 +45,7 @@ impl Running {
 
     fn new(transactions: usize) -> Self {
         Self {
-            gates: Mutex::default(),
+            locks: Mutex::default(),
             transactions: Arc::new(Semaphore::new(transactions.clamp(1, Semaphore::MAX_PERMITS))),
         }
     }
@@ -57,13 +57,13 @@ impl Running {
 
     /// Registers a request under its key. This does not wait.
     pub(crate) fn enter(self: &Arc<Self>, key: FullKey) -> Registration {
-        let mut gates = self.gates.lock().unwrap_or_else(PoisonError::into_inner);
-        let (gate, requests) = gates.entry(key.clone()).or_default();
+        let mut locks = self.locks.lock().unwrap_or_else(PoisonError::into_inner);
+        let (lock, requests) = locks.entry(key.clone()).or_default();
         *requests += 1;
         Registration {
             running: Arc::clone(self),
             key,
-            gate: Arc::clone(gate),
+            lock: Arc::clone(lock),
             marker: Arc::default(),
         }
     }
@@ -73,7 +73,7 @@ impl Running {
 pub(crate) struct Registration {
     running: Arc<Running>,
     key: FullKey,
-    gate: KeyLock,
+    lock: KeyLock,
     marker: Arc<()>,
 }
 
@@ -83,9 +83,9 @@ pub(crate) struct Turn(OwnedMutexGuard<Weak<()>>);
 impl Registration {
     /// Waits for the key's lock. Returns `None` if another request won the claim and is still running.
     pub(crate) async fn turn(&self) -> Option<Turn> {
-        let gate = Arc::clone(&self.gate).lock_owned().await;
-        if gate.strong_count() == 0 {
-            Some(Turn(gate))
+        let lock = Arc::clone(&self.lock).lock_owned().await;
+        if lock.strong_count() == 0 {
+            Some(Turn(lock))
         } else {
             None
         }
@@ -99,11 +99,11 @@ impl Registration {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        let mut gates = self.running.gates.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, requests)) = gates.get_mut(&self.key) {
+        let mut locks = self.running.locks.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, requests)) = locks.get_mut(&self.key) {
             *requests -= 1;
             if *requests == 0 {
-                gates.remove(&self.key);
+                locks.remove(&self.key);
             }
         }
     }
@@ -149,8 +149,8 @@ mod tests {
         let first = running.enter(key.clone());
         let second = running.enter(key);
         drop(first);
-        assert_eq!(running.gates.lock().unwrap_or_else(PoisonError::into_inner).len(), 1);
+        assert_eq!(running.locks.lock().unwrap_or_else(PoisonError::into_inner).len(), 1);
         drop(second);
-        assert_eq!(running.gates.lock().unwrap_or_else(PoisonError::into_inner).len(), 0);
+        assert_eq!(running.locks.lock().unwrap_or_else(PoisonError::into_inner).len(), 0);
     }
 }

@@ -146,6 +146,9 @@ pub(crate) enum Command {
         /// Estimate the counts, even for a small table
         #[arg(long, conflicts_with = "exact")]
         estimate: bool,
+        /// Show one handler instead: its routes, settings, running calls, waiting messages, durations and last errors
+        #[arg(long, value_name = "NAME", conflicts_with_all = ["exact", "estimate"])]
+        handler: Option<String>,
     },
 
     /// Pause a consumer, or one of its handlers, on every replica

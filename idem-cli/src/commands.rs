@@ -90,7 +90,10 @@ async fn dispatch<DB: Backend>(database: &Database<DB>, command: Command, is_jso
             inbox,
         } => migrate::run(database, by_day, migrate::Features { letters, outbox, inbox }).await,
         Command::Console(args) => console::run(database, &args, is_json).await,
-        Command::Status { exact, estimate } => status::run(database, exact, estimate).await,
+        Command::Status {
+            handler: Some(name), ..
+        } => status::handler::run(database, &name).await,
+        Command::Status { exact, estimate, .. } => status::run(database, exact, estimate).await,
         Command::Pause { target, why } => pause::pause(database, &target, &why).await,
         Command::Resume(target) => pause::resume(database, &target).await,
         Command::Dismiss { service } => pause::dismiss(database, service.as_deref()).await,

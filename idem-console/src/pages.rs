@@ -1,6 +1,7 @@
 //! The pages. Each reads through the library's API for operators, and then renders what it has read.
 
 pub(crate) mod effects;
+pub(crate) mod handler;
 pub(crate) mod inbox;
 pub(crate) mod letters;
 pub(crate) mod message;

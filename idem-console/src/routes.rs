@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use crate::access::Access;
 use crate::app::App;
 use crate::guard;
-use crate::pages::{effects, inbox, letters, message, outbox, overview};
+use crate::pages::{effects, handler, inbox, letters, message, outbox, overview};
 use crate::problem::Problem;
 use crate::reply::{self, Answer, Reply};
 use crate::visit::Visit;
@@ -119,6 +119,7 @@ async fn answer<DB: Backend>(app: Arc<App<DB>>, visit: Visit, is_change: bool) -
 /// segments of the URL's path.
 fn read<'a, DB: Backend>(app: &'a App<DB>, visit: &'a Visit, path: &[&str]) -> Option<BoxFuture<'a, Answer>> {
     Some(match *path {
+        ["handler"] => handler::show(app, visit).boxed(),
         ["message"] => message::show(app, visit).boxed(),
         ["pause"] => async { overview::pause::ask(visit) }.boxed(),
         ["message", "erase"] => message::erase::ask(app, visit).boxed(),

@@ -37,6 +37,16 @@ pub(crate) fn duration(duration: Duration) -> String {
     }
 }
 
+/// The duration of a call, such as `2.5 ms` or `40 s`.
+pub(crate) fn microseconds(microseconds: u64) -> String {
+    match microseconds {
+        0..10_000 => format!("{}.{} ms", microseconds / 1000, microseconds / 100 % 10),
+        10_000..1_000_000 => format!("{} ms", microseconds / 1000),
+        1_000_000..10_000_000 => format!("{}.{} s", microseconds / 1_000_000, microseconds / 100_000 % 10),
+        _ => duration(Duration::from_micros(microseconds)),
+    }
+}
+
 /// How long ago, or how far ahead, a time is.
 pub(crate) fn relative(time: SystemTime) -> String {
     match time.elapsed() {

@@ -26,7 +26,7 @@ use crate::consumer::control::{Control, Status};
 use crate::consumer::doctor::{Finding, RedeliveryInfo};
 use crate::consumer::run::Runner;
 use crate::consumer::stop::{StopSignal, with_signal};
-use crate::delivery::admission::{Gate, Limit};
+use crate::delivery::admission::{Entrance, Limit};
 use crate::delivery::decide::LONG_WAIT;
 use crate::delivery::handler::{self, HandlerFn};
 use crate::delivery::pace::Rate;
@@ -447,7 +447,7 @@ impl Consumer {
         #[cfg(not(feature = "service"))]
         let lease = Duration::ZERO;
 
-        let gate = Arc::new(Gate::new(&self.status.consumer, limit, spacing));
+        let entrance = Arc::new(Entrance::new(&self.status.consumer, limit, spacing));
         let settlement = Settlement {
             status: self.status,
             letters: Box::new(DeadLetters::new(workers.pool())),
@@ -469,7 +469,7 @@ impl Consumer {
                 workers,
                 policy: self.policy,
                 route,
-                gate,
+                entrance,
                 settlement,
                 long_wait: LONG_WAIT,
                 service: std::sync::OnceLock::new(),

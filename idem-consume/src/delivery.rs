@@ -14,6 +14,7 @@ mod calls;
 pub(crate) mod context;
 pub(crate) mod decide;
 pub(crate) mod handler;
+pub(crate) mod history;
 mod judge;
 pub(crate) mod lanes;
 mod order;

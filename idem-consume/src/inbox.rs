@@ -8,7 +8,7 @@
 //!
 //! #[idempotent(key = "id", consumer = "billing")]
 //! async fn book(tx: &mut Tx<Sqlite>, MessageId(id): MessageId) -> anyhow::Result<()> {
-//!     sqlx::query("INSERT INTO payments VALUES (?)").bind(&id).execute(&mut **tx).await?;
+//!     sqlx::query("INSERT INTO payments VALUES (?)").bind(&id).execute(&mut *tx).await?;
 //!     // The event arrives in the inbox once this transaction has committed.
 //!     tx.publish(Event::new("payment.booked", &id))?;
 //!     Ok(())
@@ -43,6 +43,7 @@ use std::ops::Deref;
 
 use idem::Backend;
 use idem::inbox::{NewRow, Queue};
+use idem::message::Pattern;
 use idem::outbox::{Outgoing, PublishError, Publisher};
 use sqlx::Pool;
 
@@ -54,7 +55,6 @@ pub use crate::inbox::waits::Waiting;
 #[cfg(feature = "webhooks")]
 pub use crate::inbox::webhook::{Acceptance, Rejection, Verified, Webhook};
 use crate::message::id::Id;
-use crate::message::pattern::Pattern;
 
 /// A named queue in the table `idem_inbox`. Any number of processes share it, and each key's messages keep their order.
 ///

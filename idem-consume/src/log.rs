@@ -73,24 +73,60 @@ struct Allowance {
     omitted: u64,
 }
 
+/// A failure of one message.
+#[derive(Clone, Copy)]
+pub(crate) struct Failure<'a> {
+    /// The handler's `consumer` or, if the message has reached no routed handler, the loop's name.
+    pub(crate) consumer: &'a str,
+    /// The handler's `consumer`, or else empty.
+    pub(crate) handler: &'a str,
+    pub(crate) id: &'a str,
+    pub(crate) error: &'a str,
+}
+
 impl FailureLog {
     /// Logs a failed attempt as a warning, unless the rate limit is reached. `next` says what happens to the message
-    /// now.
-    pub(crate) fn write(&self, consumer: &str, id: &str, error: &str, next: &str) {
+    /// `after` that time.
+    pub(crate) fn write(&self, failure: Failure<'_>, next: &str, attempt: u32, after: Duration) {
         if let Some(omitted) = self.retries.admit() {
-            let id = shown(id);
-            let error = shown(error);
-            announce!(WARN, "a message has failed", consumer, id, error, next, omitted);
+            let Failure { consumer, handler, .. } = failure;
+            let id = shown(failure.id);
+            let error = shown(failure.error);
+            let rounded = Duration::from_secs(after.saturating_add(Duration::from_millis(500)).as_secs());
+            let retry_in = idem::duration::write(rounded);
+            announce!(
+                WARN,
+                "a message has failed",
+                consumer,
+                id,
+                error,
+                next,
+                omitted,
+                handler,
+                attempt,
+                retry_in
+            );
         }
     }
 
     /// Like [`write`](Self::write), for a message that is a dead letter. `letter` is its id, if it has one yet.
-    pub(crate) fn write_letter(&self, consumer: &str, id: &str, error: &str, next: &str, letter: Option<i64>) {
+    pub(crate) fn write_letter(&self, failure: Failure<'_>, next: &str, letter: Option<i64>) {
         if let Some(omitted) = self.letters.admit() {
-            let show = show_command(consumer, id, letter);
-            let id = shown(id);
-            let error = shown(error);
-            announce!(ERROR, "a message has failed", consumer, id, error, next, show, omitted);
+            let Failure { consumer, handler, .. } = failure;
+            let show = show_command(consumer, failure.id, letter);
+            let id = shown(failure.id);
+            let error = shown(failure.error);
+            announce!(
+                ERROR,
+                "a message has failed",
+                consumer,
+                id,
+                error,
+                next,
+                show,
+                omitted,
+                handler
+            );
         }
     }
 }

@@ -2,8 +2,6 @@
 
 pub(crate) mod id;
 pub(crate) mod origin;
-#[cfg(feature = "service")]
-pub(crate) mod pattern;
 pub(crate) mod reader;
 
 use std::fmt;

@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use idem::Received;
+use idem::message::Pattern;
 use idem::replicas::{Address, Consumer, Handler, Knowledge, LEASE};
 use tokio::sync::watch;
 
 use crate::delivery::replicas::{Need, Recipient, Replicas};
 use crate::delivery::state::{Standing, Turn};
 use crate::message::origin;
-use crate::message::pattern::Pattern;
 
 /// A function that returns a message's types, which this process matches against its routes. It returns `None` if the
 /// message cannot be read.

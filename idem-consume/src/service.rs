@@ -56,14 +56,14 @@
 //!
 //! #[idempotent(key = "paid.order", consumer = "billing", attempts = 5, redelivery = "7d", retain = "14d")]
 //! async fn bill(tx: &mut Tx<'_, Sqlite>, Json(paid): Json<Paid>, State(app): State<App>) -> anyhow::Result<()> {
-//!     sqlx::query("UPDATE totals SET cents = cents + ?").bind(paid.cents - app.fee).execute(&mut **tx).await?;
+//!     sqlx::query("UPDATE totals SET cents = cents + ?").bind(paid.cents - app.fee).execute(&mut *tx).await?;
 //!     tx.publish(Event::new("orders.billed", &paid.order))?;
 //!     Ok(())
 //! }
 //!
 //! #[idempotent(key = "id", consumer = "statistics", attempts = 5, redelivery = "7d", retain = "14d")]
 //! async fn count(tx: &mut Tx<'_, Sqlite>, MessageId(id): MessageId) -> anyhow::Result<()> {
-//!     sqlx::query("UPDATE totals SET messages = messages + 1").execute(&mut **tx).await?;
+//!     sqlx::query("UPDATE totals SET messages = messages + 1").execute(&mut *tx).await?;
 //!     Ok(())
 //! }
 //!

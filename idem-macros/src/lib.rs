@@ -30,7 +30,7 @@ mod types;
 ///
 /// # Arguments
 ///
-/// `key` and `consumer` are required. [The reference] describes every argument.
+/// `key` and `consumer` are required. The module `idem::arguments` describes every argument.
 ///
 /// | Question | Arguments |
 /// |---|---|
@@ -41,10 +41,7 @@ mod types;
 /// | How long are claims kept? | `retain`, `redelivery`, `business_retain`, `time`, `from_plain` |
 /// | How does it fit your code? | `pool`, `allow_pool`, `keep_type`, `crate` |
 ///
-/// A parameter under [`#[effect(..)]`][effects] gets the result of a call to another system.
-///
-/// [effects]: https://docs.rs/idem-sqlx/latest/idem/effects/index.html
-/// [The reference]: https://docs.rs/idem-sqlx/latest/idem/arguments/index.html
+/// A parameter under `#[effect(..)]` gets the result of a call to another system, as the module `idem::effects` explains.
 ///
 /// # The handler
 ///
@@ -114,12 +111,10 @@ pub fn idempotent(args: TokenStream, item: TokenStream) -> TokenStream {
     expand::idempotent(args.into(), &item.into()).into()
 }
 
-/// Gives a handler's parameter the result of a call to another system: see [effects].
+/// Gives a handler's parameter the result of a call to another system: see the module `idem::effects`.
 ///
 /// It is part of [`#[idempotent]`](macro@idempotent), and needs no import. This macro only reports an `#[effect]` that
 /// stands on an item.
-///
-/// [effects]: https://docs.rs/idem-sqlx/latest/idem/effects/index.html
 #[proc_macro_attribute]
 pub fn effect(_: TokenStream, item: TokenStream) -> TokenStream {
     expand::effect(&item.into()).into()

@@ -22,6 +22,7 @@ pub(crate) mod read;
 pub(crate) mod record;
 #[cfg(feature = "effects")]
 pub(crate) mod resolve;
+pub(crate) mod retries;
 #[cfg(feature = "effects")]
 pub(crate) mod settle;
 #[cfg(feature = "effects")]

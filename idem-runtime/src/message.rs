@@ -7,6 +7,7 @@ pub(crate) mod fingerprint;
 pub(crate) mod form;
 pub(crate) mod invalid_event;
 pub(crate) mod key;
+mod pattern;
 pub(crate) mod replay;
 pub(crate) mod tenant;
 pub(crate) mod time;
@@ -21,6 +22,8 @@ pub use crate::message::invalid_event::{InvalidEvent, MAX_EVENT_BYTES, MAX_PUBLI
 pub use crate::message::key::OptionalKey;
 pub use crate::message::key::{InvalidKey, MAX_KEY_BYTES};
 pub use crate::message::key::{KafkaKey, Key, KeyWriter};
+#[doc(hidden)]
+pub use crate::message::pattern::Pattern;
 pub use crate::message::replay::Replay;
 pub use crate::message::tenant::InvalidTenant;
 pub use crate::message::time::Time;

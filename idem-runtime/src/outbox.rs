@@ -3,6 +3,7 @@
 mod causes;
 pub(crate) mod changes;
 pub(crate) mod checks;
+mod connection;
 pub(crate) mod entry;
 pub(crate) mod filter;
 mod outgoing;
@@ -11,7 +12,6 @@ mod publisher;
 mod queries;
 pub(crate) mod reach;
 mod relay;
-mod session;
 pub(crate) mod status;
 pub(crate) mod table;
 pub(crate) mod telemetry;

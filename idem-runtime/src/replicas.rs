@@ -2,12 +2,16 @@
 //!
 //! [`Replicas`] reads both, as the console and `idem status` do. `operator::Actions` pauses and resumes.
 
+mod activity;
+mod handler_status;
 mod member;
 pub(crate) mod pause;
 mod report;
 pub(crate) mod statements;
 mod survey;
 
+pub use crate::replicas::activity::{Activity, Call, Minute, Schedule};
+pub use crate::replicas::handler_status::{HandlerCall, HandlerStatus};
 #[doc(hidden)]
 pub use crate::replicas::member::{Knowledge, LEASE, Member};
 pub use crate::replicas::pause::{Address, Pause};

@@ -59,8 +59,8 @@ const LAYERS: [(&str, &[&str]); 9] = [
         "kafka nats rabbitmq redis",
     ]),
     ("idem-consume", &[
-        "error log consumer/meters message/pattern consumer/progress consumer/stop brokers/budget delivery/state",
-        "delivery/decide delivery/pace delivery/places",
+        "error log consumer/meters consumer/progress consumer/stop brokers/budget delivery/state",
+        "delivery/decide delivery/history delivery/pace delivery/places",
         "delivery/workload",
         "delivery/admission delivery/lanes",
         "gather",

@@ -14,7 +14,7 @@ use crate::terminal;
 use crate::text::{self, Align};
 
 /// One command's access to the table of dead letters or of events.
-pub(super) struct Session<'d, DB: Backend, T> {
+pub(super) struct TableAccess<'d, DB: Backend, T> {
     pub(super) table: T,
     pub(super) database: &'d Database<DB>,
     /// The privileges that the command needs, for the hint after "permission denied".
@@ -23,7 +23,7 @@ pub(super) struct Session<'d, DB: Backend, T> {
     now: i64,
 }
 
-impl<'d, DB: Backend, T> Session<'d, DB, T> {
+impl<'d, DB: Backend, T> TableAccess<'d, DB, T> {
     pub(super) async fn open(table: T, database: &'d Database<DB>, rights: &'static str) -> Result<Self, Failure> {
         let now = database.operator.now().await.map_err(database.explain(rights))?;
         let now = chrono::DateTime::parse_from_rfc3339(&now).map_err(|error| error.to_string());

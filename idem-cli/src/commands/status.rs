@@ -2,7 +2,9 @@
 
 mod attention;
 mod declarations;
+pub(super) mod handler;
 mod replicas;
+mod schedules;
 
 use std::fmt::Write as _;
 

@@ -131,7 +131,7 @@ pub(super) fn holder(visit: &Visit, entry: &Entry) -> Markup {
     }
 }
 
-fn state_badge(state: State) -> Markup {
+pub(super) fn state_badge(state: State) -> Markup {
     let (tone, label) = match state {
         State::Postdated => (Tone::Bad, "written while the clock was ahead"),
         State::Failed => (Tone::Bad, "failed, will be retried"),

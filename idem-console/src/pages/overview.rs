@@ -5,6 +5,7 @@ mod handlers;
 mod ignored;
 pub(crate) mod pause;
 mod replicas;
+pub(super) mod schedules;
 mod webhooks;
 
 use idem::Backend;
@@ -89,13 +90,13 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
             @if let Some(statuses) = statuses { (replicas::consumers(visit, statuses, inbox)) }
             div.columns {
                 div {
-                    (handlers::card(rates.as_deref(), statuses, inbox.unwrap_or_default()))
+                    (handlers::card(visit, rates.as_deref(), statuses, inbox.unwrap_or_default()))
                     @if let Some(statuses) = statuses { (webhooks::card(statuses)) (ignored::card(statuses)) }
                     @if let Some(tables) = tables { (declarations::card(&tables.records)) }
                     (doctor(report.as_deref()))
                 }
                 div {
-                    @if let Some(statuses) = statuses { (replicas::processes(visit, statuses)) }
+                    @if let Some(statuses) = statuses { (replicas::processes(visit, statuses)) (schedules::card(&statuses.schedules())) }
                     @if !loops.is_empty() {
                         section.card id="loops" {
                             div.head { h2 { "Loops" } span.faint { "in this process" } }

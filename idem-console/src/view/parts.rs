@@ -124,6 +124,11 @@ pub(crate) fn message_link(visit: &Visit, key: &str) -> Markup {
     html! { a.mono href=(visit.url_with("/message", &Params::single("id", key))) { (name(&clipped(key, 200))) } }
 }
 
+/// Renders a handler's name as a link to its page.
+pub(crate) fn handler_link(visit: &Visit, handler: &str) -> Markup {
+    html! { a href=(visit.url_with("/handler", &Params::single("name", handler))) { (name(handler)) } }
+}
+
 pub(crate) fn fact(label: &str, value: &Markup) -> Markup {
     html! { div { dt { (label) } dd { (value) } } }
 }

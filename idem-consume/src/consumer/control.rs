@@ -203,6 +203,8 @@ impl Status {
             if is_paused && meters.held.get() == 0 {
                 // A pause is deliberate, so it is healthy, unless a message is held up by a failure.
                 None
+            } else if !is_connected && self.progress.is_inbox() {
+                Some(notes.with_cause("cannot read the inbox"))
             } else if !is_connected {
                 Some(notes.with_cause("not connected to the broker"))
             } else if let Some(impairment) = impairment {

@@ -24,6 +24,8 @@ struct ProgressState {
     doubt: Option<Postponement>,
     /// Set while messages wait at the broker for a retry, for any reason but a suspected outage.
     delayed: Option<Postponement>,
+    /// Whether the messages come from the inbox, which the health then does not call a broker.
+    is_inbox: bool,
 }
 
 struct MessageProgress {
@@ -114,6 +116,14 @@ impl Progress {
         }
     }
 
+    pub(crate) fn set_is_inbox(&self, is_inbox: bool) {
+        self.state().is_inbox = is_inbox;
+    }
+
+    pub(crate) fn is_inbox(&self) -> bool {
+        self.state().is_inbox
+    }
+
     pub(crate) fn has_settled_since(&self, time: Instant) -> bool {
         self.state().last_settled.is_some_and(|settled| settled > time)
     }
@@ -175,7 +185,8 @@ impl Progress {
             if since.elapsed() < stall_after / 2 {
                 return None;
             }
-            return Some(condition("the broker is not delivering any messages".to_owned(), since));
+            let source = if state.is_inbox { "inbox" } else { "broker" };
+            return Some(condition(format!("the {source} is not delivering any messages"), since));
         };
         if since.elapsed() < stall_after || state.leaders().any(MessageProgress::is_excused) {
             return None;
@@ -199,10 +210,12 @@ impl Progress {
             .into_iter()
             .flatten()
             .find(|postponed| postponed.lasts() && postponed.until - postponed.since >= stall_after)?;
-        Some(condition(
-            format!("a message is waiting at the broker: {error}"),
-            *since,
-        ))
+        let place = if state.is_inbox {
+            "in the inbox"
+        } else {
+            "at the broker"
+        };
+        Some(condition(format!("a message is waiting {place}: {error}"), *since))
     }
 
     fn state(&self) -> MutexGuard<'_, ProgressState> {
@@ -290,7 +303,7 @@ impl MessageProgress {
                 Some(handler) => format!("is still in its handler, `{handler}`"),
                 None => "is still in its handler".to_owned(),
             },
-            Phase::Settling => "is waiting for its dead letter to be stored, or for the broker".to_owned(),
+            Phase::Settling => "is waiting for its dead letter to be stored, or to be acknowledged".to_owned(),
         };
         match &self.error {
             Some(error) => format!("{doing}; last error: {error}"),
@@ -422,13 +435,14 @@ pub(crate) fn later(now: Instant, time: Duration) -> Instant {
     now + time.min(Duration::from_hours(24 * 365 * 30))
 }
 
-/// Creates a `Condition`, converting `since` from the monotonic clock to the system's.
 pub(crate) fn condition(reason: String, since: Instant) -> Condition {
-    // Read both clocks only once, so that an instant converts to the same time in every health report.
+    Condition::new(reason, system_time(since))
+}
+
+/// Converts a moment from the monotonic clock to the system's.
+pub(crate) fn system_time(moment: Instant) -> SystemTime {
+    // Read both clocks only once, so that an instant converts to the same time in every report.
     static ORIGIN: LazyLock<(Instant, SystemTime)> = LazyLock::new(|| (Instant::now(), SystemTime::now()));
     let (instant, time) = *ORIGIN;
-    Condition::new(
-        reason,
-        time + since.saturating_duration_since(instant) - instant.saturating_duration_since(since),
-    )
+    time + moment.saturating_duration_since(instant) - instant.saturating_duration_since(moment)
 }

@@ -19,7 +19,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, timeout, time
 use tokio_util::sync::CancellationToken;
 
 use crate::brokers::budget::Budget;
-use crate::brokers::{Broker, Incoming, Session, SessionOptions, TypeGroups};
+use crate::brokers::{Broker, INBOX, Incoming, Session, SessionOptions, TypeGroups};
 use crate::consumer::control::{Impairment, Status};
 use crate::consumer::hazards::{self, Sample};
 use crate::consumer::progress::later;
@@ -162,6 +162,7 @@ impl<DB: Backend> Runner<DB> {
         // Without a connection, we cannot ask whether messages are waiting, so let the health check assume that they
         // are.
         self.status().progress.suspect_backlog();
+        self.status().progress.set_is_inbox(self.shared.system == INBOX);
         loop {
             let error = match self.connect().await {
                 Ok(new) => {
@@ -280,6 +281,10 @@ impl<DB: Backend> Runner<DB> {
                 // Kafka records behind an open transaction.
                 backlog = &mut metric_request, if !metric_request.is_terminated() => {
                     let backlog = backlog.ok().and_then(Result::ok);
+                    // Messages that only come to wait again keep the probe from running, and are never acknowledged.
+                    if backlog == Some(0) {
+                        self.status().progress.refute_backlog();
+                    }
                     self.status().set_backlog(backlog.map(|ready| ready.saturating_add(open.session.withheld())));
                 }
                 incoming = open.session.next() => {

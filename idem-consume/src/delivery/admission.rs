@@ -68,7 +68,7 @@ impl Limit {
     }
 }
 
-/// The permits that a call acquired in [`Gate::enter`] in order to start. Dropping this releases them.
+/// The permits that a call acquired in [`Entrance::enter`] in order to start. Dropping this releases them.
 pub(crate) struct Pass {
     /// The place in the default limit. `None` while the call needs no connection of its own.
     pub(crate) connection: Option<Permit>,
@@ -98,7 +98,7 @@ impl Pass {
 
 /// Where the calls of one handler of a consumer wait to start. Nothing that they wait for here is shared with another
 /// handler, except for the places, which are shared fairly.
-pub(crate) struct HandlerGate {
+pub(crate) struct HandlerEntrance {
     /// The share of the limit that the user chose.
     chosen: Option<Share>,
     /// The share of the default limit, which stands for the connections.
@@ -124,7 +124,7 @@ pub(crate) struct HandlerGate {
     recovered: AtomicUsize,
 }
 
-impl HandlerGate {
+impl HandlerEntrance {
     fn new(limit: &Limit, share: Share) -> Self {
         let permits = |permits| Arc::new(Semaphore::new(permits));
         let (chosen, connections) = if limit.is_default {
@@ -146,23 +146,23 @@ impl HandlerGate {
         }
     }
 
-    /// Creates the gate of a routed handler, in a consumer with this `limit`. `connections` is the service's default limit.
+    /// Creates the entrance of a routed handler, in a consumer with this `limit`. `connections` is the service's default limit.
     #[cfg(any(feature = "service", test))]
     pub(crate) fn routed(workload: &Arc<Workload>, has_queue: bool, limit: &Limit, connections: &Limit) -> Arc<Self> {
         let declared = workload.declared;
         let owner = Owner::Handler(declared.module, declared.name);
-        let mut gate = Self::new(limit, limit.places.share(owner.clone()));
+        let mut entrance = Self::new(limit, limit.places.share(owner.clone()));
 
         // Under a limit that the user chose, the handlers have to share the connections fairly too. A call with effects
         // holds none for most of its time, which is why that limit may be larger.
         let has_effects = !declared.effects.is_empty() || !declared.longest_call.is_zero();
         let share = connections.places.share(owner);
         if !has_effects {
-            gate.connections = Some(share);
+            entrance.connections = Some(share);
         }
-        gate.counts_transactions = has_queue && !has_effects;
-        gate.workload = Some(Arc::clone(workload));
-        Arc::new(gate)
+        entrance.counts_transactions = has_queue && !has_effects;
+        entrance.workload = Some(Arc::clone(workload));
+        Arc::new(entrance)
     }
 
     /// Takes a place in each limit. Returns that of the chosen one first.
@@ -208,9 +208,9 @@ impl HandlerGate {
 ///
 /// New messages and retries wait in separate queues, and a failed retry pauses only the retries. The results of new
 /// messages distinguish an outage from a poison message, so messages that keep failing must not delay them.
-pub(crate) struct Gate {
-    /// The gate of the consumer's closure, and of messages that reach no handler.
-    pub(crate) own: Arc<HandlerGate>,
+pub(crate) struct Entrance {
+    /// The entrance of the consumer's closure, and of messages that reach no handler.
+    pub(crate) own: Arc<HandlerEntrance>,
     new: Pause,
     retries: Pause,
     pace: Option<Pace>,
@@ -256,10 +256,10 @@ impl Pause {
     }
 }
 
-impl Gate {
+impl Entrance {
     pub(crate) fn new(consumer: &str, limit: &Limit, spacing: Option<Duration>) -> Self {
         Self {
-            own: Arc::new(HandlerGate::new(limit, limit.share(consumer))),
+            own: Arc::new(HandlerEntrance::new(limit, limit.share(consumer))),
             new: Pause::default(),
             retries: Pause::default(),
             pace: spacing.map(Pace::new),
@@ -268,7 +268,7 @@ impl Gate {
 
     /// Waits until a call of this handler may start, and returns its permits. During a pause, the call holds no place,
     /// because other consumers may share the limit. The semaphores are never closed, so the result is never `None`.
-    pub(crate) async fn enter(&self, handler: &HandlerGate, entry: Entry) -> Option<Pass> {
+    pub(crate) async fn enter(&self, handler: &HandlerEntrance, entry: Entry) -> Option<Pass> {
         let workload = handler.workload.as_deref();
         let waiting = workload.map(Workload::wait);
         let (front, pause) = match entry.round {
@@ -371,26 +371,29 @@ mod tests {
     use super::*;
 
     /// How many messages that have failed before can run at once.
-    fn places(gate: &Gate, round: Round) -> usize {
+    fn places(entrance: &Entrance, round: Round) -> usize {
         let entry = Entry {
             round,
             has_failed: true,
             is_paced: true,
         };
-        let running: Vec<_> = std::iter::from_fn(|| gate.enter(&gate.own, entry).now_or_never()?).collect();
+        let running: Vec<_> = std::iter::from_fn(|| entrance.enter(&entrance.own, entry).now_or_never()?).collect();
         running.len()
     }
 
     #[test]
     fn redeliveries_may_use_the_whole_concurrency_limit_only_while_they_keep_succeeding() {
-        let gate = Gate::new("", &Limit::new(4), None);
+        let entrance = Entrance::new("", &Limit::new(4), None);
         for _ in 0..4 {
-            gate.own.called(false, true);
-            assert_eq!(places(&gate, Round::First), 2);
-            gate.own.called(true, true);
+            entrance.own.called(false, true);
+            assert_eq!(places(&entrance, Round::First), 2);
+            entrance.own.called(true, true);
         }
-        assert_eq!([Round::First, Round::Retry].map(|round| places(&gate, round)), [4, 2]);
-        gate.own.called(false, false);
-        assert_eq!(places(&gate, Round::First), 2);
+        assert_eq!(
+            [Round::First, Round::Retry].map(|round| places(&entrance, round)),
+            [4, 2]
+        );
+        entrance.own.called(false, false);
+        assert_eq!(places(&entrance, Round::First), 2);
     }
 }

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::brokers::INBOX;
 use crate::consumer::progress::Phase;
-use crate::delivery::admission::{Entry, HandlerGate, Pass, Round};
+use crate::delivery::admission::{Entry, HandlerEntrance, Pass, Round};
 use crate::delivery::calls::{CallResult, HandlerCall};
 use crate::delivery::context::{Delivery, Interruption};
 use crate::delivery::decide::{self, BUSY_WAIT, HEAD_START, Inbox, Waited};
@@ -62,9 +62,9 @@ impl<DB: Backend> Delivery<'_, DB> {
         self.calls.iter_mut().for_each(HandlerCall::count_down);
         if self.calls.iter().all(|call| call.state() != CallState::Due) {
             // Take a place all the same, so that the limit bounds how many messages are being stored in the inbox.
-            let gate = &self.shared.gate.own;
-            let pass = self.enter(gate, true).await?;
-            self.slot = Some(Place::new(gate, pass, None));
+            let entrance = &self.shared.entrance.own;
+            let pass = self.enter(entrance, true).await?;
+            self.slot = Some(Place::new(entrance, pass, None));
         } else if let [call] = &self.calls[..] {
             // A message from the inbox table has nothing to gain from a copy there, because its own row can wait.
             let start = self.start(call, true, self.shared.system != INBOX && before.is_none());
@@ -171,17 +171,17 @@ impl<DB: Backend> Delivery<'_, DB> {
     /// that still waits for a place or for a shared transaction is dropped.
     async fn call_one(&self, start: Start<DB>, before: Option<Arc<Link>>) -> Result<Called, Interruption> {
         let target = &*start.target;
-        let gate = target.gate.as_ref().unwrap_or(&self.shared.gate.own);
+        let entrance = target.entrance.as_ref().unwrap_or(&self.shared.entrance.own);
         let is_follower = before.is_some();
-        if let Some(workload) = &gate.workload {
+        if let Some(workload) = &entrance.workload {
             self.tracked.is_with(workload.declared.name);
             self.tracked.excuse(workload.wait_for_rate());
         }
 
         let pass = if start.may_make_way {
-            Box::pin(self.enter_or_make_way(gate, &start)).await?
+            Box::pin(self.enter_or_make_way(entrance, &start)).await?
         } else {
-            Some(self.enter(gate, start.is_first).await?)
+            Some(self.enter(entrance, start.is_first).await?)
         };
         let Some(pass) = pass else {
             return Ok((CallResult::blocked(Blocker::Busy, "its handler is busy"), None));
@@ -207,7 +207,7 @@ impl<DB: Backend> Delivery<'_, DB> {
 
         // `place` holds the permits during the call, and tracks whether the call runs or waits for a shared
         // transaction.
-        let place = Place::new(gate, pass, order);
+        let place = Place::new(entrance, pass, order);
         let result = tokio::select! {
             biased;
             result = self.call_unless_blocked(target, start.holds_up.as_deref(), &place) => result,
@@ -217,9 +217,9 @@ impl<DB: Backend> Delivery<'_, DB> {
             () = place.until(Stage::Withdrawn), if is_follower => return Err(Interruption::Withdrawn),
         };
 
-        // Report the result to the gate, which lets redeliveries use the whole limit while they keep succeeding.
+        // Report the result to the entrance, which lets redeliveries use the whole limit while they keep succeeding.
         let has_not_failed = matches!(result.state, CallState::Done | CallState::Blocked(Blocker::Paused));
-        gate.called(self.has_failed(), has_not_failed);
+        entrance.called(self.has_failed(), has_not_failed);
         Ok((result, Some(place)))
     }
 
@@ -227,15 +227,15 @@ impl<DB: Backend> Delivery<'_, DB> {
         self.count.attempt > 1 || self.copy_for.is_some()
     }
 
-    /// Waits for a place at this gate, and until the process knows that no operator has paused the consumer.
-    async fn enter(&self, gate: &HandlerGate, is_first: bool) -> Result<Pass, Interruption> {
+    /// Waits for a place at this entrance, and until the process knows that no operator has paused the consumer.
+    async fn enter(&self, entrance: &HandlerEntrance, is_first: bool) -> Result<Pass, Interruption> {
         let entry = Entry {
             round: self.round,
             has_failed: self.has_failed(),
             is_paced: is_first,
         };
         let entering = async {
-            let pass = self.shared.gate.enter(gate, entry).await;
+            let pass = self.shared.entrance.enter(entrance, entry).await;
             self.until_known(Need::Unpaused).await;
             pass
         };
@@ -250,9 +250,13 @@ impl<DB: Backend> Delivery<'_, DB> {
     }
 
     /// Like [`enter`](Self::enter), but returns `None` if the call should wait in the inbox instead.
-    async fn enter_or_make_way(&self, gate: &HandlerGate, start: &Start<DB>) -> Result<Option<Pass>, Interruption> {
+    async fn enter_or_make_way(
+        &self,
+        entrance: &HandlerEntrance,
+        start: &Start<DB>,
+    ) -> Result<Option<Pass>, Interruption> {
         let is_first_try = self.round == Round::First && !start.target.takes_followers;
-        if is_first_try && self.makes_way(gate, Waited::ForKey(self.waited_for_key)) {
+        if is_first_try && self.makes_way(entrance, Waited::ForKey(self.waited_for_key)) {
             // Storing the copy must not overtake the previous message of the key, which may have been cancelled.
             self.unless_cancelled(self.until_known(Need::Unpaused)).await?;
             return Ok(None);
@@ -260,23 +264,23 @@ impl<DB: Backend> Delivery<'_, DB> {
 
         let began = Instant::now();
         let making_way = async {
-            while !self.makes_way(gate, Waited::ForPlace(began.elapsed())) {
+            while !self.makes_way(entrance, Waited::ForPlace(began.elapsed())) {
                 sleep(BUSY_WAIT / 2).await;
             }
         };
         tokio::select! {
             biased;
-            pass = self.enter(gate, start.is_first) => pass.map(Some),
+            pass = self.enter(entrance, start.is_first) => pass.map(Some),
             () = making_way => Ok(None),
         }
     }
 
     /// Whether the handler is busy, while another handler's message could start if it reached the process.
-    fn makes_way(&self, gate: &HandlerGate, waited: Waited) -> bool {
-        let pressure = gate.workload.as_ref().map(|workload| workload.pressure());
+    fn makes_way(&self, entrance: &HandlerEntrance, waited: Waited) -> bool {
+        let pressure = entrance.workload.as_ref().map(|workload| workload.pressure());
         decide::makes_way(waited, pressure.unwrap_or_default())
-            && gate.has_idle_place()
-            && !self.shared.gate.holds_all()
+            && entrance.has_idle_place()
+            && !self.shared.entrance.holds_all()
             && self.shared.store().is_some_and(Store::has_room_for_backlog)
     }
 }

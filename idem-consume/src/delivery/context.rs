@@ -22,14 +22,18 @@ use crate::delivery::session::SessionLink;
 use crate::delivery::settlement::Upstream;
 use crate::delivery::shared::ConsumerParts;
 use crate::delivery::state::{CallState, Turn};
+use crate::log::Failure;
 use crate::message::origin;
 use crate::message::reader::OpenEnvelope;
 
 /// What happens to a message after a failure that is logged.
 #[derive(Clone, Copy)]
 pub(super) enum Sequel<'a> {
-    /// The message is tried again. The text says so, and when.
-    Retry(&'a str),
+    /// The message is tried again after this time, which `next` puts into words.
+    Retry {
+        next: &'a str,
+        after: Duration,
+    },
     DeadLetter,
 }
 
@@ -242,18 +246,20 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
     }
 
     /// Logs a failure of the message.
-    pub(super) fn log(&self, consumer: Option<&str>, received: &Received, error: &str, sequel: Sequel<'_>) {
+    pub(super) fn log(&self, handler: Option<&str>, received: &Received, error: &str, sequel: Sequel<'_>) {
         let status = self.status();
         let Some(failures) = status.failures.get() else { return };
         // Mark the failure as logged, so that storing its dead letter later does not log it again.
         received.mark_as_logged();
-        let consumer = consumer.unwrap_or(&status.consumer);
-        let id = origin::text(&self.received, ID_HEADER).unwrap_or_default();
+        let failure = Failure {
+            consumer: handler.unwrap_or(&status.consumer),
+            handler: handler.unwrap_or_default(),
+            id: origin::text(&self.received, ID_HEADER).unwrap_or_default(),
+            error,
+        };
         match sequel {
-            Sequel::Retry(next) => failures.write(consumer, id, error, next),
-            Sequel::DeadLetter => {
-                failures.write_letter(consumer, id, error, "is a dead letter", received.stored_letter());
-            }
+            Sequel::Retry { next, after } => failures.write(failure, next, self.count.attempt, after),
+            Sequel::DeadLetter => failures.write_letter(failure, "is a dead letter", received.stored_letter()),
         }
     }
 

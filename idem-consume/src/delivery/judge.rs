@@ -42,7 +42,7 @@ impl<DB: Backend> Delivery<'_, DB> {
             message_id: &self.id,
             started: Instant::now(),
         };
-        let leaves_place = || target.gate.as_ref().is_some_and(|gate| gate.leaves_place());
+        let leaves_place = || target.entrance.as_ref().is_some_and(|entrance| entrance.leaves_place());
         if let Err(blocker) = inbox.outages.admit(&probe, leaves_place) {
             return CallResult::blocked(blocker, "its handler waits for an outage to end");
         }
@@ -84,25 +84,27 @@ impl<DB: Backend> Delivery<'_, DB> {
     /// to wait, either for a concurrent delivery of the same message or for a message with an earlier `version`.
     fn note_call(&self, target: &Target<DB>, judgement: &Judgement, message: &Message<DB>) {
         let meters = &self.status().meters;
-        let sequel = match (judgement.verdict, judgement.verdict.reason()) {
-            (_, Reason::Done) => {
+        let next = match judgement.verdict.reason() {
+            Reason::Done => {
                 meters.succeeded.fetch_add(1, Relaxed);
                 return;
             }
-            (_, Reason::InFlight | Reason::Early) => return,
-            (_, Reason::Outage) => Sequel::Retry("waits for the outage to end"),
-            _ if judgement.may_wait_for_later_message() => Sequel::Retry(&message.with_held_up("is tried again")),
-            (Verdict::Redeliver { .. }, _) => Sequel::Retry("is tried again"),
+            Reason::InFlight | Reason::Early => return,
+            Reason::Outage => "waits for the outage to end",
+            _ if judgement.may_wait_for_later_message() => &message.with_held_up("is tried again"),
+            _ => "is tried again",
+        };
+        let sequel = match judgement.verdict {
+            Verdict::Redeliver { after, .. } => Sequel::Retry { next, after },
             _ => Sequel::DeadLetter,
         };
         meters.failed.fetch_add(1, Relaxed);
         let error = message.last_failure();
-        self.log(
-            target.consumer(),
-            message,
-            error.as_deref().unwrap_or(&judgement.error),
-            sequel,
-        );
+        let error = error.as_deref().unwrap_or(&judgement.error);
+        if let Some(workload) = target.entrance.as_ref().and_then(|entrance| entrance.workload.as_ref()) {
+            workload.note_failure(&self.id, error);
+        }
+        self.log(target.consumer(), message, error, sequel);
     }
 
     /// Returns the message as this handler receives it. A routed handler gets its own `Received`, with headers that

@@ -68,7 +68,7 @@ impl<DB: Backend> Delivery<'_, DB> {
     /// Ends the message's calls, and carries out its [`HandOver`].
     pub(super) async fn hand_over(&mut self, ends_pause: bool) -> Result<(), Interruption> {
         if ends_pause {
-            self.shared.gate.open();
+            self.shared.entrance.open();
         }
         self.slot = None;
         self.hold = None;
@@ -149,7 +149,7 @@ impl<DB: Backend> Delivery<'_, DB> {
     async fn hand_over_once(&self, store: &dyn Store, recipient: &Recipient) -> Result<(), StoreError> {
         // Take a concurrency permit, so that storing messages for other versions uses no more connections than handling
         // them would.
-        let _permit = self.unless_cancelled(self.shared.gate.take_own_places()).await?;
+        let _permit = self.unless_cancelled(self.shared.entrance.take_own_places()).await?;
         let parcel = Parcel {
             handler: &recipient.handler,
             message: &self.received,

@@ -19,14 +19,14 @@ use idem::coalescing::{Admission, Link, Position, Stage};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::delivery::admission::{HandlerGate, Pass};
+use crate::delivery::admission::{HandlerEntrance, Pass};
 use crate::delivery::lanes::Invitation;
 use crate::delivery::workload::{RunningCall, Workload};
 
 /// Holds a call's concurrency permits while its handler runs. The runtime tells it when the message starts
 /// and stops waiting for a shared transaction, and it releases and reacquires the permit accordingly.
 pub(crate) struct Place {
-    gate: Arc<HandlerGate>,
+    entrance: Arc<HandlerEntrance>,
     stage: watch::Sender<Stage>,
     state: Mutex<PlaceState>,
 }
@@ -50,10 +50,14 @@ impl Place {
     /// Takes over the permits of a call that has been allowed to start. `order` is set if the call may share a
     /// transaction with other messages of its ordering key. It has the message's position among them, and the handle
     /// that lets the next message join.
-    pub(crate) fn new(gate: &Arc<HandlerGate>, pass: Pass, order: Option<(Position, Option<Invitation>)>) -> Arc<Self> {
+    pub(crate) fn new(
+        entrance: &Arc<HandlerEntrance>,
+        pass: Pass,
+        order: Option<(Position, Option<Invitation>)>,
+    ) -> Arc<Self> {
         let (position, invitation) = order.unzip();
         Arc::new(Self {
-            gate: Arc::clone(gate),
+            entrance: Arc::clone(entrance),
             stage: watch::Sender::new(Stage::Running),
             state: Mutex::new(PlaceState {
                 pass,
@@ -73,7 +77,7 @@ impl Place {
 
     /// Lists the call among its handler's running calls, until [`end`](Self::end).
     pub(crate) fn begin(&self, message_id: &Arc<str>) {
-        self.state().running = self.gate.workload.as_ref().map(|workload| workload.run(message_id));
+        self.state().running = self.entrance.workload.as_ref().map(|workload| workload.run(message_id));
     }
 
     pub(crate) fn end(&self) {
@@ -140,14 +144,14 @@ impl Admission for Place {
     }
 
     fn counts_transactions(&self) -> bool {
-        self.gate.counts_transactions
+        self.entrance.counts_transactions
     }
 
     fn step_aside(&self) {
         let mut state = self.state();
         state.ungrouped = state.ungrouped.saturating_sub(1);
         // A call that goes on to lead a transaction takes a connection at once, but must still let the next call in.
-        if self.gate.counts_transactions {
+        if self.entrance.counts_transactions {
             state.pass.step_aside();
         } else {
             state.may_step_aside = true;
@@ -157,11 +161,11 @@ impl Admission for Place {
     fn come_back(&self) -> BoxFuture<'_, ()> {
         self.state().may_step_aside = false;
         Box::pin(async {
-            let Some(connections) = &self.gate.connections else {
+            let Some(connections) = &self.entrance.connections else {
                 return;
             };
             if self.state().pass.connection.is_none() {
-                let waiting = self.gate.workload.as_deref().map(Workload::wait);
+                let waiting = self.entrance.workload.as_deref().map(Workload::wait);
                 let permit = connections.enter().await;
                 self.state().pass.connection = permit;
                 if let Some(waiting) = waiting {

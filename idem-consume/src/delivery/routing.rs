@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use idem::{Backend, Received};
 
-use crate::delivery::admission::HandlerGate;
+use crate::delivery::admission::HandlerEntrance;
 use crate::delivery::handler::HandlerFn;
 use crate::message::reader::OpenEnvelope;
 
@@ -18,8 +18,8 @@ pub(crate) struct Target<DB: Backend> {
     /// What `#[idempotent]` registered for the handler, including the name under which its dead letters are stored.
     /// `None` for the closure of `Consumer::run`.
     pub(crate) declared: Option<&'static idem::retention::Handler>,
-    /// Where the handler's calls wait to start. `None` for a closure, which uses the consumer's own gate.
-    pub(crate) gate: Option<Arc<HandlerGate>>,
+    /// Where the handler's calls wait to start. `None` for a closure, which uses the consumer's own entrance.
+    pub(crate) entrance: Option<Arc<HandlerEntrance>>,
     /// Whether the consumer has other handlers, whose messages this one's could hold up.
     pub(crate) has_rivals: bool,
     /// Whether several messages of one key may wait in the handler's queue together, to share a transaction.
@@ -40,7 +40,7 @@ pub(crate) fn always<DB: Backend>(handler: HandlerFn<DB>) -> Route<DB> {
     let target = Arc::new(Target {
         handler,
         declared: None,
-        gate: None,
+        entrance: None,
         has_rivals: false,
         takes_followers: false,
         releases_at_commit: false,

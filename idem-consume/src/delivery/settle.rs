@@ -67,13 +67,13 @@ impl<DB: Backend> Delivery<'_, DB> {
         // Go through the concurrency limit, so that a flood of bad messages takes no more connections than good ones
         // would.
         self.tracked.enter(Phase::Ready);
-        let gate = &self.shared.gate;
+        let entrance = &self.shared.entrance;
         let entry = Entry {
             round: Round::First,
             has_failed,
             is_paced: true,
         };
-        let permits = self.unless_cancelled(gate.enter(&gate.own, entry)).await?;
+        let permits = self.unless_cancelled(entrance.enter(&entrance.own, entry)).await?;
         self.tracked.enter(Phase::Settling);
         let settlement = &self.shared.settlement;
 

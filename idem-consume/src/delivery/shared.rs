@@ -6,7 +6,7 @@ use std::time::Duration;
 use idem::delivery::Workers;
 use idem::{Backend, Policy};
 
-use crate::delivery::admission::Gate;
+use crate::delivery::admission::Entrance;
 use crate::delivery::outages::Outages;
 use crate::delivery::replicas::Replicas;
 use crate::delivery::routing::Route;
@@ -19,7 +19,7 @@ pub(crate) struct ConsumerParts<DB: Backend> {
     pub(crate) workers: Workers<DB>,
     pub(crate) policy: Policy,
     pub(crate) route: Route<DB>,
-    pub(crate) gate: Arc<Gate>,
+    pub(crate) entrance: Arc<Entrance>,
     pub(crate) settlement: Settlement,
     pub(crate) long_wait: Duration,
     /// Empty for a consumer that runs without a service.

@@ -19,7 +19,7 @@ impl<DB: Backend> Delivery<'_, DB> {
         // Pause the consumer before releasing the permit, so that the permit does not admit another message during an
         // outage. Only a message that failed in its COMMIT may have released its permit already.
         if delay.cause == Cause::Outage {
-            self.shared.gate.close_for(delay.after, self.round);
+            self.shared.entrance.close_for(delay.after, self.round);
         }
         self.slot = None;
         if delay.cause == Cause::Error {

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use idem::duration::write;
 use idem::health::Condition;
@@ -13,10 +13,14 @@ use tokio::time::Instant;
 
 use crate::consumer::progress::condition;
 use crate::delivery::decide::Pressure;
+use crate::delivery::history::History;
 use crate::delivery::pace::Pace;
 
 pub(crate) struct Workload {
     pub(crate) declared: &'static Declared,
+    /// The most calls at once.
+    #[cfg(feature = "service")]
+    pub(crate) most_calls: Option<usize>,
     limit: Option<Arc<Semaphore>>,
     pub(crate) pace: Option<Pace>,
     state: Mutex<State>,
@@ -35,6 +39,7 @@ struct State {
     duration: Duration,
     /// The longest time for which a call that has ended held the database's only writer.
     longest_write: Duration,
+    history: History,
 }
 
 struct Call {
@@ -62,9 +67,12 @@ impl Workload {
             interval: Duration::ZERO,
             duration: Duration::ZERO,
             longest_write: Duration::ZERO,
+            history: History::default(),
         };
         Arc::new(Self {
             declared,
+            #[cfg(feature = "service")]
+            most_calls: limit,
             limit: limit.map(|calls| Arc::new(Semaphore::new(calls.min(Semaphore::MAX_PERMITS)))),
             pace: spacing.map(Pace::new),
             state: Mutex::new(state),
@@ -110,6 +118,23 @@ impl Workload {
             workload: Arc::clone(self),
             number,
         }
+    }
+
+    /// Notes that a call which has just ended was a failure.
+    pub(crate) fn note_failure(&self, message_id: &str, error: &str) {
+        self.state().history.note_failure(message_id, error, SystemTime::now());
+    }
+
+    #[cfg(feature = "service")]
+    pub(crate) fn read_history<T>(&self, read: impl FnOnce(&History) -> T) -> T {
+        read(&self.state().history)
+    }
+
+    /// Returns the message's id and the start of each running call, oldest first.
+    #[cfg(feature = "service")]
+    pub(crate) fn running(&self) -> Vec<(Arc<str>, Instant)> {
+        let describe = |call: &Call| (Arc::clone(&call.message_id), call.started);
+        self.state().running.iter().map(describe).collect()
     }
 
     pub(crate) fn pressure(&self) -> Pressure {
@@ -248,7 +273,9 @@ impl Drop for RunningCall {
         let mut state = self.workload.state();
         let index = state.index_of(self.number);
         if let Some(call) = index.and_then(|index| state.running.remove(index)) {
-            state.duration = blend(state.duration, call.started.elapsed(), 8);
+            let duration = call.started.elapsed();
+            state.duration = blend(state.duration, duration, 8);
+            state.history.note_call(duration, SystemTime::now());
             let write = call.writes_since.map(|since| since.elapsed());
             state.longest_write = state.longest_write.max(write.unwrap_or_default());
         }

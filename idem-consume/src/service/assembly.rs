@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use crate::consumer::doctor::Finding;
 use crate::consumer::hazards;
 use crate::consumer::{address, share};
-use crate::delivery::admission::{HandlerGate, Limit};
+use crate::delivery::admission::{HandlerEntrance, Limit};
 use crate::error::Error;
 use crate::log::FailureLog;
 use crate::message::id::Id;
@@ -31,6 +31,8 @@ use crate::service::loops::Replays;
 use crate::service::replica::{ReportedConsumer, Reporter};
 use crate::service::router::Router;
 use crate::service::routes::{RouteEntry, Routes};
+#[cfg(feature = "schedule")]
+use crate::service::schedule::Schedule;
 use crate::service::start::{CheckedLoop, Judge, prepare_database};
 use crate::service::waiting::{WaitingLoop, attach};
 
@@ -50,7 +52,7 @@ pub(super) struct Assembly<DB: Backend> {
     #[cfg(feature = "webhooks")]
     webhooks: Option<super::webhooks::Watcher<DB>>,
     #[cfg(feature = "schedule")]
-    schedules: Vec<super::schedule::Schedule<DB>>,
+    schedules: Vec<Schedule<DB>>,
 }
 
 impl<DB: Backend> Assembly<DB> {
@@ -78,9 +80,13 @@ impl<DB: Backend> Assembly<DB> {
         let peers = consumers.iter().map(|consumer| Arc::clone(&consumer.peers)).collect();
         let reporter = Reporter::new(settings, consumers);
         program.process = Some(reporter.process_id());
+        #[cfg(feature = "schedule")]
+        let schedules = Schedule::all(&settings.pool, &all, &settings.schedules)?;
+        #[cfg(feature = "schedule")]
+        let reporter = reporter.with_schedules(schedules.iter().map(Schedule::subscribe));
         Ok(Self {
             #[cfg(feature = "schedule")]
-            schedules: super::schedule::Schedule::all(&settings.pool, &all, &settings.schedules)?,
+            schedules,
             #[cfg(feature = "webhooks")]
             webhooks: super::webhooks::Watcher::new(settings, &all),
             peers,
@@ -242,13 +248,15 @@ fn build<DB: Backend>(
         let routes = Arc::new(routes);
         let waits = consumer.waiting.clone();
         let peers = Arc::new(routes.peers(&settings.monitor.health().name, &consumer));
+        let timeout = consumer.timeout;
         let mut statuses = vec![Arc::clone(&consumer.status)];
         let workloads = routes.entries.iter().map(|entry| Arc::clone(&entry.workload));
         consumer.status.handlers.get_or_init(|| workloads.collect());
-        let gate =
-            |entry: &RouteEntry<DB>| HandlerGate::routed(&entry.workload, entry.has_queue(), &limit, &default_limit);
-        let gates: Vec<_> = routes.entries.iter().map(gate).collect();
-        let route = || routes.for_loop(context, workers, default_limit.size, &gates);
+        let entrance = |entry: &RouteEntry<DB>| {
+            HandlerEntrance::routed(&entry.workload, entry.has_queue(), &limit, &default_limit)
+        };
+        let entrances: Vec<_> = routes.entries.iter().map(entrance).collect();
+        let route = || routes.for_loop(context, workers, default_limit.size, &entrances);
         let mut runner = consumer.runner(workers.clone(), route(), &limit)?;
         runner.type_groups = routes.type_groups();
 
@@ -265,7 +273,11 @@ fn build<DB: Backend>(
             Judge::new(settings).warn(&without_inbox(&routes.name));
         }
 
-        reported.push(ReportedConsumer { peers, statuses });
+        reported.push(ReportedConsumer {
+            peers,
+            statuses,
+            timeout,
+        });
         let handlers = routes.entries.iter().map(|entry| entry.declared).collect();
         loops.push(CheckedLoop::new(runner, handlers, Judge::new(settings)));
         all.push(routes);

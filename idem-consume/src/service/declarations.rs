@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use idem::declarations::{Address, DeclareError, Program, Route, Switch};
 use idem::doctor::{Finding, Severity};
+use idem::message::Pattern;
 use idem::retention::{Handler as Declared, handlers};
 use idem::{Backend, replicas};
 
 use crate::error::Error;
-use crate::message::pattern::Pattern;
 use crate::service::builder::{Events, Service, Settings};
 use crate::service::envelope::Envelope;
 use crate::service::router::Router;

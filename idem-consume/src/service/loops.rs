@@ -16,7 +16,7 @@ use tokio::time::timeout_at;
 use crate::consumer::control::Control;
 use crate::delivery::state::Turn;
 use crate::error::describe;
-use crate::log::FailureLog;
+use crate::log::{Failure, FailureLog};
 use crate::message::origin;
 use crate::replicas::Peers;
 use crate::service::builder::{AnyRelay, Settings};
@@ -146,8 +146,13 @@ impl<DB: Backend> Replays<DB> {
                         .as_deref()
                         .or(letter.message_id.as_deref())
                         .unwrap_or_default();
-                    let error = describe(error.as_error());
-                    failures.write_letter(&letter.consumer, id, &error, "stays a dead letter", Some(letter.id));
+                    let failure = Failure {
+                        consumer: &letter.consumer,
+                        handler: &letter.consumer,
+                        id,
+                        error: &describe(error.as_error()),
+                    };
+                    failures.write_letter(failure, "stays a dead letter", Some(letter.id));
                 })
             }
         };
@@ -235,7 +240,7 @@ pub(super) async fn measure<DB: Backend>(pool: sqlx::Pool<DB>, monitor: super::h
         let began = Instant::now();
         // Ignore errors, because the other loops report a failing database.
         timeout(MINUTE, Box::pin(idem::operator::measure(&pool))).await.ok();
-        let next = Instant::now() + (began.elapsed() * 200).clamp(MINUTE, 10 * MINUTE);
+        let next = Instant::now() + (began.elapsed() * 200).clamp(2 * MINUTE, 10 * MINUTE);
         // Until the gauges are due again, count the effects that need an operator every minute. Unlike the gauges'
         // queries, that one is cheap.
         while Instant::now() < next {

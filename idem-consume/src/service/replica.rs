@@ -1,6 +1,7 @@
 //! Regularly writes this process's status to the database, reads the status of the service's other processes, and
 //! passes that on to the consumers.
 
+pub(super) mod activity;
 mod hazards;
 
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,7 +13,8 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use idem::Backend;
 use idem::health::Condition;
-use idem::replicas::{Knowledge, LEASE, Load, Member, Note, Part, Presence, Report, RunningCall};
+use idem::replicas::{Knowledge, LEASE, Load, Member, Note, Part, Presence, Report, Schedule};
+use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use crate::consumer::control::Status;
@@ -23,6 +25,7 @@ use crate::service::builder::{Service, Settings};
 use crate::service::declarations::RecordState;
 use crate::service::health::{Monitor, Probe};
 use crate::service::lifecycle::{Loop, LoopError, Stage, Stop};
+use crate::service::replica::activity::{activity, clipped, long_calls};
 use crate::service::route_watch::RouteWatch;
 
 /// How often a process writes its status row, and reads those of its replicas. What it read stays valid long enough for
@@ -39,11 +42,9 @@ const STALL_AFTER: Duration = Duration::from_mins(1);
 /// for a second then.
 const LONGEST_POLL: Duration = LEASE.saturating_sub(Duration::from_secs(1));
 
-/// How often an idle process writes a report in which only ages have changed.
+/// How soon an idle process writes a report in which only ages have changed. It waits up to five times as long once those
+/// ages are high.
 const REFRESH: Duration = Duration::from_mins(1);
-
-/// The most calls of one handler that a report lists.
-const MOST_CALLS: usize = 10;
 
 /// How long a shutdown waits for each of the last two updates of the process's status row.
 const FAREWELL: Duration = Duration::from_secs(1);
@@ -62,6 +63,7 @@ impl<DB: Backend, S> Service<DB, S> {
 pub(super) struct ReportedConsumer {
     pub(super) peers: Arc<Peers>,
     pub(super) statuses: Vec<Arc<Status>>,
+    pub(super) timeout: Option<Duration>,
 }
 
 /// The loop that writes this process's row in `idem_processes`, and reads the other processes' routes and the pauses.
@@ -72,6 +74,7 @@ pub(super) struct Reporter<DB: Backend> {
     consumers: Vec<ReportedConsumer>,
     monitor: Monitor,
     routes: Arc<RouteWatch>,
+    schedules: Vec<watch::Receiver<Schedule>>,
     /// The fields of this process's status row that never change.
     identity: Report,
     contact: Arc<Mutex<Contact>>,
@@ -118,10 +121,18 @@ impl<DB: Backend> Reporter<DB> {
             consumers,
             monitor: settings.monitor.clone(),
             routes: Arc::clone(&settings.routes),
+            schedules: Vec::new(),
             identity,
             contact: Arc::new(Mutex::new(contact)),
             record: OnceLock::new(),
         }
+    }
+
+    /// Includes these schedules' ticks in each report.
+    #[cfg(feature = "schedule")]
+    pub(super) fn with_schedules(mut self, schedules: impl Iterator<Item = watch::Receiver<Schedule>>) -> Self {
+        self.schedules.extend(schedules);
+        self
     }
 
     pub(super) fn process_id(&self) -> i64 {
@@ -187,8 +198,9 @@ impl<DB: Backend> Reporter<DB> {
     }
 
     /// Keeps renewing what the process knows, without writing a report, until there is something new to write or read.
-    async fn rest(&self, written: &Report, mut knowledge: Arc<Knowledge>) {
+    async fn rest(&self, written: &Report, changed_at: Instant, mut knowledge: Arc<Knowledge>) {
         let began = Instant::now();
+        let refresh = (changed_at.elapsed() / 2).clamp(REFRESH, 5 * REFRESH);
         let gist = without_ages(written);
         loop {
             let patience = LONGEST_POLL.saturating_sub(knowledge.age());
@@ -199,7 +211,7 @@ impl<DB: Backend> Reporter<DB> {
             self.learn(&Ok(Some(Arc::clone(&knowledge))));
 
             let report = self.compose(Presence::Running);
-            if without_ages(&report) != gist || (report != *written && began.elapsed() >= REFRESH) {
+            if without_ages(&report) != gist || (report != *written && began.elapsed() >= refresh) {
                 return;
             }
         }
@@ -274,7 +286,8 @@ impl<DB: Backend> Reporter<DB> {
         report.is_declared = self.record.get() != Some(&RecordState::Missing);
         report.parts = parts.collect();
         report.loads = self.consumers.iter().map(ReportedConsumer::load).collect();
-        report.long_calls = self.long_calls();
+        report.schedules = self.schedules.iter().map(|ticks| ticks.borrow().clone()).collect();
+        self.add_handlers(&mut report);
         self.routes.add_to(&mut report);
         #[cfg(feature = "webhooks")]
         for route in crate::inbox::webhook::traffic::Traffic::all(&self.pool) {
@@ -283,27 +296,21 @@ impl<DB: Backend> Reporter<DB> {
         report
     }
 
-    /// Lists each handler's oldest long calls.
-    fn long_calls(&self) -> Vec<RunningCall> {
+    fn add_handlers(&self, report: &mut Report) {
         let mut seen = Vec::new();
-        let mut calls = Vec::new();
-        for status in self.consumers.iter().filter_map(|consumer| consumer.statuses.first()) {
+        for consumer in &self.consumers {
+            let Some(status) = consumer.statuses.first() else {
+                continue;
+            };
             for workload in status.handlers() {
                 // Several consumers may have the same handler.
-                if seen.iter().any(|other| Arc::ptr_eq(other, workload)) {
-                    continue;
-                }
-                seen.push(Arc::clone(workload));
-                for long in workload.long_calls(status.long_call()).into_iter().take(MOST_CALLS) {
-                    let mut call = RunningCall::default();
-                    workload.declared.name.clone_into(&mut call.handler);
-                    call.message_id = clipped(&long.message_id);
-                    call.seconds = long.age.as_secs();
-                    calls.push(call);
+                if !seen.iter().any(|other| Arc::ptr_eq(other, workload)) {
+                    seen.push(Arc::clone(workload));
+                    report.handlers.push(activity(workload, consumer.timeout));
+                    report.long_calls.extend(long_calls(workload, status.long_call()));
                 }
             }
         }
-        calls
     }
 }
 
@@ -408,7 +415,9 @@ impl<DB: Backend> Loop for Reporter<DB> {
                     && is_quiet
                     && reports.is_empty()
                 {
-                    stop.token.run_until_cancelled(self.rest(&report, knowledge)).await;
+                    stop.token
+                        .run_until_cancelled(self.rest(&report, changed_at, knowledge))
+                        .await;
                     ticks.reset_immediately();
                 }
             }
@@ -439,10 +448,6 @@ fn host() -> String {
     let mut names =
         (variables.into_iter().flatten()).chain(files.filter_map(|path| std::fs::read_to_string(path).ok()));
     clipped(names.next().as_deref().map_or("unknown", str::trim))
-}
-
-fn clipped(text: &str) -> String {
-    text[..text.floor_char_boundary(600)].to_owned()
 }
 
 fn lock(contact: &Mutex<Contact>) -> MutexGuard<'_, Contact> {

@@ -6,10 +6,10 @@ use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::SystemTime;
 
 use idem::declarations::{FormerRoute, split_sender};
+use idem::message::Pattern;
 use idem::replicas::{IgnoredType, Report, Warning};
 
 use crate::consumer::doctor::Finding;
-use crate::message::pattern::Pattern;
 use crate::service::health::Monitor;
 
 /// The most ignored types that are counted separately for each consumer. `IgnoredType::kind` states this number.

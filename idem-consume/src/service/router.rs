@@ -4,12 +4,12 @@ use std::fmt;
 use std::sync::Arc;
 
 use idem::Backend;
+use idem::message::Pattern;
 
 use crate::consumer::Consumer;
 use crate::delivery::workload::Workload;
 use crate::error::Error;
 use crate::message::id::Id;
-use crate::message::pattern::Pattern;
 use crate::message::reader::Switch;
 use crate::service::content::RouteBy;
 use crate::service::envelope::Envelope;

@@ -1,4 +1,6 @@
-//! Finds the handlers of a message, and of a dead letter that is replayed.
+//! Finds the handlers of a message.
+
+mod replay;
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
@@ -7,23 +9,21 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use futures_util::FutureExt as _;
 use idem::coalescing::batches::Batches;
 use idem::delivery::Workers;
-use idem::error::Marked;
 use idem::failures::Replaying;
-use idem::retention::{Handler as Declared, Retain};
+use idem::message::Pattern;
+use idem::retention::Handler as Declared;
 use idem::{Backend, Policy, Received, replicas};
 
 use crate::brokers::{Capabilities, INBOX, TypeGroups};
 use crate::consumer::Consumer;
 use crate::consumer::hazards::{self, Sample};
-use crate::delivery::admission::HandlerGate;
+use crate::delivery::admission::HandlerEntrance;
 use crate::delivery::handler::{Judgement, single};
-use crate::delivery::pace::paced;
 use crate::delivery::routing::{Route, Target};
 use crate::delivery::workload::Workload;
 use crate::error::Error;
 use crate::message::Message;
 use crate::message::origin;
-use crate::message::pattern::Pattern;
 use crate::message::reader::{OpenEnvelope, Reader};
 use crate::replicas::Peers;
 use crate::service::batches::Batcher;
@@ -31,14 +31,11 @@ use crate::service::content::RouteBy;
 use crate::service::context::Context;
 use crate::service::duplicates::DuplicateWatch;
 use crate::service::envelope::Envelope;
-use crate::service::handler::{ErasedHandler, HandlerError, Messages};
+use crate::service::handler::{ErasedHandler, Messages};
 use crate::service::route_watch::IgnoredMessage;
 use crate::service::twins::TwinWatch;
 
 pub(super) const UNROUTED: &str = "no route leads this letter to its handler; add one, or drop the letter";
-
-const FORGOTTEN: &str = "the message has waited for its handler for longer than that handler's claims are kept, so it may \
-    be a duplicate that would take effect twice; replay it if it is none, or drop it";
 
 /// The routes of one consumer. `S` is the state that its handlers still need: in a running service, they have theirs.
 pub(super) struct Routes<DB: Backend, S = ()> {
@@ -248,13 +245,13 @@ impl<DB: Backend, S> Routes<DB, S> {
 
 impl<DB: Backend> Routes<DB> {
     /// Converts the routes to the function with which a running consumer finds a message's handlers. A batch handler
-    /// (one with `each`) runs at most `transactions` batches at once. `gates` has the gate of each entry.
+    /// (one with `each`) runs at most `transactions` batches at once. `entrances` has the entrance of each entry.
     pub(super) fn for_loop(
         self: &Arc<Self>,
         context: &Arc<Context>,
         workers: &Workers<DB>,
         transactions: usize,
-        gates: &[Arc<HandlerGate>],
+        entrances: &[Arc<HandlerEntrance>],
     ) -> Route<DB> {
         let timeout = |entry: &RouteEntry<DB>| entry.declared.timeout.or(self.timeout);
 
@@ -275,7 +272,7 @@ impl<DB: Backend> Routes<DB> {
 
         // Builds what the consumer calls for one handler: a function that runs it within the service's hooks, warns if
         // it skips most messages as duplicates, and turns its result into a verdict.
-        let target = |(entry, gate): (&RouteEntry<DB>, &Arc<HandlerGate>)| {
+        let target = |(entry, entrance): (&RouteEntry<DB>, &Arc<HandlerEntrance>)| {
             let call = Arc::clone(&entry.call);
             let batcher = if entry.takes_batches {
                 Some(batcher(entry))
@@ -308,7 +305,7 @@ impl<DB: Backend> Routes<DB> {
             Arc::new(Target {
                 handler: single(handler, timeout(entry)),
                 declared: Some(entry.declared),
-                gate: Some(Arc::clone(gate)),
+                entrance: Some(Arc::clone(entrance)),
                 has_rivals: self.entries.len() > 1,
                 // Whether a key's next message may join this one's transaction.
                 takes_followers: entry.takes_followers(),
@@ -318,7 +315,7 @@ impl<DB: Backend> Routes<DB> {
             })
         };
 
-        let targets: Vec<_> = self.entries.iter().zip(gates).map(target).collect();
+        let targets: Vec<_> = self.entries.iter().zip(entrances).map(target).collect();
         let routes = Arc::clone(self);
         let context = Arc::clone(context);
         let sample = Sample::default();
@@ -403,113 +400,12 @@ impl<DB: Backend> Routes<DB> {
         };
         Peers::new(service, own, Box::new(types))
     }
-
-    /// Replays a dead letter. One that names a handler goes to that handler alone, and any other goes to all handlers
-    /// of its type. Calls every such handler even if one fails, and returns the first error.
-    pub(super) async fn replay(&self, letter: &Replaying<DB>, context: &Context) -> Result<(), HandlerError> {
-        let permanent = |reason: String| HandlerError::new(Marked::permanent(reason));
-        let opening = self.reader.open(letter.payload(), letter.headers());
-        let read_id = || self.reader.id(letter.payload(), letter.headers(), &opening);
-        let mut message = Message::from_letter_or(letter, read_id).map_err(HandlerError::new)?;
-        message.opened = opening.map_err(permanent)?;
-
-        let consumer = &letter.letter().consumer;
-        // Discard the dead letter if another version of the service stored it just in case, not knowing whether the
-        // message is for this handler, and the routes now show that it is not.
-        if origin::text(letter, origin::OFFERED_TO) == Some(&self.reading())
-            && let Ok(types) = self.by.types(letter, message.opened.as_deref())
-            && !self
-                .select(&self.matching(&types))
-                .any(|entry| entry.declared.consumer == consumer)
-        {
-            return Ok(());
-        }
-
-        let found = self.find(letter, message.opened.as_deref()).map_err(permanent)?;
-        let mut entries: Vec<_> = self.select(&found).collect();
-        // Call the handler that the dead letter is stored under first, because a replay lets other handlers run only
-        // after that one.
-        entries.sort_by_key(|entry| entry.declared.consumer != consumer);
-        if let Some(name) = origin::text(letter, origin::HANDLER) {
-            entries.retain(|entry| entry.declared.consumer == consumer);
-            // Narrow the handlers down to the named function, if it still exists. The function may have been renamed,
-            // whereas its `consumer` cannot change without losing its claims.
-            if entries.iter().any(|entry| entry.declared.name == name) {
-                entries.retain(|entry| entry.declared.name == name);
-            }
-        }
-        // Fail even if the type is now ignored, because only an operator may decide that a dead letter is not needed.
-        if entries.is_empty() {
-            return Err(permanent(UNROUTED.to_owned()));
-        }
-
-        // Refuse a letter that is so old that the handler's claim may have been pruned, since it could take effect
-        // twice.
-        if entries.iter().any(|entry| may_be_forgotten(letter, entry.declared)) {
-            return Err(permanent(FORGOTTEN.to_owned()));
-        }
-
-        let mut result = Ok(());
-        for entry in entries {
-            if entry.takes_batches {
-                message.mark_as_whole_batch();
-            }
-            let called = context.call(entry.declared.name, &entry.call, None, &self.reader, &message);
-            #[cfg(feature = "opentelemetry")]
-            let called = {
-                let span = crate::delivery::otel::span(self.reader.system, &self.name, None, &message);
-                crate::delivery::otel::run(span, called, |result| {
-                    if result.is_err() {
-                        Some("failed".to_owned())
-                    } else {
-                        None
-                    }
-                })
-            };
-            let timeout = entry.declared.timeout.or(context.timeout);
-            result = result.and(
-                within_quota(&entry.workload, timeout, &message.id, called)
-                    .await
-                    .map(drop),
-            );
-        }
-        result
-    }
-}
-
-/// Runs a replay's call within its handler's own limit, rate and timeout.
-async fn within_quota<T>(
-    workload: &Arc<Workload>,
-    timeout: Option<Duration>,
-    message_id: &Arc<str>,
-    call: impl Future<Output = Result<T, HandlerError>>,
-) -> Result<T, HandlerError> {
-    let _permit = workload.enter().await;
-    paced(workload.pace.as_ref(), || async {}).await;
-    let _running = workload.run(message_id);
-    let Some(time) = timeout else { return call.await };
-    tokio::time::timeout(time, call).await.unwrap_or_else(|_| {
-        let error = format!("the handler was cancelled after its timeout of {time:?}");
-        Err(HandlerError::new(Marked::transient(error)))
-    })
 }
 
 /// Names a consumer's source, as in `kafka orders`. Replicas compare this to find out whether they read the same queue.
 pub(super) fn queue(consumer: &Consumer) -> String {
     let Capabilities { system, queue, .. } = consumer.broker.capabilities();
     format!("{system} {queue}").trim_end().to_owned()
-}
-
-/// Whether a dead letter that was stored for a paused handler, or for another version of the service, is so old that
-/// the handler's claim for the same message may have been pruned. Replaying it could then apply the message twice.
-fn may_be_forgotten<DB: Backend>(letter: &Replaying<DB>, handler: &Declared) -> bool {
-    let Some(Retain::For(retain)) = handler.retain else {
-        return false;
-    };
-    let age = letter.letter().first_at.elapsed().unwrap_or_default();
-    origin::text(letter, origin::HANDED_OVER).is_some()
-        && letter.letter().attempts <= 1
-        && age > retain.saturating_sub(handler.redelivery.unwrap_or_default())
 }
 
 fn any_match(patterns: &[Pattern], types: &[String]) -> bool {

@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime};
 use futures_util::future::BoxFuture;
 use idem::health::Condition;
 use idem::inbox::{NewRow, Queue, Ticks};
+use idem::replicas::Schedule as Reported;
 use idem::{Backend, Event};
 use jiff::Timestamp;
 use sqlx::Pool;
@@ -22,6 +23,7 @@ use crate::log::announce;
 use crate::service::builder::{ScheduleSettings, Service};
 use crate::service::health::Probe;
 use crate::service::lifecycle::{Loop, LoopError, Stop};
+use crate::service::replica::activity::milliseconds;
 use crate::service::routes::Routes;
 use crate::service::schedule::edits::LONGEST_SLEEP;
 use crate::service::schedule::times::Times;
@@ -97,6 +99,8 @@ pub(super) struct Schedule<DB: Backend> {
     /// Set while the handlers are behind the schedule: a tick's message is still in the inbox although the next tick is
     /// due.
     delay: watch::Sender<Option<Condition>>,
+    /// The last and the next tick, for operators.
+    reported: watch::Sender<Reported>,
 }
 
 impl<DB: Backend> Schedule<DB> {
@@ -134,6 +138,9 @@ impl<DB: Backend> Schedule<DB> {
 
         // The expression becomes part of a row's name in the database, so limit its length.
         let stored = |settings: &ScheduleSettings| settings.cron[..settings.cron.floor_char_boundary(400)].to_owned();
+        let mut reported = Reported::default();
+        reported.kind.clone_from(kind);
+        reported.cron = stored(own);
         let schedule = Self {
             queue: Queue::new(pool, &inbox.name),
             kind: kind.clone(),
@@ -142,11 +149,16 @@ impl<DB: Backend> Schedule<DB> {
             times,
             skips_if_busy: own.skips_if_busy,
             delay: watch::Sender::new(None),
+            reported: watch::Sender::new(reported),
         };
         // Build one message now, so that a type that cannot be stored fails at startup.
         let sample = schedule.message(Timestamp::UNIX_EPOCH);
         sample.map_err(|error| refuse(error.to_string()))?;
         Ok(schedule)
+    }
+
+    pub(super) fn subscribe(&self) -> watch::Receiver<Reported> {
+        self.reported.subscribe()
     }
 
     fn name_with(&self, cron: &str) -> String {
@@ -180,6 +192,7 @@ impl<DB: Backend> Schedule<DB> {
         // Record that a process runs this expression, and show in the health whether its handler is behind.
         self.queue.watch_schedule(&name, last).await?;
         self.report_delay(&ticks);
+        self.report_ticks(last, next.as_ref().ok().copied());
 
         // Only the latest due tick gets a message. `schedule_unless_busy` skips even that while an earlier one is
         // unfinished.
@@ -201,6 +214,16 @@ impl<DB: Backend> Schedule<DB> {
 
     fn skips(&self, ticks: &Ticks) -> bool {
         self.skips_if_busy && unfinished(ticks).is_some()
+    }
+
+    fn report_ticks(&self, last: SystemTime, next: Option<SystemTime>) {
+        // For a new expression, `last` is only the time from which its ticks count.
+        let before = last.checked_sub(Duration::from_secs(1));
+        let is_tick = before.is_some_and(|before| self.times.next(before).is_ok_and(|tick| tick == last));
+        self.reported.send_modify(|reported| {
+            reported.last = is_tick.then(|| milliseconds(last));
+            reported.next = next.map(milliseconds);
+        });
     }
 
     /// Notes in the health whether the handlers are behind the schedule, and logs a warning when they fall behind.

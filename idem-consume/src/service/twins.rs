@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use idem::Backend;
 use idem::declarations::split_sender;
+use idem::message::Pattern;
 use idem::operator::{Operator, Table};
 use idem::retention::Handler as Declared;
 use sqlx::Pool;
@@ -14,7 +15,6 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use crate::consumer::doctor::Finding;
-use crate::message::pattern::Pattern;
 use crate::service::context::Context;
 
 /// The name of the check, for `waive`.

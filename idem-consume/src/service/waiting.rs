@@ -78,7 +78,7 @@ impl<DB: Backend> WaitingLoop<DB> {
                 workers: shared.workers.clone(),
                 policy: shared.policy.clone(),
                 route,
-                gate: Arc::clone(&shared.gate),
+                entrance: Arc::clone(&shared.entrance),
                 settlement: Settlement {
                     status: Arc::new(status.for_copies()),
                     letters: Box::new(DeadLetters::new(pool)),

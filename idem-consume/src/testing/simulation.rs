@@ -27,7 +27,7 @@ use crate::brokers::Broker;
 use crate::brokers::budget::Budget;
 use crate::consumer::control::Status;
 use crate::consumer::run::Runner;
-use crate::delivery::admission::{Gate, Limit};
+use crate::delivery::admission::{Entrance, Limit};
 use crate::delivery::outages::Outages;
 use crate::delivery::routing::always;
 use crate::delivery::settlement::Settlement;
@@ -311,8 +311,8 @@ fn process(world: &World, statuses: &[Arc<Status>], pool: &PgPool, safeguards: S
         Some(_) => Limit::for_connections(CONNECTIONS).with_groups(),
         None => Limit::new(PERMITS),
     };
-    let gate = Arc::new(Gate::new("billing", &limit, None));
-    let gates = service::gates(&statuses[0], &limit);
+    let entrance = Arc::new(Entrance::new("billing", &limit, None));
+    let entrances = service::entrances(&statuses[0], &limit);
     let order = if world.state().is_ordered {
         Order::Key
     } else {
@@ -321,7 +321,7 @@ fn process(world: &World, statuses: &[Arc<Status>], pool: &PgPool, safeguards: S
     let reader = Arc::new(Reader::new("simulation", Id::Position, order));
     let route = || {
         if service.is_some() {
-            return world.routes(pool, &gates);
+            return world.routes(pool, &entrances);
         }
         let world = world.clone();
         always(Box::new(move |message, _| Box::pin(world.clone().handle(message))))
@@ -341,7 +341,7 @@ fn process(world: &World, statuses: &[Arc<Status>], pool: &PgPool, safeguards: S
             workers: idem::delivery::Workers::new(pool, 0),
             policy: idem::Policy::new(),
             route: route(),
-            gate: Arc::clone(&gate),
+            entrance: Arc::clone(&entrance),
             settlement: Settlement {
                 status: Arc::clone(status),
                 letters: Box::new(world.clone()),

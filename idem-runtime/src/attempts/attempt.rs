@@ -396,7 +396,8 @@ impl<DB: Backend> Attempt<DB> {
             return Ok(overtaken);
         };
 
-        telemetry::charged(message, charge.attempts, count.failures, self.limit);
+        let is_detail = self.received.trail().is_logged_by_service;
+        telemetry::charged(message, charge.attempts, count.failures, self.limit, is_detail);
         match self.judge(message, failure, charge, count) {
             // `give_up` returns the error `GivenUp`, or `None` if another delivery has settled the message meanwhile.
             Verdict::DeadLetter { reason } => {

@@ -18,6 +18,8 @@ pub struct Syntax {
     pub(crate) fingerprint: fn(&fingerprint::Bytes) -> String,
     /// The database's clock, in milliseconds since 1970.
     pub(crate) now: &'static str,
+    /// A short expression for the idle poll, whose time is between its statement's start and a second after `now`.
+    pub(crate) soon: &'static str,
     /// The database's clock, as a claim's `processed_at`.
     pub(crate) timestamp: &'static str,
     /// The clause that locks the rows which a SELECT reads.

@@ -24,7 +24,7 @@ use crate::verdict::received::Moment;
 pub(crate) const TICK: Duration = Duration::from_secs(1);
 
 /// A loop runs its own queries at least this often, for the changes that no question detects.
-const LONGEST_REST: Duration = Duration::from_mins(5);
+const LONGEST_REST: Duration = Duration::from_mins(15);
 
 /// How late an answer may be, before the loop stops waiting for it.
 const GRACE: Duration = Duration::from_secs(5);

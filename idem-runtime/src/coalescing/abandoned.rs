@@ -12,8 +12,8 @@ use crate::error::Error;
 use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::driver::begin;
 use crate::protocol::request::{BatchEntry, BatchRequest, MessageRequest, Request};
-use crate::protocol::session::Session;
 use crate::protocol::slot::ConnectionSlot;
+use crate::protocol::steps::Steps;
 use crate::sqlx_internals::sleep;
 
 /// How long the deliveries of an abandoned transaction wait for the server to release their claims, beyond that
@@ -63,9 +63,9 @@ pub(crate) async fn wait_for_release<DB: Backend>(
 /// Claims, and rolls back at once.
 async fn try_claim<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, claim: Request<'_>) -> Result<(), Error> {
     let level = begin(guard, claim).await?;
-    let mut session = Session::on(guard, level);
-    if session.claim(claim).await?.is_fresh() {
-        session.roll_back().await;
+    let mut steps = Steps::on(guard, level);
+    if steps.claim(claim).await?.is_fresh() {
+        steps.roll_back().await;
     }
     Ok(())
 }

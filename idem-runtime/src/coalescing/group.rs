@@ -32,7 +32,7 @@ use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::decide::Decision;
 use crate::protocol::driver::begin_group;
 use crate::protocol::request::{BatchRequest, Request};
-use crate::protocol::session::{Body, Nesting, Session};
+use crate::protocol::steps::{Body, Nesting, Steps};
 use crate::protocol::watchdog::Watchdog;
 use crate::sqlx_internals::{spawn, timeout};
 
@@ -176,9 +176,7 @@ impl<DB: Backend> Group<DB> {
     async fn serve_and_end(&mut self, guard: &mut Option<Guard<DB>>, level: Nesting, pool: &Pool<DB>) {
         // On some databases, a body can COMMIT by itself. Get the query that detects this now, because a body may not
         // return the connection.
-        let probe = guard
-            .as_mut()
-            .and_then(|guard| Session::on(guard, level).commit_probe());
+        let probe = guard.as_mut().and_then(|guard| Steps::on(guard, level).commit_probe());
 
         match (self.serve(guard, level, pool).await, &mut *guard) {
             (Ok(()), Some(guard)) => self.commit(guard, level).await,
@@ -187,7 +185,7 @@ impl<DB: Backend> Group<DB> {
             (Err(fallback), guard) => {
                 self.end = End::RolledBack(fallback);
                 if let Some(guard) = guard {
-                    Session::on(guard, level).roll_back().await;
+                    Steps::on(guard, level).roll_back().await;
                 }
                 // Check for a body's own COMMIT, and repair what it did. `repair` takes a new connection if this one is
                 // broken. It gets a time limit, because the deliveries are waiting for their outcome.
@@ -224,7 +222,7 @@ impl<DB: Backend> Group<DB> {
         options.has_one_lane = rows.is_some() && members().all(|claim| claim.rows == rows);
 
         let level = begin_group(guard, Request::Batch(&claims), options).await?;
-        if let Decision::FreshOf(fresh) = Session::on(guard, level).claim(Request::Batch(&claims)).await? {
+        if let Decision::FreshOf(fresh) = Steps::on(guard, level).claim(Request::Batch(&claims)).await? {
             self.fresh = fresh;
         }
         Ok(level)
@@ -248,7 +246,7 @@ impl<DB: Backend> Group<DB> {
                 consumer: self.members.permit.queue.consumer,
                 key: seat.message.entry.key.as_str(),
             };
-            let checked = Session::on(guard, level).begin_turns(opening).await;
+            let checked = Steps::on(guard, level).begin_turns(opening).await;
             self.heed(checked.map_err(|_| Fallback::Check)?)?;
         }
 
@@ -257,7 +255,7 @@ impl<DB: Backend> Group<DB> {
         // Run the final check even if a body failed. An earlier body may have caused that failure by changing the
         // session, and the check lets the queue learn that.
         if let Some(guard) = guard {
-            let checked = Session::on(guard, level)
+            let checked = Steps::on(guard, level)
                 .end_turns(&self.members.permit.queue.survey)
                 .await;
             self.heed(checked.map_err(|_| bodies_result.err().unwrap_or(Fallback::Check))?)?;
@@ -344,7 +342,7 @@ impl<DB: Backend> Group<DB> {
         if started.elapsed() >= options.turn_limit {
             return Err(Fallback::Slow);
         }
-        self.accept(seat, work, Session::on(guard, level)).await
+        self.accept(seat, work, Steps::on(guard, level)).await
     }
 
     /// Stops waiting for a delivery's body, and tells the delivery to drop it. Returns the connection unless the body
@@ -357,7 +355,7 @@ impl<DB: Backend> Group<DB> {
     }
 
     /// Checks that the body succeeded and left the transaction intact, stores its value, and keeps its events.
-    async fn accept(&mut self, seat: &Seat<DB>, work: Work, mut session: Session<'_, DB>) -> Result<(), Fallback> {
+    async fn accept(&mut self, seat: &Seat<DB>, work: Work, mut steps: Steps<'_, DB>) -> Result<(), Fallback> {
         let Body::Succeeded(value) = work.body else {
             return Err(Fallback::Body);
         };
@@ -365,7 +363,7 @@ impl<DB: Backend> Group<DB> {
         let key = seat.message.entry.key.as_str();
         let claim = ClaimKey { day: None, key };
         let started = Instant::now();
-        let ended = session.end_turn(queue.options, queue.consumer, claim, value).await;
+        let ended = steps.end_turn(queue.options, queue.consumer, claim, value).await;
         self.measured.checks.add(started.elapsed());
         ended.map_err(|_| Fallback::Check)?;
         #[cfg(feature = "outbox")]
@@ -381,11 +379,11 @@ impl<DB: Backend> Group<DB> {
 
     async fn commit(&mut self, guard: &mut Guard<DB>, level: Nesting) {
         self.end = End::Unknown("the task that was committing the group has been dropped".into());
-        let mut session = Session::on(guard, level);
+        let mut steps = Steps::on(guard, level);
         #[cfg(feature = "outbox")]
-        self.events.iter().for_each(|events| session.publishes(events));
+        self.events.iter().for_each(|events| steps.publishes(events));
         let started = Instant::now();
-        let committed = session.commit().await;
+        let committed = steps.commit().await;
         self.measured.time_of_commit = started.elapsed();
         self.end = match committed {
             Ok(()) => End::Committed,

@@ -13,7 +13,7 @@ use crate::event::pending::Pending;
 use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::mailbox::Mailbox;
 use crate::protocol::request::BatchEntry;
-use crate::protocol::session::{Body, Nesting};
+use crate::protocol::steps::{Body, Nesting};
 use crate::verdict::admission::{Admission, Link, Position, Stage};
 
 /// A delivery's entry in a queue. `M` is what a shared transaction or batch needs to know about the message, and `P` is

@@ -21,7 +21,7 @@ use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::letter::locked::{LockedClaim, claim_row};
 use crate::protocol::letter::progress::{Progress, encode_headers};
 use crate::protocol::request::MessageRequest;
-use crate::protocol::session::Session;
+use crate::protocol::steps::Steps;
 use crate::registry::retain::Retain;
 use crate::registry::{Handler, handlers};
 use crate::verdict::group;
@@ -119,7 +119,7 @@ impl<'a> GiveUp<'a> {
             let written = match claims {
                 // No new dead letter is needed. If the message has one with another payload, keep this payload too.
                 Ok(Err(decided)) => {
-                    Session::on(guard, nesting).roll_back().await;
+                    Steps::on(guard, nesting).roll_back().await;
                     return self.keep_copy(guard, decided).await;
                 }
                 // Refuse to dead-letter a delivery that is so old that another one may have processed the message and

@@ -16,8 +16,8 @@ use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::decide::{Decision, Earlier};
 use crate::protocol::driver::{Begin, Driver, EarlyExit, Hold, SourceAnswer};
 use crate::protocol::request::{MessageRequest, Request};
-use crate::protocol::session::{Body, Nesting, Session};
 use crate::protocol::source::Source;
+use crate::protocol::steps::{Body, Nesting, Steps};
 use crate::protocol::trace::Trace;
 
 /// Claims a message without the attribute: begins a transaction and inserts the claim as its first statement.
@@ -189,11 +189,11 @@ impl<DB: Backend> Claim<'_, DB> {
     /// [`Error::Aborted`] and [`Error::TransactionLost`] when the transaction is dead, [`Error::CommitUnknown`] when
     /// the connection fails, [`Error::Database`] when the database refuses. The claim is never kept without the work.
     pub async fn commit(mut self) -> Result<(), Error> {
-        let mut session = Session::on(&mut self.guard, self.level);
+        let mut steps = Steps::on(&mut self.guard, self.level);
         #[cfg(feature = "outbox")]
-        session.publishes(&self.events);
+        steps.publishes(&self.events);
         self.trace.committing();
-        session.succeed(&mut self.trace).await
+        steps.succeed(&mut self.trace).await
     }
 
     /// Like [`commit`](Claim::commit), but also stores a value with the claim, for duplicates that ask for it: see
@@ -209,12 +209,12 @@ impl<DB: Backend> Claim<'_, DB> {
 
     pub(crate) async fn commit_json(mut self, json: Result<String, InvalidValue>) -> Result<(), Error> {
         let keys: Vec<_> = self.keys.iter().map(|(day, key)| ClaimKey { day: *day, key }).collect();
-        let mut session = Session::on(&mut self.guard, self.level);
+        let mut steps = Steps::on(&mut self.guard, self.level);
         #[cfg(feature = "outbox")]
-        session.publishes(&self.events);
+        steps.publishes(&self.events);
         self.trace.committing();
         let body = Body::Succeeded(Some(json));
-        session.finish(body, &self.consumer, &keys, &mut self.trace).await
+        steps.finish(body, &self.consumer, &keys, &mut self.trace).await
     }
 
     /// Rolls the claim back: the message counts as not processed, and its next delivery is fresh. If the connection
@@ -225,8 +225,8 @@ impl<DB: Backend> Claim<'_, DB> {
 
     /// Rolls back after a body's error.
     pub(crate) async fn fail(mut self, error: BodyError) {
-        let mut session = Session::on(&mut self.guard, self.level);
-        session.fail(error, &mut self.trace).await;
+        let mut steps = Steps::on(&mut self.guard, self.level);
+        steps.fail(error, &mut self.trace).await;
     }
 }
 

@@ -12,8 +12,8 @@ use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::driver::begin_outer;
 #[cfg(feature = "testing")]
 use crate::protocol::failpoints::{self, Point};
-use crate::protocol::session::{Nesting, Session};
 use crate::protocol::source::{Connecting, Source, ready};
+use crate::protocol::steps::{Nesting, Steps};
 use crate::protocol::trace::Trace;
 use crate::sqlx_internals::nesting;
 
@@ -103,7 +103,7 @@ impl<DB: Backend> Outer<'_, DB> {
     /// [`Error::OuterTransaction`] when the transaction is dead, [`Error::CommitUnknown`] when the connection fails,
     /// [`Error::Database`] when the database refuses. Let all messages that were delivered into it be redelivered.
     pub async fn commit(mut self) -> Result<(), Error> {
-        let committed = Session::on(&mut self.guard, self.level).commit().await;
+        let committed = Steps::on(&mut self.guard, self.level).commit().await;
         committed
             .map_err(Error::for_outer_transaction)
             .inspect_err(Trace::failed_outside)
@@ -111,7 +111,7 @@ impl<DB: Backend> Outer<'_, DB> {
 
     /// Rolls everything back. If the connection fails here, it is closed, and the database rolls back.
     pub async fn rollback(mut self) {
-        Session::on(&mut self.guard, self.level).roll_back().await;
+        Steps::on(&mut self.guard, self.level).roll_back().await;
     }
 }
 

@@ -1,6 +1,6 @@
 //! Checks this program's handlers: their consumers' names and their retention periods.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::finding::Finding;
 use crate::registry::windows::Windows;
@@ -46,20 +46,28 @@ fn handlers_without_window<'h>(
     windows: &Windows,
     findings: &mut Vec<Finding>,
 ) {
-    for handler in handlers {
-        if handler.has_version || windows.retain_of(handler.consumer).is_some() {
-            continue;
-        }
-        findings.push(Finding::note(
-            "growth",
+    let lacks_window = |handler: &&Handler| !handler.has_version && windows.retain_of(handler.consumer).is_none();
+    let what = match handlers.filter(lacks_window).collect::<Vec<_>>()[..] {
+        [] => return,
+        [handler] => format!(
+            "the handler `{}` ({}:{}) has no window, so the claims of its consumer `{}` are kept forever and the table grows",
+            handler.name, handler.file, handler.line, handler.consumer
+        ),
+        ref several => {
+            let consumers: BTreeSet<&str> = several.iter().map(|handler| handler.consumer).collect();
             format!(
-                "the handler `{}` ({}:{}) has no window, so the claims of its consumer `{}` are kept forever and the table grows",
-                handler.name, handler.file, handler.line, handler.consumer
-            ),
-            "set `retain` and `redelivery` on the handler, or give the pruner a window for its consumer; to keep the \
-             claims, set `retain = \"forever\"`",
-        ));
-    }
+                "{} handlers have no window, so the claims of `{}` are kept forever and the table grows",
+                several.len(),
+                Vec::from_iter(consumers).join("`, `")
+            )
+        }
+    };
+    findings.push(Finding::note(
+        "growth",
+        what,
+        "set `retain` and `redelivery` on the handler, or give the pruner a window for its consumer; to keep the \
+         claims, set `retain = \"forever\"`",
+    ));
 }
 
 /// Reports handlers that may have been renamed: their consumer has no claims, while consumers that this program does

@@ -3,6 +3,7 @@
 
 use crate::backend::Backend;
 use crate::backend::ledger::{LedgerSql, NOT_APPLIED, REPLACED, name_of};
+use crate::effects::retries::is_retried;
 use crate::finding::{Finding, Severity, counted};
 use crate::registry::handlers;
 
@@ -15,7 +16,9 @@ pub(crate) async fn examine<DB: Backend>(conn: &mut DB::Connection, findings: &m
 
     let ledger = LedgerSql::for_connection::<DB>(conn).await?;
     let status = ledger.status();
-    for group in groups::<DB>(conn, &format!("{status} = 'unanswered' AND {}", ledger.is_quiet())).await? {
+    let is_retried = is_retried::<DB>(conn, ledger).await?;
+    let unanswered = format!("{status} = 'unanswered' AND {} AND NOT {is_retried}", ledger.is_quiet());
+    for group in groups::<DB>(conn, &unanswered).await? {
         findings.push(Finding::warning(
             "effect-unanswered",
             format!("{} that got no answer, and that nobody has repeated for two minutes", group.text),
@@ -36,7 +39,10 @@ pub(crate) async fn examine<DB: Backend>(conn: &mut DB::Connection, findings: &m
 
     // Warn about stranded effects: external calls that happened although their message is still unprocessed. Only those
     // older than an hour count, because a redelivery usually completes the message much sooner.
-    let stranded = format!("{status} = 'stranded' AND ends_at < {} - 3600000", DB::SYNTAX.now);
+    let stranded = format!(
+        "{status} = 'stranded' AND ends_at < {} - 3600000 AND NOT {is_retried}",
+        DB::SYNTAX.now
+    );
     for group in groups::<DB>(conn, &stranded).await? {
         findings.push(Finding::warning(
             "effect-stranded",

@@ -146,6 +146,25 @@ impl FromStr for EffectKey {
     }
 }
 
+/// Lets reqwest and hyper take a key as a header's value. This never fails.
+#[cfg(feature = "effects")]
+impl TryFrom<&EffectKey> for http::HeaderValue {
+    type Error = http::header::InvalidHeaderValue;
+
+    fn try_from(key: &EffectKey) -> Result<Self, Self::Error> {
+        key.to_string().try_into()
+    }
+}
+
+#[cfg(feature = "effects")]
+impl TryFrom<EffectKey> for http::HeaderValue {
+    type Error = http::header::InvalidHeaderValue;
+
+    fn try_from(key: EffectKey) -> Result<Self, Self::Error> {
+        Self::try_from(&key)
+    }
+}
+
 #[cfg(feature = "uuid")]
 impl From<EffectKey> for uuid::Uuid {
     fn from(key: EffectKey) -> Self {

@@ -14,7 +14,7 @@ use crate::backend::tables::{EFFECTS, EFFECTS_ARCHIVE};
 use crate::error::Error;
 use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
-use crate::protocol::session::Session;
+use crate::protocol::steps::Steps;
 use crate::pruning::{Context, PruneError};
 use crate::registry::retain::Retain;
 
@@ -148,18 +148,18 @@ async fn remove_effects<DB: Backend>(
 
     let nesting = nesting.await.map_err(PruneError::Database)?;
     let taken = take_effects::<DB>(guard.connection(), archive.takes(), condition).await;
-    let mut session = Session::on(&mut guard, nesting);
+    let mut steps = Steps::on(&mut guard, nesting);
 
     // Write the rows to the archive's file, if it has one, and commit. If the file or the deletion fails, no COMMIT was
     // sent, so roll back.
     let error = match taken {
-        Ok((removed, lines)) => match archive.write_and_commit(lines, async { session.commit().await }).await {
+        Ok((removed, lines)) => match archive.write_and_commit(lines, async { steps.commit().await }).await {
             Err(error @ PruneError::Archive(_)) => error,
             committed => return committed.map(|()| removed),
         },
         Err(error) => PruneError::Database(Error::at_letters(error)),
     };
-    session.roll_back().await;
+    steps.roll_back().await;
     Err(error)
 }
 

@@ -35,8 +35,8 @@ use crate::protocol::decide::Decision;
 use crate::protocol::driver::begin;
 use crate::protocol::failpoints::{self, Stage};
 use crate::protocol::request::{MessageRequest, Request};
-use crate::protocol::session::Session;
 use crate::protocol::slot::ConnectionSlot;
+use crate::protocol::steps::Steps;
 use crate::sqlx_internals::timeout;
 use crate::verdict::received::Moment;
 
@@ -152,10 +152,10 @@ pub(crate) async fn try_claim<DB: Backend>(
 ) -> Result<Decision, Error> {
     let request = Request::Message(message);
     let level = begin(guard, request).await?;
-    let mut session = Session::on(guard, level);
-    let decision = session.claim(request).await?;
+    let mut steps = Steps::on(guard, level);
+    let decision = steps.claim(request).await?;
     if decision.is_fresh() {
-        session.roll_back().await;
+        steps.roll_back().await;
     }
     Ok(decision)
 }

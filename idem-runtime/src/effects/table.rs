@@ -1,12 +1,13 @@
 //! The operator's API for effects: list them, settle them, and get from dead letters to their effects and back.
 
+use std::collections::HashSet;
 use std::fmt;
 
 use sqlx::Pool;
 
 use crate::backend::Backend;
 use crate::backend::ledger::{LedgerSql, NOT_APPLIED, UNSETTLED};
-use crate::backend::letters::{ACTION, is_of_others};
+use crate::backend::letters::{ACTION, ID_HEADER, is_for_others, is_passed};
 use crate::backend::query::Row;
 use crate::backend::syntax::one_of;
 use crate::dead_letters::filter::Filter as LetterFilter;
@@ -15,6 +16,7 @@ use crate::dead_letters::table::DeadLetters;
 use crate::effects::entry::{Entry, Status};
 use crate::effects::filter::Filter;
 use crate::effects::key::EffectKey;
+use crate::effects::retries::is_retried;
 use crate::effects::settle::{Answer, Settled, settle};
 use crate::error::Error;
 use crate::error::step::Step;
@@ -22,6 +24,7 @@ use crate::format;
 use crate::message::replay::Replay;
 use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
+use crate::protocol::letter::progress::decode_headers;
 
 /// The table that records effects. Use it to find those that need attention, and to say what became of a call: from a
 /// provider's webhook, for example. Tools for people use `operator::Actions`, which also guards against two people with
@@ -133,16 +136,33 @@ impl<DB: Backend> Ledger<DB> {
     }
 
     /// Like [`counts`](Self::counts), for the entries that need attention: those that are uncertain, too old or
-    /// stranded, and those that have been [unanswered](Status::Unanswered) for two minutes.
+    /// stranded, and those that have been [unanswered](Status::Unanswered) for two minutes. Stranded and unanswered ones do
+    /// not count while the inbox has their message, since its next delivery finishes them.
     ///
     /// # Errors
     ///
     /// Those of [`list`](Self::list).
     pub async fn needing_attention(&self) -> Result<Vec<(Status, u64)>, Error> {
+        // Every service asks this each minute, and usually has no unfinished effect.
+        let any = format!("SELECT 1 FROM idem_effects WHERE applied = {NOT_APPLIED} LIMIT 1");
+        if select(&self.pool, &any, |row| row.number(0)).await?.is_empty() {
+            return Ok(Vec::new());
+        }
+
         let ledger = self.sql().await?;
         let status = ledger.status();
         let condition = format!("({} OR {status} <> 'unanswered')", ledger.is_quiet());
         let mut counts = self.counts_where(&status, &condition).await?;
+
+        // Reading the inbox may take long, so only do it if it can change the result.
+        if (counts.iter()).any(|(status, _)| matches!(status, Status::Unanswered | Status::Stranded)) {
+            let mut guard = ConnectionGuard::acquire(&self.pool).await?;
+            let is_retried = guard.run(|conn| is_retried::<DB>(conn, ledger)).await;
+            drop(guard);
+            let is_retried = is_retried.map_err(Error::at_letters)?;
+            let condition = format!("{condition} AND NOT ({status} IN ('unanswered', 'stranded') AND {is_retried})");
+            counts = self.counts_where(&status, &condition).await?;
+        }
         counts.retain(|(status, _)| status.is_unsettled() && *status != Status::InFlight);
         Ok(counts)
     }
@@ -282,12 +302,49 @@ impl<DB: Backend> DeadLetters<DB> {
         let ledger = Ledger::new(&self.pool);
         let status = ledger.status().await?;
         let letters = filter.condition(DB::SYNTAX);
+
+        // Match the letters that stand for other handlers here. In SQL, that would search each one's headers for each effect.
+        let unsettled = format!("applied = {NOT_APPLIED} AND {status} IN {UNSETTLED}");
+        let query = format!("SELECT DISTINCT message_id FROM idem_effects AS e WHERE {unsettled}");
+        let keys = self.keys_of_others(&letters, select(&self.pool, &query, |row| row.text(0)).await?);
+        let of_others = one_of("e.message_id", keys.await?.iter().map(|key| DB::SYNTAX.text(key)));
         let condition = format!(
             "applied = {NOT_APPLIED} AND {status} <> 'applied' \
              AND ((e.consumer, e.message_id) IN (SELECT {ACTION} FROM idem_dead_letters WHERE {letters}) \
-               OR {status} IN {UNSETTLED} AND EXISTS (SELECT 1 FROM idem_dead_letters WHERE {letters} AND {}))",
-            is_of_others(DB::SYNTAX)
+               OR {of_others} AND {status} IN {UNSETTLED})"
         );
         ledger.entries(&status, &condition, u32::MAX).await
+    }
+
+    /// Returns those of the `keys` under which a replay of the `letters` may run handlers of other consumers. See
+    /// `is_of_others`, which is the same rule in SQL.
+    async fn keys_of_others(&self, letters: &str, keys: Vec<String>) -> Result<Vec<String>, Error> {
+        const PAGE: usize = 5000;
+        let mut keys: HashSet<String> = keys.into_iter().collect();
+        let mut found = Vec::new();
+        let mut after = 0;
+        while !keys.is_empty() {
+            let query = format!(
+                "SELECT id, CASE WHEN {passed} THEN message_id END, CASE WHEN {passed} THEN business_key END, \
+                   CASE WHEN message_id IS NULL THEN headers END \
+                 FROM idem_dead_letters WHERE {letters} AND id > {after} AND {} ORDER BY id LIMIT {PAGE}",
+                is_for_others(DB::SYNTAX),
+                passed = is_passed(DB::SYNTAX),
+            );
+            let read = |row: &dyn Row| {
+                let (headers, _) = decode_headers(&row.optional_bytes(3)?.unwrap_or_default());
+                let ids = headers.into_iter().filter(|(name, _)| name == ID_HEADER);
+                let mut own: Vec<String> = ids.filter_map(|(_, id)| String::from_utf8(id).ok()).collect();
+                own.extend(row.optional_text(1)?.into_iter().chain(row.optional_text(2)?));
+                Ok((row.number(0)?, own))
+            };
+            let page = select(&self.pool, &query, read).await?;
+            found.extend(page.iter().flat_map(|(_, own)| own).filter_map(|key| keys.take(key)));
+            match page.last() {
+                Some((id, _)) if page.len() == PAGE => after = *id,
+                _ => break,
+            }
+        }
+        Ok(found)
     }
 }

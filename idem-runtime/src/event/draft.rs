@@ -1,7 +1,7 @@
 //! The builder of an event, which validates it and turns it into a row of the outbox.
 
 use std::fmt;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use serde::Serialize;
 
@@ -140,6 +140,12 @@ impl Event {
     /// waits for other events, nor blocks them.
     pub fn not_before(self, time: SystemTime) -> Self {
         self.set(Ok(time), |draft, time| draft.not_before = Some(time))
+    }
+
+    /// Holds the event back for this time, or at most a hundred years. It is short for [`not_before`](Self::not_before) with
+    /// this process's clock plus that time.
+    pub fn delay(self, time: Duration) -> Self {
+        self.not_before(SystemTime::now() + time.min(Duration::from_hours(24 * 365 * 100)))
     }
 
     /// Derives the event's id from this key, its name and the [`Tenant`](crate::Tenant), and from nothing else. Use it

@@ -29,8 +29,8 @@ use crate::message::replay::Codec;
 use crate::protocol::connection::{Cleanup, TransactionHandle};
 use crate::protocol::driver::{Begin, Driver, EarlyExit, Fresh, Hold, SourceAnswer};
 use crate::protocol::request::Request;
-use crate::protocol::session::{Body, Nesting, Session};
 use crate::protocol::source::Source;
+use crate::protocol::steps::{Body, Nesting, Steps};
 use crate::protocol::trace::{SharedSpan, Trace};
 use crate::verdict::received::Received;
 use crate::verdict::settings::{Caller, HandlerSettings};
@@ -441,10 +441,10 @@ impl<'l, DB: Backend> Open<'l, DB> {
                 Body::Succeeded(Some(_)) => self.request.keys_with_value(),
                 _ => Vec::new(),
             };
-            let mut session = Session::new(self.tx.transaction.connection(), self.cleanup, self.level);
+            let mut steps = Steps::new(self.tx.transaction.connection(), self.cleanup, self.level);
             #[cfg(feature = "outbox")]
-            session.publishes(&self.tx.events);
-            let finished = session
+            steps.publishes(&self.tx.events);
+            let finished = steps
                 .finish(body, self.request.consumer(), &keys, &mut self.trace)
                 .await;
             CloseResult {

@@ -323,6 +323,27 @@ impl Filter {
         Ok(groups)
     }
 
+    /// Like [`groups`](Self::groups) on the first [`OVERVIEW_ROWS`](Self::OVERVIEW_ROWS), for the topics that are wanted.
+    pub(crate) async fn groups_of_topics<DB: Backend>(
+        &self,
+        pool: &Pool<DB>,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> Result<Vec<Group>, Error> {
+        let sql = DB::SYNTAX;
+        let mut groups = Vec::new();
+        for table in self.first_rows(pool, Self::OVERVIEW_ROWS).await? {
+            let query = format!("SELECT DISTINCT topic FROM {table}");
+            let mut topics = read(&run_by_index(pool, &[query]).await?.rows, |row| row.text(0))?;
+            topics.retain(|topic| is_wanted(topic));
+            if !topics.is_empty() {
+                let condition = one_of("topic", topics.iter().map(|topic| sql.text(topic)));
+                let query = Group::select_from(sql, &table, "is_cut", &condition);
+                groups.extend(read(&run_by_index(pool, &[query]).await?.rows, Group::read)?);
+            }
+        }
+        Ok(groups)
+    }
+
     /// Returns one subquery for each queue and handler, with the first rows that meet all conditions except the state.
     async fn first_rows<DB: Backend>(&self, pool: &Pool<DB>, limit: u32) -> Result<Vec<String>, Error> {
         let sql = DB::SYNTAX;

@@ -91,7 +91,7 @@ impl<DB: Backend> Queue<DB> {
         // from the primary key instead, and read the rest of the table. Only MySQL and MariaDB read the index hint.
         let page = |is_fresh: u8| {
             format!(
-                "SELECT * FROM (SELECT {} FROM idem_inbox /*! FORCE INDEX (idem_inbox_lane) */ WHERE lane = {lane} \
+                "SELECT * FROM (SELECT {}, payload FROM idem_inbox /*! FORCE INDEX (idem_inbox_lane) */ WHERE lane = {lane} \
                    AND is_fresh >= {is_fresh} AND is_fresh < {} AND id >= {from} ORDER BY is_fresh, id LIMIT {limit}) AS page",
                 Taken::COLUMNS,
                 is_fresh + 1

@@ -31,7 +31,7 @@ pub(super) fn first_rows<DB: Backend>(rows: &str, limit: u32) -> String {
     let selects = ranges.map(|range| {
         format!(
             "SELECT r.*, CASE WHEN count(*) OVER () = {limit} THEN 1 ELSE 0 END AS is_cut FROM (\
-               SELECT id, queue, handler, state, owner, due_at, waits_from FROM idem_inbox {} \
+               SELECT id, queue, handler, topic, state, owner, due_at, waits_from FROM idem_inbox {} \
                WHERE {rows} AND {range} LIMIT {limit}) AS r",
             DB::INBOX.due_index
         )

@@ -213,8 +213,8 @@ pub struct Taken {
 }
 
 impl Taken {
-    pub(super) const COLUMNS: &str =
-        "id, handler, message_id, topic, attempt, is_redelivered, sent_at, headers, payload";
+    /// The columns that [`read`](Self::read) expects before the payload.
+    pub(super) const COLUMNS: &str = "id, handler, message_id, topic, attempt, is_redelivered, sent_at, headers";
 
     pub(super) fn read(row: &dyn Row) -> sqlx::Result<Self> {
         Ok(Self {

@@ -18,12 +18,19 @@ use crate::backend::transactions::random_number;
 use crate::background::poll::{self, Question, exists};
 use crate::error::Error;
 use crate::inbox::queue::Queue;
-use crate::inbox::row::Taken;
-use crate::inbox::search::{DueRow, Obstacle, Search, is_due};
+use crate::inbox::row::{Taken, VERSION};
+use crate::inbox::search::{DueRow, Obstacle, Search};
 use crate::inbox::sleepers::Sleepers;
 use crate::inbox::statements::{MOST_IDS, SLEEPER, fetch_by_index, firsts, id_lists, numbers, read, run_by_index};
 use crate::inbox::type_search::{TypeGroup, TypeSearch};
 use crate::inbox::wait::Wait;
+
+/// In how many pieces a large row's payload is read.
+const PIECES: usize = 8;
+
+fn is_large(row: &DueRow) -> bool {
+    row.bytes > 1 << 20
+}
 
 /// Leases and settles the rows of one queue for one process. After an error, call [`release`](Self::release) before
 /// anything else.
@@ -45,6 +52,8 @@ pub struct Subscription<DB: Backend> {
     /// lease. The next search then reads a full page, to clear the followers' due times quickly, which hides them from
     /// later searches.
     meets_followers: bool,
+    /// Whether the last [`rest`](Self::rest) only asked whether there are any copies.
+    expects_no_copies: bool,
 }
 
 /// A row's position, and why it has to wait again. `None` means that the row is done, and is deleted.
@@ -90,6 +99,7 @@ impl<DB: Backend> Subscription<DB> {
             sleepers: Sleepers::default(),
             extended: Instant::now(),
             meets_followers: false,
+            expects_no_copies: false,
         }
     }
 
@@ -266,9 +276,14 @@ impl<DB: Backend> Subscription<DB> {
             );
             statements.push(update(&lease, &still_due(chosen)));
             let ours = self.ours(&ids(chosen));
+            let large: Vec<DueRow> = chosen.iter().copied().filter(is_large).collect();
+            let payload = match large[..] {
+                [] => "payload".to_owned(),
+                _ => format!("CASE WHEN {} THEN NULL ELSE payload END", ids(&large)),
+            };
+            let columns = Taken::COLUMNS;
             statements.push(format!(
-                "SELECT {} FROM idem_inbox WHERE {ours} ORDER BY id",
-                Taken::COLUMNS
+                "SELECT {columns}, {payload} FROM idem_inbox WHERE {ours} ORDER BY id"
             ));
         }
 
@@ -286,12 +301,38 @@ impl<DB: Backend> Subscription<DB> {
         let mut read: BTreeMap<i64, Taken> = read.map(|row| (row.position, row)).collect();
         let mut taken = Vec::new();
         for row in chosen {
-            match read.remove(&row.id) {
+            let leased = match read.remove(&row.id) {
+                Some(leased) if is_large(row) => self.with_payload(leased, row.bytes).await?,
+                leased => leased,
+            };
+            match leased {
                 Some(row) => taken.push(row),
                 None => _ = self.held.remove(&row.id),
             }
         }
         Ok((taken, has_sleepers))
+    }
+
+    /// Adds the payload to a large row of about this many `bytes`. Returns `None` if the row's lease is lost meanwhile.
+    ///
+    /// It reads the payload in pieces, because decoding a result takes several times its size.
+    async fn with_payload(&self, mut row: Taken, bytes: usize) -> Result<Option<Taken>, Error> {
+        let ours = self.ours(&(DB::INBOX.has_id)(&[row.position]));
+        let piece = bytes.div_ceil(PIECES);
+        row.payload.reserve_exact(bytes);
+        loop {
+            let from = row.payload.len() + 1;
+            let select = format!("SELECT substr(payload, {from}, {piece}) FROM idem_inbox WHERE {ours}");
+            let rows = fetch_by_index(&self.queue.pool, &[select], bytes).await?.rows;
+            let Some(more) = read(&rows, |row| row.optional_bytes(0))?.pop() else {
+                return Ok(None);
+            };
+            let more = more.unwrap_or_default();
+            row.payload.extend_from_slice(&more);
+            if more.len() < piece {
+                return Ok(Some(row));
+            }
+        }
     }
 
     /// Removes the rows that are done, and gives the others their next due time. A row whose lease has passed to another
@@ -402,18 +443,31 @@ impl<DB: Backend> Subscription<DB> {
 
     /// Waits until one of these handlers may have a row that is due, which is checked at this interval, or a row that
     /// was left without a due time. It only adds to the poll that all idle loops share.
-    pub async fn rest(&self, handlers: &[&str], every: Duration) {
+    pub async fn rest(&mut self, handlers: &[&str], every: Duration) {
         let sql = DB::SYNTAX;
-        let rows = format!(
-            "idem_inbox {} WHERE queue = {} AND {}",
+        let queue = format!(
+            "idem_inbox {} WHERE queue = {}",
             DB::INBOX.due_index,
-            sql.text(self.queue.name()),
-            one_of("handler", handlers.iter().map(|handler| sql.text(handler)))
+            sql.text(self.queue.name())
         );
-        let questions = [
-            Question::new(every, exists(&format!("{rows} AND {}", is_due::<DB>()))),
-            Question::new(self.lease, exists(&format!("{rows} AND due_at IS NULL"))),
-        ];
+        let mut questions = Vec::new();
+
+        // Usually no handler has a copy, which takes far fewer bytes to ask. So ask that in every other rest: if there are
+        // copies, that rest ends soon, and the next one lasts until one is due or all are gone.
+        if handlers != [""] {
+            let any = exists(&format!("{queue} AND handler > ''"));
+            self.expects_no_copies = !self.expects_no_copies;
+            if self.expects_no_copies {
+                return poll::until(&self.queue.pool, &[Question::new(every, any)]).await;
+            }
+            questions.push(Question::new(self.lease, format!("NOT {any}")));
+        }
+
+        let handlers = one_of("handler", handlers.iter().map(|handler| sql.text(handler)));
+        let rows = format!("{queue} AND {handlers}");
+        let due = format!("{rows} AND due_at <= {} AND version <= {VERSION}", sql.soon);
+        questions.push(Question::new(every, exists(&due)));
+        questions.push(Question::new(self.lease, exists(&format!("{rows} AND due_at IS NULL"))));
         poll::until(&self.queue.pool, &questions).await;
     }
 

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use crate::backend::Backend;
 use crate::error::Error;
+use crate::outbox::connection::RelayConnection;
 use crate::outbox::queries::{by_index, millis};
-use crate::outbox::session::Session;
 
 /// How many rows of `idem_outbox_sent` one statement deletes.
 const COPIES: usize = 2000;
@@ -20,11 +20,15 @@ pub(super) struct SentPruner {
 
 impl SentPruner {
     /// Deletes one batch of the rows in `idem_outbox_sent` whose events were sent more than `keep` ago.
-    pub(super) async fn prune<DB: Backend>(&mut self, session: &Session<'_, DB>, keep: Duration) -> Result<(), Error> {
+    pub(super) async fn prune<DB: Backend>(
+        &mut self,
+        connection: &RelayConnection<'_, DB>,
+        keep: Duration,
+    ) -> Result<(), Error> {
         if self.next.is_some_and(|next| Instant::now() < next) {
             return Ok(());
         }
-        let pruned = self.remove_copies(session, keep).await;
+        let pruned = self.remove_copies(connection, keep).await;
         // Schedule the next DELETE. After a full batch, more rows are probably due, so do not wait.
         self.next = match pruned {
             Ok(COPIES) => None,
@@ -34,7 +38,11 @@ impl SentPruner {
         pruned.map(drop)
     }
 
-    async fn remove_copies<DB: Backend>(&mut self, session: &Session<'_, DB>, keep: Duration) -> Result<usize, Error> {
+    async fn remove_copies<DB: Backend>(
+        &mut self,
+        connection: &RelayConnection<'_, DB>,
+        keep: Duration,
+    ) -> Result<usize, Error> {
         let from = self.pruned;
         let now = DB::SYNTAX.now;
         let keep = millis(keep);
@@ -43,10 +51,14 @@ impl SentPruner {
              ORDER BY sent_at LIMIT {COPIES}"
         );
         let select = by_index::<DB>(&select);
-        let times = session.select("find old copies", &select, |row| row.number(0)).await?;
+        let times = connection
+            .select("find old copies", &select, |row| row.number(0))
+            .await?;
         if let Some(&last) = times.last() {
             let delete = format!("DELETE FROM idem_outbox_sent WHERE sent_at BETWEEN {from} AND {last}");
-            session.execute("delete old copies", &by_index::<DB>(&delete)).await?;
+            connection
+                .execute("delete old copies", &by_index::<DB>(&delete))
+                .await?;
             self.pruned = last;
         }
         Ok(times.len())

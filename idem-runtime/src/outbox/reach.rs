@@ -127,7 +127,7 @@ pub(super) async fn watch<DB: Backend>(
         deadline = (started.elapsed() * 2)
             .min(Duration::from_mins(10))
             .max(shortest_timeout);
-        sleep(interval.clamp(Duration::from_millis(100), Duration::from_secs(30))).await;
+        sleep(interval.clamp(Duration::from_millis(50), Duration::from_secs(30)) * 2).await;
     }
 }
 

@@ -103,9 +103,9 @@ pub use crate::outbox::relay::settings::DEFAULT_MAX_AGE;
 /// the watermark back.
 ///
 /// Before the relay sends what it has read, it looks at the 1,024 positions behind its cursor. Every few seconds it
-/// looks at all of them, for at most a hundredth of its time; an idle relay with postponed events does so every five minutes. It finds something only if positions have gone back, as
-/// after `TRUNCATE … RESTART IDENTITY`, or if someone has written to the tables by hand. It then reads again from the
-/// first position.
+/// looks at all of them, for at most a hundredth of its time. An idle relay with postponed events does so every five
+/// minutes. It finds something only if positions have gone back, as after `TRUNCATE … RESTART IDENTITY`, or if someone
+/// has written to the tables by hand. It then reads again from the first position.
 ///
 /// # If something fails
 ///

@@ -16,11 +16,11 @@ use crate::error::step::Step;
 use crate::event::wakeup;
 use crate::format;
 use crate::outbox::changes::{self, Brief};
+use crate::outbox::connection::{DEADLINE, RelayConnection};
 use crate::outbox::entry::{Entry, State};
 use crate::outbox::filter::Filter;
 use crate::outbox::queries::{PAGE, read_rows};
 use crate::outbox::reach;
-use crate::outbox::session::{DEADLINE, Session};
 use crate::outbox::status::Status;
 use crate::protocol::autonomous;
 use crate::sqlx_internals::sleep;
@@ -185,7 +185,10 @@ impl<DB: Backend> Outbox<DB> {
         loop {
             published.await;
             published = wakeup::listen();
-            Session::new(&self.pool, DEADLINE).execute("notify", notify).await.ok();
+            RelayConnection::new(&self.pool, DEADLINE)
+                .execute("notify", notify)
+                .await
+                .ok();
             sleep(SPACING).await;
         }
     }

@@ -13,7 +13,7 @@ use crate::telemetry::catalog::{OUTBOX_AGE, OUTBOX_OLDEST, OUTBOX_SENDS, OUTBOX_
 #[cfg(feature = "tracing")]
 use crate::telemetry::log::shows_keys;
 #[cfg(feature = "metrics")]
-use crate::{backend::Backend, outbox::session::Session, outbox::status::Status};
+use crate::{backend::Backend, outbox::connection::RelayConnection, outbox::status::Status};
 
 fn ended(outcome: &'static str) {
     #[cfg(feature = "metrics")]
@@ -61,10 +61,10 @@ pub(super) fn found_by_sweep() {
 }
 
 #[cfg(feature = "metrics")]
-pub(super) async fn measure<DB: Backend>(session: &Session<'_, DB>) -> Result<(), crate::error::Error> {
+pub(super) async fn measure<DB: Backend>(connection: &RelayConnection<'_, DB>) -> Result<(), crate::error::Error> {
     let select = Status::select(DB::SYNTAX);
     let count = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
-    for status in session.select("measure the table", &select, Status::read).await? {
+    for status in connection.select("measure the table", &select, Status::read).await? {
         OUTBOX_OLDEST.series(&[]).gauge().set(status.oldest.unwrap_or_default());
         OUTBOX_STUCK.series(&["refused"]).gauge().set(count(status.refused));
         OUTBOX_STUCK.series(&["dead"]).gauge().set(count(status.dead));

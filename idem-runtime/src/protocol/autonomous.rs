@@ -12,7 +12,7 @@ use crate::error::Error;
 use crate::error::letter::LetterError;
 use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::driver::begin_outer_with;
-use crate::protocol::session::{Nesting, Session};
+use crate::protocol::steps::{Nesting, Steps};
 use crate::sqlx_internals::nesting;
 
 /// Runs and commits one statement that is written for all databases, in one round trip. If the statement contains
@@ -153,12 +153,12 @@ pub(crate) async fn end<DB: Backend, T>(
     level: Nesting,
     result: Result<T, Error>,
 ) -> Result<T, Error> {
-    let mut session = Session::on(guard, level);
+    let mut steps = Steps::on(guard, level);
     match &result {
-        Ok(_) => session.commit().await?,
+        Ok(_) => steps.commit().await?,
         Err(error) => {
-            session.armed.note_error(error);
-            session.roll_back().await;
+            steps.armed.note_error(error);
+            steps.roll_back().await;
         }
     }
     result
@@ -188,7 +188,7 @@ impl<DB: Backend> Transaction<DB> {
 
     #[cfg(feature = "outbox")]
     pub(crate) async fn roll_back(mut self) {
-        Session::on(&mut self.guard, self.level).roll_back().await;
+        Steps::on(&mut self.guard, self.level).roll_back().await;
     }
 }
 

@@ -3,7 +3,7 @@
 //! 1. [`Driver::look_up`] asks the source's memory.
 //! 2. [`Driver::start`] connects, begins and claims. A claim that is not fresh ends its transaction at once.
 //! 3. The caller runs the body.
-//! 4. [`Session::finish`] stores the value, writes the events, seals and commits, or else rolls back.
+//! 4. [`Steps::finish`] stores the value, writes the events, seals and commits, or else rolls back.
 //!
 //! A delivery may be dropped at any `await`. The methods of [`ConnectionGuard`] and `Armed` record beforehand what such
 //! a drop has to undo.
@@ -18,9 +18,9 @@ use crate::error::Error;
 use crate::protocol::connection::{Cleanup, ConnectionGuard, OnCommit, TransactionHandle};
 use crate::protocol::decide::{Decision, Earlier};
 use crate::protocol::request::Request;
-use crate::protocol::session::{Nesting, Session};
 use crate::protocol::slot::ConnectionSlot;
 use crate::protocol::source::{Cached, Source};
+use crate::protocol::steps::{Nesting, Steps};
 use crate::protocol::trace::Trace;
 use crate::protocol::watchdog::Watch;
 use crate::sqlx_internals::nesting;
@@ -222,11 +222,11 @@ fn claim<'a, 'l: 'a, DB: Backend>(
             let (conn, cleanup) = guard.split();
             (level, (TransactionHandle::Connection(conn), cleanup))
         };
-        let mut session = Session::new(held.connection(), cleanup, level);
+        let mut steps = Steps::new(held.connection(), cleanup, level);
 
         // Register the callback with which the source's cache remembers the message once it is committed.
-        session.armed.on_commit(on_commit);
-        let decision = session.claim(request).await;
+        steps.armed.on_commit(on_commit);
+        let decision = steps.claim(request).await;
         Ok((held, cleanup, level, decision))
     })
 }
@@ -275,7 +275,7 @@ async fn begin_with<DB: Backend>(
         };
 
         // BEGIN has failed, so clean up. Try again only if the server objected to the shortcut.
-        let mut armed = Session::on(guard, level).armed;
+        let mut armed = Steps::on(guard, level).armed;
         let begins_again = DB::leave_shortcut(armed.parts().1, &error);
         armed.after_failed_begin().await;
         if !begins_again {
@@ -319,7 +319,7 @@ pub(crate) async fn begin_outer_with<DB: Backend>(
     // Until `_watch` is dropped, the pool's watchdog gives up on a server that does not answer.
     let _watch = guard.watch_statement();
     let mut begun = guard.begin(0, Some(statement)).await;
-    let mut armed = Session::on(guard, level).armed;
+    let mut armed = Steps::on(guard, level).armed;
 
     // Record the transaction's identity, so that the check before COMMIT can tell whether it was lost.
     if begun.is_ok() {

@@ -31,7 +31,7 @@ use crate::protocol::connection::ConnectionGuard;
 use crate::replicas::pause::{Address, Pause};
 use crate::replicas::report::{Consumer, LINGER, Presence, Process, Report, SILENT_AFTER};
 use crate::replicas::statements::{VERSION, exist, name, read, run};
-use crate::sqlx_internals::{AsyncSemaphore, timeout};
+use crate::sqlx_internals::{AsyncSemaphore, sleep, timeout};
 use crate::verdict::received::Moment;
 
 /// For how long a process may act on what it has read. It is also the time in which a pause takes effect.
@@ -202,30 +202,37 @@ impl<DB: Backend> Member<DB> {
     /// Waits for about `every`, and then renews `known` through the poll that all idle loops share. Returns `None` if
     /// anything may have changed, or if the others may have stopped counting on this process. It then has to report.
     pub async fn confirm(&self, known: &Knowledge, every: Duration) -> Option<Knowledge> {
-        let sql = DB::SYNTAX;
-        let recent_row = self.recent_row();
+        // The rows of processes that are gone expire or are dismissed, which only a report finds out.
+        if known.others.iter().any(|other| !other.presence.is_live()) {
+            sleep(every).await;
+            return None;
+        }
 
-        // Another process is identified by its id, which is negated unless the process is live.
-        let signed_id = format!(
-            "CASE WHEN state <> 'stopped' AND seen_at > {} - {} THEN id ELSE -id END",
-            sql.now,
-            SILENT_AFTER.as_millis()
+        // This process and those with other routes must be exactly the ones that have written recently.
+        let sql = DB::SYNTAX;
+        let service = sql.text(&self.service);
+        let recent = format!(
+            "idem_processes WHERE service = {service} AND version <= {VERSION} AND (id = {} OR routes_hash <> {}) \
+             AND state <> 'stopped' AND seen_at > {} - {}",
+            self.id,
+            self.routes_hash(),
+            sql.soon,
+            OLDEST_ROW.as_millis()
         );
-        let signed = |other: &Process| if other.presence.is_live() { other.id } else { -other.id };
-        let others = format!("idem_processes WHERE version <= {VERSION} AND {}", self.others());
-        let others = differ(&others, &signed_id, known.others.iter().map(signed).collect());
-        let pauses = format!("idem_pauses WHERE service = {}", sql.text(&self.service));
+        let ids = known.others.iter().map(|other| other.id).chain([self.id]);
+        let processes = differ(&recent, "id", ids.collect());
+        let pauses = format!("idem_pauses WHERE service = {service}");
         let times = known.pauses.iter().map(|pause| milliseconds(pause.since));
         let pauses = differ(&pauses, "paused_at", times.collect());
-        let own = exists(&format!("idem_processes WHERE {recent_row}"));
-        let mut question = Question::new(every, format!("NOT {own} OR {others} OR {pauses}"));
+        let mut question = Question::new(every, format!("{processes} OR {pauses}"));
 
         // Never revive an old row here. The update commits only after the query, so a process that starts in between
         // would neither be seen, nor see this one.
         if lock(&self.written_at).elapsed() + every + every / 2 >= HEARTBEAT {
             question.write = Some(format!(
-                "UPDATE idem_processes SET seen_at = {} WHERE {recent_row}",
-                sql.now
+                "UPDATE idem_processes SET seen_at = {} WHERE {}",
+                sql.now,
+                self.recent_row()
             ));
         }
         let asked = poll::ask(&self.pool, &question).await?;

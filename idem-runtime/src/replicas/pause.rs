@@ -28,6 +28,11 @@ impl Address {
             queue: name(queue),
         }
     }
+
+    /// Whether the consumer reads an inbox, and no broker.
+    pub(super) fn is_inbox(&self) -> bool {
+        self.queue.starts_with("idem_inbox ")
+    }
 }
 
 /// A pause that holds for every replica, until somebody ends it.

@@ -9,6 +9,7 @@ use crate::backend::letters::span;
 use crate::backend::query::Row;
 use crate::backend::syntax::Syntax;
 use crate::message::tombstone::time_of;
+use crate::replicas::activity::{Activity, Schedule};
 use crate::replicas::pause::Address;
 use crate::replicas::statements::VERSION;
 
@@ -150,6 +151,12 @@ pub struct Report {
     /// What it has noticed about its routes that may lose or repeat messages.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub route_warnings: Vec<Warning>,
+    /// What each of its handlers has been doing.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub handlers: Vec<Activity>,
+    /// Its schedules.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub schedules: Vec<Schedule>,
 }
 
 /// The messages of one type that a consumer of one process has ignored.

@@ -223,7 +223,7 @@ impl Summary {
         let loads = live().flat_map(|process| &process.report.loads);
         let loads: Vec<&Load> = loads.filter(|load| load.consumer == address.consumer).collect();
         let sum = |of: fn(&Load) -> u64| loads.iter().map(|load| of(load)).fold(0, u64::saturating_add);
-        let is_inbox = address.queue.starts_with("idem_inbox ");
+        let is_inbox = address.is_inbox();
         let is_own = |group: &&Group| match &group.handler {
             // These inbox rows are messages that wait for one handler. Count them for this consumer, unless a live
             // process of another service runs that handler.

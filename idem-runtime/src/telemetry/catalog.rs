@@ -59,7 +59,7 @@ catalog! {
     EFFECT_DURATION = Histogram("idem.effect.duration", Seconds, ["consumer", "operation", "outcome"])
         "Duration of an effect's `call` or `find`.";
     EFFECTS_UNSETTLED = Gauge("idem.effects.unsettled", Count, ["status"])
-        "Effects that need attention. A service measures this and the next three about once a minute.";
+        "Effects that need attention. A service measures this and the next three about every two minutes.";
     INBOX_MESSAGES = Gauge("idem.inbox.messages", Count, ["state"])
         "Messages and waiting copies in all inboxes.";
     INBOX_OVERDUE = Gauge("idem.inbox.overdue", Seconds, [])

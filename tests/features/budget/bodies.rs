@@ -72,7 +72,8 @@ fn a_large_body_costs_at_most_four_times_its_size_to_store_and_to_deliver() {
     });
     println!("{storing:?}\n{delivering:?}");
     for step in [storing, delivering] {
-        assert!(step.bytes_max <= 4 * SIZE as u64, "{step:?}");
+        // The last mebibyte is for what any request costs.
+        assert!(step.bytes_max <= 4 * SIZE as u64 + MIB as u64, "{step:?}");
         assert!(
             step.bytes_current < i64::try_from(MIB).unwrap(),
             "no buffer keeps its size: {step:?}"

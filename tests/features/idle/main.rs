@@ -33,7 +33,7 @@ mod sqlite {
 /// The loops need ten seconds without work before they rest.
 const UNTIL_IDLE: Duration = Duration::from_secs(14);
 
-/// `IDEM_IDLE` is the number of seconds to measure. The default covers the work that is due once a minute.
+/// `IDEM_IDLE` is the number of seconds to measure. The default covers the work that is due every two minutes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_idle_service_keeps_to_its_budget_and_still_notices_what_other_processes_write() {
     let (on_postgres, on_mysql, on_sqlite) = tokio::join!(
@@ -45,7 +45,7 @@ async fn an_idle_service_keeps_to_its_budget_and_still_notices_what_other_proces
 
     let began = Instant::now();
     tokio::join!(on_postgres.meter(), on_mysql.meter(), on_sqlite.meter());
-    sleep(Duration::from_secs(setting("IDEM_IDLE", 60))).await;
+    sleep(Duration::from_secs(setting("IDEM_IDLE", 120))).await;
     let after = tokio::join!(on_postgres.meter(), on_mysql.meter(), on_sqlite.meter());
     let seconds = began.elapsed().as_secs_f64();
     let per_second = |count: usize| f64::from(u32::try_from(count).unwrap()) / seconds;

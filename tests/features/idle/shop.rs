@@ -126,9 +126,9 @@ impl Shop {
         };
         let (_, statements) = proxy.take();
         if std::env::var_os("IDEM_STATEMENTS").is_some() {
-            statements
-                .iter()
-                .for_each(|text| println!("{} {} {text}", Db::NAME, text.len()));
+            for text in &statements {
+                println!("{} {} {text}", Db::NAME, text.len());
+            }
         }
         let transactions = statements.iter().map(|text| text.matches("; COMMIT").count().max(1));
         Cost {
@@ -138,7 +138,7 @@ impl Shop {
     }
 
     /// Changes the tables with plain SQL, as another process would, so that nothing wakes the loops. A loop that missed
-    /// a change would only find it after five minutes, which is longer than the test waits.
+    /// a change would only find it after five minutes or more, which is longer than the test waits.
     pub(crate) async fn notices_others(&self) {
         let replicas = Replicas::read(&self.pool).await.unwrap();
         assert_eq!(replicas.live().count(), self.monitors.len(), "{}", Db::NAME);

@@ -209,7 +209,11 @@ async fn p17_a_standard_webhooks_type_is_also_read_from_alternative_json_fields(
 async fn p19_a_very_large_webhook_can_be_retried_dead_lettered_and_replayed() {
     let world = World::new().await;
     let app = app(&world, Webhook::github(SECRET).unwrap());
-    let body = format!(r#"{{"diff": "{}"}}"#, "x".repeat(idem::failures::MAX_LETTER_BYTES));
+    // No two parts are alike, and some characters have two bytes, so that pieces in a wrong place would show.
+    let words: Vec<String> = (0..idem::failures::MAX_LETTER_BYTES / 7)
+        .map(|n| format!("{n:05}"))
+        .collect();
+    let body = format!(r#"{{"diff": "{}"}}"#, words.join("é"));
     assert_eq!(status(&app, from_github("/", SECRET, "large", &body)).await, 204);
 
     world.script.fail("book", Fault::Later);

@@ -75,7 +75,13 @@ async fn p18_a_broker_that_can_never_connect_stops_the_start() {
         (topic().set("security.protocol", "TLS"), "security.protocol"),
         (topic().set("max.poll.interval.ms", "1000"), "session.timeout.ms"),
         (secure().set("sasl.mechanism", "SCRAM-SHA-512"), "sasl.username"),
-        (secure().set("ssl.ca.location", "/no/such/ca.pem"), "ssl.ca.location"),
+        (secure(), "SASL mechanism GSSAPI"),
+        (
+            topic()
+                .set("security.protocol", "SSL")
+                .set("ssl.ca.location", "/no/such/ca.pem"),
+            "ssl.ca.location",
+        ),
         (kafka::Topic::new("", "orders", "billing"), "servers is empty"),
     ] {
         store.refuses_broker(topic, words).await;
@@ -140,18 +146,14 @@ async fn kafka_says(servers: &str, properties: &[(&str, &str)], words: &str) {
     let monitor = service.monitor();
     let shows = async |part: &str| {
         let has_reason = async || {
-            let mut lines = monitor
-                .health()
-                .to_string()
+            let health = monitor.health().to_string();
+            health
                 .lines()
-                .map(str::to_owned)
-                .collect::<Vec<_>>();
-            lines.retain(|line| line.starts_with(part) && line.contains(words));
-            !lines.is_empty()
+                .any(|line| line.starts_with(part) && line.contains(words))
         };
         until(&format!("{part}: {words}"), has_reason).await;
     };
-    let story = async {
+    let watching = async {
         shows("consumer consumers-kafka").await;
         let mut transaction = store.pool.begin().await.unwrap();
         let event = idem::Event::new("orders", &1);
@@ -160,7 +162,7 @@ async fn kafka_says(servers: &str, properties: &[(&str, &str)], words: &str) {
         shows("relay").await;
     };
     let service = service.grace(Duration::from_secs(2));
-    Box::pin(service.run_until(story)).await.unwrap();
+    Box::pin(service.run_until(watching)).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

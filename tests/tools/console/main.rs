@@ -11,6 +11,7 @@ mod balancer;
 mod browser;
 mod fronts;
 mod guard;
+mod handlers;
 mod http;
 mod outage;
 mod replicas;

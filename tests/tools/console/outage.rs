@@ -32,7 +32,7 @@ async fn p20_an_operator_can_pause_a_handler_and_stop_a_replay_during_an_outage(
     browser.photograph("outage").await;
 
     browser
-        .click_on("//div[@class='handler'][contains(., 'payments')]//a")
+        .click_on("//div[@class='handler'][contains(., 'payments')]//a[. = 'Pause']")
         .await;
     browser.sees("Pause payments?").await;
     browser.photograph("question").await;

@@ -84,7 +84,10 @@ async fn p20_an_outage_is_reported_as_one_problem_with_the_same_counts_on_every_
         overview.has(200, &["An outage is delaying 6 messages", "1 delayed"]);
         assert!(!overview.body.contains("has been stalled"), "{overview:?}");
         let handlers = console.wait_for("/", " to retry").await;
-        handlers.has(200, &["<li class=\"rate\"><strong><bdi>postcards"]);
+        handlers.has(
+            200,
+            &["<li class=\"rate\"><strong><a href=\"/console/handler?name=postcards\">"],
+        );
 
         let inbox = console.get("/inbox").await;
         inbox.has(200, &["8 waiting · 1 delayed"]);

@@ -8,12 +8,12 @@ use idem::retention::Retain;
 use idem::{Backend, DeadLetters};
 
 use crate::args::{FilterArgs, Moment, WindowArgs};
-use crate::commands::shared::Session;
+use crate::commands::shared::TableAccess;
 use crate::database::Database;
 use crate::failure::Failure;
 use crate::{terminal, text};
 
-pub(super) type Letters<'d, DB> = Session<'d, DB, DeadLetters<DB>>;
+pub(super) type Letters<'d, DB> = TableAccess<'d, DB, DeadLetters<DB>>;
 
 impl<DB: Backend> Letters<'_, DB> {
     pub(super) fn filter(&self, args: &FilterArgs) -> Filter {

@@ -4,10 +4,10 @@ use idem::outbox::Filter;
 use idem::{Backend, Outbox};
 
 use crate::args::EventFilterArgs;
-use crate::commands::shared::Session;
+use crate::commands::shared::TableAccess;
 use crate::text;
 
-pub(super) type Events<'d, DB> = Session<'d, DB, Outbox<DB>>;
+pub(super) type Events<'d, DB> = TableAccess<'d, DB, Outbox<DB>>;
 
 impl<DB: Backend> Events<'_, DB> {
     pub(super) fn filter(&self, args: &EventFilterArgs) -> Filter {

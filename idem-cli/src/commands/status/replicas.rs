@@ -8,6 +8,7 @@ use idem::replicas::{IgnoredType, Note, Pause, Process, Replicas, Summary};
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
+use crate::commands::status::schedules;
 use crate::database::Database;
 use crate::text::{self, Align};
 
@@ -76,6 +77,7 @@ impl ReplicaSection {
             let more = text::count(left_out as u64, "more silent process", "more silent processes");
             writeln!(out, "and {more}, which --json shows")?;
         }
+        schedules::write(out, &self.replicas.schedules())?;
         self.write_ignored(out)
     }
 
@@ -173,6 +175,10 @@ impl Serialize for ReplicaSection {
             ("consumers", self.consumers.iter().map(consumer).collect()),
             ("pauses", self.replicas.pauses.iter().map(pause).collect()),
             ("ignored", self.replicas.ignored().iter().map(ignored).collect()),
+            (
+                "schedules",
+                self.replicas.schedules().iter().map(schedules::to_json).collect(),
+            ),
         ])
     }
 }
@@ -219,7 +225,7 @@ fn ignored(ignored: &IgnoredType) -> Value {
     json!({ "consumer": ignored.consumer, "type": ignored.kind, "messages": ignored.count })
 }
 
-fn pause(pause: &Pause) -> Value {
+pub(super) fn pause(pause: &Pause) -> Value {
     json!({
         "service": pause.address.service,
         "consumer": pause.address.consumer,

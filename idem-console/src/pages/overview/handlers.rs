@@ -14,7 +14,8 @@ use crate::problem::Problem;
 use crate::summary::waiting::Total;
 use crate::text::number;
 use crate::view::chart;
-use crate::view::parts::{Tone, empty, loading, name, time};
+use crate::view::parts::{Tone, empty, handler_link, loading, name, time};
+use crate::visit::Visit;
 
 const MINUTES: u16 = 30;
 const MOST_CONSUMERS: usize = 100;
@@ -39,18 +40,23 @@ pub(super) async fn read_rates<DB: Backend>(pool: Pool<DB>) -> Result<Vec<Rate>,
     Ok(all)
 }
 
-pub(super) fn card(rates: Option<&Reading<Vec<Rate>>>, replicas: Option<&Replicas>, inbox: &[Group]) -> Markup {
+pub(super) fn card(
+    visit: &Visit,
+    rates: Option<&Reading<Vec<Rate>>>,
+    replicas: Option<&Replicas>,
+    inbox: &[Group],
+) -> Markup {
     html! {
         section.card id="rates" {
             div.head {
                 h2 { "Handlers" }
-                span.faint { "messages per minute, last " (MINUTES) " minutes" }
+                span.faint { "the last " (MINUTES) " minutes" }
                 @if let Some(rates) = rates { span.faint.end { (time(rates.at)) } }
             }
             @match rates.map(|rates| &rates.result) {
                 None => { (loading("Counting claims…")) }
                 Some(Err(problem)) => { p.pad.faint { (problem.title) "." } }
-                Some(Ok(rates)) => { (list(rates, replicas, inbox)) }
+                Some(Ok(rates)) => { (list(visit, rates, replicas, inbox)) }
             }
         }
     }
@@ -58,19 +64,12 @@ pub(super) fn card(rates: Option<&Reading<Vec<Rate>>>, replicas: Option<&Replica
 
 /// Renders a row for each handler, in order of name. `replicas` has what the running processes report about themselves,
 /// and `inbox` counts the waiting messages.
-fn list(rates: &[Rate], replicas: Option<&Replicas>, inbox: &[Group]) -> Markup {
+fn list(visit: &Visit, rates: &[Rate], replicas: Option<&Replicas>, inbox: &[Group]) -> Markup {
     // `rates` only has the handlers that have finished a message. Add those that live processes run, and those that
     // have messages in the inbox, so that a handler which never succeeded is listed too.
     let mut handlers: BTreeSet<&String> = rates.iter().map(|rate| &rate.consumer).collect();
-    let consumers = replicas
-        .into_iter()
-        .flat_map(Replicas::live)
-        .flat_map(|process| &process.consumers);
-    handlers.extend(
-        consumers
-            .flat_map(|consumer| &consumer.handlers)
-            .map(|handler| &handler.consumer),
-    );
+    let running = replicas.map(Replicas::handlers).unwrap_or_default();
+    handlers.extend(&running);
     handlers.extend(inbox.iter().filter_map(|group| group.handler.as_ref()));
 
     html! {
@@ -79,7 +78,11 @@ fn list(rates: &[Rate], replicas: Option<&Replicas>, inbox: &[Group]) -> Markup 
         } @else {
             ul.rows {
                 @for handler in handlers.iter().take(MOST_CONSUMERS) {
-                    (row(handler, rates.iter().find(|rate| rate.consumer == **handler), inbox))
+                    @let rate = rates.iter().find(|rate| rate.consumer == **handler);
+                    li.rate {
+                        strong { @if running.contains(handler) { (handler_link(visit, handler)) } @else { (name(handler)) } }
+                        (figures(handler, rate, inbox))
+                    }
                 }
             }
             @if handlers.len() >= MOST_CONSUMERS { p.pad.faint { "Only the first " (MOST_CONSUMERS) " are shown." } }
@@ -87,28 +90,25 @@ fn list(rates: &[Rate], replicas: Option<&Replicas>, inbox: &[Group]) -> Markup 
     }
 }
 
-/// Renders a handler's row: a chart of its messages per minute, the figures for the last minute, and how many of its
+/// Renders a chart of a handler's messages per minute, their totals, and how many of its
 /// messages wait in the inbox for a retry. `rate` is `None` for a handler without claims.
-fn row(handler: &str, rate: Option<&Rate>, inbox: &[Group]) -> Markup {
+fn figures(handler: &str, rate: Option<&Rate>, inbox: &[Group]) -> Markup {
     // `claims` has a count for each minute, the oldest first. `given_up` counts the dead letters among them.
     let idle = vec![0; MINUTES.into()];
     let claims = rate.map_or(&idle, |rate| &rate.claims);
     let given_up = rate.map_or(&idle, |rate| &rate.given_up);
-    let all = claims.last().copied().unwrap_or(0);
-    let failed = given_up.last().copied().unwrap_or(0);
+    let all: u64 = claims.iter().sum();
+    let failed: u64 = given_up.iter().sum();
     let to_retry = Total::new(inbox, |group| {
         group.handler.as_deref() == Some(handler) && matches!(group.state, State::Failed | State::Outage)
     });
 
     html! {
-        li.rate {
-            strong { (name(handler)) }
-            (chart::bars(claims, given_up))
-            span.figure {
-                (number(all.saturating_sub(failed))) small { " applied" }
-                @if failed > 0 { br; small.failed { (number(failed)) " failed" } }
-                @if to_retry.messages > 0 { br; small.failed { (to_retry) " to retry" } }
-            }
+        (chart::bars(claims, given_up))
+        span.figure {
+            (number(all.saturating_sub(failed))) small { " applied" }
+            @if failed > 0 { br; small.failed { (number(failed)) " failed" } }
+            @if to_retry.messages > 0 { br; small.failed { (to_retry) " to retry" } }
         }
     }
 }

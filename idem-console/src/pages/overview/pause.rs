@@ -5,17 +5,17 @@ use std::sync::Arc;
 use idem::Backend;
 use idem::operator::Applied;
 use idem::replicas::{Address, Replicas};
-use maud::html;
+use maud::{Markup, html};
 
 use crate::app::App;
 use crate::loops::Loops;
 use crate::params::Params;
 use crate::problem::Problem;
 use crate::reply::{Answer, Reply};
-use crate::view::parts::{heading, hidden_fields, name};
+use crate::view::parts::{Tone, badge, heading, hidden_fields, name, post_button};
 use crate::visit::Visit;
 
-pub(super) fn fields(address: &Address, handler: Option<&str>) -> Params {
+fn fields(address: &Address, handler: Option<&str>) -> Params {
     let fields = Params::single("service", &address.service).with("consumer", &address.consumer);
     fields
         .with("queue", &address.queue)
@@ -159,4 +159,18 @@ pub(crate) async fn dismiss<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer
 fn done<DB: Backend>(app: &App<DB>, visit: &Visit, verb: &str, object: &str, applied: &Applied) -> Reply {
     app.changed(visit, format!("{verb} {object}"));
     Reply::Redirect(visit.url_with("/", &Params::after(&format!("all-{verb}"), applied)))
+}
+
+/// Renders the button that pauses or resumes a consumer or one of its handlers.
+pub(crate) fn switch(visit: &Visit, replicas: &Replicas, address: &Address, handler: Option<&str>) -> Markup {
+    let mut pauses = replicas.pauses.iter();
+    let is_paused = pauses.any(|pause| pause.address == *address && pause.handler.as_deref() == handler);
+    let fields = fields(address, handler);
+    html! {
+        @if is_paused { (badge(Tone::Warn, "paused")) }
+        @if visit.may_change() {
+            @if is_paused { (post_button(&visit.url("/resume"), &fields, "small", "Resume")) }
+            @else { a.button.small href=(visit.url_with("/pause", &fields)) { "Pause" } }
+        }
+    }
 }

@@ -1,14 +1,14 @@
 //! The overview's cards of consumers and processes, from the status that each process writes to the database.
 
 use idem::inbox::{Group, State};
-use idem::replicas::{Address, Note, Presence, Process, Replicas, Summary};
+use idem::replicas::{Presence, Process, Replicas, Summary};
 use maud::{Markup, html};
 
-use crate::pages::overview::pause::fields;
+use crate::pages::overview::pause::switch;
 use crate::params::Params;
 use crate::summary::waiting::Total;
-use crate::text::{at_least, duration, number, visible};
-use crate::view::parts::{Tone, badge, data, name, post_button};
+use crate::text::{at_least, count, duration, number, visible};
+use crate::view::parts::{Tone, badge, data, handler_link, name, post_button};
 use crate::visit::Visit;
 
 /// How many healthy processes are listed before the rest are collapsed.
@@ -81,26 +81,12 @@ fn consumer(visit: &Visit, replicas: &Replicas, summary: &Summary, inbox: Option
         li.handlers {
             @for (handler, processes) in &summary.handlers {
                 div.handler {
-                    (name(handler))
+                    (handler_link(visit, handler))
                     // Mark a handler that only some processes have, as during a deploy.
                     @if *processes < summary.processes { (badge(Tone::Info, &format!("on {processes} of {}", summary.processes))) }
                     (switch(visit, replicas, address, Some(handler)))
                 }
             }
-        }
-    }
-}
-
-/// Renders the button that pauses or resumes a consumer or one of its handlers.
-fn switch(visit: &Visit, replicas: &Replicas, address: &Address, handler: Option<&str>) -> Markup {
-    let mut pauses = replicas.pauses.iter();
-    let is_paused = pauses.any(|pause| pause.address == *address && pause.handler.as_deref() == handler);
-    let fields = fields(address, handler);
-    html! {
-        @if is_paused { (badge(Tone::Warn, "paused")) }
-        @if visit.may_change() {
-            @if is_paused { (post_button(&visit.url("/resume"), &fields, "small", "Resume")) }
-            @else { a.button.small href=(visit.url_with("/pause", &fields)) { "Pause" } }
         }
     }
 }
@@ -156,10 +142,9 @@ fn process(visit: &Visit, process: &Process) -> Markup {
     };
 
     let loops: Vec<&str> = report.parts.iter().map(|part| part.name.as_str()).collect();
-    // Render the reason with `data`, which hides it if the console hides personal data. It may quote a handler's error.
-    let note = |part: &str, note: &Note| {
-        html! { p.faint.small { (name(part)) ": " (data(visit, &note.reason, 300)) " · " (duration(process.age(note))) } }
-    };
+    let parts = report.parts.iter().filter(|_| process.presence.is_live());
+    let notes = parts.flat_map(|part| part.stall.iter().chain(&part.wait).map(|note| (&part.name, note)));
+    let notes: Vec<_> = notes.collect();
 
     html! {
         li title=(visible(&loops.join(", "))) {
@@ -169,9 +154,14 @@ fn process(visit: &Visit, process: &Process) -> Markup {
                     (name(&process.service)) " · " (name(&report.version)) " · pid " (report.pid)
                     @if !process.presence.is_live() { " · last seen " (duration(process.silence)) " ago" }
                 }
-                @if process.presence.is_live() {
-                    @for part in &report.parts {
-                        @for condition in [&part.stall, &part.wait].into_iter().flatten() { (note(&part.name, condition)) }
+                // "Needs attention" already gives the cause of a stall, so these are collapsed. They may quote a
+                // handler's error, and `data` hides that if the console hides personal data.
+                @if !notes.is_empty() {
+                    details.reasons id={ "process-" (process.id) } {
+                        summary.faint { (count(notes.len() as u64, "note")) }
+                        @for (part, note) in notes {
+                            p.faint.small { strong { (name(part)) } ": " (data(visit, &note.reason, 300)) " · " (duration(process.age(note))) }
+                        }
                     }
                 }
             }

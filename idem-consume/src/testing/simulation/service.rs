@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use super::ledger::{AUDIT, BILL, MAIL, STATS, Topic};
 use super::world::{Fault, World, number_of};
 use crate::consumer::control::Status;
-use crate::delivery::admission::{HandlerGate, Limit};
+use crate::delivery::admission::{HandlerEntrance, Limit};
 use crate::delivery::handler::{Judgement, single};
 use crate::delivery::replicas::{Need, Recipient, Replicas};
 use crate::delivery::routing::{Route, Target};
@@ -38,32 +38,32 @@ pub(super) fn workloads() -> Vec<Arc<Workload>> {
         .collect()
 }
 
-/// Creates a gate for each of the consumer's handlers.
-pub(super) fn gates(status: &Status, limit: &Limit) -> Vec<Arc<HandlerGate>> {
-    let gate =
-        |workload: &Arc<Workload>| HandlerGate::routed(workload, workload.declared.consumer == STATS, limit, limit);
-    status.handlers().map(gate).collect()
+/// Creates an entrance for each of the consumer's handlers.
+pub(super) fn entrances(status: &Status, limit: &Limit) -> Vec<Arc<HandlerEntrance>> {
+    let entrance =
+        |workload: &Arc<Workload>| HandlerEntrance::routed(workload, workload.declared.consumer == STATS, limit, limit);
+    status.handlers().map(entrance).collect()
 }
 
 impl World {
     /// Returns the simulated service's routing function, which finds a message's handlers by its type. It fails for
     /// `Audited`, which only the other version has a route for.
-    pub(super) fn routes(&self, pool: &PgPool, gates: &[Arc<HandlerGate>]) -> Route<Postgres> {
+    pub(super) fn routes(&self, pool: &PgPool, entrances: &[Arc<HandlerEntrance>]) -> Route<Postgres> {
         let queue = Arc::new(Queue::new(STATS, pool, 1));
-        let target = |(declared, gate): (&'static Declared, &Arc<HandlerGate>)| {
+        let target = |(declared, entrance): (&'static Declared, &Arc<HandlerEntrance>)| {
             let world = self.clone();
             let queue = Arc::clone(&queue);
             let handler = move |message| world.clone().call(declared.consumer, Arc::clone(&queue), message);
             Arc::new(Target {
                 handler: single(handler, None),
                 declared: Some(declared),
-                gate: Some(Arc::clone(gate)),
+                entrance: Some(Arc::clone(entrance)),
                 has_rivals: true,
                 takes_followers: declared.consumer == STATS,
                 releases_at_commit: false,
             })
         };
-        let targets: Vec<_> = HANDLERS.iter().zip(gates).map(target).collect();
+        let targets: Vec<_> = HANDLERS.iter().zip(entrances).map(target).collect();
         let world = self.clone();
         Box::new(move |message, _| {
             let topic = world.topic(message);

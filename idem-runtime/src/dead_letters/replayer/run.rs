@@ -144,6 +144,11 @@ impl<DB: Backend> Replayer<'_, DB> {
         let condition = match letters {
             None => is_marked,
             Some(0) => exists(&rows),
+            // One marked letter outweighs all that are missing, so the consumers are only listed once.
+            Some(letters @ ..MOST_COUNTED) => format!(
+                "(SELECT coalesce(sum(CASE WHEN state = 'replay' THEN {MOST_COUNTED} ELSE 1 END), 0) \
+                 FROM (SELECT state FROM {rows} LIMIT {MOST_COUNTED}) AS c) <> {letters}"
+            ),
             Some(letters) => format!("{is_marked} OR {}", count_differs(&rows, letters)),
         };
         let questions = [Question::new(self.every, condition)];

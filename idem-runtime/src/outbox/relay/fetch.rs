@@ -6,11 +6,11 @@ use crate::backend::Backend;
 use crate::backend::query::Row;
 use crate::backend::syntax::one_of;
 use crate::error::Error;
+use crate::outbox::connection::RelayConnection;
 use crate::outbox::outgoing::Outgoing;
 use crate::outbox::queries::by_index;
 use crate::outbox::relay::send::{Fate, QueuedEvent};
 use crate::outbox::relay::settings::{Settings, WINDOW};
-use crate::outbox::session::Session;
 use crate::verdict::received::Moment;
 
 /// How much one read asks for. Reads start small, double while they succeed, and halve when they fail.
@@ -70,13 +70,13 @@ pub(super) struct EventPage {
 
 /// Runs a query that ends with [`Size::columns`]. Returns its first events up to the size in bytes, but at least one.
 pub(super) async fn fetch<DB: Backend>(
-    session: &Session<'_, DB>,
+    connection: &RelayConnection<'_, DB>,
     settings: &Settings,
     purpose: &'static str,
     select: &str,
     size: Size,
 ) -> Result<EventPage, Error> {
-    let mut events = session.select(purpose, &by_index::<DB>(select), read).await?;
+    let mut events = connection.select(purpose, &by_index::<DB>(select), read).await?;
     let found = events.len();
 
     // Keep the events that fit, and note those that were too large for the query to return their content.
@@ -101,7 +101,7 @@ pub(super) async fn fetch<DB: Backend>(
         let columns = Outgoing::COLUMNS;
         let positions = one_of("o.position", &large);
         let select = by_index::<DB>(&format!("SELECT o.position, {columns} FROM outbox o WHERE {positions}"));
-        let whole = session.select("read large events", &select, |row| {
+        let whole = connection.select("read large events", &select, |row| {
             Ok((row.number(0)?, Outgoing::read(row, 1)?))
         });
         let mut whole: HashMap<i64, Outgoing> = whole.await?.into_iter().collect();

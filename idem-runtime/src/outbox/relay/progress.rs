@@ -11,12 +11,12 @@ use crate::backend::Backend;
 use crate::backend::query::Row;
 use crate::error::Error;
 use crate::health::Monitor;
+use crate::outbox::connection::RelayConnection;
 use crate::outbox::outgoing::Outgoing;
 use crate::outbox::queries::{WITH_BLOCKS, awaits_broker, by_index};
 use crate::outbox::relay::lanes::Lanes;
 use crate::outbox::relay::ranges::Ranges;
 use crate::outbox::relay::watermark::Watermark;
-use crate::outbox::session::Session;
 use crate::verdict::group;
 
 /// The labels under which stalls are reported to the health monitor: an event that is not being sent, a topic that only
@@ -29,7 +29,7 @@ const CHECK: &str = "check";
 const SHARE: u32 = 20;
 
 pub(super) struct Progress<'r, DB: Backend> {
-    session: &'r Session<'r, DB>,
+    connection: &'r RelayConnection<'r, DB>,
     monitor: &'r Monitor,
     tolerance: Duration,
     /// The event that should leave the outbox next, and when the relay first saw it waiting.
@@ -53,9 +53,9 @@ struct WatchedEvent {
 }
 
 impl<'r, DB: Backend> Progress<'r, DB> {
-    pub(super) fn new(session: &'r Session<'r, DB>, monitor: &'r Monitor, tolerance: Duration) -> Self {
+    pub(super) fn new(connection: &'r RelayConnection<'r, DB>, monitor: &'r Monitor, tolerance: Duration) -> Self {
         Self {
-            session,
+            connection,
             monitor,
             tolerance,
             watched: None,
@@ -118,7 +118,7 @@ impl<'r, DB: Backend> Progress<'r, DB> {
         if let Some((watched, since)) = &self.watched {
             // Read the event again. The query finds it only if it is ready to be sent, or waits only for the broker.
             let select = in_turn::<DB>(&format!("o.position = {}", watched.position));
-            let found = self.session.select("check its progress", &select, waiting);
+            let found = self.connection.select("check its progress", &select, waiting);
             let found = lanes.during(found).await?.pop();
 
             // Stop watching the event if it has left the outbox, or if the broker has refused it since. A refused event
@@ -151,7 +151,9 @@ impl<'r, DB: Backend> Progress<'r, DB> {
                  WHERE b.due_at IS NOT NULL AND b.error IS NOT NULL",
                 Outgoing::TOPIC
             ));
-            let topics = self.session.select("find refused topics", &select, |row| row.text(0));
+            let topics = self
+                .connection
+                .select("find refused topics", &select, |row| row.text(0));
             waiting_topics = lanes.during(topics).await?;
         }
 
@@ -172,7 +174,7 @@ impl<'r, DB: Backend> Progress<'r, DB> {
         if self.watched.is_none() {
             // Watch the first event that is ready to be sent.
             let select = in_turn::<DB>("1 = 1");
-            let first = self.session.select("find the first event", &select, waiting).await?;
+            let first = self.connection.select("find the first event", &select, waiting).await?;
             self.watched = first.into_iter().next().map(|first| (first, Instant::now()));
             if self.watched.is_some() {
                 // Tell the monitor when the wait began. With an endless tolerance, this is no stall yet: `look` decides
@@ -185,7 +187,7 @@ impl<'r, DB: Backend> Progress<'r, DB> {
         let select = "SELECT count(CASE WHEN due_at IS NULL THEN holds END), count(CASE WHEN attempts > 0 THEN due_at END), \
              count(CASE WHEN error IS NULL THEN due_at END), count(*) FROM idem_outbox_blocks";
         let read = |row: &dyn Row| Ok([row.number(0)?, row.number(1)?, row.number(2)?, row.number(3)?]);
-        let counts = self.session.select("count the blocks", select, read).await?.pop();
+        let counts = self.connection.select("count the blocks", select, read).await?.pop();
         self.blocks = counts.map(|[.., all]| all.unsigned_abs());
         let kinds = [
             "keys that are halted by a dead letter, until it is retried or discarded",

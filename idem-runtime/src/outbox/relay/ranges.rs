@@ -13,7 +13,7 @@ use crate::backend::transactions::random_number;
 use crate::background::lease::{end_statement, is_held_by, take_statements};
 use crate::background::poll::{Question, TICK};
 use crate::error::Error;
-use crate::outbox::session::Session;
+use crate::outbox::connection::RelayConnection;
 use crate::outbox::status::{RANGE_LEASE, RANGES, RELAY_LEASE};
 
 /// A relay that cannot reach the broker leaves its keys to other relays for this many times the length of a lease.
@@ -21,7 +21,7 @@ const ABSENCE: u32 = 4;
 
 /// The leases that this relay holds. Keys are hashed into 16 ranges, and only a range's holder sends its events.
 pub(super) struct Ranges<'r, DB: Backend> {
-    session: &'r Session<'r, DB>,
+    connection: &'r RelayConnection<'r, DB>,
     length: Duration,
     owner: i64,
     /// The name of this relay's own row in `idem_leases`. Relays count these rows to divide the key ranges equally.
@@ -54,10 +54,10 @@ struct LeaseRow {
 }
 
 impl<'r, DB: Backend> Ranges<'r, DB> {
-    pub(super) fn new(session: &'r Session<'r, DB>, length: Duration) -> Self {
+    pub(super) fn new(connection: &'r RelayConnection<'r, DB>, length: Duration) -> Self {
         let owner = random_number();
         Self {
-            session,
+            connection,
             length,
             owner,
             presence: format!("{RELAY_LEASE}{owner}"),
@@ -195,7 +195,7 @@ impl<'r, DB: Backend> Ranges<'r, DB> {
             "SELECT name, owner, token, ends_at - {} FROM idem_leases WHERE name LIKE 'outbox %'",
             DB::SYNTAX.now
         ));
-        self.session.select(purpose, &statements.join("; "), listed).await
+        self.connection.select(purpose, &statements.join("; "), listed).await
     }
 
     fn take(&self, range: i64) -> String {

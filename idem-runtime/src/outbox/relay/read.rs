@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use crate::backend::Backend;
 use crate::backend::syntax::one_of;
 use crate::error::Error;
+use crate::outbox::connection::RelayConnection;
 use crate::outbox::queries::{by_index, millis};
 use crate::outbox::relay::fetch::{EventPage, Size, fetch};
 use crate::outbox::relay::lanes::{KnownEvent, Lanes};
@@ -19,7 +20,6 @@ use crate::outbox::relay::ranges::Ranges;
 use crate::outbox::relay::send::{Fate, QueuedEvent};
 use crate::outbox::relay::settings::{Settings, WINDOW};
 use crate::outbox::relay::watermark::Watermark;
-use crate::outbox::session::Session;
 
 const DUE_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -40,7 +40,7 @@ const LOOK_BEHIND: i64 = 1024;
 /// `idem_outbox_blocks`. That cursor is the key's own if the key is in `lagging` and the event has no `not_before`, and
 /// otherwise it is `front`.
 pub(super) struct Reader<'r, DB: Backend> {
-    pub(super) session: &'r Session<'r, DB>,
+    pub(super) connection: &'r RelayConnection<'r, DB>,
     pub(super) settings: &'r Settings,
     pub(super) watermark: Watermark,
     /// The cursor of the main read.
@@ -72,9 +72,9 @@ pub(super) struct Lag {
 }
 
 impl<'r, DB: Backend> Reader<'r, DB> {
-    pub(super) fn new(session: &'r Session<'r, DB>, settings: &'r Settings) -> Self {
+    pub(super) fn new(connection: &'r RelayConnection<'r, DB>, settings: &'r Settings) -> Self {
         Self {
-            session,
+            connection,
             settings,
             watermark: Watermark::default(),
             front: 0,
@@ -104,13 +104,13 @@ impl<'r, DB: Backend> Reader<'r, DB> {
         }
 
         // Update the position up to which no more events can commit. `lanes.during` keeps sending while a query runs.
-        lanes.during(self.watermark.advance(self.session)).await?;
+        lanes.during(self.watermark.advance(self.connection)).await?;
 
         // Read when the newest postponed event was published, unless that is known. Queries need it to tell a postponed
         // event from a newer one that reuses its position.
         if self.newest_blocked == i64::MAX {
             let select = "SELECT max((SELECT o.published_at FROM outbox o WHERE o.position = b.position)) FROM idem_outbox_blocks b";
-            let newest = self.session.select("read its blocks", select, |row| row.number(0));
+            let newest = self.connection.select("read its blocks", select, |row| row.number(0));
             self.newest_blocked = lanes.during(newest).await?.pop().unwrap_or(0);
         }
 
@@ -199,7 +199,9 @@ impl<'r, DB: Backend> Reader<'r, DB> {
         lanes: &mut Lanes<'_>,
     ) -> Result<(), Error> {
         let select = by_index::<DB>(&self.in_turn(ranges, lanes, after, self.front, "1", 1));
-        let found = lanes.during(self.session.select(purpose, &select, |_| Ok(()))).await?;
+        let found = lanes
+            .during(self.connection.select(purpose, &select, |_| Ok(())))
+            .await?;
         self.has_gone_back |= !found.is_empty();
         Ok(())
     }
@@ -383,7 +385,7 @@ impl<'r, DB: Backend> Reader<'r, DB> {
         size: Size,
         lanes: &mut Lanes<'_>,
     ) -> Result<EventPage, Error> {
-        let fetching = fetch(self.session, self.settings, purpose, select, size);
+        let fetching = fetch(self.connection, self.settings, purpose, select, size);
         let mut fetched = lanes.during(fetching).await?;
 
         // Not all events fitted into memory, so ask only for as many next time.

@@ -27,7 +27,7 @@ pub(super) async fn record<DB: Backend>(
     reader: &mut Reader<'_, DB>,
     lanes: &mut Lanes<'_>,
 ) -> Result<u64, Error> {
-    let session = reader.session;
+    let connection = reader.connection;
     let settings = reader.settings;
 
     // Record only the events that have ended so far. More are appended while the statements run.
@@ -62,12 +62,12 @@ pub(super) async fn record<DB: Backend>(
     // could be read and sent again in between.
     if sent > 0 {
         let removal = by_index::<DB>(&removal);
-        lanes.during(session.execute("delete events", &removal)).await?;
+        lanes.during(connection.execute("delete events", &removal)).await?;
     }
 
     // The statements end by selecting 1 if the lease is still this relay's. Otherwise they have changed nothing.
     for (key_hash, statements) in changes {
-        let changing = session.select("change blocks", &statements, |row| row.number(0));
+        let changing = connection.select("change blocks", &statements, |row| row.number(0));
         let is_ours = lanes.during(changing).await?;
         if is_ours.last() != Some(&1) {
             ranges.lose(key_hash);

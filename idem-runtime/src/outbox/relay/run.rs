@@ -16,6 +16,7 @@ use crate::backoff::IDLE_AFTER;
 use crate::error::Error;
 use crate::event::wakeup;
 use crate::health::Monitor;
+use crate::outbox::connection::RelayConnection;
 use crate::outbox::relay::any_publisher::AnyPublisher;
 use crate::outbox::relay::lanes::Lanes;
 use crate::outbox::relay::progress::Progress;
@@ -24,7 +25,6 @@ use crate::outbox::relay::read::Reader;
 use crate::outbox::relay::record::record;
 use crate::outbox::relay::settings::Settings;
 use crate::outbox::relay::watermark::Watermark;
-use crate::outbox::session::Session;
 use crate::outbox::status::RELAY_LEASE;
 use crate::outbox::telemetry;
 use crate::verdict::group;
@@ -46,13 +46,16 @@ const SWEEP_SHARE: u32 = 100;
 /// An idle relay only polls for events behind its cursor while that search is faster than this.
 const QUICK_SWEEP: Duration = Duration::from_millis(500);
 
+/// An idle relay runs a round at least this often, since its questions may pass over events behind its cursor.
+const LONGEST_REST: Duration = Duration::from_mins(5);
+
 /// The label under which the health monitor is told that the relay's queries fail or hang. The relay then cannot know
 /// whether events wait.
 const DATABASE: &str = "database";
 
 /// The state of a running relay.
 pub(super) struct Run<'r, DB: Backend> {
-    session: &'r Session<'r, DB>,
+    connection: &'r RelayConnection<'r, DB>,
     settings: &'r Settings,
     ranges: Ranges<'r, DB>,
     reader: Reader<'r, DB>,
@@ -66,12 +69,16 @@ pub(super) struct Run<'r, DB: Backend> {
 }
 
 impl<'r, DB: Backend> Run<'r, DB> {
-    pub(super) fn new(session: &'r Session<'r, DB>, publisher: &'r dyn AnyPublisher, settings: &'r Settings) -> Self {
+    pub(super) fn new(
+        connection: &'r RelayConnection<'r, DB>,
+        publisher: &'r dyn AnyPublisher,
+        settings: &'r Settings,
+    ) -> Self {
         Self {
-            session,
+            connection,
             settings,
-            ranges: Ranges::new(session, settings.lease),
-            reader: Reader::new(session, settings),
+            ranges: Ranges::new(connection, settings.lease),
+            reader: Reader::new(connection, settings),
             lanes: Lanes::new(publisher, settings),
             next_sweep: Instant::now(),
             sweep_took: Duration::ZERO,
@@ -88,10 +95,10 @@ impl<'r, DB: Backend> Run<'r, DB> {
         notified: &Wakeup,
         monitor: &Monitor,
     ) -> Result<(), Error> {
-        let mut schedule = Schedule::start("relay", self.session.pool, Duration::from_secs(1));
+        let mut schedule = Schedule::start("relay", self.connection.pool, Duration::from_secs(1));
         let tolerance = self.settings.stall_after;
         let mut last_error = None;
-        let mut progress = Progress::new(self.session, monitor, tolerance);
+        let mut progress = Progress::new(self.connection, monitor, tolerance);
         let mut last_busy = Instant::now();
         while stop.clone().now_or_never().is_none() {
             // Listen before the round, so that an event which is published during it still ends the wait below.
@@ -113,7 +120,7 @@ impl<'r, DB: Backend> Run<'r, DB> {
             {
                 self.settings.report(&error);
             }
-            self.session.rest();
+            self.connection.rest();
             match round {
                 Ok(has_more) => {
                     monitor.clear(DATABASE);
@@ -140,7 +147,7 @@ impl<'r, DB: Backend> Run<'r, DB> {
                     }
                 }
                 // With a closed pool, `schedule.next` returns the error instead of pausing.
-                Err(error) if self.session.pool.is_closed() => return schedule.next(Err::<(), _>(error)).await,
+                Err(error) if self.connection.pool.is_closed() => return schedule.next(Err::<(), _>(error)).await,
                 Err(error) => {
                     self.settings.report(&error);
                     let reason = group::describe(&error);
@@ -176,7 +183,7 @@ impl<'r, DB: Backend> Run<'r, DB> {
         let mut condition = exists(&format!("outbox WHERE position > {after}"));
         let mut questions = vec![self.ranges.question()?];
         if blocks > 0 {
-            let due = format!("idem_outbox_blocks WHERE due_at <= (SELECT {})", DB::SYNTAX.now);
+            let due = format!("idem_outbox_blocks WHERE due_at <= {}", DB::SYNTAX.soon);
             condition = format!("{condition} OR {}", exists(&due));
             questions.push(Question::new(
                 SWEEP_INTERVAL,
@@ -189,13 +196,13 @@ impl<'r, DB: Backend> Run<'r, DB> {
 
     /// Waits until the relay is `woken`, or until the poll that all idle loops share finds a reason for a round.
     async fn rest(&mut self, questions: &[Question], woken: impl Future) {
-        self.session.release();
+        self.connection.release();
         let longest = self
             .settings
             .keep_sent
             .unwrap_or(Duration::MAX)
-            .clamp(TICK, Duration::from_hours(1));
-        let polled = pin!(timeout(longest, poll::until(self.session.pool, questions)));
+            .clamp(TICK, LONGEST_REST);
+        let polled = pin!(timeout(longest, poll::until(self.connection.pool, questions)));
         if let Either::Left(_) = select(pin!(woken), polled).await {
             // An event has been published, which should not wait for the maintenance that is overdue by now.
             self.next_sweep = self.next_sweep.max(Instant::now() + TICK);
@@ -225,7 +232,7 @@ impl<'r, DB: Backend> Run<'r, DB> {
 
                 // Let the connection go back to the pool. With nothing to read, send until a call ends or the leases
                 // need a check.
-                self.session.rest();
+                self.connection.rest();
                 if !has_more {
                     self.wait(sleep(self.ranges.interval())).await;
                 }
@@ -242,7 +249,7 @@ impl<'r, DB: Backend> Run<'r, DB> {
         let ours = self.ranges.include("b");
         let awaits = awaits_broker();
         let select = format!("SELECT 1 FROM idem_outbox_blocks b WHERE {ours} AND {awaits} LIMIT 1");
-        let found = self.session.select("read its blocks", &select, |_| Ok(())).await?;
+        let found = self.connection.select("read its blocks", &select, |_| Ok(())).await?;
         Ok(!found.is_empty())
     }
 
@@ -295,13 +302,13 @@ impl<'r, DB: Backend> Run<'r, DB> {
 
         // Now and then, search the whole table for overlooked events.
         let swept = self.sweep_if_due().await;
-        let session = self.session;
+        let connection = self.connection;
         let lanes = &mut self.lanes;
 
         // Delete old rows of `idem_outbox_sent`. One relay is enough for that, so only the one that holds the lease on
         // the first range of keys does it.
         let pruned = match self.settings.keep_sent {
-            Some(keep) if self.ranges.lease_of(0).is_some() => lanes.during(self.pruner.prune(session, keep)).await,
+            Some(keep) if self.ranges.lease_of(0).is_some() => lanes.during(self.pruner.prune(connection, keep)).await,
             _ => Ok(()),
         };
 
@@ -335,9 +342,11 @@ impl<'r, DB: Backend> Run<'r, DB> {
         reader.read_due = None;
         reader.look_behind("sweep the table", 0, &self.ranges, lanes).await?;
         let statements = self.tidy();
-        self.lanes.during(self.session.execute("tidy up", &statements)).await?;
+        self.lanes
+            .during(self.connection.execute("tidy up", &statements))
+            .await?;
         #[cfg(feature = "metrics")]
-        self.lanes.during(telemetry::measure(self.session)).await?;
+        self.lanes.during(telemetry::measure(self.connection)).await?;
         Ok(())
     }
 
@@ -376,7 +385,7 @@ impl<'r, DB: Backend> Run<'r, DB> {
         self.reader.lagging.clear();
         // Return the relay's connection to the pool before waiting for the calls, because the publisher may need a
         // connection of the same pool.
-        self.session.rest();
+        self.connection.rest();
         self.lanes.drain(sleep(longest.min(self.settings.lease / 3))).await;
         self.record().await?;
         self.reader.lagging.clear();

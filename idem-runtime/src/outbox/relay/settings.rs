@@ -6,8 +6,8 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::backoff::{Backoff, poll_interval};
+use crate::outbox::connection::DEADLINE;
 use crate::outbox::publisher::PublishError;
-use crate::outbox::session::DEADLINE;
 use crate::outbox::telemetry;
 
 /// How long an event may wait, unless [`Relay::max_age`](crate::outbox::Relay::max_age) says otherwise: three days.

@@ -10,11 +10,11 @@ use futures_util::future::{BoxFuture, Either, FutureExt as _, join, select};
 use crate::backend::Backend;
 use crate::error::Error;
 use crate::health::Monitor;
+use crate::outbox::connection::{DEADLINE, RelayConnection};
 use crate::outbox::reach;
 use crate::outbox::relay::any_publisher::AnyPublisher;
 use crate::outbox::relay::run::Run;
 use crate::outbox::relay::settings::Settings;
-use crate::outbox::session::{DEADLINE, Session};
 use crate::outbox::table::Outbox;
 use crate::sqlx_internals::{sleep, timeout};
 
@@ -42,9 +42,9 @@ pub(super) fn run<'r, DB: Backend>(
             }
         };
 
-        let session = Session::new(pool, settings.database_timeout);
+        let connection = RelayConnection::new(pool, settings.database_timeout);
         let stop = stop.shared();
-        let run = Run::new(&session, publisher, settings).until(stop.clone(), &notified, monitor);
+        let run = Run::new(&connection, publisher, settings).until(stop.clone(), &notified, monitor);
         let grace = async {
             stop.await;
             sleep(settings.grace).await;
@@ -79,9 +79,9 @@ pub(super) fn flush<'r, DB: Backend>(
     Box::pin(async move {
         let pool = &outbox.pool;
         let deadline = settings.database_timeout;
-        let session = Session::new(pool, deadline);
-        let sent = Box::pin(Run::new(&session, publisher, settings).flush()).await?;
-        drop(session);
+        let connection = RelayConnection::new(pool, deadline);
+        let sent = Box::pin(Run::new(&connection, publisher, settings).flush()).await?;
+        drop(connection);
         match timeout(deadline, reach::check_own(pool)).await {
             Ok(Err(unfit @ Error::Unfit { .. })) => Err(unfit),
             _ => Ok(sent),

@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 
 use crate::backend::Backend;
 use crate::error::Error;
+use crate::outbox::connection::RelayConnection;
 use crate::outbox::queries::by_index;
-use crate::outbox::session::Session;
 
 const INTERVAL: Duration = Duration::from_millis(100);
 
@@ -38,7 +38,7 @@ impl Watermark {
 
     /// Raises the watermark, the position up to which no more events can commit, if the transactions that it waited for
     /// have ended. Queries at most once per [`INTERVAL`].
-    pub(super) async fn advance<DB: Backend>(&mut self, session: &Session<'_, DB>) -> Result<(), Error> {
+    pub(super) async fn advance<DB: Backend>(&mut self, connection: &RelayConnection<'_, DB>) -> Result<(), Error> {
         if self.looked.is_some_and(|at| at.elapsed() < INTERVAL) {
             return Ok(());
         }
@@ -48,7 +48,7 @@ impl Watermark {
         // positions.
         let last = format!("SELECT max(position) FROM outbox WHERE position > {}", self.seen);
         let last = by_index::<DB>(&last);
-        let last = session.select("find the last position", &last, |row| row.number(0));
+        let last = connection.select("find the last position", &last, |row| row.number(0));
         self.saw(last.await?.pop().unwrap_or(0));
         if self.seen == self.position {
             return Ok(());
@@ -62,7 +62,7 @@ impl Watermark {
         };
 
         // List the open transactions that may be publishing. Only they can still commit an event below `seen`.
-        let writers = (sql.names)(session.select("find the writers", sql.select, sql.read).await?);
+        let writers = (sql.names)(connection.select("find the writers", sql.select, sql.read).await?);
 
         // An earlier call chose a position to advance to, and the transactions that have to end first.
         if let Some((next, awaited)) = &mut self.next {

@@ -1,5 +1,10 @@
 //! A private CA, and a proxy that puts TLS before a server that has none.
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::missing_panics_doc, reason = "a test that cannot go on fails")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::missing_panics_doc,
+    reason = "a test that cannot go on fails"
+)]
 
 use std::process::Command;
 use std::sync::Arc;

@@ -27,6 +27,8 @@ fn build(features: &str) -> PathBuf {
     let target = Path::new(env!("CARGO_TARGET_TMPDIR")).join("tls");
     std::fs::copy(here.join("../../../Cargo.lock"), here.join("tls/user/Cargo.lock")).unwrap();
     let mut cargo = Command::new(env!("CARGO"));
+    // rustup's proxy would otherwise obey the toolchain file that one of the dependencies ships.
+    cargo.env("RUSTC", Path::new(env!("CARGO")).with_file_name("rustc"));
     cargo.args(["build", "--quiet", "--features", features, "--target-dir"]);
     assert!(
         cargo

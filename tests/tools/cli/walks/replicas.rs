@@ -1,6 +1,6 @@
 //! The mistakes that can be made with `idem pause` and `idem resume`.
 
-use idem::replicas::{Consumer, Member, Presence, Report};
+use idem::replicas::{Consumer, Handler, Member, Presence, Report};
 
 use super::operator::Operator;
 use crate::db::Db;
@@ -23,6 +23,14 @@ pub(super) async fn walk(operator: &mut Operator) {
         "handler `x`",
         "`idem status`",
     );
+    operator.fails("status --handler mail", 1, "no running process", "start its service");
+    let mut handler = Handler::default();
+    handler.consumer = "mail".into();
+    let mut consumer = Consumer::default();
+    consumer.handlers = vec![handler];
+    let member = Member::new(&pool, "post", vec![consumer]);
+    member.report(Presence::Running, &Report::default()).await.unwrap();
+    assert!(operator.succeeds("status --handler mail").contains("in 1 process"));
     operator.succeeds("pause orders --service crm --why testing");
     assert!(operator.succeeds("status").contains("Reason: testing"));
     assert!(operator.succeeds("dismiss").contains("2 processes"));

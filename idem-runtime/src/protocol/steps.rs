@@ -83,8 +83,8 @@ pub(crate) enum Body {
     Failed(BodyError),
 }
 
-/// The steps in an open transaction or savepoint. A session only borrows the connection.
-pub(crate) struct Session<'s, DB: Backend> {
+/// The steps in an open transaction or savepoint. It only borrows the connection.
+pub(crate) struct Steps<'s, DB: Backend> {
     pub(super) armed: Armed<'s, DB>,
     level: Nesting,
     /// `None` unless the body has published something.
@@ -92,7 +92,7 @@ pub(crate) struct Session<'s, DB: Backend> {
     events: Option<&'s Pending>,
 }
 
-impl<'s, DB: Backend> Session<'s, DB> {
+impl<'s, DB: Backend> Steps<'s, DB> {
     pub(crate) fn new(conn: &'s mut DB::Connection, cleanup: &'s mut Cleanup<DB>, level: Nesting) -> Self {
         Self {
             armed: Armed::new(conn, cleanup, level.outer, level.returns_to_pool),
@@ -102,7 +102,7 @@ impl<'s, DB: Backend> Session<'s, DB> {
         }
     }
 
-    /// Creates a session for the transaction that is open on this guard's connection.
+    /// Prepares the steps for the transaction that is open on this guard's connection.
     pub(crate) fn on(guard: &'s mut ConnectionGuard<'_, DB>, level: Nesting) -> Self {
         let (conn, cleanup) = guard.split();
         Self::new(conn, cleanup, level)
@@ -434,7 +434,7 @@ impl<'s, DB: Backend> Session<'s, DB> {
 }
 
 #[cfg(feature = "outbox")]
-impl<'s, DB: Backend> Session<'s, DB> {
+impl<'s, DB: Backend> Steps<'s, DB> {
     /// Makes the commit write these events.
     pub(crate) fn publishes(&mut self, events: &'s Pending) {
         self.events = Some(events).filter(|events| !events.rows.is_empty() || events.is_in_doubt);

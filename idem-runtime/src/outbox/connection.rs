@@ -23,26 +23,26 @@ pub(super) const DEADLINE: Duration = Duration::from_secs(10);
 /// factor.
 const GROWTH: u32 = 64;
 
-/// After waiting for a connection, the session keeps it for up to this many times as long as it waited.
+/// After waiting for a connection, the relay keeps it for up to this many times as long as it waited.
 const TENURE: u32 = 9;
 
 /// Runs the relay's statements on one connection that it keeps, so that each statement need not queue at a busy pool.
-pub(super) struct Session<'p, DB: Backend> {
+pub(super) struct RelayConnection<'p, DB: Backend> {
     pub(super) pool: &'p Pool<DB>,
     deadline: Duration,
-    state: Mutex<SessionState<DB>>,
+    state: Mutex<ConnectionState<DB>>,
 }
 
-struct SessionState<DB: Backend> {
+struct ConnectionState<DB: Backend> {
     /// The connection, and until when it is kept between passes of the relay's loop instead of returning to the pool.
     held: Option<(ConnectionGuard<'static, DB>, Instant)>,
     /// The current timeout for each kind of query, by its `purpose`.
     deadlines: HashMap<&'static str, Duration>,
 }
 
-impl<'p, DB: Backend> Session<'p, DB> {
+impl<'p, DB: Backend> RelayConnection<'p, DB> {
     pub(super) fn new(pool: &'p Pool<DB>, deadline: Duration) -> Self {
-        let state = Mutex::new(SessionState {
+        let state = Mutex::new(ConnectionState {
             held: None,
             deadlines: HashMap::new(),
         });
@@ -63,7 +63,7 @@ impl<'p, DB: Backend> Session<'p, DB> {
             held = None;
         }
 
-        // Reuse the connection of the previous query. `until` is how long the session may keep it between rounds.
+        // Reuse the connection of the previous query. `until` is how long the relay may keep it between rounds.
         let (mut guard, until) = match held {
             Some(held) => held,
             None => self.connect().await?,
@@ -87,7 +87,7 @@ impl<'p, DB: Backend> Session<'p, DB> {
         self.select(purpose, statements, |_| Ok(())).await.map(drop)
     }
 
-    /// Returns the connection to the pool between rounds. If getting it took long, the session keeps it for a while,
+    /// Returns the connection to the pool between rounds. If getting it took long, the relay keeps it for a while,
     /// since the relay would otherwise spend most of its time in the pool's queue.
     pub(super) fn rest(&self) {
         let held = self.state().held.take_if(|(_, until)| *until <= Instant::now());
@@ -100,7 +100,7 @@ impl<'p, DB: Backend> Session<'p, DB> {
         drop(held);
     }
 
-    /// Acquires a connection. Also returns until when the session may keep it between rounds.
+    /// Acquires a connection. Also returns until when the relay may keep it between rounds.
     async fn connect(&self) -> Result<(ConnectionGuard<'static, DB>, Instant), Error> {
         let started = Instant::now();
         let guard = self
@@ -135,7 +135,7 @@ impl<'p, DB: Backend> Session<'p, DB> {
         })
     }
 
-    fn state(&self) -> MutexGuard<'_, SessionState<DB>> {
+    fn state(&self) -> MutexGuard<'_, ConnectionState<DB>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -7,13 +7,16 @@ const SEPARATORS: [char; 5] = ['.', ':', '/', '-', '_'];
 /// A route's pattern, which consists of words between separators. `*` matches one word, `#` any number, and a final `>`
 /// at least one.
 #[derive(Debug, Clone)]
-pub(crate) struct Pattern {
-    pub(crate) text: String,
+pub struct Pattern {
+    /// The pattern, as the program wrote it.
+    pub text: String,
     separators: Vec<char>,
 }
 
 impl Pattern {
-    pub(crate) fn new(text: &str) -> Self {
+    /// Reads a pattern without checking it.
+    #[must_use]
+    pub fn new(text: &str) -> Self {
         let mut separators = vec!['.'];
         let mut words = split(text, &SEPARATORS).peekable();
         while let Some((before, word)) = words.next() {
@@ -29,7 +32,8 @@ impl Pattern {
     }
 
     /// Fails, with a remedy, if the pattern is empty or has a wildcard in a place where it cannot work.
-    pub(crate) fn check(&self) -> Result<(), String> {
+    #[allow(clippy::missing_errors_doc, reason = "the summary says it")]
+    pub fn check(&self) -> Result<(), String> {
         let words: Vec<&str> = self.text.split(&self.separators[..]).collect();
         let is_partial = |word: &&str| word.len() > 1 && word.contains('*');
         let fault = if self.text.is_empty() {
@@ -48,7 +52,8 @@ impl Pattern {
     /// Whether the message type `kind` matches this pattern, in which `*` stands for one word, `>` for one or more, and
     /// `#` for any number. This uses dynamic programming instead of backtracking, so the time is at worst proportional
     /// to the product of the two lengths, whatever a producer sends.
-    pub(crate) fn matches(&self, kind: &str) -> bool {
+    #[must_use]
+    pub fn matches(&self, kind: &str) -> bool {
         if self.text == "#" {
             return true;
         }

@@ -1,0 +1,96 @@
+//! Describes a handler's settings and its recent calls, for the process's report.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime};
+
+use idem::duration::write;
+use idem::replicas::{Activity, Call, Minute, RunningCall};
+
+use crate::consumer::progress::system_time;
+use crate::delivery::history::{Failure, Tally};
+use crate::delivery::workload::Workload;
+
+/// The most calls of one handler that a report lists.
+const MOST_CALLS: usize = 10;
+
+/// `timeout` is that of the handler's consumer.
+pub(super) fn activity(workload: &Workload, timeout: Option<Duration>) -> Activity {
+    let mut activity = Activity::default();
+    workload.declared.consumer.clone_into(&mut activity.handler);
+    activity.settings = settings(workload, timeout);
+    activity.waiting = workload.pressure().waiting.into();
+
+    let running = workload.running();
+    activity.running = running.len() as u64;
+    for (message_id, started) in running.into_iter().take(MOST_CALLS) {
+        activity.oldest_calls.push(call(&message_id, system_time(started)));
+    }
+    workload.read_history(|history| {
+        activity.minutes = history.minutes.iter().map(minute).collect();
+        activity.errors = history.errors().map(failed_call).collect();
+    });
+    activity
+}
+
+/// Lists the handler's oldest calls that have run for this time.
+pub(super) fn long_calls(workload: &Workload, time: Duration) -> impl Iterator<Item = RunningCall> {
+    workload.long_calls(time).into_iter().take(MOST_CALLS).map(|long| {
+        let mut call = RunningCall::default();
+        workload.declared.name.clone_into(&mut call.handler);
+        call.message_id = clipped(&long.message_id);
+        call.seconds = long.age.as_secs();
+        call
+    })
+}
+
+fn settings(workload: &Workload, timeout: Option<Duration>) -> BTreeMap<String, String> {
+    let declared = workload.declared;
+    let range = |(first, longest)| format!("{}..{}", write(first), write(longest));
+    let rate = |spacing: Duration| format!("one call every {spacing:.0?}");
+    let all = [
+        ("key", Some(declared.key.to_owned())),
+        ("attempts", declared.attempts.map(|attempts| attempts.to_string())),
+        ("timeout", declared.timeout.or(timeout).map(write)),
+        ("backoff", declared.backoff.map(range)),
+        ("retain", declared.retain.map(|retain| retain.to_string())),
+        ("limit", workload.most_calls.map(|calls| calls.to_string())),
+        ("rate", workload.pace.as_ref().map(|pace| rate(pace.spacing))),
+    ];
+    let given = all
+        .into_iter()
+        .filter_map(|(name, value)| Some((name.to_owned(), value?)));
+    given.collect()
+}
+
+fn minute((number, tally): (&u64, &Tally)) -> Minute {
+    let mut minute = Minute::default();
+    minute.number = *number;
+    minute.calls = tally.calls;
+    minute.failed = tally.failed;
+    minute.median = tally.percentile(50);
+    minute.p99 = tally.percentile(99);
+    minute
+}
+
+fn call(message_id: &str, at: SystemTime) -> Call {
+    let mut call = Call::default();
+    call.message_id = clipped(message_id);
+    call.at = milliseconds(at);
+    call
+}
+
+fn failed_call(failure: &Failure) -> Call {
+    let mut call = call(&failure.message_id, failure.at);
+    call.error = Some(failure.error.clone());
+    call
+}
+
+/// Converts a time to the form that it has in a report.
+pub(in crate::service) fn milliseconds(time: SystemTime) -> u64 {
+    let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+}
+
+pub(super) fn clipped(text: &str) -> String {
+    text[..text.floor_char_boundary(600)].to_owned()
+}

@@ -1,0 +1,24 @@
+//! What needs no person raises no alarm. The handlers here have effects, which would change what the doctor finds in the
+//! suite `console`.
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::duplicate_mod, reason = "one file is compiled once for each database")]
+
+mod quiet;
+
+#[path = "."]
+mod postgres {
+    type Db = sqlx::Postgres;
+    mod retried;
+}
+
+#[path = "."]
+mod mysql {
+    type Db = sqlx::MySql;
+    mod retried;
+}
+
+#[path = "."]
+mod sqlite {
+    type Db = sqlx::Sqlite;
+    mod retried;
+}
