@@ -193,8 +193,10 @@ pub mod guide {
     chapter!(going_faster);
     chapter!(how_it_works);
     chapter!(idempotency_keys);
+    chapter!(inbox_details);
     chapter!(keys);
     chapter!(lifecycle);
+    chapter!(long_form);
     chapter!(managed);
     chapter!(measurements);
     chapter!(observing);
@@ -203,6 +205,7 @@ pub mod guide {
     chapter!(quick_start);
     chapter!(recipes);
     chapter!(service);
+    chapter!(settling);
     chapter!(tenants);
     chapter!(testing);
     chapter!(upgrading);

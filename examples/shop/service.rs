@@ -14,7 +14,7 @@ const PAYMENTS: Provider = Provider::keyed(std::time::Duration::from_hours(30 * 
 #[idempotent(key = "id", consumer = "orders", attempts = 5, retain = "forever")]
 async fn placed(tx: &mut Tx<'_, Db>, MessageId(id): MessageId, Json(order): Json<Purchase>) -> anyhow::Result<()> {
     let insert = sqlx::query("INSERT INTO orders (id, cents, state) VALUES ($1, $2, 'placed')");
-    insert.bind(&order.id).bind(order.cents).execute(&mut **tx).await?;
+    insert.bind(&order.id).bind(order.cents).execute(&mut *tx).await?;
     Ok(())
 }
 
@@ -32,7 +32,7 @@ async fn paid(
     #[effect(via = "PAYMENTS", request = "order.cents", call = "payments.charge(key, *request)")] charge: String,
 ) -> anyhow::Result<()> {
     let insert = sqlx::query("INSERT INTO receipts (order_id, charge) VALUES ($1, $2)");
-    insert.bind(&order.id).bind(charge).execute(&mut **tx).await?;
+    insert.bind(&order.id).bind(charge).execute(&mut *tx).await?;
     Ok(())
 }
 
@@ -40,7 +40,7 @@ async fn paid(
 async fn ship(tx: &mut Tx<'_, Db>, Json(order): Json<Purchase>) -> anyhow::Result<()> {
     // If the order has not been placed, `fetch_one` fails, and the message is tried again.
     let update = sqlx::query("UPDATE orders SET state = 'shipped' WHERE id = $1 RETURNING id");
-    update.bind(&order.id).fetch_one(&mut **tx).await?;
+    update.bind(&order.id).fetch_one(&mut *tx).await?;
     tx.publish(Event::new("orders.shipped", &order))?;
     Ok(())
 }
@@ -48,14 +48,14 @@ async fn ship(tx: &mut Tx<'_, Db>, Json(order): Json<Purchase>) -> anyhow::Resul
 #[idempotent(key = "order.id", consumer = "cancellations", attempts = 5, retain = "forever")]
 async fn cancelled(tx: &mut Tx<'_, Db>, Json(order): Json<Purchase>) -> anyhow::Result<()> {
     let update = sqlx::query("UPDATE orders SET state = 'cancelled' WHERE id = $1 RETURNING id");
-    update.bind(&order.id).fetch_one(&mut **tx).await?;
+    update.bind(&order.id).fetch_one(&mut *tx).await?;
     Ok(())
 }
 
 #[idempotent(key = "id", consumer = "revenue", attempts = 5, retain = "forever", coalesce)]
 async fn project(tx: &mut Tx<'_, Db>, MessageId(id): MessageId, Json(order): Json<Purchase>) -> anyhow::Result<()> {
     let update = sqlx::query("UPDATE revenue SET orders = orders + 1, cents = cents + $1");
-    update.bind(order.cents).execute(&mut **tx).await?;
+    update.bind(order.cents).execute(&mut *tx).await?;
     Ok(())
 }
 

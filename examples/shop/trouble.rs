@@ -46,7 +46,7 @@ async fn sold(
         return Err(Marked::permanent(format!("no exchange rate for the currency {:?}", sale.currency)).into());
     }
     let insert = sqlx::query("INSERT INTO receipts (order_id, charge) VALUES ($1, $2)");
-    insert.bind(&sale.id).bind(charge).execute(&mut **tx).await?;
+    insert.bind(&sale.id).bind(charge).execute(&mut *tx).await?;
     Ok(())
 }
 

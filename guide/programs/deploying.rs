@@ -34,7 +34,7 @@ async fn book(tx: &mut Tx<'_, Postgres>, MessageId(id): MessageId) -> anyhow::Re
 #[idempotent(key = "order", consumer = "deploying-mail", retain = "forever")]
 async fn mail(tx: &mut Tx<'_, Postgres>, Json(order): Json<String>) -> anyhow::Result<()> {
     let queue = sqlx::query("INSERT INTO mails (order_id) VALUES ($1)");
-    queue.bind(&order).execute(&mut **tx).await?;
+    queue.bind(&order).execute(&mut *tx).await?;
     Ok(())
 }
 

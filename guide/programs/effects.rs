@@ -3,9 +3,47 @@
 
 use std::time::Duration;
 
-use idem::effects::{EffectKey, Failed, Provider};
-use idem::idempotent;
 use sqlx::PgConnection;
+
+use idem::effects::{EffectKey, Failed, Provider};
+use idem::error::Marked;
+use idem::prelude::*;
+
+const PAYMENTS: Provider = Provider::keyed(Duration::from_hours(24)).timeout(Duration::from_secs(20));
+
+#[idempotent(key = "order.id", consumer = "charges")]
+async fn bill(
+    tx: &mut Tx<Postgres>,
+    Json(order): Json<Order>,
+    State(payments): State<Payments>,
+    #[effect(via = "PAYMENTS", request = "order", call = "payments.charge(key, request)")] charge: Charge,
+) -> anyhow::Result<()> {
+    let insert = sqlx::query("INSERT INTO receipts (order_id, charge_id) VALUES ($1, $2)");
+    insert.bind(&order.id).bind(&charge.id).execute(tx).await?;
+    Ok(())
+}
+
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Order { id: String }
+
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Charge { id: String }
+
+#[derive(Clone)]
+struct Payments { is_busy: bool }
+
+impl Payments {
+    async fn charge(&self, key: &EffectKey, order: &Order) -> Result<Charge, Failed> {
+        if self.is_busy {
+            return Err(Failed::rejected(Marked::transient("too many requests")));
+        }
+        Ok(Charge { id: format!("{}-{key}", order.id) })
+    }
+}
+
+fn routes(pool: &sqlx::PgPool, payments: Payments) -> Service<Postgres, Payments> {
+    Service::new(pool, "shop").state(payments).on("orders.placed", bill).on("remind", remind)
+}
 
 const MAIL: Provider = Provider::keyed(Duration::from_hours(24));
 
@@ -20,11 +58,11 @@ async fn unpaid(conn: &mut PgConnection, id: &str) -> sqlx::Result<Option<String
 
 #[idempotent(key = "id", consumer = "reminders")]
 async fn remind(
-    tx: &mut PgConnection,
-    id: &str,
-    #[effect(via = "MAIL", read = "unpaid(tx, id)", call = "send_mail(key, request)")] mail: Option<u64>,
+    tx: &mut Tx<Postgres>,
+    Json(id): Json<String>,
+    #[effect(via = "MAIL", read = "unpaid(tx, &id)", call = "send_mail(key, request)")] mail: Option<u64>,
 ) -> sqlx::Result<()> {
     let query = sqlx::query("UPDATE invoices SET reminded = $1 WHERE id = $2");
-    query.bind(mail.is_some()).bind(id).execute(tx).await?;
+    query.bind(mail.is_some()).bind(&id).execute(tx).await?;
     Ok(())
 }

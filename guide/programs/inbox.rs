@@ -8,12 +8,12 @@ use idem::prelude::*;
 use idem::service::Waiting;
 use sqlx::PgPool;
 
-#[derive(serde::Deserialize)]
+#[derive(serde::Deserialize, serde::Serialize)]
 struct Invoice { id: String }
 
 #[idempotent(key = "invoice.id", consumer = "reminders")]
 async fn issued(tx: &mut Tx<Postgres>, Json(invoice): Json<Invoice>, inbox: Inbox<Postgres>) -> anyhow::Result<()> {
-    let reminder = Event::new("remind", &invoice.id).not_before(SystemTime::now() + Duration::from_hours(72));
+    let reminder = Event::new("remind", &invoice.id).delay(Duration::from_hours(72));
     inbox.send(tx, &format!("remind-{}", invoice.id), reminder).await?;
     Ok(())
 }
@@ -36,6 +36,14 @@ async fn postpone(tx: &mut sqlx::PgConnection, inbox: &Inbox<Postgres>, id: Stri
     let was_moved = inbox.reschedule(tx, &id, time).await?;
     let is_new = inbox.send_if_new(tx, &id, reminder, "mails").await?;
     anyhow::ensure!(was_moved || is_new, "the reminder has already been sent");
+    Ok(())
+}
+
+async fn send_a_job(pool: &PgPool, invoice: Invoice) -> anyhow::Result<()> {
+    let mut tx = idem::begin(pool).await?;
+    let inbox = Inbox::new(pool, "billing-production");
+    inbox.send(&mut tx, "invoice-17", Event::new("invoice.issued", &invoice)).await?;
+    tx.commit().await?;
     Ok(())
 }
 

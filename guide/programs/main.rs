@@ -42,6 +42,8 @@ mod quick_start;
 mod recipes;
 mod sandbox;
 #[rustfmt::skip]
+mod service;
+#[rustfmt::skip]
 mod tenants;
 #[rustfmt::skip]
 mod going_faster;

@@ -73,7 +73,7 @@ impl Cards {
 
 #[idempotent(key = "order.id", consumer = "reserve", attempts = 5, retain = "forever")]
 async fn reserve(tx: &mut Tx<'_, Sqlite>, Json(order): Json<Purchase>) -> anyhow::Result<()> {
-    let taken = sqlx::query("UPDATE stock SET items = items - 1 WHERE items > 0").execute(&mut **tx).await?;
+    let taken = sqlx::query("UPDATE stock SET items = items - 1 WHERE items > 0").execute(&mut *tx).await?;
     let next = if taken.rows_affected() == 1 { "order.reserved" } else { "order.sold_out" };
     tx.publish(Event::new(next, &order))?;
     Ok(())
@@ -93,7 +93,7 @@ async fn charge(
 
 #[idempotent(key = "order.id", consumer = "release", attempts = 5, retain = "forever")]
 async fn release(tx: &mut Tx<'_, Sqlite>, Json(order): Json<Purchase>) -> anyhow::Result<()> {
-    sqlx::query("UPDATE stock SET items = items + 1").execute(&mut **tx).await?;
+    sqlx::query("UPDATE stock SET items = items + 1").execute(&mut *tx).await?;
     Ok(())
 }
 
