@@ -60,6 +60,22 @@ async fn ship(tx: &mut Tx<Postgres>, id: MessageId) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// It fails for a minute, so that after a restart its message keeps arriving without being acknowledged.
+#[idempotent(
+    key = "id",
+    consumer = "quiet-labels",
+    attempts = 30,
+    backoff = "4s..4s",
+    retain = "forever"
+)]
+async fn label(tx: &mut Tx<Postgres>, id: MessageId, State(tries): State<Tries>) -> anyhow::Result<()> {
+    if tries.fails(id.0.clone(), 15) {
+        return Err(Marked::transient("the label is not ready").into());
+    }
+    sqlx::query("SELECT 1").execute(tx).await?;
+    Ok(())
+}
+
 struct Replica {
     monitor: Monitor,
     stop: oneshot::Sender<()>,
@@ -73,6 +89,7 @@ impl Replica {
             .state(tries.clone())
             .on("paid", charge)
             .on("packed", ship)
+            .on("weighed", label)
             .waive("durability");
         let monitor = service.monitor();
         let (stop, stopped) = oneshot::channel();
@@ -87,10 +104,13 @@ impl Replica {
     }
 }
 
-/// Sends two orders, each with a message that has to wait for another handler's retries, and a delayed message.
+/// Sends two orders, each with a message that has to wait for another handler's retries, and a delayed message. Also
+/// sends a parcel, which is retried often.
 async fn send_orders(pool: &PgPool, round: u64) {
     let inbox = Inbox::new(pool, "test");
     let mut tx = idem::begin(pool).await.unwrap();
+    let parcel = Event::new("weighed", &());
+    inbox.send(&mut tx, &format!("parcel-{round}"), parcel).await.unwrap();
     for (order, failures) in [(format!("a-{round}"), (3, 0)), (format!("b-{round}"), (0, 3))] {
         let events = [
             Event::new("paid", &failures).key(&order),
