@@ -58,7 +58,7 @@ class Repository(unittest.TestCase):
         self.assertEqual(stale_paths(self.slices, self.files), [])
 
     def test_a_change_to_the_transaction_runs_the_models_and_the_soaks_whatever_else_has_changed(self) -> None:
-        for name in ["postgres/seal", "postgres/commit", "postgres/shortcut", "protocol/session", "mysql/transactions"]:
+        for name in ["postgres/seal", "postgres/commit", "postgres/shortcut", "protocol/steps", "mysql/transactions"]:
             file = f"idem-runtime/src/{name}.rs"
             self.assertIn(file, self.files)
             for choice in self.choices({file}) + self.choices(self.files):
