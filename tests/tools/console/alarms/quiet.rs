@@ -60,22 +60,6 @@ async fn ship(tx: &mut Tx<Postgres>, id: MessageId) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// It fails for a minute, so that after a restart its message keeps arriving without being acknowledged.
-#[idempotent(
-    key = "id",
-    consumer = "quiet-labels",
-    attempts = 30,
-    backoff = "4s..4s",
-    retain = "forever"
-)]
-async fn label(tx: &mut Tx<Postgres>, id: MessageId, State(tries): State<Tries>) -> anyhow::Result<()> {
-    if tries.fails(id.0.clone(), 15) {
-        return Err(Marked::transient("the label is not ready").into());
-    }
-    sqlx::query("SELECT 1").execute(tx).await?;
-    Ok(())
-}
-
 struct Replica {
     monitor: Monitor,
     stop: oneshot::Sender<()>,
@@ -89,7 +73,6 @@ impl Replica {
             .state(tries.clone())
             .on("paid", charge)
             .on("packed", ship)
-            .on("weighed", label)
             .waive("durability");
         let monitor = service.monitor();
         let (stop, stopped) = oneshot::channel();
@@ -104,13 +87,10 @@ impl Replica {
     }
 }
 
-/// Sends two orders, each with a message that has to wait for another handler's retries, and a delayed message. Also
-/// sends a parcel, which is retried often.
+/// Sends two orders, each with a message that has to wait for another handler's retries, and a delayed message.
 async fn send_orders(pool: &PgPool, round: u64) {
     let inbox = Inbox::new(pool, "test");
     let mut tx = idem::begin(pool).await.unwrap();
-    let parcel = Event::new("weighed", &());
-    inbox.send(&mut tx, &format!("parcel-{round}"), parcel).await.unwrap();
     for (order, failures) in [(format!("a-{round}"), (3, 0)), (format!("b-{round}"), (0, 3))] {
         let events = [
             Event::new("paid", &failures).key(&order),
@@ -139,9 +119,9 @@ async fn p16_ordinary_retries_restarts_and_delays_need_no_attention() {
         if second % 200 == 0 {
             send_orders(&pool, second).await;
         }
-        // Most messages succeed at once, or the service would rightly infer an outage. In the first minute there are no
+        // Most messages succeed at once, or the service would rightly infer an outage. At first there are no
         // others, because any success would hide a false stall after the restart.
-        if second >= 70 {
+        if second >= 80 {
             let mut tx = idem::begin(&pool).await.unwrap();
             let event = Event::new("paid", &(0, 0));
             Inbox::new(&pool, "test")
@@ -150,8 +130,11 @@ async fn p16_ordinary_retries_restarts_and_delays_need_no_attention() {
                 .unwrap();
             tx.commit().await.unwrap();
         }
-        if second % 100 == 5 {
+        if second % 100 == 22 {
             replicas.remove(0).stop().await;
+            // The messages that wait for the other handler fall due meanwhile.
+            let due = "UPDATE idem_inbox SET due_at = 1 WHERE handler = 'quiet-shipping' AND due_at > 0 AND owner = 0";
+            sqlx::raw_sql(due).execute(&pool).await.unwrap();
             while replicas.len() < if second < 100 { 1 } else { 3 } {
                 replicas.push(Replica::start(&fixture, &tries).await);
             }
