@@ -5,6 +5,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, SystemTime};
 
 const MINUTES_KEPT: u64 = 30;
+#[cfg(feature = "service")]
+const _: () = assert!(MINUTES_KEPT == idem::replicas::Minute::REPORTED);
+
 const ERRORS_KEPT: usize = 3;
 
 /// Errors may quote personal data, so they are not kept for long.

@@ -3,8 +3,8 @@
 
 pub(super) mod activity;
 mod hazards;
+mod report;
 
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -13,7 +13,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use idem::Backend;
 use idem::health::Condition;
-use idem::replicas::{Knowledge, LEASE, Load, Member, Note, Part, Presence, Report, Schedule};
+use idem::replicas::{Knowledge, LEASE, Member, Presence, Report, Schedule};
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
@@ -25,7 +25,7 @@ use crate::service::builder::{Service, Settings};
 use crate::service::declarations::RecordState;
 use crate::service::health::{Monitor, Probe};
 use crate::service::lifecycle::{Loop, LoopError, Stage, Stop};
-use crate::service::replica::activity::{activity, clipped, long_calls};
+use crate::service::replica::activity::clipped;
 use crate::service::route_watch::RouteWatch;
 
 /// How often a process writes its status row, and reads those of its replicas. What it read stays valid long enough for
@@ -259,59 +259,6 @@ impl<DB: Backend> Reporter<DB> {
             consumer.adopt(view);
         }
     }
-
-    /// Builds this process's status row from its current health and load.
-    fn compose(&self, presence: Presence) -> Report {
-        let note = |condition: Option<Condition>| {
-            let condition = condition?;
-            let mut note = Note::default();
-            note.reason = clipped(&condition.reason);
-            note.seconds = condition.since.elapsed().unwrap_or_default().as_secs();
-            note.handler = condition.handler;
-            note.is_outage = condition.is_outage;
-            Some(note)
-        };
-        let has_started = presence == Presence::Running && self.monitor.has_started();
-        let parts = self.monitor.health().parts.into_iter().map(|state| {
-            let mut part = Part::default();
-            part.name = state.name;
-            // Leave stalls out of the status row while the process starts or stops. It is unhealthy by design then, and
-            // operators need no warning.
-            part.stall = if has_started { note(state.stall) } else { None };
-            part.wait = note(state.wait);
-            part.loss = note(state.last_loss);
-            part
-        });
-        let mut report = self.identity.clone();
-        report.is_declared = self.record.get() != Some(&RecordState::Missing);
-        report.parts = parts.collect();
-        report.loads = self.consumers.iter().map(ReportedConsumer::load).collect();
-        report.schedules = self.schedules.iter().map(|ticks| ticks.borrow().clone()).collect();
-        self.add_handlers(&mut report);
-        self.routes.add_to(&mut report);
-        #[cfg(feature = "webhooks")]
-        for route in crate::inbox::webhook::traffic::Traffic::all(&self.pool) {
-            report.webhooks.push(route.report());
-        }
-        report
-    }
-
-    fn add_handlers(&self, report: &mut Report) {
-        let mut seen = Vec::new();
-        for consumer in &self.consumers {
-            let Some(status) = consumer.statuses.first() else {
-                continue;
-            };
-            for workload in status.handlers() {
-                // Several consumers may have the same handler.
-                if !seen.iter().any(|other| Arc::ptr_eq(other, workload)) {
-                    seen.push(Arc::clone(workload));
-                    report.handlers.push(activity(workload, consumer.timeout));
-                    report.long_calls.extend(long_calls(workload, status.long_call()));
-                }
-            }
-        }
-    }
 }
 
 impl ReportedConsumer {
@@ -335,23 +282,6 @@ impl ReportedConsumer {
             *present = Arc::new(view);
             true
         });
-    }
-
-    fn load(&self) -> Load {
-        let mut load = Load::default();
-        load.consumer.clone_from(&self.peers.address.consumer);
-        load.is_partial = self.peers.address.queue.starts_with("kafka ");
-        if let Some(status) = self.statuses.first() {
-            load.is_paused = status.paused.borrow().here;
-            load.backlog = status.backlog();
-            load.unsettled = status.meters.unsettled.get() as u64;
-            load.oldest_seconds = status.oldest().map(|age| age.as_secs());
-        }
-        for status in &self.statuses {
-            load.succeeded += status.meters.succeeded.load(Relaxed);
-            load.failed += status.meters.failed.load(Relaxed);
-        }
-        load
     }
 }
 
