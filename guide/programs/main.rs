@@ -46,6 +46,8 @@ mod service;
 #[rustfmt::skip]
 mod tenants;
 #[rustfmt::skip]
+mod throttled;
+#[rustfmt::skip]
 mod going_faster;
 #[rustfmt::skip]
 mod webhooks;
