@@ -11,7 +11,7 @@ mod webhooks;
 use idem::Backend;
 use idem::doctor::{Report, Severity};
 use idem::health::Condition;
-use idem::replicas::Replicas;
+use idem::replicas::{Process, Replicas};
 use maud::{Markup, html};
 
 use crate::app::App;
@@ -75,18 +75,22 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
         ),
     }
 
-    // Whether any process is known to run. This stays `None` until both the tables and the status rows have loaded.
-    let has_process = if table_reading.is_some() && replica_reading.is_some() {
-        Some(has_reports || !loops.is_empty())
+    let is_stalled = |process: &Process| process.report.parts.iter().any(|part| part.stall.is_some());
+    let processes = if table_reading.is_none() || replica_reading.is_none() {
+        Processes::Loading
+    } else if statuses.is_some_and(|statuses| statuses.live().any(is_stalled)) {
+        Processes::Stalled
+    } else if has_reports || !loops.is_empty() {
+        Processes::Healthy
     } else {
-        None
+        Processes::Unknown
     };
 
     let checked = html! { @if let Some(reading) = &table_reading { span.faint { "Checked " (time(reading.at)) } } };
     let body = html! {
         div id="live" data-refresh="5" {
             (heading(None, &html! { "Overview" }, &checked))
-            (attention(visit, all, report.as_deref(), has_process))
+            (attention(visit, all, report.as_deref(), processes))
             @if let Some(statuses) = statuses { (replicas::consumers(visit, statuses, inbox)) }
             div.columns {
                 div {
@@ -110,10 +114,21 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     Ok(Reply::page("Overview", body))
 }
 
-/// Renders the card "Needs attention". `seen` says whether any process is known to run, and is `None` while loading.
+/// What is known about the running processes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Processes {
+    Loading,
+    /// None reports to this database.
+    Unknown,
+    /// At least one has a stall.
+    Stalled,
+    Healthy,
+}
+
+/// Renders the card "Needs attention".
 ///
 /// `all` has the problems that were found so far. The errors in the doctor's `report` are added to them.
-fn attention(visit: &Visit, mut all: Vec<Concern>, report: Option<&Reading<Report>>, seen: Option<bool>) -> Markup {
+fn attention(visit: &Visit, mut all: Vec<Concern>, report: Option<&Reading<Report>>, processes: Processes) -> Markup {
     // If the database is unreadable, leave out the findings of the doctor's checks, which would only repeat that
     // problem.
     let is_unreadable = all.iter().any(|concern| concern.kind == "unreadable");
@@ -125,19 +140,22 @@ fn attention(visit: &Visit, mut all: Vec<Concern>, report: Option<&Reading<Repor
         }
     }
 
-    let is_complete = seen.is_some() && report.is_some();
+    let is_complete = processes != Processes::Loading && report.is_some();
     html! {
         section.card id="attention" {
             @if !all.is_empty() {
                 div.head { h2 { "Needs attention" } (badge(Tone::Bad, &all.len().to_string())) }
                 ul.rows { @for concern in &all { (self::concern(visit, concern)) } }
-            } @else if is_complete && seen == Some(true) {
+            } @else if is_complete && processes == Processes::Healthy {
                 (empty(Tone::Good, "Nothing needs attention", "Every process that reports is healthy, and nothing is stuck."))
+            } @else if is_complete && processes == Processes::Stalled {
+                (empty(Tone::Info, "Nothing needs attention yet", "A handler is waiting for a brief outage to end. It \
+                    will be listed here if the outage lasts."))
             } @else if is_complete {
                 (empty(Tone::Info, "Nothing in the tables needs attention", "No process reports to this database, so \
                     this page cannot tell whether your messages are being processed."))
             }
-            @if seen.is_none() { (loading("Checking processes, dead letters, effects and the outbox…")) }
+            @if processes == Processes::Loading { (loading("Checking processes, dead letters, effects and the outbox…")) }
             @else if !is_complete && all.is_empty() { (loading("Nothing so far. The doctor is still running…")) }
         }
     }

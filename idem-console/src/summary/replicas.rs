@@ -71,8 +71,8 @@ fn absences(replicas: &Replicas) -> Vec<Concern> {
     services.chain(consumers).map(concern).collect()
 }
 
-/// Returns one concern for each stalled loop, however many processes share the stall. Skips a stall that the inbox
-/// already reports as an outage.
+/// Returns one concern for each stalled loop, however many processes share the stall. Skips a handler's outage,
+/// which the inbox reports.
 fn stalls(replicas: &Replicas, inbox: &Waiting) -> Vec<Concern> {
     // Collect the processes' notes on their stalls, by service and loop. A process's loops are its `parts`.
     let mut stalls: BTreeMap<(&str, &str), Vec<&Note>> = BTreeMap::new();

@@ -12,6 +12,13 @@ use sqlx::Pool;
 use crate::summary::concern::Concern;
 use crate::text::{self, at_least};
 
+/// An outage needs attention once it has lasted this long. Until then it cannot be told from ordinary retries, such as
+/// those after a provider's `Retry-After`.
+const LONG_OUTAGE: Duration = Duration::from_mins(2);
+/// Replaces [`LONG_OUTAGE`] for an outage that delays at least [`MANY_MESSAGES`].
+const LONG_WIDE_OUTAGE: Duration = Duration::from_secs(15);
+const MANY_MESSAGES: u64 = 5;
+
 /// Returns a filter for the whole inbox that reads a limited number of rows, so that a page stays fast.
 pub(crate) fn first_rows() -> Filter {
     Filter::all().reading_at_most(Filter::OVERVIEW_ROWS)
@@ -103,19 +110,20 @@ impl Waiting {
             .collect()
     }
 
-    /// Whether this part of a service is stalled by an outage that [`concerns`](Self::concerns) already reports.
+    /// Whether this part of a service is stalled by a handler's outage that is left to [`concerns`](Self::concerns).
     pub(super) fn explains_stall(&self, replicas: &Replicas, part: &str, stall: &Note) -> bool {
-        self.groups.iter().any(|group| {
+        let is_brief = stall.handler.is_some() && stall.seconds < LONG_OUTAGE.as_secs();
+        let waits_for_it = |group: &Group| {
             group.state == State::Outage
                 && part.strip_prefix("consumer ") == Some(&group.queue)
-                && stall.is_outage
                 && stall.handler == group.handler
                 && !is_explained(group, replicas)
-        })
+        };
+        stall.is_outage && (is_brief || self.groups.iter().any(waits_for_it))
     }
 
     /// Returns a concern if a group of the inbox's messages, which share a handler and a state, needs an operator's
-    /// attention. That is so if they wait for an outage to end, are long overdue, or are held up by a wrong clock.
+    /// attention. That is so if they wait for a long outage, are long overdue, or are held up by a wrong clock.
     fn concern(&self, group: &Group) -> Option<Concern> {
         let whose = group.handler.as_ref().unwrap_or(&group.queue);
         let is_sibling = |other: &Group| other.queue == group.queue && other.handler == group.handler;
@@ -128,8 +136,10 @@ impl Waiting {
         });
 
         let messages = at_least(total.messages, total.may_be_more, "message");
+        let is_wide = total.messages >= MANY_MESSAGES;
+        let long = if is_wide { LONG_WIDE_OUTAGE } else { LONG_OUTAGE };
         let concern = match group.state {
-            State::Outage => {
+            State::Outage if group.oldest >= long => {
                 let mut what = format!("An outage is delaying {messages} for `{whose}`");
                 let mut next_step =
                     "Check the error. Processing resumes automatically once the outage is over.".to_owned();

@@ -1,6 +1,6 @@
 //! Tracks what each unacknowledged message is waiting for, and decides whether the consumer has stalled.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
@@ -22,6 +22,8 @@ struct ProgressState {
     backlog: Option<Instant>,
     /// Set while messages wait at the broker after a failure that may have been an outage.
     doubt: Option<Postponement>,
+    /// The handlers for which those messages wait in the inbox. `None` stands for messages that wait elsewhere.
+    doubted: BTreeSet<Option<&'static str>>,
     /// Set while messages wait at the broker for a retry, for any reason but a suspected outage.
     delayed: Option<Postponement>,
     /// Whether the messages come from the inbox, which the health then does not call a broker.
@@ -113,6 +115,17 @@ impl Progress {
         let now = Instant::now();
         if state.leaders().all(|entry| entry.due > now) {
             state.backlog = None;
+        }
+    }
+
+    /// Stops suspecting an outage if the messages that were returned to the inbox have left it. Another process has
+    /// finished them then, so this one would never see them succeed.
+    #[cfg(feature = "service")]
+    pub(crate) fn refute_doubt(&self, has_copies: impl Fn(&str) -> bool) {
+        let mut state = self.state();
+        state.doubted.retain(|handler| handler.is_none_or(&has_copies));
+        if state.doubted.is_empty() {
+            state.doubt = None;
         }
     }
 
@@ -393,15 +406,18 @@ impl ProgressHandle {
         state.last_settled = Some(Instant::now());
         state.backlog = None;
         state.doubt = None;
+        state.doubted.clear();
     }
 
-    /// Notes that the message was returned to the broker or the inbox for `time`, because its failure may have been an
-    /// outage. This does not count as progress.
-    pub(crate) fn returned_in_doubt(&self, time: Duration) {
+    /// Notes that the message was returned to the broker, or to the inbox for `handler`, because its failure may have
+    /// been an outage. It is due after `time`. This does not count as progress.
+    pub(crate) fn returned_in_doubt(&self, time: Duration, handler: Option<&'static str>) {
         /// How late a broker may deliver a message that is due.
         const SLACK: Duration = Duration::from_mins(1);
         let error = self.error();
-        Postponement::extend(&mut self.progress.state().doubt, error, time.saturating_add(SLACK));
+        let mut state = self.progress.state();
+        Postponement::extend(&mut state.doubt, error, time.saturating_add(SLACK));
+        state.doubted.insert(handler);
     }
 
     /// Notes that the message was returned to the broker or the inbox for `time`, for any reason but a suspected
@@ -445,4 +461,28 @@ pub(crate) fn system_time(moment: Instant) -> SystemTime {
     static ORIGIN: LazyLock<(Instant, SystemTime)> = LazyLock::new(|| (Instant::now(), SystemTime::now()));
     let (instant, time) = *ORIGIN;
     time + moment.saturating_duration_since(instant) - instant.saturating_duration_since(moment)
+}
+
+#[cfg(all(test, feature = "service"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_suspected_outage_ends_when_its_messages_have_left_the_inbox_but_not_while_one_is_at_the_broker() {
+        let progress = Progress::default();
+        let give_back = |handler| {
+            let message = progress.track(None, SystemTime::now());
+            message.returned_in_doubt(Duration::from_hours(1), handler);
+        };
+        give_back(Some("mails"));
+        give_back(Some("payments"));
+        progress.refute_doubt(|handler| handler == "payments");
+        assert!(progress.stall(Duration::ZERO).is_some());
+        progress.refute_doubt(|handler| handler == "shipping");
+        assert!(progress.stall(Duration::ZERO).is_none());
+
+        give_back(None);
+        progress.refute_doubt(|_| false);
+        assert!(progress.stall(Duration::ZERO).is_some());
+    }
 }

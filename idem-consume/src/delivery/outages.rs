@@ -46,6 +46,8 @@ struct History {
     last_success: Option<Instant>,
     /// The hashes of the ids of the messages whose last call may have met an outage.
     failing: HashSet<u64>,
+    /// Whether the circuit breaker may still report an outage of this handler.
+    is_suspected: bool,
     outage: Option<Outage>,
 }
 
@@ -129,6 +131,7 @@ impl Outages {
         let history = handlers.entry(probe.handler).or_default();
         let CallState::Failed(failure) = state else {
             history.last_success = Some(Instant::now());
+            history.is_suspected = false;
             return history.end_outage(probe);
         };
         match (failure.kind, failure.culprit) {
@@ -147,12 +150,20 @@ impl Outages {
 
     /// Ends each outage whose pause is over, if no message waits in the inbox for its handler. Only a call of the
     /// handler would end the outage otherwise, and none may ever come. Updates the health for the others.
-    pub(crate) fn end_idle(&self, has_copies: impl Fn(&str) -> bool) {
-        for (handler, history) in self.lock().iter_mut() {
-            let is_idle = |outage: &mut Outage| outage.retry_at <= Instant::now() && !has_copies(handler);
-            history.outage.take_if(is_idle);
+    ///
+    /// Returns the handlers that may have met an outage, and have none now.
+    pub(crate) fn end_idle(&self, has_copies: impl Fn(&str) -> bool) -> Vec<&'static str> {
+        let mut recovered = Vec::new();
+        for (&handler, history) in self.lock().iter_mut() {
+            if !has_copies(handler) {
+                history.outage.take_if(|outage| outage.retry_at <= Instant::now());
+                if history.outage.is_none() && std::mem::take(&mut history.is_suspected) {
+                    recovered.push(handler);
+                }
+            }
             history.update_health(handler, &self.status);
         }
+        recovered
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<&'static str, History>> {
@@ -177,6 +188,7 @@ impl History {
 
     /// Remembers that the message has failed. Returns whether it had not before.
     fn note_failing(&mut self, probe: &Probe<'_>) -> bool {
+        self.is_suspected = true;
         if self.failing.len() >= MOST_FAILING {
             self.failing.clear();
         }

@@ -73,7 +73,7 @@ impl<DB: Backend> Delivery<'_, DB> {
         let postponing = settlement.postpone(&self.upstream, &self.received, self.count.attempt, least, best);
         let Some(time) = postponing.await else { return false };
         match delay.cause {
-            Cause::Outage | Cause::Undecided => self.tracked.returned_in_doubt(time),
+            Cause::Outage | Cause::Undecided => self.tracked.returned_in_doubt(time, None),
             _ => self.tracked.returned(time),
         }
         true
@@ -97,7 +97,7 @@ impl<DB: Backend> Delivery<'_, DB> {
         if is_in_doubt && (call.failure().is_none() || !call.target.consumer().is_some_and(is_handler_working)) {
             // The failure may be an outage, so do not call `settled`. The consumer then becomes unhealthy if no
             // other message succeeds.
-            self.tracked.returned_in_doubt(wait.after);
+            self.tracked.returned_in_doubt(wait.after, call.target.consumer());
         } else {
             // This is an ordinary wait for a retry, so the consumer is working as it should.
             self.tracked.returned(wait.after);

@@ -5,14 +5,15 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use idem::Backend;
 use idem::inbox::{NewRow, Queue, State};
+use idem::{Backend, Policy};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::consumer::control::{Impairment, Status};
 use crate::consumer::doctor::Finding;
+use crate::consumer::progress::Progress;
 use crate::delivery::outages::Outages;
 use crate::delivery::state::{Wait, WaitReason};
 use crate::error::Error;
@@ -82,6 +83,7 @@ pub(crate) struct Waits<DB: Backend> {
     /// Notified when a message has been stored in the inbox, to wake the task that reads them.
     pub(crate) stored: Notify,
     pub(crate) outages: Arc<Outages>,
+    policy: Policy,
     status: Arc<Status>,
     peers: Arc<Peers>,
     inserts: SharedStatement<NewRow, ()>,
@@ -106,6 +108,7 @@ impl<DB: Backend> Waits<DB> {
         queue: Queue<DB>,
         settings: Waiting,
         handlers: Vec<&'static str>,
+        policy: Policy,
         status: Arc<Status>,
         peers: Arc<Peers>,
     ) -> Self {
@@ -117,6 +120,7 @@ impl<DB: Backend> Waits<DB> {
             handlers,
             stored: Notify::new(),
             outages: Arc::new(Outages::new(Arc::clone(&status))),
+            policy,
             status,
             peers,
             state: Mutex::default(),
@@ -176,8 +180,8 @@ impl<DB: Backend> Waits<DB> {
 
     /// Until `stop`, regularly counts the rows that wait in the inbox, and checks for a wrong database clock and for
     /// long-lived transaction snapshots. This runs beside the task that delivers the rows, because counting millions of
-    /// them may be slow, or exceed the database's time limit.
-    pub(crate) async fn watch(&self, stop: &CancellationToken) {
+    /// them may be slow, or exceed the database's time limit. `progress` is that of the loop which delivers the rows.
+    pub(crate) async fn watch(&self, progress: &Progress, stop: &CancellationToken) {
         const EVERY: Duration = Duration::from_secs(5);
         const DEADLINE: Duration = Duration::from_secs(30);
         const COUNT: &str = "count the messages that wait in the inbox";
@@ -185,7 +189,9 @@ impl<DB: Backend> Waits<DB> {
         let mut snapshot_since = Instant::now();
         while !stop.is_cancelled() {
             let began = Instant::now();
-            let counted = timeout(DEADLINE, self.count()).await.map_err(Error::cannot(COUNT));
+            let counted = timeout(DEADLINE, self.count(progress))
+                .await
+                .map_err(Error::cannot(COUNT));
             let counted = counted.and_then(|counted| counted.map_err(Error::cannot(COUNT)));
             if let Err(error) = &counted {
                 self.status.report(error);
@@ -213,7 +219,7 @@ impl<DB: Backend> Waits<DB> {
             let pause = (began.elapsed() * 10).clamp(EVERY, DEADLINE);
             let has_postdated_rows = self.state().postdated.is_some();
             if counted.is_ok() && self.is_empty() && !has_postdated_rows && snapshot.is_none() {
-                stop.run_until_cancelled(self.rest(pause)).await;
+                stop.run_until_cancelled(self.rest(progress, pause)).await;
             } else {
                 timeout(pause, stop.cancelled()).await.ok();
             }
@@ -221,10 +227,10 @@ impl<DB: Backend> Waits<DB> {
     }
 
     /// Waits until there may be something to count or to warn of, without a query of its own.
-    async fn rest(&self, every: Duration) {
+    async fn rest(&self, progress: &Progress, every: Duration) {
         let stored_here = async {
             while self.is_empty() {
-                self.outages.end_idle(|_| false);
+                self.end_idle_outages(progress, |_| false);
                 sleep(every).await;
             }
         };
@@ -261,7 +267,7 @@ impl<DB: Backend> Waits<DB> {
 
     /// Refreshes the number of waiting rows from the table, since other processes store and remove rows too. Warns of
     /// rows for a handler that no known version of the service has.
-    async fn count(&self) -> Result<(), idem::Error> {
+    async fn count(&self, progress: &Progress) -> Result<(), idem::Error> {
         // Count the rows of each handler, and separate this process's handlers from the others.
         let all = self.queue.copies().await?.into_iter();
         let (copies, foreign): (Vec<_>, Vec<_>) = all.partition(|(name, _)| self.handlers.contains(&&**name));
@@ -284,12 +290,19 @@ impl<DB: Backend> Waits<DB> {
         if state.copies < self.settings.max_messages {
             state.full = None;
         }
+        drop(state);
 
-        // Only a call ends a handler's outage, and none may come if it has no waiting rows. So end those outages here,
-        // once their pause is over.
-        let has_copies = |handler: &str| copies.iter().any(|(name, _)| name == handler);
-        self.outages.end_idle(has_copies);
+        self.end_idle_outages(progress, |handler| copies.iter().any(|(name, _)| name == handler));
         Ok(())
+    }
+
+    /// Ends the outages of the handlers that have no waiting rows. Otherwise only a call in this process would end one,
+    /// and none may come if another process has finished those rows.
+    fn end_idle_outages(&self, progress: &Progress, has_copies: impl Fn(&str) -> bool) {
+        for handler in self.outages.end_idle(&has_copies) {
+            self.policy.end_outage(handler);
+        }
+        progress.refute_doubt(has_copies);
     }
 
     fn state(&self) -> MutexGuard<'_, WaitsState> {

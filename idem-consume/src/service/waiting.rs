@@ -61,7 +61,14 @@ impl<DB: Backend> WaitingLoop<DB> {
         let pool = shared.workers.pool();
         let status = &shared.settlement.status;
         let queue = Queue::new(pool, &status.consumer);
-        let waits = Waits::new(queue.clone(), settings, handlers, Arc::clone(status), Arc::clone(peers));
+        let waits = Waits::new(
+            queue.clone(),
+            settings,
+            handlers,
+            shared.policy.clone(),
+            Arc::clone(status),
+            Arc::clone(peers),
+        );
         let waits = Arc::new(waits);
 
         // From now on, the first loop's deliveries can store messages in the inbox.

@@ -30,7 +30,7 @@ pub(crate) fn runs_alone(message: &MessageRequest<'_>, crashes: u32) {
     let consumer = message.consumer;
     count(consumer, "alone", 1);
     #[cfg(feature = "tracing")]
-    tracing::warn!(target: "idem", consumer, key = shown(message.name()), crashes, "suspect runs alone");
+    tracing::warn!(target: "idem", consumer, key = shown(message.name()), crashes, handler = consumer, "suspect runs alone");
 }
 
 pub(crate) fn not_recorded(message: &MessageRequest<'_>, error: &Error) {
@@ -41,7 +41,7 @@ pub(crate) fn not_recorded(message: &MessageRequest<'_>, error: &Error) {
         let key = shown(message.name());
         let kind = ErrorFields::from_error(error).kind;
         let error = error.to_string();
-        tracing::error!(target: "idem", consumer, key, kind, error = shown(&error), "failure not recorded");
+        tracing::error!(target: "idem", consumer, key, kind, error = shown(&error), handler = consumer, "failure not recorded");
     }
 }
 

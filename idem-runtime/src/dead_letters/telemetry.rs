@@ -71,7 +71,7 @@ pub(crate) fn replayed(consumer: &str, letter: i64, outcome: &'static str, error
     #[cfg(feature = "metrics")]
     REPLAYS.series(&[label(consumer), outcome]).counter().increment(1);
     #[cfg(feature = "tracing")]
-    tracing::info!(target: "idem", consumer, letter, outcome, error = error.and_then(shown), "replay ended");
+    tracing::info!(target: "idem", consumer, letter, outcome, error = error.and_then(shown), handler = consumer, "replay ended");
 }
 
 pub(crate) fn replayer_failed(error: &Error) {

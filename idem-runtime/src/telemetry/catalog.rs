@@ -47,7 +47,7 @@ catalog! {
     ATTEMPTS = Counter("idem.attempts", Count, ["consumer", "kind"])
         "Attempts that failed, were given back, ran alone after a crash, or could not be recorded.";
     BREAKER_OPEN = Gauge("idem.breaker.open", Count, ["consumer"])
-        "1 from the start of an outage until the consumer next processes a message, then 0.";
+        "1 from the start of an outage until the consumer next processes a message or none waits in the inbox, then 0.";
     LETTERS_STORED = Counter("idem.letters.stored", Count, ["consumer", "reason"])
         "Messages that became dead letters.";
     LETTER_GROUPS = Counter("idem.letters.new_groups", Count, ["consumer"])

@@ -71,6 +71,13 @@ impl Breaker {
         }
     }
 
+    /// Stops reporting the consumer's outage. The circuit keeps its doubts, so the next failure may report a new one.
+    pub(crate) fn end_outage(&self, name: &str) {
+        if let Some(consumer) = self.lock().get_mut(name) {
+            consumer.close();
+        }
+    }
+
     pub(crate) fn outages(&self) -> Vec<Outage> {
         let mut outages: Vec<_> = self
             .lock()

@@ -254,10 +254,17 @@ impl Policy {
     }
 
     /// The outages that this policy's deliveries have met, oldest first, for a health check. A consumer has at most
-    /// one, which lasts until it next processes a message, or its provider declines one.
+    /// one, which lasts until it next processes a message, or its provider declines one. In a service with an inbox, it
+    /// also ends once other processes have finished the messages that waited.
     #[must_use]
     pub fn outages(&self) -> Vec<Outage> {
         self.breaker.outages()
+    }
+
+    /// Ends the consumer's outage, because no message waits for it any more.
+    #[doc(hidden)]
+    pub fn end_outage(&self, consumer: &str) {
+        self.breaker.end_outage(consumer);
     }
 
     /// Adds the rules of [`patient`](Self::patient) for missing rows and tables, and keeps the delays.

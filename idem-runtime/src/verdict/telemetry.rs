@@ -34,7 +34,7 @@ pub(crate) fn circuit_opened(consumer: &str, error: &str) {
         } else {
             None
         };
-        tracing::warn!(target: "idem", consumer, group, error, "outage began");
+        tracing::warn!(target: "idem", consumer, group, error, handler = consumer, "outage began");
     }
 }
 
@@ -42,5 +42,5 @@ pub(crate) fn circuit_closed(consumer: &str) {
     #[cfg(feature = "metrics")]
     BREAKER_OPEN.series(&[label(consumer)]).gauge().set(0);
     #[cfg(feature = "tracing")]
-    tracing::info!(target: "idem", consumer, "outage ended");
+    tracing::info!(target: "idem", consumer, handler = consumer, "outage ended");
 }

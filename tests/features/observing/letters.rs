@@ -110,6 +110,7 @@ async fn attempts_dead_letters_and_outages_are_logged_and_counted() {
             .all(|event| event["letter"] == "1" && event["error"] == "secret error")
     );
     assert_eq!(events[7]["group"], events[8]["group"]);
+    assert!(events[1..5].iter().all(|event| event["handler"] == "billing"));
     for (name, label, count) in [
         ("idem_attempts_total", "failed", 3),
         ("idem_attempts_total", "given_back", 1),

@@ -80,8 +80,11 @@ async fn p20_an_outage_is_reported_as_one_problem_with_the_same_counts_on_every_
     during_an_outage(&store, Console::new(&store.pool), async |_, console| {
         // The process has reported its stall by then.
         console.wait_for("/", "waits for an outage to end").await;
-        let overview = console.wait_for("/", "8 messages waiting").await;
-        overview.has(200, &["An outage is delaying 6 messages", "1 delayed"]);
+        let overview = console.wait_for("/", "An outage is delaying").await;
+        overview.has(
+            200,
+            &["An outage is delaying 6 messages", "8 messages waiting", "1 delayed"],
+        );
         assert!(!overview.body.contains("has been stalled"), "{overview:?}");
         let handlers = console.wait_for("/", " to retry").await;
         handlers.has(
@@ -271,6 +274,9 @@ async fn p22_an_outage_that_holds_up_another_handler_names_both_and_on_lagging()
     let store = store().await;
     send(&store, "card", Event::new("card", &()).key("ann")).await;
     send(&store, "stamp", Event::new("stamp", &()).key("ann")).await;
+    for number in 0..4 {
+        send(&store, &format!("card-{number}"), Event::new("card", &())).await;
+    }
     let (concerns, _) = until_concern(&store, "inbox_outage", "`postcards`, which holds up `stamps`").await;
     assert!(
         concerns

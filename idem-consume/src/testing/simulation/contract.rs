@@ -49,6 +49,7 @@ async fn p19_the_real_inbox_passes_the_contract() {
         queue.clone(),
         Waiting::new(),
         handlers,
+        idem::Policy::new(),
         status(),
         Arc::new(peers),
     ));

@@ -8,17 +8,20 @@ mod quiet;
 #[path = "."]
 mod postgres {
     type Db = sqlx::Postgres;
+    mod brief_outage;
     mod retried;
 }
 
 #[path = "."]
 mod mysql {
     type Db = sqlx::MySql;
+    mod brief_outage;
     mod retried;
 }
 
 #[path = "."]
 mod sqlite {
     type Db = sqlx::Sqlite;
+    mod brief_outage;
     mod retried;
 }

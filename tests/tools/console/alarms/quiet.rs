@@ -119,7 +119,7 @@ async fn p16_ordinary_retries_restarts_and_delays_need_no_attention() {
         if second % 200 == 0 {
             send_orders(&pool, second).await;
         }
-        // Most messages succeed at once, or the service would rightly infer an outage. At first there are no
+        // Most messages succeed at once; `brief_outage.rs` has a handler with which none does. At first there are no
         // others, because any success would hide a false stall after the restart.
         if second >= 80 {
             let mut tx = idem::begin(&pool).await.unwrap();
