@@ -3,10 +3,16 @@
 groups:
   - name: idem
     rules:
+      # A few retries need no person, however quiet the consumer is. Outages and collisions have alerts of their own.
       - alert: IdemDeliveriesFailing
         expr: |
           sum by (job, consumer) (rate(idem_deliveries_total{outcome=~"failed|cancelled|panicked"}[5m]))
             / sum by (job, consumer) (rate(idem_deliveries_total[5m])) > 0.05
+          and
+            sum by (job, consumer) (increase(idem_deliveries_total{outcome=~"failed|cancelled|panicked"}[5m])) >= 10
+          unless
+            sum by (job, consumer) (rate(idem_verdicts_total{reason=~"outage|in_flight"}[5m]))
+              / sum by (job, consumer) (rate(idem_deliveries_total{outcome=~"failed|cancelled|panicked"}[5m])) > 0.8
         for: 10m
         labels:
           severity: critical
