@@ -11,8 +11,8 @@ async fn startup_is_refused_if_the_broker_cannot_supply_the_configured_message_i
     let database = Fixture::<Postgres>::new().await;
     let pool = database.pool(1).await;
     for consumer in [
-        Consumer::new("billing", Topic::new("", "t", "g"), Id::Producer),
-        Consumer::new("billing", Queue::new("", "q"), Id::Position),
+        Consumer::new("billing", Topic::new("127.0.0.1:1", "t", "g"), Id::Producer),
+        Consumer::new("billing", Queue::new("amqp://127.0.0.1:1", "q"), Id::Position),
     ] {
         let handler = async |_: Message<Postgres>| anyhow::Ok(());
         let run = consumer.run(&pool, std::future::pending::<()>(), handler);

@@ -1,4 +1,6 @@
 //! The batches of the publisher for SQS.
+//!
+//! These tests have one thread, so that no timer can close a batch while their calls are joining it.
 
 use std::sync::{Arc, Mutex};
 
@@ -60,7 +62,7 @@ impl Intercept for Requests {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn p14_sqs_refuses_only_the_invalid_event_of_a_batch() {
     let world = world(Kind::Sqs).await;
     let requests = Requests::default();
@@ -104,7 +106,7 @@ async fn p14_sqs_refuses_only_the_invalid_event_of_a_batch() {
 
 /// SQS answers a batch with success even if entries have failed. moto never fails one entry for a fault of its own, so
 /// this test changes its answer.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn p14_an_entry_that_fails_within_a_batch_is_sent_again() {
     let world = world(Kind::Sqs).await;
     let requests = Requests::default();
@@ -147,7 +149,7 @@ impl Intercept for FailsSecond {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn p14_batched_publishing_keeps_each_key_in_order_on_a_fifo_queue() {
     let mut world = World::new(Kind::Sqs).await;
     let requests = Requests::default();
@@ -170,7 +172,7 @@ async fn p14_batched_publishing_keeps_each_key_in_order_on_a_fifo_queue() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn the_event_key_becomes_the_message_group_on_a_standard_sqs_queue() {
     let world = world(Kind::Sqs).await;
     world.store([world.event(0).key("acme"), world.event(1)]).await;
