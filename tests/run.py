@@ -22,8 +22,6 @@ ROOT = Path(__file__).resolve().parent.parent
 LOGS = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")) / "logs"
 CORES = len(os.sched_getaffinity(0))
 TIERS: dict[str, Any] = tomllib.loads((ROOT / "tests/tiers.toml").read_text())
-# A suite that runs for longer than this hangs.
-LIMIT_SECONDS = 25 * 60
 
 
 @dataclass
@@ -33,6 +31,7 @@ class Suite:
     name: str
     threads: int = 4
     alone: bool = False
+    limit: int = 25
     targets: list[str] = field(default_factory=list)
     only: list[str] = field(default_factory=list)
 
@@ -69,9 +68,12 @@ class Run:
 
     def has_ended(self) -> bool:
         self.seconds = time.monotonic() - self.started
-        if self.seconds > LIMIT_SECONDS:
+        if self.is_overdue():
             self.kill()
         return self.process.poll() is not None
+
+    def is_overdue(self) -> bool:
+        return self.seconds > self.suite.limit * 60
 
     def kill(self) -> None:
         if self.process.poll() is None:
@@ -139,7 +141,7 @@ def report(runs: list[Run]) -> bool:
     failed = [run for run in runs if not run.has_passed()]
     for run in failed:
         lines = [line for line in run.output().splitlines() if not re.fullmatch(r"test .* \.\.\. .*ok.{0,8}", line)]
-        hangs = f" (ended after {minutes(LIMIT_SECONDS)})" if run.seconds > LIMIT_SECONDS else ""
+        hangs = f" (ended after {run.suite.limit} minutes)" if run.is_overdue() else ""
         print(f"\n== {run.suite.label()} failed{hangs}", *lines, sep="\n")
     print("\n== the slowest suites")
     for run in sorted(runs, key=lambda run: -run.seconds)[:8]:
