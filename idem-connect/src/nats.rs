@@ -23,25 +23,23 @@ pub fn check(urls: &str) -> Result<(), BoxError> {
 pub async fn connect(urls: &str, options: &ConnectOptions) -> Result<Client, BoxError> {
     let (servers, options) = parse(urls, options)?;
     catching(async {
-        if servers.iter().any(asks_for_tls) {
+        // A server may demand TLS although its URL does not, and the client panics if it then has no provider.
+        if provider::is_available() {
             provider::install();
-        }
-
-        // A server may demand TLS although its URL does not. Without a provider, the client would then panic, even
-        // when it reconnects later. A root certificate that cannot be read makes it fail before that.
-        if !provider::is_installed() {
-            let without_tls = options.clone().add_root_certificates(PathBuf::new());
-            match Box::pin(without_tls.connect(servers.as_slice())).await {
-                Err(_) if provider::is_available() => provider::install(),
-                Err(error) if error.kind() == ConnectErrorKind::Tls => {
-                    return Err(NoTls("the server or the options ask for TLS").into());
-                }
-                connected => return Ok(connected?),
-            }
+        } else if demands_tls(&servers).await {
+            return Err(NoTls("the server asks for TLS").into());
         }
         Ok(Box::pin(options.connect(servers.as_slice())).await?)
     })
     .await
+}
+
+/// Whether the first server that answers demands TLS. A root certificate that cannot be read ends this attempt before it
+/// needs a provider. It has none of the user's options, so that it never sends credentials without the TLS they ask for.
+async fn demands_tls(servers: &[ServerAddr]) -> bool {
+    let options = ConnectOptions::new().add_root_certificates(PathBuf::new());
+    let connected = Box::pin(options.tls_optional().connect(servers)).await;
+    connected.is_err_and(|error| error.kind() == ConnectErrorKind::Tls)
 }
 
 /// Returns the servers, and the options with their credentials.

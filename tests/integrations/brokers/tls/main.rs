@@ -44,16 +44,20 @@ fn build(features: &str) -> PathBuf {
 }
 
 impl Programs {
+    async fn run(&self, program: &Path, kind: &str, url: &str) -> std::process::Output {
+        let database = Fixture::<sqlx::Postgres>::new().await;
+        let mut command = Command::new("timeout");
+        command.arg("3m").arg(program).args([kind, url]);
+        command
+            .envs(self.environment.clone())
+            .env("DATABASE_URL", &database.url);
+        block_in_place(|| command.output()).unwrap()
+    }
+
     /// Checks that the build with TLS works, and that the other one fails with these words and without a panic.
     async fn check(&self, kind: &str, url: &str, words: &str) {
         for (program, has_tls) in [(&self.with_tls, true), (&self.without_tls, false)] {
-            let database = Fixture::<sqlx::Postgres>::new().await;
-            let mut command = Command::new("timeout");
-            command.arg("3m").arg(program).args([kind, url]);
-            command
-                .envs(self.environment.clone())
-                .env("DATABASE_URL", &database.url);
-            let output = block_in_place(|| command.output()).unwrap();
+            let output = self.run(program, kind, url).await;
             let printed = String::from_utf8_lossy(&output.stderr);
             println!("== {url}, TLS: {has_tls}\n{printed}");
             assert_eq!(output.status.code(), Some(i32::from(!has_tls)), "{kind}");
@@ -115,6 +119,8 @@ async fn one_feature_reaches_every_server_over_tls_and_a_build_without_it_says_s
     programs.check("mysql", &url, "TLS support").await;
 
     let mut nats = MessageServer::nats();
+    let plain = programs.run(&programs.without_tls, "nats", nats.url()).await;
+    assert!(plain.status.success(), "{}", String::from_utf8_lossy(&plain.stderr));
     nats.restart_with(&["--tls", "--tlscert", &certificate, "--tlskey", &key]);
     programs.check("nats", nats.url(), REMEDY).await;
     programs
