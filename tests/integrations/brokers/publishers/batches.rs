@@ -1,6 +1,4 @@
 //! The batches of the publisher for SQS.
-//!
-//! These tests have one thread, so that no timer can close a batch while their calls are joining it.
 
 use std::sync::{Arc, Mutex};
 
@@ -62,7 +60,17 @@ impl Intercept for Requests {
     }
 }
 
-#[tokio::test]
+/// Lets all calls join their batches before one is sent. On a single thread and without a budget, neither a timer nor the
+/// runtime can interrupt their first poll.
+fn publish_together(publisher: &Sqs, events: &[idem::outbox::Outgoing]) -> Vec<Result<(), PublishError>> {
+    let calls = tokio::task::unconstrained(join_all(events.iter().map(|event| publisher.publish(event))));
+    tokio::task::block_in_place(|| {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        runtime.unwrap().block_on(calls)
+    })
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p14_sqs_refuses_only_the_invalid_event_of_a_batch() {
     let world = world(Kind::Sqs).await;
     let requests = Requests::default();
@@ -73,8 +81,7 @@ async fn p14_sqs_refuses_only_the_invalid_event_of_a_batch() {
             let event = Event::bytes(&world.setup.name, "text/plain", "x".repeat(*length));
             events.push(world.outgoing(event).await);
         }
-        // With a budget, the runtime could interrupt the first poll of the calls, in which they join their batches.
-        tokio::task::unconstrained(join_all(events.iter().map(|event| publisher.publish(event)))).await
+        publish_together(&publisher, &events)
     };
     // The first call looks the queue up.
     for (lengths, sizes) in [
@@ -106,7 +113,7 @@ async fn p14_sqs_refuses_only_the_invalid_event_of_a_batch() {
 
 /// SQS answers a batch with success even if entries have failed. moto never fails one entry for a fault of its own, so
 /// this test changes its answer.
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p14_an_entry_that_fails_within_a_batch_is_sent_again() {
     let world = world(Kind::Sqs).await;
     let requests = Requests::default();
@@ -118,7 +125,7 @@ async fn p14_an_entry_that_fails_within_a_batch_is_sent_again() {
         events.push(world.outgoing(world.event(number)).await);
     }
     publisher.publish(&events[0]).await.unwrap();
-    let answers = tokio::task::unconstrained(join_all(events.iter().map(|event| publisher.publish(event)))).await;
+    let answers = publish_together(&publisher, &events);
     assert!(answers.iter().all(Result::is_ok), "{answers:?}");
     assert_eq!(requests.0.lock().unwrap().last().unwrap()["MessageBody"], "1");
     assert_eq!(requests.sizes(), [1, 1, 3]);
@@ -149,7 +156,7 @@ impl Intercept for FailsSecond {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p14_batched_publishing_keeps_each_key_in_order_on_a_fifo_queue() {
     let mut world = World::new(Kind::Sqs).await;
     let requests = Requests::default();
@@ -172,7 +179,7 @@ async fn p14_batched_publishing_keeps_each_key_in_order_on_a_fifo_queue() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_event_key_becomes_the_message_group_on_a_standard_sqs_queue() {
     let world = world(Kind::Sqs).await;
     world.store([world.event(0).key("acme"), world.event(1)]).await;
