@@ -46,22 +46,23 @@ pub(crate) mod provider {
     }
 
     pub(crate) fn is_available() -> bool {
-        is_installed() || linked().is_some()
+        is_installed() || !linked().is_empty()
     }
 
-    /// Installs a default provider, unless the program has. rustls only does that by itself if exactly one is linked.
-    /// Call this right before a connection needs it, since the program's own `install_default` would fail afterwards.
+    /// Installs a default provider if several are linked and the program has not chosen. A single one is left to
+    /// rustls, which installs it only once a connection needs it. Call this as late as possible, since the program's
+    /// own `install_default` would fail afterwards.
     pub(crate) fn install() {
         if !is_installed()
-            && let Some(provider) = linked()
+            && let [preferred, _, ..] = linked().as_slice()
         {
             // This only fails if another thread has just installed one.
-            provider.install_default().ok();
+            preferred.clone().install_default().ok();
         }
     }
 
-    /// Returns one of the providers that rustls was built with. Any crate may have turned one on, so our own features
-    /// do not tell.
+    /// Returns the providers that rustls was built with, the preferred one first. Any crate may have turned one on,
+    /// so our own features do not tell.
     #[allow(
         unused_imports,
         clippy::wildcard_imports,
@@ -72,12 +73,14 @@ pub(crate) mod provider {
         reason = "it converts rustls's result, but not the stand-in's"
     )]
     #[allow(deprecated, reason = "ring is second choice, but sqlx links it anyway")]
-    fn linked() -> Option<CryptoProvider> {
+    fn linked() -> Vec<CryptoProvider> {
         use self::{missing as aws_lc_rs, missing as ring};
         {
             // In this block, each module that rustls has hides the stand-in of the same name.
             use rustls::crypto::*;
-            Option::from(aws_lc_rs::default_provider()).or_else(|| Option::from(ring::default_provider()))
+            let first: Option<CryptoProvider> = aws_lc_rs::default_provider().into();
+            let second: Option<CryptoProvider> = ring::default_provider().into();
+            first.into_iter().chain(second).collect()
         }
     }
 

@@ -54,6 +54,13 @@ impl Programs {
         block_in_place(|| command.output()).unwrap()
     }
 
+    /// Checks that the build without TLS works with a server that does not ask for it.
+    async fn check_plain(&self, kind: &str, url: &str) {
+        let output = self.run(&self.without_tls, kind, url).await;
+        let printed = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{kind}: {printed}");
+    }
+
     /// Checks that the build with TLS works, and that the other one fails with these words and without a panic.
     async fn check(&self, kind: &str, url: &str, words: &str) {
         for (program, has_tls) in [(&self.with_tls, true), (&self.without_tls, false)] {
@@ -119,8 +126,7 @@ async fn one_feature_reaches_every_server_over_tls_and_a_build_without_it_says_s
     programs.check("mysql", &url, "TLS support").await;
 
     let mut nats = MessageServer::nats();
-    let plain = programs.run(&programs.without_tls, "nats", nats.url()).await;
-    assert!(plain.status.success(), "{}", String::from_utf8_lossy(&plain.stderr));
+    programs.check_plain("nats", nats.url()).await;
     nats.restart_with(&["--tls", "--tlscert", &certificate, "--tlskey", &key]);
     programs.check("nats", nats.url(), REMEDY).await;
     programs
@@ -129,7 +135,8 @@ async fn one_feature_reaches_every_server_over_tls_and_a_build_without_it_says_s
 
     let port = free_port().to_string();
     let files = ["--tls-cert-file", &certificate, "--tls-key-file", &key];
-    let _redis = MessageServer::redis_with(&[&files[..], &["--tls-auth-clients", "no", "--tls-port", &port]].concat());
+    let redis = MessageServer::redis_with(&[&files[..], &["--tls-auth-clients", "no", "--tls-port", &port]].concat());
+    programs.check_plain("redis", redis.url()).await;
     programs
         .check("redis", &format!("rediss://127.0.0.1:{port}"), REMEDY)
         .await;
