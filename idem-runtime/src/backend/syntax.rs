@@ -19,6 +19,7 @@ pub struct Syntax {
     /// The database's clock, in milliseconds since 1970.
     pub(crate) now: &'static str,
     /// A short expression for the idle poll, whose time is between its statement's start and a second after `now`.
+    #[cfg(feature = "outbox")]
     pub(crate) soon: &'static str,
     /// The database's clock, as a claim's `processed_at`.
     pub(crate) timestamp: &'static str,

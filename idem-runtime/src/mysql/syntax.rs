@@ -16,6 +16,7 @@ impl Query for MySql {
         quote: |text| constant(text.as_bytes()),
         fingerprint: |bytes| constant(bytes),
         now: "(TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) DIV 1000)",
+        #[cfg(feature = "outbox")]
         soon: "UNIX_TIMESTAMP()*1000+999",
         timestamp: "CURRENT_TIMESTAMP(6)",
         for_update: "FOR UPDATE",

@@ -28,6 +28,7 @@ impl Query for Postgres {
         quote,
         fingerprint: |bytes| format!("decode('{}', 'hex')", hex::encode(bytes)),
         now: "floor(date_part('epoch', clock_timestamp()) * 1000)::int8",
+        #[cfg(feature = "outbox")]
         soon: "(date_part('epoch',now())*1000)::int8+1",
         timestamp: "clock_timestamp()",
         for_update: "FOR UPDATE",

@@ -15,6 +15,7 @@ impl Query for Sqlite {
         quote: |text| format!("'{}'", text.replace('\'', "''")),
         fingerprint: |bytes| format!("x'{}'", hex::encode(bytes)),
         now: "CAST((julianday('now') - 2440587.5) * 86400000 AS integer)",
+        #[cfg(feature = "outbox")]
         soon: "CAST((julianday('now') - 2440587.5) * 86400000 AS integer)",
         timestamp: "strftime('%Y-%m-%d %H:%M:%f', 'now')",
         // SQLite has no FOR UPDATE and needs none, because the transaction already holds the only write lock.
