@@ -41,6 +41,44 @@ async fn the_documented_queries_dashboard_and_alerts_work_in_prometheus() {
     check_alerts_of_webhooks(&prometheus, now);
 }
 
+#[test]
+fn failing_deliveries_raise_no_alert_if_they_are_few_or_wait_for_something_else() {
+    // A consumer, its successes and failures in a minute, and how many of those failures get a verdict for this reason.
+    let consumers = [
+        ("broken", 10, 5, 0, "outage"),
+        ("half-broken", 10, 10, 5, "outage"),
+        ("busy", 1000, 5, 0, "outage"),
+        ("quiet", 2, 1, 0, "outage"),
+        ("waiting", 10, 5, 5, "outage"),
+        ("colliding", 10, 5, 5, "in_flight"),
+    ];
+    let page = |minute: u64| {
+        let mut page = String::new();
+        for (consumer, successes, failures, verdicts, reason) in consumers {
+            for (metric, label, value, count) in [
+                ("deliveries", "outcome", "processed", successes),
+                ("deliveries", "outcome", "failed", failures),
+                ("verdicts", "reason", reason, verdicts),
+            ] {
+                let labels = format!(r#"consumer="{consumer}",{label}="{value}""#);
+                writeln!(page, "idem_{metric}_total{{{labels}}} {}", count * minute).unwrap();
+            }
+        }
+        page
+    };
+    let pages: Vec<_> = (1..=5).map(page).collect();
+    let now = UNIX_EPOCH.elapsed().unwrap().as_secs() + 1;
+    let prometheus = Prometheus::start(serve(stamped(&pages, now)), &read("monitoring/alerts.yml"));
+
+    let loaded = prometheus.get("rules");
+    let rule = &loaded["groups"][0]["rules"][0];
+    assert_eq!(rule["name"], "IdemDeliveriesFailing");
+    assert_is(
+        &ask(&prometheus, rule["query"].as_str().unwrap(), now),
+        &[("broken shop", 1.0 / 3.0), ("half-broken shop", 0.5)],
+    );
+}
+
 /// Each route gets requests that end as its path says, in that order.
 async fn send_webhooks(pool: &sqlx::PgPool) {
     let inbox = Inbox::new(pool, "hooks");

@@ -79,6 +79,28 @@ async fn p20_the_overview_and_status_say_whether_processes_are_absent_stalled_or
 }
 
 #[tokio::test]
+async fn p20_during_a_brief_outage_the_overview_neither_asks_for_attention_nor_says_that_all_is_healthy() {
+    let fixture = Fixture::<Postgres>::new().await;
+    let pool = fixture.pool(3).await;
+    DeadLetters::new(&pool).migrate().await.unwrap();
+    let site = Site::of(Console::new(&pool)).await;
+    let member = member(&pool);
+
+    let outage = report(|part, mut note| {
+        note.is_outage = true;
+        note.handler = Some("handler-3".into());
+        note.seconds = 20;
+        part.stall = Some(note);
+    });
+    member.report(Presence::Running, &outage).await.unwrap();
+    let page = site.wait_for("/", "Nothing needs attention yet").await;
+    assert!(!page.body.contains("is healthy"));
+
+    member.report(Presence::Running, &report(|_, _| ())).await.unwrap();
+    site.wait_for("/", "Every process that reports is healthy").await;
+}
+
+#[tokio::test]
 async fn the_overview_does_not_count_dead_letters_as_applied_messages() {
     let fixture = Fixture::<Postgres>::new().await;
     let pool = fixture.pool(3).await;
