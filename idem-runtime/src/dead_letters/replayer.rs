@@ -34,7 +34,7 @@ use crate::verdict::received::Received;
 ///
 /// Any number of processes may run one. A consumer's dead letters are replayed by one of them at a time, one by one, on one
 /// connection. A dead letter that fails again stays, with its new error, until it is marked again. After an outage, a
-/// deadlock or a crash it stays marked, but only for three crashes in a row.
+/// deadlock or a crash it stays marked, but only for three crashes in a row. A lost connection counts as a crash.
 ///
 /// # Several handlers
 ///

@@ -28,6 +28,8 @@ pub(crate) struct Failure {
     pub(crate) is_behind_letter: bool,
     /// Whether the database refused a write, as it does during a failover.
     pub(crate) is_read_only: bool,
+    /// Whether the connection to the database broke.
+    pub(crate) is_disconnected: bool,
 }
 
 impl Failure {
@@ -102,6 +104,7 @@ impl Failure {
             text: group::describe(error),
             is_behind_letter: cause.is_some_and(Cause::is_behind_letter),
             is_read_only: stale(error) == Some(Stale::ReadOnly),
+            is_disconnected: stale(error) == Some(Stale::Link) || matches!(library, Some(Error::CommitUnknown(_))),
         }
     }
 }

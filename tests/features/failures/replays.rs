@@ -157,3 +157,49 @@ async fn a_replay_that_hits_an_outage_does_not_block_other_replays() {
     assert_eq!(tally(worker.run_once().await), [0, 0, 1]);
     assert_eq!(tally(worker.run_once().await), [1, 0, 1]);
 }
+
+#[super::only_on(postgres, mysql)]
+#[tokio::test]
+async fn a_replay_whose_commit_is_not_answered_is_repeated_and_takes_effect_once() {
+    let world = World::new().await;
+    world.bury("m1").await;
+    world.mark().await;
+    let proxy = idem_tests::Proxy::start(WIRE.unwrap(), &world.fixture.url, Duration::ZERO).await;
+    let url = proxy.url(&world.fixture.url);
+    let pool = world.fixture.options(2).connect(&url).await.unwrap();
+    let worker = DeadLetters::worker(&pool).on("billing", async |letter| {
+        proxy.cut_answer_to("COMMIT");
+        bill(letter.source(), "m1", "succeed").await
+    });
+    assert_eq!(tally(worker.run_once().await), [0, 0, 1]);
+    assert!(proxy.has_cut());
+    assert_eq!(world.only_letter().await.state, State::Replay);
+
+    assert_eq!(world.replay("succeed").await, [1, 0, 0]);
+    assert_eq!(world.effects().await, ["m1"]);
+    assert_eq!(world.list().await, []);
+}
+
+#[super::only_on(postgres, mysql)]
+#[tokio::test]
+async fn a_replay_that_loses_its_connection_is_repeated_until_that_has_happened_three_times() {
+    let world = World::new().await;
+    let disconnect = if WIRE == Some(idem_tests::Wire::Postgres) {
+        "SELECT pg_terminate_backend(pg_backend_pid())"
+    } else {
+        "KILL CONNECTION_ID()"
+    };
+    world.bury("m1").await;
+    world.mark().await;
+    for expected in [[0, 0, 1], [0, 0, 1], [0, 1, 0]] {
+        assert_eq!(world.replay(disconnect).await, expected);
+    }
+    let letter = world.only_letter().await;
+    assert_eq!(letter.state, State::Dead);
+    assert!(letter.error.to_lowercase().contains("connection"), "{letter:?}");
+
+    world.mark().await;
+    assert_eq!(world.replay(disconnect).await, [0, 0, 1]);
+    assert_eq!(world.replay("succeed").await, [1, 0, 0]);
+    assert_eq!(world.effects().await, ["m1"]);
+}

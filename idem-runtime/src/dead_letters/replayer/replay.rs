@@ -46,6 +46,8 @@ pub(super) enum End {
     Outage(String),
     /// The replay timed out and was cancelled. It counts as a crash.
     Hung(String),
+    /// The database went away during the replay. It counts as a crash, since the message may have caused that.
+    Interrupted(String),
 }
 
 impl<DB: Backend> Replayer<'_, DB> {
@@ -107,6 +109,13 @@ impl<DB: Backend> Replayer<'_, DB> {
             ended.unwrap_or_else(|_| End::Hung(format!("its replay has not ended within {}", write(limit))))
         };
 
+        // Give up at the last interruption instead of the next start, so that the dead letter gets the real error.
+        if let End::Interrupted(error) = &end
+            && crashes == MOST_CRASHES
+        {
+            end = End::Failed(error.clone());
+        }
+
         // Count the replay as failed unless the handler that dead-lettered the message committed during it. The user's
         // closure can return `Ok` without calling that handler, and the dead letter would then be deleted unprocessed.
         if let End::Done = end
@@ -147,7 +156,7 @@ impl<DB: Backend> Replayer<'_, DB> {
             End::Early(state, _) => self.postpone(&our_row, *state).await?,
             End::Postponed(_) | End::Blocked(_) | End::Outage(_) => self.postpone(&our_row, State::Replay).await?,
             // Write nothing, so that the crash that was counted in advance stays.
-            End::Hung(_) => true,
+            End::Hung(_) | End::Interrupted(_) => true,
         };
 
         // Unblock the later dead letters of this key, unless this one has to be replayed before them.
@@ -243,6 +252,7 @@ impl<DB: Backend> Replayer<'_, DB> {
                 Reason::InFlight => End::Blocked(failure.text),
                 Reason::Failed if is_conflict => End::Blocked(failure.text),
                 Reason::Failed if failure.symptom == Symptom::Unreachable => End::Outage(failure.text),
+                Reason::Failed if failure.is_disconnected || failure.is_read_only => End::Interrupted(failure.text),
                 Reason::Outage => End::Outage(failure.text),
                 _ => End::Failed(failure.text),
             },

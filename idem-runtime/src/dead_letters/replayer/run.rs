@@ -75,7 +75,9 @@ impl RunTally {
         // health is often served without a login.
         let (letters, why) = match end {
             End::Early(State::Replay, error) | End::Postponed(error) => (&mut self.waiting, group::pattern(error)),
-            End::Blocked(error) | End::Outage(error) => (&mut self.stuck, group::pattern(error)),
+            End::Blocked(error) | End::Outage(error) | End::Interrupted(error) => {
+                (&mut self.stuck, group::pattern(error))
+            }
             End::Hung(why) => (&mut self.stuck, why.clone()),
             End::Done | End::Failed(_) | End::Early(..) => return,
         };
@@ -300,7 +302,7 @@ impl<DB: Backend> Replayer<'_, DB> {
                         pass.tried.remove(&id);
                         self.supervisor.moved();
                     }
-                    (End::Outage(_), _) => {
+                    (End::Outage(_) | End::Interrupted(_), _) => {
                         *interrupted() = Some(pass);
                         return Ok(());
                     }
