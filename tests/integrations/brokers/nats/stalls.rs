@@ -105,7 +105,13 @@ async fn p16_an_overdue_redelivery_is_reported_as_a_stall_although_new_messages_
 async fn p16_an_ordered_consumer_reports_a_stall_while_a_dead_process_holds_earlier_messages() {
     let mut world = World::new(Kind::Nats).await;
     (world.setup.session, world.setup.is_ordered) = (Duration::from_hours(24), true);
+
+    // The first process has room for one message, so it leaves no pull request open when it dies. The server could
+    // otherwise answer that request with `new`, before it notices that the connection has closed.
+    let window = std::mem::replace(&mut world.setup.window, 1);
     let mut first = world.worker().await;
+    world.setup.window = window;
+
     world.publish(&[sent("old", Act::WaitInside)]).await;
     first.until_said("inside ", 1).await;
     first.kill().await;
