@@ -28,6 +28,11 @@ pub(super) async fn act(tx: &mut Conn, id: &str, then: &str) -> anyhow::Result<(
             println!("hangs {id}");
             std::future::pending().await
         }
+        "kill" => {
+            // MySQL only answers this with "interrupted". The next statement finds that the connection is lost.
+            tx.execute("KILL CONNECTION_ID()").await.unwrap_err();
+            Ok(tx.execute("SELECT 1").await.map(drop)?)
+        }
         sql => Ok(tx.execute(AssertSqlSafe(sql)).await.map(drop)?),
     }
 }

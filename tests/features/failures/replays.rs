@@ -184,10 +184,10 @@ async fn a_replay_whose_commit_is_not_answered_is_repeated_and_takes_effect_once
 #[tokio::test]
 async fn a_replay_that_loses_its_connection_is_repeated_until_that_has_happened_three_times() {
     let world = World::new().await;
-    let disconnect = if WIRE == Some(idem_tests::Wire::Postgres) {
-        "SELECT pg_terminate_backend(pg_backend_pid())"
+    let (disconnect, error) = if WIRE == Some(idem_tests::Wire::Postgres) {
+        ("SELECT pg_terminate_backend(pg_backend_pid())", "terminating connection")
     } else {
-        "KILL CONNECTION_ID()"
+        ("kill", "error communicating with database")
     };
     world.bury("m1").await;
     world.mark().await;
@@ -196,7 +196,7 @@ async fn a_replay_that_loses_its_connection_is_repeated_until_that_has_happened_
     }
     let letter = world.only_letter().await;
     assert_eq!(letter.state, State::Dead);
-    assert!(letter.error.to_lowercase().contains("connection"), "{letter:?}");
+    assert!(letter.error.contains(error), "{letter:?}");
 
     world.mark().await;
     assert_eq!(world.replay(disconnect).await, [0, 0, 1]);
