@@ -20,6 +20,8 @@ struct ProgressState {
     last_settled: Option<Instant>,
     /// Since when the broker may have had messages for this consumer, without any message being acknowledged.
     backlog: Option<Instant>,
+    /// Whether a connection has ended with messages in the process since `backlog` was set.
+    expects_redeliveries: bool,
     /// Set while messages wait at the broker after a failure that may have been an outage.
     doubt: Option<Postponement>,
     /// The handlers for which those messages wait in the inbox. `None` stands for messages that wait elsewhere.
@@ -108,13 +110,22 @@ impl Progress {
         state.backlog.get_or_insert(since);
     }
 
+    /// Records that the connection has ended, which returns the messages in the process to the broker.
+    pub(crate) fn connection_ended(&self) {
+        self.suspect_backlog();
+        let mut state = self.state();
+        state.expects_redeliveries |= !state.messages.is_empty();
+    }
+
     /// Records that the broker has no messages for this consumer, which clears the suspected backlog. The suspicion is
-    /// kept while a message in the process is overdue, since that may be a redelivery after a failed connection.
+    /// kept while a message in the process is overdue, since that may be a redelivery after a failed connection. A routed
+    /// handler's call may take long, so it only counts as overdue if a connection has ended with messages.
     pub(crate) fn refute_backlog(&self) {
         let mut state = self.state();
         let now = Instant::now();
-        if state.leaders().all(|entry| entry.due > now) {
-            state.backlog = None;
+        let may_take_long = |entry: &MessageProgress| entry.is_in_handler() && !state.expects_redeliveries;
+        if state.leaders().all(|entry| entry.due > now || may_take_long(entry)) {
+            state.clear_backlog();
         }
     }
 
@@ -237,6 +248,11 @@ impl Progress {
 }
 
 impl ProgressState {
+    fn clear_backlog(&mut self) {
+        self.backlog = None;
+        self.expects_redeliveries = false;
+    }
+
     /// Returns the messages that are not waiting for an earlier message of their key.
     fn leaders(&self) -> impl Iterator<Item = &MessageProgress> {
         self.messages.values().filter(|entry| entry.phase != Phase::Behind)
@@ -404,7 +420,7 @@ impl ProgressHandle {
     pub(crate) fn settled(&self) {
         let mut state = self.progress.state();
         state.last_settled = Some(Instant::now());
-        state.backlog = None;
+        state.clear_backlog();
         state.doubt = None;
         state.doubted.clear();
     }
@@ -466,6 +482,42 @@ pub(crate) fn system_time(moment: Instant) -> SystemTime {
 #[cfg(all(test, feature = "service"))]
 mod tests {
     use super::*;
+
+    fn long_call(progress: &Progress) -> ProgressHandle {
+        let message = progress.track(None, SystemTime::now());
+        message.is_with("report");
+        message.enter(Phase::Running);
+        message
+    }
+
+    #[test]
+    fn a_long_call_is_a_stall_only_while_the_broker_may_have_other_messages() {
+        let progress = Progress::default();
+        progress.connection_ended();
+        let _message = long_call(&progress);
+        assert!(progress.stall(Duration::ZERO).is_some());
+        progress.refute_backlog();
+        assert!(progress.stall(Duration::ZERO).is_none());
+        progress.suspect_backlog();
+        assert!(progress.stall(Duration::ZERO).is_some());
+    }
+
+    #[test]
+    fn a_long_call_that_may_be_a_redelivery_after_a_failed_connection_stays_a_stall_until_a_message_is_settled() {
+        let progress = Progress::default();
+        let first = long_call(&progress);
+        progress.connection_ended();
+        drop(first);
+        let redelivery = long_call(&progress);
+        progress.refute_backlog();
+        assert!(progress.stall(Duration::ZERO).is_some());
+
+        redelivery.settled();
+        let _next = long_call(&progress);
+        progress.suspect_backlog();
+        progress.refute_backlog();
+        assert!(progress.stall(Duration::ZERO).is_none());
+    }
 
     #[test]
     fn a_suspected_outage_ends_when_its_messages_have_left_the_inbox_but_not_while_one_is_at_the_broker() {

@@ -169,7 +169,7 @@ impl<DB: Backend> Runner<DB> {
                     *has_connected = true;
                     let since = Instant::now();
                     let error = self.receive(open.insert(new), work).await;
-                    self.status().progress.suspect_backlog();
+                    self.status().progress.connection_ended();
                     *open = None;
 
                     // The session has ended on purpose, for example to change its prefetch, so reconnect at once.

@@ -148,6 +148,27 @@ async fn p22_a_handler_whose_calls_are_all_stuck_while_its_messages_wait_is_a_st
     world.finish([running]).await;
 }
 
+/// The message arrives before the consumer has first asked for the backlog.
+#[tokio::test]
+async fn p22_a_long_call_that_begins_at_startup_leaves_the_service_healthy() {
+    let mut world = World::with_connections(10).await;
+    world.broker = Some(InMemory::new());
+    world.script.fail("mail", Fault::Hang);
+    world.send("mail", ["long"]).await;
+    let consumer = world.consumer(Waiting::new()).stall_after(Duration::from_secs(2));
+    let running = Running::start(world.service(consumer.on("mail", mail).on("book", book)));
+    until("a long call in a healthy service", async || {
+        let health = running.monitor.health();
+        let mut waits = health.parts.iter().filter_map(|part| part.wait.as_ref());
+        health.is_healthy() && waits.any(|wait| wait.reason.contains("is still in its handler, `mail`"))
+    })
+    .await;
+
+    world.script.fix();
+    world.finish([running]).await;
+    assert_eq!(world.applied("").await, ["mail long"]);
+}
+
 #[tokio::test]
 async fn p22_a_message_that_may_have_crashed_a_process_stops_nobody_beside_a_long_call() {
     let world = World::with_connections(10).await;
