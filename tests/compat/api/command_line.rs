@@ -251,5 +251,24 @@ async fn p17_replica_pause_and_job_commands_keep_the_json_fields_of_earlier_rele
     script.run(0, "accept mails:0123456789ab");
     script.run(0, "adopt staging --from production --yes");
     script.run(0, "status");
+    script.run(1, "accept");
+    script.seen.extend(page_of_a_handler().await);
     assert_kept("service.txt", &script.seen);
+}
+
+/// Uses a later store, because the reports of earlier releases have no calls and no errors.
+async fn page_of_a_handler() -> Promises {
+    const STORE: &str = "tests/compat/service/data/66c9fc8/sqlite.sql";
+    const TIMES: &str = "UPDATE idem_processes SET state = 'running', seen_at = 1000 * unixepoch('now', '+1 day'); \
+        UPDATE idem_inbox SET due_at = 1000 * unixepoch('now', '+1 day') WHERE message_id = 'failed'";
+    let database = Fixture::<Sqlite>::new().await;
+    let pool = database.pool(1).await;
+    let mut script = Script::new(&database.url);
+    let dump = AssertSqlSafe(std::fs::read_to_string(root().join(STORE)).unwrap());
+    sqlx::raw_sql(dump).execute(&pool).await.unwrap();
+    execute(&pool, TIMES).await;
+    script.run(0, "status --handler books");
+    script.run(0, "status --handler mails");
+    script.run(1, "status --handler unknown");
+    script.seen
 }
