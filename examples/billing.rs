@@ -4,10 +4,11 @@
 //! ```text
 //! cargo run --example billing     # on a temporary SQLite file
 //! cargo test --example billing    # waits for no real time
-//! DATABASE_URL=postgres://… API_TOKEN=… WEBHOOK_SECRET=… cargo run --example billing    # any number of replicas
+//! DATABASE_URL=postgres://… API_TOKEN=… WEBHOOK_SECRET=… cargo run --example billing -F billing_postgres
 //! ```
 //!
-//! Without a `DATABASE_URL`, the token is `demo`, and the secret `whsec_demo`. Send each of these requests twice:
+//! On PostgreSQL, you can run any number of replicas. Without a `DATABASE_URL`, the token is `demo`, and the secret
+//! `whsec_demo`. Send each of these requests twice:
 //!
 //! ```text
 //! api() { curl -i -X POST -H 'Authorization: Bearer demo' -H 'Idempotency-Key: k1' "127.0.0.1:8080/$@"; }
@@ -31,12 +32,12 @@
 
 use std::env;
 
-use anyhow::Context as _;
 use idem::service::Service;
+use sqlx::SqlitePool;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteJournalMode, SqlitePoolOptions};
-use sqlx::{PgPool, SqlitePool};
 
 // Your application has one database, and needs neither of these two modules.
+#[cfg(feature = "billing_postgres")]
 #[path = "billing"]
 mod on_postgres {
     type Db = sqlx::Postgres;
@@ -82,14 +83,21 @@ async fn main() -> anyhow::Result<()> {
         api_token: secret("API_TOKEN", "demo")?,
         webhook_secret: secret("WEBHOOK_SECRET", "whsec_demo")?,
     };
-    if let Some(url) = url {
-        let pool = PgPool::connect(&url).await.context("cannot connect to DATABASE_URL")?;
-        on_postgres::world::create_tables(&pool).await?;
-        run(on_postgres::service::billing(&pool, &config)?).await
-    } else {
-        let (_directory, pool) = temporary_database().await?;
-        on_sqlite::world::create_tables(&pool).await?;
-        run(on_sqlite::service::billing(&pool, &config)?).await
+    match url {
+        #[cfg(feature = "billing_postgres")]
+        Some(url) => {
+            let pool = sqlx::PgPool::connect(&url).await;
+            let pool = anyhow::Context::context(pool, "cannot connect to DATABASE_URL")?;
+            on_postgres::world::create_tables(&pool).await?;
+            run(on_postgres::service::billing(&pool, &config)?).await
+        }
+        #[cfg(not(feature = "billing_postgres"))]
+        Some(_) => anyhow::bail!("DATABASE_URL needs the PostgreSQL driver; add `-F billing_postgres`, or unset it"),
+        None => {
+            let (_directory, pool) = temporary_database().await?;
+            on_sqlite::world::create_tables(&pool).await?;
+            run(on_sqlite::service::billing(&pool, &config)?).await
+        }
     }
 }
 

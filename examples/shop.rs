@@ -3,7 +3,7 @@
 //! until Ctrl-C.
 //!
 //! ```text
-//! cargo run --example shop                      # on a SQLite file, without a broker
+//! cargo run --example shop --features console    # on a SQLite file, without a broker
 //! DATABASE_URL=postgres://… BROKER_URL=nats://… cargo run --example shop --features shop    # or amqp://…
 //! ```
 //!

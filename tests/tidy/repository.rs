@@ -145,11 +145,12 @@ fn every_example_has_a_test_and_is_listed_in_the_readme() {
 }
 
 #[test]
-fn the_examples_without_features_build_no_broker_client() {
-    let tree = cargo(&["tree", "--prefix", "none", "-p", "idem-examples"]);
-    assert!(tree.contains("\nidem-console v"), "{tree}");
-    for (_, client) in CLIENTS {
-        assert!(!tree.contains(&format!("\n{client} v")), "{client}");
+fn the_readmes_commands_build_no_broker_client_no_console_and_only_sqlite() {
+    let tree = cargo(&["tree", "--prefix", "none"]);
+    assert!(tree.contains("\nidem-consume v"), "{tree}");
+    let clients = CLIENTS.map(|(_, client)| client);
+    for unneeded in clients.iter().chain(&["idem-console", "sqlx-postgres", "sqlx-mysql"]) {
+        assert!(!tree.contains(&format!("\n{unneeded} v")), "{unneeded}");
     }
 }
 
