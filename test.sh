@@ -3,7 +3,7 @@
 #
 #   ./test.sh                                          the short tier: the promises on three databases
 #   ./test.sh --full                                   every suite, with brokers and clusters
-#   ./test.sh --suites=ci,clusters                     the suites of these tiers and slices
+#   ./test.sh --suites=gate,clusters                   the suites of the gate, or of parts of .ci/release
 #   ./test.sh cargo test -p idem-tests --test mysql    one command, with all servers up
 #   ./test.sh --servers=newest [COMMAND...]            on the newest PostgreSQL and on MySQL, from conda-forge
 #   ./test.sh --servers=own COMMAND...                 on throw-away databases, even if others answer
@@ -13,7 +13,7 @@
 #   ./test.sh --sqlx=oldest [COMMAND...]               with the oldest sqlx that Cargo.toml accepts
 #   ./test.sh --example=consume_kafka                  an example that has a feature of its name, on these servers
 #
-# tests/tiers.toml lists the tiers and slices. Their suites run on throw-away databases, unless IDEM_TEST_POSTGRES or
+# tests/tiers.toml says which suites are where. They run on throw-away databases, unless IDEM_TEST_POSTGRES or
 # IDEM_TEST_MYSQL names a running server. IDEM_TEST_AMQP says where RabbitMQ is, and IDEM_TEST_AMQP_PATH lists the
 # directories of its programs and Erlang's, for throw-away nodes. IDEM_TEST_TANSU is the program that stands in for
 # Kafka, and IDEM_TEST_MOTO the directory of the Python packages that stand in for SQS.
@@ -112,7 +112,7 @@ else
         start_mariadb
     fi
 fi
-if [[ $tier != short && $tier != ci ]]; then
+if [[ $tier != short ]]; then
     if [[ $rabbitmq ]] || ! amqp_answers; then start_amqp; fi
     [[ ${IDEM_TEST_TANSU-} ]] || install_tansu
     [[ ${IDEM_TEST_MOTO-} ]] || install_moto

@@ -22,6 +22,9 @@ ROOT = Path(__file__).resolve().parent.parent
 LOGS = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")) / "logs"
 CORES = len(os.sched_getaffinity(0))
 TIERS: dict[str, Any] = tomllib.loads((ROOT / "tests/tiers.toml").read_text())
+TABLES: dict[str, Any] = {"short": TIERS["short"], "gate": TIERS["gate"], **TIERS["parts"]}
+# The gate and the parts of `.ci/release`, which together run each test once.
+CHECKED = ["gate", *TIERS["parts"]]
 
 
 @dataclass
@@ -34,21 +37,26 @@ class Suite:
     limit: int = 25
     targets: list[str] = field(default_factory=list)
     only: list[str] = field(default_factory=list)
+    skips: list[str] = field(default_factory=list)
 
     def label(self) -> str:
-        return f"{self.name}.{self.only[0].strip(':_')}" if self.only else self.name
-
-    def filters(self) -> list[str]:
-        parts = (other for other in suites_of(["full"]) if other.name == self.name)
-        return self.only or [f"--skip={name}" for part in parts for name in part.only]
+        return f"{self.name}.{self.only[0].strip(':_')[:12]}" if self.only else self.name
 
 
-def suites_of(names: list[str]) -> list[Suite]:
-    """The suites of these tiers and slices. `ci` includes `short`, and `full` includes everything."""
-    tables = {**TIERS["slices"], "contracts": TIERS["contracts"], "ci": TIERS["ci"], "short": TIERS["short"]}
-    wanted = set(tables) if "full" in names else {*names, "short"} if "ci" in names else set(names)
-    entries = (entry for name, table in tables.items() if name in wanted for entry in table.get("suites", {}).items())
-    return [Suite(name, **fields) for name, fields in entries]
+def suites_in(tier: str) -> list[Suite]:
+    return [Suite(name, **fields) for name, fields in TABLES[tier].get("suites", {}).items()]
+
+
+def suites_of(tiers: list[str]) -> list[Suite]:
+    """The suites of these tiers. Outside the short tier, each skips the tests that another entry has as its `only`."""
+    if tiers == ["short"]:
+        return suites_in("short")
+    everything = [suite for tier in CHECKED for suite in suites_in(tier)]
+    suites = [suite for tier in tiers for suite in suites_in(tier)]
+    for suite in suites:
+        if not suite.only:
+            suite.skips = [text for other in everything if other.name == suite.name for text in other.only]
+    return suites
 
 
 class Run:
@@ -56,7 +64,8 @@ class Run:
 
     def __init__(self, suite: Suite, cargo_test: list[str]) -> None:
         targets = suite.targets or ["--test", suite.name]
-        command = [*cargo_test, "--no-fail-fast", *targets, "--", f"--test-threads={suite.threads}", *suite.filters()]
+        filters = [*suite.only, *(f"--skip={text}" for text in suite.skips)]
+        command = [*cargo_test, "--no-fail-fast", *targets, "--", f"--test-threads={suite.threads}", *filters]
         self.suite = suite
         self.log = LOGS / f"{suite.label()}.log"
         self.seconds = 0.0
@@ -108,28 +117,51 @@ def run_all(suites: list[Suite], cargo_test: list[str], jobs: int) -> Iterator[R
             run.kill()
 
 
-def unlisted() -> list[str]:
-    """The workspace's tests that no tier and no slice runs."""
-    suites = suites_of(["full"])
+def places_of(flags: list[str]) -> list[str]:
+    """Where the tests run that these flags of `cargo test` select. Returns nothing unless all of them run somewhere."""
+    if flags[-1] in TIERS["elsewhere"]:
+        return [TIERS["elsewhere"][flags[-1]]]
+    whole = []
+    partly = []
+    for tier in CHECKED:
+        for suite in suites_in(tier):
+            if (suite.targets or ["--test", suite.name]) != flags:
+                continue
+            if suite.only:
+                partly.append(f"{tier} for {' '.join(suite.only)}")
+            else:
+                whole.append(tier)
+        # A command that ends with its target has no filter, and so runs the whole suite.
+        if any(command.endswith(" ".join(["$TEST", *flags])) for command in TABLES[tier].get("commands", [])):
+            whole.append(tier)
+    return whole + partly if whole else []
+
+
+def list_targets() -> int:
+    """Prints where each test target of the workspace runs, and fails if one runs nowhere."""
     metadata = subprocess.check_output(["cargo", "metadata", "--no-deps", "--format-version=1"], cwd=ROOT)
     targets = [target for package in json.loads(metadata)["packages"] for target in package["targets"]]
-    flags = {flag for suite in suites for flag in suite.targets}
-    names = {suite.name for suite in suites if not suite.targets and not suite.only} | set(TIERS["manual"])
-    commands = (command for table in TIERS["slices"].values() for command in table.get("commands", []))
-    # A command that ends with its target has no filter, and so runs the whole suite.
-    names |= {name for command in commands for name in re.findall(r"\$TEST --test (\w+)$", command)}
     flag_of = {"lib": "--lib", "proc-macro": "--lib", "bin": "--bins", "example": "--examples", "bench": "--benches"}
-    missing = []
+    selections = set()
     for target in targets:
-        name, kind = target["name"], target["kind"][0]
-        is_run = name in names if kind == "test" else not target["test"] or flag_of.get(kind) in flags
-        if not is_run:
-            missing.append(f"the {kind} target `{name}` is in no tier or slice: add it to tests/tiers.toml")
-        if target["doctest"] and "--doc" not in flags:
-            missing.append(f"the doctests of `{name}` are in no tier: add `--doc` to tests/tiers.toml")
+        kind = target["kind"][0]
+        if target["test"] or kind == "test":
+            selections.add(f"--test {target['name']}" if kind == "test" else flag_of[kind])
+        if target["doctest"]:
+            selections.add("--doc")
+
+    faults = []
+    for selection in sorted(selections):
+        if places := places_of(selection.split()):
+            print(f"{selection:<26} {'; '.join(places)}")
+        else:
+            faults.append(f"`cargo test {selection}` is in neither the gate nor a part: add it to tests/tiers.toml")
     # Cargo does not look for targets in this folder, so it would ignore a file that the manifest does not name.
     files = {*ROOT.glob("tests/*.rs"), *ROOT.glob("tests/**/main.rs")} - {Path(target["src_path"]) for target in targets}
-    return missing + [f"{file.relative_to(ROOT)} is no target: add it to Cargo.toml" for file in sorted(files)]
+    faults += [f"{file.relative_to(ROOT)} is no target: add it to Cargo.toml" for file in sorted(files)]
+    for fault in faults:
+        print(fault, file=sys.stderr)
+    return 1 if faults else 0
 
 
 def minutes(seconds: float) -> str:
@@ -137,41 +169,39 @@ def minutes(seconds: float) -> str:
 
 
 def report(runs: list[Run]) -> bool:
-    """Prints the output of the suites that failed, and the slowest suites. Returns whether all passed."""
+    """Prints the output of the suites that failed. Returns whether all passed."""
     failed = [run for run in runs if not run.has_passed()]
     for run in failed:
         lines = [line for line in run.output().splitlines() if not re.fullmatch(r"test .* \.\.\. .*ok.{0,8}", line)]
         hangs = f" (ended after {run.suite.limit} minutes)" if run.is_overdue() else ""
         print(f"\n== {run.suite.label()} failed{hangs}", *lines, sep="\n")
-    print("\n== the slowest suites")
-    for run in sorted(runs, key=lambda run: -run.seconds)[:8]:
-        print(f"{minutes(run.seconds):>7}  {run.suite.label()}")
     if failed:
         print(f"\n== FAILED: {', '.join(run.suite.label() for run in failed)}; the whole output is in {LOGS}")
     return not failed
 
 
 def main() -> int:
-    tiers = ["short", "ci", "contracts", "full"]
-    slices = [name for name, table in TIERS["slices"].items() if "suites" in table]
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("names", nargs="+", choices=tiers + slices, help="tiers or slices")
+    parser.add_argument("names", nargs="*", help="short, gate, parts of .ci/release, or full for the gate and all parts")
     parser.add_argument("--build", action="store_true", help="only build their suites")
+    parser.add_argument("--list", action="store_true", help="only check and print where each test target runs")
     arguments = parser.parse_args()
+    if arguments.list:
+        return list_targets()
 
-    if missing := unlisted():
-        print(*missing, sep="\n", file=sys.stderr)
-        return 1
-    suites = suites_of(arguments.names)
-    tier = TIERS["short" if arguments.names == ["short"] else "ci"]
+    names = CHECKED if "full" in arguments.names else arguments.names
+    known = [name for name, table in TABLES.items() if "suites" in table]
+    if not arguments.names or any(name not in [*known, "full"] for name in arguments.names):
+        parser.error(f"choose from {', '.join(known)} and full")
+    suites = suites_of(names)
+    tier = TIERS["short" if names == ["short"] else "gate"]
     cargo_test = ["cargo", "test", "--locked", *tier["packages"]]
 
     started = time.monotonic()
     targets = [flag for suite in suites for flag in suite.targets or ["--test", suite.name]]
     builds = [[*cargo_test, "--no-run", *(flag for flag in targets if flag != "--doc")]]
     if "programs" in tier:
-        chosen = (TIERS["slices"][name] for name in slices if {name, "full"} & set(arguments.names))
-        more = {flag for table in chosen for flag in table.get("programs", [])}
+        more = {flag for name in names if name != "gate" for flag in TABLES[name].get("programs", [])}
         builds.append(["cargo", "build", "--locked", *tier["packages"], *tier["programs"], *more])
     for build in builds:
         if subprocess.run(build, cwd=ROOT, check=False).returncode != 0:
@@ -180,7 +210,6 @@ def main() -> int:
     if arguments.build:
         return 0
 
-    # `.ci/release` sets other seeds.
     os.environ.setdefault("PROPTEST_RNG_SEED", "1")
     LOGS.mkdir(parents=True, exist_ok=True)
     jobs = int(os.environ.get("IDEM_TEST_JOBS", min(CORES + 1, 6)))
@@ -189,7 +218,7 @@ def main() -> int:
     for run in run_all(suites, cargo_test, jobs):
         runs.append(run)
         verdict = "ok" if run.has_passed() else "FAILED"
-        print(f"{minutes(run.seconds):>7}  {run.suite.label():<22} {run.tests():>5} passed  {verdict}", flush=True)
+        print(f"{minutes(run.seconds):>7}  {run.suite.label():<24} {run.tests():>5} passed  {verdict}", flush=True)
     failed = sum(not run.has_passed() for run in runs)
     print(f"suites: {len(runs) - failed} passed, {failed} failed")
     if not report(runs):

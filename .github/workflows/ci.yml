@@ -16,10 +16,6 @@ concurrency:
   group: ${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
-env:
-  # The slices are those that guard the files that differ from this commit. Without it, the base is the newest release.
-  IDEM_CI_BASE: ${{ github.event.pull_request.base.sha || (!github.event.created && github.event.before) || '' }}
-
 jobs:
   plan:
     runs-on: ubuntu-latest
@@ -29,16 +25,11 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          fetch-depth: 0
           persist-credentials: false
       - id: plan
         run: |
-          if [[ $GITHUB_EVENT_NAME == pull_request || $GITHUB_EVENT_NAME == push ]]; then
-              slices=$(.ci/slices.py --matrix)
-              commands=$(jq -c '["run lints", "run docs", "run readme", "run suites"] + map("run slices " + .)' <<<"$slices")
-          else
-              commands='["release", "newest-sqlx"]'
-          fi
+          commands=$(.ci/release --list | jq -c '["run lints", "run readme", "run suites"] + map("release " + .)')
+          if [[ $GITHUB_EVENT_NAME == schedule ]]; then commands=$(jq -c '. + ["newest-sqlx"]' <<<"$commands"); fi
           echo "commands=$commands" >>"$GITHUB_OUTPUT"
 
   checks:
@@ -49,7 +40,7 @@ jobs:
     container:
       image: rust:1-bookworm
       options: --init --privileged
-    timeout-minutes: ${{ startsWith(matrix.command, 'run') && 60 || 180 }}
+    timeout-minutes: 90
     strategy:
       fail-fast: false
       matrix:
@@ -64,17 +55,17 @@ jobs:
         with:
           init-shell: none
       - run: git config --global --add safe.directory "$PWD" && rustup toolchain install
-      # The slices build what the suites build, so they read that job's cache, and save none of their own.
+      # The parts build what the suites build, so they read that job's cache, and save none of their own.
       - id: cache
         uses: actions/cache/restore@v4
         with:
           path: &cached |
             ~/.cache/idem-ci
             /usr/local/cargo/registry
-          key: ${{ startsWith(matrix.command, 'run slices') && 'run suites' || matrix.command }}-${{ hashFiles('Cargo.lock', 'rust-toolchain.toml', '.ci/env.sh') }}
-          restore-keys: ${{ startsWith(matrix.command, 'run slices') && 'run suites' || matrix.command }}-
+          key: ${{ startsWith(matrix.command, 'release') && 'run suites' || matrix.command }}-${{ hashFiles('Cargo.lock', 'rust-toolchain.toml', '.ci/env.sh') }}
+          restore-keys: ${{ startsWith(matrix.command, 'release') && 'run suites' || matrix.command }}-
       - run: .ci/${{ matrix.command }}
-      - if: ${{ steps.cache.outputs.cache-hit != 'true' && !startsWith(matrix.command, 'run slices') }}
+      - if: ${{ steps.cache.outputs.cache-hit != 'true' && !startsWith(matrix.command, 'release') }}
         uses: actions/cache/save@v4
         with:
           path: *cached

@@ -23,6 +23,7 @@ mod postgres {
     mod world;
 }
 
+#[cfg(not(postgres_only))]
 #[path = "."]
 mod mysql {
     type Db = sqlx::MySql;
@@ -33,6 +34,7 @@ mod mysql {
     mod world;
 }
 
+#[cfg(not(postgres_only))]
 #[path = "."]
 mod sqlite {
     type Db = sqlx::Sqlite;

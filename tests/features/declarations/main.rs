@@ -32,6 +32,7 @@ mod postgres {
     mod windows;
 }
 
+#[cfg(not(postgres_only))]
 #[path = "rules"]
 mod mysql {
     type Db = sqlx::MySql;
@@ -46,6 +47,7 @@ mod mysql {
     mod windows;
 }
 
+#[cfg(not(postgres_only))]
 #[path = "rules"]
 mod sqlite {
     type Db = sqlx::Sqlite;

@@ -34,6 +34,7 @@ mod postgres {
     mod world;
 }
 
+#[cfg(not(postgres_only))]
 #[path = "."]
 mod mysql {
     use idem_tests_macros::mysql as only_on;
@@ -59,6 +60,7 @@ mod mysql {
     mod world;
 }
 
+#[cfg(not(postgres_only))]
 #[path = "."]
 mod sqlite {
     use idem_tests_macros::sqlite as only_on;

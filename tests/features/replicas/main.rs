@@ -18,6 +18,7 @@ mod postgres {
     mod world;
 }
 
+#[cfg(not(postgres_only))]
 #[path = "."]
 mod mysql {
     type Db = sqlx::MySql;
@@ -28,6 +29,7 @@ mod mysql {
     mod world;
 }
 
+#[cfg(not(postgres_only))]
 #[path = "."]
 mod sqlite {
     type Db = sqlx::Sqlite;

@@ -77,6 +77,7 @@ mod postgres {
     mod strangers;
 }
 
+#[cfg(not(postgres_only))]
 #[path = "."]
 mod mysql {
     pub(crate) mod db {
@@ -144,6 +145,7 @@ mod mysql {
     mod strangers;
 }
 
+#[cfg(not(postgres_only))]
 #[path = "."]
 mod sqlite {
     pub(crate) mod db {

@@ -45,6 +45,7 @@ mod postgres {
     mod http_shapes;
 }
 
+#[cfg(not(postgres_only))]
 #[path = "."]
 mod mysql {
     type Db = sqlx::MySql;
@@ -53,6 +54,7 @@ mod mysql {
     cases!();
 }
 
+#[cfg(not(postgres_only))]
 #[path = "."]
 mod sqlite {
     type Db = sqlx::Sqlite;

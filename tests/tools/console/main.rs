@@ -36,6 +36,7 @@ mod postgres {
     mod operations;
 }
 
+#[cfg(not(postgres_only))]
 #[path = "."]
 mod mysql {
     type Db = sqlx::MySql;
@@ -46,6 +47,7 @@ mod mysql {
     mod operations;
 }
 
+#[cfg(not(postgres_only))]
 #[path = "."]
 mod sqlite {
     type Db = sqlx::Sqlite;
