@@ -259,7 +259,9 @@ async fn p17_replica_pause_and_job_commands_keep_the_json_fields_of_earlier_rele
 /// Uses a later store, because the reports of earlier releases have no calls and no errors.
 async fn page_of_a_handler() -> Promises {
     const STORE: &str = "tests/compat/service/data/66c9fc8/sqlite.sql";
-    const TIMES: &str = "UPDATE idem_processes SET state = 'running', seen_at = 1000 * unixepoch('now', '+1 day'); \
+    // Only the last few minutes of calls are shown, so the recorded one becomes the current one.
+    const TIMES: &str = "UPDATE idem_processes SET state = 'running', seen_at = 1000 * unixepoch('now', '+1 day'), \
+            report = replace(report, '29980293', unixepoch() / 60); \
         UPDATE idem_inbox SET due_at = 1000 * unixepoch('now', '+1 day') WHERE message_id = 'failed'";
     let database = Fixture::<Sqlite>::new().await;
     let pool = database.pool(1).await;

@@ -1,29 +1,47 @@
 //! The libraries' public items, and the examples that use them. The scripts in `library` do the work.
 
-use std::process::Command;
+use std::process::{Command, Output};
 use std::sync::LazyLock;
 
 use idem_tests::examples::succeeded;
 
 use crate::releases::{record, releases, root};
 
-/// What today's libraries promise.
-static LISTING: LazyLock<String> = LazyLock::new(|| check(&["list"]));
+/// Today's libraries. One run of the script gives both fields, because rustdoc takes a minute.
+struct Today {
+    /// What they promise.
+    listing: String,
+    /// How they compare with the releases.
+    comparison: Output,
+}
 
-fn check(arguments: &[&str]) -> String {
+static TODAY: LazyLock<Today> = LazyLock::new(|| {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let comparison = check(&["compare", file.path().to_str().unwrap()]);
+    let listing = std::fs::read_to_string(file).unwrap();
+    assert!(!listing.is_empty(), "{comparison:?}");
+    Today { listing, comparison }
+});
+
+fn check(arguments: &[&str]) -> Output {
     let mut python = Command::new("python3");
     // Without `-B`, Python would leave its caches in the checkout.
     python.arg("-B").arg(root().join("tests/compat/api/library/check.py"));
     let output = python.args(arguments).env("CARGO", env!("CARGO")).output();
-    succeeded(&output.expect("python3, 3.11 or later")).to_owned()
+    output.expect("python3, 3.11 or later")
 }
 
 #[test]
 fn p17_the_crates_still_export_every_public_item_of_earlier_releases() {
-    record("library.txt", || LISTING.lines().map(str::to_owned).collect());
-    let compared = check(&["compare"]);
+    record("library.txt", || TODAY.listing.lines().map(str::to_owned).collect());
+    let compared = succeeded(&TODAY.comparison);
+    // A listing that is being recorded did not exist yet during the comparison.
+    let is_recording = std::env::var_os("IDEM_RECORD").is_some();
     for release in releases() {
-        assert!(compared.contains(&release), "{release} has no listing: {compared}");
+        assert!(
+            is_recording || compared.contains(&release),
+            "{release} has no listing: {compared}"
+        );
     }
 }
 
@@ -31,10 +49,10 @@ fn p17_the_crates_still_export_every_public_item_of_earlier_releases() {
 #[test]
 fn the_facade_crate_documents_every_public_item_of_the_runtime_crate() {
     let is_reference = |line: &&str| line.starts_with("use ") || line.starts_with("mod ");
-    let items = LISTING.lines().filter(|line| !is_reference(line));
+    let items = TODAY.listing.lines().filter(|line| !is_reference(line));
     let lacking: Vec<&str> = items.filter(|line| line.contains("idem_runtime::")).collect();
     assert!(
-        lacking.is_empty() && LISTING.contains("\nstruct idem::Tx<"),
+        lacking.is_empty() && TODAY.listing.contains("\nstruct idem::Tx<"),
         "{lacking:#?}"
     );
 }
@@ -47,12 +65,12 @@ fn the_broker_crates_re_export_the_clients_whose_types_they_expose() {
         for client in ["async_nats", "aws_sdk_sqs", "lapin", "rdkafka", "redis"] {
             let words = |line: &str| line.replace(['(', '&', '<'], " ");
             let has = |line: &str, name: &str| words(line).contains(&format!(" {name}::"));
-            if LISTING.lines().any(|line| has(line, ours) && has(line, client)) {
+            if TODAY.listing.lines().any(|line| has(line, ours) && has(line, client)) {
                 exposed += 1;
                 // Both crates have a module `redis` of their own.
                 let name = if client == "redis" { "redis_client" } else { client };
                 let re_export = format!("use {ours}::{name} = {client}");
-                assert!(LISTING.lines().any(|line| line == re_export), "{re_export}");
+                assert!(TODAY.listing.lines().any(|line| line == re_export), "{re_export}");
             }
         }
     }
@@ -62,7 +80,8 @@ fn the_broker_crates_re_export_the_clients_whose_types_they_expose() {
 #[test]
 fn p17_the_examples_of_earlier_releases_still_compile() {
     for release in releases() {
-        let compiled = check(&["examples", &release]);
+        let output = check(&["examples", &release]);
+        let compiled = succeeded(&output);
         assert!(compiled.lines().any(|name| name == "quickstart"), "{compiled}");
     }
 }

@@ -23,7 +23,6 @@ mod postgres {
     mod world;
 }
 
-#[cfg(not(postgres_only))]
 #[path = "."]
 mod mysql {
     type Db = sqlx::MySql;
@@ -34,7 +33,6 @@ mod mysql {
     mod world;
 }
 
-#[cfg(not(postgres_only))]
 #[path = "."]
 mod sqlite {
     type Db = sqlx::Sqlite;

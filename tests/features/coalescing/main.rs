@@ -182,7 +182,6 @@ mod postgres {
     }
 }
 
-#[cfg(not(postgres_only))]
 mod mysql {
     use idem_tests_macros::mysql as only_on;
 
@@ -273,7 +272,6 @@ mod mysql {
     }
 }
 
-#[cfg(not(postgres_only))]
 mod sqlite {
     use idem_tests_macros::sqlite as only_on;
 

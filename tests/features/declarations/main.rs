@@ -32,7 +32,6 @@ mod postgres {
     mod windows;
 }
 
-#[cfg(not(postgres_only))]
 #[path = "rules"]
 mod mysql {
     type Db = sqlx::MySql;
@@ -47,7 +46,6 @@ mod mysql {
     mod windows;
 }
 
-#[cfg(not(postgres_only))]
 #[path = "rules"]
 mod sqlite {
     type Db = sqlx::Sqlite;

@@ -34,7 +34,6 @@ mod postgres {
     mod world;
 }
 
-#[cfg(not(postgres_only))]
 #[path = "."]
 mod mysql {
     use idem_tests_macros::mysql as only_on;
@@ -60,7 +59,6 @@ mod mysql {
     mod world;
 }
 
-#[cfg(not(postgres_only))]
 #[path = "."]
 mod sqlite {
     use idem_tests_macros::sqlite as only_on;

@@ -18,7 +18,6 @@ mod postgres {
     mod world;
 }
 
-#[cfg(not(postgres_only))]
 #[path = "."]
 mod mysql {
     type Db = sqlx::MySql;
@@ -29,7 +28,6 @@ mod mysql {
     mod world;
 }
 
-#[cfg(not(postgres_only))]
 #[path = "."]
 mod sqlite {
     type Db = sqlx::Sqlite;

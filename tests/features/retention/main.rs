@@ -77,7 +77,6 @@ mod postgres {
     mod strangers;
 }
 
-#[cfg(not(postgres_only))]
 #[path = "."]
 mod mysql {
     pub(crate) mod db {
@@ -145,7 +144,6 @@ mod mysql {
     mod strangers;
 }
 
-#[cfg(not(postgres_only))]
 #[path = "."]
 mod sqlite {
     pub(crate) mod db {

@@ -45,7 +45,6 @@ mod postgres {
     mod http_shapes;
 }
 
-#[cfg(not(postgres_only))]
 #[path = "."]
 mod mysql {
     type Db = sqlx::MySql;
@@ -54,7 +53,6 @@ mod mysql {
     cases!();
 }
 
-#[cfg(not(postgres_only))]
 #[path = "."]
 mod sqlite {
     type Db = sqlx::Sqlite;

@@ -65,7 +65,7 @@ macro_rules! on_every_broker {
     };
 }
 
-/// The contract, which every CI run includes.
+/// The contract. The gate runs its promises.
 mod promises {
     on_every_broker! {
         contract::p2_a_message_is_processed_once_and_its_duplicate_acknowledged,

@@ -36,7 +36,6 @@ mod postgres {
     mod operations;
 }
 
-#[cfg(not(postgres_only))]
 #[path = "."]
 mod mysql {
     type Db = sqlx::MySql;
@@ -47,7 +46,6 @@ mod mysql {
     mod operations;
 }
 
-#[cfg(not(postgres_only))]
 #[path = "."]
 mod sqlite {
     type Db = sqlx::Sqlite;

@@ -1,7 +1,7 @@
 """Compares the libraries with their releases. The suite `api` runs it; it needs that suite's build.
 
 python3 tests/compat/api/library/check.py list                 prints what today's libraries promise
-python3 tests/compat/api/library/check.py compare              fails if a promise of a release is not kept
+python3 tests/compat/api/library/check.py compare [FILE]       fails if a promise of a release is not kept; also lists into FILE
 python3 tests/compat/api/library/check.py examples COMMIT      compiles the examples of that commit
 """
 
@@ -13,7 +13,7 @@ import tempfile
 import tomllib
 from pathlib import Path
 
-from compiler import CARGO, ROOT, Build, Json, run
+from compiler import CARGO, ROOT, Build, Json, complete, run
 from listing import Listing
 
 API = ROOT / "tests/compat/api"
@@ -25,6 +25,9 @@ LIBRARIES = {"idem": "."} | {
 }
 
 OWN_PATH = re.compile(rf"\b(?:{'|'.join(LIBRARIES)})(?:::\w+)+")
+
+# A warning of the attribute, which names a function inside the handler, or one of rustc about an unused handler.
+FALSE_ALARM = re.compile(r"use of deprecated function `[^`]*\{closure#|function `\w+` is never used")
 
 
 def documents() -> dict[str, Json]:
@@ -76,8 +79,12 @@ def accepted() -> dict[str, str | None]:
     return differences
 
 
-def compare() -> None:
-    listing = Listing(documents(), with_hidden=True)
+def listed(crates: dict[str, Json]) -> str:
+    return "\n".join(sorted(promises(Listing(crates, with_hidden=False)))) + "\n"
+
+
+def compare(crates: dict[str, Json]) -> None:
+    listing = Listing(crates, with_hidden=True)
     canonical = listing.canonical()
     today = {in_todays_names(line, canonical) for line in promises(listing)}
     # A path that was the second name of an item may be its first name now.
@@ -110,22 +117,27 @@ def examples(commit: str) -> None:
         package = Path(directory, "examples")
         manifest = tomllib.loads((package / "Cargo.toml").read_text())
         names = ["idem" if name == "idem-sqlx" else name.replace("-", "_") for name in manifest["dependencies"]]
-        options = ["--edition=2024", "--emit=metadata", f"--out-dir={directory}", "--allow=deprecated"]
+        options = ["--edition=2024", "--emit=metadata", f"--out-dir={directory}"]
         options += [f"--extern={name}={build.library(name)}" for name in names] + build.search_paths("idem")
         # The macros of sqlx read the queries that the commit has stored. They also ask Cargo about their package.
         variables = {"SQLX_OFFLINE": "true", "SQLX_OFFLINE_DIR": str(package / ".sqlx")}
         variables |= {"CARGO": CARGO, "CARGO_MANIFEST_DIR": str(ROOT / "examples")}
         for example in manifest["example"]:
-            run(["rustc", str(package / example["path"]), *options], **variables)
+            warnings = complete(["rustc", str(package / example["path"]), *options], **variables).stderr.decode()
+            if FALSE_ALARM.search(warnings):
+                sys.exit(f"{warnings}\nthe example {example['name']} of {commit} is sound, and must not get this warning")
             print(example["name"])
 
 
 if __name__ == "__main__":
     match sys.argv[1:]:
         case ["list"]:
-            print("\n".join(sorted(promises(Listing(documents(), with_hidden=False)))))
-        case ["compare"]:
-            compare()
+            print(listed(documents()), end="")
+        case ["compare", *files] if len(files) <= 1:
+            documented = documents()
+            for name in files:
+                Path(name).write_text(listed(documented))
+            compare(documented)
         case ["examples", str(release)]:
             examples(release)
         case _:

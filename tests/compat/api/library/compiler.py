@@ -18,13 +18,18 @@ Json = dict[str, Any]
 
 def run(command: list[str], **variables: str) -> bytes:
     """Returns the command's output, or ends this program with its errors."""
+    return complete(command, **variables).stdout
+
+
+def complete(command: list[str], **variables: str) -> subprocess.CompletedProcess[bytes]:
+    """Like `run`, but returns the warnings too."""
     # Cargo sets these for a test. The build script of `ring` watches them, so it and sqlx would be built again.
     watched = ("CARGO_PKG_", "CARGO_MANIFEST_", "OUT_DIR")
     inherited = {name: value for name, value in os.environ.items() if not name.startswith(watched)}
     done = subprocess.run(command, cwd=ROOT, env=inherited | variables, capture_output=True, check=False)
     if done.returncode != 0:
         sys.exit(f"{done.stderr.decode()}\nfailed: {' '.join(command[:6])}")
-    return done.stdout
+    return done
 
 
 @dataclass
