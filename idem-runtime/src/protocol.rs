@@ -4,6 +4,7 @@
 pub(crate) mod autonomous;
 pub(crate) mod checkout;
 pub(crate) mod connection;
+mod cut_off;
 pub(crate) mod decide;
 pub(crate) mod driver;
 pub(crate) mod failpoints;

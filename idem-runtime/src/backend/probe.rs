@@ -1,5 +1,6 @@
 //! What a connection can find out about its own session, and about those whose connections may have gone silent.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::backend::transactions::Transactions;
@@ -22,6 +23,22 @@ pub trait Probe: Transactions {
         None
     }
 
+    /// Returns how to end a statement that is running in this transaction, once nobody waits for its answer. `None` if
+    /// there is no way.
+    fn interruption(_: &Self::TxState) -> Option<Interruption> {
+        None
+    }
+
+    /// Ends a session from another connection, if that connection is on the session's own server. `age` is at least the
+    /// time since the session was identified. Returns whether the session is known to run no statement any more.
+    fn kill(
+        _: &mut Self::Connection,
+        _session: &Session,
+        _age: Duration,
+    ) -> impl Future<Output = sqlx::Result<bool>> + Send {
+        std::future::ready(Ok(false))
+    }
+
     /// Identifies the server, and finds out what became of the given transaction, which comes with its age. Returns
     /// `None` if this server cannot tell.
     fn probe(
@@ -30,6 +47,22 @@ pub trait Probe: Transactions {
     ) -> impl Future<Output = sqlx::Result<Option<ProbeResult>>> + Send {
         std::future::ready(Ok(None))
     }
+}
+
+/// How a running statement can be ended.
+pub enum Interruption {
+    /// The server ends it when it notices that the connection is closed.
+    Close,
+    /// Another connection has to end this session.
+    Kill(Arc<Session>),
+}
+
+/// Identifies a session, and the run of the server that has it.
+#[derive(Debug)]
+pub struct Session {
+    pub(crate) id: TransactionId,
+    /// A random text that the server keeps until it stops.
+    pub(crate) run: String,
 }
 
 /// Identifies a transaction by its own number or that of its session. `server` names the server that assigned the

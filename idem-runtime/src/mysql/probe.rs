@@ -1,13 +1,13 @@
-//! Looks for a transaction's session on MySQL and MariaDB, where every user may list its own sessions.
+//! Looks for a transaction's session, and ends it, on MySQL and MariaDB, where every user may list its own sessions.
 
 use std::time::Duration;
 
 use sqlx::{MySql, MySqlConnection};
 
-use crate::backend::probe::{Fate, Probe, ProbeResult, TransactionId};
+use crate::backend::probe::{Fate, Interruption, Probe, ProbeResult, Session, TransactionId};
 use crate::backend::query::Query as _;
-use crate::mysql::query::desynced;
-use crate::mysql::tx_state::{SERVER_NAME, TxState};
+use crate::mysql::query::{constant, desynced};
+use crate::mysql::tx_state::{SERVER_NAME, SERVER_RUN, TxState};
 
 impl Probe for MySql {
     const STATEMENT_COUNTER: Option<&str> =
@@ -22,7 +22,45 @@ impl Probe for MySql {
     }
 
     fn transaction_id(tx_state: &TxState) -> Option<TransactionId> {
-        tx_state.captured.as_ref()?.id.clone()
+        Some(tx_state.captured.as_ref()?.identity.as_ref()?.id.clone())
+    }
+
+    fn interruption(tx_state: &TxState) -> Option<Interruption> {
+        tx_state.captured.as_ref()?.identity.clone().map(Interruption::Kill)
+    }
+
+    /// A session's id proves nothing by itself, because another server, or the same one after a restart, gives it to
+    /// another client. So the server must have the same name, be in the same run, and have been up since the claim.
+    async fn kill(conn: &mut MySqlConnection, session: &Session, age: Duration) -> sqlx::Result<bool> {
+        let id = session.id.number;
+        let server = constant(format!("{} {}", session.run, session.id.server).as_bytes());
+        let is_same_server = format!("CAST(CONCAT_WS(' ', {SERVER_RUN}, {SERVER_NAME}) AS BINARY) = {server}");
+
+        // Run this in a transaction, so that a proxy which splits reads from writes sends it to the primary.
+        let select = (Self::SYNTAX.committed)(&format!(
+            "SELECT {is_same_server}, \
+               EXISTS (SELECT 1 FROM information_schema.processlist WHERE id = {id} AND command <> 'Sleep'); \
+             SHOW GLOBAL STATUS LIKE 'Uptime'"
+        ));
+        let rows = Self::query(conn, select).await?.rows;
+        let [found, uptime] = rows.as_slice() else {
+            return Err(desynced());
+        };
+        let uptime: u64 = uptime.text(1)?.parse().map_err(|_| desynced())?;
+        if found.number(0)? != 1 || uptime <= age.as_secs() {
+            return Ok(false);
+        }
+
+        // An idle session ends when its connection is closed.
+        if found.number(1)? == 1 {
+            // Repeat the check in the statement, in case a proxy sends it elsewhere. It then only ends its own session.
+            Self::query(
+                conn,
+                format!("KILL CONNECTION IF({is_same_server}, {id}, CONNECTION_ID())"),
+            )
+            .await?;
+        }
+        Ok(true)
     }
 
     /// Identifies the server, and finds out what became of `transaction`, which is given with its age. The transaction

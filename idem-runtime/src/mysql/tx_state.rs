@@ -11,13 +11,15 @@
 //! A caller's transaction has neither protection unless [`begin`](crate::begin()) began it, because `autocommit` cannot
 //! be turned on again without a commit. If the guard is ever left set on a connection, later writes fail with an error.
 
+use std::sync::Arc;
+
 use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, mysql::MySqlRow};
 
 use crate::backend::claims::ClaimOptions;
 #[cfg(feature = "outbox")]
 use crate::backend::events::{self, EventRow};
 use crate::backend::options::InFlight;
-use crate::backend::probe::TransactionId;
+use crate::backend::probe::{Session, TransactionId};
 #[cfg(feature = "outbox")]
 use crate::backend::query::Query as _;
 use crate::backend::shortcut::Shortcut;
@@ -59,7 +61,7 @@ pub(super) struct CapturedState {
     pub(super) proof: Option<String>,
     /// Whether the server is known to be a MariaDB outside any cluster.
     pub(super) is_standalone: bool,
-    pub(super) id: Option<TransactionId>,
+    pub(super) identity: Option<Arc<Session>>,
 }
 
 /// What the round trip that inserted a claim found out.
@@ -175,7 +177,7 @@ impl TxState {
                     is_standalone: row
                         .try_get_unchecked::<&[u8], _>(STANDALONE)
                         .is_ok_and(|flag| flag == b"1"),
-                    id: session_id(row),
+                    identity: identity(row),
                 });
             }
         }
@@ -196,7 +198,7 @@ impl TxState {
             is_manual: true,
             proof: None,
             is_standalone: false,
-            id: session_id(result.first(mark)?),
+            identity: identity(result.first(mark)?),
         });
         Ok(())
     }
@@ -402,13 +404,18 @@ const STANDALONE: usize = 6;
 /// sessions are visible in the process list.
 pub(super) const SERVER_NAME: &str = "CONCAT_WS(' ', CURRENT_USER(), @@hostname, @@port)";
 
-/// Reads the connection's id and the server's name from the column after [`STANDALONE`].
-fn session_id(row: &MySqlRow) -> Option<TransactionId> {
-    let (number, server) = row.try_get_unchecked::<&str, _>(STANDALONE + 1).ok()?.split_once(' ')?;
-    Some(TransactionId {
-        number: number.parse().ok()?,
-        server: server.to_owned(),
-    })
+/// An SQL expression that tells one run of a server from another. The last two groups of a UUID are a random number that
+/// the server draws once, and its machine's address: <https://dev.mysql.com/doc/refman/8.4/en/miscellaneous-functions.html#function_uuid>
+pub(super) const SERVER_RUN: &str = "RIGHT(UUID(), 17)";
+
+/// Reads the connection's id, the server's run and its name from the column after [`STANDALONE`].
+fn identity(row: &MySqlRow) -> Option<Arc<Session>> {
+    let mut parts = row.try_get_unchecked::<&str, _>(STANDALONE + 1).ok()?.splitn(3, ' ');
+    let number = parts.next()?.parse().ok()?;
+    let run = parts.next()?.to_owned();
+    let server = parts.next()?.to_owned();
+    let id = TransactionId { number, server };
+    Some(Arc::new(Session { id, run }))
 }
 
 /// Returns the two statements that precede a claim in its round trip. They read the session's state and set the write
@@ -433,8 +440,8 @@ pub(crate) fn before_claim(nonce: u64, joins: bool, in_flight: InFlight, asks_fo
         "0"
     };
     format!(
-        "SELECT CAST({nonce} AS UNSIGNED), {SETTINGS}, {standalone}, CONCAT(CONNECTION_ID(), ' ', {SERVER_NAME}), {SERVER}; \
-         {write_guard}{limit}; "
+        "SELECT CAST({nonce} AS UNSIGNED), {SETTINGS}, {standalone}, \
+         CONCAT_WS(' ', CONNECTION_ID(), {SERVER_RUN}, {SERVER_NAME}), {SERVER}; {write_guard}{limit}; "
     )
 }
 

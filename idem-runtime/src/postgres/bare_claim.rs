@@ -14,6 +14,7 @@ use crate::postgres::kept_session::{KeptSession, KnownSession};
 use crate::postgres::packet::Packet;
 use crate::postgres::query::{Template, check, query, quote};
 use crate::postgres::tx_state::{Sealing, TxState};
+use crate::postgres::wait;
 
 /// Inserts the claim. If the row is new, returns the nonce $1, the transaction's id and the id of the server's process.
 /// Otherwise returns no row.
@@ -55,6 +56,9 @@ impl BareClaim {
 
         // Give the handler's body the session's own lock timeout again.
         packet.push(&known.restore_lock_timeout);
+        if known.can_watch_client {
+            packet.push(wait::WATCH_CLIENT_AGAIN);
+        }
         Self {
             nonce,
             pipelined,
@@ -75,6 +79,7 @@ impl BareClaim {
         };
         let mut tx_state = TxState::pipelined(self.pipelined);
         tx_state.set_alone(self.nonce, Some(xid), Arc::clone(&self.known.settings));
+        tx_state.is_client_watched = self.known.can_watch_client;
         tx_state.sealing = Sealing::Known(self.known);
         Ok(Some(tx_state))
     }

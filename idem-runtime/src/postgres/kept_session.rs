@@ -35,6 +35,8 @@ pub(crate) struct KnownSession {
     pub(crate) seal: Template,
     /// The statement that gives a body the session's own lock timeout, after the claim's short one.
     pub(crate) restore_lock_timeout: String,
+    /// Whether the server can end a statement once the connection is closed.
+    pub(crate) can_watch_client: bool,
     /// The session's TCP keepalive settings from before the worker shortened them.
     pub(crate) keepalives: Keepalives,
 }

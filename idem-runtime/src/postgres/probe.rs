@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use sqlx::{PgConnection, Postgres};
 
-use crate::backend::probe::{Fate, Probe, ProbeResult, TransactionId};
+use crate::backend::probe::{Fate, Interruption, Probe, ProbeResult, TransactionId};
 use crate::postgres::query::{code, scalar};
 use crate::postgres::tx_state::TxState;
 
@@ -34,6 +34,10 @@ impl Probe for Postgres {
             number: tx_state.xid()?.unsigned_abs(),
             server: String::new(),
         })
+    }
+
+    fn interruption(tx_state: &TxState) -> Option<Interruption> {
+        tx_state.is_client_watched.then_some(Interruption::Close)
     }
 
     async fn probe(

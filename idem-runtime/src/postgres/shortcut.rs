@@ -65,8 +65,9 @@ fn claim_template(detail: &str) -> Template {
          SELECT $1::int8, concat_ws(E'\\n', count(*), coalesce(txid_current_if_assigned(), '0'), \
            getdatabaseencoding(), current_setting('client_encoding'), {detail}, \
            current_setting('session_authorization'), current_setting('role'), current_setting('search_path'), \
-           concat(set_config('lock_timeout', current_setting('idem.waits'), true), {probes})) FROM claimed",
+           {watch_client}, concat(set_config('lock_timeout', current_setting('idem.waits'), true), {probes})) FROM claimed",
         probes = wait::PROBES,
+        watch_client = wait::WATCH_CLIENT,
     ))
 }
 
@@ -100,6 +101,7 @@ fn has_seal() -> String {
 struct ClaimReport<'r> {
     is_fresh: bool,
     xid: Option<i64>,
+    is_client_watched: bool,
     /// The part in which [`POOLED_CLAIM`] and [`EXAMINING_CLAIM`] differ.
     detail: &'r str,
     settings: Arc<Settings>,
@@ -113,7 +115,19 @@ impl<'r> ClaimReport<'r> {
         let lines: Vec<&str> = row.try_get::<&str, _>(1).ok()?.split('\n').collect();
 
         // The two literals are the encodings of the database and of the client.
-        let [count, xid, "UTF8" | "SQL_ASCII", "UTF8", detail, user, role, path, _] = lines[..] else {
+        let [
+            count,
+            xid,
+            "UTF8" | "SQL_ASCII",
+            "UTF8",
+            detail,
+            user,
+            role,
+            path,
+            watched,
+            _,
+        ] = lines[..]
+        else {
             return None;
         };
         let is_fresh = count == "1";
@@ -129,6 +143,7 @@ impl<'r> ClaimReport<'r> {
         Some(Self {
             is_fresh,
             xid,
+            is_client_watched: watched == "t",
             detail,
             settings: Arc::new(Settings {
                 user: user.to_owned(),
@@ -148,6 +163,7 @@ impl<'r> ClaimReport<'r> {
                 interval: fields.next()?.parse().ok()?,
             },
             restore_lock_timeout: format!("SET LOCAL lock_timeout = {}", quote(fields.next()?)),
+            can_watch_client: self.is_client_watched,
             seal: self.settings.seal(),
             settings: Arc::clone(&self.settings),
         })
@@ -302,6 +318,7 @@ async fn claim_with_report(
 
     // Save the transaction's id and the settings, which the seal checks and restores.
     tx_state.set_alone(nonce, report.xid, report.settings);
+    tx_state.is_client_watched = report.is_client_watched;
     Ok(Some(report.is_fresh))
 }
 

@@ -15,7 +15,7 @@ use crate::postgres::query::{check, desynced, query, quote};
 use crate::postgres::seal::{Settings, is_the_callers, never_local};
 
 /// How many columns of a claim's result hold the transaction state.
-pub(crate) const COLUMNS: usize = 7;
+pub(crate) const COLUMNS: usize = 8;
 
 /// The first five columns of the transaction state, beginning with the nonce $1.
 pub(crate) const SESSION_COLUMNS: &str = "$1::int8, txid_current_if_assigned(), current_setting('search_path'), \
@@ -46,6 +46,8 @@ pub struct TxState {
     /// The claim that another delivery has already inserted for this one, in the round trip of its COMMIT. This
     /// delivery's own claim takes this value instead of sending an INSERT.
     pub(crate) chained: Option<NextClaim>,
+    /// Whether the server watches the connection, and ends a statement once that is closed.
+    pub(crate) is_client_watched: bool,
     /// Whether the claim has already rolled the transaction back.
     pub(crate) has_ended: bool,
     /// The INSERT of the delivery's events, which is sent after the check of the transaction and before COMMIT or

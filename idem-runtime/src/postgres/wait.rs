@@ -1,5 +1,5 @@
 //! The timeouts of a claim: how long it may wait for locks, and how long the server keeps it uncommitted after the
-//! client's machine has disappeared.
+//! client has disappeared.
 
 use std::sync::LazyLock;
 
@@ -14,6 +14,18 @@ use crate::postgres::query::Template;
 /// <https://www.postgresql.org/docs/current/runtime-config-connection.html#GUC-TCP-KEEPALIVES-IDLE>
 pub(crate) const PROBES: &str = "CASE WHEN txid_current_if_assigned() IS NOT NULL THEN \
     set_config('tcp_keepalives_idle', '30', true) || set_config('tcp_keepalives_interval', '10', true) END";
+
+/// A condition that makes the server check once a second, until the transaction ends, whether the client has closed its
+/// connection. The server then ends a running statement, but not a COMMIT that waits for a standby:
+/// <https://www.postgresql.org/docs/current/runtime-config-connection.html#GUC-CLIENT-CONNECTION-CHECK-INTERVAL>
+///
+/// The condition is false, and sets nothing, where the server might refuse: before version 14, and outside Linux.
+pub(crate) const WATCH_CLIENT: &str = "CASE WHEN current_setting('client_connection_check_interval', true) IS NOT NULL \
+    AND version() LIKE '%-linux-%' THEN set_config('client_connection_check_interval', '1000', true) IS NOT NULL \
+    ELSE false END";
+
+/// Does the same as [`WATCH_CLIENT`] in a session where that was true, and needs no plan.
+pub(crate) const WATCH_CLIENT_AGAIN: &str = "SET LOCAL client_connection_check_interval = 1000";
 
 /// The values of the two settings that [`PROBES`] changes, in seconds.
 #[derive(Debug)]

@@ -19,14 +19,15 @@ use sqlx::{Pool, Transaction};
 
 use crate::backend::Backend;
 use crate::backend::pool::address;
+use crate::backend::probe::Interruption;
 use crate::backend::route::Route;
 use crate::backend::transactions::{self, Limit};
 use crate::codes::Stale;
 use crate::error::Error;
 use crate::error::transient::stale;
 use crate::protocol::checkout::{self, SILENCE};
+use crate::protocol::cut_off;
 use crate::protocol::quota::Place;
-use crate::protocol::unanswered;
 use crate::protocol::waitlist::{Successor, Waitlist};
 use crate::protocol::watchdog::Watch;
 use crate::sqlx_internals::nesting;
@@ -156,16 +157,16 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
         }
     }
 
-    /// Closes a connection that the library has taken from a pool. If it has been in use for long, and no error has
-    /// ended its statement, that statement may be stuck on the server.
+    /// Closes a connection that the library has taken from a pool. Unless an error has ended its statement, that
+    /// statement may still be running on the server.
     fn close_own(&mut self, mut connection: PoolConnection<DB>) {
-        let may_be_stuck = DB::CLOSES && self.cleanup.stale.is_none();
-        match self.origin.take() {
-            Some((pool, since)) if may_be_stuck && since.elapsed() >= unanswered::LONG_WAIT => {
-                unanswered::close(connection, pool, (self.place.take(), self.permit.take()));
-            }
-            _ => connection.close_on_drop(),
-        }
+        let may_be_running = DB::CLOSES && self.cleanup.stale.is_none();
+        let Some((pool, since)) = self.origin.take().filter(|_| may_be_running) else {
+            return connection.close_on_drop();
+        };
+        let interruption = self.cleanup.interruption.take();
+        let permits = (self.place.take(), self.permit.take());
+        cut_off::close(connection, interruption, pool, since, permits);
     }
 
     /// Like dropping the guard, but waits until a connection from the pool is back there.
@@ -424,6 +425,8 @@ pub(crate) struct Cleanup<DB: Backend> {
     limit: Option<Limit>,
     /// What the claim learned about its transaction and session.
     tx_state: DB::TxState,
+    /// How to end a running statement. It is only set from a fresh claim until just before a COMMIT may be sent.
+    interruption: Option<Interruption>,
     /// The callback to run after a commit. It is dropped without being called if the transaction does not commit.
     on_commit: Option<OnCommit>,
     /// Registers the open transaction with the watchdog, which checks that the server still has it.
@@ -459,6 +462,7 @@ impl<DB: Backend> Cleanup<DB> {
             is_refused: false,
             limit: None,
             tx_state: DB::TxState::default(),
+            interruption: None,
             on_commit: None,
             watch: Watch::default(),
             has_failed: false,

@@ -23,7 +23,7 @@ use crate::sqlx_internals::{sleep, spawn, timeout};
 
 /// A connection that was given up sooner than this after its checkout is closed without being counted. An ordinary
 /// cancellation then costs nothing.
-pub(crate) const LONG_WAIT: Duration = Duration::from_secs(1);
+const LONG_WAIT: Duration = Duration::from_secs(1);
 
 /// How often the server is asked again while connections keep their places.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -38,9 +38,17 @@ struct Abandoned {
 }
 
 /// Closes a connection whose statement may still be running, as soon as the pool may leave another session behind.
-/// `permits` are kept until then.
-pub(crate) fn close<DB: Backend>(mut connection: PoolConnection<DB>, pool: Pool<DB>, permits: impl Send + 'static) {
+/// `permits` are kept until then. `since` is when the connection was taken from the pool.
+pub(crate) fn close<DB: Backend>(
+    mut connection: PoolConnection<DB>,
+    pool: Pool<DB>,
+    since: Instant,
+    permits: impl Send + 'static,
+) {
     connection.close_on_drop();
+    if since.elapsed() < LONG_WAIT {
+        return;
+    }
     let abandoned: Arc<Abandoned> = PoolState::for_pool(&pool).shared(Abandoned::default);
     if abandoned.try_add(&pool) {
         return;

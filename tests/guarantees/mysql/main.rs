@@ -15,6 +15,8 @@ mod server;
 
 #[path = "../contract/bounds.rs"]
 mod bounds;
+#[path = "../contract/cut_off.rs"]
+mod cut_off;
 #[path = "../contract/dropped_wait.rs"]
 mod dropped_wait;
 #[path = "../contract/hooks.rs"]
@@ -104,6 +106,12 @@ mod db {
     pub(crate) const LOCKS_HELD: &str = "SELECT CAST(IS_USED_LOCK(DATABASE()) IS NOT NULL AS SIGNED)";
     pub(crate) const LOCKS_WAITED_FOR: &str =
         "SELECT count(*) FROM information_schema.processlist WHERE db = DATABASE() AND state LIKE 'Waiting for table%'";
+    /// A query that takes a quarter of an hour, and how many of this test's statements with the comment `blocks` are running.
+    /// A single long sleep would notice a closed connection, unlike other queries.
+    pub(crate) const SLOW: &str =
+        "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 900) SELECT SUM(SLEEP(1)) FROM n";
+    pub(crate) const BLOCKED: &str =
+        "SELECT count(*) FROM information_schema.processlist WHERE db = DATABASE() AND info LIKE '%blocks */'";
     /// The text before the limit on waits for locks, in a claim and in a migration.
     pub(crate) const CLAIM_LIMIT: &str = "LEAST(@@lock_wait_timeout, ";
     pub(crate) const MIGRATION_LIMIT: &str = "SESSION lock_wait_timeout = ";

@@ -15,6 +15,8 @@ mod server;
 
 #[path = "../contract/bounds.rs"]
 mod bounds;
+#[path = "../contract/cut_off.rs"]
+mod cut_off;
 #[path = "../contract/dropped_wait.rs"]
 mod dropped_wait;
 #[path = "../contract/hooks.rs"]
@@ -54,6 +56,10 @@ mod db {
     pub(crate) const LOCK_TABLE: &str = "BEGIN; LOCK TABLE processed_messages IN ACCESS EXCLUSIVE MODE";
     pub(crate) const LOCKS_HELD: &str = "SELECT count(*) FROM pg_locks WHERE granted AND mode = 'AccessExclusiveLock' AND relation = 'processed_messages'::regclass";
     pub(crate) const LOCKS_WAITED_FOR: &str = "SELECT count(*) FROM pg_locks WHERE NOT granted AND mode = 'AccessExclusiveLock' AND relation = 'processed_messages'::regclass";
+    /// A query that takes a quarter of an hour, and how many of this test's statements with the comment `blocks` are running.
+    pub(crate) const SLOW: &str = "SELECT pg_sleep(900)";
+    pub(crate) const BLOCKED: &str = "SELECT count(*) FROM pg_stat_activity WHERE state = 'active' AND query LIKE '%blocks */' \
+        AND application_name = current_setting('application_name')";
     /// The text before the limit on waits for locks, in a claim and in a migration.
     pub(crate) const CLAIM_LIMIT: &str = "coalesce('";
     pub(crate) const MIGRATION_LIMIT: &str = "set_config('lock_timeout', '";

@@ -58,7 +58,7 @@ async fn a_plain_delivery_sends_no_statement_that_needs_query_planning() {
     warm_up(&mut worker).await;
     let _ = proxy.take();
     process(&mut worker, "on a worker").await;
-    assert_eq!(keywords(&proxy), "BEGIN SET EXECUTE SET EXECUTE");
+    assert_eq!(keywords(&proxy), "BEGIN SET EXECUTE SET SET EXECUTE");
 }
 
 /// The server plans a prepared statement five times, and goes on doing so if its parameters make those plans cheaper.
@@ -87,7 +87,7 @@ async fn a_worker_reuses_statements_that_an_earlier_delivery_prepared_on_its_con
     warm_up(&mut worker).await;
     let _ = proxy.take();
     process(&mut worker, "on a worker").await;
-    assert_eq!(keywords(&proxy), "BEGIN SET EXECUTE SET EXECUTE");
+    assert_eq!(keywords(&proxy), "BEGIN SET EXECUTE SET SET EXECUTE");
 }
 
 #[tokio::test]

@@ -23,7 +23,7 @@ use crate::postgres::{group, wait};
 /// duplicate. That row has the nonce, a number which proves that the result belongs to this statement.
 pub(super) struct Claiming(Template);
 
-/// The last two of the columns that `TxState::capture` reads. They also restore the session's own timeouts, so that the
+/// The two columns of the transaction state that follow [`SESSION_COLUMNS`]. They also restore the session's own timeouts, so that the
 /// handler's statements do not run with the claim's.
 const STATE_COLUMNS: &str = "coalesce(current_setting('idem.mark', true), ''), \
      set_config('lock_timeout', split_part(current_setting('idem.waits'), ' ', 1), true) || \
@@ -50,7 +50,11 @@ impl Claiming {
     /// Expands the template's placeholders. `{encoding}` becomes a one-row table that checks the encoding, and
     /// `{columns}` the columns of the transaction state. `{keys}` and `{all}` become the column that [`are_new`] reads.
     pub(super) fn new(template: &str) -> Self {
-        let columns = format!("{SESSION_COLUMNS}, {STATE_COLUMNS} || {}", wait::PROBES);
+        let columns = format!(
+            "{SESSION_COLUMNS}, {STATE_COLUMNS} || {}, {}",
+            wait::PROBES,
+            wait::WATCH_CLIENT
+        );
         Self(Template::new(
             template
                 .replace("{encoding}", &format!("(SELECT 1 WHERE {KEEPS_KEYS}) AS encoding"))
@@ -89,6 +93,7 @@ impl Claiming {
             }
         };
         tx_state.capture(&row, nonce)?;
+        tx_state.is_client_watched = row.try_get(COLUMNS - 1).map_err(|_| desynced())?;
         Ok(row)
     }
 

@@ -59,6 +59,11 @@ impl<'s, DB: Backend> Armed<'s, DB> {
         self.cleanup.watch = Watch::transaction::<DB>(pool, &self.cleanup.tx_state);
     }
 
+    /// Lets the guard's drop interrupt a running statement, until the commit begins.
+    pub(crate) fn begin_body(&mut self) {
+        self.cleanup.interruption = DB::interruption(&self.cleanup.tx_state);
+    }
+
     /// Restores the session's own lock timeout, if the delivery has replaced it. The saved timeout is kept until that
     /// has succeeded, so that the guard's drop can try again.
     pub(crate) async fn lift_limit(&mut self) -> sqlx::Result<()> {
@@ -77,6 +82,7 @@ impl<'s, DB: Backend> Armed<'s, DB> {
     /// Checks that the delivery's own transaction still holds its claim, and commits it. Where that is allowed, the
     /// same round trip also begins a new transaction and inserts the claim of a delivery that waits for a connection.
     pub(crate) async fn seal_and_commit(&mut self) -> Result<(), CommitFailure> {
+        self.cleanup.interruption = None;
         if self.cleanup.may_chain() {
             self.cleanup.commit_and_chain(self.conn).await
         } else {

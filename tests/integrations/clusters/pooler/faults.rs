@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use idem::Unprepared;
+use idem_tests::consuming::until;
 use idem_tests::{Broker, Proxy, Wire, cancelled_after};
-use sqlx::postgres::PgPoolOptions;
+use sqlx::postgres::{PgConnection, PgPoolOptions};
 use tokio::task::JoinSet;
 
 use crate::handlers::{bill, bill_soon};
@@ -34,6 +35,28 @@ async fn p5_a_cancelled_delivery_leaves_no_transaction_or_setting_in_the_pooled_
     }
     assert!(points >= 5, "{points}");
     setup.assert_once(points + 1).await;
+    setup.assert_clean().await;
+}
+
+#[tokio::test]
+async fn p5_a_call_dropped_in_a_slow_query_ends_it_behind_the_pooler() {
+    let setup = Setup::start().await;
+    let clients = setup.clients(2).await;
+    let call = idem::once(Unprepared(&clients), "billing", 0, async |tx: &mut PgConnection| {
+        let slow = "UPDATE accounts SET credits = 1; SELECT pg_sleep(900)";
+        sqlx::raw_sql(slow).execute(tx).await
+    });
+    let is_asleep = async || {
+        let sql = "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep')";
+        sqlx::query_scalar(sql).fetch_one(&setup.direct).await.unwrap()
+    };
+    tokio::select! {
+        ended = call => panic!("{ended:?}"),
+        () = until("the slow query", is_asleep) => {}
+    }
+    setup.assert_idle().await;
+    assert!(bill(Unprepared(&clients), 0).await.unwrap().is_processed());
+    setup.assert_once(1).await;
     setup.assert_clean().await;
 }
 

@@ -70,6 +70,9 @@ impl Setup {
         let mut held = Vec::new();
         for _ in 0..SESSIONS {
             let mut transaction = clients.begin().await.unwrap();
+            let check = sqlx::query_scalar("SHOW client_connection_check_interval").persistent(false);
+            let check: String = check.fetch_one(&mut *transaction).await.unwrap();
+            assert_eq!(check, "0");
             let sql = "SELECT pg_backend_pid(), current_setting('lock_timeout'), coalesce(current_setting('idem.seal', true), '')";
             let session: (i32, String, String) = sqlx::query_as(sql)
                 .persistent(false)
