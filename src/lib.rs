@@ -7,6 +7,8 @@
 pub use idem_macros::{effect, idempotent};
 #[cfg(feature = "memory")]
 pub use idem_runtime::Memory;
+#[cfg(feature = "tls")]
+pub use idem_runtime::install_tls_provider;
 pub use idem_runtime::observe;
 #[cfg(feature = "testing")]
 pub use idem_runtime::testing;

@@ -95,6 +95,11 @@ fn io_error(error: &std::io::Error, target: &Target) -> Failure {
     let name = target.kind.name();
     let place = &target.place;
     match error.kind() {
+        // The only files that a connection over TCP needs are those of TLS. sqlx does not say which one it missed.
+        ErrorKind::NotFound if target.is_over_tcp() => {
+            Failure::no_connection(format!("a certificate or key for {name} at {place} is missing: {error}"))
+                .remedy("correct the path in the URL's `sslrootcert`, `sslcert` or `sslkey` (MySQL: `ssl-ca`, `ssl-cert`, `ssl-key`)")
+        }
         ErrorKind::ConnectionRefused | ErrorKind::NotFound => {
             Failure::no_connection(format!("no {name} is responding at {place}: {error}"))
                 .remedy("start it, or correct the host and port in --url or DATABASE_URL")

@@ -31,6 +31,9 @@ fn main() -> ExitCode {
         }
     };
 
+    #[cfg(feature = "tls")]
+    idem::install_tls_provider();
+
     let is_json = cli.global.json;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let code = match runtime {

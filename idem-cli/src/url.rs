@@ -23,6 +23,13 @@ pub(crate) struct Target {
     pub(crate) database: Option<String>,
 }
 
+impl Target {
+    /// Whether the place is a host and a port, and not a socket or a file.
+    pub(crate) fn is_over_tcp(&self) -> bool {
+        self.kind != Kind::Sqlite && !self.place.contains('/')
+    }
+}
+
 impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (&self.database, &self.user) {

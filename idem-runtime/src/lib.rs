@@ -83,6 +83,8 @@ mod telemetry;
 pub mod test_support;
 #[cfg(feature = "testing")]
 pub mod testing;
+#[cfg(feature = "tls")]
+mod tls;
 mod verdict;
 
 // Define these modules even when their feature is off, because `idem-sqlx` re-exports their items unconditionally.
@@ -133,6 +135,8 @@ pub use outbox::table::Outbox;
 pub use protocol::source::{Source, Unprepared};
 pub use retention::pruner::Pruner;
 pub use schema::{migrate, sql};
+#[cfg(feature = "tls")]
+pub use tls::install_tls_provider;
 pub use verdict::kind::Verdict;
 pub use verdict::policy::Policy;
 pub use verdict::received::Received;

@@ -12,7 +12,7 @@ use crate::source::{assert_none, root, tree};
 #[rustfmt::skip]
 const LAYERS: [(&str, &[&str]); 9] = [
     ("idem-runtime", &[
-        "duration decode message sqlx_internals codes copies",
+        "duration decode message sqlx_internals codes copies tls",
         "backoff finding registry",
         "backend",
         "error",

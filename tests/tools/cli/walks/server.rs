@@ -231,6 +231,12 @@ async fn tls(operator: &mut Operator, server: &mut Postgres) {
     operator
         .on(&strict)
         .fails("migrate", 3, "no trusted connection", "`?sslrootcert=FILE`");
-    operator.on(&format!("{strict}&sslrootcert={}", data.join("server.crt").display()));
-    operator.succeeds("migrate");
+    operator.on(&format!("{strict}&sslrootcert={}", data.join("missing.crt").display()));
+    operator.fails("migrate", 3, "a certificate or key for PostgreSQL", "`sslrootcert`");
+    let trusting = format!("{strict}&sslrootcert={}", data.join("server.crt").display());
+    operator.on(&trusting).succeeds("migrate");
+    // Only this mode needs a default provider. With all of the workspace's features, rustls has two and chooses neither.
+    operator
+        .on(&trusting.replace("verify-full", "verify-ca"))
+        .succeeds("migrate");
 }
