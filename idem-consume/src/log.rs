@@ -110,23 +110,39 @@ impl FailureLog {
     }
 
     /// Like [`write`](Self::write), for a message that is a dead letter. `letter` is its id, if it has one yet.
-    pub(crate) fn write_letter(&self, failure: Failure<'_>, next: &str, letter: Option<i64>) {
+    pub(crate) fn write_letter(&self, failure: Failure<'_>, next: &str, letter: Option<i64>, advice: Option<&str>) {
         if let Some(omitted) = self.letters.admit() {
             let Failure { consumer, handler, .. } = failure;
             let show = show_command(consumer, failure.id, letter);
             let id = shown(failure.id);
             let error = shown(failure.error);
-            announce!(
-                ERROR,
-                "a message has failed",
-                consumer,
-                id,
-                error,
-                next,
-                show,
-                omitted,
-                handler
-            );
+            // The error's text may already end with the advice.
+            if let Some(advice) = advice.filter(|advice| !error.contains(advice)) {
+                announce!(
+                    ERROR,
+                    "a message has failed",
+                    consumer,
+                    id,
+                    error,
+                    next,
+                    show,
+                    omitted,
+                    handler,
+                    advice
+                );
+            } else {
+                announce!(
+                    ERROR,
+                    "a message has failed",
+                    consumer,
+                    id,
+                    error,
+                    next,
+                    show,
+                    omitted,
+                    handler
+                );
+            }
         }
     }
 }

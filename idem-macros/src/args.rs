@@ -16,6 +16,7 @@ mod in_flight;
 mod isolation;
 mod numbers;
 mod reader;
+pub(crate) mod template;
 mod timing;
 mod window;
 mod written;
@@ -31,7 +32,7 @@ pub(crate) use crate::args::written::ExprWithText;
 /// One argument: its name, an example of it for error messages, and the function that reads its value into [`Args`].
 type Row = (&'static str, &'static str, fn(&mut Args, &mut Reader<'_, '_>));
 
-const ARGUMENTS: [Row; 26] = [
+const ARGUMENTS: [Row; 27] = [
     ("key", "key = \"event.id\"", |args, reader| {
         args.key = reader.expression_with_text();
     }),
@@ -105,6 +106,9 @@ const ARGUMENTS: [Row; 26] = [
     }),
     ("allow_pool", "allow_pool", |_, reader| {
         reader.flag(" to permit a pool among the parameters");
+    }),
+    ("allow_shared_consumer", "allow_shared_consumer", |_, reader| {
+        reader.flag(" on each handler that shares its consumer's name on purpose");
     }),
     ("keep_type", "keep_type", |_, reader| {
         reader.flag(" to return `Result<(), E>` as declared, without an `Outcome`");

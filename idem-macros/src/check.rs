@@ -6,15 +6,18 @@ use crate::handler::Handler;
 
 mod arrival;
 pub(crate) mod batch;
+pub(crate) mod captures;
 mod combinations;
 pub(crate) mod effects;
 mod expression;
+mod mentions;
 mod names;
 mod pool;
 mod received;
 pub(crate) mod route;
 mod scope;
 pub(crate) mod state;
+pub(crate) mod warnings;
 mod windows;
 
 use crate::check::batch::Batch;

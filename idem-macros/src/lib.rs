@@ -39,7 +39,7 @@ mod types;
 /// | How does the delivery run? | `isolation`, `retries`, `each`, `coalesce` |
 /// | What if it keeps failing? | `attempts`, `timeout`, `backoff`, `letter_retain`, `received` |
 /// | How long are claims kept? | `retain`, `redelivery`, `business_retain`, `time`, `from_plain` |
-/// | How does it fit your code? | `pool`, `allow_pool`, `keep_type`, `crate` |
+/// | How does it fit your code? | `pool`, `allow_pool`, `allow_shared_consumer`, `keep_type`, `crate` |
 ///
 /// A parameter under `#[effect(..)]` gets the result of a call to another system, as the module `idem::effects` explains.
 ///
@@ -54,8 +54,9 @@ mod types;
 /// `&mut transaction`), and the result becomes `Result<Outcome<T>, E>`. On `Ok`, acknowledge the message. On `Err`, do
 /// not: the broker redelivers it.
 ///
-/// An expression may be quoted or bare. A tuple has at most 8 parts per level as a key, and 16 as a fingerprint. With
-/// `retries`, put `#[instrument]` below the attribute, because above it, it moves the parameters into the body.
+/// An expression may be quoted or bare. A tuple has at most 8 parts per level as a key, and 16 as a fingerprint. A
+/// parameter lives until the transaction has ended, unless the body moves it. Put `#[instrument]` below the attribute,
+/// because above it, it moves them all.
 ///
 /// # When it does not compile
 ///
@@ -72,6 +73,8 @@ mod types;
 /// | this takes a second connection from the handler's pool | Use the transaction parameter, or `allow_pool` for reads. |
 /// | a duplicate does not run the body, so it has no … to return | `keep_type` needs `Result<(), E>`. Return `()`, or remove the flag. |
 /// | an event must commit together with the writes that it reports | Pass `idem::publish` a transaction, not a pool or a connection. In a handler, use `tx.publish(event)?`. |
+/// | future cannot be sent between threads safely, with `ToSpawnAddSendAndSyncToThisError` | The error is kept during the rollback. Return `Box<dyn Error + Send + Sync>` or `anyhow::Error`. |
+/// | the trait bound `&mut Tx<…>: Acquire` is not satisfied | Pass the helper the connection: `&mut **tx`. |
 /// | use of moved value: `tx` | Reborrow it for each query: `&mut *tx`; for a `&mut Transaction` or a `&mut` to a claim, `&mut **tx`. |
 /// | expected `T`, found `Outcome<T>` | The result says whether the handler ran: match the outcome, or call `.value()`. |
 /// | lifetime may not live long enough (in `once`) | Write an async closure, `async \|tx: &mut PgConnection\| { … }`, not a closure that returns an async block. |

@@ -7,6 +7,7 @@ use syn::{AttrStyle, FnArg, ItemFn, ReturnType, Type, parse_quote};
 
 use crate::args::{Args, ArgumentSpans};
 use crate::check::batch::Batch;
+use crate::check::captures::{self, Capture};
 use crate::handler::{Handler, Transaction};
 use crate::types;
 
@@ -19,6 +20,7 @@ mod pools;
 mod register;
 pub(crate) mod runtime_path;
 mod signature;
+mod warnings;
 
 use crate::render::runtime_path::{RuntimePath, own};
 
@@ -31,6 +33,7 @@ struct DeliveryPrinter<'a> {
     args: &'a Args,
     batch: Option<&'a Batch>,
     handler: &'a Handler,
+    capture: Capture,
     runtime: RuntimePath,
 }
 
@@ -59,12 +62,14 @@ pub(crate) fn handler(handler: &Handler, transaction: &Transaction, args: &Args,
         args,
         batch,
         handler,
+        capture: captures::capture(handler, args),
         runtime: RuntimePath::new(args.root.clone()),
     };
     let runtime = &delivery.runtime;
 
     let vis = &item.vis;
-    let outer = signature::outer(item.sig.clone(), transaction, args, batch, &handler.effects, runtime);
+    let mut outer = signature::outer(item.sig.clone(), transaction, args, batch, &handler.effects, runtime);
+    body::allow_borrow_of_self(&mut outer, &delivery.capture);
 
     // `register` adds the handler to the program's list of handlers. `proofs` are compile-time assertions that no
     // effect (a call to an external API) can act twice.
@@ -79,6 +84,7 @@ pub(crate) fn handler(handler: &Handler, transaction: &Transaction, args: &Args,
     // cannot collide with the user's.
     let failed = own("failed");
     let convert = body::about_error("failed", &TokenStream::new(), result, runtime);
+    let spawn_hint = body::spawn_hint(result, runtime);
 
     // With `replay`, define how the result is stored. With `time`, check that the database has daily partitions.
     let codec = args.written("replay").map(|at| codec(at.span(), result, runtime));
@@ -89,6 +95,8 @@ pub(crate) fn handler(handler: &Handler, transaction: &Transaction, args: &Args,
     // `pools` makes rustc warn if the body uses a pool. `steps` claims the message, runs the body, and commits.
     let pools = pools::warnings(handler, args, runtime);
     let steps = steps(&delivery);
+    let warnings = crate::check::warnings::find(handler, args);
+    let warnings = warnings.iter().map(warnings::deprecated_use);
 
     let mut lints = TokenStream::new();
     if types::lacks_lifetime(&transaction.ty) {
@@ -97,17 +105,23 @@ pub(crate) fn handler(handler: &Handler, transaction: &Transaction, args: &Args,
         lints = quote!(#[allow(elided_lifetimes_in_paths)]);
     }
 
-    quote! {
-        #(#attrs)* #lints #vis #outer {
+    // Keep the span of the user's braces. Lints would otherwise take the function for generated code, and skip it.
+    let mut block = Group::new(
+        Delimiter::Brace,
+        quote! {
             #register
             #(#proofs)*
             let #failed = #convert;
             #codec
+            #spawn_hint
             #by_day
             #pools
+            #(#warnings)*
             #steps
-        }
-    }
+        },
+    );
+    block.set_span(item.block.brace_token.span.join());
+    quote!(#(#attrs)* #lints #vis #outer #block)
 }
 
 /// Generates the statements that encode the message's key, run the delivery, and return the outcome.
@@ -361,6 +375,9 @@ impl DeliveryPrinter<'_> {
 
         // Create `runs`. With `coalesce`, tell it the consumer and the lane, which choose the transaction to share.
         statements.extend(quote!(let mut #runs = #private::Runs::of::<#ty>();));
+        if let Some(site) = register::site(self.handler, self.args, &self.runtime) {
+            statements.extend(quote!(#runs.called_at(#site);));
+        }
         if self.args.has("coalesce") {
             let consumer = &self.args.consumer;
             let lane = message::lane(self.args, &self.runtime);
@@ -436,9 +453,10 @@ impl DeliveryPrinter<'_> {
             &quote!(let #pattern = #transaction;),
             &ending::explained(&self.item.block, self.transaction, &self.runtime),
             self.result,
-            self.runs_again().is_some(),
+            &self.capture,
             &self.runtime,
         );
+        let rebindings = body::rebindings(&self.capture);
 
         // `finish` commits or rolls back. It gets the body's result, and a function that classifies the handler's
         // error.
@@ -470,6 +488,7 @@ impl DeliveryPrinter<'_> {
                 #private::Ok(mut #delivery) => {
                     #fresh
                     #clones
+                    #rebindings
                     let #span = #delivery.span();
                     #new_watch
                     let #transaction: &mut #ty = #delivery.transaction();

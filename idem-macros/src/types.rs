@@ -91,6 +91,11 @@ pub(crate) fn is_pool(ty: &Type) -> bool {
     is_one_of(segment, &POOLS) && !is_bare || generic_types(segment).any(is_pool)
 }
 
+/// Whether the type is named like the guard of a lock.
+pub(crate) fn is_guard(ty: &Type) -> bool {
+    last_segment(ty).is_some_and(|segment| segment.ident.to_string().ends_with("Guard"))
+}
+
 /// Whether the type is SeaORM's pool, also behind references, in an `Arc`, or in an extractor.
 pub(crate) fn is_orm_pool(ty: &Type) -> bool {
     const WRAPPERS: [&str; 4] = ["Arc", "Data", "Extension", "State"];

@@ -1,7 +1,7 @@
 //! Checks the tables, the database's settings and the program's handlers.
 
 mod groups;
-mod program;
+pub(crate) mod program;
 pub(crate) mod side_tables;
 
 use sqlx::Pool;

@@ -1,5 +1,7 @@
 //! idem's errors, and how to tell whether a message may succeed when it is delivered again.
 
+pub(crate) mod advice;
+pub(crate) mod body;
 pub(crate) mod cause;
 pub(crate) mod chain;
 pub(crate) mod convert;

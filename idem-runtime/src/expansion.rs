@@ -25,6 +25,8 @@ mod probe;
 mod run;
 #[cfg(debug_assertions)]
 mod sequence;
+mod site;
+mod spawn_hint;
 mod viewer;
 
 pub use core::option::Option::{None, Some};
@@ -34,6 +36,7 @@ pub use core::{file, line, module_path};
 pub use inventory::submit;
 
 pub use crate::__register as register;
+pub use crate::__site as site;
 
 #[cfg(debug_assertions)]
 use futures_util::future::LocalBoxFuture;
@@ -70,6 +73,8 @@ pub use crate::expansion::kept::cloner;
 pub use crate::expansion::precompile::Precompile;
 pub use crate::expansion::probe::{Opaque, opaque, probe};
 pub use crate::expansion::run::{DatabaseOf, Runs, TransactionParameter};
+pub use crate::expansion::site::{Site, leave_shared_consumers_to_service};
+pub use crate::expansion::spawn_hint::{ToSpawnAddSendAndSyncToThisError, spawn_hint};
 pub use crate::expansion::viewer::viewer;
 pub use crate::protocol::received::ReceivedSource;
 pub use crate::protocol::source::Source;

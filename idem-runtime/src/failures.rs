@@ -20,7 +20,7 @@ pub use crate::verdict::admission::Deadline;
 pub use crate::verdict::blame::Culprit;
 pub use crate::verdict::breaker::Outage;
 #[doc(hidden)]
-pub use crate::verdict::group::describe;
+pub use crate::verdict::group::{describe, describe_failure};
 pub use crate::verdict::kind::Reason;
 pub use crate::verdict::policy::{FirstLetter, Rule};
 pub use crate::verdict::received::Handled;

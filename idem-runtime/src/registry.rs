@@ -68,6 +68,7 @@ pub struct Handler {
     pub(crate) group_isolation: Option<&'static str>,
     /// Whether the handler has both `coalesce` and `allow_pool`.
     pub(crate) coalesces_with_pool: bool,
+    pub(crate) allows_shared_consumer: bool,
     /// The name and the value of each part of the declaration, normalised so that harmless edits do not change them.
     pub(crate) normal_form: &'static [(&'static str, &'static str)],
     /// All the handler's effects, including those with `no_ledger`.
@@ -151,6 +152,7 @@ impl Handler {
             coalesces: false,
             group_isolation: None,
             coalesces_with_pool: false,
+            allows_shared_consumer: false,
             normal_form: &[],
             effect_facts: &[],
             time: None,
@@ -255,6 +257,12 @@ impl Handler {
     #[must_use]
     pub const fn coalesce_with_pool(mut self) -> Self {
         self.coalesces_with_pool = true;
+        self
+    }
+
+    #[must_use]
+    pub const fn allow_shared_consumer(mut self) -> Self {
+        self.allows_shared_consumer = true;
         self
     }
 

@@ -259,7 +259,9 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
         };
         match sequel {
             Sequel::Retry { next, after } => failures.write(failure, next, self.count.attempt, after),
-            Sequel::DeadLetter => failures.write_letter(failure, "is a dead letter", received.stored_letter()),
+            Sequel::DeadLetter => {
+                failures.write_letter(failure, "is a dead letter", received.stored_letter(), received.advice());
+            }
         }
     }
 

@@ -14,7 +14,7 @@ use idem::{Backend, BatchOutcome, Received, Verdict};
 
 use crate::delivery::place::Place;
 use crate::delivery::places::Share;
-use crate::error::describe;
+use crate::error::describe_failure;
 use crate::gather::{Bounds, Gatherer};
 use crate::message::Message;
 
@@ -63,7 +63,7 @@ impl Judgement {
         let error = result.as_ref().err().map(AsError::as_error);
         Self {
             verdict,
-            error: error.map(describe).unwrap_or_default(),
+            error: error.map(describe_failure).unwrap_or_default(),
             culprit: error.map(Culprit::of).unwrap_or_default(),
         }
     }

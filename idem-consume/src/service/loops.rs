@@ -152,7 +152,7 @@ impl<DB: Backend> Replays<DB> {
                         id,
                         error: &describe(error.as_error()),
                     };
-                    failures.write_letter(failure, "stays a dead letter", Some(letter.id));
+                    failures.write_letter(failure, "stays a dead letter", Some(letter.id), None);
                 })
             }
         };

@@ -9,6 +9,7 @@ use syn::parse::discouraged::Speculative;
 use syn::parse::{Parse, ParseStream};
 use syn::{Expr, ExprLit, Ident, Lit, LitInt, LitStr, Token};
 
+use crate::args::template;
 use crate::args::written::ExprWithText;
 use crate::errors::Errors;
 
@@ -80,6 +81,11 @@ impl Reader<'_, '_> {
             return self.refuse_with_form(text, format!("the value of `{}` is empty", self.name));
         }
         let parsed = text.parse_with(parse);
+        if parsed.is_err()
+            && let Some(advice) = template::advice(&self.name.to_string(), &text.value())
+        {
+            return self.refuse(text, advice);
+        }
         Some((self.finish(what, parsed)?, Some(text)))
     }
 

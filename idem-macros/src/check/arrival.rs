@@ -7,7 +7,7 @@ use syn::visit::{self, Visit};
 use syn::{Expr, ExprCall, ExprMethodCall, ExprPath, Ident};
 
 /// The functions that read the current time in the standard library, `chrono`, `time` and `uuid`.
-const CLOCKS: [&str; 7] = ["now", "today", "now_utc", "now_local", "now_v1", "now_v6", "now_v7"];
+pub(super) const CLOCKS: [&str; 7] = ["now", "today", "now_utc", "now_local", "now_v1", "now_v6", "now_v7"];
 
 /// Returns the first use of a clock in an expression, as in `event.time.unwrap_or_else(Utc::now)`.
 pub(super) fn find(expression: &Expr) -> Option<TokenStream> {

@@ -2,7 +2,7 @@
 
 use syn::Expr;
 
-use crate::args::Args;
+use crate::args::{Args, template};
 use crate::check::arrival;
 use crate::check::names::{Misuse, Names};
 use crate::check::scope::Scope;
@@ -146,8 +146,13 @@ impl Subject {
             Some((Misuse::Batch, _)) => format!(
                 "{noun} belongs to one message, and `{name}` holds all of them; take it from {parameters}, {example}"
             ),
-            // The name is unknown.
-            Some(_) => {
+            // The name is unknown. It may be the text of a template, such as `order` in `order-{id}`.
+            Some((_, path)) => {
+                if let Some(advice) = template::advice(argument, &text(expression))
+                    && !text(expression).contains(&format!("{{ {name}"))
+                {
+                    return errors.at(path, advice);
+                }
                 let hint = scope.hint(&name, &format!(", {example}"));
                 format!("{noun} names `{name}`, which is {}; {hint}", scope.stranger())
             }

@@ -187,6 +187,7 @@ fn missing(signature: &Signature) -> String {
              otherwise add `tx: &mut PgConnection`"
         ),
         None if takes_pool => "a handler writes through a transaction, which a pool would bypass; declare `tx: &mut PgConnection` (or `&mut MySqlConnection`, `&mut SqliteConnection`), for which callers pass `&pool`".to_owned(),
+        None if signature.receiver().is_some() => "the method has no transaction to write to, and a write through a pool in `self` would be repeated on redelivery; add a parameter `tx: &mut PgConnection` (or `&mut MySqlConnection`, `&mut SqliteConnection`), and run the queries on `&mut *tx`; with `pool = \"self.pool\"` in `#[idempotent(..)]`, callers do not pass it".to_owned(),
         None => "the handler has no transaction to write to; add a parameter `tx: &mut PgConnection` (or `&mut MySqlConnection`, `&mut SqliteConnection`, `&mut sqlx::Transaction<'_, DB>`, `&mut idem::Tx<'_, DB>`)".to_owned(),
     }
 }

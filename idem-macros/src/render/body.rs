@@ -3,21 +3,22 @@
 use proc_macro2::{Delimiter, Group, Ident, TokenStream};
 use quote::{ToTokens, quote, quote_spanned};
 use syn::spanned::Spanned;
-use syn::{Block, Stmt, Type};
+use syn::{Block, FnArg, Signature, Stmt, Token, Type};
 
-use crate::render::runtime_path::RuntimePath;
+use crate::check::captures::{Capture, Kind, Variable};
+use crate::render::runtime_path::{RuntimePath, own, own_at};
 use crate::types;
 
 /// Generates the body as an async block, with `first` before the user's statements.
 ///
-/// The block starts with an unreachable `return`, which tells the type checker its result type. An async closure could
+/// The block starts with an unreachable branch. Its statements make the block capture what `capture` says, and its
+/// `return` tells the type checker the result type. An async closure could
 /// declare that type in its signature, but rustc would then report a wrong `Ok(..)` as a mismatch of two async blocks.
-/// If `runs_again` is set, the block borrows the parameters instead of moving them.
 pub(super) fn body(
     first: &TokenStream,
     block: &Block,
     result: &Type,
-    runs_again: bool,
+    capture: &Capture,
     runtime: &RuntimePath,
 ) -> TokenStream {
     let private = runtime.path();
@@ -28,11 +29,27 @@ pub(super) fn body(
         .count();
     // Insert our statements after the user's leading items, or clippy would warn of items after statements.
     let (items, statements) = block.stmts.split_at(items);
+    let borrows = variables(capture).iter().map(|variable| {
+        let Variable { name, conditions, .. } = variable;
+        if variable.kind == Kind::BorrowedSelf {
+            quote!(let _ = &mut *#name;)
+        } else {
+            quote!(#(#conditions)* let _ = &mut #name;)
+        }
+    });
+    let moves = match capture {
+        Capture::Exclusive { fields, .. } if !fields.is_empty() => {
+            quote!(let _ = move || { #(let _ = &raw const #fields;)* };)
+        }
+        _ => TokenStream::new(),
+    };
     let mut body = Group::new(
         Delimiter::Brace,
         quote! {
             #(#items)*
             if false {
+                #(#borrows)*
+                #moves
                 return #private::returns::<#result>();
             }
             #first
@@ -40,13 +57,45 @@ pub(super) fn body(
         },
     );
     body.set_span(block.brace_token.span.join());
-    if runs_again {
-        // Leave out `move`, so that the body only borrows the parameters and can run again. Give `async` the span of
-        // the body's opening brace, so that rustc points there if the body moves a value that the next run needs.
-        let start = block.brace_token.span.open();
-        return quote_spanned!(start=> async #body);
+    match capture {
+        // Give `async` the span of the body's opening brace, so that rustc points there if the body moves a value that the
+        // next run needs.
+        Capture::Shared => quote_spanned!(block.brace_token.span.open()=> async #body),
+        Capture::Exclusive { .. } => quote!(async #body),
+        Capture::Move => quote!(async move #body),
     }
-    quote!(async move #body)
+}
+
+/// The variables that the body's block borrows with `&mut`.
+fn variables(capture: &Capture) -> &[Variable] {
+    match capture {
+        Capture::Exclusive { variables, .. } => variables,
+        Capture::Shared | Capture::Move => &[],
+    }
+}
+
+/// Generates the statements that bind variables again with `mut`, so that the body's block can borrow them that way.
+pub(super) fn rebindings(capture: &Capture) -> TokenStream {
+    let mut statements = TokenStream::new();
+    for Variable {
+        name, kind, conditions, ..
+    } in variables(capture)
+    {
+        if *kind == Kind::Immutable {
+            statements.extend(quote!(#(#conditions)* let mut #name = #name;));
+        }
+    }
+    statements
+}
+
+/// Turns `self` into `mut self` if the body's block borrows it with `&mut`. Callers see no difference.
+pub(super) fn allow_borrow_of_self(signature: &mut Signature, capture: &Capture) {
+    let is_borrowed = variables(capture)
+        .iter()
+        .any(|variable| variable.kind == Kind::OwnedSelf);
+    if is_borrowed && let Some(FnArg::Receiver(receiver)) = signature.inputs.first_mut() {
+        receiver.mutability = Some(Token![mut](receiver.self_token.span));
+    }
 }
 
 /// Generates a call of a runtime function that is generic over the handler's error type, such as `failed::<E>()`.
@@ -64,6 +113,14 @@ pub(super) fn about_error(function: &str, others: &TokenStream, result: &Type, r
     let private = runtime.at(error.span());
     let function = Ident::new(function, span);
     quote_spanned!(span=> #private::#function::<#error #others>())
+}
+
+/// Generates the variable that rustc names, at the handler's error type, if that type keeps the handler from being spawned.
+pub(super) fn spawn_hint(result: &Type, runtime: &RuntimePath) -> TokenStream {
+    let private = runtime.path();
+    let failed = own("failed");
+    let hint = own_at("_spawn_hint", types::error_of_result(result).unwrap_or(result).span());
+    quote!(let #hint = #private::spawn_hint(#failed);)
 }
 
 /// Returns the name of the runtime function that classifies the handler's error. An error type that borrows gets

@@ -36,7 +36,7 @@ pub(super) fn call(handler: &Handler, args: &Args, key: &ExprWithText, runtime: 
     }
 
     // For these arguments, the registry only records that they are present.
-    for argument in ["version", "gapless", "each", "coalesce"] {
+    for argument in ["version", "gapless", "each", "coalesce", "allow_shared_consumer"] {
         if args.has(argument) {
             let method = Ident::new(argument, Span::call_site());
             builder.extend(quote!(.#method()));
@@ -90,6 +90,15 @@ pub(super) fn call(handler: &Handler, args: &Args, key: &ExprWithText, runtime: 
     // Add the description of the keys and the body, which startup compares with the previous deploy's.
     builder.extend(declaration(handler, args, runtime));
     quote!(#private::register!(#builder);)
+}
+
+/// Generates the static with which the runtime notices that two handlers of one consumer are called. Returns `None` after
+/// an error in the arguments.
+pub(super) fn site(handler: &Handler, args: &Args, runtime: &RuntimePath) -> Option<TokenStream> {
+    let private = runtime.path();
+    let consumer = args.consumer.as_ref()?;
+    let name = handler.item.sig.ident.unraw().to_string();
+    Some(quote!(#private::site!(#consumer, #name)))
 }
 
 /// Generates the constant with which a delivery knows its handler's `timeout` and `backoff`. Returns `None` if the

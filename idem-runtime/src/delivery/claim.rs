@@ -5,7 +5,7 @@ use std::ops::{Deref, DerefMut};
 use crate::backend::Backend;
 use crate::backend::claims::ClaimKey;
 use crate::error::Error;
-use crate::error::transient::BodyError;
+use crate::error::body::BodyError;
 #[cfg(feature = "outbox")]
 use crate::event::pending::Pending;
 use crate::message::key::Key;

@@ -7,7 +7,7 @@ use crate::registry::windows::Windows;
 use crate::registry::{Handler, handlers};
 
 /// Warns about handlers that share a consumer's name, because each skips the messages that another one processed.
-fn handlers_that_share<'h>(handlers: impl Iterator<Item = &'h Handler>, findings: &mut Vec<Finding>) {
+pub(crate) fn handlers_that_share<'h>(handlers: impl Iterator<Item = &'h Handler>, findings: &mut Vec<Finding>) {
     let mut of_consumers: BTreeMap<&str, Vec<&Handler>> = BTreeMap::new();
     for handler in handlers {
         of_consumers.entry(handler.consumer).or_default().push(handler);
@@ -17,7 +17,7 @@ fn handlers_that_share<'h>(handlers: impl Iterator<Item = &'h Handler>, findings
         // Count each source location once. A file that is compiled once for each database registers its handlers each
         // time.
         handlers.dedup_by_key(|handler| (handler.file, handler.line, handler.name));
-        if handlers.len() < 2 {
+        if handlers.len() < 2 || handlers.iter().all(|handler| handler.allows_shared_consumer) {
             continue;
         }
         let place = |handler: &&Handler| {
@@ -35,7 +35,8 @@ fn handlers_that_share<'h>(handlers: impl Iterator<Item = &'h Handler>, findings
                 handlers.len(),
                 places.join(", ")
             ),
-            "give each its own consumer, unless they are meant to share their messages",
+            "give each its own consumer; if they are meant to share their messages, add `allow_shared_consumer` to the \
+             attribute of each",
         ));
     }
 }

@@ -49,6 +49,10 @@ impl Step {
         let refusal = error.as_database_error().and_then(Refusal::of);
         let is_missing = matches!(refusal, Some(Refusal::NoTable | Refusal::NoSchema));
         match self {
+            Step::Migrate | Step::MigrateLetters if refusal == Some(Refusal::NotAllowed) => {
+                "; this user may not create or change tables, which since PostgreSQL 15 needs `GRANT CREATE ON SCHEMA public \
+                 TO <user>`; or create them in your own migrations, with the SQL in `idem::sql`"
+            }
             Step::Publish | Step::Outbox if is_missing => "; `Outbox::migrate` creates the tables",
             Step::Inbox if is_missing => "; `idem migrate --inbox` creates the table",
             Step::Replicas | Step::Declarations if is_missing => "; `idem migrate --letters` creates the tables",

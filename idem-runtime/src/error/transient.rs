@@ -191,24 +191,9 @@ pub(crate) fn stale(error: &(dyn StdError + 'static)) -> Option<Stale> {
     }
 }
 
-/// What the library could learn from the error that a handler's body returned. The fields are `None` if the error's
-/// type reveals nothing.
-#[derive(Clone, Copy, Default)]
-pub struct BodyError {
-    pub(crate) is_transient: Option<bool>,
-    pub(crate) stale: Option<Stale>,
-}
-
-impl BodyError {
-    pub(crate) fn from_error(error: &(dyn StdError + 'static)) -> Self {
-        Self {
-            is_transient: Some(is_transient(error)),
-            // Blame the connection only for an outdated prepared statement or column list. Other errors of the handler,
-            // such as a broken connection, may come from another server that it uses. If they do come from this
-            // connection, the next delivery fails on it in the same way, and detects the problem.
-            stale: stale(error).filter(|stale| matches!(stale, Stale::Plan | Stale::Columns)),
-        }
-    }
+/// Whether nothing in the chain of sources says what kind of failure this is, so that it counts as permanent.
+pub(crate) fn has_no_known_cause(error: &(dyn StdError + 'static)) -> bool {
+    matches!(origin(error), Origin::Own) && hidden_class(error).is_none()
 }
 
 /// Whether the body dropped a database error that aborted the transaction.

@@ -5,8 +5,8 @@ use std::marker::PhantomData;
 use std::ops::Deref;
 
 use crate::error::Error;
+use crate::error::body::BodyError;
 use crate::error::mark::Transience;
-use crate::error::transient::BodyError;
 use crate::expansion::ended::Failed;
 use crate::expansion::run::Classify;
 
@@ -66,9 +66,4 @@ step! { Boxed, Sources, AsRef<dyn StdError>, |error| BodyError::from_error(error
 // This step classifies only the error's source, because downcasting the error itself would need a `'static` bound.
 // Method resolution ignores lifetimes, so it would pick such a step even for a generic handler without that bound,
 // which would then fail to compile.
-step! { Sources, Opaque, StdError, |error| error.source().map_or(PERMANENT, BodyError::from_error) }
-
-const PERMANENT: BodyError = BodyError {
-    is_transient: Some(false),
-    stale: None,
-};
+step! { Sources, Opaque, StdError, |error| error.source().map_or(BodyError::WITHOUT_CAUSE, BodyError::from_error) }

@@ -21,10 +21,11 @@ use crate::delivery::tx::Tx;
 #[cfg(feature = "effects")]
 use crate::effects::read::Fence;
 use crate::error::Error;
-use crate::error::transient::BodyError;
+use crate::error::body::BodyError;
 use crate::expansion::coalesce::{GroupResult, Member, Placement, Turn, Watch};
 use crate::expansion::ended::{Ended, Failed, Origin};
 use crate::expansion::kept::{CloneFn, Kept};
+use crate::expansion::site::Site;
 use crate::message::replay::Codec;
 use crate::protocol::connection::{Cleanup, TransactionHandle};
 use crate::protocol::driver::{Begin, Driver, EarlyExit, Fresh, Hold, SourceAnswer};
@@ -73,6 +74,12 @@ impl<'c, DB: Backend> Runs<'c, DB> {
             #[cfg(feature = "effects")]
             fences: Vec::new(),
         }
+    }
+
+    /// Notes that this handler is called.
+    #[allow(clippy::unused_self, reason = "the receiver names the database")]
+    pub fn called_at(&self, site: &Site) {
+        site.note_call(DB::NAME);
     }
 
     /// Lets the delivery share its transaction. Those with the same lane do so one group at a time.
@@ -418,6 +425,9 @@ impl<'l, DB: Backend> Open<'l, DB> {
     ///
     /// The result has the error, if there is one, and says whether the delivery may run again.
     fn close(mut self, body: Body) -> BoxFuture<'l, CloseResult> {
+        if let (Body::Failed(error), Some(received)) = (&body, &self.tx.received) {
+            received.trail().advice = error.advice;
+        }
         if let Some(Turn { ended, .. }) = self.turn {
             ended.trace = Some(self.trace);
             ended.work = Some(Work {

@@ -73,6 +73,13 @@ impl Received {
         self.trail().failure.clone()
     }
 
+    /// What the log should say about the error of the handler's body, if anything.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn advice(&self) -> Option<&'static str> {
+        self.trail().advice
+    }
+
     /// Says that this other handler waits for the delivery, because it has a later message of the same key.
     #[doc(hidden)]
     pub fn mark_as_holding_up(&self, handler: &str) {

@@ -11,7 +11,8 @@ use crate::backend::options::{GroupOptions, InFlight};
 use crate::backend::transactions::{CommitFailure, Wait};
 use crate::backoff::Retries;
 use crate::error::Error;
-use crate::error::transient::{BodyError, is_conflict};
+use crate::error::body::BodyError;
+use crate::error::transient::is_conflict;
 #[cfg(feature = "outbox")]
 use crate::event::{pending::Pending, wakeup};
 use crate::message::value::InvalidValue;
@@ -137,7 +138,10 @@ impl<'s, DB: Backend> Steps<'s, DB> {
         }
         match &decision {
             // The transaction stays open. Let the watchdog check that the server still has it.
-            Ok(decision) if decision.is_fresh() => self.armed.watch_transaction(self.level.pool),
+            Ok(decision) if decision.is_fresh() => {
+                self.armed.watch_transaction(self.level.pool);
+                self.armed.begin_body();
+            }
             // The connection is lost, so a ROLLBACK could only fail or block.
             Err(error) if error.is_disconnected() => self.armed.abandon(error.is_out_of_step()).await,
             // The handler does not run, but commit in two cases: the message is a duplicate only by its business key,
@@ -248,7 +252,7 @@ impl<'s, DB: Backend> Steps<'s, DB> {
     pub(crate) async fn fail(&mut self, error: BodyError, trace: &mut Trace) {
         self.armed.note_failure(error.stale);
         trace.within(self.roll_back()).await;
-        trace.body_failed(error.is_transient);
+        trace.body_failed(error);
     }
 
     /// Ends the work of one delivery in a shared transaction, after its body succeeded. Checks that the transaction is

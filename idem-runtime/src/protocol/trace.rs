@@ -18,6 +18,7 @@ use std::time::Instant;
 
 use crate::backend::group::Hazard;
 use crate::error::Error;
+use crate::error::body::BodyError;
 use crate::protocol::decide::Decision;
 use crate::protocol::request::Request;
 #[cfg(any(feature = "metrics", feature = "tracing"))]
@@ -112,9 +113,9 @@ impl Trace {
         self.end(Ending::Failed, Some(ErrorFields::from_error(error)));
     }
 
-    pub(crate) fn body_failed(&mut self, transient: Option<bool>) {
+    pub(crate) fn body_failed(&mut self, error: BodyError) {
         #[cfg(any(feature = "metrics", feature = "tracing"))]
-        self.end(Ending::Failed, Some(ErrorFields::new("body", transient)));
+        self.end(Ending::Failed, Some(ErrorFields::from_body(error)));
     }
 
     /// Ends the trace without recording metrics or logs. The message was started before the previous message of its key

@@ -34,7 +34,7 @@ pub(crate) const DAYS_AHEAD: u16 = 7;
 /// # async fn example(pool: sqlx::SqlitePool) -> Result<(), Box<dyn std::error::Error>> {
 /// // Each handler declares its own window: `#[idempotent(…, retain = "7d", redelivery = "4d")]`.
 /// let pruner = idem::Pruner::new(&pool).on_error(|error| eprintln!("{error}"));
-/// tokio::spawn(async move { eprintln!("no longer pruning: {}", pruner.run().await) });
+/// tokio::spawn(pruner.run());
 /// # Ok(())
 /// # }
 /// ```

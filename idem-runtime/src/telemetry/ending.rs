@@ -1,6 +1,7 @@
 //! The names for a delivery's outcome and for the kinds of errors, which metrics and log events share.
 
 use crate::error::Error;
+use crate::error::body::BodyError;
 
 /// How a delivery ended. Its name is the `outcome` in metrics and spans.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -38,6 +39,8 @@ pub(crate) struct ErrorFields<'e> {
     /// Whether the failure is transient, or `None` if the library cannot tell.
     pub(crate) transient: Option<bool>,
     pub(crate) error: Option<&'e Error>,
+    #[cfg_attr(not(feature = "tracing"), allow(dead_code, reason = "only the log shows it"))]
+    pub(crate) advice: Option<&'static str>,
 }
 
 impl<'e> ErrorFields<'e> {
@@ -47,6 +50,14 @@ impl<'e> ErrorFields<'e> {
             kind,
             transient,
             error: None,
+            advice: None,
+        }
+    }
+
+    pub(crate) fn from_body(error: BodyError) -> Self {
+        Self {
+            advice: error.advice,
+            ..Self::new("body", error.is_transient)
         }
     }
 
@@ -89,6 +100,7 @@ impl<'e> ErrorFields<'e> {
             kind,
             transient: Some(error.is_transient()),
             error: Some(error),
+            advice: None,
         }
     }
 }

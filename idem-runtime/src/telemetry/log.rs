@@ -69,13 +69,18 @@ impl Log {
 
 /// Logs a failure in the current span.
 pub(crate) fn failed(consumer: Option<&str>, key: Option<&str>, failure: ErrorFields<'_>, is_detail: bool) {
-    let ErrorFields { kind, transient, error } = failure;
+    let ErrorFields {
+        kind,
+        transient,
+        error,
+        advice,
+    } = failure;
     let error = if shows_keys() { error.map(display) } else { None };
     if is_detail {
-        tracing::debug!(target: "idem", consumer, key, kind, transient, error, "delivery failed");
+        tracing::debug!(target: "idem", consumer, key, kind, transient, error, advice, "delivery failed");
     } else if transient == Some(true) {
-        tracing::warn!(target: "idem", consumer, key, kind, transient, error, "delivery failed");
+        tracing::warn!(target: "idem", consumer, key, kind, transient, error, advice, "delivery failed");
     } else {
-        tracing::error!(target: "idem", consumer, key, kind, transient, error, "delivery failed");
+        tracing::error!(target: "idem", consumer, key, kind, transient, error, advice, "delivery failed");
     }
 }

@@ -101,7 +101,7 @@ impl Failure {
                 Some(Rule::RetryAfter(after)) => Some(after),
                 _ => mark.and_then(|mark| mark.retry_after),
             },
-            text: group::describe(error),
+            text: group::describe_failure(error),
             is_behind_letter: cause.is_some_and(Cause::is_behind_letter),
             is_read_only: stale(error) == Some(Stale::ReadOnly),
             is_disconnected: stale(error) == Some(Stale::Link) || matches!(library, Some(Error::CommitUnknown(_))),

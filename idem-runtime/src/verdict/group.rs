@@ -2,6 +2,7 @@
 
 use std::error::Error;
 
+use crate::error::advice;
 use crate::error::chain::links;
 use crate::error::mark::Mark;
 
@@ -18,6 +19,15 @@ pub fn describe(error: &(dyn Error + 'static)) -> String {
         }
     }
     text
+}
+
+/// Like [`describe`], for a handler's error. Adds advice if the handler is evidently at fault.
+pub fn describe_failure(error: &(dyn Error + 'static)) -> String {
+    let text = describe(error);
+    match advice::for_letter(error, &text) {
+        Some(advice) => format!("{text}; {advice}"),
+        None => text,
+    }
 }
 
 /// Shortens an error's text to the length that a dead letter stores.

@@ -109,6 +109,8 @@ pub(crate) struct Trail {
     /// The text of the handler's last failure under `attempts`. It is kept here because the caller gets a different
     /// error if that failure dead-lettered the message.
     pub(crate) failure: Option<String>,
+    /// What the log should say about the error of the handler's body.
+    pub(crate) advice: Option<&'static str>,
     /// Whether a service logs the delivery's failure, so that the runtime's own events about it are only details.
     pub(crate) is_logged_by_service: bool,
     /// A handler that waits for this delivery, because it has a later message of the same key.

@@ -167,12 +167,12 @@ async fn poll_until(holds: impl Fn() -> bool) {
 /// Also checks that each call adds at most one round trip to the transaction.
 #[tokio::test]
 async fn p4_a_lost_commit_response_gives_commit_unknown_to_every_call_in_the_shared_transaction() {
-    let Some(wire) = WIRE else { return };
     #[idempotent(key = "id", consumer = "billing", coalesce = "lane")]
     async fn plain(#[tx] tx: &mut Conn, id: usize, lane: u8) -> Result<(), idem::Error> {
         run(tx, format!("INSERT INTO effects VALUES ('{id}')")).await.unwrap();
         Ok(())
     }
+    let Some(wire) = WIRE else { return };
     let mut world = World::new(1).await;
     let proxy = Proxy::start(wire, &world.fixture.url, Duration::ZERO).await;
     world.pool = options(&world.fixture, 1, LEVELS[0])

@@ -9,7 +9,7 @@ use tracing::instrument;
 use super::handlers::pool;
 
 #[derive(Clone)]
-struct Event {
+pub(crate) struct Event {
     id: Option<String>,
     order: i64,
     version: i32,
@@ -157,6 +157,7 @@ impl Consumer for Service {
 }
 
 impl Service {
+    #[expect(clippy::needless_pass_by_ref_mut, reason = "this receiver has to compile too")]
     #[idempotent(
         key = "event.order",
         consumer = "service",

@@ -7,7 +7,7 @@ use idem::{Outcome, idempotent};
 use sqlx::{Postgres, Sqlite, SqliteConnection, SqlitePool, Transaction};
 use tracing::instrument;
 
-struct Event {
+pub(crate) struct Event {
     id: String,
     tenant: u32,
     amount: i64,
@@ -201,6 +201,7 @@ impl Boxed for Service {
     }
 }
 
+#[expect(dead_code, reason = "it only has to compile")]
 #[idempotent(key = "event.id", consumer = "connection")]
 async fn projected(tx: &mut <Postgres as sqlx::Database>::Connection, event: &Event) -> Result<u64, sqlx::Error> {
     let done = sqlx::query("UPDATE accounts SET credits = credits + $1").bind(event.amount);

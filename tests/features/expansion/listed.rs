@@ -11,7 +11,7 @@ use super::handlers::pool;
 
 const DAY: Duration = Duration::from_hours(24);
 
-struct Event {
+pub(crate) struct Event {
     id: String,
     source: String,
     order: i64,

@@ -131,6 +131,7 @@ async fn each(
     ::core::result::Result::Ok(messages.len())
 }
 
+#[expect(dead_code, reason = "it only has to compile")]
 #[::idem::idempotent(
     key = "(private, handler)",
     consumer = "shadowed_time",

@@ -8,6 +8,7 @@
 
 mod backlog;
 mod batches;
+mod bodies;
 mod duplicates;
 mod envelopes;
 mod followers;

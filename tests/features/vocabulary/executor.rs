@@ -76,6 +76,7 @@ on_database!(mysql, MySql);
 on_database!(sqlite, Sqlite);
 
 /// The attribute refuses `tx.commit()`, but not on a nested transaction of the same name.
+#[expect(dead_code, reason = "it only has to compile")]
 #[idem::idempotent(key = "id", consumer = "nested")]
 async fn nested(tx: &mut sqlx::PgConnection, id: u32) -> sqlx::Result<()> {
     let tx = sqlx::Connection::begin(tx).await?;

@@ -25,7 +25,12 @@ pub(crate) async fn effects(conn: &mut Conn, messages: &[String]) -> Result<(), 
 }
 
 /// Returns the messages that it was given.
-#[idempotent(key = "message", consumer = "billing", each = "message in messages")]
+#[idempotent(
+    key = "message",
+    consumer = "billing",
+    allow_shared_consumer,
+    each = "message in messages"
+)]
 async fn each(#[tx] tx: &mut Conn, messages: Vec<String>, body: Body) -> Result<Vec<String>, Fail> {
     effects(tx, &messages).await?;
     body.end()?;

@@ -13,17 +13,17 @@ pub(crate) enum Kept {
     Database(#[from] sqlx::Error),
 }
 
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn kept(#[tx] tx: &mut Conn, message: &str) -> Result<(), Kept> {
     Ok(effect(tx, message).await?)
 }
 
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn plain(#[tx] tx: &mut Conn, message: &str) -> Result<(), sqlx::Error> {
     effect(tx, message).await
 }
 
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn any(#[tx] tx: &mut Conn, message: &str) -> anyhow::Result<()> {
     Ok(effect(tx, message).await?)
 }
@@ -85,7 +85,7 @@ async fn p4_a_claim_error_caused_by_the_messages_key_is_permanent() {
     }
 }
 
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn runs(#[tx] tx: &mut Conn, message: &str, sql: &str) -> Result<(), Fail> {
     effect(tx, message).await?;
     run(tx, sql).await?;
@@ -118,7 +118,7 @@ async fn p4_a_handler_error_caused_by_the_message_is_permanent() {
 }
 
 /// An error that sqlx itself raises: the answer lacks a column.
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn reads(#[tx] tx: &mut Conn, message: &str) -> Result<i64, Kept> {
     let row = sqlx::query("SELECT message FROM effects")
         .fetch_optional(&mut *tx)

@@ -184,6 +184,7 @@ async fn p9_concurrent_batches_with_disjoint_keys_never_fail_as_in_flight() {
 #[idempotent(
     key = "message",
     consumer = "billing",
+    allow_shared_consumer,
     each = "message in messages",
     in_flight = "3s"
 )]

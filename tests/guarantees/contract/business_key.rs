@@ -5,7 +5,7 @@ use idem::message::{InvalidKey, MAX_KEY_BYTES};
 use super::by_hand::{WAYS, Way};
 use super::*;
 
-#[idempotent(key = "id", consumer = "billing", business_key = "action")]
+#[idempotent(key = "id", consumer = "billing", allow_shared_consumer, business_key = "action")]
 pub(crate) async fn charge(#[tx] tx: &mut Conn, id: Option<&str>, action: &str, body: Body) -> Result<u64, Fail> {
     let _ = id;
     effect(tx, action).await?;

@@ -139,7 +139,7 @@ async fn a_delivery_on_a_worker_adds_only_two_round_trips_to_the_handlers_querie
     }
 }
 
-#[idempotent(key = "message", consumer = "billing", retries = 3)]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer, retries = 3)]
 async fn with_retries(#[tx] tx: &mut Conn, message: &str) -> Result<(), Fail> {
     Ok(effect(tx, message).await?)
 }

@@ -5,19 +5,37 @@ use std::error::Error as StdError;
 use super::in_flight::start;
 use super::*;
 
-#[idempotent(key = "message", consumer = "billing", in_flight = "fail", fingerprint = "content")]
+#[idempotent(
+    key = "message",
+    consumer = "billing",
+    allow_shared_consumer,
+    in_flight = "fail",
+    fingerprint = "content"
+)]
 async fn plain(#[tx] tx: &mut Conn, message: &str, content: &str) -> Result<(), sqlx::Error> {
     let _ = content;
     effect(tx, message).await
 }
 
-#[idempotent(key = "message", consumer = "billing", in_flight = "fail", fingerprint = "content")]
+#[idempotent(
+    key = "message",
+    consumer = "billing",
+    allow_shared_consumer,
+    in_flight = "fail",
+    fingerprint = "content"
+)]
 async fn any(#[tx] tx: &mut Conn, message: &str, content: &str) -> anyhow::Result<()> {
     let _ = content;
     Ok(effect(tx, message).await?)
 }
 
-#[idempotent(key = "message", consumer = "billing", in_flight = "fail", fingerprint = "content")]
+#[idempotent(
+    key = "message",
+    consumer = "billing",
+    allow_shared_consumer,
+    in_flight = "fail",
+    fingerprint = "content"
+)]
 async fn boxed(#[tx] tx: &mut Conn, message: &str, content: &str) -> Result<(), Box<dyn StdError + Send + Sync>> {
     let _ = content;
     Ok(effect(tx, message).await?)
@@ -38,7 +56,13 @@ impl From<idem::Error> for Small {
     }
 }
 
-#[idempotent(key = "message", consumer = "billing", in_flight = "fail", fingerprint = "content")]
+#[idempotent(
+    key = "message",
+    consumer = "billing",
+    allow_shared_consumer,
+    in_flight = "fail",
+    fingerprint = "content"
+)]
 async fn small(#[tx] tx: &mut Conn, message: &str, content: &str) -> Result<(), Small> {
     let _ = content;
     Ok(effect(tx, message).await?)

@@ -23,6 +23,7 @@ fn content(amount: i64) -> Content {
 #[idempotent(
     key = "message",
     consumer = "billing",
+    allow_shared_consumer,
     fingerprint = "(content.amount, content.currency, &content.tags)"
 )]
 async fn pay(#[tx] tx: &mut Conn, message: &str, content: &Content, body: Body) -> Result<u64, Fail> {
@@ -117,7 +118,13 @@ async fn p4_a_claim_without_a_fingerprint_matches_any_content() {
     }
 }
 
-#[idempotent(key = "message", consumer = "billing", replay, fingerprint = "amount")]
+#[idempotent(
+    key = "message",
+    consumer = "billing",
+    allow_shared_consumer,
+    replay,
+    fingerprint = "amount"
+)]
 async fn pay_and_replay(#[tx] tx: &mut Conn, message: &str, amount: i64) -> Result<i64, Fail> {
     effect(tx, message).await?;
     Ok(amount)
@@ -178,6 +185,7 @@ async fn p4_a_known_business_key_with_different_content_fails_with_a_mismatch() 
 #[idempotent(
     key = "id",
     consumer = "billing",
+    allow_shared_consumer,
     each = "(id, amount) in messages",
     fingerprint = "amount"
 )]

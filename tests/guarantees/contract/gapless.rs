@@ -5,19 +5,31 @@ use idem::message::InvalidVersion;
 use super::by_hand::{WAYS, Way};
 use super::*;
 
-#[idempotent(key = "order", consumer = "orders", version = "version", gapless)]
+#[idempotent(
+    key = "order",
+    consumer = "orders",
+    allow_shared_consumer,
+    version = "version",
+    gapless
+)]
 pub(crate) async fn in_turn(#[tx] tx: &mut Conn, order: &str, version: i64, body: Body) -> Result<u64, Fail> {
     effect(tx, &format!("{order} {version}")).await?;
     body.end()
 }
 
-#[idempotent(key = "order", consumer = "orders", version = "version", gapless = 0)]
+#[idempotent(
+    key = "order",
+    consumer = "orders",
+    allow_shared_consumer,
+    version = "version",
+    gapless = 0
+)]
 async fn from_zero(#[tx] tx: &mut Conn, order: &str, version: i64, body: Body) -> Result<u64, Fail> {
     effect(tx, &format!("{order} {version}")).await?;
     body.end()
 }
 
-#[idempotent(key = "order", consumer = "orders", version = "version", gapless = -3)]
+#[idempotent(key = "order", consumer = "orders", allow_shared_consumer, version = "version", gapless = -3)]
 async fn from_below(#[tx] tx: &mut Conn, order: &str, version: i64, body: Body) -> Result<u64, Fail> {
     effect(tx, &format!("{order} {version}")).await?;
     body.end()

@@ -45,7 +45,7 @@ fn tenancy() -> Tenancy {
 }
 
 /// Returns whether the session had a tenant when the body began.
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn set_tenant(#[tx] tx: &mut Conn, message: u64) -> Result<bool, Fail> {
     let was_set = number(tx, tenancy().is_set).await? == 1;
     run(tx, tenancy().set).await?;

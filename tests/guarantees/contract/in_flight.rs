@@ -8,25 +8,25 @@ use tokio::time::timeout;
 use super::by_hand::{WAYS, Way};
 use super::*;
 
-#[idempotent(key = "message", consumer = "billing", in_flight = "fail")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer, in_flight = "fail")]
 async fn fails(#[tx] tx: &mut Conn, message: &str, body: Body) -> Result<u64, Fail> {
     effect(tx, message).await?;
     body.end()
 }
 
-#[idempotent(key = "message", consumer = "billing", in_flight = "300ms")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer, in_flight = "300ms")]
 async fn waits_a_little(#[tx] tx: &mut Conn, message: &str, body: Body) -> Result<u64, Fail> {
     effect(tx, message).await?;
     body.end()
 }
 
-#[idempotent(key = "message", consumer = "billing", in_flight = "1h")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer, in_flight = "1h")]
 async fn waits_long(#[tx] tx: &mut Conn, message: &str, body: Body) -> Result<u64, Fail> {
     effect(tx, message).await?;
     body.end()
 }
 
-#[idempotent(key = "message", consumer = "billing", in_flight = "wait")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer, in_flight = "wait")]
 async fn waits(#[tx] tx: &mut Conn, message: &str, body: Body) -> Result<u64, Fail> {
     effect(tx, message).await?;
     body.end()

@@ -8,7 +8,7 @@ use super::*;
 /// The handlers return the isolation level that their body runs in.
 macro_rules! handlers {
     ($($name:ident $level:tt)*) => {$(
-        #[idempotent(key = "message", consumer = "billing", isolation = $level)]
+        #[idempotent(key = "message", consumer = "billing", allow_shared_consumer, isolation = $level)]
         async fn $name(#[tx] tx: &mut Conn, message: &str) -> Result<String, Fail> {
             effect(tx, message).await?;
             Ok(db::level(tx).await?)

@@ -6,14 +6,14 @@ use tokio::sync::Notify;
 use super::*;
 
 /// Signals that it has begun, and never ends.
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn hangs(#[tx] tx: &mut Conn, message: &str, begun: &Notify) -> Result<u64, Fail> {
     effect(tx, message).await?;
     begun.notify_one();
     std::future::pending().await
 }
 
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn hangs_in_a_transaction(tx: &mut Transaction<'_, Db>, message: &str, begun: &Notify) -> Result<u64, Fail> {
     effect(tx, message).await?;
     begun.notify_one();

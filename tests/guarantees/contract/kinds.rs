@@ -56,31 +56,41 @@ pub(crate) const KINDS: [Kind; 6] = [
     Kind::Part,
 ];
 
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn plain(#[tx] tx: &mut Conn, message: &str, acts: &[Act<'_>]) -> Result<u64, Fail> {
     act(tx, message, acts).await?;
     Ok(7)
 }
 
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn careless(#[tx] tx: &mut Conn, message: &str, acts: &[Act<'_>]) -> Result<u64, Fail> {
     act_regardless(tx, message, acts).await;
     Ok(7)
 }
 
-#[idempotent(key = "message", consumer = "billing", replay)]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer, replay)]
 async fn replay(#[tx] tx: &mut Conn, message: &str, acts: &[Act<'_>]) -> Result<u64, Fail> {
     act(tx, message, acts).await?;
     Ok(7)
 }
 
-#[idempotent(key = "message", consumer = "billing", business_key = "(message, \"charge\")")]
+#[idempotent(
+    key = "message",
+    consumer = "billing",
+    allow_shared_consumer,
+    business_key = "(message, \"charge\")"
+)]
 async fn business_key(#[tx] tx: &mut Conn, message: &str, acts: &[Act<'_>]) -> Result<u64, Fail> {
     act(tx, message, acts).await?;
     Ok(7)
 }
 
-#[idempotent(key = "message", consumer = "billing", each = "message in messages")]
+#[idempotent(
+    key = "message",
+    consumer = "billing",
+    allow_shared_consumer,
+    each = "message in messages"
+)]
 async fn batch(#[tx] tx: &mut Conn, messages: Vec<String>, acts: &[Act<'_>]) -> Result<u64, Fail> {
     for message in messages {
         act(tx, &message, acts).await?;
@@ -88,7 +98,7 @@ async fn batch(#[tx] tx: &mut Conn, messages: Vec<String>, acts: &[Act<'_>]) -> 
     Ok(7)
 }
 
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn part(#[tx] tx: &mut Conn, message: &str, acts: &[Act<'_>]) -> Result<u64, Fail> {
     let part = async |conn: &mut Conn| {
         act(conn, message, acts).await?;

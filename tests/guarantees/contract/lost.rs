@@ -37,14 +37,14 @@ async fn commit_misdeed(tx: &mut Conn, misdeed: Misdeed) -> Result<bool, Fail> {
     Ok(true)
 }
 
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn on_connection(#[tx] tx: &mut Conn, message: &str, misdeed: Misdeed, did: &mut bool) -> Result<u64, Fail> {
     effect(tx, message).await?;
     *did = commit_misdeed(tx, misdeed).await?;
     Ok(7)
 }
 
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn on_transaction(
     tx: &mut Transaction<'_, Db>,
     message: &str,

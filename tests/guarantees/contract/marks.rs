@@ -156,7 +156,7 @@ fn an_error_marked_transient_or_permanent_keeps_its_text_and_can_be_unwrapped() 
     assert!(marked.into_inner().is::<Http>());
 }
 
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn charges(#[tx] tx: &mut Conn, message: &str, status: u16) -> Result<(), Billing> {
     effect(tx, message).await?;
     if status == 200 {

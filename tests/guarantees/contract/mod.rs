@@ -97,7 +97,7 @@ pub(crate) async fn number(conn: &mut Conn, sql: impl Into<String>) -> Result<i6
     sqlx::Row::try_get(&row, 0)
 }
 
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 pub(crate) async fn on_connection(#[tx] tx: &mut Conn, message: &str, body: Body) -> Result<u64, Fail> {
     effect(tx, message).await?;
     if body == Body::ReturnsEarly {
@@ -106,7 +106,7 @@ pub(crate) async fn on_connection(#[tx] tx: &mut Conn, message: &str, body: Body
     body.end()
 }
 
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 pub(crate) async fn on_transaction(tx: &mut Transaction<'_, Db>, message: &str, body: Body) -> Result<u64, Fail> {
     effect(tx, message).await?;
     body.end()

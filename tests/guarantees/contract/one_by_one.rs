@@ -231,7 +231,12 @@ async fn p4_messages_that_break_their_own_connection_do_not_stop_the_rest_of_the
     }
 }
 
-#[idempotent(key = "message", consumer = "billing", each = "message in messages")]
+#[idempotent(
+    key = "message",
+    consumer = "billing",
+    allow_shared_consumer,
+    each = "message in messages"
+)]
 async fn panicking(#[tx] tx: &mut Conn, messages: Vec<String>) -> Result<(), Fail> {
     effects(tx, &messages).await?;
     let is_poisoned = messages.iter().any(|message| message.starts_with("poison"));

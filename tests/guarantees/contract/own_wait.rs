@@ -10,7 +10,7 @@ use super::in_flight::start;
 use super::*;
 
 /// The handlers return the setting that applies in their body.
-#[idempotent(key = "message", consumer = "billing", in_flight = "fail")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer, in_flight = "fail")]
 async fn fails(#[tx] tx: &mut Conn, message: &str, body: Body) -> Result<i64, Fail> {
     effect(tx, message).await?;
     let setting = number(tx, db::OWN_WAIT).await?;
@@ -18,7 +18,7 @@ async fn fails(#[tx] tx: &mut Conn, message: &str, body: Body) -> Result<i64, Fa
     Ok(setting)
 }
 
-#[idempotent(key = "message", consumer = "billing", in_flight = "300ms")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer, in_flight = "300ms")]
 async fn waits(#[tx] tx: &mut Conn, message: &str, body: Body) -> Result<i64, Fail> {
     effect(tx, message).await?;
     let setting = number(tx, db::OWN_WAIT).await?;

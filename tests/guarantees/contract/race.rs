@@ -95,7 +95,7 @@ async fn p2_concurrent_processes_process_a_message_once() {
 }
 
 /// Signals that it is in the body, and ends as told.
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn held_open(
     #[tx] tx: &mut Conn,
     message: &str,

@@ -37,7 +37,7 @@ pub(super) fn receipt(number: i64) -> Receipt {
     }
 }
 
-#[idempotent(key = "message", consumer = "billing", replay)]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer, replay)]
 pub(super) async fn issue(#[tx] tx: &mut Conn, message: &str, value: Receipt) -> Result<Receipt, Fail> {
     effect(tx, message).await?;
     Ok(value)
@@ -147,7 +147,13 @@ async fn p2_a_duplicate_replays_nothing_if_the_first_delivery_stored_no_value() 
     }
 }
 
-#[idempotent(key = "id", consumer = "billing", business_key = "action", replay)]
+#[idempotent(
+    key = "id",
+    consumer = "billing",
+    allow_shared_consumer,
+    business_key = "action",
+    replay
+)]
 async fn charge(#[tx] tx: &mut Conn, id: Option<&str>, action: &str, value: u8) -> Result<u8, Fail> {
     let _ = id;
     effect(tx, action).await?;

@@ -42,13 +42,13 @@ impl Plan {
     }
 }
 
-#[idempotent(key = "message", consumer = "billing", retries = 3)]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer, retries = 3)]
 async fn handler(tx: &mut Tx<'_, Db>, message: &str, plan: &Plan) -> Result<u32, Fail> {
     let run = tx.attempt();
     plan.body(tx, message, run).await
 }
 
-#[idempotent(key = "message", consumer = "billing", retries = 3, replay)]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer, retries = 3, replay)]
 async fn replaying(tx: &mut Tx<'_, Db>, message: &str, plan: &Plan) -> Result<u32, Fail> {
     let run = tx.attempt();
     plan.body(tx, message, run).await
@@ -201,7 +201,7 @@ async fn p11_a_conflict_on_the_callers_connection_is_retried() {
 /// Handlers with the error types that expose their sources.
 macro_rules! handlers {
     ($($name:ident $error:ty)*) => {$(
-        #[idempotent(key = "message", consumer = "billing", retries = 1)]
+        #[idempotent(key = "message", consumer = "billing", allow_shared_consumer, retries = 1)]
         async fn $name(tx: &mut Tx<'_, Db>, message: &str, plan: &Plan) -> Result<u32, $error> {
             let run = tx.attempt();
             match plan.body(tx, message, run).await {

@@ -41,7 +41,7 @@ impl Part {
 }
 
 /// Runs the parts between two effects of its own. Returns which of them succeeded.
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn on_tx(tx: &mut Tx<'_, Db>, message: &str, parts: &[Part]) -> Result<Vec<bool>, Fail> {
     effect(tx, &format!("{message} before")).await?;
     let mut done = Vec::new();
@@ -56,7 +56,7 @@ async fn on_tx(tx: &mut Tx<'_, Db>, message: &str, parts: &[Part]) -> Result<Vec
     Ok(done)
 }
 
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn on_conn(#[tx] tx: &mut Conn, message: &str, parts: &[Part]) -> Result<Vec<bool>, Fail> {
     effect(tx, &format!("{message} before")).await?;
     let mut done = Vec::new();
@@ -126,7 +126,7 @@ async fn p3_an_ignored_error_in_a_savepoint_does_not_stop_the_rest_from_committi
     test.assert_pool_is_clean("swallowed").await;
 }
 
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn nests(tx: &mut Tx<'_, Db>, message: &str, inner: Part, outer: Part) -> Result<bool, Fail> {
     let done = tx
         .savepoint(async |conn: &mut Conn| {

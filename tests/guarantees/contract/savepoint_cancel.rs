@@ -15,7 +15,7 @@ const PARTS: [(Part, bool); 4] = [
 
 /// Drops a part after this many polls, with the answer that it waits for possibly already there, and then runs the rest
 /// of the delivery. Returns `true` if the part was done.
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn cancels(
     tx: &mut Tx<'_, Db>,
     message: &str,

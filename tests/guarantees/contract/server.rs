@@ -45,7 +45,7 @@ async fn kill(test: &Test, id: i64) {
 }
 
 /// Kills its own connection after the effect, and then either continues to use it or returns `Ok` at once.
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn is_killed_on_connection(#[tx] tx: &mut Conn, message: &str, test: &Test, goes_on: bool) -> Result<u64, Fail> {
     effect(tx, message).await?;
     kill(test, id(tx).await).await;
@@ -55,7 +55,7 @@ async fn is_killed_on_connection(#[tx] tx: &mut Conn, message: &str, test: &Test
     Ok(7)
 }
 
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn is_killed_on_transaction(
     tx: &mut Transaction<'_, Db>,
     message: &str,

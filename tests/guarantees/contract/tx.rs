@@ -17,7 +17,7 @@ fn expected(keys: &[&str]) -> Told {
     ("billing".to_owned(), keys[0].to_owned(), all, 1)
 }
 
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn plain(tx: &mut Tx<'_, Db>, message: &str) -> Result<Told, Fail> {
     // Queries run on the underlying connection.
     effect(tx, message).await?;
@@ -25,25 +25,35 @@ async fn plain(tx: &mut Tx<'_, Db>, message: &str) -> Result<Told, Fail> {
     Ok(told(tx))
 }
 
-#[idempotent(key = "(tenant, message)", consumer = "billing")]
+#[idempotent(key = "(tenant, message)", consumer = "billing", allow_shared_consumer)]
 async fn composite(tx: &mut Tx<'_, Db>, tenant: u32, message: &str) -> Result<Told, Fail> {
     let _ = (tenant, message);
     Ok(told(tx))
 }
 
-#[idempotent(key = "id", consumer = "billing", business_key = "(order, \"charge\")")]
+#[idempotent(
+    key = "id",
+    consumer = "billing",
+    allow_shared_consumer,
+    business_key = "(order, \"charge\")"
+)]
 async fn action(tx: &mut Tx<'_, Db>, id: Option<&str>, order: u32) -> Result<Told, Fail> {
     let _ = (id, order);
     Ok(told(tx))
 }
 
-#[idempotent(key = "message", consumer = "billing", each = "message in messages")]
+#[idempotent(
+    key = "message",
+    consumer = "billing",
+    allow_shared_consumer,
+    each = "message in messages"
+)]
 async fn each(tx: &mut Tx<'_, Db>, messages: Vec<&'static str>) -> Result<Told, Fail> {
     let _ = messages;
     Ok(told(tx))
 }
 
-#[idempotent(key = "message", consumer = "billing", version = "version")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer, version = "version")]
 async fn version(tx: &mut Tx<'_, Db>, message: &str, version: u32) -> Result<Told, Fail> {
     let _ = (message, version);
     Ok(told(tx))

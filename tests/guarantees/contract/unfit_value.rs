@@ -7,13 +7,13 @@ use super::replay::{deliver, issue, receipt};
 use super::*;
 
 /// A handler that returns another type than the one before.
-#[idempotent(key = "message", consumer = "billing", replay)]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer, replay)]
 async fn of_another_type(#[tx] tx: &mut Conn, message: &str) -> Result<Vec<u8>, Fail> {
     let _ = (tx, message);
     panic!("the body does not run")
 }
 
-#[idempotent(key = "message", consumer = "billing", replay)]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer, replay)]
 async fn long(#[tx] tx: &mut Conn, message: &str, value: String) -> Result<String, Fail> {
     effect(tx, message).await?;
     Ok(value)
@@ -88,7 +88,7 @@ async fn p1_a_return_value_too_long_to_store_rolls_back_the_delivery() {
     }
 }
 
-#[idempotent(key = "message", consumer = "billing", replay)]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer, replay)]
 async fn measure(#[tx] tx: &mut Conn, message: &str, value: f64) -> Result<f64, Fail> {
     effect(tx, message).await?;
     Ok(value)
@@ -140,7 +140,7 @@ enum Measured {
     Mean(Option<f64>),
 }
 
-#[idempotent(key = "message", consumer = "billing", replay)]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer, replay)]
 async fn summarize(#[tx] tx: &mut Conn, message: &str, value: Measured) -> Result<Measured, Fail> {
     effect(tx, message).await?;
     Ok(value)
@@ -189,7 +189,7 @@ async fn p1_a_return_value_that_changes_when_deserialized_rolls_back_the_deliver
 }
 
 /// Ends its transaction by hand. Then another worker processes the message, and this handler returns `Ok`.
-#[idempotent(key = "message", consumer = "billing", replay, allow_pool)]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer, replay, allow_pool)]
 async fn loses_its_transaction(
     #[tx] tx: &mut Conn,
     message: &str,

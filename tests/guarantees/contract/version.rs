@@ -5,7 +5,7 @@ use idem::message::InvalidVersion;
 use super::by_hand::{WAYS, Way};
 use super::*;
 
-#[idempotent(key = "order", consumer = "orders", version = "version")]
+#[idempotent(key = "order", consumer = "orders", allow_shared_consumer, version = "version")]
 pub(crate) async fn latest(#[tx] tx: &mut Conn, order: &str, version: i64, body: Body) -> Result<u64, Fail> {
     effect(tx, &format!("{order} {version}")).await?;
     body.end()
@@ -90,7 +90,7 @@ async fn p2_negative_versions_down_to_i64_min_are_ordered_correctly() {
     }
 }
 
-#[idempotent(key = "order", consumer = "orders", version = "version")]
+#[idempotent(key = "order", consumer = "orders", allow_shared_consumer, version = "version")]
 async fn unsigned(#[tx] tx: &mut Conn, order: &str, version: u64) -> Result<u64, Fail> {
     effect(tx, order).await?;
     Ok(version)

@@ -12,12 +12,18 @@ async fn log(conn: &mut Conn, version: i64) -> Result<(), sqlx::Error> {
     run(conn, format!("INSERT INTO log (version) VALUES ({version})")).await
 }
 
-#[idempotent(key = "order", consumer = "orders", version = "version")]
+#[idempotent(key = "order", consumer = "orders", allow_shared_consumer, version = "version")]
 async fn latest(#[tx] tx: &mut Conn, order: u8, version: i64) -> Result<(), Fail> {
     Ok(log(tx, version).await?)
 }
 
-#[idempotent(key = "order", consumer = "orders", version = "version", gapless)]
+#[idempotent(
+    key = "order",
+    consumer = "orders",
+    allow_shared_consumer,
+    version = "version",
+    gapless
+)]
 async fn in_turn(#[tx] tx: &mut Conn, order: u8, version: i64) -> Result<(), Fail> {
     Ok(log(tx, version).await?)
 }

@@ -38,6 +38,11 @@ async fn migrate_needs_no_ddl_privileges_if_the_table_already_exists() {
     assert!(migrated.is_ok(), "{migrated:?}");
     assert!(outcome.unwrap().is_processed());
     assert!(matches!(refused, Err(Error::Database { .. })), "{refused:?}");
+    let refusal = refused.unwrap_err().to_string();
+    assert!(
+        refusal.contains("`GRANT CREATE ON SCHEMA public TO <user>`"),
+        "{refusal}"
+    );
 }
 
 /// A table that would merge or repeat messages is refused, even an old one. This includes a table that is partitioned

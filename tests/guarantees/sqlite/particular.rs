@@ -7,7 +7,7 @@ use idem::Error;
 use crate::contract::*;
 
 /// Runs a statement, ignores its error, and returns `Ok`.
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn swallows(#[tx] tx: &mut Conn, message: &str, sql: &'static str) -> Result<u64, Fail> {
     effect(tx, message).await?;
     sqlx::raw_sql(sql).execute(tx).await.ok();
@@ -47,7 +47,7 @@ async fn p3_a_delivery_fails_with_transaction_lost_if_sqlite_rolled_back_its_tra
     }
 }
 
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn references(#[tx] tx: &mut Conn, message: &str, parent: i32) -> Result<u64, Fail> {
     effect(tx, message).await?;
     sqlx::query("INSERT INTO child VALUES (?)")

@@ -23,7 +23,7 @@ async fn p4_a_read_only_database_file_causes_a_transient_error() {
 }
 
 /// Writes this many bytes in addition to its effect.
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn fills(#[tx] tx: &mut Conn, message: &str, bytes: i64) -> Result<u64, Fail> {
     effect(tx, message).await?;
     let sql = "INSERT INTO effects VALUES (hex(zeroblob(?)))";

@@ -102,6 +102,7 @@ fn the_retries_argument_wraps_the_delivery_in_a_loop() {
         &[quote! {
             let mut retries = P::Retries::new(3, P::conflicts::<Error, _>());
             let mut runs = P::Runs::of::<PgConnection>();
+            runs.called_at(P::site!("billing", "add"));
             let mut source = P::Some(tx);
             let ended = loop {
                 let ended = match runs.begin(source.take(), P::message(&message), failed, P::None).await {
@@ -137,6 +138,7 @@ fn the_retries_argument_wraps_the_delivery_in_a_loop() {
             quote! {
                 let pool = &self.pool;
                 let mut runs = P::Runs::of::<PgConnection>();
+                runs.called_at(P::site!("billing", "add"));
                 let mut source = P::Some(P::pool::<P::Postgres>(pool));
             },
             quote!(runs.begin(source.take(), P::message(&message), failed, codec).await),
@@ -161,12 +163,13 @@ fn the_each_argument_makes_the_handler_claim_all_messages_in_one_batch() {
                     messages.push(P::key(&event.id));
                 }
                 let mut runs = P::Runs::of::<PgConnection>();
+                runs.called_at(P::site!("billing", "add"));
                 let view = runs.counting_if_asked(&tx, P::viewer(failed).view());
                 let messages = messages.with_letters_if(view.is_some());
                 let ended = match runs.begin(P::Some(tx), P::messages(&messages), failed, P::None).await
             },
             quote!(let mut events = delivery.fresh(events); let span),
-            quote!(async move),
+            quote!(async),
             quote!(runs.end().await; ended.outcome_of_batch()),
         ],
     );

@@ -64,7 +64,14 @@ impl<DB: Backend> Pruner<DB> {
     /// hangs. After any other error it tries again, because the cause may be fixed while the program runs, and because
     /// days must still be created. To learn of these errors, use [`monitor`](Pruner::monitor),
     /// [`on_error`](Pruner::on_error) or the feature `tracing`.
-    pub async fn run(&self) -> PruneError {
+    ///
+    /// The future does not borrow the pruner, so `tokio::spawn(Pruner::new(&pool).run())` works.
+    pub fn run(&self) -> impl Future<Output = PruneError> + Send + use<DB> {
+        let pruner = self.clone();
+        async move { pruner.run_in_a_loop().await }
+    }
+
+    async fn run_in_a_loop(&self) -> PruneError {
         let runs = async {
             let mut schedule = Schedule::start("pruner", &self.pool, self.every);
             loop {

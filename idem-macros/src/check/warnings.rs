@@ -1,0 +1,22 @@
+//! Finds code that is probably wrong, but only gets a warning: it may be meant, and it compiled with earlier releases.
+
+use crate::args::Args;
+use crate::handler::Handler;
+
+mod isolation;
+mod keys;
+mod locks;
+mod warning;
+
+pub(crate) use crate::check::warnings::warning::Warning;
+
+pub(crate) fn find(handler: &Handler, args: &Args) -> Vec<Warning> {
+    let mut warnings = Vec::new();
+    // `key` is only missing after an error. The handler then gets no warnings.
+    if args.key.is_some() {
+        keys::check(args, &mut warnings);
+        locks::check(handler, &mut warnings);
+        isolation::check(handler, args, &mut warnings);
+    }
+    warnings
+}

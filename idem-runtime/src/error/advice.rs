@@ -1,0 +1,55 @@
+//! Advice on a handler's error that made its message fail for good, although the handler is probably at fault.
+//!
+//! Advice only changes what logs and dead letters say. It never decides whether an error is transient.
+
+use std::error::Error as StdError;
+
+use crate::error::chain::{downcast, links};
+use crate::error::transient::has_no_known_cause;
+
+pub(crate) const NO_CAUSE: &str = "idem sees no cause behind this error, so it is permanent; if a database error has caused \
+    it, keep the `sqlx::Error` as its source (with thiserror: `#[from]`), so that conflicts and outages are retried";
+
+const LEVEL: &str = "the handler already runs in a transaction, whose first statement is the claim; to choose its level, \
+    add `isolation = \"serializable\"` or another level to `#[idempotent(..)]`";
+
+/// How sqlx's errors of the database and of the connection begin, in `Display` and in `Debug`.
+const SQLX_TEXTS: [&str; 7] = [
+    "error returned from database",
+    "error communicating with database",
+    "pool timed out while waiting",
+    "PgDatabaseError",
+    "MySqlDatabaseError",
+    "SqliteError",
+    "PoolTimedOut",
+];
+
+/// Returns the advice for the log.
+pub(crate) fn for_log(error: &(dyn StdError + 'static)) -> Option<&'static str> {
+    if sets_level(error) {
+        Some(LEVEL)
+    } else if has_no_known_cause(error) {
+        Some(NO_CAUSE)
+    } else {
+        None
+    }
+}
+
+/// Returns the advice to store with the error's `text`, if there is evidence that it applies. A handler's own verdict,
+/// such as "no such account", has no cause either, and its dead letter keeps exactly that text.
+pub(crate) fn for_letter(error: &(dyn StdError + 'static), text: &str) -> Option<&'static str> {
+    let advice = for_log(error)?;
+    let is_evident = advice == LEVEL || SQLX_TEXTS.iter().any(|words| text.contains(words));
+    if is_evident { Some(advice) } else { None }
+}
+
+/// Whether the database has refused a SET TRANSACTION. Its SQLSTATE, `active_sql_transaction`, is the same for other
+/// statements that cannot run in a transaction, so the text has to tell them apart.
+fn sets_level(error: &(dyn StdError + 'static)) -> bool {
+    let found = links(error).find_map(downcast::<sqlx::Error>);
+    found.and_then(sqlx::Error::as_database_error).is_some_and(|error| {
+        let message = error.message();
+        error.code().as_deref() == Some("25001")
+            && (message.contains("ISOLATION LEVEL") || message.contains("Transaction characteristics"))
+    })
+}

@@ -1,0 +1,133 @@
+//! What a program without a service is told at run time.
+//!
+//! Subscribers, stderr and warnings that are given once belong to a whole process, so each scenario runs in its own.
+
+use std::process::Command;
+
+use idem::idempotent;
+use sqlx::PgConnection;
+
+use crate::{database, increment};
+
+/// Runs a test of this file in a new process, and returns its stderr.
+fn stderr_of(scenario: &str, has_subscriber: bool) -> String {
+    let mut command = Command::new(std::env::current_exe().unwrap());
+    command.args(["--exact", &format!("logs::{scenario}")]);
+    if has_subscriber {
+        command.env("IDEM_TEST_LOG", "subscriber");
+    }
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stdout).contains("1 passed"));
+    String::from_utf8(output.stderr).unwrap()
+}
+
+fn subscribe_if_asked() {
+    if std::env::var_os("IDEM_TEST_LOG").is_some() {
+        let subscriber = tracing_subscriber::fmt().with_ansi(false);
+        subscriber.with_writer(std::io::stderr).init();
+    }
+}
+
+#[idempotent(key = "id", consumer = "order-service")]
+async fn bill(tx: &mut PgConnection, id: u32) -> sqlx::Result<()> {
+    increment(tx).await
+}
+
+#[idempotent(key = "id", consumer = "order-service")]
+async fn ship(tx: &mut PgConnection, id: u32) -> sqlx::Result<()> {
+    increment(tx).await
+}
+
+#[idempotent(key = "id", consumer = "imports", allow_shared_consumer)]
+async fn import_one(tx: &mut PgConnection, id: u32) -> sqlx::Result<()> {
+    increment(tx).await
+}
+
+#[idempotent(key = "id", consumer = "imports", allow_shared_consumer)]
+async fn import_again(tx: &mut PgConnection, id: u32) -> sqlx::Result<()> {
+    increment(tx).await
+}
+
+#[tokio::test]
+async fn scenario_two_handlers_of_one_consumer_get_the_same_events() {
+    subscribe_if_asked();
+    let (_fixture, pool) = database().await;
+    for id in 0..3 {
+        assert!(bill(&pool, id).await.unwrap().is_processed());
+        assert!(ship(&pool, id).await.unwrap().is_duplicate());
+    }
+}
+
+#[test]
+fn handlers_that_share_a_consumer_are_named_in_one_warning_with_or_without_a_subscriber() {
+    for has_subscriber in [false, true] {
+        let log = stderr_of(
+            "scenario_two_handlers_of_one_consumer_get_the_same_events",
+            has_subscriber,
+        );
+        assert_eq!(log.matches("`order-service` has 2 handlers").count(), 1, "{log}");
+        for text in ["`bill`", "`ship`", "attribute/logs.rs", "`allow_shared_consumer`"] {
+            assert!(log.contains(text), "{text}: {log}");
+        }
+        assert_eq!(log.contains("WARN"), has_subscriber, "{log}");
+    }
+}
+
+#[tokio::test]
+async fn scenario_one_handler_is_never_called_and_two_share_on_purpose() {
+    let (_fixture, pool) = database().await;
+    assert!(bill(&pool, 1).await.unwrap().is_processed());
+    assert!(
+        bill(&mut pool.acquire().await.unwrap(), 1)
+            .await
+            .unwrap()
+            .is_duplicate()
+    );
+    assert!(import_one(&pool, 1).await.unwrap().is_processed());
+    assert!(import_again(&pool, 1).await.unwrap().is_duplicate());
+}
+
+#[test]
+fn there_is_no_warning_for_a_single_called_handler_or_for_allowed_sharing() {
+    let log = stderr_of("scenario_one_handler_is_never_called_and_two_share_on_purpose", false);
+    assert_eq!(log, "");
+}
+
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error("the database has failed")]
+    Kept(#[source] sqlx::Error),
+    #[error("{0}")]
+    Text(String),
+    #[error("something has failed")]
+    Hidden,
+    #[error("the delivery has failed")]
+    Delivery(#[from] idem::Error),
+}
+
+#[idempotent(key = "id", consumer = "conflicts")]
+async fn conflict(tx: &mut PgConnection, id: u32, convert: fn(sqlx::Error) -> Failure) -> Result<(), Failure> {
+    let conflict = sqlx::raw_sql("DO 'BEGIN RAISE serialization_failure; END'");
+    conflict.execute(tx).await.map(drop).map_err(convert)
+}
+
+#[tokio::test]
+async fn scenario_a_conflict_is_kept_then_turned_into_text_then_hidden() {
+    subscribe_if_asked();
+    let (_fixture, pool) = database().await;
+    let kept = conflict(&pool, 1, Failure::Kept).await.unwrap_err();
+    let text = conflict(&pool, 2, |error| Failure::Text(error.to_string())).await;
+    let hidden = conflict(&pool, 3, |_| Failure::Hidden).await;
+    assert!(idem::is_transient(&kept));
+    assert!(!idem::is_transient(&text.unwrap_err()), "text never decides");
+    assert!(!idem::is_transient(&hidden.unwrap_err()));
+}
+
+#[test]
+fn the_log_says_how_to_keep_the_cause_only_of_errors_that_have_none() {
+    let log = stderr_of("scenario_a_conflict_is_kept_then_turned_into_text_then_hidden", true);
+    let failures = log.lines().filter(|line| line.contains("delivery failed"));
+    let has_advice: Vec<bool> = failures.map(|line| line.contains("idem sees no cause")).collect();
+    assert_eq!(has_advice, [false, true, true], "{log}");
+}
