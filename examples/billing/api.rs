@@ -56,6 +56,7 @@ pub(super) async fn issue(
     key = "idempotency.of(&client.0)",
     business_key = "(&client.0, &invoice)",
     consumer = "card-payments",
+    allow_shared_consumer,
     fingerprint = "invoice",
     replay,
     redelivery = "12h",

@@ -31,6 +31,7 @@ pub(super) async fn book(
     key = "id",
     business_key = "(&event.paid.client, &event.paid.invoice)",
     consumer = "card-payments",
+    allow_shared_consumer,
     replay,
     redelivery = "3d",
     retain = "7d",
@@ -45,7 +46,7 @@ pub(super) async fn charged(
     Ok(Reply(StatusCode::CREATED, event.charge.clone()))
 }
 
-#[idempotent(key = "(&id.client, &id.invoice)", consumer = "reminders")]
+#[idempotent(key = "(&id.client, &id.invoice)", consumer = "reminders", retain = "forever")]
 pub(super) async fn remind(
     tx: &mut Tx<Db>,
     Json(id): Json<InvoiceId>,
@@ -58,7 +59,7 @@ pub(super) async fn remind(
     Ok(())
 }
 
-#[idempotent(key = "night", consumer = "reports")]
+#[idempotent(key = "night", consumer = "reports", retain = "forever")]
 pub(super) async fn report(tx: &mut Tx<Db>, Json(night): Json<String>) -> sqlx::Result<()> {
     let insert = sqlx::query("INSERT INTO reports SELECT $1, coalesce(sum(due), 0) FROM invoices");
     insert.bind(&night).execute(tx).await?;

@@ -16,7 +16,6 @@ pub(crate) fn billing(pool: &Pool<Db>, config: &Config) -> anyhow::Result<Servic
         .with_state(providers.clone());
     Ok(Service::new(pool, "billing-example")
         .state(providers)
-        .waive("shared-consumer") // `pay` and `charged` share theirs on purpose
         .webhook("/webhooks", Webhook::stripe(&config.webhook_secret)?)
         .on("stripe:transfer.received", handlers::book)
         .on("stripe:charge.succeeded", handlers::charged)

@@ -34,7 +34,13 @@ pub(crate) struct Arrival {
     sent: SystemTime,
 }
 
-#[idempotent(key = "arrival.id", consumer = "plain", retain = "7d", redelivery = "4d")]
+#[idempotent(
+    key = "arrival.id",
+    consumer = "plain",
+    allow_shared_consumer,
+    retain = "7d",
+    redelivery = "4d"
+)]
 async fn process(tx: &mut PgConnection, arrival: &Arrival) -> Result<(), idem::Error> {
     // Only the claim is measured.
     let _ = (tx, arrival);
@@ -53,7 +59,13 @@ async fn process_by_day(tx: &mut PgConnection, arrival: &Arrival) -> Result<(), 
     Ok(())
 }
 
-#[idempotent(key = "arrival.id", consumer = "plain", retain = "7d", redelivery = "4d")]
+#[idempotent(
+    key = "arrival.id",
+    consumer = "plain",
+    allow_shared_consumer,
+    retain = "7d",
+    redelivery = "4d"
+)]
 async fn process_on_mysql(tx: &mut MySqlConnection, arrival: &Arrival) -> Result<(), idem::Error> {
     let _ = (tx, arrival);
     Ok(())
@@ -62,6 +74,7 @@ async fn process_on_mysql(tx: &mut MySqlConnection, arrival: &Arrival) -> Result
 #[idempotent(
     key = "arrival.id",
     consumer = "plain",
+    allow_shared_consumer,
     each = "arrival in arrivals",
     retain = "7d",
     redelivery = "4d"

@@ -96,6 +96,7 @@ fn the_billing_example_runs_without_a_database_server_until_ctrl_c() {
     let lines = billing.wait();
     assert_eq!(lines.iter().filter(|line| line.contains("made a charge")).count(), 1);
     assert!(!lines.iter().any(|line| line.contains("WARN")), "{lines:?}");
+    assert!(!lines.iter().any(|line| line.contains("finding")), "{lines:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

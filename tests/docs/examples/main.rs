@@ -7,6 +7,7 @@
 )]
 
 mod adapters;
+mod attribute_only;
 mod batch;
 mod billing;
 mod first_steps;
