@@ -23,11 +23,11 @@ use crate::protocol::trace::Trace;
 /// ```no_run
 /// # extern crate idem_runtime as idem;
 /// # use idem::{BatchOutcome, Outcome};
-/// # use sqlx::PgPool;
+/// # use sqlx::SqlitePool as Pool;
 /// # #[derive(Clone)] struct Event;
-/// # async fn add_credits(_: &PgPool, _: Vec<Event>) -> Result<BatchOutcome<()>, sqlx::Error> { unimplemented!() }
+/// # async fn add_credits(_: &Pool, _: Vec<Event>) -> Result<BatchOutcome<()>, sqlx::Error> { unimplemented!() }
 /// # fn acknowledge(_: usize) {}
-/// # async fn example(pool: &PgPool, events: Vec<Event>) {
+/// # async fn example(pool: &Pool, events: Vec<Event>) {
 /// // #[idempotent(key = "event.id", consumer = "billing", each = "event in events")]
 /// // async fn add_credits(tx: &mut PgConnection, events: Vec<Event>) -> Result<(), sqlx::Error> { … }
 /// let results = idem::batch(events, |events| add_credits(pool, events)).await;

@@ -40,9 +40,13 @@ macro_rules! suite {
     )*};
 }
 
-// SQLite has one writer at a time, and no round trips.
 suite! {
     postgres Postgres Some(idem_tests::Wire::Postgres), [connections writers];
+}
+
+// SQLite has one writer at a time, and no round trips.
+#[cfg(not(postgres_only))]
+suite! {
     mysql MySql Some(idem_tests::Wire::MySql), [connections writers];
     sqlite Sqlite None, [];
 }
