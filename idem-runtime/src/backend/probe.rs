@@ -11,6 +11,9 @@ pub trait Probe: Transactions {
     /// statement of the session raises that counter, but a ping does not. `None` if the database has no such counter.
     const STATEMENT_COUNTER: Option<&str> = None;
 
+    /// How much one reading raises that counter, on a server that also raises it for work of its own.
+    const COUNTER_STEP: Option<i64> = None;
+
     /// Returns a query that counts this user's sessions whose current statement has run for at least this long, and
     /// which may be writing. `None` for a database without sessions.
     fn count_stuck_sessions(_age: Duration) -> Option<String> {

@@ -21,6 +21,9 @@ impl Probe for Postgres {
          WHERE pid = pg_backend_pid() LIMIT 1",
     );
 
+    // An idle session also runs a transaction when it catches up with other sessions' changes to the catalog.
+    const COUNTER_STEP: Option<i64> = Some(1);
+
     fn count_stuck_sessions(age: Duration) -> Option<String> {
         Some(format!(
             "SELECT count(*) FROM pg_catalog.pg_stat_activity WHERE usename = session_user AND state = 'active' \

@@ -87,11 +87,13 @@ async fn test<DB: Backend>(pool: &Pool<DB>) -> Result<bool, Error> {
         };
         let is_untouched = expected.get(&first.session) == Some(&first.count);
 
-        // A second reading shows how much a reading itself raises the counter.
+        // A second reading shows how much a reading itself raises the counter. Discard it if the server's own work
+        // has raised it further, because that excess would later hide a hook's statement.
         if !is_untouched
             && let Some(second) = read(&mut guard, query).await
             && second.session == first.session
             && second.count > first.count
+            && DB::COUNTER_STEP.is_none_or(|step| second.count - first.count == step)
         {
             expected.insert(second.session, second.count + (second.count - first.count));
         }
