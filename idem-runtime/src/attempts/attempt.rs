@@ -396,8 +396,7 @@ impl<DB: Backend> Attempt<DB> {
             return Ok(overtaken);
         };
 
-        let is_detail = self.received.trail().is_logged_by_service;
-        telemetry::charged(message, charge.attempts, count.failures, self.limit, is_detail);
+        telemetry::charged(message, charge.attempts, count.failures, self.limit);
         match self.judge(message, failure, charge, count) {
             // `give_up` returns the error `GivenUp`, or `None` if another delivery has settled the message meanwhile.
             Verdict::DeadLetter { reason } => {

@@ -11,18 +11,13 @@ use crate::telemetry::{catalog::ATTEMPTS, series::label};
 #[cfg(feature = "tracing")]
 use crate::{dead_letters::telemetry::shown, telemetry::ending::ErrorFields};
 
-/// `is_detail` means that a `Service` logs the failure too, so this event only has the level `debug`.
-pub(crate) fn charged(message: &MessageRequest<'_>, charge: i64, attempts: u32, limit: u32, is_detail: bool) {
+pub(crate) fn charged(message: &MessageRequest<'_>, charge: i64, attempts: u32, limit: u32) {
     let consumer = message.consumer;
     let kind = if charge > 0 { "failed" } else { "given_back" };
     if charge != 0 {
         count(consumer, kind, charge.unsigned_abs());
         #[cfg(feature = "tracing")]
-        if is_detail {
-            tracing::debug!(target: "idem", consumer, key = shown(message.name()), kind, attempts, limit, "attempts changed");
-        } else {
-            tracing::info!(target: "idem", consumer, key = shown(message.name()), kind, attempts, limit, "attempts changed");
-        }
+        tracing::info!(target: "idem", consumer, key = shown(message.name()), kind, attempts, limit, "attempts changed");
     }
 }
 

@@ -26,7 +26,7 @@ pub(crate) fn shown(text: &str) -> Option<&str> {
 }
 
 /// Counts and logs a new dead letter. `is_detail` means that a `Service` logs the dead letter too, so this event only
-/// has the level `debug`.
+/// has the level `info`.
 pub(crate) fn given_up(
     message: &MessageRequest<'_>,
     letter: &FirstLetter<'_>,
@@ -45,7 +45,7 @@ pub(crate) fn given_up(
         let key = shown(message.name());
         let error = shown(error);
         if is_detail {
-            tracing::debug!(target: "idem", consumer, key, letter = id, group, reason, attempts, error, "message given up");
+            tracing::info!(target: "idem", consumer, key, letter = id, group, reason, attempts, error, "message given up");
         } else {
             tracing::error!(target: "idem", consumer, key, letter = id, group, reason, attempts, error, "message given up");
         }
@@ -61,7 +61,7 @@ pub(crate) fn new_group(letter: &FirstLetter<'_>, is_detail: bool) {
     LETTER_GROUPS.series(&[label(consumer)]).counter().increment(1);
     #[cfg(feature = "tracing")]
     if is_detail {
-        tracing::debug!(target: "idem", consumer, letter = id, group, error = shown(error), "new group of letters");
+        tracing::info!(target: "idem", consumer, letter = id, group, error = shown(error), "new group of letters");
     } else {
         tracing::warn!(target: "idem", consumer, letter = id, group, error = shown(error), "new group of letters");
     }

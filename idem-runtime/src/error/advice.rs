@@ -13,6 +13,8 @@ pub(crate) const NO_CAUSE: &str = "idem sees no cause behind this error, so it i
 const LEVEL: &str = "the handler already runs in a transaction, whose first statement is the claim; to choose its level, \
     add `isolation = \"serializable\"` or another level to `#[idempotent(..)]`";
 
+pub(crate) const ALL: [&str; 2] = [NO_CAUSE, LEVEL];
+
 /// How sqlx's errors of the database and of the connection begin, in `Display` and in `Debug`.
 const SQLX_TEXTS: [&str; 7] = [
     "error returned from database",

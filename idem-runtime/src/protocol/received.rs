@@ -13,6 +13,7 @@ use crate::protocol::decide::Decision;
 use crate::protocol::request::{MessageRequest, Request};
 use crate::protocol::source::{Cached, Connecting, EffectSource, Sharing, Source, Unprepared};
 use crate::verdict::admission::{Admission, Deadline};
+use crate::verdict::group::HOLDS_UP;
 use crate::verdict::kind::Reason;
 use crate::verdict::received::{Received, hash};
 
@@ -93,7 +94,7 @@ impl Received {
     pub fn with_held_up(&self, text: &str) -> String {
         match &self.trail().held_up {
             Some(handler) => format!(
-                "{text}; it holds up `{handler}`, which has a later message of its key. If the failing handler needs that \
+                "{text}{HOLDS_UP}{handler}`, which has a later message of its key. If the failing handler needs that \
                  message first, have it return `sqlx::Error::RowNotFound`, or route it with `on_lagging`"
             ),
             None => text.to_owned(),

@@ -35,7 +35,7 @@ pub(crate) struct Log {
     names: String,
     /// The offset in `names` at which the key starts.
     key_at: usize,
-    /// Whether a service logs this delivery's failure itself. The failure is then logged only at DEBUG here.
+    /// Whether a service logs this delivery's failure itself. The failure is then logged only at INFO here.
     pub(crate) is_detail: bool,
 }
 
@@ -77,7 +77,7 @@ pub(crate) fn failed(consumer: Option<&str>, key: Option<&str>, failure: ErrorFi
     } = failure;
     let error = if shows_keys() { error.map(display) } else { None };
     if is_detail {
-        tracing::debug!(target: "idem", consumer, key, kind, transient, error, advice, "delivery failed");
+        tracing::info!(target: "idem", consumer, key, kind, transient, error, advice, "delivery failed");
     } else if transient == Some(true) {
         tracing::warn!(target: "idem", consumer, key, kind, transient, error, advice, "delivery failed");
     } else {

@@ -9,6 +9,9 @@ use crate::error::mark::Mark;
 const MAX_ERROR_BYTES: usize = 8192;
 const MAX_PATTERN_BYTES: usize = 300;
 
+/// What follows an error whose message holds up another handler, before that handler's name.
+pub(crate) const HOLDS_UP: &str = "; it holds up `";
+
 /// The error's text, followed by those of its sources that it does not already contain.
 pub fn describe(error: &(dyn Error + 'static)) -> String {
     let mut text = error.to_string();
@@ -108,7 +111,15 @@ fn pattern_keeping(error: &str, is_kept: fn(&str, &str) -> bool) -> String {
 
 /// The id of an error's group.
 pub(crate) fn id(error: &str) -> String {
-    hash(&pattern(&stored(error)))
+    hash(&pattern(&stored(without_advice(error))))
+}
+
+/// Removes what idem has appended to a handler's error. That depends on the circumstances and on the release, so it must
+/// not put the error into another group.
+fn without_advice(error: &str) -> &str {
+    let error = error.split_once(HOLDS_UP).map_or(error, |(own, _)| own);
+    let without = |advice| error.strip_suffix(advice)?.strip_suffix("; ");
+    advice::ALL.into_iter().find_map(without).unwrap_or(error)
 }
 
 /// Hashes an error's pattern into its group's id. The id is stored, so this uses FNV-1a and not the standard hasher,
@@ -129,6 +140,16 @@ fn shortened(text: &str, bytes: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn what_idem_appends_to_an_error_does_not_change_its_group() {
+        for appended in [
+            format!("{HOLDS_UP}mails`, which waits"),
+            format!("; {}", advice::NO_CAUSE),
+        ] {
+            assert_eq!(id(&format!("no customer{appended}")), id("no customer"));
+        }
+    }
 
     #[test]
     fn the_pattern_of_an_error_hides_its_values_but_keeps_names_and_http_statuses() {

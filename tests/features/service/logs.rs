@@ -103,7 +103,8 @@ async fn scenario_a_permanent_failure_creates_a_dead_letter() {
         idem::observe::hide_keys();
     }
     if route.is_ok() {
-        log_details();
+        let subscriber = tracing_subscriber::fmt().with_ansi(false);
+        subscriber.with_writer(std::io::stderr).init();
     }
     let route = route.unwrap_or_else(|_| "bill".to_owned());
     let (topic, id) = route.split_once(' ').unwrap_or((&route, "m-1"));
@@ -116,16 +117,6 @@ async fn scenario_a_permanent_failure_creates_a_dead_letter() {
     let routes = routes.on("batch", super::backlog::batched);
     test.settle(routes.on("group", super::backlog::grouped)).await;
     assert_eq!(letters(&test.pool).await[0].letter.id, 1);
-}
-
-/// Writes idem's events to stderr, including those at DEBUG.
-fn log_details() {
-    use tracing_subscriber::prelude::*;
-    let filter = tracing_subscriber::filter::Targets::new().with_target("idem", tracing::Level::DEBUG);
-    let lines = tracing_subscriber::fmt::layer()
-        .with_ansi(false)
-        .with_writer(std::io::stderr);
-    tracing_subscriber::registry().with(lines).with(filter).init();
 }
 
 /// The lines at WARN or above, between the service's start and its stop.
@@ -158,13 +149,6 @@ fn a_permanent_failure_logs_one_error_line_with_the_command_to_inspect_its_dead_
         assert_has(&log, "message given up");
         assert_has(&log, "new group of letters");
         assert_eq!(log.contains("delivery failed"), route != "unknown", "{log}");
-        let running = log
-            .lines()
-            .skip_while(|line| !line.contains("the service has started"))
-            .skip(1);
-        let mut running = running.take_while(|line| !line.contains("the service is stopping"));
-        let is_info = |line: &str| line.contains(" INFO ") && !line.contains("idem: pruned");
-        assert!(!running.any(is_info), "{log}");
     }
 }
 
@@ -228,7 +212,8 @@ fn a_multi_line_warning_is_logged_as_one_line_without_escaped_line_breaks() {
 #[tokio::test]
 async fn scenario_later_messages_of_a_key_succeed_after_the_first_fails() {
     if std::env::var_os("IDEM_TEST_LOG").is_some() {
-        log_details();
+        let subscriber = tracing_subscriber::fmt().with_ansi(false);
+        subscriber.with_writer(std::io::stderr).init();
     }
     let test = Test::new().await;
     test.script.fail("a00", Fault::Permanent);
