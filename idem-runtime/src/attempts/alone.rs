@@ -12,7 +12,8 @@ const PERMITS: u32 = 1 << 24;
 static RUNNING: LazyLock<AsyncSemaphore> = LazyLock::new(|| AsyncSemaphore::new(true, PERMITS as usize));
 /// Each such delivery needs one permit for a moment in order to start. A delivery that runs alone holds all of them.
 static ENTRY: LazyLock<AsyncSemaphore> = LazyLock::new(|| AsyncSemaphore::new(true, PERMITS as usize));
-/// Deliveries that have to run alone queue here and not for `ENTRY`, so that other deliveries start between them.
+/// A delivery that has to run alone holds this for its whole run, so two suspects never meet. They queue here and not for
+/// `ENTRY`, so that other deliveries start between them.
 static TURN: LazyLock<AsyncSemaphore> = LazyLock::new(|| AsyncSemaphore::new(true, 1));
 
 /// The longest wait for a permit, so that a body that hangs does not block the other deliveries forever.
@@ -65,8 +66,7 @@ pub(crate) async fn alone(crashes: u32, solitude: Solitude) -> Result<Permit, Er
     }
     let running = wait_for(&RUNNING, 1).await?;
 
-    // `entry` is released before `turn`, so the deliveries that have waited for it go before the next suspect.
-    let exclusion = Arc::new(Mutex::new(Some([entry, turn])));
+    let exclusion = Arc::new(Mutex::new(Some(entry)));
     if let Solitude::Brief = solitude {
         let exclusion = Arc::downgrade(&exclusion);
         drop(spawn(async move {
@@ -76,7 +76,8 @@ pub(crate) async fn alone(crashes: u32, solitude: Solitude) -> Result<Permit, Er
             }
         }));
     }
-    Ok(Box::new((running, exclusion)))
+    // `entry` is released before `turn`, so the deliveries that have waited for it go before the next suspect.
+    Ok(Box::new((running, exclusion, turn)))
 }
 
 async fn wait_for(semaphore: &'static AsyncSemaphore, permits: u32) -> Result<Permit, Error> {
