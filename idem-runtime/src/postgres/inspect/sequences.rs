@@ -19,7 +19,8 @@ const SEQUENCES: &str = "SELECT c.oid::regclass::text, quote_ident(a.attname), s
       JOIN pg_catalog.pg_class c ON c.oid = d.refobjid \
       JOIN pg_catalog.pg_attribute a ON a.attrelid = c.oid AND a.attnum = d.refobjsubid \
     WHERE s.seqincrement = 1 AND pg_table_is_visible(c.oid) AND has_table_privilege(c.oid, 'SELECT') \
-      AND (starts_with(c.relname, 'idem_') OR c.relname = 'processed_messages_archive' \
+      AND (c.relname IN ('idem_dead_letters', 'idem_effects_archive', 'idem_history', 'idem_inbox', 'idem_jobs', \
+          'idem_outbox_sent', 'processed_messages_archive') \
         OR c.relname = 'outbox' AND a.attname = 'position') \
     ORDER BY 1";
 
