@@ -1,4 +1,4 @@
-//! The exponential backoff that all of idem's retries use.
+//! The exponential backoff that all of idem's retries use, and the pauses of work that is repeated.
 
 use std::time::Duration;
 
@@ -69,4 +69,53 @@ pub const IDLE_AFTER: Duration = Duration::from_secs(10);
 #[must_use]
 pub fn poll_interval(idle: Duration) -> Duration {
     Duration::from_millis(if idle < IDLE_AFTER { 250 } else { 1000 })
+}
+
+/// Chooses the pauses of repeated work, so that it takes a fixed share of the time.
+#[derive(Debug, Clone, Copy)]
+pub struct Pacing {
+    factor: u32,
+    longest: Duration,
+    last_took: Duration,
+}
+
+impl Pacing {
+    /// Each pause is `factor` times the work's duration, and at most `longest`.
+    #[must_use]
+    pub const fn new(factor: u32, longest: Duration) -> Self {
+        Self {
+            factor,
+            longest,
+            last_took: Duration::ZERO,
+        }
+    }
+
+    /// Returns the pause after a run that took this long. The faster of the last two runs counts, because one slow run may
+    /// only have waited for a connection or a lock.
+    pub fn pause_after(&mut self, took: Duration) -> Duration {
+        let usual = took.min(std::mem::replace(&mut self.last_took, took));
+        usual.saturating_mul(self.factor).min(self.longest)
+    }
+
+    /// How long the last run took.
+    #[must_use]
+    pub fn last_took(&self) -> Duration {
+        self.last_took
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_slow_run_does_not_lengthen_a_pause_and_several_only_up_to_its_limit() {
+        let mut pacing = Pacing::new(50, Duration::from_secs(5));
+        let pauses =
+            [10, 10, 20_000, 10, 20_000, 20_000, 10].map(|took| pacing.pause_after(Duration::from_millis(took)));
+        assert_eq!(
+            pauses.map(|pause| pause.as_millis()),
+            [0, 500, 500, 500, 500, 5000, 500]
+        );
+    }
 }

@@ -236,11 +236,12 @@ pub(super) async fn measure<DB: Backend>(pool: sqlx::Pool<DB>, monitor: super::h
     // Wait before the first query. A shutdown cancels this task even in the middle of a query, which can cost the pool
     // a connection. A service that runs only briefly should not risk that for a gauge.
     sleep(Duration::from_secs(3)).await;
+    let mut pacing = idem::backoff::Pacing::new(200, 10 * MINUTE);
     loop {
         let began = Instant::now();
         // Ignore errors, because the other loops report a failing database.
         timeout(MINUTE, Box::pin(idem::operator::measure(&pool))).await.ok();
-        let next = Instant::now() + (began.elapsed() * 200).clamp(2 * MINUTE, 10 * MINUTE);
+        let next = Instant::now() + pacing.pause_after(began.elapsed()).max(2 * MINUTE);
         // Until the gauges are due again, count the effects that need an operator every minute. Unlike the gauges'
         // queries, that one is cheap.
         while Instant::now() < next {

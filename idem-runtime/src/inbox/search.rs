@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use crate::backend::Backend;
 use crate::backend::query::Row;
+use crate::backoff::Pacing;
 use crate::error::Error;
 use crate::inbox::queue::Queue;
 use crate::inbox::row::VERSION;
@@ -22,9 +23,9 @@ use crate::inbox::statements::{numbers, on_first_row, read, run_by_index};
 /// How many milliseconds a search's lower bound on due times (its floor) stays behind the clock, at least. The rows of
 /// a transaction that commits within this time are found without a full search (a sweep).
 pub(super) const MARGIN: i64 = 1000;
-/// The pause after a search without a lower bound (a sweep), as a multiple of that search's duration.
-const SWEEP_PAUSE_FACTOR: u32 = 50;
-const LONGEST_SWEEP_PAUSE: Duration = Duration::from_secs(5);
+/// The pauses between searches without a lower bound (sweeps).
+pub(super) const SWEEP_PACING: Pacing = Pacing::new(50, LONGEST_SWEEP_PAUSE);
+pub(super) const LONGEST_SWEEP_PAUSE: Duration = Duration::from_secs(5);
 /// A lock that is held for less than this probably belongs to another process that is leasing the row.
 pub(super) const BRIEF_LOCK: Duration = Duration::from_millis(100);
 /// For how long searches pass over locked rows, before one checks whether that is still necessary.
@@ -48,12 +49,12 @@ pub(super) struct DueRow {
 }
 
 /// What one subscription's searches have learned.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Search {
     /// For each handler, the *floor*: the earliest due time that a search reads.
     floors: BTreeMap<String, i64>,
     next_sweep: Option<Instant>,
-    last_sweep_took: Duration,
+    pacing: Pacing,
     missed: Option<MissedRow>,
     /// Whether the last search skipped locked rows.
     skips_locked: bool,
@@ -75,6 +76,18 @@ pub(super) enum Obstacle {
     BriefLock,
     /// A row stays locked. The next search passes over it.
     LastingLock,
+}
+
+impl Default for Search {
+    fn default() -> Self {
+        Self {
+            floors: BTreeMap::new(),
+            next_sweep: None,
+            pacing: SWEEP_PACING,
+            missed: None,
+            skips_locked: false,
+        }
+    }
 }
 
 impl Search {
@@ -107,7 +120,7 @@ impl Search {
         selects.extend(searched().map(|(part, (handler, limit))| self.select(queue, part, handler, *limit)));
         let rows = run_by_index(&queue.pool, &[selects.join("; ")]).await?.rows;
         if is_sweep {
-            self.plan_sweep(began.elapsed());
+            self.next_sweep = Some(Instant::now() + self.pacing.pause_after(began.elapsed()));
         }
 
         let (clock, rows) = rows.split_at(rows.len().min(1));
@@ -137,19 +150,11 @@ impl Search {
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.missed.is_none() && self.last_sweep_took < QUICK_SWEEP
+        self.missed.is_none() && self.pacing.last_took() < QUICK_SWEEP
     }
 
     pub(super) fn floor(&self, handler: &str) -> Option<i64> {
         self.floors.get(handler).copied()
-    }
-
-    /// Schedules the next sweep, which is a search without a lower bound on the due time. The faster of the last two
-    /// sweeps sets the pause, because one slow sweep may only have waited for a connection.
-    fn plan_sweep(&mut self, took: Duration) {
-        let pause = took.min(self.last_sweep_took) * SWEEP_PAUSE_FACTOR;
-        self.next_sweep = Some(Instant::now() + pause.min(LONGEST_SWEEP_PAUSE));
-        self.last_sweep_took = took;
     }
 
     /// Lowers each handler's lower bound on due times, so that the next search finds a row that just got this due time.

@@ -13,9 +13,10 @@ use std::time::{Duration, Instant};
 
 use crate::backend::Backend;
 use crate::backend::syntax::one_of;
+use crate::backoff::Pacing;
 use crate::error::Error;
 use crate::inbox::queue::Queue;
-use crate::inbox::search::{BRIEF_LOCK, DueRow, MARGIN, is_due};
+use crate::inbox::search::{BRIEF_LOCK, DueRow, LONGEST_SWEEP_PAUSE, MARGIN, SWEEP_PACING, is_due};
 use crate::inbox::statements::{MOST_IDS, numbers, read, run_by_index};
 
 /// The most rows that one statement reads past.
@@ -23,8 +24,12 @@ const STEP: usize = 50_000;
 /// Further stragglers are left to the sweeps.
 const MOST_STRAGGLERS: usize = 10_000;
 
-/// For each sweep, how many milliseconds it reaches back, and its pause after a step as a multiple of that step's time.
-const SWEEPS: [(i64, u32); 3] = [(10_000, 50), (300_000, 100), (i64::MAX, 500)];
+/// For each sweep, how many milliseconds it reaches back, and the pauses between its steps.
+const SWEEPS: [(i64, Pacing); 3] = [
+    (10_000, SWEEP_PACING),
+    (300_000, Pacing::new(100, LONGEST_SWEEP_PAUSE)),
+    (i64::MAX, Pacing::new(500, Duration::from_mins(1))),
+];
 const SHORTEST_SWEEP_PAUSE: Duration = Duration::from_millis(200);
 
 /// Types whose messages are searched apart from the others.
@@ -79,7 +84,7 @@ struct Straggler {
 #[derive(Debug)]
 struct Sweep {
     depth: i64,
-    pause_factor: u32,
+    pacing: Pacing,
     /// Where the next step starts. `None` between two passes.
     position: Option<Position>,
     next_step: Instant,
@@ -88,9 +93,9 @@ struct Sweep {
 impl TypeSearch {
     /// Creates a search for rows that are due at `floor` or later.
     pub(super) fn new(floor: i64) -> Self {
-        let sweep = |(depth, pause_factor)| Sweep {
+        let sweep = |(depth, pacing)| Sweep {
             depth,
-            pause_factor,
+            pacing,
             position: None,
             next_step: Instant::now() + SHORTEST_SWEEP_PAUSE,
         };
@@ -298,7 +303,7 @@ impl TypeSearch {
 
         let sweep = &mut self.sweeps[index];
         sweep.position = if to < highest_floor { Some(to) } else { None };
-        sweep.next_step = Instant::now() + (began.elapsed() * sweep.pause_factor).max(SHORTEST_SWEEP_PAUSE);
+        sweep.next_step = Instant::now() + sweep.pacing.pause_after(began.elapsed()).max(SHORTEST_SWEEP_PAUSE);
         Ok(())
     }
 
