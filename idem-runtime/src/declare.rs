@@ -71,7 +71,8 @@ impl<DB: Backend> Declare<DB> {
     ///
     /// # Errors
     ///
-    /// Returns the errors that [`declare`] would return. Also fails if the records cannot be read.
+    /// Returns the errors that [`declare`] would return. Also fails if the records cannot be read, unless the
+    /// database is new and has none of idem's tables.
     pub async fn check(self) -> Result<Report, DeclareError> {
         let started = self.program.check(&self.pool).await?;
         Ok(Report::new(started.findings))

@@ -374,6 +374,7 @@ pub(crate) const POSTGRES: TableSyntax = TableSyntax {
     options: "",
     before_outbox: "",
     find: |table| format!("SELECT 1 WHERE to_regclass('{table}') IS NOT NULL"),
+    list: "SELECT relname AS name FROM pg_catalog.pg_class",
 };
 
 pub(crate) const MYSQL: TableSyntax = TableSyntax {
@@ -398,6 +399,7 @@ COMMIT AND NO CHAIN NO RELEASE;
     find: |table| {
         format!("SELECT 1 FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name = '{table}'")
     },
+    list: "SELECT table_name AS name FROM information_schema.tables WHERE table_schema = DATABASE()",
 };
 
 pub(crate) const SQLITE: TableSyntax = TableSyntax {
@@ -411,4 +413,5 @@ pub(crate) const SQLITE: TableSyntax = TableSyntax {
     options: "",
     before_outbox: "",
     find: |table| format!("SELECT 1 FROM pragma_table_info('{table}') LIMIT 1"),
+    list: "SELECT name FROM sqlite_master",
 };

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use sqlx::Pool;
 
 use crate::backend::Backend;
+use crate::backend::tables::declarations::DECLARATIONS;
 use crate::codes;
 use crate::declarations::declaration::Address;
 use crate::declarations::facts::Facts;
@@ -16,7 +17,9 @@ use crate::declarations::program::Program;
 use crate::declarations::refusal::{DeclareError, Refusal};
 use crate::declarations::table::Snapshot;
 use crate::error::Error;
+use crate::error::letter::LetterError;
 use crate::finding::{Finding, Report};
+use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
 use crate::sqlx_internals::sleep;
 
@@ -37,9 +40,13 @@ pub struct Started {
 
 #[allow(clippy::missing_errors_doc, reason = "the type of the error says why")]
 impl Program {
-    /// Compares the program with the records, and writes nothing. Unlike a start, it fails if it cannot read them.
+    /// Compares the program with the records, and writes nothing. Unlike a start, it fails if it cannot read them,
+    /// unless the database is new.
     pub async fn check<DB: Backend>(&self, pool: &Pool<DB>) -> Result<Started, DeclareError> {
         let Some((stored, plan)) = self.plan(pool).await? else {
+            if is_new(pool).await? {
+                return Ok(in_new_database());
+            }
             return Err(unchecked(
                 "the tables `idem_declarations` and `idem_changes` are missing, or may not be read",
             ));
@@ -143,9 +150,38 @@ fn unrecorded(mut findings: Vec<Finding>) -> Started {
     }
 }
 
+/// Whether the database is known to have none of idem's tables. An error that a table does not exist is no proof, because
+/// PostgreSQL says the same to a user who may not use its schema.
+async fn is_new<DB: Backend>(pool: &Pool<DB>) -> Result<bool, Error> {
+    let mut guard = ConnectionGuard::acquire(pool).await?;
+    let select = format!(
+        "SELECT 1 FROM ({}) AS t WHERE name IN ('processed_messages', 'idem_declarations', 'idem_changes', 'idem_inbox')",
+        DB::SYNTAX.tables.list
+    );
+    if !autonomous::run(&mut guard, &select).await?.rows.is_empty() {
+        return Ok(false);
+    }
+    // MySQL's catalog leaves out the tables that the user may not read, but its error says that a right is missing.
+    let probed = autonomous::run(&mut guard, &DECLARATIONS.probe()).await;
+    Ok(matches!(probed, Err(Error::Letter(LetterError::NoTables(_)))))
+}
+
+fn in_new_database() -> Started {
+    let finding = Finding::warning(
+        "declaration",
+        "the database has none of idem's tables, so there is nothing to compare the handlers with",
+        "unless this is the first deploy, check the database's URL",
+    );
+    Started {
+        findings: vec![finding],
+        is_recorded: false,
+        former_routes: Vec::new(),
+    }
+}
+
 fn unchecked(why: &str) -> DeclareError {
     let what = format!("nothing could be checked, because {why}");
-    let remedy = "check the database's URL, and grant SELECT on idem's tables; before the first deploy, there is nothing to check";
+    let remedy = "check the database's URL, and grant SELECT on idem's tables";
     DeclareError::Refused(Refusal {
         report: Report::new(vec![Finding::error("declaration", what, remedy)]),
         changes: Vec::new(),

@@ -12,6 +12,12 @@ pub(crate) struct TableSyntax {
     pub(crate) before_outbox: &'static str,
     /// A query that returns a row if the table with this name exists.
     pub(crate) find: fn(&str) -> String,
+    /// A query with the column `name`, which lists the database's tables. It includes those outside the search path.
+    #[cfg_attr(
+        not(feature = "declarations"),
+        allow(dead_code, reason = "only their check needs it")
+    )]
+    pub(crate) list: &'static str,
 }
 
 /// A column's type, which each database maps to one of its own.
