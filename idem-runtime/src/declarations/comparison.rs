@@ -13,6 +13,7 @@ use crate::declarations::table::Snapshot;
 pub(super) struct Comparison<'a> {
     pub(super) program: &'a Program,
     pub(super) facts: &'a Facts,
+    pub(super) stored: &'a Snapshot,
     pub(super) now: i64,
     pub(super) declared: &'a [NewDeclaration],
     pub(super) recorded: Vec<OldDeclaration<'a>>,
@@ -92,6 +93,7 @@ impl<'a> Comparison<'a> {
         Self {
             program,
             facts,
+            stored,
             now: stored.now,
             declared,
             recorded,

@@ -25,7 +25,7 @@ const TIME_TO_REPORT: i64 = 15_000;
 
 /// After this many minutes, which are 30 days, a message is taken not to come again, unless its handler's `retain` is a
 /// longer time.
-const LONGEST_REDELIVERY: u16 = 30 * 24 * 60;
+pub(super) const LONGEST_REDELIVERY: u16 = 30 * 24 * 60;
 
 /// What the tables hold for each consumer, and which processes run. This decides whether an unsafe change has anything
 /// to lose.
@@ -42,11 +42,20 @@ pub(super) struct Facts {
     pub(super) with_waiting_work: BTreeSet<String>,
     /// The names of the `Consumer`s that have rows in the inbox.
     pub(super) with_inbox_rows: BTreeSet<String>,
-    /// For each inbox that loses a route, the types of its messages, each with the time when its last one is due.
-    waiting_types: BTreeMap<String, BTreeMap<String, i64>>,
+    /// For each inbox that loses a route, the types of its messages.
+    waiting_types: BTreeMap<String, BTreeMap<String, WaitingType>>,
     /// Whether any consumer has a claim.
     pub(super) has_any_claim: bool,
     pub(super) fleet: Fleet,
+}
+
+/// The messages of one type that wait in an inbox.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct WaitingType {
+    /// When the last one is due.
+    pub(super) due: i64,
+    /// The highest id of their rows.
+    pub(super) last_row: i64,
 }
 
 /// The service processes on this database, according to the heartbeats that they write to `idem_processes`.
@@ -156,24 +165,28 @@ impl Facts {
     pub(super) async fn read_waiting_types<DB: Backend>(&mut self, pool: &Pool<DB>, inbox: &str) -> Result<(), Error> {
         // A delayed message counts as sent when it is due.
         let query = format!(
-            "SELECT topic, max(sent_at) FROM idem_inbox WHERE queue = {} AND handler = '' GROUP BY topic LIMIT 10000",
+            "SELECT topic, max(sent_at), max(id) FROM idem_inbox WHERE queue = {} AND handler = '' \
+             GROUP BY topic LIMIT 10000",
             DB::SYNTAX.text(inbox)
         );
         let mut guard = ConnectionGuard::acquire(pool).await?;
         let types = self.waiting_types.entry(inbox.to_owned()).or_default();
         if let Some(result) = autonomous::run_if_possible(&mut guard, &INBOX_TABLE, &query).await? {
             for row in &result.rows {
-                types.insert(row.text(0).map_err(failed)?, row.number(1).map_err(failed)?);
+                let waiting = WaitingType {
+                    due: row.number(1).map_err(failed)?,
+                    last_row: row.number(2).map_err(failed)?,
+                };
+                types.insert(row.text(0).map_err(failed)?, waiting);
             }
         }
         Ok(())
     }
 
-    /// If this address is an inbox that loses a route, returns the types that wait there, each with the time when its
-    /// last message is due.
-    pub(super) fn waiting_types(&self, address: &Address) -> impl Iterator<Item = (&str, i64)> {
+    /// If this address is an inbox that loses a route, returns the types that wait there.
+    pub(super) fn waiting_types(&self, address: &Address) -> impl Iterator<Item = (&str, WaitingType)> {
         let types = self.waiting_types.get(&address.name).into_iter().flatten();
-        types.map(|(kind, due)| (kind.as_str(), *due))
+        types.map(|(kind, waiting)| (kind.as_str(), *waiting))
     }
 }
 

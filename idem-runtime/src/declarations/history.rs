@@ -101,6 +101,7 @@ pub(super) fn record_start(
 
     // Apply the fates, and remove the processes that have ended from each entry.
     for (consumer, record) in &mut stored.records {
+        let ends: Vec<Option<i64>> = record.entries.iter().map(|entry| record.end_of(entry)).collect();
         for (index, mut entry) in std::mem::take(&mut record.entries).into_iter().enumerate() {
             match fates.get(&(consumer.clone(), index)) {
                 Some(Fate::Forgotten) => continue,
@@ -108,6 +109,8 @@ pub(super) fn record_start(
                 None => {}
             }
             entry.processes = facts.fleet.remaining(&entry, now);
+            // Store the end, because the time from which it was derived changes with this start.
+            entry.ended_at = if entry.processes.is_empty() { ends[index] } else { None };
             record.entries.push(entry);
         }
     }
@@ -129,6 +132,7 @@ pub(super) fn record_start(
         entry.status = EntryStatus::Current;
         entry.last_start = start;
         entry.started_at = now;
+        entry.ended_at = None;
         entry.version.clone_from(&program.version);
         entry.shape = Some(new.shape.clone());
         entry.adopted_from = None;

@@ -114,6 +114,7 @@ pub(super) fn plan(program: &Program, stored: &Snapshot, facts: &Facts) -> Start
     }
     history::record_start(program, &declared, &decisions.fates, &mut next, facts);
     lost_routes::record(program, stored, facts, &mut next);
+    decisions.findings.extend(lost_routes::warnings(program, stored, facts));
 
     // Forget changes that nobody accepted, once no program has tried them for a while.
     let oldest = time_of(next.now) - KEEP_REFUSED;

@@ -30,6 +30,8 @@ pub struct Program {
     pub version: Option<String>,
     /// For each inbox, the names of the senders whose webhooks this program receives. An unnamed one has the empty name.
     pub senders: BTreeMap<String, BTreeSet<String>>,
+    /// The patterns that the program has given to `ignore`.
+    pub ignored: BTreeSet<String>,
 }
 
 /// A declaration of the starting program, with its consumer's name.
@@ -56,6 +58,7 @@ impl Program {
             process: None,
             version: None,
             senders: BTreeMap::new(),
+            ignored: BTreeSet::new(),
         }
     }
 

@@ -34,6 +34,20 @@ pub(crate) struct ConsumerRecord {
     pub(super) lost_routes: Vec<LostRoute>,
 }
 
+impl ConsumerRecord {
+    /// Returns since when the handler has been running with other declarations in place of this one, if it has.
+    pub(super) fn end_of(&self, entry: &RecordEntry) -> Option<i64> {
+        let is_later = |other: &&RecordEntry| {
+            other.last_start > entry.last_start
+                && other.namespace == entry.namespace
+                && other.tenant == entry.tenant
+                && other.declaration.address() == entry.declaration.address()
+        };
+        let later = self.entries.iter().filter(is_later);
+        later.map(|other| other.started_at).chain(entry.ended_at).min()
+    }
+}
+
 /// A pattern that no longer leads to a handler, although messages may have been waiting for it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -42,6 +56,9 @@ pub(super) struct LostRoute {
     pub(super) pattern: String,
     /// Messages that were sent, or were due, until this time have counted on the route. In milliseconds since 1970.
     pub(super) until: i64,
+    /// If `until` lies ahead because of delayed messages, the highest id of a row that has counted on the route.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) last_row: Option<i64>,
 }
 
 /// The namespace that a handler or the outbox belongs to.
@@ -84,6 +101,9 @@ pub(crate) struct RecordEntry {
     pub(super) last_start: i64,
     /// The time of the last start, in milliseconds since 1970.
     pub(super) started_at: i64,
+    /// When another declaration took over from this one. Releases before 0.1.3 do not store it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) ended_at: Option<i64>,
     /// The ids of the processes that started with this declaration, and may still be running.
     pub(super) processes: Vec<i64>,
     /// The version of the program that last started with this declaration, if it has named one.

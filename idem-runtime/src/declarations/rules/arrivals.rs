@@ -5,11 +5,16 @@
 //! version has, so both handlers would process every message.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use crate::declarations::comparison::{Comparison, OldDeclaration};
+use crate::declarations::facts::LONGEST_REDELIVERY;
 use crate::declarations::hazard::{Hazard, HazardKind, change_name};
 use crate::declarations::program::NewDeclaration;
 use crate::finding::Finding;
+use crate::message::tombstone::time_of;
+use crate::registry::recorded::decode;
+use crate::registry::retain::Retain;
 
 const KEEP_THE_CONSUMER: &str = "if the new handler replaces the old one, give it the old `consumer` and key; if the two are \
     unrelated, accept the change";
@@ -59,7 +64,7 @@ fn predates_record(comparison: &Comparison<'_>, new: &NewDeclaration) -> bool {
 /// Whether `old`, a recorded handler, belongs to another consumer, and the starting program's handler `new` now starts
 /// to receive the same messages as `old`.
 fn is_new_neighbour(comparison: &Comparison<'_>, old: OldDeclaration<'_>, new: &NewDeclaration) -> bool {
-    if old.consumer == new.consumer || old.is_replaced() {
+    if old.consumer == new.consumer || old.is_replaced() || has_ended_long_ago(comparison, old) {
         return false;
     }
 
@@ -100,6 +105,29 @@ fn is_new_neighbour(comparison: &Comparison<'_>, old: OldDeclaration<'_>, new: &
     })
 }
 
+/// Whether the handler has gone on with other declarations for so long that no message from the time of `old` can come
+/// again. Its claims say nothing about that, because it still processes other types.
+fn has_ended_long_ago(comparison: &Comparison<'_>, old: OldDeclaration<'_>) -> bool {
+    let Some(record) = comparison.stored.records.get(old.consumer) else {
+        return false;
+    };
+    let retain = match record.windows.retain.map(decode) {
+        Some(Retain::For(time)) => time,
+        _ => Duration::ZERO,
+    };
+    let window = retain.max(Duration::from_mins(LONGEST_REDELIVERY.into()));
+    let age = |end| time_of(comparison.now).duration_since(time_of(end)).unwrap_or_default();
+    record.end_of(old.entry).is_some_and(|end| age(end) > window) && !has_left_work(comparison, old)
+}
+
+/// Whether `old` still runs, or its handler has work that can come again at any time.
+fn has_left_work(comparison: &Comparison<'_>, old: OldDeclaration<'_>) -> bool {
+    comparison.is_live(old)
+        || comparison.facts.with_effects.contains(old.consumer)
+        || comparison.facts.with_waiting_work.contains(old.consumer)
+        || old.declaration.keys.business_key.is_some()
+}
+
 /// Returns an unsafe change (hazard) for each of the `neighbours`, the handlers that received the same messages as
 /// `new`, that the program no longer has. `new` may be that handler under another name.
 fn replacements<'a>(
@@ -137,16 +165,13 @@ fn news(comparison: &Comparison<'_>, new: &NewDeclaration, old: OldDeclaration<'
 /// Whether `old` was dropped in an earlier deploy, and has nothing left but claims whose messages cannot come again. A
 /// business key can come again at any time.
 fn is_history(comparison: &Comparison<'_>, old: OldDeclaration<'_>) -> bool {
-    let facts = comparison.facts;
     let own = comparison.recorded_for(old.consumer).filter(OldDeclaration::is_routed);
     let last_start = own.clone().map(|own| own.entry.last_start).max();
     let has_started_since = |other: &OldDeclaration<'_>| {
         other.declaration.address() == old.declaration.address() && Some(other.entry.last_start) > last_start
     };
-    facts.with_old_claims_only.contains(old.consumer)
-        && !facts.with_effects.contains(old.consumer)
-        && !facts.with_waiting_work.contains(old.consumer)
-        && old.declaration.keys.business_key.is_none()
+    comparison.facts.with_old_claims_only.contains(old.consumer)
+        && !has_left_work(comparison, old)
         && !own.clone().any(|own| comparison.is_live(own))
         && comparison.recorded.iter().any(has_started_since)
 }

@@ -166,3 +166,45 @@ async fn p21_a_copy_that_keeps_the_name_of_the_originals_inbox_starts_paused() {
         1
     );
 }
+
+#[tokio::test]
+async fn p21_one_type_in_place_of_another_is_refused_while_it_waits_even_if_another_handler_keeps_the_old_type() {
+    let store = Store::new().await;
+    let audit = || handler("audit").inbox("shop").on("succeeded");
+    store.begin_with(&[book("succeeded"), audit()]).await;
+    send(&store, "shop", "paid").await;
+    let refusal = store.refusal(&service(&[book("paid"), audit()])).await;
+    assert_has(&refusal.to_string(), &["`paid` in place of `succeeded`"]);
+}
+
+#[tokio::test]
+async fn p21_a_start_warns_once_if_it_takes_a_route_from_messages_that_wait() {
+    let store = Store::new().await;
+    for kept in ["refunded", "refunded remind"] {
+        let audit = || handler("audit").inbox("shop").on(kept);
+        store.begin_with(&[book("paid remind"), audit()]).await;
+        send(&store, "shop", "remind").await;
+        let new = service(&[book("paid"), audit()]);
+        assert_has(
+            &store.start(&new).await,
+            &["`remind` wait in the inbox `shop`", "`book`"],
+        );
+        assert_eq!(store.start(&new).await, "");
+    }
+}
+
+#[tokio::test]
+async fn p21_a_new_handler_may_take_a_type_that_another_has_dropped_long_ago() {
+    let store = Store::new().await;
+    let edited = || book("paid").with("body", "edited");
+    let successor = service(&[edited(), handler("mail").inbox("shop").on("issued")]);
+    store.begin_with(&[book("paid issued")]).await;
+    store.start(&service(&[edited()])).await;
+    store.check_refused(&successor).await;
+
+    // This moves the recorded starts to 1970. A later restart does not make the change recent again.
+    let backdate = r#"UPDATE idem_declarations SET record = replace(record, '"started_at":', '"started_at":1,"was":')"#;
+    store.execute(backdate).await;
+    store.start(&service(&[edited()])).await;
+    store.start(&successor).await;
+}
