@@ -35,13 +35,20 @@ pub(super) async fn resume<DB: Backend>(database: &Database<DB>, args: &PauseArg
     let address = find(database, args).await?;
     let applied = actions(database).resume(&address, args.handler.as_deref()).await;
     let applied = applied.map_err(explain(database.explain(RIGHTS), &[]))?;
-    let is_done = applied.count(Disposition::Done) > 0;
-    let result = if is_done {
-        "resumed"
-    } else {
-        "was not paused; `idem status` lists the pauses"
-    };
-    Ok(report(args, result, &applied)?.yes_if(is_done))
+    if applied.count(Disposition::Done) > 0 {
+        return report(args, "resumed", &applied);
+    }
+
+    // A script may resume each consumer after `idem adopt`, although one that is named after the namespace needs no pause.
+    let is_as_adopted = actions(database).is_as_adopted(&address).await;
+    if args.handler.is_none() && is_as_adopted.map_err(database.explain(RIGHTS))? {
+        return report(
+            args,
+            "already runs, because the adoption has not left it paused",
+            &applied,
+        );
+    }
+    Ok(report(args, "was not paused; `idem status` lists the pauses", &applied)?.yes_if(false))
 }
 
 pub(super) async fn dismiss<DB: Backend>(database: &Database<DB>, service: Option<&str>) -> Result<Report, Failure> {

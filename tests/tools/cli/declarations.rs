@@ -8,6 +8,7 @@ on_each_database! {
     p21_prune_shortens_a_declared_retention_window_only_for_an_explicitly_named_consumer
     p21_accepting_a_handler_change_applies_its_new_retention_window
     p21_adopt_takes_over_a_copied_database_with_its_consumers_paused
+    p17_resume_succeeds_if_an_adoption_has_left_nothing_paused
     status_lists_only_a_few_of_many_unresponsive_processes
     p21_accept_without_a_name_shows_the_last_refusal_and_asks
     p21_each_command_that_looks_up_a_webhooks_own_id_names_the_stored_one
@@ -89,6 +90,25 @@ async fn p21_adopt_takes_over_a_copied_database_with_its_consumers_paused(db: Db
     assert_eq!(status["declarations"][0]["owner"]["namespace"], "staging");
     assert_eq!(status["pauses"][0]["service"], "staging");
     db.line("resume orders").done();
+}
+
+async fn p17_resume_succeeds_if_an_adoption_has_left_nothing_paused(db: Db) {
+    record(&db).await;
+    db.line("adopt staging --yes").done();
+
+    // The copy has started. Its inbox is named after the namespace, so that has ended the pause.
+    let consumers = json!([{ "name": "staging", "queue": "idem_inbox staging" }]);
+    let seen = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis();
+    db.sql(&format!(
+        "DELETE FROM idem_pauses; \
+         INSERT INTO idem_processes VALUES (1, 1, 'staging', 'running', 0, {seen}, 0, '{consumers}', '{{}}')"
+    ))
+    .await;
+    assert!(db.line("resume staging").done().contains("the adoption"));
+
+    db.line("pause staging").done();
+    db.line("resume staging").done();
+    assert_eq!(db.line("resume staging").code, 1);
 }
 
 async fn status_lists_only_a_few_of_many_unresponsive_processes(db: Db) {

@@ -9,6 +9,7 @@ use crate::declarations::declaration::Address;
 use crate::declarations::record::{ConsumerRecord, OUTBOX, Owner};
 use crate::declarations::start::{ADOPTED_FROM, copy_pauses};
 use crate::declarations::table::Snapshot;
+use crate::error::Error;
 use crate::error::step::Step;
 use crate::history::entry::Action;
 use crate::history::recorder::Subject;
@@ -145,6 +146,21 @@ impl<DB: Backend> Actions<DB> {
                 return Ok(Applied::new(recorder.is_active));
             }
         }
+    }
+
+    /// Whether this consumer's namespace was adopted, and nobody has paused or resumed the consumer since.
+    #[doc(hidden)]
+    pub async fn is_as_adopted(&self, address: &replicas::Address) -> Result<bool, Error> {
+        let actions = [Action::Adopt, Action::Pause, Action::Resume].map(|action| DB::SYNTAX.text(action.name()));
+        let records = self.records(&one_of("action", actions), 1000).await?;
+        let latest = records.into_iter().flatten().find(|record| {
+            let subject = record.consumer.as_deref().unwrap_or_default();
+            match record.action {
+                Action::Adopt => tenant_suffix(&address.service, subject).is_some(),
+                _ => subject == address.consumer,
+            }
+        });
+        Ok(latest.is_some_and(|record| record.action == Action::Adopt))
     }
 
     /// Returns, for each service that is running, whether any of its processes relays the outbox.
