@@ -75,7 +75,7 @@ struct MonitorState {
     running: usize,
     /// When the monitor was made, or the last loop ended.
     idle_since: SystemTime,
-    obstacles: BTreeMap<&'static str, Obstacle>,
+    obstacles: BTreeMap<(&'static str, u64), Obstacle>,
     wait: Option<Condition>,
 }
 
@@ -142,8 +142,13 @@ impl Monitor {
     /// Records that work waits because of `cause`. That is a stall once it has lasted for `tolerance` without a call of
     /// [`clear`](Self::clear). A further call changes the reason, but not when it began.
     pub(crate) fn obstruct(&self, cause: &'static str, reason: String, tolerance: Duration) {
+        self.obstruct_one(cause, 0, reason, tolerance);
+    }
+
+    /// Like [`obstruct`](Self::obstruct), for one of several obstacles with the same cause.
+    pub(crate) fn obstruct_one(&self, cause: &'static str, number: u64, reason: String, tolerance: Duration) {
         let mut state = self.state();
-        let obstacle = state.obstacles.entry(cause).or_insert_with(|| Obstacle {
+        let obstacle = state.obstacles.entry((cause, number)).or_insert_with(|| Obstacle {
             condition: Condition::new("", SystemTime::now()),
             began: Instant::now(),
             tolerance,
@@ -153,7 +158,11 @@ impl Monitor {
     }
 
     pub(crate) fn clear(&self, cause: &'static str) {
-        self.state().obstacles.remove(cause);
+        self.clear_one(cause, 0);
+    }
+
+    pub(crate) fn clear_one(&self, cause: &'static str, number: u64) {
+        self.state().obstacles.remove(&(cause, number));
     }
 
     /// Records the reason for a deliberate wait, or its end.

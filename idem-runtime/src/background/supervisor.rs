@@ -44,6 +44,8 @@ struct SupervisorState {
     /// The longest wait for an answer since the last complete run.
     longest: Duration,
     failing_since: Option<Instant>,
+    /// How many waits have begun. Each has its own number, because several may go on at once.
+    waits: u64,
 }
 
 impl Supervisor {
@@ -109,9 +111,16 @@ impl Supervisor {
     /// Starts a wait that lasts until the guard is dropped. The monitor reports a stall once it exceeds the timeout
     /// plus `pause`.
     pub(crate) fn wait(&self, reason: String, pause: Duration) -> Wait<'_> {
+        let mut state = self.state();
+        state.waits += 1;
+        let number = state.waits;
+        drop(state);
         self.monitor
-            .obstruct(WAITING, reason, self.timeout.saturating_add(pause));
-        Wait(&self.monitor)
+            .obstruct_one(WAITING, number, reason, self.timeout.saturating_add(pause));
+        Wait {
+            monitor: &self.monitor,
+            number,
+        }
     }
 
     /// Notes a run that left work undone. The monitor reports a stall once runs have kept doing so for the timeout.
@@ -147,11 +156,14 @@ impl Supervisor {
 }
 
 #[must_use]
-pub(crate) struct Wait<'m>(&'m Monitor);
+pub(crate) struct Wait<'m> {
+    monitor: &'m Monitor,
+    number: u64,
+}
 
 impl Drop for Wait<'_> {
     fn drop(&mut self) {
-        self.0.clear(WAITING);
+        self.monitor.clear_one(WAITING, self.number);
     }
 }
 

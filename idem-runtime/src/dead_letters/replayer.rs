@@ -1,5 +1,6 @@
 //! The worker that replays dead letters.
 
+mod drain;
 pub(crate) mod replay;
 mod run;
 mod untried;
@@ -8,7 +9,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::fmt;
 use std::ops::Deref;
 use std::sync::Mutex;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 use sqlx::Pool;
@@ -80,6 +81,8 @@ struct ReplayHandler<'h, DB: Backend> {
     /// The pass that an outage interrupted. The next run continues it instead of starting over, so that one failing
     /// dead letter cannot block the letters after it.
     interrupted: Mutex<Option<Pass>>,
+    /// Until when the replays so far have used up their rate.
+    rate_used_until: Mutex<Instant>,
 }
 
 /// The settings for replaying one dead letter: its own retry policy, if it has one, and its ordering key, if its
@@ -131,7 +134,8 @@ impl<'h, DB: Backend> Replayer<'h, DB> {
     }
 
     /// For a service: replays the dead letters of several consumers in one sequence, under the lease of the first. A dead
-    /// letter that stays marked holds up the later dead letters of its lane.
+    /// letter that stays marked holds up the later dead letters of its lane. If the sequence is slow, other consumers'
+    /// letters overtake it, unless they are in the same lane.
     #[doc(hidden)]
     pub fn on_all<F, Fut, T, E, Kind>(
         mut self,
@@ -161,6 +165,7 @@ impl<'h, DB: Backend> Replayer<'h, DB> {
             deliver,
             settings: Box::new(settings),
             interrupted: Mutex::default(),
+            rate_used_until: Mutex::new(Instant::now()),
         };
         self.handlers.insert(name, handler);
         self

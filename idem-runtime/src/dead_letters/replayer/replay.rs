@@ -1,14 +1,14 @@
 //! Replays one dead letter, and records how the replay ended.
 
+use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 use crate::backend::Backend;
 use crate::backend::query::{QueryResult, Row};
-use crate::background::lease::Lease;
 use crate::background::supervisor::GROWTH;
 use crate::dead_letters::entry::{Contents, State};
 use crate::dead_letters::queries::{change, read_all};
-use crate::dead_letters::replayer::{Pass, ReplayHandler, Replayer, Replaying};
+use crate::dead_letters::replayer::{ReplayHandler, Replayer, Replaying};
 use crate::delivery::fallback::caught;
 use crate::duration::write;
 use crate::error::Error;
@@ -31,6 +31,9 @@ const TIMEOUTS_OF_A_REPLAY: u32 = 10;
 
 const CORRECTED_DUPLICATE: &str = "the corrected payload is a duplicate of a message that was already processed, so \
     nothing was applied; compare it with the letter's original payload, and correct it again or drop the letter";
+
+/// A dead letter, and its message's ordering key.
+pub(super) type Peeked<DB> = (Replaying<DB>, Option<Vec<u8>>);
 
 /// How a replay ended, and why.
 pub(super) enum End {
@@ -56,23 +59,19 @@ impl<DB: Backend> Replayer<'_, DB> {
     }
 
     /// Replays one dead letter, and deletes or updates it. Returns the letter's consumer and how the replay ended, or
-    /// `None` if another worker took over the letter or the lease.
+    /// `None` if another worker took over the letter or the lease, whose condition is `fence`. `is_behind` says that an
+    /// earlier letter with the same ordering key is still marked for replay.
     pub(super) async fn replay(
         &self,
         id: i64,
         handler: &ReplayHandler<'_, DB>,
-        lease: &Lease<'_, DB>,
-        pass: &mut Pass,
+        fence: &str,
+        is_behind: bool,
     ) -> Result<Option<(String, End)>, Error> {
-        // Leave the dead letter untouched if the service does not allow this process to replay it now.
-        if let Some(held) = self.held(id, handler, pass).await? {
-            return Ok(Some(held));
-        }
-
         // Read the dead letter, and count a crash in advance, since a real one could not be recorded afterwards. This
         // also raises its `revision`, by which later statements notice if another worker has taken over.
         let began = Instant::now();
-        let Some(started) = self.start(id, lease).await? else {
+        let Some(started) = self.start(id, fence).await? else {
             return Ok(None);
         };
 
@@ -85,17 +84,14 @@ impl<DB: Backend> Replayer<'_, DB> {
         let original = contents.original.as_ref();
         let is_corrected = original.is_some_and(|original| original != contents.received.payload());
         let our_row = format!("id = {id} AND revision = {revision}");
-        let (replaying, lane) = self.replaying(contents, revision, handler);
+        let (replaying, _) = self.replaying(contents, revision, handler);
         let letter = &replaying.letter;
         let has_key = letter.key.is_some() || letter.business_key.is_some();
         let consumer = letter.consumer.clone();
         let has_version = letter.version.is_some();
         let received = replaying.received.clone();
 
-        // Block later dead letters with the same ordering key (`lane`) in this pass. If the key is blocked already, an
-        // earlier dead letter is still waiting for its replay, and this one must not overtake it.
-        let is_held = lane.as_ref().is_some_and(|lane| !pass.held_lanes.insert(lane.clone()));
-        let mut end = if is_held {
+        let mut end = if is_behind {
             End::Postponed("an earlier letter of its key has to be replayed first".to_owned())
         } else if crashes > MOST_CRASHES {
             let error = format!("the process crashed or stopped during {MOST_CRASHES} replays in a row");
@@ -159,57 +155,53 @@ impl<DB: Backend> Replayer<'_, DB> {
             End::Hung(_) | End::Interrupted(_) => true,
         };
 
-        // Unblock the later dead letters of this key, unless this one has to be replayed before them.
-        if let Some(lane) = lane
-            && matches!(end, End::Done | End::Failed(_) | End::Early(..))
-        {
-            pass.held_lanes.remove(&lane);
-        }
-
         // Sleep for as long as the limit on replays per second requires.
-        self.keep_rate(rate, began).await;
+        self.keep_rate(handler, rate, began).await;
         if is_ours { Ok(Some((consumer, end))) } else { Ok(None) }
     }
 
-    /// Asks the service whether this process must not replay the dead letter now. If so, returns the dead letter's
-    /// consumer and the reason. Nothing is written, because another version of the program may be replaying it.
-    pub(super) async fn held(
-        &self,
-        id: i64,
-        handler: &ReplayHandler<'_, DB>,
-        pass: &mut Pass,
-    ) -> Result<Option<(String, End)>, Error> {
-        let Some(holds) = &self.holds else { return Ok(None) };
-        let select = format!("SELECT {} FROM idem_dead_letters WHERE id = {id}", Contents::columns());
-        let Some(contents) = read_all(&self.query(&select).await?, Contents::read)?.pop() else {
+    /// Reads a dead letter and its ordering key, so that a service can decide about it. Nothing is written, because
+    /// another version of the program may be replaying it. Returns `None` outside a service, or if the letter is gone.
+    pub(super) async fn peek(&self, id: i64, handler: &ReplayHandler<'_, DB>) -> Result<Option<Peeked<DB>>, Error> {
+        if self.holds.is_none() {
             return Ok(None);
-        };
-
-        let (replaying, lane) = self.replaying(contents, 0, handler);
-        Ok(holds.holds(&replaying).map(|why| {
-            pass.held_lanes.extend(lane);
-            (replaying.letter.consumer, End::Postponed(why))
-        }))
+        }
+        let select = format!("SELECT {} FROM idem_dead_letters WHERE id = {id}", Contents::columns());
+        let contents = read_all(&self.query(&select).await?, Contents::read)?.pop();
+        Ok(contents.map(|contents| self.replaying(contents, 0, handler)))
     }
 
-    /// Limits replays to `per_second`, by sleeping until `1 / per_second` seconds have passed since this replay
-    /// `began`. A rate of 0 means no limit.
-    async fn keep_rate(&self, per_second: u32, began: Instant) {
-        if let Some(period) = Duration::from_secs(1).checked_div(per_second) {
-            let pause = sleep(period.saturating_sub(began.elapsed()));
-            self.pool.close_event().do_until(pause).await.ok();
-        }
+    /// Asks the service whether this process must not replay the dead letter now. If so, returns the dead letter's
+    /// consumer and the reason.
+    pub(super) fn held(&self, peeked: Option<&Peeked<DB>>) -> Option<(String, End)> {
+        let (replaying, _) = peeked?;
+        let why = self.holds.as_ref()?.holds(replaying)?;
+        Some((replaying.letter.consumer.clone(), End::Postponed(why)))
+    }
+
+    /// Limits replays to `per_second`, by sleeping until this one, which `began` then, has used up its share of the time.
+    /// A rate of 0 means no limit.
+    async fn keep_rate(&self, handler: &ReplayHandler<'_, DB>, per_second: u32, began: Instant) {
+        let Some(period) = Duration::from_secs(1).checked_div(per_second) else {
+            return;
+        };
+        let until = {
+            let mut used_until = handler.rate_used_until.lock().unwrap_or_else(PoisonError::into_inner);
+            *used_until = began.max(*used_until) + period;
+            *used_until
+        };
+        let pause = sleep(until.saturating_duration_since(Instant::now()));
+        self.pool.close_event().do_until(pause).await.ok();
     }
 
     /// Reads the dead letter, and commits an increment of its crash count before the replay runs, since a real crash
     /// could not be recorded afterwards. Returns `None` if it is no longer marked for replay, or the replayer has lost
     /// its lease.
-    async fn start(&self, id: i64, lease: &Lease<'_, DB>) -> Result<Option<ReplayStart>, Error> {
+    async fn start(&self, id: i64, fence: &str) -> Result<Option<ReplayStart>, Error> {
         let columns = format!("{}, revision, crashes, rate", Contents::columns());
         let update = format!(
             "UPDATE idem_dead_letters SET attempts = attempts + CASE WHEN crashes < {MOST_CRASHES} THEN 1 ELSE 0 END, \
-               crashes = crashes + 1, revision = revision + 1 WHERE id = {id} AND state = 'replay' AND {} {}",
-            lease.fence(),
+               crashes = crashes + 1, revision = revision + 1 WHERE id = {id} AND state = 'replay' AND {fence} {}",
             (DB::SYNTAX.returning)(&columns, "idem_dead_letters", &format!("id = {id}")),
         );
         Ok(read_all(&self.query(&update).await?, ReplayStart::read)?.pop())
@@ -217,12 +209,7 @@ impl<DB: Backend> Replayer<'_, DB> {
 
     /// Builds the value that the user's replay closure receives for a dead letter. Also returns the message's ordering
     /// key, if it has one.
-    fn replaying(
-        &self,
-        contents: Contents,
-        revision: i64,
-        handler: &ReplayHandler<'_, DB>,
-    ) -> (Replaying<DB>, Option<Vec<u8>>) {
+    fn replaying(&self, contents: Contents, revision: i64, handler: &ReplayHandler<'_, DB>) -> Peeked<DB> {
         let Contents { letter, received, .. } = contents;
         let received = received.attempt(letter.attempts);
         let received = received.with(|inner| {

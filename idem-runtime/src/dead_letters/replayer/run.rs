@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::pin::pin;
-use std::sync::PoisonError;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -18,8 +17,8 @@ use crate::background::schedule::Schedule;
 use crate::dead_letters::entry::State;
 use crate::dead_letters::queries::read_all;
 use crate::dead_letters::replayer::replay::End;
-use crate::dead_letters::replayer::untried::{PAGE, first_untried};
-use crate::dead_letters::replayer::{Pass, ReplayHandler, Replayer, Replays};
+use crate::dead_letters::replayer::untried::PAGE;
+use crate::dead_letters::replayer::{ReplayHandler, Replayer, Replays};
 use crate::dead_letters::telemetry;
 use crate::error::Error;
 use crate::error::step::Step;
@@ -33,24 +32,24 @@ const RECOUNT: Duration = Duration::from_mins(1);
 /// Flags for a graceful shutdown. While the loop holds a lease, a shutdown waits for the current replay to end. At any
 /// other time, the loop is simply dropped.
 #[derive(Default)]
-struct Shutdown {
+pub(super) struct Shutdown {
     has_lease: AtomicBool,
     is_requested: AtomicBool,
 }
 
 impl Shutdown {
-    fn is_requested(&self) -> bool {
+    pub(super) fn is_requested(&self) -> bool {
         self.is_requested.load(Relaxed)
     }
 }
 
 /// What a run has done so far.
 #[derive(Default)]
-struct RunTally {
-    replays: Replays,
+pub(super) struct RunTally {
+    pub(super) replays: Replays,
     /// For each dead letter that should have been replayed and was not, the reason, by id. Any entry makes the replayer
     /// unhealthy.
-    stuck: BTreeMap<i64, String>,
+    pub(super) stuck: BTreeMap<i64, String>,
     /// By id, why a dead letter waits on purpose, such as for an earlier version. These leave the replayer healthy.
     waiting: BTreeMap<i64, String>,
     /// How many dead letters the handlers have, if they were counted for the metrics.
@@ -60,7 +59,7 @@ struct RunTally {
 impl RunTally {
     /// Counts how a replay ended. If the dead letter still has to be replayed, also remembers why, for the health
     /// report.
-    fn note(&mut self, consumer: &str, id: i64, end: &End) {
+    pub(super) fn note(&mut self, consumer: &str, id: i64, end: &End) {
         let (count, outcome, error) = match end {
             End::Done => (&mut self.replays.done, "done", None),
             End::Failed(error) => (&mut self.replays.failed, "failed", Some(error.as_str())),
@@ -239,10 +238,10 @@ impl<DB: Backend> Replayer<'_, DB> {
     async fn has_work(&self, handler: &ReplayHandler<'_, DB>, run: &mut RunTally) -> Result<bool, Error> {
         let mut after = 0;
         loop {
-            let ids = self.marked(handler, after).await?;
+            let ids = self.marked(&handler.consumers, after).await?;
             let Some(&last) = ids.last() else { return Ok(false) };
             for id in ids {
-                match self.held(id, handler, &mut Pass::default()).await? {
+                match self.held(self.peek(id, handler).await?.as_ref()) {
                     Some((consumer, end)) if run.waiting.is_empty() => run.note(&consumer, id, &end),
                     Some(_) => self.supervisor.moved(),
                     None => return Ok(true),
@@ -252,76 +251,13 @@ impl<DB: Backend> Replayer<'_, DB> {
         }
     }
 
-    /// Makes passes over the dead letters that are marked for replay, until a pass completes none. Several passes may
-    /// be needed, because one dead letter can wait for another.
-    async fn drain(
-        &self,
-        handler: &ReplayHandler<'_, DB>,
-        lease: &mut Lease<'_, DB>,
-        run: &mut RunTally,
-        shutdown: &Shutdown,
-    ) -> Result<(), Error> {
-        // If an outage interrupted the last pass, go on with it instead of starting over.
-        let interrupted = || handler.interrupted.lock().unwrap_or_else(PoisonError::into_inner);
-        let resumed = interrupted().take();
-
-        // Remember how many replays were done before the pass, to stop after a pass that completes none. A pass that is
-        // resumed after an outage gets `None`, so that a full pass always follows it.
-        let mut done_before_pass = if resumed.is_some() {
-            None
-        } else {
-            Some(run.replays.done)
-        };
-
-        let mut pass = resumed.unwrap_or_default();
-        loop {
-            let ids = first_untried(&pass.tried, |after| self.marked(handler, after)).await?;
-            if ids.is_empty() {
-                // The pass is over. Stop if it completed nothing, and otherwise begin another.
-                if done_before_pass.replace(run.replays.done) == Some(run.replays.done) {
-                    return Ok(());
-                }
-                pass = Pass::default();
-            }
-
-            for id in ids {
-                // Renew the lease if that is due, and stop if it is lost.
-                if shutdown.is_requested() || !self.bounded(lease.keep()).await? {
-                    return Ok(());
-                }
-                pass.tried.insert(id);
-                let Some((consumer, end)) = self.replay(id, handler, lease, &mut pass).await? else {
-                    // Another worker has taken over this dead letter.
-                    continue;
-                };
-                run.note(&consumer, id, &end);
-                match (end, run.stuck.get(&id)) {
-                    // The dead letter is no longer marked for replay. Forget it, so that it is tried again if an
-                    // operator marks it again.
-                    (End::Done | End::Failed(_), _) => {
-                        pass.tried.remove(&id);
-                        self.supervisor.moved();
-                    }
-                    (End::Outage(_) | End::Interrupted(_), _) => {
-                        *interrupted() = Some(pass);
-                        return Ok(());
-                    }
-                    // Report the stuck dead letter to the health monitor now, not at the end of the run, which can take
-                    // hours if many are stuck.
-                    (_, Some(reason)) => self.supervisor.failed(reason.clone()),
-                    (_, None) => {}
-                }
-            }
-        }
-    }
-
     /// Returns a page of the ids above `after`, in order, of the dead letters that are marked for replay. Each consumer
     /// has its own subquery, which the index answers without sorting.
-    async fn marked(&self, handler: &ReplayHandler<'_, DB>, after: i64) -> Result<Vec<i64>, Error> {
+    pub(super) async fn marked(&self, consumers: &[String], after: i64) -> Result<Vec<i64>, Error> {
         let page = format!("ORDER BY id LIMIT {PAGE}");
         // Leave out consumers whose replays the service holds back entirely.
         let is_open = |consumer: &&String| !self.holds.as_ref().is_some_and(|holds| holds.holds_all(consumer));
-        let consumers: Vec<&String> = handler.consumers.iter().filter(is_open).collect();
+        let consumers: Vec<&String> = consumers.iter().filter(is_open).collect();
         let of_consumer = |consumer: &String| {
             let consumer = DB::SYNTAX.text(consumer);
             format!(
