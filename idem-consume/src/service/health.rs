@@ -194,6 +194,11 @@ impl Monitor {
         self.state().hides_data = true;
     }
 
+    /// Whether the program hides data from a console, or from everything.
+    pub(super) fn hides_data_from_operators(&self) -> bool {
+        self.state().hides_data || idem::observe::hides_data()
+    }
+
     /// Whether the program hides data from the logs or from the console. In either case the health routes hide it too,
     /// because they have no login.
     #[cfg(feature = "admin")]

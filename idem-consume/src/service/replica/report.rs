@@ -40,6 +40,9 @@ impl<DB: Backend> Reporter<DB> {
         report.loads = self.consumers.iter().map(ReportedConsumer::load).collect();
         report.schedules = self.schedules.iter().map(|ticks| ticks.borrow().clone()).collect();
         self.add_handlers(&mut report);
+        if self.monitor.hides_data_from_operators() {
+            hide_messages(&mut report);
+        }
         self.routes.add_to(&mut report);
         #[cfg(feature = "webhooks")]
         for route in crate::inbox::webhook::traffic::Traffic::all(&self.pool) {
@@ -63,6 +66,20 @@ impl<DB: Backend> Reporter<DB> {
                 }
             }
         }
+    }
+}
+
+/// Removes the ids and errors of single messages, which would stay in the row after the message itself has been dropped.
+fn hide_messages(report: &mut Report) {
+    const HIDDEN: &str = "(hidden)";
+    for activity in &mut report.handlers {
+        for call in activity.oldest_calls.iter_mut().chain(&mut activity.errors) {
+            HIDDEN.clone_into(&mut call.message_id);
+            call.error = call.error.as_ref().map(|_| HIDDEN.to_owned());
+        }
+    }
+    for call in &mut report.long_calls {
+        HIDDEN.clone_into(&mut call.message_id);
     }
 }
 
