@@ -28,6 +28,7 @@ use tokio_util::sync::CancellationToken;
 use crate::brokers::budget::{Budget, Reservation};
 use crate::consumer::control::Status;
 use crate::consumer::doctor::RedeliveryInfo;
+use crate::delivery::lagging::LaggingCall;
 use crate::delivery::state::Wait;
 use crate::error::Error;
 
@@ -164,6 +165,8 @@ pub(crate) struct Origin {
     /// If the message was stored in the inbox to wait for a single handler, that handler's `consumer` name. The headers
     /// of such a stored copy already contain the original's origin and id.
     pub(crate) copy_for: Option<String>,
+    /// If the copy was stored for a call that is already running, that call.
+    pub(crate) running_call: Option<LaggingCall>,
 }
 
 impl Origin {

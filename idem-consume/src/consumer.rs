@@ -250,7 +250,8 @@ impl Consumer {
     }
 
     /// Starts at most this many deliveries in each period, evenly spaced. Further attempts and dead letters count too,
-    /// and each process has its own rate. Default: no limit.
+    /// and each process has its own rate. A message counts once, but the calls of its later handlers are spaced in the same
+    /// way. Default: no limit.
     pub fn rate(mut self, deliveries: u32, period: Duration) -> Self {
         self.rate = Some(Rate {
             starts: deliveries,

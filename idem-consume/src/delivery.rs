@@ -16,7 +16,9 @@ pub(crate) mod decide;
 pub(crate) mod handler;
 pub(crate) mod history;
 mod judge;
+pub(crate) mod lagging;
 pub(crate) mod lanes;
+mod message;
 mod order;
 #[cfg(feature = "opentelemetry")]
 pub(crate) mod otel;
@@ -27,6 +29,7 @@ pub(crate) mod place;
 pub(crate) mod places;
 pub(crate) mod replicas;
 pub(crate) mod routing;
+mod sequence;
 pub(crate) mod session;
 mod settle;
 pub(crate) mod settlement;
@@ -46,6 +49,7 @@ use crate::delivery::decide::Step;
 pub(crate) async fn deliver<DB: Backend>(delivery: &mut Delivery<'_, DB>) -> Result<(), Interruption> {
     // Wait for the earlier messages with the same ordering key.
     delivery.wait_for_turn().await?;
+    delivery.finish_lagging_call().await;
 
     // `decide::next` chooses each step from the state of every handler's call. This loop only carries the steps out.
     loop {

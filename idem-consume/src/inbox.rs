@@ -29,6 +29,7 @@
 //! To add a message in a transaction of your own, use an [`Inbox`].
 
 mod backlogs;
+mod lagging;
 pub(crate) mod order;
 pub(crate) mod session;
 pub(crate) mod statement;
@@ -95,7 +96,7 @@ pub struct Inbox<DB: Backend> {
     queue: Queue<DB>,
     /// The address of the pool, to check that the inbox and its service use the same one.
     pool: usize,
-    inserts: SharedStatement<NewRow, ()>,
+    inserts: SharedStatement<Vec<NewRow>, ()>,
 }
 
 impl<DB: Backend> Inbox<DB> {
@@ -168,7 +169,7 @@ impl<DB: Backend> Publisher for Inbox<DB> {
         if row.bytes() > NewRow::MAX_BYTES {
             return Err(PublishError::refused("the event is too large for the inbox"));
         }
-        self.inserts.submit(row).await.map_err(PublishError::unavailable)
+        self.inserts.submit(vec![row]).await.map_err(PublishError::unavailable)
     }
 
     fn isolates_refusals(&self) -> bool {

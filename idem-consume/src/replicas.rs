@@ -277,6 +277,13 @@ impl Replicas for Peers {
         self.view.borrow().error.clone()
     }
 
+    fn has_others(&self) -> bool {
+        let view = self.view();
+        view.knowledge
+            .as_ref()
+            .is_some_and(|known| self.has_live_replica(known))
+    }
+
     fn has_paused(&self, handler: &str) -> bool {
         self.view.borrow().paused_handlers.contains(handler)
     }

@@ -112,6 +112,7 @@
 mod address;
 #[cfg(feature = "admin")]
 pub mod admin;
+mod advice;
 mod assembly;
 #[cfg(feature = "serve")]
 mod axum_extract;

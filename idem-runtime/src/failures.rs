@@ -17,7 +17,7 @@ pub use crate::protocol::received::{On, PoolSource, ReceivedSource};
 #[doc(hidden)]
 pub use crate::verdict::admission::Deadline;
 #[doc(hidden)]
-pub use crate::verdict::blame::Culprit;
+pub use crate::verdict::blame::{Culprit, asks_for_delay};
 pub use crate::verdict::breaker::Outage;
 #[doc(hidden)]
 pub use crate::verdict::group::{describe, describe_failure};

@@ -14,7 +14,7 @@ use idem::retention::{Handler, Retain};
 pub struct Finding {
     /// How serious the finding is.
     pub severity: Severity,
-    /// The check's name: `broker`, `consumer`, `delivery-limit`, `id`, `inbox`, `loss`, `order` or `redelivery`.
+    /// The check's name: `broker`, `consumer`, `delivery-limit`, `id`, `inbox`, `loss`, `order`, `redelivery` or `timeout`.
     pub check: &'static str,
     /// What is wrong, and why it matters.
     pub what: String,

@@ -24,7 +24,7 @@ use crate::consumer::control::{Impairment, Status};
 use crate::consumer::hazards::{self, Sample};
 use crate::consumer::progress::later;
 use crate::delivery::admission::next_pause;
-use crate::delivery::context::{CopyPlace, Delivery, Identity};
+use crate::delivery::context::{Delivery, Identity, Queues};
 use crate::delivery::deliver;
 use crate::delivery::lanes::Lanes;
 use crate::delivery::session::SessionLink;
@@ -72,6 +72,8 @@ pub(crate) struct Runner<DB: Backend> {
 struct Work {
     deliveries: JoinSet<()>,
     lanes: Lanes,
+    /// Under a limit of one, a single lane in which all new messages wait to ask for a place.
+    arrivals: Lanes,
     sample: Sample,
     /// How many broker connections in a row failed before they had shown that they work.
     early_failures: u32,
@@ -341,13 +343,12 @@ impl<DB: Backend> Runner<DB> {
             origin::stamp(&mut incoming);
         }
 
-        // Open the envelope, and find the ordering key. For a copy from the inbox, `copy_place` has its key and its
-        // position there instead.
+        // Open the envelope, and find the ordering key. For a copy from the inbox, `copy_key` has it instead.
         let reader = Arc::clone(&self.reader);
         let opening = reader.open(&incoming.payload, &incoming.headers);
         let key = reader.lane(&incoming.payload, &incoming.headers, incoming.key.as_deref(), &opening);
         let key = if is_new { key } else { None };
-        let copy_place = copy_place(&reader, &incoming, &opening);
+        let copy_key = copy_key(&reader, &incoming, &opening);
         if is_new && let Ok(opened) = &opening {
             self.inspect(&incoming, opened.as_deref(), key.as_deref(), &work.sample);
         }
@@ -359,23 +360,29 @@ impl<DB: Backend> Runner<DB> {
             .map(|key| BuildHasherDefault::<DefaultHasher>::new().hash_one(key));
         let tracked = self.status().progress.track(lane, incoming.sent);
         let mut key_permit = key.zip(lane).map(|(key, hash)| work.lanes.join(key, hash));
+        let arrival = if is_new && self.shared.entrance.own.is_serial {
+            Some(work.arrivals.join(Vec::new(), 0))
+        } else {
+            None
+        };
 
         let shared = Arc::clone(&self.shared);
         let session = Arc::clone(session);
         work.deliveries.spawn(async move {
             let delivery = pin!(async {
                 let identity = identify(&reader, &mut incoming, opening, &shared.settlement.status);
-                let mut delivery = Delivery::new(
-                    &shared,
-                    incoming,
-                    identity,
-                    tracked,
-                    &mut key_permit,
-                    copy_place,
-                    Arc::clone(&session),
-                );
+                let queues = Queues {
+                    key_permit: &mut key_permit,
+                    copy_key,
+                    arrival,
+                };
+                let mut delivery = Delivery::new(&shared, incoming, identity, tracked, queues, Arc::clone(&session));
                 // Ignore an interruption: the message is back at the broker, or will be once its connection ends.
                 deliver(&mut delivery).await.ok();
+
+                let lagging_calls = delivery.into_lagging_calls();
+                key_permit = None;
+                lagging_calls.await;
             });
             // If the delivery panics, as it does when a hook of the user's `Policy` panics, end the broker connection.
             // The broker redelivers the message only on a new connection.
@@ -481,13 +488,10 @@ fn identify(reader: &Reader, message: &mut Incoming, opening: Opening, status: &
     Ok((id, opening?))
 }
 
-/// Returns the ordering key and the inbox position of a copy that waited in the inbox. Returns `None` for any other
-/// message, and for a copy without an order. The broker's key comes from the original message's headers.
-fn copy_place(reader: &Reader, message: &Incoming, opening: &Opening) -> Option<CopyPlace> {
+/// Returns the ordering key of a copy that waited in the inbox. Returns `None` for any other message, and for a copy
+/// without an order. The broker's key comes from the original message's headers.
+fn copy_key(reader: &Reader, message: &Incoming, opening: &Opening) -> Option<Vec<u8>> {
     message.origin.copy_for.as_ref()?;
     let broker_key = exact_header(&message.headers, origin::KEY);
-    Some(CopyPlace {
-        key: reader.lane(&message.payload, &message.headers, broker_key, opening)?,
-        position: message.position.as_ref()?.parse().ok()?,
-    })
+    reader.lane(&message.payload, &message.headers, broker_key, opening)
 }

@@ -1,7 +1,7 @@
 //! Decides when a call may start: not during the pause after an outage, and within the concurrency limits and the rates.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use idem::backoff::Backoff;
@@ -10,7 +10,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
 use crate::delivery::decide::LONGEST_PAUSE;
-use crate::delivery::pace::{Pace, paced};
+use crate::delivery::pace::{Pace, PaceTurn, paced};
 use crate::delivery::places::{Owner, Permit, Places, Share};
 use crate::delivery::workload::Workload;
 
@@ -28,11 +28,14 @@ pub struct Limit {
 
 impl Limit {
     /// A limit of this many deliveries, at least one.
+    ///
+    /// Under a limit of exactly one, the handlers do not take turns: calls start in the order in which their messages
+    /// arrived. A call that waits for a retry, a pause, a rate or an earlier message of its key holds up no other key.
     #[must_use]
     pub fn new(deliveries: usize) -> Self {
         let size = deliveries.clamp(1, Semaphore::MAX_PERMITS);
         Self {
-            places: Places::new(size),
+            places: if size == 1 { Places::serial() } else { Places::new(size) },
             size,
             has_groups: false,
             is_default: false,
@@ -41,10 +44,17 @@ impl Limit {
 
     /// Creates the default limit: one delivery for each connection that deliveries may hold.
     pub(crate) fn for_connections(connections: u32) -> Self {
+        let limit = Self::new(connections as usize);
         Self {
+            places: Places::new(limit.size),
             is_default: true,
-            ..Self::new(connections as usize)
+            ..limit
         }
+    }
+
+    /// Whether the user has asked for one call at a time.
+    pub(crate) fn is_serial(&self) -> bool {
+        self.size == 1 && !self.is_default
     }
 
     /// Returns a limit that shares this one's places, for handlers whose deliveries share transactions. It lets
@@ -72,6 +82,8 @@ impl Limit {
 pub(crate) struct Pass {
     /// The place in the default limit. `None` while the call needs no connection of its own.
     pub(crate) connection: Option<Permit>,
+    /// The turn in the handler's own rate.
+    pub(crate) turn: Option<PaceTurn>,
     front: Option<OwnedSemaphorePermit>,
     under_way: Option<OwnedSemaphorePermit>,
     _chosen: Option<Permit>,
@@ -107,6 +119,11 @@ pub(crate) struct HandlerEntrance {
     pub(crate) counts_transactions: bool,
     /// `None` for a closure.
     pub(crate) workload: Option<Arc<Workload>>,
+    /// See [`Limit::is_serial`].
+    pub(crate) is_serial: bool,
+    /// Spaces the calls that are not their message's first by the consumer's rate. Otherwise a handler that has fallen
+    /// behind would catch up in a burst.
+    later_calls: OnceLock<Pace>,
     size: usize,
     /// A call needs a permit of its round before it may wait for a place, so only as many calls wait there as the limit
     /// has places. New messages, retries and the handler's other consumers therefore get equal chances, however many
@@ -127,6 +144,14 @@ pub(crate) struct HandlerEntrance {
 impl HandlerEntrance {
     fn new(limit: &Limit, share: Share) -> Self {
         let permits = |permits| Arc::new(Semaphore::new(permits));
+        // Under a serial limit, all calls wait in one queue, which is that for the place.
+        let queue = |size| {
+            permits(if limit.is_serial() {
+                Semaphore::MAX_PERMITS
+            } else {
+                size
+            })
+        };
         let (chosen, connections) = if limit.is_default {
             (None, Some(share))
         } else {
@@ -137,11 +162,13 @@ impl HandlerEntrance {
             connections,
             counts_transactions: false,
             workload: None,
+            is_serial: limit.is_serial(),
+            later_calls: OnceLock::new(),
             size: limit.size,
-            new: permits(limit.size),
-            retries: permits(limit.size),
+            new: queue(limit.size),
+            retries: queue(limit.size),
             under_way: limit.has_groups.then(|| permits(limit.capacity())),
-            failing: permits(limit.size.div_ceil(2)),
+            failing: queue(limit.size.div_ceil(2)),
             recovered: AtomicUsize::new(0),
         }
     }
@@ -166,9 +193,9 @@ impl HandlerEntrance {
     }
 
     /// Takes a place in each limit. Returns that of the chosen one first.
-    async fn take_places(&self) -> (Option<Permit>, Option<Permit>) {
+    async fn take_places(&self, since: Instant) -> (Option<Permit>, Option<Permit>) {
         let chosen = match &self.chosen {
-            Some(share) => share.enter().await,
+            Some(share) => share.enter_since(since).await,
             None => None,
         };
         match &self.connections {
@@ -220,10 +247,12 @@ pub(crate) struct Entrance {
 #[derive(Clone, Copy)]
 pub(crate) struct Entry {
     pub(crate) round: Round,
+    /// When the message's round began, which is its place in the order under a serial limit.
+    pub(crate) since: Instant,
     /// Whether the message has failed before, anywhere.
     pub(crate) has_failed: bool,
-    /// Whether the consumer's rate counts this call. It counts each message once, however many handlers that has.
-    pub(crate) is_paced: bool,
+    /// Whether this is the round's first call. The consumer's rate counts each message once, however many handlers it has.
+    pub(crate) is_first: bool,
 }
 
 /// Whether this process calls a message's handlers for the first time since the message arrived, or retries them.
@@ -287,13 +316,18 @@ impl Entrance {
         };
 
         let own_pace = workload.and_then(|workload| workload.pace.as_ref());
-        let pace = if entry.is_paced { self.pace.as_ref() } else { None };
+        let pace = match &self.pace {
+            Some(pace) if !entry.is_first => Some(handler.later_calls.get_or_init(|| Pace::new(pace.spacing))),
+            pace => pace.as_ref(),
+        };
+        let take_places = || paced(pace, || handler.take_places(entry.since));
         loop {
             let own_limit = match workload {
                 Some(workload) => workload.enter().await,
                 None => None,
             };
-            let (chosen, connection) = paced(own_pace, || paced(pace, || handler.take_places())).await;
+            let ((places, _), turn) = paced(own_pace, take_places).await;
+            let (chosen, connection) = places;
 
             // Subscribe before reading `closed_until`, so that no change is missed.
             let changed = pause.changed.notified();
@@ -315,6 +349,7 @@ impl Entrance {
             }
             return Some(Pass {
                 connection,
+                turn,
                 front: Some(front),
                 under_way,
                 _chosen: chosen,
@@ -326,7 +361,12 @@ impl Entrance {
 
     /// Takes places for the consumer's own work, whatever its pause and its rate are.
     pub(crate) async fn take_own_places(&self) -> impl Send + use<> {
-        self.own.take_places().await
+        self.own.take_places(Instant::now()).await
+    }
+
+    /// The time that the consumer's rate leaves between two messages.
+    pub(crate) fn spacing(&self) -> Duration {
+        self.pace.as_ref().map_or(Duration::ZERO, |pace| pace.spacing)
     }
 
     /// Whether a call of another handler would have to wait for the consumer's pause or rate.
@@ -374,8 +414,9 @@ mod tests {
     fn places(entrance: &Entrance, round: Round) -> usize {
         let entry = Entry {
             round,
+            since: Instant::now(),
             has_failed: true,
-            is_paced: true,
+            is_first: true,
         };
         let running: Vec<_> = std::iter::from_fn(|| entrance.enter(&entrance.own, entry).now_or_never()?).collect();
         running.len()

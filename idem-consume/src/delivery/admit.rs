@@ -13,6 +13,7 @@ use crate::delivery::context::{Delivery, Interruption};
 use crate::delivery::lanes::KeyPermit;
 use crate::delivery::replicas::Need;
 use crate::delivery::state::{Turn, Wait};
+use crate::delivery::workload::Workload;
 
 /// How often a message tries to share a transaction with the previous message of its key, before it just waits for that
 /// message to finish. Each failure cancels the handler calls of all later messages of the key. Without this bound, a
@@ -28,6 +29,13 @@ impl<DB: Backend> Delivery<'_, DB> {
     /// transaction with the previous one, its handler is already called during this wait.
     pub(super) async fn wait_for_turn(&mut self) -> Result<(), Interruption> {
         let arrived = Instant::now();
+        // A message that cannot start now does not keep the later arrivals from asking for a place.
+        let is_behind = self.key_permit.as_ref().is_some_and(KeyPermit::is_behind);
+        if (is_behind || self.unroutable.is_some())
+            && let Some(mut arrival) = self.arrival.take()
+        {
+            arrival.wait().await;
+        }
         self.follow().await;
         // Wait even if the message was cancelled. Otherwise the next message of its key could start while the previous one
         // still runs.
@@ -85,6 +93,11 @@ impl<DB: Backend> Delivery<'_, DB> {
             if self.has_outage() {
                 return;
             }
+            // A lagging call that has to wait for its own limit or rate moves to the inbox, which a follower cannot.
+            let target = &self.calls[0].target;
+            if target.is_lagging && target.workload().is_some_and(Workload::is_throttled) {
+                return;
+            }
             if self.call_due(Some(before)).await != Err(Interruption::Withdrawn) {
                 // Release the concurrency permit, because the previous message of the key may still need one to finish.
                 self.slot = None;
@@ -105,7 +118,7 @@ impl<DB: Backend> Delivery<'_, DB> {
         if let Some((replicas, handler)) = self.shared.replicas().zip(self.copy_for.as_ref()) {
             // Wait until we have recent knowledge of the other running versions' routes.
             self.unless_cancelled(self.until_known(Need::Routes)).await?;
-            turn = replicas.turn_of_copy(&self.received, handler);
+            turn = replicas.turn_of_copy(&self.message.received, handler);
         }
         self.turn = Some(turn);
         Ok(())
@@ -115,7 +128,7 @@ impl<DB: Backend> Delivery<'_, DB> {
     /// of the service gets them. That counts as progress for the health check.
     pub(super) fn leave_to_others(&self, wait: Wait) {
         if let Some((store, handler)) = self.shared.store().zip(self.copy_for.as_ref()) {
-            store.leave_to_others(handler);
+            store.leave_to_others(handler, Duration::ZERO);
         }
         self.tracked.settled();
         self.upstream.handle.wait_again(wait, None);

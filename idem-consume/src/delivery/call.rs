@@ -1,43 +1,50 @@
-//! Gets each of a message's calls a place, and runs the calls so that a slow one does not hold up the others.
+//! Gets a handler's call a place, and runs it.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use futures_util::future::BoxFuture;
-use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt as _, StreamExt as _};
+use futures_util::FutureExt as _;
 use idem::Backend;
 use idem::coalescing::{Link, Stage};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
 
 use crate::brokers::INBOX;
 use crate::consumer::progress::Phase;
 use crate::delivery::admission::{Entry, HandlerEntrance, Pass, Round};
 use crate::delivery::calls::{CallResult, HandlerCall};
 use crate::delivery::context::{Delivery, Interruption};
-use crate::delivery::decide::{self, BUSY_WAIT, HEAD_START, Inbox, Waited};
+use crate::delivery::decide::{self, Inbox, QUICK_CALL, Waited};
+use crate::delivery::message::MessageContext;
 use crate::delivery::place::Place;
 use crate::delivery::replicas::Need;
 use crate::delivery::routing::Target;
 use crate::delivery::state::{Blocker, CallState};
 use crate::delivery::store::Store;
+use crate::delivery::workload::Workload;
 
 /// What is needed to call one handler. It does not borrow the handler's call, whose state others read meanwhile.
-struct Start<DB: Backend> {
+pub(super) struct Start<'a, DB: Backend> {
     target: Arc<Target<DB>>,
     holds_up: Option<String>,
     /// Whether no other call of the message has been started in this round.
     is_first: bool,
     may_make_way: bool,
+    /// Is set when the call gets its place.
+    started_at: &'a OnceLock<Instant>,
 }
 
-/// The result of a call, and its place if it got one.
-type Called = (CallResult, Option<Arc<Place>>);
+/// The result of a call, and its place if it still has one.
+pub(super) type Called = (CallResult, Option<Arc<Place>>);
 
-/// Something that has happened to the call with this index.
-enum Event {
-    Called(usize, Result<Called, Interruption>),
-    /// The inbox has stored a copy for the call, or has refused to.
-    Parked(usize, bool),
+/// A call that has got its place.
+pub(super) struct AdmittedCall<DB: Backend> {
+    pub(super) target: Arc<Target<DB>>,
+    holds_up: Option<String>,
+    /// Holds the permits during the call, and tracks whether the call runs or waits for a shared transaction.
+    pub(super) place: Arc<Place>,
+    cancelled: CancellationToken,
+    is_follower: bool,
+    has_failed: bool,
 }
 
 impl<DB: Backend> Delivery<'_, DB> {
@@ -52,13 +59,25 @@ impl<DB: Backend> Delivery<'_, DB> {
             self.was_admitted = true;
             return Ok(());
         }
-        self.call_due(None).await
+        let Some(mut arrival) = self.arrival.take() else {
+            return self.call_due(None).await;
+        };
+
+        // Ask for a place after the previous message has, and before the next one does. The first poll does that.
+        arrival.wait().await;
+        let mut calling = Box::pin(self.call_due(None));
+        if let Some(called) = calling.as_mut().now_or_never() {
+            return called;
+        }
+        drop(arrival);
+        calling.await
     }
 
     /// Calls the handlers that are due. `before` links to the previous message of the key, if this call may share that
     /// message's transaction. The last call's place is kept until the message's calls have ended or it begins to wait.
     pub(super) async fn call_due(&mut self, before: Option<Arc<Link>>) -> Result<(), Interruption> {
         self.slot = None;
+        self.round_began = Instant::now();
         self.calls.iter_mut().for_each(HandlerCall::count_down);
         if self.calls.iter().all(|call| call.state() != CallState::Due) {
             // Take a place all the same, so that the limit bounds how many messages are being stored in the inbox.
@@ -66,15 +85,19 @@ impl<DB: Backend> Delivery<'_, DB> {
             let pass = self.enter(entrance, true).await?;
             self.slot = Some(Place::new(entrance, pass, None));
         } else if let [call] = &self.calls[..] {
-            // A message from the inbox table has nothing to gain from a copy there, because its own row can wait.
-            let start = self.start(call, true, self.shared.system != INBOX && before.is_none());
+            let started_at = OnceLock::new();
+            let mut start = self.start(call, true, &started_at);
+            // A message from the inbox table can wait in its own row, unless that holds up the key for others. Under a
+            // limit of one, the inbox has no other way to read past it. A follower must not overtake its predecessor.
+            let gains = self.shared.system != INBOX || call.target.is_lagging || self.shared.entrance.own.is_serial;
+            start.may_make_way &= gains && before.is_none();
             let (result, place) = self.call_one(start, before).await?;
             self.calls[0].end(result);
             self.slot = place;
         } else {
             // Box the future, because otherwise it would enlarge the task of every message with one handler.
             let mut calls = std::mem::take(&mut self.calls);
-            let called = Box::pin(self.call_several(&mut calls)).await;
+            let called = Box::pin(self.call_in_order(&mut calls)).await;
             self.calls = calls;
             self.slot = called?;
         }
@@ -82,94 +105,27 @@ impl<DB: Backend> Delivery<'_, DB> {
         Ok(())
     }
 
-    /// Starts the calls that are due in their order, each when the previous one has ended or has had its head start. One
-    /// handler's failure does not skip the others. Returns the place of the call that ends last.
-    async fn call_several(&self, calls: &mut [HandlerCall<DB>]) -> Result<Option<Arc<Place>>, Interruption> {
-        let is_due = |index: &usize| calls[*index].state() == CallState::Due;
-        let mut unstarted: Vec<usize> = (0..calls.len()).rev().filter(is_due).collect();
-        let mut events = FuturesUnordered::<BoxFuture<'_, Event>>::new();
-        let mut running: Vec<usize> = Vec::new();
-        let mut latest = None;
-        let mut head_start_ends = Instant::now();
-        let mut offered_to_inbox = vec![false; calls.len()];
-        let mut ended = Ok(None);
-
-        loop {
-            let is_late = Instant::now() >= head_start_ends;
-            let has_latest_ended = latest.is_none_or(|latest| !running.contains(&latest));
-            if (is_late || has_latest_ended)
-                && let Some(index) = unstarted.pop()
-            {
-                let start = self.start(&calls[index], latest.is_none(), true);
-                let called = self.call_one(start, None);
-                events.push(called.map(move |called| Event::Called(index, called)).boxed());
-                running.push(index);
-                latest = Some(index);
-                head_start_ends = Instant::now() + HEAD_START;
-                continue;
-            }
-
-            // Calls that have to wait must not wait for a slow call too, so they move to the inbox now.
-            if is_late && !running.is_empty() {
-                let states: Vec<CallState> = calls.iter().map(HandlerCall::state).collect();
-                for (index, wait) in decide::park_beside_long_call(&states, &self.facts()) {
-                    if !std::mem::replace(&mut offered_to_inbox[index], true) {
-                        let handler = calls[index].target.consumer();
-                        let error = calls[index].failure().map(str::to_owned);
-                        events.push(Box::pin(async move {
-                            let stored = self.store_copy(handler, wait, error.as_deref()).await;
-                            Event::Parked(index, stored.is_ok())
-                        }));
-                    }
-                }
-            }
-
-            let event = tokio::select! {
-                biased;
-                event = events.next() => event,
-                () = sleep_until(head_start_ends), if !is_late => continue,
-            };
-            match event {
-                None => return ended,
-                Some(Event::Parked(index, is_stored)) => calls[index].park(is_stored),
-                Some(Event::Called(index, called)) => {
-                    running.retain(|other| *other != index);
-                    match called {
-                        Ok((result, place)) => {
-                            calls[index].end(result);
-                            if ended.is_ok() && unstarted.is_empty() && events.is_empty() {
-                                ended = Ok(place);
-                            }
-                        }
-                        // Let the running calls finish, but start no more.
-                        Err(interruption) => {
-                            unstarted.clear();
-                            ended = Err(interruption);
-                        }
-                    }
-                    if let Some(declared) = running.first().and_then(|index| calls[*index].target.declared) {
-                        self.tracked.is_with(declared.name);
-                    }
-                }
-            }
-        }
-    }
-
-    fn start(&self, call: &HandlerCall<DB>, is_first: bool, may_make_way: bool) -> Start<DB> {
+    pub(super) fn start<'s>(
+        &self,
+        call: &HandlerCall<DB>,
+        is_first: bool,
+        started_at: &'s OnceLock<Instant>,
+    ) -> Start<'s, DB> {
         Start {
             target: Arc::clone(&call.target),
             holds_up: call.holds_up.clone(),
             is_first,
-            may_make_way: may_make_way
-                && call.may_make_way
-                && call.target.has_rivals
-                && self.facts().inbox == Inbox::Available,
+            may_make_way: call.may_make_way && call.target.has_rivals && self.facts().inbox == Inbox::Available,
+            started_at,
         }
     }
 
-    /// Waits for a place, and calls one handler. If the broker connection ends, a running handler may finish, but a call
-    /// that still waits for a place or for a shared transaction is dropped.
-    async fn call_one(&self, start: Start<DB>, before: Option<Arc<Link>>) -> Result<Called, Interruption> {
+    /// Waits for a place, and calls one handler.
+    pub(super) async fn call_one(
+        &self,
+        start: Start<'_, DB>,
+        before: Option<Arc<Link>>,
+    ) -> Result<Called, Interruption> {
         let target = &*start.target;
         let entrance = target.entrance.as_ref().unwrap_or(&self.shared.entrance.own);
         let is_follower = before.is_some();
@@ -186,6 +142,7 @@ impl<DB: Backend> Delivery<'_, DB> {
         let Some(pass) = pass else {
             return Ok((CallResult::blocked(Blocker::Busy, "its handler is busy"), None));
         };
+        start.started_at.get_or_init(Instant::now);
 
         // A follower still counts as waiting behind the previous message in the health check.
         if !is_follower {
@@ -205,34 +162,32 @@ impl<DB: Backend> Delivery<'_, DB> {
             (permit.position(before), invitation)
         });
 
-        // `place` holds the permits during the call, and tracks whether the call runs or waits for a shared
-        // transaction.
         let place = Place::new(entrance, pass, order);
-        let result = tokio::select! {
-            biased;
-            result = self.call_unless_blocked(target, start.holds_up.as_deref(), &place) => result,
-            // The connection has ended. Drop the call, but only while it is queued for a shared transaction.
-            () = self.cancelled.cancelled().then(|()| place.until(Stage::Queued)) => return Err(Interruption::Cancelled),
-            // The previous message did not succeed, so this call has to be made again in its turn.
-            () = place.until(Stage::Withdrawn), if is_follower => return Err(Interruption::Withdrawn),
+        let call = AdmittedCall {
+            target: start.target,
+            holds_up: start.holds_up,
+            place: Arc::clone(&place),
+            cancelled: self.cancelled.clone(),
+            is_follower,
+            has_failed: self.has_failed(),
         };
-
-        // Report the result to the entrance, which lets redeliveries use the whole limit while they keep succeeding.
-        let has_not_failed = matches!(result.state, CallState::Done | CallState::Blocked(Blocker::Paused));
-        entrance.called(self.has_failed(), has_not_failed);
-        Ok((result, Some(place)))
+        if call.target.is_lagging && matches!(self.facts().inbox, Inbox::Available | Inbox::Tried) {
+            return Box::pin(self.run_lagging(call)).await;
+        }
+        Ok((call.run(&self.message).await?, Some(place)))
     }
 
     fn has_failed(&self) -> bool {
-        self.count.attempt > 1 || self.copy_for.is_some()
+        self.message.count.attempt > 1 || self.copy_for.is_some()
     }
 
     /// Waits for a place at this entrance, and until the process knows that no operator has paused the consumer.
     async fn enter(&self, entrance: &HandlerEntrance, is_first: bool) -> Result<Pass, Interruption> {
         let entry = Entry {
             round: self.round,
+            since: self.round_began,
             has_failed: self.has_failed(),
-            is_paced: is_first,
+            is_first,
         };
         let entering = async {
             let pass = self.shared.entrance.enter(entrance, entry).await;
@@ -244,7 +199,7 @@ impl<DB: Backend> Delivery<'_, DB> {
             biased;
             () = self.cancelled.cancelled(), if is_first => None,
             pass = entering => pass,
-            () = self.cancelled.cancelled().then(|()| sleep(HEAD_START)), if !is_first => None,
+            () = self.cancelled.cancelled().then(|()| sleep(QUICK_CALL)), if !is_first => None,
         };
         pass.ok_or(Interruption::Cancelled)
     }
@@ -253,10 +208,11 @@ impl<DB: Backend> Delivery<'_, DB> {
     async fn enter_or_make_way(
         &self,
         entrance: &HandlerEntrance,
-        start: &Start<DB>,
+        start: &Start<'_, DB>,
     ) -> Result<Option<Pass>, Interruption> {
-        let is_first_try = self.round == Round::First && !start.target.takes_followers;
-        if is_first_try && self.makes_way(entrance, Waited::ForKey(self.waited_for_key)) {
+        let target = &start.target;
+        let is_first_try = self.round == Round::First && !target.takes_followers;
+        if is_first_try && self.makes_way(target, entrance, Waited::ForKey(self.waited_for_key)) {
             // Storing the copy must not overtake the previous message of the key, which may have been cancelled.
             self.unless_cancelled(self.until_known(Need::Unpaused)).await?;
             return Ok(None);
@@ -264,8 +220,8 @@ impl<DB: Backend> Delivery<'_, DB> {
 
         let began = Instant::now();
         let making_way = async {
-            while !self.makes_way(entrance, Waited::ForPlace(began.elapsed())) {
-                sleep(BUSY_WAIT / 2).await;
+            while !self.makes_way(target, entrance, Waited::ForPlace(began.elapsed())) {
+                sleep(QUICK_CALL).await;
             }
         };
         tokio::select! {
@@ -275,12 +231,51 @@ impl<DB: Backend> Delivery<'_, DB> {
         }
     }
 
-    /// Whether the handler is busy, while another handler's message could start if it reached the process.
-    fn makes_way(&self, entrance: &HandlerEntrance, waited: Waited) -> bool {
-        let pressure = entrance.workload.as_ref().map(|workload| workload.pressure());
-        decide::makes_way(waited, pressure.unwrap_or_default())
-            && entrance.has_idle_place()
-            && !self.shared.entrance.holds_all()
-            && self.shared.store().is_some_and(Store::has_room_for_backlog)
+    /// Whether a call that has not started keeps other handlers waiting, and can move to the inbox.
+    fn makes_way(&self, target: &Target<DB>, entrance: &HandlerEntrance, waited: Waited) -> bool {
+        let workload = target.workload();
+        let is_throttled = || workload.is_some_and(Workload::is_throttled);
+        // Under a limit of one, a call that could start keeps its place in the order.
+        if entrance.is_serial && !is_throttled() {
+            return false;
+        }
+
+        // A lagging call keeps the later messages of its key waiting. The consumer's rate would hold those up anyway.
+        let holds_up_key = match waited {
+            Waited::ForPlace(time) if target.is_lagging => {
+                is_throttled() || time >= QUICK_CALL.saturating_add(self.shared.entrance.spacing())
+            }
+            _ => false,
+        };
+        // A busy handler's call takes up the prefetch, while another handler's message could start.
+        let holds_up_prefetch = || {
+            decide::makes_way(waited, workload.map(Workload::pressure).unwrap_or_default())
+                && entrance.has_idle_place()
+                && !self.shared.entrance.holds_all()
+        };
+        (holds_up_key || holds_up_prefetch()) && self.shared.store().is_some_and(Store::has_room_for_backlog)
+    }
+}
+
+impl<DB: Backend> AdmittedCall<DB> {
+    /// Calls the handler. If the broker connection ends, a running handler may finish, but a call that still waits for a
+    /// shared transaction is dropped.
+    pub(super) async fn run(self, message: &MessageContext<DB>) -> Result<CallResult, Interruption> {
+        let place = &self.place;
+        let result = tokio::select! {
+            biased;
+            result = message.call_unless_blocked(&self.target, self.holds_up.as_deref(), place) => result,
+            () = self.cancelled.cancelled().then(|()| place.until(Stage::Queued)) => return Err(Interruption::Cancelled),
+            // The previous message did not succeed, so this call has to be made again in its turn.
+            () = place.until(Stage::Withdrawn), if self.is_follower => return Err(Interruption::Withdrawn),
+        };
+        if result.did_nothing {
+            place.give_back_turn();
+        }
+
+        // Report the result to the entrance, which lets redeliveries use the whole limit while they keep succeeding.
+        let has_not_failed = matches!(result.state, CallState::Done | CallState::Blocked(Blocker::Paused));
+        place.entrance.called(self.has_failed, has_not_failed);
+        Ok(result)
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use idem::failures::{self, Reason};
+use idem::inbox::FirstCopy;
 use idem::{Backend, Received, Verdict};
 use tokio::time::Instant;
 
@@ -24,14 +25,21 @@ pub(super) struct HandlerCall<DB: Backend> {
     letter: Option<Received>,
     /// Another handler that has a later message of the key, and waits for this call.
     pub(super) holds_up: Option<String>,
+    /// The first of the copies with the message's key that wait for this handler, at the last lookup.
+    pub(super) first_copy: Option<FirstCopy>,
     /// Whether the call may move to the inbox if its handler is busy.
     pub(super) may_make_way: bool,
 }
 
 /// What a try to call a handler has come to. The fields become those of its [`HandlerCall`].
+#[derive(Clone)]
 pub(super) struct CallResult {
     pub(super) state: CallState,
     pub(super) error: String,
+    /// Whether the handler's body did not run, because the call was blocked or the message is a duplicate.
+    pub(super) did_nothing: bool,
+    /// Whether the error itself has chosen the retry delay.
+    pub(super) asks_for_delay: bool,
     letter: Option<Received>,
 }
 
@@ -40,6 +48,18 @@ impl CallResult {
         Self {
             state: CallState::Blocked(blocker),
             error: why.into(),
+            did_nothing: true,
+            ..Self::parked()
+        }
+    }
+
+    /// The call goes on as a copy in the inbox.
+    pub(super) fn parked() -> Self {
+        Self {
+            state: CallState::Parked,
+            error: String::new(),
+            did_nothing: false,
+            asks_for_delay: false,
             letter: None,
         }
     }
@@ -63,7 +83,13 @@ impl CallResult {
                 after,
             }),
         };
-        Self { state, error, letter }
+        Self {
+            state,
+            error,
+            did_nothing: judgement.is_duplicate,
+            asks_for_delay: judgement.asks_for_delay,
+            letter,
+        }
     }
 }
 
@@ -76,6 +102,7 @@ impl<DB: Backend> HandlerCall<DB> {
             counted_at: Instant::now(),
             letter: None,
             holds_up: None,
+            first_copy: None,
             may_make_way: true,
         }
     }
@@ -110,11 +137,12 @@ impl<DB: Backend> HandlerCall<DB> {
     }
 
     /// Updates the state after a try to store a copy of the message in the inbox. If that has worked, the handler is
-    /// retried from the copy. Otherwise a call that only made way waits for its place after all.
+    /// retried from the copy. Otherwise a call that only made way waits for its place after all, and the later calls
+    /// wait for it in the process.
     pub(super) fn park(&mut self, is_stored: bool) {
         if is_stored {
             self.state = CallState::Parked;
-        } else if self.state == CallState::Blocked(Blocker::Busy) {
+        } else if matches!(self.state, CallState::Blocked(Blocker::Busy | Blocker::Sibling)) {
             self.state = CallState::Due;
             self.may_make_way = false;
         }

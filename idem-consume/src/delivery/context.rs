@@ -1,41 +1,30 @@
 //! The state of one message while this process delivers it.
 
-use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-use idem::failures::ID_HEADER;
 use idem::{Backend, Received};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::brokers::Incoming;
 use crate::brokers::budget::Reservation;
-use crate::brokers::{INBOX, Incoming};
 use crate::consumer::control::{Impairment, Status};
 use crate::consumer::meters::GaugeGuard;
 use crate::consumer::progress::ProgressHandle;
 use crate::delivery::admission::Round;
 use crate::delivery::calls::HandlerCall;
 use crate::delivery::decide::{Facts, HandOver, Inbox, Order};
+use crate::delivery::lagging::LaggingCall;
 use crate::delivery::lanes::KeyPermit;
+use crate::delivery::message::{DeliveryCount, MessageContext};
 use crate::delivery::place::Place;
+use crate::delivery::routing::Target;
 use crate::delivery::session::SessionLink;
 use crate::delivery::settlement::Upstream;
 use crate::delivery::shared::ConsumerParts;
 use crate::delivery::state::{CallState, Turn};
-use crate::log::Failure;
-use crate::message::origin;
 use crate::message::reader::OpenEnvelope;
-
-/// What happens to a message after a failure that is logged.
-#[derive(Clone, Copy)]
-pub(super) enum Sequel<'a> {
-    /// The message is tried again after this time, which `next` puts into words.
-    Retry {
-        next: &'a str,
-        after: Duration,
-    },
-    DeadLetter,
-}
 
 /// Why a delivery, or one try at calling its handlers, ended early. The caller has nothing to clean up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,18 +43,21 @@ pub(crate) type Identity = Result<(String, Option<Arc<OpenEnvelope>>), String>;
 /// handlers and the permits that it holds.
 pub(crate) struct Delivery<'a, DB: Backend> {
     pub(super) shared: &'a ConsumerParts<DB>,
-    pub(super) id: Arc<str>,
-    pub(super) received: Received,
-    pub(super) opened: Option<Arc<OpenEnvelope>>,
-    pub(super) count: DeliveryCount,
+    pub(super) message: MessageContext<DB>,
     /// If the message is a copy from the inbox, the `consumer` name of the one handler that the copy is for.
     pub(super) copy_for: Option<String>,
-    /// If the message is a copy from the inbox and has an ordering key, that key and the id of its row.
-    pub(super) copy_place: Option<CopyPlace>,
-    /// The message's ordering key. `None` if it has none, or if it is a copy from the inbox, whose key is in
-    /// `copy_place`.
-    pub(super) key: Option<Vec<u8>>,
+    /// If the message is a copy from the inbox, its ordering key.
+    pub(super) copy_key: Option<Vec<u8>>,
+    /// If the message is a copy, and is routed to further handlers, those that go before the copy's own.
+    pub(super) earlier_handlers: Option<Vec<Arc<Target<DB>>>>,
+    /// If the message is the copy for a call that is already running, that call.
+    pub(super) running_call: Option<LaggingCall>,
+    /// The calls, in the order in which they are made.
     pub(super) calls: Vec<HandlerCall<DB>>,
+    /// The index of the first call of a lagging handler. All later ones lag too.
+    first_lagging: Option<usize>,
+    /// The calls that go on as copies in the inbox.
+    pub(super) lagging_calls: Mutex<Vec<LaggingCall>>,
     /// Why the message cannot be read or routed. `None` for a message that has handlers, or is ignored on purpose.
     pub(super) unroutable: Option<String>,
 
@@ -74,6 +66,10 @@ pub(crate) struct Delivery<'a, DB: Backend> {
     pub(super) hand_over: HandOver,
     /// How long the message has waited in this process for the earlier messages of its key.
     pub(super) waited_for_key: Duration,
+    /// Under a limit of one, the message's place among the new messages, until it has asked for a place.
+    pub(super) arrival: Option<KeyPermit>,
+    /// When the present round of calls began.
+    pub(super) round_began: Instant,
     pub(super) was_admitted: bool,
     pub(super) round: Round,
     /// Whether the delivery has already tried, since it last slept, to store the message in the inbox for a later
@@ -98,41 +94,22 @@ pub(crate) struct Delivery<'a, DB: Backend> {
     _unsettled: GaugeGuard<'a>,
 }
 
-/// The ordering key and the position of a copy in the inbox: a row that holds a message for one handler's retry.
-pub(crate) struct CopyPlace {
-    pub(crate) key: Vec<u8>,
-    /// The id of the copy's row in the inbox table.
-    pub(crate) position: i64,
-}
-
-/// What a handler is told about the earlier deliveries of a message.
-pub(super) struct DeliveryCount {
-    pub(super) attempt: u32,
-    pub(super) is_redelivered: bool,
-    pub(super) sent: SystemTime,
-}
-
-impl DeliveryCount {
-    /// Adds the count and the consumer's policy to what was received.
-    fn describe<DB: Backend>(&self, shared: &ConsumerParts<DB>, received: Received) -> Received {
-        received
-            .read_from_database(shared.system == INBOX)
-            .policy(&shared.policy)
-            .attempt(self.attempt)
-            .redelivered(self.is_redelivered)
-            .age(self.sent.elapsed().unwrap_or_default())
-    }
+/// A message's place in each order that it has to keep.
+pub(crate) struct Queues<'a> {
+    /// See the fields of [`Delivery`].
+    pub(crate) key_permit: &'a mut Option<KeyPermit>,
+    pub(crate) copy_key: Option<Vec<u8>>,
+    pub(crate) arrival: Option<KeyPermit>,
 }
 
 impl<'a, DB: Backend> Delivery<'a, DB> {
     /// Creates the delivery of a message that has just arrived, and finds its handlers.
     pub(crate) fn new(
-        shared: &'a ConsumerParts<DB>,
+        shared: &'a Arc<ConsumerParts<DB>>,
         incoming: Incoming,
         identity: Identity,
         tracked: ProgressHandle,
-        key_permit: &'a mut Option<KeyPermit>,
-        copy_place: Option<CopyPlace>,
+        queues: Queues<'a>,
         session: Arc<SessionLink>,
     ) -> Self {
         let count = DeliveryCount {
@@ -141,12 +118,19 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
             sent: incoming.sent,
         };
         let received = Received::new(incoming.payload).with_headers(incoming.headers);
-        let mut delivery = Self {
-            shared,
+        let copy_position = incoming.origin.copy_for.as_ref().and(incoming.position);
+        let message = MessageContext {
+            shared: Arc::clone(shared),
             id: Arc::default(),
             received: count.describe(shared, received),
             opened: None,
             count,
+            key: queues.key_permit.as_ref().map(|permit| permit.key.clone()),
+            row: copy_position.and_then(|position| position.parse().ok()),
+        };
+        let mut delivery = Self {
+            shared,
+            message,
             turn: match incoming.origin.copy_for {
                 Some(_) => None,
                 None => Some(Turn::Ours),
@@ -154,9 +138,14 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
             hand_over: HandOver::Pending,
             waited_for_key: Duration::ZERO,
             copy_for: incoming.origin.copy_for,
-            copy_place,
-            key: key_permit.as_ref().map(|permit| permit.key.clone()),
+            copy_key: queues.copy_key,
+            earlier_handlers: None,
+            running_call: incoming.origin.running_call,
             calls: Vec::new(),
+            first_lagging: None,
+            lagging_calls: Mutex::default(),
+            arrival: queues.arrival,
+            round_began: Instant::now(),
             unroutable: None,
             was_admitted: false,
             round: Round::First,
@@ -171,7 +160,7 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
                 session,
             },
             tracked,
-            key_permit,
+            key_permit: queues.key_permit,
             _reservation: incoming.reservation,
             _unsettled: shared.settlement.status.meters.unsettled.count(),
         };
@@ -182,19 +171,25 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
     /// Creates a call for each handler of the message. An error is the reason for the message's dead letter.
     fn route(&mut self, identity: Identity) -> Result<(), String> {
         let (id, opened) = identity?;
-        let mut targets = (self.shared.route)(&self.received, opened.as_deref())?;
+        let mut targets = (self.shared.route)(&self.message.received, opened.as_deref())?;
         if let Some(handler) = &self.copy_for {
-            targets.retain(|target| target.consumer() == Some(handler));
-            if targets.is_empty() {
+            let is_own = |target: &Arc<Target<DB>>| target.consumer() == Some(handler);
+            let Some(first) = targets.iter().position(is_own) else {
                 return Err(format!(
                     "the message has waited for `{handler}`, but no route leads it there any more"
                 ));
+            };
+            if targets.len() > 1 {
+                let earlier = targets[..first].iter().filter(|target| !target.is_lagging);
+                self.earlier_handlers = Some(earlier.cloned().collect());
             }
+            targets.retain(is_own);
         }
-        self.id = id.into();
+        self.message.id = id.into();
         // Keep the opened envelope only if it was not decompressed, because the memory budget counts only the bytes
         // that arrived. A compressed envelope is opened again for each call.
-        self.opened = opened.filter(|opened| !opened.is_inflated(self.received.payload()));
+        self.message.opened = opened.filter(|opened| !opened.is_inflated(self.message.received.payload()));
+        self.first_lagging = targets.iter().position(|target| target.is_lagging);
         self.calls = targets.into_iter().map(HandlerCall::new).collect();
         Ok(())
     }
@@ -218,14 +213,15 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
                 Some(_) => Inbox::Available,
             },
             overtakes_missing_rows: inbox.is_some_and(|inbox| inbox.overtakes_missing_rows),
-            order: match (&self.key, &self.key_permit) {
+            order: match (&self.message.key, &self.key_permit) {
                 (None, _) => Order::None,
                 (Some(_), Some(_)) => Order::InLane,
                 (Some(_), None) => Order::LeftLane,
             },
-            attempt: self.count.attempt,
+            first_lagging: self.first_lagging,
+            attempt: self.message.count.attempt,
             waited: self.waiting_since.map(|since| since.elapsed()).unwrap_or_default(),
-            age: self.count.sent.elapsed().unwrap_or_default(),
+            age: self.message.count.sent.elapsed().unwrap_or_default(),
             was_held: self.hold.is_some(),
             long_wait: self.shared.long_wait,
         }
@@ -233,36 +229,6 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
 
     pub(super) fn status(&self) -> &'a Status {
         &self.shared.settlement.status
-    }
-
-    /// Returns a new `Received` for the message. Each attempt needs its own, because a `Received` remembers the outcome
-    /// of the attempt that it was used for.
-    pub(super) fn received_anew(&self) -> Received {
-        // Leave room for the two headers that name a routed handler.
-        let mut headers = Vec::with_capacity(self.received.headers().len() + 2);
-        headers.extend_from_slice(self.received.headers());
-        let received = self.received.with_same_payload().with_headers(headers);
-        self.count.describe(self.shared, received)
-    }
-
-    /// Logs a failure of the message.
-    pub(super) fn log(&self, handler: Option<&str>, received: &Received, error: &str, sequel: Sequel<'_>) {
-        let status = self.status();
-        let Some(failures) = status.failures.get() else { return };
-        // Mark the failure as logged, so that storing its dead letter later does not log it again.
-        received.mark_as_logged();
-        let failure = Failure {
-            consumer: handler.unwrap_or(&status.consumer),
-            handler: handler.unwrap_or_default(),
-            id: origin::text(&self.received, ID_HEADER).unwrap_or_default(),
-            error,
-        };
-        match sequel {
-            Sequel::Retry { next, after } => failures.write(failure, next, self.count.attempt, after),
-            Sequel::DeadLetter => {
-                failures.write_letter(failure, "is a dead letter", received.stored_letter(), received.advice());
-            }
-        }
     }
 
     /// Awaits `wait`, or fails if the broker connection has ended. The failure wins if both are ready: when the

@@ -31,8 +31,9 @@ pub(crate) const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 /// The longest that a waiting message is returned to the broker for, to make room for others.
 const LONGEST_POSTPONEMENT: Duration = Duration::from_mins(5);
 
-/// The handlers of one message start in the order of their routes. Each waits this long for the previous one to end.
-pub(crate) const HEAD_START: Duration = Duration::from_millis(250);
+/// A call that takes longer than this is slow. If it lags, it then gets a copy in the inbox, and so do the retries of its
+/// message's other calls. This only decides where work waits, and never in which order it runs.
+pub(crate) const QUICK_CALL: Duration = Duration::from_millis(250);
 
 /// A call that has waited this long for a place, or would have to, makes way for other handlers' messages.
 pub(crate) const BUSY_WAIT: Duration = Duration::from_millis(500);
@@ -60,6 +61,8 @@ pub(crate) struct Facts {
     /// `RowNotFound`.
     pub(crate) overtakes_missing_rows: bool,
     pub(crate) order: Order,
+    /// The index of the first call of a lagging handler. All later ones lag too.
+    pub(crate) first_lagging: Option<usize>,
     /// One more than the message's known failures.
     pub(crate) attempt: u32,
     /// The time since the message first had to wait in this process.
@@ -143,8 +146,8 @@ pub(crate) struct Lane<'a> {
 pub(crate) enum Precedence {
     None,
     Always,
-    /// Only the waiting messages that were not also routed to the call's handler. The handlers of one message are
-    /// independent of each other, so one never waits for another's retry of a message that both received.
+    /// Only the waiting messages that were not also routed to the call's handler. A handler never waits for another's
+    /// retry of a message that both received.
     UnlessRoutedToBoth,
 }
 
@@ -229,7 +232,7 @@ pub(crate) enum Cause {
 pub(crate) fn next(calls: &[CallState], facts: &Facts) -> Step {
     match facts.turn {
         None => return Step::CheckTurn,
-        Some(Turn::Theirs) => return Step::LeaveToOthers(Wait::for_other_version(RECHECK, facts.attempt)),
+        Some(Turn::Theirs) => return Step::LeaveToOthers(Wait::ready(RECHECK, facts.attempt)),
         Some(Turn::Nobodys) => return Step::Acknowledge,
         Some(Turn::Ours) => {}
     }
@@ -277,14 +280,9 @@ pub(crate) fn park_beside_long_call(calls: &[CallState], facts: &Facts) -> Vec<(
     if facts.inbox != Inbox::Available {
         return Vec::new();
     }
-    let is_movable = |(call, wait): &(usize, Wait)| {
-        let long_wait = Wait {
-            after: LONG_WAIT,
-            ..*wait
-        };
-        belongs_in_inbox(calls[*call], long_wait, facts)
-    };
-    waits(calls, facts).filter(is_movable).collect()
+    waits(calls, facts)
+        .filter(|(call, wait)| may_wait_in_inbox(calls[*call], *wait, facts))
+        .collect()
 }
 
 /// Decides whether the handler `caller` has to wait for `lane`: the messages with the same ordering key that wait in
@@ -394,7 +392,7 @@ fn own_delay(call: CallState, facts: &Facts) -> Option<(Cause, Duration)> {
         // to wait, because later messages of its key would overtake a dead letter.
         CallState::Blocked(Blocker::Paused) if facts.inbox == Inbox::None && facts.order == Order::None => None,
         CallState::Blocked(Blocker::Paused) => Some((Cause::Pause, RECHECK)),
-        CallState::Blocked(Blocker::EarlierCopy | Blocker::OtherHandler | Blocker::Busy) => {
+        CallState::Blocked(Blocker::EarlierCopy | Blocker::OtherHandler | Blocker::Sibling | Blocker::Busy) => {
             Some((Cause::Behind, RECHECK))
         }
         CallState::Blocked(_) => Some((Cause::Outage, RECHECK)),
@@ -425,14 +423,29 @@ fn return_to_inbox(calls: &[CallState], facts: &Facts, delay: Delay) -> Option<S
 
 /// Chooses the calls that should wait in the inbox. Returns `None` if there are none.
 fn park(calls: &[CallState], facts: &Facts) -> Option<Step> {
-    let copies: Vec<_> = waits(calls, facts)
-        .filter(|(call, wait)| belongs_in_inbox(calls[*call], *wait, facts))
-        .collect();
+    let moves = |&(call, wait): &(usize, Wait)| {
+        // Even a short wait of a lagging handler moves, because the later messages of the key would wait too.
+        if facts.first_lagging.is_some_and(|first| call >= first) {
+            may_wait_in_inbox(calls[call], wait, facts)
+        } else {
+            belongs_in_inbox(calls[call], wait, facts)
+        }
+    };
+    let copies: Vec<_> = waits(calls, facts).filter(moves).collect();
     if copies.is_empty() {
         None
     } else {
         Some(Step::Park(copies))
     }
+}
+
+/// Whether a call would belong in the inbox if its wait were long.
+fn may_wait_in_inbox(call: CallState, wait: Wait, facts: &Facts) -> bool {
+    let long_wait = Wait {
+        after: LONG_WAIT,
+        ..wait
+    };
+    belongs_in_inbox(call, long_wait, facts)
 }
 
 /// Whether a call should wait in the inbox. It stays in the process instead if other messages would meet the same
@@ -482,17 +495,16 @@ fn waits(calls: &[CallState], facts: &Facts) -> impl Iterator<Item = (usize, Wai
 fn wait_of_blocked(blocker: Blocker, facts: &Facts) -> Wait {
     let is_copy = facts.inbox == Inbox::IsSource;
     let after = match blocker {
-        // This inbox row waits for an earlier message of its key that another handler has yet to finish, and is woken
-        // when that handler's queue moves. So the delay only serves to notice rarer changes, such as a pause, and grows
-        // with the message's age.
-        Blocker::OtherHandler if is_copy => (facts.age / 4).clamp(RECHECK, LONGEST_PAUSE),
-        Blocker::LookupFailed | Blocker::RepeatedOutage => RECHECK,
+        // This inbox row waits for another handler, and is woken when that handler's queue moves. So the delay only
+        // serves to notice rarer changes, such as a pause, and grows with the message's age.
+        Blocker::OtherHandler | Blocker::Sibling if is_copy => (facts.age / 4).clamp(RECHECK, LONGEST_PAUSE),
+        Blocker::Sibling | Blocker::LookupFailed | Blocker::RepeatedOutage => RECHECK,
         // Give the inbox row no delay, so that a message whose handler was never called runs before those that failed.
         _ => Duration::ZERO,
     };
     Wait {
         reason: match blocker {
-            Blocker::EarlierCopy | Blocker::OtherHandler => WaitReason::Behind,
+            Blocker::EarlierCopy | Blocker::OtherHandler | Blocker::Sibling => WaitReason::Behind,
             Blocker::LookupFailed | Blocker::Outage | Blocker::RepeatedOutage => WaitReason::Outage,
             Blocker::Busy => WaitReason::Busy,
             // Nothing is wrong with the message, which can run as soon as the pause ends.

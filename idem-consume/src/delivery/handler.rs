@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use idem::coalescing::Admission as _;
 use idem::delivery::{Abandoned, Watchdog};
 use idem::error::{AsError, Marked};
-use idem::failures::{Culprit, Handled, Reason, panic_message};
+use idem::failures::{Culprit, Handled, Reason, asks_for_delay, panic_message};
 use idem::{Backend, BatchOutcome, Received, Verdict};
 
 use crate::delivery::place::Place;
@@ -45,6 +45,10 @@ pub(crate) struct Judgement {
     /// The text of the handler's error. Empty after a success.
     pub(crate) error: String,
     pub(crate) culprit: Culprit,
+    /// Whether the error itself has chosen the retry delay.
+    pub(crate) asks_for_delay: bool,
+    /// Whether a routed handler has skipped the message.
+    pub(crate) is_duplicate: bool,
 }
 
 impl Judgement {
@@ -65,6 +69,8 @@ impl Judgement {
             verdict,
             error: error.map(describe_failure).unwrap_or_default(),
             culprit: error.map(Culprit::of).unwrap_or_default(),
+            asks_for_delay: error.is_some_and(asks_for_delay),
+            is_duplicate: false,
         }
     }
 

@@ -9,8 +9,8 @@ use idem::{Backend, Received, Verdict};
 use tokio::time::Instant;
 
 use crate::delivery::calls::CallResult;
-use crate::delivery::context::{Delivery, Sequel};
 use crate::delivery::handler::{AbortCause, HandlerFn, Judgement};
+use crate::delivery::message::{MessageContext, Sequel};
 use crate::delivery::outages::Probe;
 use crate::delivery::place::Place;
 use crate::delivery::routing::Target;
@@ -18,7 +18,7 @@ use crate::delivery::state::Blocker;
 use crate::error::describe;
 use crate::message::{Message, origin};
 
-impl<DB: Backend> Delivery<'_, DB> {
+impl<DB: Backend> MessageContext<DB> {
     /// Calls the handler once, unless an operator has paused it or it waits for an outage to end. Records the result in
     /// the metrics and the log. `holds_up` is another handler that waits for this call.
     pub(super) async fn call_unless_blocked(
@@ -47,7 +47,7 @@ impl<DB: Backend> Delivery<'_, DB> {
             return CallResult::blocked(blocker, "its handler waits for an outage to end");
         }
         let result = self.call_and_log(target, holds_up, place).await;
-        inbox.outages.note_call(&probe, result.state, &result.error);
+        inbox.outages.note_call(&probe, &result);
         result
     }
 
@@ -65,7 +65,7 @@ impl<DB: Backend> Delivery<'_, DB> {
             message.mark_as_holding_up(handler);
         }
 
-        place.begin(&self.id);
+        place.begin(&self.id, self.row);
         let judgement = self.judge(&target.handler, &message, place).await;
         place.end();
 
@@ -101,7 +101,7 @@ impl<DB: Backend> Delivery<'_, DB> {
         meters.failed.fetch_add(1, Relaxed);
         let error = message.last_failure();
         let error = error.as_deref().unwrap_or(&judgement.error);
-        if let Some(workload) = target.entrance.as_ref().and_then(|entrance| entrance.workload.as_ref()) {
+        if let Some(workload) = target.workload() {
             workload.note_failure(&self.id, error);
         }
         self.log(target.consumer(), message, error, sequel);

@@ -63,6 +63,11 @@ impl KeyPermit {
         self.before = None;
     }
 
+    /// Whether the previous message of the key has not finished.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.before.as_ref().is_some_and(|before| before.has_changed().is_ok())
+    }
+
     /// Returns a future that completes once the previous message of the key has finished, or `None` if there is no
     /// previous message.
     pub(crate) fn settled_predecessor(&self) -> Option<impl Future<Output = ()> + use<>> {

@@ -1,15 +1,16 @@
-//! Keeps a handler from being called while an earlier message with the same ordering key waits in the inbox for a
-//! retry.
+//! Keeps a handler from being called while an earlier message with the same ordering key waits in the inbox, or while
+//! its own message waits there for an earlier handler.
 
 use idem::inbox::held_up_by;
 use idem::{Backend, Received};
 
 use crate::delivery::context::{Delivery, Interruption};
 use crate::delivery::decide::{Lane, Precedence, precedence};
+use crate::delivery::message::MessageContext;
 use crate::delivery::replicas::Need;
 use crate::delivery::shared::ServiceParts;
 use crate::delivery::state::{Blocker, Standing};
-use crate::delivery::store::{Search, Watch};
+use crate::delivery::store::{Search, Watch, key_of_message};
 
 /// A message's place in its key's order.
 struct KeyPosition<'a> {
@@ -17,6 +18,8 @@ struct KeyPosition<'a> {
     key: Vec<u8>,
     /// The id of the message's row in the inbox, if the message is a copy.
     position: Option<i64>,
+    /// Whether `key` is an ordering key. Otherwise only the copies of this message have it.
+    is_ordered: bool,
 }
 
 impl<DB: Backend> Delivery<'_, DB> {
@@ -27,11 +30,12 @@ impl<DB: Backend> Delivery<'_, DB> {
             return Ok(());
         };
 
-        // Find the ordering key. A message from the broker has it in its permit, and one from the inbox also has a
-        // position there. A message without a key waits for nothing.
-        let (key, position) = match (&*self.key_permit, &self.copy_place) {
-            (Some(permit), _) => (permit.key.clone(), None),
-            (None, Some(place)) => (place.key.clone(), Some(place.position)),
+        // Find the key. A message from the broker has it in its permit. One without an ordering key waits for nothing,
+        // unless it is a copy, and other handlers may have copies of the same message.
+        let (key, is_ordered) = match (&*self.key_permit, &self.copy_key) {
+            (Some(permit), _) => (permit.key.clone(), true),
+            (None, Some(key)) => (key.clone(), true),
+            (None, None) if self.earlier_handlers.is_some() => (key_of_message(&self.message.received), false),
             (None, None) => return Ok(()),
         };
         if self.calls.iter().all(|call| call.state().has_ended()) {
@@ -40,7 +44,12 @@ impl<DB: Backend> Delivery<'_, DB> {
         // Wait until the process has recently read its replicas' status from the database. Only that status says which
         // handlers other versions of the service have, and which handlers are paused.
         self.unless_cancelled(self.until_known(Need::Routes)).await?;
-        let turn = KeyPosition { service, key, position };
+        let turn = KeyPosition {
+            service,
+            key,
+            position: self.message.row,
+            is_ordered,
+        };
         // Box the future, because otherwise the lookup would enlarge the task of every message, even without an inbox.
         if let Err(error) = Box::pin(self.block_by_lanes(turn)).await {
             for call in self.calls.iter_mut().filter(|call| !call.state().has_ended()) {
@@ -48,25 +57,6 @@ impl<DB: Backend> Delivery<'_, DB> {
             }
         }
         Ok(())
-    }
-
-    /// After a message's first failure, finds another handler whose message is next in the inbox with the same key, and
-    /// will have to wait for the retry.
-    pub(super) async fn next_to_be_held_up(&self, caller: &str) -> Option<String> {
-        let service = self.shared.service.get()?;
-        let key = &self.key_permit.as_ref()?.key;
-        let mut standings = service.replicas.handlers();
-        if standings.remove(caller) != Some(Standing::Running) {
-            return None;
-        }
-        let replicas = &service.replicas;
-        standings.retain(|handler, _| !replicas.is_routed_to(&self.received, handler));
-        if standings.is_empty() {
-            return None;
-        }
-        let next = service.store.next_messages(key).await;
-        let has_message = |handler: &String| next.iter().any(|message| replicas.is_routed_to(message, handler));
-        standings.into_keys().find(has_message)
     }
 
     /// Looks up, for each handler, the first message with this ordering key that waits in the inbox. Then blocks each
@@ -103,8 +93,19 @@ impl<DB: Backend> Delivery<'_, DB> {
             return Ok(());
         }
 
+        let sibling = self.sibling_ahead(turn.position, &lanes);
         for call in self.calls.iter_mut().filter(|call| !call.state().has_ended()) {
             let Some(caller) = call.target.consumer() else { continue };
+            call.first_copy = lanes.iter().find(|lane| lane.handler == caller).map(|lane| lane.first);
+            if let Some(lane) = sibling {
+                let why = format!("waits for `{}`, whose route comes first", lane.handler);
+                call.block(Blocker::Sibling, why);
+                watched = Some(lane);
+                continue;
+            }
+            if !turn.is_ordered {
+                continue;
+            }
             match turn.lane_ahead(caller, &lanes).await? {
                 Some(lane) if lane.handler == caller => {
                     call.block(Blocker::EarlierCopy, "an earlier message of its key waits in the inbox");
@@ -113,7 +114,7 @@ impl<DB: Backend> Delivery<'_, DB> {
                     call.block(Blocker::OtherHandler, held_up_by(lane.handler));
                     watched = Some(lane);
                 }
-                None => call.holds_up = turn.held_up(&self.received, &lanes),
+                None => call.holds_up = turn.held_up(&self.message.received, &lanes),
             }
         }
 
@@ -133,6 +134,39 @@ impl<DB: Backend> Delivery<'_, DB> {
             turn.service.store.watch(position, watch);
         }
         Ok(())
+    }
+
+    /// If the message is a copy, finds the lane of an earlier handler of the message that has to go first. That lane's
+    /// first row is either the same message, or one that it waits behind. A copy only waits for a row with a lower id, so
+    /// no two wait for each other.
+    fn sibling_ahead<'l>(&self, position: Option<i64>, lanes: &'l [Lane<'l>]) -> Option<&'l Lane<'l>> {
+        let position = position?;
+        self.earlier_handlers.as_ref()?.iter().find_map(|target| {
+            let lane = lanes.iter().find(|lane| target.consumer() == Some(lane.handler))?;
+            let goes_first = lane.first.position < position && !self.is_in_trouble(target, Some(lane.first));
+            if goes_first { Some(lane) } else { None }
+        })
+    }
+}
+
+impl<DB: Backend> MessageContext<DB> {
+    /// After a message's first failure, finds another handler whose message is next in the inbox with the same key, and
+    /// will have to wait for the retry.
+    pub(super) async fn next_to_be_held_up(&self, caller: &str) -> Option<String> {
+        let service = self.shared.service.get()?;
+        let key = self.key.as_ref()?;
+        let mut standings = service.replicas.handlers();
+        if standings.remove(caller) != Some(Standing::Running) {
+            return None;
+        }
+        let replicas = &service.replicas;
+        standings.retain(|handler, _| !replicas.is_routed_to(&self.received, handler));
+        if standings.is_empty() {
+            return None;
+        }
+        let next = service.store.next_messages(key).await;
+        let has_message = |handler: &String| next.iter().any(|message| replicas.is_routed_to(message, handler));
+        standings.into_keys().find(has_message)
     }
 }
 
@@ -162,7 +196,7 @@ impl KeyPosition<'_> {
         }
 
         // Then search the other handlers' queues. A waiting message blocks the caller only if it was not routed to the
-        // caller too, because the handlers of one message never wait for each other.
+        // caller too, because a handler never waits for another's retry of a message that both have got.
         let is_in_the_way = |copy: &Received| !self.service.replicas.is_routed_to(copy, caller);
         for lane in lanes {
             if precedence(caller, self.position, lane) != Precedence::UnlessRoutedToBoth {

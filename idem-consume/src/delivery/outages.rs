@@ -12,6 +12,7 @@ use idem::health::Condition;
 use tokio::time::Instant;
 
 use crate::consumer::control::{Impairment, Status};
+use crate::delivery::calls::CallResult;
 use crate::delivery::decide::{LONGEST_PAUSE, RECHECK};
 use crate::delivery::state::{Blocker, CallState, Culprit, FailureKind};
 
@@ -120,16 +121,28 @@ impl Outages {
         self.lock().get(handler).is_some_and(|history| history.outage.is_some())
     }
 
+    /// Whether an outage holds back the calls of the whole handler.
+    pub(crate) fn slows(&self, handler: &str) -> bool {
+        let handlers = self.lock();
+        let outage = handlers.get(handler).and_then(|history| history.outage.as_ref());
+        outage.is_some_and(|outage| outage.evidence > 0)
+    }
+
+    pub(crate) fn has_just_succeeded(&self, handler: &str) -> bool {
+        let last_success = self.lock().get(handler).and_then(|history| history.last_success);
+        last_success.is_some_and(|success| success.elapsed() < QUIET_WITH_EVIDENCE)
+    }
+
     /// Whether other messages show that the handler works.
     pub(crate) fn works(&self, handler: &str) -> bool {
         self.lock().get(handler).is_some_and(History::works)
     }
 
     /// Begins, prolongs or ends the handler's outage, depending on how this call ended.
-    pub(crate) fn note_call(&self, probe: &Probe<'_>, state: CallState, error: &str) {
+    pub(super) fn note_call(&self, probe: &Probe<'_>, result: &CallResult) {
         let mut handlers = self.lock();
         let history = handlers.entry(probe.handler).or_default();
-        let CallState::Failed(failure) = state else {
+        let CallState::Failed(failure) = result.state else {
             history.last_success = Some(Instant::now());
             history.is_suspected = false;
             return history.end_outage(probe);
@@ -138,7 +151,7 @@ impl Outages {
             // Do not treat `RowNotFound` as an outage, although the circuit breaker reports a run of such errors as
             // one. Pausing the handler would hold up the messages that write the missing rows.
             (_, Culprit::MissingRow) | (FailureKind::Error | FailureKind::Early, _) => history.end_outage(probe),
-            (FailureKind::Outage, Culprit::Other) => history.note_outage(probe, failure.after, error),
+            (FailureKind::Outage, Culprit::Other) => history.note_outage(probe, failure.after, result),
             (FailureKind::Undecided, Culprit::Other) => {
                 history.note_failing(probe);
                 history.try_again();
@@ -197,12 +210,12 @@ impl History {
 
     /// Notes a call that has met an outage. The pause is capped, so that one message's `Retry-After` cannot stop all other
     /// messages for long.
-    fn note_outage(&mut self, probe: &Probe<'_>, pause: Duration, error: &str) {
+    fn note_outage(&mut self, probe: &Probe<'_>, pause: Duration, result: &CallResult) {
         let now = Instant::now();
         let pause = pause.min(LONGEST_PAUSE);
         let is_new = self.note_failing(probe);
         let outage = self.outage.get_or_insert_with(|| Outage {
-            error: error[..error.floor_char_boundary(500)].to_owned(),
+            error: result.error[..result.error.floor_char_boundary(500)].to_owned(),
             evidence: 0,
             new_at: now,
             retry_at: now,
@@ -213,7 +226,12 @@ impl History {
         outage.retry_at = now + pause;
         if is_new && self.last_success.is_none_or(|success| success < probe.started) {
             outage.evidence = outage.evidence.saturating_add(1);
-            outage.new_at = now + outage.pause_of_new().min(pause);
+            // A provider that has refused several new messages in a row means its delay for all of them.
+            outage.new_at = if result.asks_for_delay && outage.evidence >= FREE_PROBES {
+                now + pause
+            } else {
+                now + outage.pause_of_new().min(pause)
+            };
         }
     }
 

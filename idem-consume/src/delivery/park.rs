@@ -6,11 +6,12 @@ use tokio::time::{sleep, timeout};
 
 use crate::consumer::progress::Phase;
 use crate::delivery::admission::next_pause;
+use crate::delivery::calls::HandlerCall;
 use crate::delivery::context::{Delivery, Interruption};
 use crate::delivery::decide::HandOver;
 use crate::delivery::replicas::{Need, Recipient, Replicas};
 use crate::delivery::state::{Blocker, CallState, Wait};
-use crate::delivery::store::{Parcel, Purpose, Store};
+use crate::delivery::store::{NewCopy, Parcel, Purpose, Store};
 use crate::error::{Error, Resubscribe, describe};
 
 /// Why one try to store a message or a dead letter did not succeed.
@@ -32,37 +33,32 @@ impl From<Error> for StoreError {
 }
 
 impl<DB: Backend> Delivery<'_, DB> {
-    /// Tries once to store a copy of the message in the inbox for each of these calls. If the inbox refuses a copy,
-    /// that call is retried as without an inbox: it may well succeed before the inbox has room again.
-    pub(super) async fn park(&mut self, copies: Vec<(usize, Wait)>) {
+    /// Tries once to store a copy of the message in the inbox for each of these calls. If the inbox refuses, the calls are
+    /// retried as without an inbox: they may well succeed before the inbox has room again.
+    pub(super) async fn park(&mut self, waits: Vec<(usize, Wait)>) {
         self.has_tried_inbox = true;
-        for (index, wait) in copies {
-            let call = &self.calls[index];
-            let stored = self.store_copy(call.target.consumer(), wait, call.failure()).await;
+        let stored = self.store_copies(copies_of(&self.calls, &waits)).await;
+        for (index, _) in waits {
             self.calls[index].park(stored.is_ok());
-            self.inbox_error = stored.err().or(self.inbox_error.take());
         }
+        self.inbox_error = stored.err().or(self.inbox_error.take());
     }
 
-    /// Stores a copy of the message in the inbox for this handler, with its last error.
-    pub(super) async fn store_copy(
-        &self,
-        handler: Option<&str>,
-        wait: Wait,
-        error: Option<&str>,
-    ) -> Result<(), String> {
-        let (Some(store), Some(handler)) = (self.shared.store(), handler) else {
+    pub(super) async fn store_copies(&self, copies: Option<Vec<NewCopy>>) -> Result<(), String> {
+        let (Some(store), Some(copies)) = (self.shared.store(), copies) else {
             return Err("the consumer has no inbox".to_owned());
         };
-        let parcel = Parcel {
-            handler,
-            message: &self.received,
-            sent: self.count.sent,
-            // If the message has given up its place in its key's order, its copy gets no key either.
+        store.put(self.parcel(Purpose::Wait(copies))).await
+    }
+
+    pub(super) fn parcel<'p>(&'p self, purpose: Purpose<'p>) -> Parcel<'p> {
+        Parcel {
+            message: &self.message.received,
+            sent: self.message.count.sent,
+            // If the message has given up its place in its key's order, its copies get no ordering key either.
             key: self.key_permit.as_ref().map(|permit| &permit.key[..]),
-            purpose: Purpose::Wait { wait, error },
-        };
-        store.put(parcel).await
+            purpose,
+        }
     }
 
     /// Ends the message's calls, and carries out its [`HandOver`].
@@ -119,7 +115,7 @@ impl<DB: Backend> Delivery<'_, DB> {
             // Box the future, because otherwise this rare path would enlarge the task of every message.
             Box::pin(self.until_stored(|_| self.hand_over_once(&*service.store, recipient))).await?;
         }
-        if is_theirs && service.replicas.has_no_route(&self.received) {
+        if is_theirs && service.replicas.has_no_route(&self.message.received) {
             return Ok(HandOver::DoneForOthersOnly);
         }
         Ok(HandOver::Done)
@@ -137,8 +133,8 @@ impl<DB: Backend> Delivery<'_, DB> {
         // Read the generation, a counter of changes to the replicas' routes, both before and after reading the routes,
         // because they may change at any time.
         session.note_generation(replicas.generation());
-        let recipients = replicas.recipients(&self.received);
-        let is_ordered = self.key.is_some() && recipients.iter().any(|recipient| recipient.has_inbox);
+        let recipients = replicas.recipients(&self.message.received);
+        let is_ordered = self.message.key.is_some() && recipients.iter().any(|recipient| recipient.has_inbox);
         if is_ordered && session.has_settled_before(replicas.generation()) {
             session.end(Error::cannot("hand a message over to a new handler")(Resubscribe));
             return Err(Interruption::Cancelled);
@@ -151,14 +147,8 @@ impl<DB: Backend> Delivery<'_, DB> {
         // them would.
         let _permit = self.unless_cancelled(self.shared.entrance.take_own_places()).await?;
         let parcel = Parcel {
-            handler: &recipient.handler,
-            message: &self.received,
-            sent: self.count.sent,
-            key: self.key.as_deref(),
-            purpose: Purpose::HandOver {
-                has_inbox: recipient.has_inbox,
-                offered_to: recipient.offered_to.as_deref(),
-            },
+            key: self.message.key.as_deref(),
+            ..self.parcel(Purpose::HandOver(recipient))
         };
         let stored = timeout(self.shared.settlement.deadline, store.put(parcel)).await;
         let stored = stored.map_err(Error::cannot("store a message for another replica"))?;
@@ -184,4 +174,16 @@ impl<DB: Backend> Delivery<'_, DB> {
             self.unless_cancelled(sleep(next_pause(&mut pauses))).await?;
         }
     }
+}
+
+/// Describes the copies for the calls with these indexes. Returns `None` for a closure, which cannot have a copy.
+pub(super) fn copies_of<DB: Backend>(calls: &[HandlerCall<DB>], waits: &[(usize, Wait)]) -> Option<Vec<NewCopy>> {
+    let copy = |&(index, wait): &(usize, Wait)| {
+        Some(NewCopy {
+            handler: calls[index].target.consumer()?,
+            wait,
+            error: calls[index].failure().map(str::to_owned),
+        })
+    };
+    waits.iter().map(copy).collect()
 }

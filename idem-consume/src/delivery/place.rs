@@ -26,7 +26,7 @@ use crate::delivery::workload::{RunningCall, Workload};
 /// Holds a call's concurrency permits while its handler runs. The runtime tells it when the message starts
 /// and stops waiting for a shared transaction, and it releases and reacquires the permit accordingly.
 pub(crate) struct Place {
-    entrance: Arc<HandlerEntrance>,
+    pub(super) entrance: Arc<HandlerEntrance>,
     stage: watch::Sender<Stage>,
     state: Mutex<PlaceState>,
 }
@@ -42,6 +42,8 @@ struct PlaceState {
     ungrouped: usize,
     /// Whether the permit may be released as soon as the running handler's commit starts.
     releases_at_commit: bool,
+    /// Whether the running handler holds the only writer of its database.
+    is_only_writer: bool,
     position: Option<Position>,
     invitation: Option<Invitation>,
 }
@@ -65,6 +67,7 @@ impl Place {
                 may_step_aside: false,
                 ungrouped: 0,
                 releases_at_commit: false,
+                is_only_writer: false,
                 position,
                 invitation: invitation.flatten(),
             }),
@@ -76,12 +79,29 @@ impl Place {
     }
 
     /// Lists the call among its handler's running calls, until [`end`](Self::end).
-    pub(crate) fn begin(&self, message_id: &Arc<str>) {
-        self.state().running = self.entrance.workload.as_ref().map(|workload| workload.run(message_id));
+    pub(crate) fn begin(&self, message_id: &Arc<str>, row: Option<i64>) {
+        let workload = self.entrance.workload.as_ref();
+        self.state().running = workload.map(|workload| workload.run(message_id, row));
     }
 
     pub(crate) fn end(&self) {
         self.state().running = None;
+    }
+
+    /// Gives the call's turn in its handler's own rate to the next call.
+    pub(super) fn give_back_turn(&self) {
+        if let Some(workload) = &self.entrance.workload {
+            workload.give_back(self.state().pass.turn.take());
+        }
+    }
+
+    pub(super) fn is_only_writer(&self) -> bool {
+        self.state().is_only_writer
+    }
+
+    /// Stops the next message of the key from waiting for this call's invitation to share a transaction.
+    pub(super) fn take_no_follower(&self) {
+        self.state().invitation = None;
     }
 
     /// Lets the permit be released as soon as the next handler's commit starts, if the limit is the default one.
@@ -138,7 +158,9 @@ impl Admission for Place {
     }
 
     fn holds_only_writer(&self) {
-        if let Some(running) = &self.state().running {
+        let mut state = self.state();
+        state.is_only_writer = true;
+        if let Some(running) = &state.running {
             running.writes();
         }
     }

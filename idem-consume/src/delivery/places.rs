@@ -2,11 +2,14 @@
 //!
 //! A free place goes to the waiting handler that has the fewest. If several handlers share at least four places, the
 //! last free one is *kept* for handlers that have none, so that neither a backlog nor hung calls can take it.
+//!
+//! A *serial* limit is not fair. Its one place goes to whoever has waited longest, whichever handler that is for.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 /// A smaller limit keeps no place, because a busy handler would lose too much of it.
 const SMALLEST_WITH_KEPT_PLACE: usize = 4;
@@ -21,6 +24,7 @@ pub(crate) struct Places {
 struct State {
     free: usize,
     keeps_place: bool,
+    is_serial: bool,
     /// How many places have been given out so far.
     turns: u64,
     accounts: Vec<Account>,
@@ -32,7 +36,13 @@ struct Account {
     running: usize,
     /// The value of `turns` when this account last got a place.
     last_turn: u64,
-    waiting: VecDeque<oneshot::Sender<Permit>>,
+    waiting: VecDeque<Waiter>,
+}
+
+#[derive(Debug)]
+struct Waiter {
+    since: Instant,
+    granted: oneshot::Sender<Permit>,
 }
 
 /// Who takes places.
@@ -60,6 +70,7 @@ impl Places {
         let state = State {
             free: size,
             keeps_place: false,
+            is_serial: false,
             turns: 0,
             accounts: Vec::new(),
         };
@@ -67,6 +78,12 @@ impl Places {
             size,
             state: Mutex::new(state),
         })
+    }
+
+    pub(crate) fn serial() -> Arc<Self> {
+        let places = Self::new(1);
+        places.state().is_serial = true;
+        places
     }
 
     /// Returns this owner's share. A handler has one, however many consumers call it.
@@ -113,13 +130,16 @@ impl State {
     fn next_waiter(&mut self) -> Option<(usize, oneshot::Sender<Permit>)> {
         loop {
             let accounts = self.accounts.iter().enumerate();
-            let (index, _) = accounts
-                .filter(|(_, account)| !account.waiting.is_empty() && self.may_start(account))
-                .min_by_key(|(_, account)| (account.running, account.last_turn))?;
+            let candidates = accounts.filter(|(_, account)| !account.waiting.is_empty() && self.may_start(account));
+            let (index, _) = if self.is_serial {
+                candidates.min_by_key(|(_, account)| account.waiting.front().map(|waiter| waiter.since))?
+            } else {
+                candidates.min_by_key(|(_, account)| (account.running, account.last_turn))?
+            };
             let waiter = self.accounts[index].waiting.pop_front()?;
-            if !waiter.is_closed() {
+            if !waiter.granted.is_closed() {
                 self.take_place(index);
-                return Some((index, waiter));
+                return Some((index, waiter.granted));
             }
         }
     }
@@ -129,6 +149,11 @@ impl Share {
     /// Waits for a place. The waiters of one owner are served in their order. A waiter's channel is only dropped once it
     /// has given up, so the result is never `None`.
     pub(crate) async fn enter(&self) -> Option<Permit> {
+        self.enter_since(Instant::now()).await
+    }
+
+    /// Like [`enter`](Self::enter). Under a serial limit, the caller counts as having waited since this time.
+    pub(crate) async fn enter_since(&self, since: Instant) -> Option<Permit> {
         let granted = {
             let mut state = self.places.state();
             if state.may_start(&state.accounts[self.account]) {
@@ -137,13 +162,15 @@ impl Share {
             }
 
             // Remove the waiters that have given up, before the queue would grow.
+            let is_serial = state.is_serial;
             let waiting = &mut state.accounts[self.account].waiting;
             if waiting.len() == waiting.capacity() {
-                waiting.retain(|waiter| !waiter.is_closed());
+                waiting.retain(|waiter| !waiter.granted.is_closed());
             }
-            let (waiter, granted) = oneshot::channel();
-            waiting.push_back(waiter);
-            granted
+            let index = waiting.partition_point(|waiter| !is_serial || waiter.since <= since);
+            let (granted, receiver) = oneshot::channel();
+            waiting.insert(index, Waiter { since, granted });
+            receiver
         };
         granted.await.ok()
     }

@@ -6,13 +6,15 @@ use idem::{Backend, Received};
 
 use crate::delivery::admission::HandlerEntrance;
 use crate::delivery::handler::HandlerFn;
+use crate::delivery::workload::Workload;
 use crate::message::reader::OpenEnvelope;
 
-/// Finds the handlers of a message. An error makes the message a dead letter.
+/// Finds the handlers of a message, in the order in which they are called. An error makes the message a dead letter.
 pub(crate) type Route<DB> =
     Box<dyn Fn(&Received, Option<&OpenEnvelope>) -> Result<Vec<Arc<Target<DB>>>, String> + Send + Sync>;
 
 /// A handler that messages are routed to.
+#[allow(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Target<DB: Backend> {
     pub(crate) handler: HandlerFn<DB>,
     /// What `#[idempotent]` registered for the handler, including the name under which its dead letters are stored.
@@ -22,6 +24,8 @@ pub(crate) struct Target<DB: Backend> {
     pub(crate) entrance: Option<Arc<HandlerEntrance>>,
     /// Whether the consumer has other handlers, whose messages this one's could hold up.
     pub(crate) has_rivals: bool,
+    /// Whether the handler has rivals, and none of them waits for it.
+    pub(crate) is_lagging: bool,
     /// Whether several messages of one key may wait in the handler's queue together, to share a transaction.
     pub(crate) takes_followers: bool,
     /// Whether the next message may start once this handler's commit starts. It may not if a closure or a hook has more
@@ -33,6 +37,10 @@ impl<DB: Backend> Target<DB> {
     pub(crate) fn consumer(&self) -> Option<&'static str> {
         self.declared.map(|declared| declared.consumer)
     }
+
+    pub(crate) fn workload(&self) -> Option<&Workload> {
+        self.entrance.as_ref()?.workload.as_deref()
+    }
 }
 
 /// Returns a route that sends every message to this handler.
@@ -42,6 +50,7 @@ pub(crate) fn always<DB: Backend>(handler: HandlerFn<DB>) -> Route<DB> {
         declared: None,
         entrance: None,
         has_rivals: false,
+        is_lagging: false,
         takes_followers: false,
         releases_at_commit: false,
     });

@@ -3,12 +3,14 @@
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use idem::{Backend, Received};
+use tokio::time::Instant;
 
 use crate::brokers::Letter;
 use crate::consumer::progress::Phase;
 use crate::delivery::admission::{Entry, Round};
 use crate::delivery::calls::HandlerCall;
-use crate::delivery::context::{Delivery, Interruption, Sequel};
+use crate::delivery::context::{Delivery, Interruption};
+use crate::delivery::message::Sequel;
 use crate::delivery::park::StoreError;
 use crate::delivery::settlement::PendingLetter;
 use crate::message::origin;
@@ -29,7 +31,8 @@ impl<DB: Backend> Delivery<'_, DB> {
             received: self.received_for_letter(),
             reason: reason.to_owned(),
         };
-        self.log(letter.consumer.as_deref(), &letter.received, reason, Sequel::DeadLetter);
+        self.message
+            .log(letter.consumer.as_deref(), &letter.received, reason, Sequel::DeadLetter);
         self.settle_as_dead(reason, &[letter]).await
     }
 
@@ -37,9 +40,10 @@ impl<DB: Backend> Delivery<'_, DB> {
     /// the copy's handler, because the other handlers already had the message.
     fn received_for_letter(&self) -> Received {
         if self.copy_for.is_none() {
-            return self.received.clone();
+            return self.message.received.clone();
         }
-        self.received_anew()
+        self.message
+            .received_anew()
             .header(origin::LOOP, self.status().consumer.as_str())
             .header(origin::HANDLER, origin::ANY_FUNCTION)
     }
@@ -70,8 +74,9 @@ impl<DB: Backend> Delivery<'_, DB> {
         let entrance = &self.shared.entrance;
         let entry = Entry {
             round: Round::First,
+            since: Instant::now(),
             has_failed,
-            is_paced: true,
+            is_first: true,
         };
         let permits = self.unless_cancelled(entrance.enter(&entrance.own, entry)).await?;
         self.tracked.enter(Phase::Settling);
@@ -88,7 +93,7 @@ impl<DB: Backend> Delivery<'_, DB> {
 
         // If a letter is not stored, forwarding succeeds only if the broker keeps the message.
         let letter = Letter {
-            received: &self.received,
+            received: &self.message.received,
             reason,
             is_stored: left.load(Relaxed) == 0,
         };

@@ -30,6 +30,8 @@ pub(crate) enum Blocker {
     EarlierCopy,
     /// An earlier message of the key waits in the inbox for another handler.
     OtherHandler,
+    /// A handler whose route comes first has yet to get the message.
+    Sibling,
     /// The query for earlier messages of the key in the inbox failed.
     LookupFailed,
     /// This handler failed with an outage for another message. Only a consumer with an inbox blocks calls for that.
@@ -123,7 +125,7 @@ pub(crate) enum WaitReason {
     Ready,
     /// The handler has a backlog. Operators see this as `Ready`.
     Busy,
-    /// An earlier message of the same key has to be handled first.
+    /// An earlier message of the same key, or an earlier handler of this message, has to go first.
     Behind,
     Failed,
     /// The handler failed because a query found no row. Operators see this as `Failed`.
@@ -134,8 +136,8 @@ pub(crate) enum WaitReason {
 }
 
 impl Wait {
-    /// Creates the wait for an inbox row that this process leaves for another version of the service to deliver.
-    pub(crate) fn for_other_version(after: Duration, attempt: u32) -> Self {
+    /// Creates the wait for an inbox row whose handler has not failed.
+    pub(crate) fn ready(after: Duration, attempt: u32) -> Self {
         Self {
             reason: WaitReason::Ready,
             after,

@@ -1,17 +1,22 @@
 //! The interface through which a delivery stores its message in the database, so that a handler can get it later.
 
-use std::time::SystemTime;
+use std::borrow::Cow;
+use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
 use idem::Received;
+use idem::decode::exact_header;
+use idem::failures::ID_HEADER;
 use idem::inbox::FirstCopy;
 
+use crate::delivery::lagging::LaggingCall;
+use crate::delivery::replicas::Recipient;
 use crate::delivery::state::Wait;
 
 /// Keeps messages in the database for handlers that get them later. A message becomes either a *copy*, which is a row
 /// in the inbox table for one handler, or a dead letter that is marked for replay.
 pub(crate) trait Store: Send + Sync {
-    /// Stores the message for its handler. After an error, it may or may not have been stored.
+    /// Stores the message for its handlers, in one transaction. After an error, it may or may not have been stored.
     fn put<'a>(&'a self, parcel: Parcel<'a>) -> BoxFuture<'a, Result<(), String>>;
 
     /// Whether the inbox takes the copy of a message that only waits because its handler is busy.
@@ -39,15 +44,13 @@ pub(crate) trait Store: Send + Sync {
     /// were waiting for that handler become due.
     fn watch(&self, position: i64, watch: Watch);
 
-    /// Stops fetching this handler's rows from the inbox for a while. Otherwise this process could keep taking a row
-    /// away from the version of the service that has to deliver it.
-    fn leave_to_others(&self, handler: &str);
+    /// Stops fetching this handler's rows from the inbox for a few seconds, beginning `after` this time. Otherwise this
+    /// process could keep taking a row away from a process that can deliver it.
+    fn leave_to_others(&self, handler: &str, after: Duration);
 }
 
 /// A message on its way into the [`Store`].
 pub(crate) struct Parcel<'a> {
-    /// The handler's `consumer`.
-    pub(crate) handler: &'a str,
     pub(crate) message: &'a Received,
     pub(crate) sent: SystemTime,
     /// The key that orders the message.
@@ -56,23 +59,43 @@ pub(crate) struct Parcel<'a> {
 }
 
 /// Why a message is stored.
-#[derive(Debug)]
 pub(crate) enum Purpose<'a> {
-    /// This consumer retries the handler later, from a row in the inbox. Storing fails if the message is too large or
-    /// the inbox is full.
-    Wait {
-        wait: Wait,
-        /// The handler's last error, unless it was not called.
-        error: Option<&'a str>,
-    },
+    /// This consumer calls these handlers later, from rows in the inbox, whose ids are in this order. Storing fails if the
+    /// message is too large or the inbox is full.
+    Wait(Vec<NewCopy>),
+    /// A lagging handler's call is running. Its row is leased to this process, and is delivered together with the call.
+    Running { call: LaggingCall, attempt: u32 },
     /// The handler is paused, or only another running version of the service has it. The message is stored in the inbox
     /// if the handler has one and the message fits, and otherwise as a dead letter that is marked for replay.
-    HandOver {
-        has_inbox: bool,
-        /// How the other version finds a message's type, if only that version can tell whether the message is for the
-        /// handler.
-        offered_to: Option<&'a str>,
-    },
+    HandOver(&'a Recipient),
+}
+
+/// One handler's reason to wait in the inbox.
+#[derive(Debug)]
+pub(crate) struct NewCopy {
+    /// The handler's `consumer`.
+    pub(crate) handler: &'static str,
+    pub(crate) wait: Wait,
+    /// The handler's last error, unless it was not called.
+    pub(crate) error: Option<String>,
+}
+
+impl Parcel<'_> {
+    /// The key under which the message's copies are stored.
+    pub(crate) fn lane_key(&self) -> Cow<'_, [u8]> {
+        match self.key {
+            Some(key) => Cow::Borrowed(key),
+            None => Cow::Owned(key_of_message(self.message)),
+        }
+    }
+}
+
+/// Returns a key for a message that has no ordering key, by which its copies find each other. It has the beginning of the
+/// payload too, so that different messages with the same id do not wait for each other.
+pub(crate) fn key_of_message(message: &Received) -> Vec<u8> {
+    let id = exact_header(message.headers(), ID_HEADER).unwrap_or_default();
+    let payload = message.payload();
+    [b"\0message\0", id, b"\0", &payload[..payload.len().min(1024)]].concat()
 }
 
 /// A search through the messages with one ordering key that wait in the inbox for one handler. It looks for a message

@@ -10,7 +10,7 @@ use crate::delivery::admission::Round;
 use crate::delivery::calls::HandlerCall;
 use crate::delivery::context::{Delivery, Interruption};
 use crate::delivery::decide::{Cause, Delay};
-use crate::delivery::state::{Blocker, CallState, Wait};
+use crate::delivery::state::{Blocker, CallState, Culprit, FailureKind, Wait};
 
 impl<DB: Backend> Delivery<'_, DB> {
     /// Does the bookkeeping before a message waits, in the process or at the broker: pauses the consumer after an
@@ -23,7 +23,7 @@ impl<DB: Backend> Delivery<'_, DB> {
         }
         self.slot = None;
         if delay.cause == Cause::Error {
-            self.count.attempt = self.count.attempt.saturating_add(1);
+            self.message.count.attempt = self.message.count.attempt.saturating_add(1);
         }
         // Let the later messages of the key overtake this one. It waits for a message with an earlier `version`, which
         // may be among them.
@@ -60,7 +60,7 @@ impl<DB: Backend> Delivery<'_, DB> {
         self.tracked.enter(Phase::Ready);
         self.round = Round::Retry;
         self.has_tried_inbox = false;
-        self.received = self.received_anew();
+        self.message.received = self.message.received_anew();
         self.calls.iter_mut().for_each(HandlerCall::wake);
         Ok(())
     }
@@ -70,7 +70,13 @@ impl<DB: Backend> Delivery<'_, DB> {
     pub(super) async fn return_to_broker(&self, delay: Delay, least: Duration, best: Duration) -> bool {
         self.tracked.enter(Phase::Settling);
         let settlement = &self.shared.settlement;
-        let postponing = settlement.postpone(&self.upstream, &self.received, self.count.attempt, least, best);
+        let postponing = settlement.postpone(
+            &self.upstream,
+            &self.message.received,
+            self.message.count.attempt,
+            least,
+            best,
+        );
         let Some(time) = postponing.await else { return false };
         match delay.cause {
             Cause::Outage | Cause::Undecided => self.tracked.returned_in_doubt(time, None),
@@ -85,7 +91,7 @@ impl<DB: Backend> Delivery<'_, DB> {
     pub(super) fn return_to_inbox(&self, call: usize, wait: Wait, is_in_doubt: bool) {
         let call = &self.calls[call];
         self.tracked.failed(call.error());
-        if call.state() == CallState::Blocked(Blocker::OtherHandler) {
+        if let CallState::Blocked(Blocker::OtherHandler | Blocker::Sibling) = call.state() {
             // The message only waits for another handler. Record the wait without calling `settled`, or the health
             // check would miss that the other handler is stuck.
             self.tracked.returned(wait.after);
@@ -103,6 +109,24 @@ impl<DB: Backend> Delivery<'_, DB> {
             self.tracked.returned(wait.after);
             self.tracked.settled();
         }
+        self.leave_retry_to_replicas(call);
         self.upstream.handle.wait_again(wait, call.failure());
+    }
+
+    /// Lets another replica have the next try, if a provider may be unreachable only from here. This process could
+    /// otherwise win the row each time, because its own pause ends just when the row is due.
+    fn leave_retry_to_replicas(&self, call: &HandlerCall<DB>) {
+        let (CallState::Failed(failure), Some(handler)) = (call.state(), call.target.consumer()) else {
+            return;
+        };
+        if let Some(service) = self.shared.service.get()
+            && let Some(inbox) = &service.inbox
+            && matches!(failure.kind, FailureKind::Outage | FailureKind::Undecided)
+            && failure.culprit == Culprit::Other
+            && !inbox.outages.has_just_succeeded(handler)
+            && service.replicas.has_others()
+        {
+            service.store.leave_to_others(handler, failure.after);
+        }
     }
 }

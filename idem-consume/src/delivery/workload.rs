@@ -12,14 +12,13 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 use crate::consumer::progress::condition;
-use crate::delivery::decide::Pressure;
+use crate::delivery::decide::{Pressure, QUICK_CALL};
 use crate::delivery::history::History;
-use crate::delivery::pace::Pace;
+use crate::delivery::pace::{Pace, PaceTurn};
 
 pub(crate) struct Workload {
     pub(crate) declared: &'static Declared,
     /// The most calls at once.
-    #[cfg(feature = "service")]
     pub(crate) most_calls: Option<usize>,
     limit: Option<Arc<Semaphore>>,
     pub(crate) pace: Option<Pace>,
@@ -39,12 +38,21 @@ struct State {
     duration: Duration,
     /// The longest time for which a call that has ended held the database's only writer.
     longest_write: Duration,
+    /// The latest calls for which another handler has waited, if all of them were slow.
+    slow_calls: Option<SlowCalls>,
     history: History,
+}
+
+struct SlowCalls {
+    first_ended: Instant,
+    count: u32,
 }
 
 struct Call {
     number: u64,
     message_id: Arc<str>,
+    /// The id of the message's row, if it is a copy from the inbox.
+    row: Option<i64>,
     started: Instant,
     writes_since: Option<Instant>,
     is_logged: bool,
@@ -67,11 +75,11 @@ impl Workload {
             interval: Duration::ZERO,
             duration: Duration::ZERO,
             longest_write: Duration::ZERO,
+            slow_calls: None,
             history: History::default(),
         };
         Arc::new(Self {
             declared,
-            #[cfg(feature = "service")]
             most_calls: limit,
             limit: limit.map(|calls| Arc::new(Semaphore::new(calls.min(Semaphore::MAX_PERMITS)))),
             pace: spacing.map(Pace::new),
@@ -92,6 +100,52 @@ impl Workload {
             && self.state().running.back().is_some_and(is_long)
     }
 
+    /// Whether a call that has not started has to wait for the handler's own limit or rate.
+    pub(crate) fn is_throttled(&self) -> bool {
+        self.most_calls.is_some_and(|most| self.state().running.len() >= most)
+            || self.pace.as_ref().is_some_and(|pace| !pace.allows_start())
+    }
+
+    /// Gives a turn of the handler's own rate to the next call.
+    pub(crate) fn give_back(&self, turn: Option<PaceTurn>) {
+        if let (Some(pace), Some(turn)) = (&self.pace, turn) {
+            pace.give_back(turn);
+        }
+    }
+
+    /// Whether a call that started at this time is reported as taking long.
+    pub(crate) fn is_long_call(&self, started: Instant, stall_after: Duration) -> bool {
+        self.declared.timeout.is_none() && started.elapsed() >= stall_after
+    }
+
+    /// Whether the handler is throttled or stuck. If it is running the copy with the id `row`, only that call counts.
+    pub(crate) fn is_held_back(&self, row: Option<i64>, stall_after: Duration) -> bool {
+        let started = row.and_then(|row| {
+            let state = self.state();
+            Some(state.running.iter().find(|call| call.row == Some(row))?.started)
+        });
+        match started {
+            Some(started) => self.is_long_call(started, stall_after),
+            None => self.is_throttled() || self.stall(stall_after).is_some_and(|stall| stall.handler.is_some()),
+        }
+    }
+
+    /// Notes that another handler has waited for a call that has just ended. Returns whether this was at least the third
+    /// slow one in a row. Calls that all overlap do not count, since they may have met one slow moment of the database.
+    pub(crate) fn keeps_delaying(&self, started: Instant) -> bool {
+        let mut state = self.state();
+        if started.elapsed() < QUICK_CALL {
+            state.slow_calls = None;
+            return false;
+        }
+        let slow = state.slow_calls.get_or_insert_with(|| SlowCalls {
+            first_ended: Instant::now(),
+            count: 0,
+        });
+        slow.count = slow.count.saturating_add(1);
+        slow.count >= 3 && slow.first_ended <= started
+    }
+
     /// Counts a call as waiting, until the result is dropped.
     pub(crate) fn wait(&self) -> WaitingCall<'_> {
         let mut state = self.state();
@@ -103,13 +157,14 @@ impl Workload {
     }
 
     /// Lists a call as running, until the result is dropped.
-    pub(crate) fn run(self: &Arc<Self>, message_id: &Arc<str>) -> RunningCall {
+    pub(crate) fn run(self: &Arc<Self>, message_id: &Arc<str>, row: Option<i64>) -> RunningCall {
         let mut state = self.state();
         state.calls += 1;
         let number = state.calls;
         state.running.push_back(Call {
             number,
             message_id: Arc::clone(message_id),
+            row,
             started: Instant::now(),
             writes_since: None,
             is_logged: false,
@@ -192,7 +247,7 @@ impl Workload {
         let mut found = Vec::new();
         for call in &mut self.state().running {
             let age = call.started.elapsed();
-            if age < time || self.declared.timeout.is_some() {
+            if !self.is_long_call(call.started, time) {
                 break;
             }
             if is_wanted(call) {

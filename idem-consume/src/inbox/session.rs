@@ -18,9 +18,11 @@ use tokio::time::{Instant, sleep_until, timeout};
 use crate::brokers::{Broker, Capabilities, INBOX, Incoming, Letter, Origin, Session, SessionOptions, Settle};
 use crate::consumer::control::Impairment;
 use crate::consumer::doctor::RedeliveryInfo;
+use crate::delivery::lagging::LaggingCall;
 use crate::delivery::state;
 use crate::error::Error;
 use crate::inbox::backlogs::Backlogs;
+use crate::inbox::lagging::{self, LeaseRequest};
 use crate::inbox::waits::{Waits, stored_form};
 use crate::inbox::window::Window;
 
@@ -74,6 +76,9 @@ impl<DB: Backend> Broker for Source<DB> {
             // Leased rows go to the consumer through the first channel, and their results come back through the second.
             let (deliveries, incoming) = mpsc::unbounded_channel();
             let (commands, received) = mpsc::unbounded_channel();
+            if let Some(waits) = &self.waits {
+                waits.set_reader(commands.clone());
+            }
             let has_backlog = Arc::default();
             let pump = Pump {
                 window: Window::new(options.capacity, options.prefetch(None).into()),
@@ -84,6 +89,7 @@ impl<DB: Backend> Broker for Source<DB> {
                 deliveries,
                 commands: commands.clone(),
                 has_backlog: Arc::clone(&has_backlog),
+                lease_requests: Vec::new(),
                 lock_notice: None,
             };
 
@@ -130,8 +136,14 @@ impl<DB: Backend> Broker for Source<DB> {
     }
 }
 
-/// A message to the background task: the result for one row, or `None` to make the task release its rows and end.
-type Command = Option<Settled>;
+/// A message to the background task.
+pub(super) enum Command {
+    /// Write the result for one row.
+    Settle(Settled),
+    Lease(Box<LeaseRequest>),
+    /// Release the rows, and end.
+    Close,
+}
 
 /// What the consumer holds in place of a broker connection when it reads the inbox. The queries run in the background
 /// `task`, which is a [`Pump`].
@@ -167,7 +179,7 @@ impl Session for InboxSession {
     }
 
     fn close(mut self: Box<Self>) -> BoxFuture<'static, Result<(), Error>> {
-        self.commands.send(None).ok();
+        self.commands.send(Command::Close).ok();
         Box::pin(async move { self.ended().await })
     }
 }
@@ -184,6 +196,8 @@ struct Pump<DB: Backend> {
     deliveries: mpsc::UnboundedSender<Incoming>,
     commands: mpsc::UnboundedSender<Command>,
     has_backlog: Arc<AtomicBool>,
+    /// The copies to store in the next cycle.
+    lease_requests: Vec<LeaseRequest>,
     /// Keeps the consumer unhealthy while another transaction keeps a row locked.
     lock_notice: Option<Impairment>,
 }
@@ -191,7 +205,7 @@ struct Pump<DB: Backend> {
 impl<DB: Backend> Pump<DB> {
     /// Polls the inbox table for the consumer, until the consumer closes the session or a query fails. Each cycle
     /// writes the results of finished rows and leases new rows, and then waits for more results or for the next poll.
-    /// `subscription` holds the leased rows. `commands` brings each row's result, or `None` to close the session.
+    /// `subscription` holds the leased rows.
     async fn run(
         mut self,
         mut subscription: OwnedMutexGuard<Option<Subscription<DB>>>,
@@ -214,6 +228,8 @@ impl<DB: Backend> Pump<DB> {
                 Some(waits) => waits.stored.notified().boxed(),
                 None => listen().boxed(),
             };
+
+            self.store_running_calls(subscription).await;
 
             // Write the results, extend the leases, and lease new rows, which go straight to the consumer.
             let round = timeout(DEADLINE, self.round(subscription, &results)).await;
@@ -255,8 +271,11 @@ impl<DB: Backend> Pump<DB> {
                 let handlers = self.handlers();
                 tokio::select! {
                     biased;
-                    // No row is leased, so the only possible command closes the session.
-                    _ = commands.recv() => return subscription.release().await.map_err(Error::cannot(READ)),
+                    command = commands.recv() => match command {
+                        Some(Command::Lease(request)) => self.lease_requests.push(*request),
+                        // No row is leased, so the only other command closes the session.
+                        _ => return subscription.release().await.map_err(Error::cannot(READ)),
+                    },
                     () = &mut row_inserted, if has_room => pause = SHORTEST_PAUSE / 2,
                     () = subscription.rest(&handlers, pause) => {}
                 }
@@ -268,18 +287,23 @@ impl<DB: Backend> Pump<DB> {
             while results.is_empty() || 2 * results.len() < subscription.held() || !commands.is_empty() {
                 tokio::select! {
                     biased;
-                    command = commands.recv() => {
-                        let Some(result) = command.flatten() else {
-                            // The session is closing. Write the last results, and release the remaining rows.
+                    command = commands.recv() => match command {
+                        Some(Command::Settle(result)) => {
+                            // The window learns from the row's duration how many rows to lease at once.
+                            self.window.note_settled(result.0);
+                            results.push(result);
+                            next_poll = next_poll.min(Instant::now() + linger);
+                        }
+                        Some(Command::Lease(request)) => {
+                            self.lease_requests.push(*request);
+                            next_poll = Instant::now();
+                        }
+                        Some(Command::Close) | None => {
+                            // Write the last results, and release the remaining rows.
                             self.settle(subscription, &results).await.map_err(Error::cannot(READ))?;
                             return subscription.release().await.map_err(Error::cannot(READ));
-                        };
-
-                        // The window learns from the row's duration how many rows to lease at once.
-                        self.window.note_settled(result.0);
-                        results.push(result);
-                        next_poll = next_poll.min(Instant::now() + linger);
-                    }
+                        }
+                    },
                     () = &mut row_inserted, if has_room => {
                         // The insert may not have committed yet. If the next poll finds nothing, this doubles to the
                         // shortest pause.
@@ -365,17 +389,32 @@ impl<DB: Backend> Pump<DB> {
         };
         self.has_backlog.store(self.has_more().contains(&true), Relaxed);
 
-        // Send the rows to the consumer. The window times each, to decide how many to lease in future.
         let has_taken = !taken.is_empty();
         for row in taken {
-            let group = match (0..).zip(&handlers).find(|(_, handler)| **handler == row.handler) {
-                Some((index, _)) if self.waits.is_some() => index,
-                _ => self.backlogs.group(&row.topic),
-            };
-            self.window.note_taken(row.position, group);
-            self.deliveries.send(self.incoming(row)).ok();
+            self.deliver(row, &handlers, None);
         }
         Ok(has_taken)
+    }
+
+    async fn store_running_calls(&mut self, subscription: &mut Subscription<DB>) {
+        let requests = std::mem::take(&mut self.lease_requests);
+        if !requests.is_empty() && !self.options.cancelled.is_cancelled() {
+            let handlers = self.handlers();
+            let deliver = |row, call| self.deliver(row, &handlers, Some(call));
+            lagging::store(subscription, requests, deliver).await;
+        }
+    }
+
+    /// Sends a leased row to the consumer. The window times it, to decide how many to lease in future.
+    fn deliver(&mut self, row: Taken, handlers: &[&str], running_call: Option<LaggingCall>) {
+        let group = match (0..).zip(handlers).find(|(_, handler)| **handler == row.handler) {
+            Some((index, _)) if self.waits.is_some() => index,
+            _ => self.backlogs.group(&row.topic),
+        };
+        self.window.note_taken(row.position, group);
+        let mut incoming = self.incoming(row);
+        incoming.origin.running_call = running_call;
+        self.deliveries.send(incoming).ok();
     }
 
     async fn lease_messages(&mut self, subscription: &mut Subscription<DB>) -> Result<Vec<Taken>, idem::Error> {
@@ -448,7 +487,7 @@ impl RowHandle {
     /// Asks the background task to delete the row or, with `wait`, to make it due again later. Returns `false` if the
     /// task has ended.
     fn settle(&self, wait: Option<Wait>) -> bool {
-        self.commands.send(Some((self.position, wait))).is_ok()
+        self.commands.send(Command::Settle((self.position, wait))).is_ok()
     }
 }
 

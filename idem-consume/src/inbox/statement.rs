@@ -19,12 +19,13 @@ pub(crate) const MOST_REQUESTS: usize = 500;
 /// Batches concurrent requests into one run of a statement. All requests of a batch get the same answer.
 pub(crate) struct SharedStatement<T, R>(Arc<Gatherer<T, Result<R, String>>>);
 
-impl SharedStatement<NewRow, ()> {
-    /// Creates a statement that inserts rows into this queue.
+impl SharedStatement<Vec<NewRow>, ()> {
+    /// Creates a statement that inserts rows into this queue. Those of one request are committed together.
     pub(crate) fn inserting<DB: Backend>(queue: Queue<DB>) -> Self {
-        Self::new(NewRow::bytes, move |rows| {
+        let bytes = |rows: &Vec<NewRow>| rows.iter().map(NewRow::bytes).sum();
+        Self::new(bytes, move |requests| {
             let queue = queue.clone();
-            async move { queue.store(rows).await }
+            async move { queue.store(requests.into_iter().flatten().collect()).await }
         })
     }
 }

@@ -10,7 +10,8 @@ use idem::inbox::{FirstCopy, NewRow, Queue, lane};
 use idem::{Backend, DeadLetters, Received};
 use sqlx::Pool;
 
-use crate::delivery::state::Wait;
+use crate::delivery::replicas::Recipient;
+use crate::delivery::state::{Wait, WaitReason};
 use crate::delivery::store::{Parcel, Purpose, Search, Store, Watch};
 use crate::error::{Error, describe};
 use crate::inbox::waits::{Waits, stored_form};
@@ -33,12 +34,21 @@ pub(crate) struct DatabaseStore<DB: Backend> {
 }
 
 impl<DB: Backend> DatabaseStore<DB> {
-    /// Builds the inbox row that holds the message for its handler.
-    fn copy(&self, parcel: &Parcel<'_>, headers: &Headers, wait: idem::inbox::Wait) -> NewRow {
+    /// Builds the inbox row that holds the message for this handler.
+    fn copy(&self, parcel: &Parcel<'_>, handler: &str, headers: &Headers, wait: idem::inbox::Wait) -> NewRow {
         let shown = [ID_HEADER, origin::TOPIC].map(|name| origin::text(parcel.message, name).unwrap_or_default());
         let content = (parcel.message.payload(), headers, parcel.sent);
-        let lane = parcel.key.map(|key| lane(&self.consumer, parcel.handler, key));
-        NewRow::copy(parcel.handler, shown, content, lane, wait).has_waited(self.reads_inbox)
+        let lane = lane(&self.consumer, handler, &parcel.lane_key());
+        NewRow::copy(handler, shown, content, Some(lane), wait).has_waited(self.reads_inbox)
+    }
+
+    /// Like [`copy`](Self::copy), for one of this consumer's own handlers. Fails if the row is too large.
+    fn own_copy(&self, parcel: &Parcel<'_>, handler: &str, wait: idem::inbox::Wait) -> Result<NewRow, String> {
+        let copy = self.copy(parcel, handler, parcel.message.headers(), wait);
+        if !self.fits(&copy) {
+            return Err("the message is too large to wait in the inbox".to_owned());
+        }
+        Ok(copy)
     }
 
     /// Whether this row is small enough for the inbox. A message that came from the inbox has been stored there once,
@@ -48,24 +58,18 @@ impl<DB: Backend> DatabaseStore<DB> {
     }
 
     /// Stores the message for a handler that this process does not call: as an inbox row if the handler has an inbox
-    /// and the message fits, and otherwise as a dead letter that is marked for replay. `offered_to` is set if the
-    /// handler's version reads messages in another way, and names that way.
-    async fn hand_over(
-        &self,
-        parcel: &Parcel<'_>,
-        has_inbox: bool,
-        offered_to: Option<&str>,
-    ) -> Result<(), idem::Error> {
+    /// and the message fits, and otherwise as a dead letter that is marked for replay.
+    async fn hand_over(&self, parcel: &Parcel<'_>, recipient: &Recipient) -> Result<(), idem::Error> {
         let mut headers = parcel.message.headers().to_vec();
-        if let Some(reading) = offered_to {
+        if let Some(reading) = recipient.offered_to.as_deref() {
             // The message is for a version of the service that reads messages differently. Remove the id that this
             // version found, so that the other version reads the id in its own way.
             headers.retain(|(name, _)| name != ID_HEADER);
             headers.push((origin::OFFERED_TO.to_owned(), reading.into()));
         }
-        if has_inbox {
-            let wait = stored_form(Wait::for_other_version(Duration::ZERO, 1), None);
-            let copy = self.copy(parcel, &headers, wait);
+        if recipient.has_inbox {
+            let wait = stored_form(Wait::ready(Duration::ZERO, 1), None);
+            let copy = self.copy(parcel, &recipient.handler, &headers, wait);
             if self.fits(&copy) {
                 return Queue::new(&self.pool, &self.consumer).store(vec![copy]).await;
             }
@@ -81,7 +85,7 @@ impl<DB: Backend> DatabaseStore<DB> {
             .header(origin::HANDLER, origin::ANY_FUNCTION)
             .header(origin::HANDED_OVER, "true");
         let letters = DeadLetters::new(&self.pool);
-        letters.hand_over(parcel.handler, &letter, NOT_FAILED).await
+        letters.hand_over(&recipient.handler, &letter, NOT_FAILED).await
     }
 
     fn waits(&self) -> Result<&Waits<DB>, String> {
@@ -93,16 +97,23 @@ impl<DB: Backend> DatabaseStore<DB> {
 impl<DB: Backend> Store for DatabaseStore<DB> {
     fn put<'a>(&'a self, parcel: Parcel<'a>) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(async move {
-            match parcel.purpose {
-                Purpose::Wait { wait, error } => {
-                    let copy = self.copy(&parcel, parcel.message.headers(), stored_form(wait, error));
-                    if !self.fits(&copy) {
-                        return Err("the message is too large to wait in the inbox".to_owned());
+            match &parcel.purpose {
+                Purpose::Wait(copies) => {
+                    let mut rows = Vec::new();
+                    for copy in copies {
+                        let wait = stored_form(copy.wait, copy.error.as_deref());
+                        rows.push(self.own_copy(&parcel, copy.handler, wait)?);
                     }
-                    self.waits()?.store(copy, wait.reason).await
+                    let reason = copies.first().map_or(WaitReason::Ready, |first| first.wait.reason);
+                    self.waits()?.store(rows, reason).await
                 }
-                Purpose::HandOver { has_inbox, offered_to } => {
-                    let stored = self.hand_over(&parcel, has_inbox, offered_to).await;
+                Purpose::Running { call, attempt } => {
+                    let wait = stored_form(Wait::ready(Duration::ZERO, *attempt), None);
+                    let row = self.own_copy(&parcel, call.declared.consumer, wait)?;
+                    self.waits()?.store_running(row, call.clone()).await
+                }
+                Purpose::HandOver(recipient) => {
+                    let stored = self.hand_over(&parcel, recipient).await;
                     stored.map_err(|error| describe(&Error::Database(error)))
                 }
             }
@@ -140,9 +151,9 @@ impl<DB: Backend> Store for DatabaseStore<DB> {
         }
     }
 
-    fn leave_to_others(&self, handler: &str) {
+    fn leave_to_others(&self, handler: &str, after: Duration) {
         if let Some(waits) = &self.waits {
-            waits.leave_to_others(handler);
+            waits.leave_to_others(handler, after);
         }
     }
 }

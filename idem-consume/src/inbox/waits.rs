@@ -2,22 +2,26 @@
 //! *copy* of a message for one handler.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use idem::inbox::{NewRow, Queue, State};
 use idem::{Backend, Policy};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::consumer::control::{Impairment, Status};
 use crate::consumer::doctor::Finding;
-use crate::consumer::progress::Progress;
+use crate::consumer::progress::{Progress, later};
+use crate::delivery::lagging::LaggingCall;
 use crate::delivery::outages::Outages;
 use crate::delivery::state::{Wait, WaitReason};
 use crate::error::Error;
+use crate::inbox::lagging::LeaseRequest;
 use crate::inbox::order::CopyOrder;
+use crate::inbox::session::Command;
 use crate::inbox::statement::SharedStatement;
 use crate::replicas::Peers;
 
@@ -86,16 +90,17 @@ pub(crate) struct Waits<DB: Backend> {
     policy: Policy,
     status: Arc<Status>,
     peers: Arc<Peers>,
-    inserts: SharedStatement<NewRow, ()>,
+    inserts: SharedStatement<Vec<NewRow>, ()>,
     pub(crate) order: CopyOrder<DB>,
     state: Mutex<WaitsState>,
 }
 
 #[derive(Default)]
 struct WaitsState {
-    /// For each handler whose inbox rows another version of the service has to deliver, the time until which this
-    /// process does not fetch them.
-    left_until: BTreeMap<String, Instant>,
+    /// For each handler whose inbox rows are left to other processes, the time during which this one does not fetch them.
+    left_to_others: BTreeMap<String, Range<Instant>>,
+    /// The channel to the task that reads the rows.
+    reader: Option<mpsc::UnboundedSender<Command>>,
     copies: u64,
     /// Whether a busy handler's message has been stored since the inbox was last empty.
     has_backlog: bool,
@@ -127,13 +132,30 @@ impl<DB: Backend> Waits<DB> {
         }
     }
 
-    /// Inserts a message into the inbox for one handler, and wakes the task that delivers such rows. Fails if the inbox
-    /// is full.
-    pub(crate) async fn store(&self, row: NewRow, reason: WaitReason) -> Result<(), String> {
-        self.reserve(reason)?;
-        let stored = self.inserts.submit(row).await;
+    /// Inserts a message's copies in one transaction, and wakes the task that delivers such rows. Fails if the inbox is
+    /// full. `reason` is that of the first copy.
+    pub(crate) async fn store(&self, rows: Vec<NewRow>, reason: WaitReason) -> Result<(), String> {
+        self.reserve(rows.len(), reason)?;
+        let stored = self.inserts.submit(rows).await;
         self.stored.notify_one();
         stored
+    }
+
+    /// Inserts the copy for a call that is running, and has it delivered in this process together with the call.
+    pub(crate) async fn store_running(&self, row: NewRow, call: LaggingCall) -> Result<(), String> {
+        self.reserve(1, WaitReason::Busy)?;
+        let (stored, answer) = oneshot::channel();
+        let request = Command::Lease(Box::new(LeaseRequest { row, call, stored }));
+        let reader = self.state().reader.clone();
+        match reader {
+            Some(reader) => drop(reader.send(request)),
+            None => drop(request),
+        }
+        answer.await.map_err(|_| "the copy could not be stored".to_owned())
+    }
+
+    pub(super) fn set_reader(&self, reader: mpsc::UnboundedSender<Command>) {
+        self.state().reader = Some(reader);
     }
 
     /// Whether a busy handler's messages may move to the inbox. They leave a tenth of it to messages that fail.
@@ -142,14 +164,14 @@ impl<DB: Backend> Waits<DB> {
         self.state().copies < most - most / 10
     }
 
-    /// Counts one more waiting row. If there are already `max_messages`, fails instead. That makes the consumer
+    /// Counts more waiting rows. If there are already `max_messages`, fails instead. That makes the consumer
     /// unhealthy, unless a handler's backlog has filled the inbox, which is no worse than a backlog at the broker.
-    fn reserve(&self, reason: WaitReason) -> Result<(), String> {
+    fn reserve(&self, rows: usize, reason: WaitReason) -> Result<(), String> {
         let mut state = self.state();
         let most = self.settings.max_messages;
         state.has_backlog |= reason == WaitReason::Busy;
         if state.copies < most {
-            state.copies += 1;
+            state.copies += rows as u64;
             return Ok(());
         }
         if state.has_backlog && matches!(reason, WaitReason::Busy | WaitReason::Behind) {
@@ -165,17 +187,19 @@ impl<DB: Backend> Waits<DB> {
     }
 
     /// Whether this process may fetch the handler's rows from the inbox now. It may not while the handler is paused,
-    /// has an outage, or is left to another version of the service.
+    /// has an outage, or is left to other processes.
     pub(crate) fn takes_copies_of(&self, handler: &str) -> bool {
-        let left_until = self.state().left_until.get(handler).copied();
-        let is_left_to_others = left_until.is_some_and(|until| until > Instant::now());
+        let left = self.state().left_to_others.get(handler).cloned();
+        let is_left_to_others = left.is_some_and(|time| time.contains(&Instant::now()));
         !is_left_to_others && !self.outages.refuses(handler) && !self.peers.view().pauses(handler)
     }
 
-    /// Stops fetching the handler's inbox rows for five seconds, so that another version of the service can take them.
-    pub(crate) fn leave_to_others(&self, handler: &str) {
-        let until = Instant::now() + Duration::from_secs(5);
-        self.state().left_until.insert(handler.to_owned(), until);
+    /// Stops fetching the handler's inbox rows for five seconds, beginning `after` this time. Even an idle process looks
+    /// for rows more often than that.
+    pub(crate) fn leave_to_others(&self, handler: &str, after: Duration) {
+        let from = later(Instant::now(), after);
+        let time = from..from + Duration::from_secs(5);
+        self.state().left_to_others.insert(handler.to_owned(), time);
     }
 
     /// Until `stop`, regularly counts the rows that wait in the inbox, and checks for a wrong database clock and for

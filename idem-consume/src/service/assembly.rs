@@ -8,10 +8,8 @@ use futures_util::future::join_all;
 use idem::Backend;
 use idem::declarations::Program;
 use idem::delivery::Workers;
-use idem::duration::write;
 use tokio::time::timeout;
 
-use crate::consumer::doctor::Finding;
 use crate::consumer::hazards;
 use crate::consumer::{address, share};
 use crate::delivery::admission::{HandlerEntrance, Limit};
@@ -19,12 +17,12 @@ use crate::error::Error;
 use crate::log::FailureLog;
 use crate::message::id::Id;
 use crate::replicas::Peers;
+use crate::service::advice;
 use crate::service::builder::{Events, Settings};
 use crate::service::clock;
 use crate::service::context::Context;
 use crate::service::declarations;
 use crate::service::envelope::Envelope;
-use crate::service::health::Monitor;
 use crate::service::lifecycle::{LoopError, Loops, time_for_work};
 use crate::service::log;
 use crate::service::loops::Replays;
@@ -238,7 +236,8 @@ fn build<DB: Backend>(
         let grace = time_for_work(settings.grace).min(consumer.grace.unwrap_or(Duration::MAX));
         consumer.grace = Some(grace);
         let handlers = routes.entries.iter().map(|entry| entry.declared);
-        warn_of_long_calls(handlers, grace, &settings.monitor);
+        advice::warn_of_long_calls(handlers, grace, &settings.monitor);
+        advice::check_routes(&routes, &Judge::new(settings));
 
         let limit = match consumer.limit.take() {
             Some(limit) => limit,
@@ -258,7 +257,10 @@ fn build<DB: Backend>(
         let entrances: Vec<_> = routes.entries.iter().map(entrance).collect();
         let route = || routes.for_loop(context, workers, default_limit.size, &entrances);
         let mut runner = consumer.runner(workers.clone(), route(), &limit)?;
-        runner.type_groups = routes.type_groups();
+        // Under a limit of one, no type may overtake another's backlog.
+        if !limit.is_serial() {
+            runner.type_groups = routes.type_groups();
+        }
 
         // Connect the consumer to its replicas. With an inbox, also build the loop that delivers the messages that wait
         // there. Without one, warn.
@@ -270,7 +272,7 @@ fn build<DB: Backend>(
             waiting.push(copies);
         } else {
             attach(&runner, &peers, None);
-            Judge::new(settings).warn(&without_inbox(&routes.name));
+            Judge::new(settings).warn(&advice::without_inbox(&routes.name));
         }
 
         reported.push(ReportedConsumer {
@@ -288,35 +290,4 @@ fn build<DB: Backend>(
         routes: all,
         reported,
     })
-}
-
-fn without_inbox(consumer: &str) -> Finding {
-    let what = format!(
-        "the messages of `{consumer}` wait at their broker, so one handler's outage holds up all others, and a late \
-         migration makes dead letters"
-    );
-    let remedy = "call `wait_in_inbox(Waiting::new())` on the consumer, or use `Service::broker`";
-    Finding::warning("wait-in-inbox", what, remedy)
-}
-
-/// Warns of each handler whose call to an external API may take longer than a shutdown waits for it.
-pub(super) fn warn_of_long_calls(
-    handlers: impl Iterator<Item = &'static idem::retention::Handler>,
-    grace: Duration,
-    monitor: &Monitor,
-) {
-    for handler in handlers {
-        if handler.longest_call > grace {
-            let what = format!(
-                "`{}` calls a provider whose timeout is {}, but a stop waits only {} for it, so a deploy can leave the \
-                 call's outcome unknown",
-                handler.name,
-                write(handler.longest_call),
-                write(grace)
-            );
-            let remedy =
-                "raise `grace` and the time that your platform allows for a stop, or lower `Provider::timeout`";
-            monitor.warn(&Finding::warning("grace", what, remedy));
-        }
-    }
 }

@@ -53,7 +53,8 @@ impl<DB: Backend, S> Service<DB, S> {
     ///
     /// # Errors
     ///
-    /// [`Error::Settings`] if startup would refuse a change, with the same text, or if the records cannot be read.
+    /// [`Error::Settings`] if startup would refuse a change, with the same text, or if the records cannot be read. A
+    /// new database, which has none of idem's tables, passes with a warning.
     /// [`Error::Database`] if the database fails.
     pub fn check_declarations(&self) -> impl Future<Output = Result<Vec<Finding>, Error>> + Send + use<DB, S> {
         let program = program(&self.routers, &self.settings);
@@ -77,6 +78,8 @@ pub(super) fn program<DB: Backend, S>(routers: &[Router<DB, S>], settings: &Sett
         let senders = sender_names(router, settings);
         all.extend(routes_of(router, &service, &senders));
         program.senders.insert(router.routes.name.clone(), senders);
+        let ignored = router.routes.ignored.iter().map(|pattern| pattern.text.clone());
+        program.ignored.extend(ignored);
     }
     program.version.clone_from(&settings.version);
     program.tenant = settings.tenant.as_ref().map(|tenant| tenant.name().to_owned());
@@ -189,7 +192,7 @@ fn stored_name(envelope: Envelope) -> &'static str {
 
 /// Whether some type may match both patterns. If both have wildcards, only their fixed beginnings and ends are compared, so
 /// the answer errs towards yes.
-fn overlap(one: &str, other: &str) -> bool {
+pub(super) fn overlap(one: &str, other: &str) -> bool {
     match (fixed_ends(one), fixed_ends(other)) {
         (None, None) => one == other,
         (Some(_), None) => Pattern::new(one).matches(other),

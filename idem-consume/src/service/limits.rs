@@ -75,7 +75,7 @@ impl<DB: Backend, S> Service<DB, S> {
     }
 
     /// Starts at most this many calls of this handler in each period, evenly spaced. Further attempts and replays count
-    /// too, and each process has its own rate. See [`limit_of`](Self::limit_of) for an example.
+    /// too, but duplicates do not. Each process has its own rate. See [`limit_of`](Self::limit_of) for an example.
     ///
     /// The service does not start if the handler has no route.
     pub fn rate_of<H: Handler<DB, P, Kind>, P, Kind>(mut self, _handler: H, calls: u32, period: Duration) -> Self {

@@ -61,11 +61,18 @@ impl RouteWatch {
         self.senders.get()?.get(inbox)
     }
 
-    /// Fails, with the text of a dead letter, if the message was sent while a route still led it to a handler.
-    pub(super) fn check_former_routes(&self, message: &IgnoredMessage<'_>, sent: SystemTime) -> Result<(), String> {
+    /// Fails, with the text of a dead letter, if the message was sent while a route still led it to a handler. `row`
+    /// is its id in the inbox, if it comes from there.
+    pub(super) fn check_former_routes(
+        &self,
+        message: &IgnoredMessage<'_>,
+        sent: SystemTime,
+        row: Option<i64>,
+    ) -> Result<(), String> {
         for (pattern, route) in self.former_routes.get().into_iter().flatten() {
             let has_waited = route.source == message.consumer
                 && sent <= route.until
+                && route.last_row.zip(row).is_none_or(|(last, row)| row <= last)
                 && message.types.iter().any(|kind| pattern.matches(kind));
             if has_waited && !message.is_named(&route.pattern) && !message.is_deliberate() {
                 let FormerRoute { handler, pattern, .. } = route;

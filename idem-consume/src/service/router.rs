@@ -116,8 +116,8 @@ impl<DB: Backend, S> Router<DB, S> {
     /// character separates words too, as in `ObjectCreated:*` and `shop/#`.
     ///
     /// Every handler that matches is called, and has its own claim, attempts and dead letter. They are called one after
-    /// the other, except that none waits for the previous one for more than 250 ms. A message that matches no route becomes
-    /// a dead letter.
+    /// the other, in the order of their routes. One that fails, is paused or stuck, or waits for its own limit or rate lets
+    /// the next one go. A message that matches no route becomes a dead letter.
     ///
     /// A message that has to be tried again holds up its key, and waits for the longest of its handlers' delays.
     /// Handlers without `attempts` share the broker's count.
@@ -170,10 +170,10 @@ impl<DB: Backend, S> Router<DB, S> {
 
     /// Like [`on`](Self::on), for a handler that no other handler depends on, such as one that sends mail.
     ///
-    /// While a message [waits in the inbox](Consumer::wait_in_inbox) for one handler, the later messages of its key
-    /// normally wait too, whichever handlers they are for. Nobody else waits for a lagging handler, so its outage holds up
-    /// only its own work. It still gets its messages in order. This applies to all routes of the handler. Without an inbox
-    /// it has no effect.
+    /// A lagging handler is called after the message's other handlers, and nobody waits for it. If its call fails, has to
+    /// wait or takes long, it gets a copy of the message [in the inbox](Consumer::wait_in_inbox), and the later messages of
+    /// the key go on. It still gets its own messages in order. This applies to all routes of the handler. Without an inbox,
+    /// or with a full one, the later messages wait.
     ///
     /// ```
     /// # use idem::idempotent;

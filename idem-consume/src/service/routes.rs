@@ -141,15 +141,19 @@ impl<DB: Backend, S> Routes<DB, S> {
         !self.matching(&[kind.to_owned()]).is_empty()
     }
 
-    /// The indexes of the entries that match one of these types.
+    /// The indexes of the entries that match one of these types, in the order in which they are called.
     fn matching(&self, types: &[String]) -> Vec<usize> {
-        let matches = |(_, entry): &(_, &RouteEntry<DB, S>)| any_match(&entry.patterns, types);
-        self.entries
-            .iter()
-            .enumerate()
-            .filter(matches)
-            .map(|(index, _)| index)
-            .collect()
+        let matches = |index: &usize| any_match(&self.entries[*index].patterns, types);
+        let mut matching: Vec<usize> = (0..self.entries.len()).filter(matches).collect();
+        matching.sort_by_key(|index| self.lags(&self.entries[*index]));
+        matching
+    }
+
+    /// Whether nobody waits for this handler. Functions that share a `consumer` share their copies in the inbox, so they
+    /// lag only if all of them do.
+    pub(super) fn lags(&self, entry: &RouteEntry<DB, S>) -> bool {
+        let is_relative = |other: &&RouteEntry<DB, S>| other.declared.consumer == entry.declared.consumer;
+        entry.is_lagging && self.entries.iter().filter(is_relative).all(|other| other.is_lagging)
     }
 
     /// Fails if two of these handlers have the same `consumer`, and so could share a claim. Different `key` expressions
@@ -299,7 +303,10 @@ impl<DB: Backend> Routes<DB> {
                     {
                         twins.note(&message.id, context);
                     }
-                    Judgement::new(message.verdict_of_handler(&result), &result)
+                    Judgement {
+                        is_duplicate: result.as_ref().is_ok_and(|run| !run.has_run),
+                        ..Judgement::new(message.verdict_of_handler(&result), &result)
+                    }
                 }
             };
             Arc::new(Target {
@@ -307,6 +314,7 @@ impl<DB: Backend> Routes<DB> {
                 declared: Some(entry.declared),
                 entrance: Some(Arc::clone(entrance)),
                 has_rivals: self.entries.len() > 1,
+                is_lagging: self.entries.len() > 1 && self.lags(entry),
                 // Whether a key's next message may join this one's transaction.
                 takes_followers: entry.takes_followers(),
                 // Let the next message start as soon as this commit does, unless a hook may have more to do afterwards,
@@ -343,9 +351,10 @@ impl<DB: Backend> Routes<DB> {
             ignores: &self.ignored,
         };
         let sent = SystemTime::now().checked_sub(received.age_at_delivery());
+        let row = origin::text(received, origin::POSITION).and_then(|position| position.parse().ok());
         context
             .routes
-            .check_former_routes(&message, sent.unwrap_or(UNIX_EPOCH))?;
+            .check_former_routes(&message, sent.unwrap_or(UNIX_EPOCH), row)?;
 
         // Only the messages of an inbox have senders.
         if context.routes.count(&message) && self.reader.system == INBOX {

@@ -171,7 +171,7 @@ impl<DB: Backend> Service<DB> {
             // one without `attempts`.
             let endpoints = idem::retention::handlers().filter(|handler| handler.attempts.is_none());
             let grace = super::lifecycle::time_for_work(settings.grace);
-            super::assembly::warn_of_long_calls(endpoints, grace, &settings.monitor);
+            super::advice::warn_of_long_calls(endpoints, grace, &settings.monitor);
         }
 
         // The health now shows the service as running.

@@ -50,6 +50,8 @@ enum Program {
     Service,
     /// A service whose only fault is that the calls of `mail` hang for ten minutes.
     ServiceBesideHang,
+    /// A service whose calls take random times, and that has no outages.
+    ServiceWithSlowCalls,
 }
 
 #[test]
@@ -96,6 +98,43 @@ fn p19_p20_under_random_faults_each_handler_of_a_service_gets_all_its_messages_i
 #[test]
 fn p22_no_handler_with_due_work_starves_while_another_handlers_calls_hang() {
     assert_holds(Program::ServiceBesideHang);
+}
+
+#[test]
+fn p19_under_random_durations_a_messages_handlers_keep_their_order_and_nobody_waits_for_a_lagging_one() {
+    let traces = assert_holds(Program::ServiceWithSlowCalls);
+    for event in [
+        "reason: Busy",
+        "whose route comes first",
+        "for mail, key None: Running",
+        "for mail, key Some([1]): Running",
+        "for stats, key Some([8]): Running",
+        "withdraw",
+    ] {
+        assert!(traces.iter().any(|line| line.contains(event)), "no run has: {event}");
+    }
+}
+
+#[test]
+fn the_simulation_detects_a_handler_that_runs_too_soon_when_a_copy_ignores_the_other_copies_of_its_message() {
+    let safeguards = Safeguards {
+        finds_siblings: false,
+        ..SHIPPED
+    };
+    assert_violates(Program::ServiceWithSlowCalls, safeguards, "has overtaken `bill`");
+}
+
+#[test]
+fn the_simulation_detects_a_wait_for_a_lagging_handler_when_its_calls_get_no_copies() {
+    let safeguards = Safeguards {
+        stores_backlog: false,
+        ..SHIPPED
+    };
+    assert_violates(
+        Program::ServiceWithSlowCalls,
+        safeguards,
+        "waits for its lagging handler",
+    );
 }
 
 #[test]
@@ -226,6 +265,8 @@ fn run(program: Program, seed: u64, safeguards: Safeguards) -> Run {
             world.state().add_service(seed);
             if program == Program::ServiceBesideHang {
                 world.state().keep_only_a_hang();
+            } else if program == Program::ServiceWithSlowCalls {
+                world.state().make_calls_slow(seed);
             }
             if world.state().ledger().has_inbox {
                 // Start with inbox rows that no route leads to, and add a status for the loop that reads the inbox.
@@ -372,6 +413,7 @@ async fn observe(world: &World, statuses: &[Arc<Status>]) -> Result<(), String> 
         let mut state = world.state();
         state.violation.clone().map_or(Ok(()), Err)?;
         state.check_starvation()?;
+        state.check_lagging()?;
         let report = report(statuses);
         if report != last_report {
             state.record(&report);

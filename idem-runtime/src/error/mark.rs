@@ -99,6 +99,9 @@ impl Marked {
     }
 
     /// Asks the [`Verdict`](crate::Verdict) for exactly this delay, such as a provider's `Retry-After`.
+    ///
+    /// With an inbox, the delay of an outage only holds up the message's key. Once three new messages in a row have been
+    /// refused, it holds up the whole handler, for at most 30 seconds.
     #[must_use]
     pub fn retry_after(mut self, delay: Duration) -> Self {
         self.0.retry_after = Some(delay);

@@ -35,14 +35,13 @@ impl<DB: Backend> Queue<DB> {
                 return Ok(None);
             };
 
-            let is_row_missing = row.number(2)? != 0;
-            Ok(Some((
-                row.number(0)?,
-                FirstCopy {
-                    position,
-                    is_row_missing,
-                },
-            )))
+            let trouble = row.number(2)?;
+            let first = FirstCopy {
+                position,
+                has_failed: trouble > 0,
+                is_row_missing: trouble == 2,
+            };
+            Ok(Some((row.number(0)?, first)))
         })?;
         let names = read(handler_rows, |row| row.optional_text(0))?;
         Ok(Occupied {
@@ -52,20 +51,23 @@ impl<DB: Backend> Queue<DB> {
     }
 
     /// Returns a query with one row for each lane (per-key queue). Its columns are the lane, the id of the lane's first
-    /// row, and whether that row's handler last failed because a query found no row.
+    /// row, and 2 if that row's handler last failed because a query found no row, 1 after any other failure, or 0.
     fn select_firsts(lanes: &[i64]) -> String {
         // Also match the error's text: earlier releases store a `RowNotFound` failure in the same state as any other
         // failure.
         let not_found = DB::SYNTAX.text(&format!("%{}%", sqlx::Error::RowNotFound));
-        let is_row_missing = format!(
-            "CASE WHEN h.state = '{MISSING_ROW}' OR (h.state = '{}' AND h.error LIKE {not_found}) THEN 1 ELSE 0 END",
-            State::Failed.name()
+        let failed = [State::Failed, State::Outage, State::Early, State::InFlight].map(State::name);
+        let trouble = format!(
+            "CASE WHEN h.state = '{MISSING_ROW}' OR (h.state = '{}' AND h.error LIKE {not_found}) THEN 2 \
+             WHEN h.state IN ('{}') THEN 1 ELSE 0 END",
+            State::Failed.name(),
+            failed.join("', '")
         );
         let lanes: Vec<String> = lanes.iter().map(|lane| format!("SELECT {lane} AS lane")).collect();
         format!(
             "SELECT l.lane, {}, {} FROM ({}) AS l",
             on_first_row("h.id"),
-            on_first_row(&is_row_missing),
+            on_first_row(&trouble),
             lanes.join(" UNION ALL ")
         )
     }

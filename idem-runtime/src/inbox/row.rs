@@ -1,6 +1,6 @@
 //! The rows of the inbox, as they are written and as they are taken.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use crate::backend::data;
 use crate::backend::query::Row;
@@ -32,10 +32,12 @@ pub struct NewRow {
     handler: String,
     id: String,
     topic: String,
-    lane: Option<i64>,
+    pub(super) lane: Option<i64>,
     headers: Vec<u8>,
-    payload: Vec<u8>,
+    pub(super) payload: Vec<u8>,
     timing: Timing,
+    /// The subscription that holds the row from the start, or 0.
+    owner: i64,
     /// Whether the message has already waited in an inbox. If so, this row's waiting time counts from when the message
     /// was sent.
     has_waited: bool,
@@ -53,8 +55,8 @@ impl NewRow {
     /// The most bytes in a row that every database takes. Only webhooks and their copies may be larger.
     pub const MAX_BYTES: usize = MAX_LETTER_BYTES - (128 << 10);
 
-    pub(super) const COLUMNS: &str = "version, queue, handler, message_id, topic, lane, is_fresh, state, attempt, \
-        is_redelivered, error, sent_at, waits_from, due_at, size, headers, payload";
+    pub(super) const COLUMNS: &str = "version, queue, handler, message_id, topic, lane, is_fresh, owner, state, \
+        attempt, is_redelivered, error, sent_at, waits_from, due_at, size, headers, payload";
 
     /// A message with the producer's id.
     ///
@@ -88,6 +90,7 @@ impl NewRow {
             headers: encode_headers(&headers),
             payload: event.payload().to_vec(),
             timing: Timing::Now,
+            owner: 0,
             has_waited: false,
         }
     }
@@ -110,6 +113,7 @@ impl NewRow {
             headers: encode_headers(headers),
             payload: payload.to_vec(),
             timing: Timing::After(wait, sent),
+            owner: 0,
             has_waited: false,
         }
     }
@@ -119,6 +123,14 @@ impl NewRow {
     #[must_use]
     pub fn has_waited(self, has_waited: bool) -> Self {
         Self { has_waited, ..self }
+    }
+
+    /// Leases a copy to this owner, whose handler has already been called.
+    pub(super) fn lease(&mut self, owner: i64, lease: Duration) {
+        if let Timing::After(wait, _) = &mut self.timing {
+            wait.after = lease;
+            self.owner = owner;
+        }
     }
 
     /// Replaces the payload. Compare a large row with `Queue::largest_message`.
@@ -166,19 +178,20 @@ impl NewRow {
                     "'{}', {}, {}, {}, {sent}, {since}, {}",
                     wait.stored_state(),
                     wait.attempt,
-                    u8::from(wait.error.is_some()),
+                    u8::from(wait.error.is_some() || self.owner != 0),
                     wait.error(),
                     wait.due(sql),
                 )
             }
         };
         format!(
-            "({VERSION}, {}, {}, {}, {}, {}, 1, {timing}, {}, {}, {})",
+            "({VERSION}, {}, {}, {}, {}, {}, 1, {}, {timing}, {}, {}, {})",
             sql.text(queue),
             sql.text(&self.handler),
             sql.text(&self.id),
             sql.text(&self.topic),
             or_null(self.lane),
+            self.owner,
             self.bytes(),
             data::bytes(&self.headers),
             data::bytes(payload),

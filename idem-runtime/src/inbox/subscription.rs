@@ -9,6 +9,7 @@
 //! No statement waits for a row, since a user's transaction may hold it for any time. Each change names its rows by their
 //! ids, and skips those that are locked. A settlement or a wake-up that was skipped is repeated until it succeeds.
 
+mod put;
 mod rest;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,7 +38,7 @@ fn is_large(row: &DueRow) -> bool {
 #[derive(Debug)]
 pub struct Subscription<DB: Backend> {
     queue: Queue<DB>,
-    owner: String,
+    owner: i64,
     lease: Duration,
     /// By id, the rows that this subscription leased, including those whose lease statement got no response.
     held: BTreeMap<i64, DueRow>,
@@ -90,7 +91,7 @@ impl<DB: Backend> Subscription<DB> {
     pub fn new(queue: Queue<DB>, lease: Duration) -> Self {
         Self {
             queue,
-            owner: random_number().to_string(),
+            owner: random_number(),
             lease,
             held: BTreeMap::new(),
             settlements: BTreeMap::new(),

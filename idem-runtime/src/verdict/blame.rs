@@ -109,6 +109,13 @@ impl Failure {
     }
 }
 
+/// Whether the error names its own retry delay, as one for an HTTP response with `Retry-After` does.
+#[must_use]
+pub fn asks_for_delay(error: &(dyn StdError + 'static)) -> bool {
+    let mark = links(error).find_map(Mark::from_link);
+    mark.is_some_and(|mark| mark.retry_after.is_some())
+}
+
 /// The cause of a failure, as far as it decides how the message waits in an inbox.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Culprit {

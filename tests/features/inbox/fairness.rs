@@ -24,13 +24,6 @@ fn start(world: &World) -> Running {
     Running::start(service.on("paid", mail).on("paid", book))
 }
 
-async fn until_called(world: &World, calls: &str, count: usize) {
-    until(&format!("{count} calls of `{calls}`"), async || {
-        world.script.count(calls) >= count
-    })
-    .await;
-}
-
 #[tokio::test]
 async fn p22_a_payment_overtakes_another_handlers_backlog() {
     for world in worlds().await {
@@ -72,7 +65,7 @@ async fn p22_calls_that_never_return_leave_one_place_to_the_other_handlers() {
         world.script.fail("mail", Fault::Hang);
         world.send("mail", numbered("", 100)).await;
         let running = start(&world);
-        until_called(&world, "mail", 7).await;
+        world.until_called("mail", 7).await;
         world.send("book", numbered("", 20)).await;
         world.until_applied("book", 20).await;
         assert_eq!(world.script.count("mail"), 7);
@@ -88,7 +81,7 @@ async fn p22_a_handler_gets_its_messages_while_another_handler_of_the_same_messa
     for world in worlds().await {
         world.script.fail("mail", Fault::Hang);
         world.send("paid", numbered("", 80)).await;
-        let running = start(&world);
+        let running = Running::start(world.short_form().on_lagging("paid", mail).on("paid", book));
         world.until_applied("book", 80).await;
 
         world.script.fix();
@@ -103,8 +96,8 @@ async fn p22_a_failed_call_is_retried_while_another_call_for_its_message_hangs()
         world.script.fail("mail", Fault::Hang);
         world.script.fail("book", Fault::Outage);
         world.send("paid", ["a"]).await;
-        let running = start(&world);
-        until_called(&world, "book", 1).await;
+        let running = Running::start(world.short_form().on_lagging("paid", mail).on("paid", book));
+        world.until_called("book", 1).await;
         world.script.fix_only("book");
         world.until_applied("book", 1).await;
 
@@ -122,7 +115,7 @@ async fn p22_calls_that_hang_under_a_limit_above_the_pools_size_leave_a_connecti
     world.send("mail", numbered("", 30)).await;
     let consumer = world.consumer(Waiting::new()).limit(&Limit::new(50));
     let running = Running::start(world.service(consumer.on("mail", mail).on("book", book)));
-    until_called(&world, "mail", 7).await;
+    world.until_called("mail", 7).await;
     world.send("book", numbered("", 5)).await;
     world.until_applied("book", 5).await;
 
@@ -175,7 +168,7 @@ async fn p22_a_message_that_may_have_crashed_a_process_stops_nobody_beside_a_lon
     world.script.fail("mail", Fault::Hang);
     world.send("mail", ["long"]).await;
     let running = start(&world);
-    until_called(&world, "mail", 1).await;
+    world.until_called("mail", 1).await;
 
     // A process has started the message, and has recorded no end.
     let started = "INSERT INTO idem_attempts (consumer, message_id, version, failures, crashes, run, first_at, last_at) \
@@ -218,7 +211,7 @@ async fn p22_batches_and_groups_that_never_end_leave_a_connection_to_the_other_h
         for id in numbered("", 7) {
             let calls = world.script.count(handler);
             world.send(handler, [id]).await;
-            until_called(&world, handler, calls + 1).await;
+            world.until_called(handler, calls + 1).await;
         }
         world.send(handler, numbered("more-", 30)).await;
         world.send("book", numbered("", 20)).await;
@@ -228,4 +221,34 @@ async fn p22_batches_and_groups_that_never_end_leave_a_connection_to_the_other_h
         world.finish([running]).await;
         assert_eq!(world.applied(handler).await.len(), 37);
     }
+}
+
+#[tokio::test]
+async fn p22_a_replay_overtakes_another_handlers_slow_replays_unless_one_of_those_has_its_key() {
+    let world = World::with_connections(10).await;
+    world.script.fail("", Fault::Permanent);
+    let service = || world.short_form().on("mail", mail).on("book", book);
+    let running = Running::start(service().replay_every(Duration::from_millis(50)));
+    let messages = [
+        ("mail", "ann/0"),
+        ("mail", "bob/0"),
+        ("book", "eve/0"),
+        ("book", "bob/1"),
+    ];
+    for (earlier, (topic, id)) in messages.into_iter().enumerate() {
+        world.send(topic, [id]).await;
+        until("the letter", async || world.letters().await.len() > earlier).await;
+    }
+
+    world.script.fix();
+    world.script.fail("mail", Fault::Hang);
+    let all = idem::failures::Filter::all();
+    idem::DeadLetters::new(&world.pool).replay(&all).await.unwrap();
+    world.until_applied("book eve/0", 1).await;
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    world.script.fix();
+    until("the replays", async || world.letters().await.is_empty()).await;
+    world.finish([running]).await;
+    let applied = world.applied("").await;
+    assert_eq!(applied, ["book eve/0", "mail ann/0", "mail bob/0", "book bob/1"]);
 }

@@ -19,6 +19,7 @@ mod postgres {
     mod contract;
     mod fairness;
     mod fetching;
+    mod handler_order;
     mod ids;
     mod logs;
     mod order;
@@ -44,6 +45,7 @@ mod mysql {
     mod contract;
     mod fairness;
     mod fetching;
+    mod handler_order;
     mod ids;
     mod logs;
     mod order;

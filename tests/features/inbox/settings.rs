@@ -192,3 +192,22 @@ async fn a_limit_or_a_rate_that_cannot_work_stops_the_start() {
             .contains("would cancel every delivery")
     );
 }
+
+#[tokio::test]
+async fn p22_duplicates_do_not_use_up_a_handlers_rate_and_save_no_turns_for_later() {
+    let world = World::new().await;
+    world.send("mail", ["ann/0"]).await;
+    world
+        .finish([Running::start(world.short_form().on("mail", mail))])
+        .await;
+
+    world
+        .send("mail", ["ann/0"; 10].into_iter().chain(["ann/1", "ann/2"]))
+        .await;
+    let service = world.short_form().on("mail", mail);
+    let running = Running::start(service.rate_of(mail, 1, Duration::from_hours(1)));
+    world.until_applied("mail ann/1", 1).await;
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    running.stop().await;
+    assert_eq!(world.applied("").await, ["mail ann/0", "mail ann/1"]);
+}

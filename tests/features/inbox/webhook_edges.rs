@@ -202,10 +202,7 @@ async fn p17_a_standard_webhooks_type_is_also_read_from_alternative_json_fields(
     world
         .finish([Running::start(world.service(routes.ignore("bank:#")))])
         .await;
-    // The handlers of one message run in any order.
-    let mut applied = world.applied("").await;
-    applied.sort();
-    assert_eq!(applied, ["book u", "mail u"]);
+    assert_eq!(world.applied("").await, ["book u", "mail u"]);
 }
 
 #[tokio::test]

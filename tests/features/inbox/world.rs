@@ -19,14 +19,17 @@ use tokio_util::sync::CancellationToken;
 use super::{Db, SERIAL};
 
 #[derive(Clone, Copy)]
+#[allow(dead_code, reason = "no suite has every fault on every database")]
 pub(super) enum Fault {
     Outage,
+    /// An outage that asks for a delay of 25 seconds.
+    RateLimited,
+    Permanent,
     /// A failure that asks for an hour's delay.
     Later,
     /// The handler waits until the fault is gone.
     Hang,
     /// The handler takes 300 ms.
-    #[allow(dead_code, reason = "no case on SQLite has it")]
     Slow,
     Panic,
     /// A connection is refused. Nothing says whether that is an outage.
@@ -80,6 +83,8 @@ impl Script {
         }
         match self.fault(&call) {
             Some(Fault::Outage) => return Err(Marked::outage("the provider is down").into()),
+            Some(Fault::RateLimited) => return Err(Marked::outage("429").retry_after(Duration::from_secs(25)).into()),
+            Some(Fault::Permanent) => return Err(Marked::permanent("no mailbox for ann@example.com").into()),
             Some(Fault::Later) => return Err(Marked::transient("not yet").retry_after(Duration::from_hours(1)).into()),
             Some(Fault::Needs(query)) => drop(sqlx::query(query).fetch_one(&mut **tx).await?),
             Some(Fault::Slow) => tokio::time::sleep(Duration::from_millis(300)).await,
@@ -188,7 +193,7 @@ impl World {
     pub(super) fn service(&self, routes: Router<Db, Script>) -> Service<Db, Script> {
         let service = Service::new(&self.pool, "tests").tenant(&Tenant::new(self.fixture.name()).unwrap());
         let service = service.state(self.script.clone()).consume(routes).pruner(None);
-        let waived = ["durability", "in-memory", "shared-consumer"];
+        let waived = ["durability", "in-memory", "shared-consumer", "tenants"];
         waived.into_iter().fold(service, Service::waive)
     }
 
@@ -199,7 +204,7 @@ impl World {
         if let Some(broker) = &self.broker {
             service = service.broker_with(Consumer::new("orders", broker.clone(), Id::Producer).order(Order::EventKey));
         }
-        let waived = ["durability", "in-memory", "shared-consumer"];
+        let waived = ["durability", "in-memory", "shared-consumer", "tenants"];
         waived.into_iter().fold(service, Service::waive)
     }
 
@@ -218,6 +223,14 @@ impl World {
     pub(super) async fn until_applied(&self, start: &str, count: usize) {
         until(&format!("{count} of `{start}`"), async || {
             self.applied(start).await.len() >= count
+        })
+        .await;
+    }
+
+    #[allow(dead_code, reason = "no case on SQLite needs it")]
+    pub(super) async fn until_called(&self, start: &str, count: usize) {
+        until(&format!("{count} calls of `{start}`"), async || {
+            self.script.count(start) >= count
         })
         .await;
     }

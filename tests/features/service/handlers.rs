@@ -24,7 +24,7 @@ async fn p1_each_other_handler_of_a_message_runs_once_when_one_handler_fails_and
             test.settle(all_three(test.consumer())).await;
             let mut others = vec!["audit a", "bill a", "ship a"];
             others.retain(|other| *other != call);
-            assert_eq!(test.sorted_effects().await, others);
+            assert_eq!(test.effects().await, others);
             assert!(
                 calls.contains(&test.script.count(&call)),
                 "{call}: {}",

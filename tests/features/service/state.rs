@@ -47,7 +47,7 @@ async fn handlers_can_extract_individual_parts_of_the_services_state() {
         .state(App { script, name });
     let routes = test.consumer().on("#", greet).on("#", bill);
     service.consume(routes).run_until_settled(&test.broker).await.unwrap();
-    assert_eq!(test.sorted_effects().await, ["bill a", "hello a"]);
+    assert_eq!(test.effects().await, ["hello a", "bill a"]);
     assert_eq!(test.script.count("hello a"), 1);
 }
 

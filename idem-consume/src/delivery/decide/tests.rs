@@ -1,7 +1,7 @@
 //! A table of where each kind of call waits, and the rules that hold for every combination of states and facts.
 
 use super::*;
-use Blocker::{EarlierCopy, LookupFailed, OtherHandler, Paused};
+use Blocker::{EarlierCopy, LookupFailed, OtherHandler, Paused, Sibling};
 use CallState::{Blocked, Dead, Done, Due, Parked};
 use Culprit::{Database, MissingRow, Other};
 use FailureKind::{Early, Error, InFlight, Outage, Undecided};
@@ -24,6 +24,7 @@ const PLAIN: Facts = Facts {
     inbox: Inbox::None,
     overtakes_missing_rows: false,
     order: Order::None,
+    first_lagging: None,
     attempt: 1,
     waited: Duration::ZERO,
     age: Duration::ZERO,
@@ -262,6 +263,18 @@ fn with_an_inbox_a_message_that_has_to_wait_long_is_stored_there() {
 
 #[test]
 #[rustfmt::skip]
+fn later_handlers_move_to_the_inbox_together_with_a_busy_one_and_a_lagging_one_moves_for_any_wait() {
+    let lagging = Facts { first_lagging: Some(1), ..INBOX };
+    assert_steps(&[
+        (&[Blocked(Blocker::Busy), Blocked(Sibling)], INBOX, "inbox: #0 Busy 0ns, attempt 1; #1 Behind 1s, attempt 1"),
+        (&[failed(Error, Other, 100), failed(Error, Other, 100)], lagging, "inbox: #1 Failed 100ms, attempt 2"),
+        (&[Done, failed(InFlight, Other, 100)], lagging, "inbox: #1 InFlight 100ms, attempt 1"),
+        (&[Done, failed(Outage, Database, 1000)], lagging, "process: #1 Outage 1s, held"),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
 fn a_message_from_the_inbox_that_has_to_wait_always_goes_back_there() {
     assert_steps(&[
         (&[failed(Error, Other, 0)], COPY, "back: #0 Failed 0ns, attempt 2"),
@@ -300,6 +313,7 @@ const fn lane(handler: &str, standing: Standing, position: i64, is_row_missing: 
         standing,
         first: FirstCopy {
             position,
+            has_failed: is_row_missing,
             is_row_missing,
         },
     }
@@ -335,7 +349,7 @@ fn a_message_waits_for_an_earlier_retry_of_another_handler_unless_that_handler_i
 fn all_states() -> Vec<CallState> {
     let mut states = vec![Due, Parked, Done, Dead { is_stored: false }, Dead { is_stored: true }];
     states.extend([EarlierCopy, OtherHandler, LookupFailed, Blocker::Outage, Paused].map(Blocked));
-    states.extend([Blocker::RepeatedOutage, Blocker::Busy].map(Blocked));
+    states.extend([Blocker::RepeatedOutage, Blocker::Busy, Sibling].map(Blocked));
     for kind in [Error, Outage, Undecided, InFlight, Early] {
         for culprit in [Database, MissingRow, Other] {
             for after in [Duration::ZERO, ms(400), SHORT_WAIT, LONG_WAIT, Duration::MAX] {
@@ -450,7 +464,8 @@ fn broken_rule(calls: &[CallState], facts: &Facts, step: &Step) -> Option<&'stat
             if delay.cause == Cause::Error && !has_kind(&calls[delay.call], Error) {
                 return Some("only an error uses up an attempt");
             }
-            let is_behind = |call: &CallState| matches!(call, Blocked(EarlierCopy | OtherHandler | Blocker::Busy));
+            let is_behind =
+                |call: &CallState| matches!(call, Blocked(EarlierCopy | OtherHandler | Sibling | Blocker::Busy));
             let is_blocked = |call: &CallState| matches!(call, Blocked(_)) && !is_behind(call);
             let is_stuck = |call: &CallState| !is_kept(call) && (is_blocked(call) || has_kind(call, Outage));
             (

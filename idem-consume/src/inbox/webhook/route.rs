@@ -232,7 +232,7 @@ impl<DB: Backend> Endpoint<DB> {
     async fn store(&self, mut rows: Vec<NewRow>) -> Result<(), String> {
         if rows.len() == 1 && rows[0].bytes() <= NewRow::MAX_BYTES {
             // A single message shares its statement with those of other requests, unless its size would hold them up.
-            return self.inbox.inserts.submit(rows.remove(0)).await;
+            return self.inbox.inserts.submit(rows).await;
         }
         while !rows.is_empty() {
             let chunk = rows.drain(..chunk_length(&rows)).collect();

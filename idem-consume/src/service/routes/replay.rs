@@ -13,7 +13,7 @@ use crate::delivery::workload::Workload;
 use crate::error::describe;
 use crate::message::{Message, origin};
 use crate::service::context::Context;
-use crate::service::handler::HandlerError;
+use crate::service::handler::{HandlerError, HandlerRun};
 use crate::service::routes::{Routes, UNROUTED};
 
 const FORGOTTEN: &str = "the message has waited for its handler for longer than that handler's claims are kept, so it may \
@@ -98,15 +98,15 @@ impl<DB: Backend> Routes<DB> {
 }
 
 /// Runs a replay's call within its handler's own limit, rate and timeout.
-async fn within_quota<T>(
+async fn within_quota(
     workload: &Arc<Workload>,
     timeout: Option<Duration>,
     message_id: &Arc<str>,
-    call: impl Future<Output = Result<T, HandlerError>>,
-) -> Result<T, HandlerError> {
+    call: impl Future<Output = Result<HandlerRun, HandlerError>>,
+) -> Result<HandlerRun, HandlerError> {
     let _permit = workload.enter().await;
-    paced(workload.pace.as_ref(), || async {}).await;
-    let _running = workload.run(message_id);
+    let ((), turn) = paced(workload.pace.as_ref(), || async {}).await;
+    let _running = workload.run(message_id, None);
     let result = match timeout {
         Some(time) => tokio::time::timeout(time, call).await.unwrap_or_else(|_| {
             let error = format!("the handler was cancelled after its timeout of {time:?}");
@@ -114,7 +114,12 @@ async fn within_quota<T>(
         }),
         None => call.await,
     };
-    result.inspect_err(|error| workload.note_failure(message_id, &describe(error.as_error())))
+    match &result {
+        Ok(run) if !run.has_run => workload.give_back(turn),
+        Ok(_) => {}
+        Err(error) => workload.note_failure(message_id, &describe(error.as_error())),
+    }
+    result
 }
 
 /// Whether a dead letter that was stored for a paused handler, or for another version of the service, is so old that

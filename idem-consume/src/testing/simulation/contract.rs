@@ -20,7 +20,7 @@ use crate::brokers::{Broker, Incoming, Session, SessionOptions};
 use crate::consumer::control::Status;
 use crate::delivery::outages::Outages;
 use crate::delivery::state::{Wait, WaitReason};
-use crate::delivery::store::{Parcel, Purpose, Search, Store};
+use crate::delivery::store::{NewCopy, Parcel, Purpose, Search, Store};
 use crate::inbox::session::Source;
 use crate::inbox::store::DatabaseStore;
 use crate::inbox::waits::{Waiting, Waits};
@@ -81,6 +81,7 @@ async fn check(store: &dyn Store, broker: &dyn Broker) {
         .map(|first| first.map(|first| first.is_row_missing))
         .collect();
     assert_eq!(rows_missing, [Some(false), Some(true), None]);
+    assert!(firsts.iter().flatten().all(|first| first.has_failed));
     assert_eq!(store.first_copies(&[2], &handlers).await.unwrap(), [None; 3]);
     let first = firsts[0].unwrap().position;
     assert!(finds(store, first, 2, None).await);
@@ -103,6 +104,7 @@ async fn check(store: &dyn Store, broker: &dyn Broker) {
     assert_eq!(describe(&retry), "1 for bill, attempt 3");
     retry.handle.acknowledge().await;
     assert_eq!(describe(&next(&mut *session).await), "2 for bill, attempt 1");
+    assert!(!store.first_copies(KEY, &handlers).await.unwrap()[0].unwrap().has_failed);
 
     // A session that ends gives its copies back.
     cancelled.cancel();
@@ -124,13 +126,17 @@ fn wait(reason: WaitReason, attempt: u32) -> Wait {
     }
 }
 
-async fn put(store: &dyn Store, number: u8, handler: &str, wait: Wait) {
-    let parcel = Parcel {
+async fn put(store: &dyn Store, number: u8, handler: &'static str, wait: Wait) {
+    let copy = NewCopy {
         handler,
+        wait,
+        error: None,
+    };
+    let parcel = Parcel {
         message: &Received::new([number]),
         sent: SystemTime::now(),
         key: Some(KEY),
-        purpose: Purpose::Wait { wait, error: None },
+        purpose: Purpose::Wait(vec![copy]),
     };
     store.put(parcel).await.unwrap();
 }

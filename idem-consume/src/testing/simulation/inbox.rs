@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::future::pending;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
@@ -18,7 +19,7 @@ use super::world::{Fault, PREFETCH, World, number_of};
 use crate::brokers::{Broker, Capabilities, Incoming, Letter, Origin, Session, SessionOptions, Settle};
 use crate::consumer::doctor::RedeliveryInfo;
 use crate::delivery::outages::Outages;
-use crate::delivery::replicas::Replicas as _;
+use crate::delivery::replicas::{Recipient, Replicas as _};
 use crate::delivery::state::{Wait, WaitReason};
 use crate::delivery::store::{Parcel, Purpose, Search, Store, Watch};
 use crate::error::Error;
@@ -31,7 +32,14 @@ pub(super) struct Inbox {
     world: World,
     safeguards: Safeguards,
     pub(super) outages: Arc<Outages>,
-    left_until: Arc<Mutex<BTreeMap<String, Instant>>>,
+    state: Arc<Mutex<InboxState>>,
+}
+
+#[derive(Default)]
+struct InboxState {
+    left_to_others: BTreeMap<String, Range<Instant>>,
+    /// The number of the open session.
+    session: Option<u64>,
 }
 
 impl Inbox {
@@ -40,7 +48,7 @@ impl Inbox {
             world: world.clone(),
             safeguards,
             outages: Arc::new(outages),
-            left_until: Arc::default(),
+            state: Arc::default(),
         }
     }
 
@@ -55,18 +63,20 @@ impl Inbox {
                     number,
                     handler: BILL,
                     key: None,
+                    payload: vec![u8::try_from(number).unwrap_or_default()],
                     headers: vec![(ID_HEADER.to_owned(), number.to_string().into_bytes())],
                     due: Instant::now(),
                     attempt: 1,
-                    is_row_missing: false,
+                    reason: WaitReason::Ready,
+                    running_call: None,
                     holder: None,
                 });
             }
         }
     }
 
-    fn left_until(&self) -> MutexGuard<'_, BTreeMap<String, Instant>> {
-        self.left_until.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, InboxState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Simulates one statement of a delivery. If the database is silent, it fails after 15 seconds, like the real
@@ -84,57 +94,88 @@ impl Inbox {
     }
 
     fn takes_copies_of(&self, handler: &str) -> bool {
-        let is_left = self
-            .left_until()
-            .get(handler)
-            .is_some_and(|until| *until > Instant::now());
+        let left = self.state().left_to_others.get(handler).cloned();
+        let is_left = left.is_some_and(|time| time.contains(&Instant::now()));
         !is_left && !self.outages.refuses(handler) && !self.world.has_paused(handler)
+    }
+
+    /// Commits the parcel: as inbox rows if it is for our own handlers, and otherwise in the list of messages that were
+    /// handed over.
+    fn commit(&self, parcel: &Parcel<'_>) -> Result<(), String> {
+        let number = number_of(parcel.message);
+        let row = |handler, wait: Wait| CopyRow {
+            number,
+            handler,
+            key: Some(parcel.lane_key().into_owned()).filter(|_| wait.holds_key),
+            payload: parcel.message.payload().to_vec(),
+            headers: parcel.message.headers().to_vec(),
+            due: Instant::now() + wait.after,
+            attempt: wait.attempt,
+            reason: wait.reason,
+            running_call: None,
+            holder: None,
+        };
+        let mut state = self.world.state();
+        match &parcel.purpose {
+            Purpose::Wait(copies) => {
+                for copy in copies {
+                    state.ledger().add_copy(row(copy.handler, copy.wait));
+                }
+            }
+            // The row stays leased, although the session has not learned of it.
+            Purpose::Running { call, attempt } if state.has(Fault::AnswersLost) => {
+                let leased = Wait::ready(Duration::from_secs(15), *attempt);
+                state.ledger().add_copy(row(call.declared.consumer, leased));
+            }
+            Purpose::Running { call, attempt } => {
+                let session = self.state().session.ok_or("the inbox is not being read")?;
+                state.ledger().add_copy(CopyRow {
+                    running_call: Some(call.clone()),
+                    holder: Some(session),
+                    ..row(call.declared.consumer, Wait::ready(Duration::ZERO, *attempt))
+                });
+            }
+            Purpose::HandOver(recipient) => state.ledger().handed_over.push((number, recipient.handler.clone())),
+        }
+        Ok(())
+    }
+}
+
+fn describe(parcel: &Parcel<'_>) -> String {
+    let key = parcel.key;
+    match &parcel.purpose {
+        Purpose::Wait(copies) => format!("key {key:?}: {copies:?}"),
+        Purpose::Running { call, .. } => format!("for {}, key {key:?}: Running", call.declared.consumer),
+        Purpose::HandOver(Recipient { handler, has_inbox, .. }) => {
+            format!("for {handler}, key {key:?}: HandOver {{ has_inbox: {has_inbox} }}")
+        }
     }
 }
 
 impl Store for Inbox {
-    /// Stores a message for one handler, subject to the current faults: as an inbox row if it waits for one of our
-    /// handlers, and otherwise in the list of messages that were handed over.
     fn put<'a>(&'a self, parcel: Parcel<'a>) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(async move {
             let number = number_of(parcel.message);
-            let Parcel {
-                handler, key, purpose, ..
-            } = &parcel;
             self.world
                 .state()
-                .record(format!("park {number} for {handler}, key {key:?}: {purpose:?}"));
-            match purpose {
-                Purpose::Wait { .. } if self.world.state().has(Fault::InboxFull) => {
+                .record(format!("park {number} {}", describe(&parcel)));
+            match parcel.purpose {
+                Purpose::Wait(_) | Purpose::Running { .. } if self.world.state().has(Fault::InboxFull) => {
                     return Err("the inbox is full".to_owned());
                 }
                 // While the database is unresponsive, storing a message for another version hangs forever. That tests
                 // that the consumer's own deadline ends the wait.
-                Purpose::HandOver { .. } if self.world.state().has(Fault::DatabaseSilent) => pending().await,
+                Purpose::HandOver(_) if self.world.state().has(Fault::DatabaseSilent) => pending().await,
                 _ => self.round_trip().await?,
             }
-            let mut state = self.world.state();
-            let own_handler = [BILL, MAIL, STATS].into_iter().find(|own| own == handler);
 
             // One test turns this off, to show that the simulation notices lost messages.
             if self.safeguards.stores_messages {
-                match (purpose, own_handler) {
-                    (Purpose::Wait { wait, .. }, Some(handler)) => state.ledger().add_copy(CopyRow {
-                        number,
-                        handler,
-                        key: if wait.holds_key { key.map(|key| key[0]) } else { None },
-                        headers: parcel.message.headers().to_vec(),
-                        due: Instant::now() + wait.after,
-                        attempt: wait.attempt,
-                        is_row_missing: wait.reason == WaitReason::MissingRow,
-                        holder: None,
-                    }),
-                    _ => state.ledger().handed_over.push((number, (*handler).to_owned())),
-                }
+                self.commit(&parcel)?;
             }
 
             // The row is stored, but the caller does not learn that.
-            if state.has(Fault::AnswersLost) {
+            if self.world.state().has(Fault::AnswersLost) {
                 return Err("the connection was lost".to_owned());
             }
             Ok(())
@@ -154,12 +195,13 @@ impl Store for Inbox {
             self.round_trip().await?;
             let mut state = self.world.state();
             let mut firsts = vec![None; handlers.len()];
-            if self.safeguards.finds_copies {
+            if self.safeguards.finds_copies && (self.safeguards.finds_siblings || key.len() == 1) {
                 firsts = handlers
                     .iter()
-                    .map(|handler| state.ledger().first_copy(key[0], handler))
+                    .map(|handler| state.ledger().first_copy(key, handler))
                     .collect();
             }
+            let key = &key[..key.len().min(12)];
             state.record(format!("look up key {key:?} for {handlers:?}: {firsts:?}"));
             Ok(firsts)
         })
@@ -171,7 +213,7 @@ impl Store for Inbox {
             let numbers: Vec<usize> = {
                 let mut state = self.world.state();
                 let earlier = state.ledger().copies.range(..search.before.unwrap_or(i64::MAX));
-                let in_lane = earlier.filter(|(_, copy)| copy.is_in_lane(search.key[0], search.lane_of));
+                let in_lane = earlier.filter(|(_, copy)| copy.is_in_lane(search.key, search.lane_of));
                 in_lane.map(|(_, copy)| copy.number).collect()
             };
             let mut payloads = numbers.into_iter().filter_map(|number| u8::try_from(number).ok());
@@ -184,9 +226,10 @@ impl Store for Inbox {
     /// that every message gets through without it.
     fn watch(&self, _: i64, _: Watch) {}
 
-    fn leave_to_others(&self, handler: &str) {
-        let until = Instant::now() + Duration::from_secs(5);
-        self.left_until().insert(handler.to_owned(), until);
+    fn leave_to_others(&self, handler: &str, after: Duration) {
+        let from = Instant::now() + after;
+        let time = from..from + Duration::from_secs(5);
+        self.state().left_to_others.insert(handler.to_owned(), time);
         self.world
             .state()
             .record(format!("leave {handler} to the other version"));
@@ -199,6 +242,7 @@ impl Broker for Inbox {
             self.round_trip().await.map_err(Error::cannot("read the inbox"))?;
             let mut state = self.world.state();
             state.connections += 1;
+            self.state().session = Some(state.connections);
             Ok(Box::new(Subscription {
                 inbox: self.clone(),
                 number: state.connections,
@@ -241,11 +285,12 @@ impl Subscription {
         let (&position, _) = copies.iter().find(|(position, copy)| {
             let mut earlier = copies.range(..**position).map(|(_, earlier)| earlier);
             let is_behind = copy.key.is_some() && earlier.any(|row| row.key == copy.key && row.handler == copy.handler);
-            !is_behind && copy.holder.is_none() && copy.due <= Instant::now() && handlers.contains(&copy.handler)
+            let is_due = copy.holder.is_none() && copy.due <= Instant::now() && handlers.contains(&copy.handler);
+            copy.running_call.is_some() || (is_due && !is_behind)
         })?;
         let copy = copies.get_mut(&position)?;
         copy.holder = Some(self.number);
-        let payload = vec![u8::try_from(copy.number).ok()?];
+        let payload = copy.payload.clone();
         let event = format!("deliver copy {position} of {} for {}", copy.number, copy.handler);
         let incoming = Incoming {
             reservation: self.options.budget.reserve(&payload, &[]),
@@ -254,6 +299,7 @@ impl Subscription {
             producer_id: None,
             origin: Origin {
                 copy_for: Some(copy.handler.to_owned()),
+                running_call: copy.running_call.take(),
                 ..Origin::default()
             },
             position: Some(position.to_string()),
@@ -299,8 +345,12 @@ impl Session for Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
+        self.inbox.state().session = None;
+        // Drop the calls outside the lock, because they record their end.
+        let mut calls = Vec::new();
         for copy in self.inbox.world.state().ledger().copies.values_mut() {
             copy.holder.take_if(|holder| *holder == self.number);
+            calls.push(copy.running_call.take());
         }
     }
 }
@@ -340,14 +390,14 @@ impl Settle for Lease {
         copy.holder = None;
         copy.due = Instant::now() + wait.after;
         copy.attempt = wait.attempt;
-        copy.is_row_missing = wait.reason == WaitReason::MissingRow;
+        copy.reason = wait.reason;
         if !wait.holds_key {
             copy.key = None;
         }
         let mut state = self.world.state();
         // Check that a message waiting for `mail` never blocks `bill`, because every message for `mail` is for `bill`
         // too. If `mail` is routed with `on_lagging`, it must block no handler at all.
-        let is_independent = copy.handler == BILL || state.ledger().is_mail_lagging;
+        let is_independent = copy.handler == BILL || state.ledger().lagging.contains(&MAIL);
         state.require(!is_independent || error != Some(&held_up_by(MAIL)), || {
             format!("`mail` holds up message {} for `{}`", copy.number, copy.handler)
         });

@@ -1,6 +1,7 @@
 //! Records what each handler of the simulated service does with each message, and checks that no message is lost or
 //! reordered.
 
+mod slow_calls;
 mod transactions;
 
 use std::collections::BTreeMap;
@@ -10,6 +11,9 @@ use idem::Verdict;
 use idem::failures::{Culprit, Reason};
 use idem::inbox::FirstCopy;
 use tokio::time::Instant;
+
+use crate::delivery::lagging::LaggingCall;
+use crate::delivery::state::WaitReason;
 
 pub(super) const BILL: &str = "bill";
 /// The handler that calls an external API, which has outages of its own.
@@ -49,7 +53,10 @@ impl Topic {
 pub(super) struct Ledger {
     pub(super) has_inbox: bool,
     pub(super) overtakes_missing_rows: bool,
-    pub(super) is_mail_lagging: bool,
+    /// The handlers that are routed with `on_lagging`.
+    pub(super) lagging: Vec<&'static str>,
+    /// Whether calls take random times, and the order of each message's handlers is checked.
+    has_slow_calls: bool,
     /// The handler that [`Fault::HandlerPaused`] is about.
     pub(super) paused: &'static str,
     pub(super) topics: Vec<Topic>,
@@ -72,19 +79,22 @@ pub(super) struct Ledger {
 pub(super) struct CopyRow {
     pub(super) number: usize,
     pub(super) handler: &'static str,
-    /// The ordering key. `None` if later messages with that key may overtake this one.
-    pub(super) key: Option<u8>,
+    /// The key of the row's lane. `None` if later messages with that key may overtake this one.
+    pub(super) key: Option<Vec<u8>>,
+    pub(super) payload: Vec<u8>,
     pub(super) headers: Vec<(String, Vec<u8>)>,
     pub(super) due: Instant,
     pub(super) attempt: u32,
-    pub(super) is_row_missing: bool,
+    pub(super) reason: WaitReason,
+    /// The call that was running when the row was stored, until the row is delivered.
+    pub(super) running_call: Option<LaggingCall>,
     /// The session that has leased the row.
     pub(super) holder: Option<u64>,
 }
 
 impl CopyRow {
-    pub(super) fn is_in_lane(&self, key: u8, handler: &str) -> bool {
-        self.key == Some(key) && self.handler == handler
+    pub(super) fn is_in_lane(&self, key: &[u8], handler: &str) -> bool {
+        self.key.as_deref() == Some(key) && self.handler == handler
     }
 }
 
@@ -99,6 +109,12 @@ struct Script {
     may_be_overtaken: bool,
     has_failed_for_good: bool,
     was_called: bool,
+    /// How long each call takes.
+    duration: Duration,
+    /// When a call last failed.
+    failed_at: Option<Instant>,
+    /// When the last call ended.
+    ended_at: Option<Instant>,
     /// Whether the message has taken effect for this handler, or is its dead letter.
     is_finished: bool,
 }
@@ -156,6 +172,9 @@ impl Script {
             may_be_overtaken: false,
             has_failed_for_good: false,
             was_called: false,
+            duration: Duration::from_millis(100),
+            failed_at: None,
+            ended_at: None,
             is_finished: false,
         }
     }
@@ -171,14 +190,16 @@ impl Ledger {
         self.copies.insert(self.last_position, copy);
     }
 
-    pub(super) fn first_copy(&mut self, key: u8, handler: &str) -> Option<FirstCopy> {
+    pub(super) fn first_copy(&mut self, key: &[u8], handler: &str) -> Option<FirstCopy> {
         let (&position, copy) = self.copies.iter().find(|(_, copy)| copy.is_in_lane(key, handler))?;
-        if copy.is_row_missing {
-            self.row_missing_at.insert((key, copy.handler), Instant::now());
+        let is_row_missing = copy.reason == WaitReason::MissingRow;
+        if is_row_missing && let [key] = key {
+            self.row_missing_at.insert((*key, copy.handler), Instant::now());
         }
         Some(FirstCopy {
             position,
-            is_row_missing: copy.is_row_missing,
+            has_failed: !matches!(copy.reason, WaitReason::Ready | WaitReason::Busy | WaitReason::Behind),
+            is_row_missing,
         })
     }
 
@@ -187,6 +208,10 @@ impl Ledger {
         if let Some(call) = self.calls.get_mut(&(number, handler)) {
             call.was_called = true;
         }
+    }
+
+    pub(super) fn duration(&self, number: usize, handler: &'static str) -> Duration {
+        self.calls[&(number, handler)].duration
     }
 
     pub(super) fn is_finished(&self, number: usize, handler: &'static str) -> bool {

@@ -22,6 +22,8 @@ pub(super) struct Safeguards {
     pub(super) stores_backlog: bool,
     /// Whether a delivery finds out that an earlier message with its key is waiting in the inbox.
     pub(super) finds_copies: bool,
+    /// Whether the copy of a message without a key finds the other copies of that message.
+    pub(super) finds_siblings: bool,
     /// Whether a delivery also finds the earlier messages with its key that wait for other handlers.
     pub(super) searches_lanes: bool,
 }
@@ -34,5 +36,6 @@ pub(super) const SHIPPED: Safeguards = Safeguards {
     stores_messages: true,
     stores_backlog: true,
     finds_copies: true,
+    finds_siblings: true,
     searches_lanes: true,
 };

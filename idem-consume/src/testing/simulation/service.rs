@@ -50,6 +50,7 @@ impl World {
     /// `Audited`, which only the other version has a route for.
     pub(super) fn routes(&self, pool: &PgPool, entrances: &[Arc<HandlerEntrance>]) -> Route<Postgres> {
         let queue = Arc::new(Queue::new(STATS, pool, 1));
+        let lagging = self.state().ledger().lagging.clone();
         let target = |(declared, entrance): (&'static Declared, &Arc<HandlerEntrance>)| {
             let world = self.clone();
             let queue = Arc::clone(&queue);
@@ -59,6 +60,7 @@ impl World {
                 declared: Some(declared),
                 entrance: Some(Arc::clone(entrance)),
                 has_rivals: true,
+                is_lagging: lagging.contains(&declared.consumer),
                 takes_followers: declared.consumer == STATS,
                 releases_at_commit: false,
             })
@@ -90,13 +92,14 @@ impl World {
         self.state()
             .require(!is_paused, || format!("`{handler}` is called while it is paused"));
         self.state().record(format!("start {handler} for {number}"));
+        self.state().check_order_of_handlers(number, handler);
         self.state().ledger().note_call(number, handler);
         let _running = RunningGuard(self.clone(), number);
         if handler != STATS {
             while handler == MAIL && self.state().has(Fault::MailHangs) {
                 sleep(Duration::from_secs(1)).await;
             }
-            self.work().await;
+            self.work(number, handler).await;
             return self.state().run_call(number, handler, message.delivery_count());
         }
         // `STATS` takes batches. Use the runtime's real queue for them, so that messages join and leave a batch as they
@@ -112,7 +115,7 @@ impl World {
             Ok(Joined::Done { .. }) => Judgement::from_result(&message, &Ok::<(), idem::Error>(())),
             // The message has to run by itself. Its success lets the next message of its key run.
             Ok(Joined::Alone(place)) => {
-                self.work().await;
+                self.work(number, handler).await;
                 let judgement = self.state().run_call(number, handler, message.delivery_count());
                 if matches!(judgement.verdict, Verdict::Acknowledge { .. }) {
                     place.succeeded();
@@ -129,7 +132,10 @@ impl World {
     }
 
     async fn run_batch(self, batch: Gathered<Postgres, usize>) {
-        self.work().await;
+        let first = batch.messages().next().copied();
+        if let Some(first) = first {
+            self.work(first, STATS).await;
+        }
         let numbers: Vec<usize> = batch.messages().copied().collect();
         let mut state = self.state();
         let succeeds = !batch.is_abandoned()
@@ -148,8 +154,9 @@ impl World {
         }
     }
 
-    async fn work(&self) {
-        sleep(Duration::from_millis(100)).await;
+    async fn work(&self, number: usize, handler: &'static str) {
+        let duration = self.state().ledger().duration(number, handler);
+        sleep(duration).await;
         while self.state().has(Fault::DatabaseSilent) {
             sleep(Duration::from_secs(1)).await;
         }
@@ -199,15 +206,19 @@ impl Replicas for World {
         None
     }
 
+    fn has_others(&self) -> bool {
+        self.state().has(Fault::Deploy)
+    }
+
     fn has_paused(&self, handler: &str) -> bool {
         let mut state = self.state();
         state.has(Fault::HandlerPaused) && state.ledger().paused == handler
     }
 
     fn handlers(&self) -> BTreeMap<String, Standing> {
-        let is_mail_lagging = self.state().ledger().is_mail_lagging;
+        let lagging = self.state().ledger().lagging.clone();
         let standing = |handler: &str| {
-            if handler == MAIL && is_mail_lagging {
+            if lagging.contains(&handler) {
                 Standing::Lagging
             } else if self.has_paused(handler) {
                 Standing::Paused

@@ -243,6 +243,8 @@ impl World {
             verdict,
             error,
             culprit: Culprit::Other,
+            asks_for_delay: false,
+            is_duplicate: false,
         })
     }
 }

@@ -1,6 +1,6 @@
 //! An outage that delays one message for a moment needs no person, and ends in every replica.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use idem::Policy;
 use idem::error::Marked;
@@ -9,7 +9,7 @@ use idem::prelude::*;
 use idem::replicas::Replicas;
 use idem_tests::Fixture;
 use idem_tests::consuming::until;
-use sqlx::{AssertSqlSafe, Pool};
+use sqlx::Pool;
 
 use super::Db;
 
@@ -70,12 +70,8 @@ async fn p16_an_outage_of_one_message_needs_attention_only_if_it_lasts_and_ends_
         })
         .await;
 
-        // The first replica never sees a success, since every call of its own fails. Its outage ends just when the
-        // message is due, so it could win the message every time. Make the message due while that replica still waits.
+        // The first replica never sees a success, since every call of its own fails.
         let delivery = until("the delivery", async || {
-            let now = UNIX_EPOCH.elapsed().unwrap().as_millis();
-            let hasten = format!("UPDATE idem_inbox SET due_at = {now} WHERE owner = 0 AND due_at > {now}");
-            sqlx::raw_sql(AssertSqlSafe(hasten)).execute(&pool).await.unwrap();
             Filter::all().list(&pool, 1).await.unwrap().is_empty()
         });
         Box::pin(replica(true, &Policy::new()).run_until(delivery))

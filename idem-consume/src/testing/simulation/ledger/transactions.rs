@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use idem::Verdict;
 use idem::failures::{Culprit, Reason};
+use tokio::time::Instant;
 
 use super::{BILL, DONE, Ledger, MAIL, STATS, Script, Topic, again};
 use crate::delivery::handler::Judgement;
@@ -66,7 +67,8 @@ impl WorldState {
             has_inbox: seed % 6 < 4,
             overtakes_missing_rows: random.bool(),
             paused: [BILL, MAIL, STATS][random.usize(..3)],
-            is_mail_lagging: random.bool(),
+            lagging: if random.bool() { vec![MAIL] } else { Vec::new() },
+            has_slow_calls: false,
             topics,
             calls,
             in_handler: Vec::new(),
@@ -122,6 +124,8 @@ impl WorldState {
             verdict,
             error: format!("{} in {handler}", verdict.reason()),
             culprit,
+            asks_for_delay: false,
+            is_duplicate: false,
         }
     }
 
@@ -146,6 +150,10 @@ impl WorldState {
         }
         let (verdict, culprit) = call.failures.pop().unwrap_or((call.end, Culprit::Other));
         call.has_failed_for_good = matches!(verdict, Verdict::DeadLetter { .. });
+        call.ended_at = Some(Instant::now());
+        if verdict != DONE {
+            call.failed_at = call.ended_at;
+        }
 
         // Note whether this failure lets later messages of the key go first, so that the check of the order allows it.
         let overtakes_missing_rows = ledger.has_inbox && ledger.overtakes_missing_rows;
@@ -194,7 +202,7 @@ impl WorldState {
             let was_paused = other == ledger.paused && self.has_had(Fault::HandlerPaused, message.published);
             let missed_row_at = ledger.row_missing_at.get(&(message.key, other));
             let has_missed_row = missed_row_at.is_some_and(|at| *at >= message.published);
-            let is_lagging = other == MAIL && ledger.is_mail_lagging;
+            let is_lagging = ledger.lagging.contains(&other);
             ledger.has_inbox && (was_paused || has_missed_row || is_lagging)
         };
         for earlier in (0..number).filter(|earlier| self.messages[*earlier].key == message.key) {

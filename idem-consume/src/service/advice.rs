@@ -1,0 +1,98 @@
+//! What startup says about settings that work, but may not do what the user expects.
+
+use std::time::Duration;
+
+use idem::Backend;
+use idem::doctor::Severity;
+use idem::duration::write;
+
+use crate::consumer::doctor::Finding;
+use crate::service::declarations::overlap;
+use crate::service::health::Monitor;
+use crate::service::routes::{RouteEntry, Routes};
+use crate::service::start::Judge;
+
+pub(super) fn check_routes<DB: Backend>(routes: &Routes<DB>, judge: &Judge) {
+    for (index, entry) in routes.entries.iter().enumerate() {
+        if let Some(finding) = short_timeout(entry, routes.timeout) {
+            judge.warn(&finding);
+        }
+        if !routes.lags(entry)
+            && let Some(finding) = overtaken(entry, routes, index)
+        {
+            judge.note(&finding);
+        }
+    }
+}
+
+/// Finds a timeout that cancels a handler while it may still be waiting for its provider.
+fn short_timeout<DB: Backend>(entry: &RouteEntry<DB>, default: Option<Duration>) -> Option<Finding> {
+    let handler = entry.declared;
+    let timeout = handler.timeout.or(default)?;
+    if timeout >= handler.longest_call {
+        return None;
+    }
+    let what = format!(
+        "`{}` calls a provider whose timeout is {}, but is cancelled after {}, which can leave the call's outcome unknown",
+        handler.name,
+        write(handler.longest_call),
+        write(timeout)
+    );
+    let remedy = "give the handler a longer `timeout` in its attribute, or lower `Provider::timeout`";
+    Some(Finding::warning("timeout", what, remedy))
+}
+
+/// Finds a handler that gets the same messages after the one at `index`, and goes first while that one waits for its own
+/// limit or rate.
+fn overtaken<DB: Backend>(entry: &RouteEntry<DB>, routes: &Routes<DB>, index: usize) -> Option<Finding> {
+    if entry.workload.most_calls.is_none() && entry.workload.pace.is_none() {
+        return None;
+    }
+    let runs_later = |(position, other): &(usize, &RouteEntry<DB>)| *position > index || routes.lags(other);
+    let shares_a_type = |other: &&RouteEntry<DB>| {
+        let mut patterns = entry.patterns.iter();
+        patterns.any(|own| other.patterns.iter().any(|pattern| overlap(&own.text, &pattern.text)))
+    };
+    let later = routes.entries.iter().enumerate().filter(runs_later);
+    let next = later.map(|(_, other)| other).find(shares_a_type)?;
+
+    let first = entry.declared.name;
+    let what = format!(
+        "`{}` does not wait for `{first}` while that handler waits for its own `limit_of` or `rate_of`",
+        next.declared.name
+    );
+    let remedy =
+        format!("if it needs the result of `{first}`, let that handler publish an event, and consume the event");
+    Some(Finding::new(Severity::Note, "order", what, &remedy))
+}
+
+pub(super) fn without_inbox(consumer: &str) -> Finding {
+    let what = format!(
+        "the messages of `{consumer}` wait at their broker, so one handler's outage holds up all others, and a late \
+         migration makes dead letters"
+    );
+    let remedy = "call `wait_in_inbox(Waiting::new())` on the consumer, or use `Service::broker`";
+    Finding::warning("wait-in-inbox", what, remedy)
+}
+
+/// Warns of each handler whose call to an external API may take longer than a shutdown waits for it.
+pub(super) fn warn_of_long_calls(
+    handlers: impl Iterator<Item = &'static idem::retention::Handler>,
+    grace: Duration,
+    monitor: &Monitor,
+) {
+    for handler in handlers {
+        if handler.longest_call > grace {
+            let what = format!(
+                "`{}` calls a provider whose timeout is {}, but a stop waits only {} for it, so a deploy can leave the \
+                 call's outcome unknown",
+                handler.name,
+                write(handler.longest_call),
+                write(grace)
+            );
+            let remedy =
+                "raise `grace` and the time that your platform allows for a stop, or lower `Provider::timeout`";
+            monitor.warn(&Finding::warning("grace", what, remedy));
+        }
+    }
+}
