@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Extension;
 use axum::body::Bytes;
 use axum::extract::{MatchedPath, OriginalUri, Request};
 use axum::http::StatusCode;
@@ -22,6 +23,7 @@ use crate::inbox::statement::{LATE, MOST_REQUESTS, bounded};
 use crate::inbox::webhook::body::{BodyBudget, too_large};
 use crate::inbox::webhook::message::{self, RequestBody};
 use crate::inbox::webhook::senders::{self, Sender};
+use crate::inbox::webhook::strays::Routed;
 use crate::inbox::webhook::traffic::{Outcome, Refusal, Traffic};
 use crate::inbox::webhook::verified::{Acceptance, Rejection};
 use crate::inbox::webhook::{Check, DEFAULT_MAX_BYTES, Webhook};
@@ -58,7 +60,7 @@ impl<DB: Backend> Inbox<DB> {
         if !paths.is_empty() {
             route.traffic.note_path(&paths.join(" "));
         }
-        post(move |request: Request| async move { route.respond(request).await })
+        post(move |request: Request| async move { (Extension(Routed), route.respond(request).await) })
     }
 }
 

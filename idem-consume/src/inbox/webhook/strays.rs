@@ -14,6 +14,10 @@ use crate::inbox::webhook::traffic::{Outcome, Refusal, Traffic};
 
 type Routes = Arc<[Arc<Traffic>]>;
 
+/// Marks the response of a webhook's route. Behind `nest_service`, the outer router cannot tell that a route will match.
+#[derive(Clone, Copy)]
+pub(super) struct Routed;
+
 /// Makes the router count such requests as refusals of the pool's webhook routes. The responses stay as they are.
 pub(crate) fn watch<DB: Backend>(router: Router, pool: &Pool<DB>) -> Router {
     let webhooks: Routes = Traffic::all(pool).into();
@@ -33,8 +37,12 @@ async fn count(State(routes): State<Routes>, request: Request, next: Next) -> Re
     let by_path = routes.iter().find(|route| route.route().split(' ').any(is_alike));
     let by_signature = routes.iter().find(|route| (route.has_signature)(request.headers()));
 
-    // The program's fallback may handle another of the sender's endpoints, so a signature alone is not enough.
     let response = next.run(request).await;
+    if response.extensions().get::<Routed>().is_some() {
+        return response;
+    }
+
+    // The program's fallback may handle another of the sender's endpoints, so a signature alone is not enough.
     let is_unknown = matches!(
         response.status(),
         StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED
