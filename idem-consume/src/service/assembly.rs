@@ -68,7 +68,10 @@ impl<DB: Backend> Assembly<DB> {
 
         // Let deliveries use the pool's connections except for a reserve, which is left to the rest of the program.
         let connections = share(&settings.pool, settings.reserve);
-        let workers = Workers::with_quota(&settings.pool, settings.workers, Some(connections));
+        // A hook can carry a value, such as a tenant, that the pool's `before_acquire` has to see for each delivery.
+        let default_workers = if context.hooks.is_empty() { u32::MAX } else { 0 };
+        let most_workers = settings.workers.unwrap_or(default_workers);
+        let workers = Workers::with_quota(&settings.pool, most_workers, Some(connections));
         let ConsumerLoops {
             loops,
             waiting,

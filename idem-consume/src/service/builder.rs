@@ -93,7 +93,7 @@ pub(super) struct Settings<DB: Backend> {
     pub(super) sender_names: std::collections::BTreeSet<String>,
     pub(super) pruner: Option<Pruner<DB>>,
     pub(super) quotas: Quotas,
-    pub(super) workers: u32,
+    pub(super) workers: Option<u32>,
     pub(super) reserve: Option<u32>,
     pub(super) migrates: bool,
     /// Whether a test runs the service, and stops it once no work is due.
@@ -155,7 +155,7 @@ impl<DB: Backend> Service<DB> {
             sender_names: std::collections::BTreeSet::new(),
             pruner: Some(Pruner::new(pool)),
             quotas: Quotas::default(),
-            workers: u32::MAX,
+            workers: None,
             reserve: None,
             migrates: true,
             settles: false,
@@ -302,12 +302,13 @@ impl<DB: Backend, S> Service<DB, S> {
     }
 
     /// How many connections may pass straight from one delivery to the next while messages are waiting, as
-    /// [`Workers`](idem::delivery::Workers) describes. Default: all that deliveries may hold.
+    /// [`Workers`](idem::delivery::Workers) describes. Default: all that deliveries may hold, or none if the service has
+    /// an [`around`](Self::around) hook.
     ///
     /// No connection does if the pool's `before_acquire` or `after_release` runs a statement. Hooks that run none, or only
     /// now and then, are skipped in between. Pass 0 if each delivery needs those.
     pub fn workers(mut self, workers: u32) -> Self {
-        self.settings.workers = workers;
+        self.settings.workers = Some(workers);
         self
     }
 
@@ -352,6 +353,9 @@ impl<DB: Backend, S> Service<DB, S> {
     ///
     /// Extractors run just before the hook, which sees their errors. A message without an id or a route reaches no
     /// handler, and so no hook. If you add several hooks, the first is the outermost.
+    ///
+    /// A hook may set a task-local that the pool's `before_acquire` reads. So with a hook, each delivery takes its connection
+    /// from the pool, which costs round trips. If your pool has no such callback, call [`workers`](Self::workers).
     pub fn around<F>(mut self, hook: impl Fn(Call) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output: HookResult> + Send + 'static,

@@ -39,7 +39,8 @@ const LONG_LINGER: Duration = Duration::from_millis(50);
 const TENURE: Duration = Duration::from_secs(1);
 
 /// A pool whose connections pass from one delivery to the next while deliveries are waiting. They then save the same
-/// round trips as on a [`Worker`](crate::Worker).
+/// round trips as on a [`Worker`](crate::Worker). Do not use it if the pool's `before_acquire` does something for only some
+/// deliveries, such as setting a tenant from a task-local: a delivery could then run with an earlier one's setting.
 ///
 /// It suits callers that have a task for each message: pass a clone in place of `&pool`.
 ///

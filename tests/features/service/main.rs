@@ -17,6 +17,7 @@ mod hazards;
 mod identities;
 mod life;
 mod logs;
+mod pool_hooks;
 mod pooler;
 mod routes;
 mod state;
