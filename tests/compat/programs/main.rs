@@ -7,18 +7,28 @@
 )]
 
 mod connection_limits;
+#[path = "../../features/inbox/handler_order.rs"]
+mod handler_order;
 mod index_names;
+mod limits;
 mod mutable_results;
+mod operating;
 mod order;
 mod own_names;
 mod shared_outbox;
+#[allow(dead_code, reason = "the suite `inbox` uses the rest")]
+#[path = "../../features/inbox/world.rs"]
+mod world;
 
 use idem::{Backend, Tenant};
 use idem_consume::Service;
 use sqlx::Pool;
 
+type Db = sqlx::Postgres;
+const SERIAL: &str = "bigserial PRIMARY KEY";
+
 /// The process's one namespace.
-const NAMESPACE: &str = "shop";
+const NAMESPACE: &str = "tests";
 
 /// A service that may run beside those of the other tests. `store` has to be unique.
 fn service<DB: Backend>(pool: &Pool<DB>, store: &str) -> Service<DB> {
