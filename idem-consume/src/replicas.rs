@@ -278,10 +278,11 @@ impl Replicas for Peers {
     }
 
     fn has_others(&self) -> bool {
-        let view = self.view();
-        view.knowledge
+        self.view
+            .borrow()
+            .knowledge
             .as_ref()
-            .is_some_and(|known| self.has_live_replica(known))
+            .is_some_and(|known| known.has_company)
     }
 
     fn has_paused(&self, handler: &str) -> bool {

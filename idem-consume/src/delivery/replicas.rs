@@ -19,7 +19,7 @@ pub(crate) trait Replicas: Send + Sync {
     /// The error from the process's last try to write its own status and read its replicas', if that failed.
     fn last_error(&self) -> Option<String>;
 
-    /// Whether another live process runs this consumer.
+    /// Whether another process of the service is running.
     fn has_others(&self) -> bool;
 
     /// Whether an operator has paused this handler by its name.

@@ -49,6 +49,8 @@ const HEARTBEAT: Duration = Duration::from_secs(6);
 /// The tag in the first column of the query for the process's own row, which tells its result from those of other
 /// queries.
 const OWN_ROW: i64 = 3;
+/// The same, for the query whether another process runs.
+const COMPANY: i64 = 4;
 
 /// Writes this process's row in `idem_processes`, and reads what it has to know about the other replicas.
 pub struct Member<DB: Backend> {
@@ -82,6 +84,8 @@ pub struct Knowledge {
     pub others: Vec<Process>,
     /// The service's pauses.
     pub pauses: Vec<Pause>,
+    /// Whether another process of the service was running, with any routes. An idle process does not update this.
+    pub has_company: bool,
 }
 
 impl Knowledge {
@@ -180,6 +184,13 @@ impl<DB: Backend> Member<DB> {
             first,
             Process::select(sql, "NULL", &self.others()),
             format!("{} WHERE service = {service}", Pause::SELECT),
+            format!(
+                "SELECT {COMPANY} FROM idem_processes WHERE service = {service} AND id <> {} AND state = 'running' \
+                 AND seen_at > {} - {} LIMIT 1",
+                self.id,
+                sql.now,
+                SILENT_AFTER.as_millis()
+            ),
         ];
         let asked = Moment::now();
         let result = run(guard, &statements).await?;
@@ -196,6 +207,7 @@ impl<DB: Backend> Member<DB> {
             asked,
             others: read(&result, Process::TAG, Process::read)?,
             pauses: read(&result, Pause::TAG, Pause::read)?,
+            has_company: !read(&result, COMPANY, |_| Ok(()))?.is_empty(),
         }))
     }
 
@@ -243,6 +255,7 @@ impl<DB: Backend> Member<DB> {
             asked,
             others: known.others.clone(),
             pauses: known.pauses.clone(),
+            has_company: known.has_company,
         })
     }
 
