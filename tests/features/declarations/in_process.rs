@@ -117,6 +117,8 @@ async fn each_warning_or_error_about_declarations_disappears_after_its_suggested
     let mut walk = Walk::default();
 
     walk.expect(&start(&first).await, "cannot use the tables");
+    walk.expect(&first.check(&pool).await.unwrap().findings, "has none of idem's tables");
+    Inbox::new(&pool, "production").migrate().await.unwrap();
     let Err(DeclareError::Refused(unchecked)) = first.check(&pool).await else {
         panic!("the check has passed");
     };
@@ -194,10 +196,17 @@ async fn each_warning_or_error_about_declarations_disappears_after_its_suggested
     assert_eq!(start(&on_two).await, []);
 
     let inbox = Inbox::new(&pool, "production");
-    inbox.migrate().await.unwrap();
     let mut tx = pool.begin().await.unwrap();
     inbox.send(&mut tx, "1", Event::new("settled", &())).await.unwrap();
+    inbox.send(&mut tx, "2", Event::new("remind", &())).await.unwrap();
     tx.commit().await.unwrap();
+    let reminding = service(&[book().on("settled"), book().on("settled remind").inbox("production")]);
+    assert_eq!(start(&reminding).await, []);
+    walk.expect(&start(&on_two).await, "wait in the inbox");
+    assert_eq!(start(&reminding).await, []);
+    execute(&pool, "DELETE FROM idem_inbox WHERE topic = 'remind'").await;
+    assert_eq!(start(&on_two).await, []);
+
     let plan = actions.plan_adoption("copy", Some("production")).await.unwrap();
     actions.apply_adoption(&plan).await.unwrap();
     on_two = service_in("copy", &[book().on("settled"), book().on("settled").inbox("copy")]);
