@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 use crate::brokers::budget::{Budget, Reservation};
 use crate::consumer::control::Status;
 use crate::consumer::doctor::RedeliveryInfo;
-use crate::delivery::lagging::LaggingCall;
+use crate::delivery::result::LaggingCall;
 use crate::delivery::state::Wait;
 use crate::error::Error;
 

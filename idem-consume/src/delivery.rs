@@ -16,7 +16,7 @@ pub(crate) mod decide;
 pub(crate) mod handler;
 pub(crate) mod history;
 mod judge;
-pub(crate) mod lagging;
+mod lagging;
 pub(crate) mod lanes;
 mod message;
 mod order;
@@ -28,6 +28,7 @@ mod park;
 pub(crate) mod place;
 pub(crate) mod places;
 pub(crate) mod replicas;
+pub(crate) mod result;
 pub(crate) mod routing;
 mod sequence;
 pub(crate) mod session;
@@ -41,8 +42,9 @@ pub(crate) mod workload;
 
 use idem::Backend;
 
-use crate::delivery::context::{Delivery, Interruption};
+use crate::delivery::context::Delivery;
 use crate::delivery::decide::Step;
+use crate::delivery::result::Interruption;
 
 /// Calls the message's handlers until the message can be acknowledged or dead-lettered, or is returned to the broker or
 /// the inbox for a later retry.

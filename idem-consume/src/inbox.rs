@@ -29,7 +29,7 @@
 //! To add a message in a transaction of your own, use an [`Inbox`].
 
 mod backlogs;
-mod lagging;
+mod commands;
 pub(crate) mod order;
 pub(crate) mod session;
 pub(crate) mod statement;

@@ -60,7 +60,7 @@ const LAYERS: [(&str, &[&str]); 9] = [
     ]),
     ("idem-consume", &[
         "error log consumer/meters consumer/progress consumer/stop brokers/budget delivery/state",
-        "delivery/decide delivery/history delivery/pace delivery/places",
+        "delivery/decide delivery/history delivery/pace delivery/places delivery/result",
         "delivery/workload",
         "delivery/admission delivery/lanes",
         "gather",
@@ -73,7 +73,7 @@ const LAYERS: [(&str, &[&str]); 9] = [
         "consumer/hazards message",
         "delivery",
         "replicas inbox/statement",
-        "inbox/order",
+        "inbox/commands inbox/order",
         "inbox/waits",
         "consumer/run",
         "consumer",

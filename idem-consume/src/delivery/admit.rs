@@ -9,9 +9,10 @@ use idem::Backend;
 use tokio::time::{Instant, timeout};
 
 use crate::consumer::progress::Phase;
-use crate::delivery::context::{Delivery, Interruption};
+use crate::delivery::context::Delivery;
 use crate::delivery::lanes::KeyPermit;
 use crate::delivery::replicas::Need;
+use crate::delivery::result::Interruption;
 use crate::delivery::state::{Turn, Wait};
 use crate::delivery::workload::Workload;
 

@@ -8,6 +8,7 @@ use idem::{Backend, Received, Verdict};
 use tokio::time::Instant;
 
 use crate::delivery::handler::Judgement;
+use crate::delivery::result::CallResult;
 use crate::delivery::routing::Target;
 use crate::delivery::settlement::PendingLetter;
 use crate::delivery::state::{Blocker, CallState, Culprit, Failure, FailureKind};
@@ -31,39 +32,7 @@ pub(super) struct HandlerCall<DB: Backend> {
     pub(super) may_make_way: bool,
 }
 
-/// What a try to call a handler has come to. The fields become those of its [`HandlerCall`].
-#[derive(Clone)]
-pub(super) struct CallResult {
-    pub(super) state: CallState,
-    pub(super) error: String,
-    /// Whether the handler's body did not run, because the call was blocked or the message is a duplicate.
-    pub(super) did_nothing: bool,
-    /// Whether the error itself has chosen the retry delay.
-    pub(super) asks_for_delay: bool,
-    letter: Option<Received>,
-}
-
 impl CallResult {
-    pub(super) fn blocked(blocker: Blocker, why: impl Into<String>) -> Self {
-        Self {
-            state: CallState::Blocked(blocker),
-            error: why.into(),
-            did_nothing: true,
-            ..Self::parked()
-        }
-    }
-
-    /// The call goes on as a copy in the inbox.
-    pub(super) fn parked() -> Self {
-        Self {
-            state: CallState::Parked,
-            error: String::new(),
-            did_nothing: false,
-            asks_for_delay: false,
-            letter: None,
-        }
-    }
-
     /// Converts a handler's verdict: done, dead-lettered, or to be retried. Keeps `received` if the consumer has to store
     /// the dead letter, because the handler did not.
     pub(super) fn judged(judgement: Judgement, received: Received) -> Self {

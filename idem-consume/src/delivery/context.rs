@@ -15,26 +15,16 @@ use crate::consumer::progress::ProgressHandle;
 use crate::delivery::admission::Round;
 use crate::delivery::calls::HandlerCall;
 use crate::delivery::decide::{Facts, HandOver, Inbox, Order};
-use crate::delivery::lagging::LaggingCall;
 use crate::delivery::lanes::KeyPermit;
 use crate::delivery::message::{DeliveryCount, MessageContext};
 use crate::delivery::place::Place;
+use crate::delivery::result::{Interruption, LaggingCall};
 use crate::delivery::routing::Target;
 use crate::delivery::session::SessionLink;
 use crate::delivery::settlement::Upstream;
 use crate::delivery::shared::ConsumerParts;
 use crate::delivery::state::{CallState, Turn};
 use crate::message::reader::OpenEnvelope;
-
-/// Why a delivery, or one try at calling its handlers, ended early. The caller has nothing to clean up.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Interruption {
-    /// The connection to the broker has ended or is closing, so the broker delivers the message again.
-    Cancelled,
-    /// The call tried to share a transaction with its key's previous message, which did not succeed. The call has to be
-    /// made again later.
-    Withdrawn,
-}
 
 /// A message's id and what its envelope holds, or why the message cannot be read.
 pub(crate) type Identity = Result<(String, Option<Arc<OpenEnvelope>>), String>;

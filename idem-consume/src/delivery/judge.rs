@@ -8,11 +8,11 @@ use idem::failures::Reason;
 use idem::{Backend, Received, Verdict};
 use tokio::time::Instant;
 
-use crate::delivery::calls::CallResult;
 use crate::delivery::handler::{AbortCause, HandlerFn, Judgement};
 use crate::delivery::message::{MessageContext, Sequel};
 use crate::delivery::outages::Probe;
 use crate::delivery::place::Place;
+use crate::delivery::result::CallResult;
 use crate::delivery::routing::Target;
 use crate::delivery::state::Blocker;
 use crate::error::describe;

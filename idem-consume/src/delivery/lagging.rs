@@ -8,28 +8,20 @@ use std::future::pending;
 use std::sync::{Arc, PoisonError};
 
 use futures_util::FutureExt as _;
-use futures_util::future::{BoxFuture, Shared, join_all};
+use futures_util::future::join_all;
 use idem::Backend;
-use idem::retention::Handler as Declared;
 use tokio::time::sleep;
 
 use crate::consumer::progress::Phase;
 use crate::delivery::admission::next_pause;
 use crate::delivery::call::{AdmittedCall, Called};
-use crate::delivery::calls::CallResult;
-use crate::delivery::context::{Delivery, Interruption};
+use crate::delivery::context::Delivery;
 use crate::delivery::decide::QUICK_CALL;
 use crate::delivery::lanes::KeyPermit;
 use crate::delivery::place::Place;
+use crate::delivery::result::{CallResult, Interruption, LaggingCall};
 use crate::delivery::state::Blocker;
 use crate::delivery::store::{Purpose, Store};
-
-/// A running call. It goes on for as long as either the message's delivery or the copy's awaits it.
-#[derive(Clone)]
-pub(crate) struct LaggingCall {
-    pub(crate) declared: &'static Declared,
-    result: Shared<BoxFuture<'static, Result<CallResult, Interruption>>>,
-}
 
 impl<DB: Backend> Delivery<'_, DB> {
     /// Runs a lagging handler's call until it ends, or until it has a copy in the inbox.

@@ -4,10 +4,11 @@
 use idem::inbox::held_up_by;
 use idem::{Backend, Received};
 
-use crate::delivery::context::{Delivery, Interruption};
+use crate::delivery::context::Delivery;
 use crate::delivery::decide::{Lane, Precedence, precedence};
 use crate::delivery::message::MessageContext;
 use crate::delivery::replicas::Need;
+use crate::delivery::result::Interruption;
 use crate::delivery::shared::ServiceParts;
 use crate::delivery::state::{Blocker, Standing};
 use crate::delivery::store::{Search, Watch, key_of_message};

@@ -12,8 +12,8 @@ use idem::health::Condition;
 use tokio::time::Instant;
 
 use crate::consumer::control::{Impairment, Status};
-use crate::delivery::calls::CallResult;
 use crate::delivery::decide::{LONGEST_PAUSE, RECHECK};
+use crate::delivery::result::CallResult;
 use crate::delivery::state::{Blocker, CallState, Culprit, FailureKind};
 
 /// This many new messages may fail in a row before the next one has to wait.

@@ -17,10 +17,11 @@ use tokio::time::{Instant, sleep_until};
 use crate::consumer::doctor::Finding;
 use crate::delivery::call::Called;
 use crate::delivery::calls::HandlerCall;
-use crate::delivery::context::{Delivery, Interruption};
+use crate::delivery::context::Delivery;
 use crate::delivery::decide::{self, QUICK_CALL};
 use crate::delivery::park::copies_of;
 use crate::delivery::place::Place;
+use crate::delivery::result::Interruption;
 use crate::delivery::routing::Target;
 use crate::delivery::state::{Blocker, CallState};
 

@@ -9,9 +9,10 @@ use crate::brokers::Letter;
 use crate::consumer::progress::Phase;
 use crate::delivery::admission::{Entry, Round};
 use crate::delivery::calls::HandlerCall;
-use crate::delivery::context::{Delivery, Interruption};
+use crate::delivery::context::Delivery;
 use crate::delivery::message::Sequel;
 use crate::delivery::park::StoreError;
+use crate::delivery::result::Interruption;
 use crate::delivery::settlement::PendingLetter;
 use crate::message::origin;
 

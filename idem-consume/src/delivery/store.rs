@@ -9,8 +9,8 @@ use idem::decode::exact_header;
 use idem::failures::ID_HEADER;
 use idem::inbox::FirstCopy;
 
-use crate::delivery::lagging::LaggingCall;
 use crate::delivery::replicas::Recipient;
+use crate::delivery::result::LaggingCall;
 use crate::delivery::state::Wait;
 
 /// Keeps messages in the database for handlers that get them later. A message becomes either a *copy*, which is a row

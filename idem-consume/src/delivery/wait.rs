@@ -8,8 +8,9 @@ use tokio::time::{Instant, sleep};
 use crate::consumer::progress::Phase;
 use crate::delivery::admission::Round;
 use crate::delivery::calls::HandlerCall;
-use crate::delivery::context::{Delivery, Interruption};
+use crate::delivery::context::Delivery;
 use crate::delivery::decide::{Cause, Delay};
+use crate::delivery::result::Interruption;
 use crate::delivery::state::{Blocker, CallState, Culprit, FailureKind, Wait};
 
 impl<DB: Backend> Delivery<'_, DB> {

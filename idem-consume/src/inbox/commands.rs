@@ -1,12 +1,20 @@
-//! Stores the copies for lagging calls that are already running. The task that reads the inbox does that, because it has
-//! to hold their leases from the start.
+//! What deliveries ask of the task that reads the inbox. That task also stores the copies for lagging calls that are already
+//! running, because it has to hold their leases from the start.
 
 use idem::Backend;
-use idem::inbox::{NewRow, Subscription, Taken};
+use idem::inbox::{NewRow, Settled, Subscription, Taken};
 use tokio::sync::oneshot;
 
-use crate::delivery::lagging::LaggingCall;
+use crate::delivery::result::LaggingCall;
 use crate::inbox::statement::bounded;
+
+pub(super) enum Command {
+    /// Write the result for one row.
+    Settle(Settled),
+    Lease(Box<LeaseRequest>),
+    /// Release the rows, and end.
+    Close,
+}
 
 /// A request to store and lease a running call's copy.
 pub(super) struct LeaseRequest {
@@ -19,7 +27,7 @@ pub(super) struct LeaseRequest {
 /// Stores the copies, and passes each to `deliver`.
 ///
 /// An error only fails the requests. A row that was stored all the same becomes due when its lease ends, and is a duplicate.
-pub(super) async fn store<DB: Backend>(
+pub(super) async fn store_leased<DB: Backend>(
     subscription: &mut Subscription<DB>,
     requests: Vec<LeaseRequest>,
     mut deliver: impl FnMut(Taken, LaggingCall),

@@ -18,11 +18,11 @@ use tokio::time::{Instant, sleep_until, timeout};
 use crate::brokers::{Broker, Capabilities, INBOX, Incoming, Letter, Origin, Session, SessionOptions, Settle};
 use crate::consumer::control::Impairment;
 use crate::consumer::doctor::RedeliveryInfo;
-use crate::delivery::lagging::LaggingCall;
+use crate::delivery::result::LaggingCall;
 use crate::delivery::state;
 use crate::error::Error;
 use crate::inbox::backlogs::Backlogs;
-use crate::inbox::lagging::{self, LeaseRequest};
+use crate::inbox::commands::{Command, LeaseRequest, store_leased};
 use crate::inbox::waits::{Waits, stored_form};
 use crate::inbox::window::Window;
 
@@ -134,15 +134,6 @@ impl<DB: Backend> Broker for Source<DB> {
             order: true,
         }
     }
-}
-
-/// A message to the background task.
-pub(super) enum Command {
-    /// Write the result for one row.
-    Settle(Settled),
-    Lease(Box<LeaseRequest>),
-    /// Release the rows, and end.
-    Close,
 }
 
 /// What the consumer holds in place of a broker connection when it reads the inbox. The queries run in the background
@@ -401,7 +392,7 @@ impl<DB: Backend> Pump<DB> {
         if !requests.is_empty() && !self.options.cancelled.is_cancelled() {
             let handlers = self.handlers();
             let deliver = |row, call| self.deliver(row, &handlers, Some(call));
-            lagging::store(subscription, requests, deliver).await;
+            store_leased(subscription, requests, deliver).await;
         }
     }
 

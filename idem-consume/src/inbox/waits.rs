@@ -15,13 +15,12 @@ use tokio_util::sync::CancellationToken;
 use crate::consumer::control::{Impairment, Status};
 use crate::consumer::doctor::Finding;
 use crate::consumer::progress::{Progress, later};
-use crate::delivery::lagging::LaggingCall;
 use crate::delivery::outages::Outages;
+use crate::delivery::result::LaggingCall;
 use crate::delivery::state::{Wait, WaitReason};
 use crate::error::Error;
-use crate::inbox::lagging::LeaseRequest;
+use crate::inbox::commands::{Command, LeaseRequest};
 use crate::inbox::order::CopyOrder;
-use crate::inbox::session::Command;
 use crate::inbox::statement::SharedStatement;
 use crate::replicas::Peers;
 

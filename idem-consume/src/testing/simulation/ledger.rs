@@ -12,7 +12,7 @@ use idem::failures::{Culprit, Reason};
 use idem::inbox::FirstCopy;
 use tokio::time::Instant;
 
-use crate::delivery::lagging::LaggingCall;
+use crate::delivery::result::LaggingCall;
 use crate::delivery::state::WaitReason;
 
 pub(super) const BILL: &str = "bill";
