@@ -120,10 +120,11 @@ const POST: Provider = Provider::once().timeout(Duration::from_secs(10));
 
 #[idempotent(key = "id", consumer = "postcards", retain = "forever")]
 async fn post(
-    _tx: &mut Tx<'_, crate::Db>,
+    tx: &mut Tx<'_, crate::Db>,
     id: MessageId,
-    #[effect(via = "POST", call = "std::future::ready(std::io::Result::Ok(1))")] _stamp: u8,
+    #[effect(via = "POST", call = "std::future::ready(std::io::Result::Ok(1))")] stamp: i32,
 ) -> anyhow::Result<()> {
+    sqlx::query("SELECT $1").bind(stamp).execute(tx).await?;
     Ok(())
 }
 
