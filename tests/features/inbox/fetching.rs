@@ -514,3 +514,39 @@ async fn p22_a_locked_row_beside_a_backlog_is_passed_over_and_found_again() {
     lock.rollback().await.unwrap();
     assert_eq!(next_beside_books(&mut subscription).await, "locked");
 }
+
+#[tokio::test]
+async fn p22_a_message_that_commits_late_is_found_beside_a_backlog_soon_after_the_database_has_been_slow() {
+    let world = World::new().await;
+    world
+        .fill(2000, &format!("'', NULL, 1, 'ready', {LONG_AGO}, {LONG_AGO}"))
+        .await;
+    let pool = world.fixture.pool(1).await;
+    let mut subscription = Subscription::new(Queue::new(&pool, "billing"), Duration::from_mins(1));
+    world.send("mail", ["first"]).await;
+    assert_eq!(next_beside_books(&mut subscription).await, "first");
+
+    // Each of the three sweeps gets a turn that is slow, because it has to wait for the connection.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let topics = ["book".to_owned()].into();
+    let books = [TypeGroup {
+        id: 1,
+        topics: &topics,
+        room: 0,
+    }];
+    for _ in 0..3 {
+        let connection = pool.acquire().await.unwrap();
+        let release = async {
+            tokio::time::sleep(Duration::from_secs(4)).await;
+            drop(connection);
+        };
+        let (leased, ()) = tokio::join!(subscription.take_by_type(&books, 1, true, 1000), release);
+        assert!(leased.unwrap().rows.is_empty());
+    }
+
+    world.send("mail", ["late"]).await;
+    world
+        .execute("UPDATE idem_inbox SET due_at = due_at - 20000 WHERE message_id = 'late'")
+        .await;
+    assert_eq!(next_beside_books(&mut subscription).await, "late");
+}
