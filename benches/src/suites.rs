@@ -18,7 +18,7 @@ use crate::way::Way;
 )]
 pub(crate) async fn run(suite: &str, kind: Kind, chosen: &[String]) -> Result<()> {
     let variable = match suite {
-        "link" | "publishing" => "delay in µs",
+        "pair" | "link" | "publishing" => "delay in µs",
         "pools" => "connections",
         "pruning" => "claims per chunk",
         "growth" => "million claims",
@@ -30,7 +30,7 @@ pub(crate) async fn run(suite: &str, kind: Kind, chosen: &[String]) -> Result<()
         #[cfg(feature = "observe")]
         "observing" => crate::observing::run(&scratch).await,
         "coalesce" => Box::pin(crate::coalescing::run(&scratch)).await,
-        "pair" => by_tasks(&mut report, &scratch, &[1], &[Way::ByHand, Way::Pool], Ids::Ordered).await,
+        "pair" => pair(&mut report, &scratch).await,
         "single" => by_tasks(&mut report, &scratch, &[1, 8], &singles(kind), Ids::Ordered).await,
         "duplicates" => {
             let ways = [Way::ByHand, Way::Pool, Way::Worker, Way::Memory];
@@ -94,6 +94,25 @@ async fn by_tasks(report: &mut Report, scratch: &Scratch, tasks: &[u32], ways: &
     for &tasks in tasks {
         report
             .compare(tasks, &contenders(scratch, Setup::of(tasks), ways, ids)?)
+            .await?;
+    }
+    Ok(())
+}
+
+/// The attribute against the code that it replaces. SQLite has one writer and no network.
+async fn pair(report: &mut Report, scratch: &Scratch) -> Result<()> {
+    let (tasks, delays): (u32, &[u32]) = match scratch.kind {
+        Kind::Sqlite => (1, &[0]),
+        _ => (8, &[0, 1000]),
+    };
+    for &delay in delays {
+        let setup = Setup {
+            delay: Duration::from_micros(delay.into()),
+            ..Setup::of(tasks)
+        };
+        let ways = [Way::ByHand, Way::Pool, Way::Held];
+        report
+            .compare(delay, &contenders(scratch, setup, &ways, Ids::Ordered)?)
             .await?;
     }
     Ok(())

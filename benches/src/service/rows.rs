@@ -33,6 +33,17 @@ pub(super) const ROWS: &[Row] = &[
         ..UPDATE
     },
     Row {
+        word: "remote",
+        title: "the same work as `typical`, over a link that adds 1 ms",
+        work: Work::Typical,
+        delay: Duration::from_millis(1),
+        contenders: &[
+            by_hand(1000),
+            service("plain", 1000, |consumer| consumer.on("#", handlers::book)),
+        ],
+        ..UPDATE
+    },
+    Row {
         word: "zipf",
         title: "typical work in order, on 10,000 keys with Zipf's distribution (s = 1)",
         work: Work::Typical,
