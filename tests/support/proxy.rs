@@ -1,3 +1,4 @@
+use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -30,6 +31,8 @@ struct State {
     bytes: AtomicUsize,
     /// The statements seen, if they are text.
     statements: Mutex<Vec<String>>,
+    /// What each round trip asked for, once `Proxy::record` has been called.
+    recording: Mutex<Option<Recording>>,
     /// Cuts the connection after a request with this text has reached the server, before its answer comes back.
     cut_answer_to: Mutex<Option<&'static str>>,
     cut: AtomicBool,
@@ -52,6 +55,7 @@ impl Proxy {
             round_trips: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
             statements: Mutex::default(),
+            recording: Mutex::default(),
             cut_answer_to: Mutex::default(),
             cut: AtomicBool::new(false),
             stale_answer_before: Mutex::default(),
@@ -79,6 +83,18 @@ impl Proxy {
     pub fn take(&self) -> (usize, Vec<String>) {
         let statements = std::mem::take(&mut *self.state.statements.lock().unwrap());
         (self.state.round_trips.swap(0, Ordering::SeqCst), statements)
+    }
+
+    /// Starts to record what each round trip asks for. The proxy must have only one client.
+    pub fn record(&self) {
+        *self.state.recording.lock().unwrap() = Some(Recording::default());
+    }
+
+    /// One text for each round trip since the last call: its SQL, or a word in parentheses.
+    #[must_use]
+    pub fn take_recorded(&self) -> Vec<String> {
+        let mut recording = self.state.recording.lock().unwrap();
+        std::mem::take(&mut recording.as_mut().expect("the proxy records").requests)
     }
 
     /// The bytes that have passed in either direction since the last call.
@@ -165,6 +181,9 @@ async fn requests(mut client: OwnedReadHalf, mut server: OwnedWriteHalf, state: 
             let message: Vec<u8> = pending.drain(..length).collect();
             if started {
                 count(state, &message);
+                if let Some(recording) = &mut *state.recording.lock().unwrap() {
+                    recording.add(state.wire, &message);
+                }
             }
             started = true;
             let text = String::from_utf8_lossy(&message);
@@ -233,4 +252,53 @@ fn count(state: &State, message: &[u8]) {
     if is_round_trip {
         state.round_trips.fetch_add(1, Ordering::SeqCst);
     }
+}
+
+/// The requests of one connection.
+#[derive(Default)]
+struct Recording {
+    requests: Vec<String>,
+    /// The SQL of PostgreSQL's prepared statements, by their names.
+    prepared: HashMap<String, String>,
+    /// What the client has asked of PostgreSQL since its last sync.
+    unsynced: Option<String>,
+}
+
+impl Recording {
+    fn add(&mut self, wire: Wire, message: &[u8]) {
+        let body = String::from_utf8_lossy(&message[5.min(message.len())..]);
+        let request = match wire {
+            Wire::Postgres => self.read_postgres(message[0], &body),
+            Wire::MySql if message[3] == 0 => read_mysql(message[4], &body),
+            Wire::MySql => None,
+        };
+        self.requests.extend(request);
+    }
+
+    /// Returns the request if this message completes one.
+    fn read_postgres(&mut self, kind: u8, body: &str) -> Option<String> {
+        let mut texts = body.split('\0').map(str::to_owned);
+        match kind {
+            b'Q' => return texts.next(),
+            b'S' => return Some(self.unsynced.take().unwrap_or_else(|| "(ping)".to_owned())),
+            b'P' => {
+                self.prepared.insert(texts.next()?, texts.next()?);
+                self.unsynced = Some("(prepare)".to_owned());
+            }
+            b'B' => self.unsynced = self.prepared.get(&texts.nth(1)?).cloned(),
+            _ => {}
+        }
+        None
+    }
+}
+
+fn read_mysql(command: u8, body: &str) -> Option<String> {
+    let request = match command {
+        0x03 => body,
+        0x0e => "(ping)",
+        0x16 => "(prepare)",
+        0x17 => "(execute a prepared statement)",
+        _ => return None,
+    };
+    Some(request.to_owned())
 }

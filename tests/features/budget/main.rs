@@ -1,9 +1,11 @@
-//! What a service may spend on a plain delivery on PostgreSQL, so that no change makes the default slower unnoticed.
+//! What a plain delivery may cost, so that no change makes the default slower unnoticed. This file has a service on
+//! PostgreSQL, and `attribute` has the attribute alone on each database.
 //!
 //! Each test takes the cheapest of many samples. A sample may also contain the service's periodic work, and the
 //! cheapest one does not depend on how fast the machine is.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
+mod attribute;
 mod bodies;
 
 use std::sync::Arc;

@@ -1,0 +1,255 @@
+//! What the attribute alone sends and allocates on a pool, for a new message and for a duplicate.
+//!
+//! The files in `snapshots` list each round trip with its SQL. "Changing a delivery's SQL" in `tests/README.md` says
+//! how to update them.
+
+use std::fmt::{Debug, Write as _};
+use std::sync::Mutex;
+use std::time::Duration;
+
+use idem::{Backend, Outcome, idempotent};
+use idem_tests::{Fixture, Proxy, Server, Wire};
+use sqlx::sqlite::SqliteConnectOptions;
+use sqlx::{ConnectOptions as _, MySql, Pool, Postgres, Sqlite};
+use tracing::field::Field;
+use tracing::{Event, Level, Subscriber};
+use tracing_subscriber::filter::filter_fn;
+use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
+use tracing_subscriber::util::SubscriberInitExt as _;
+
+/// A database, with a handler whose body is one prepared statement.
+trait Subject: Backend + Server<Db = Self> {
+    /// The allocations for a new message and for a duplicate, including those of the body and of sqlx.
+    const ALLOCATIONS: [u64; 2];
+
+    async fn handle(pool: &Pool<Self>, key: &str) -> sqlx::Result<Outcome<()>>;
+}
+
+macro_rules! subject {
+    ($db:ty, $connection:ty, $allocations:expr) => {
+        impl Subject for $db {
+            const ALLOCATIONS: [u64; 2] = $allocations;
+
+            async fn handle(pool: &Pool<Self>, key: &str) -> sqlx::Result<Outcome<()>> {
+                #[idempotent(key = "key", consumer = "billing", allow_shared_consumer)]
+                async fn bill(#[tx] tx: &mut $connection, key: &str) -> sqlx::Result<()> {
+                    sqlx::query("SELECT 1").execute(tx).await?;
+                    Ok(())
+                }
+                bill(pool, key).await
+            }
+        }
+    };
+}
+
+subject!(Postgres, sqlx::PgConnection, [78, 38]);
+subject!(MySql, sqlx::MySqlConnection, [181, 121]);
+subject!(Sqlite, sqlx::SqliteConnection, [43, 31]);
+
+/// Delivers a message, waits until the pool has its only connection back, and returns whether the message was new.
+async fn deliver<DB: Subject>(pool: &Pool<DB>, key: &str) -> bool {
+    let outcome = DB::handle(pool, key).await.unwrap();
+    while pool.num_idle() == 0 {
+        tokio::task::yield_now().await;
+    }
+    outcome.is_processed()
+}
+
+/// Returns a fixture that has idem's tables.
+async fn migrated<DB: Subject>() -> Fixture<DB> {
+    let fixture = Fixture::<DB>::new().await;
+    let pool = fixture.pool(1).await;
+    idem::migrate(&pool).await.unwrap();
+    pool.close().await;
+    fixture
+}
+
+/// Lists the requests of a new message and of its duplicate, on a connection that has prepared its statements. `take`
+/// returns the requests since its last call.
+async fn transcript<DB: Subject>(pool: &Pool<DB>, take: impl Fn() -> Vec<String>) -> String {
+    for key in ["first", "second", "second"] {
+        deliver(pool, key).await;
+    }
+    let mut text = String::new();
+    // Later requests only name what an earlier one has prepared with SQL's PREPARE.
+    for request in take().iter().filter(|request| request.starts_with("PREPARE ")) {
+        let (prepare, _) = request.split_once("; ").unwrap();
+        writeln!(text, "# Once for each connection\n{}\n", mask(prepare)).unwrap();
+    }
+    for (title, is_new) in [("A new message", true), ("A duplicate", false)] {
+        assert_eq!(deliver(pool, "evt-1").await, is_new);
+        writeln!(text, "# {title}").unwrap();
+        for (number, request) in (1..).zip(take()) {
+            writeln!(text, "{number}. {}", mask(&request).replace("; ", ";\n   ")).unwrap();
+        }
+        text.push('\n');
+    }
+    text.trim_end().to_owned() + "\n"
+}
+
+/// Replaces what differs from run to run: nonces, the hashed name of a prepared statement, and its arguments.
+fn mask(request: &str) -> String {
+    let mut request = request.to_owned();
+    if request.starts_with("EXECUTE ") {
+        request.replace_range(request.find('(').unwrap()..request.find(';').unwrap(), "({arguments})");
+    }
+    let is_name = |word: &&str| {
+        word.strip_prefix("idem_")
+            .is_some_and(|hash| u64::from_str_radix(hash, 16).is_ok())
+    };
+    if let Some(name) = request.split([' ', '\'', '(']).find(is_name) {
+        request = request.replace(name, "{name}");
+    }
+    let mut masked = String::new();
+    for run in request
+        .as_bytes()
+        .chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit())
+    {
+        let run = str::from_utf8(run).unwrap();
+        // Nonces count up from 2^32.
+        let is_nonce = run.parse::<u64>().is_ok_and(|number| number >= 1 << 32);
+        masked.push_str(if is_nonce { "{nonce}" } else { run });
+    }
+    masked
+}
+
+fn assert_snapshot(name: &str, transcript: &str) {
+    let path = format!("{}/features/budget/snapshots/{name}.txt", env!("CARGO_MANIFEST_DIR"));
+    if std::env::var_os("IDEM_OVERWRITE").is_some() {
+        std::fs::write(&path, transcript).unwrap();
+    }
+    assert!(
+        std::fs::read_to_string(&path).unwrap() == transcript,
+        "a delivery no longer sends what {path} says; see \"Changing a delivery's SQL\" in tests/README.md\n{transcript}"
+    );
+}
+
+async fn transcript_on_the_wire<DB: Subject>(wire: Wire) -> String {
+    let fixture = migrated::<DB>().await;
+    let proxy = Proxy::start(wire, &fixture.url, Duration::ZERO).await;
+    proxy.record();
+    let pool = fixture.options(1).connect(&proxy.url(&fixture.url)).await.unwrap();
+    transcript(&pool, || proxy.take_recorded()).await
+}
+
+#[tokio::test]
+async fn a_delivery_on_postgres_sends_what_its_snapshot_says() {
+    assert_snapshot("postgres", &transcript_on_the_wire::<Postgres>(Wire::Postgres).await);
+}
+
+#[tokio::test]
+async fn a_delivery_on_mariadb_sends_what_its_snapshot_says() {
+    assert_snapshot("mariadb", &transcript_on_the_wire::<MySql>(Wire::MySql).await);
+}
+
+/// The statements that sqlx has logged at INFO. Only the pool of the next test uses that level.
+static LOGGED: Mutex<Vec<String>> = Mutex::new(Vec::new());
+
+struct StatementLog;
+
+impl<S: Subscriber> Layer<S> for StatementLog {
+    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+        // sqlx logs a summary first. The whole statement follows, unless the summary already has all of it.
+        let mut statement = String::new();
+        event.record(&mut |field: &Field, value: &dyn Debug| {
+            let text = format!("{value:?}").replace("\\n", "").replace('"', "");
+            if matches!(field.name(), "summary" | "db.statement") && !text.is_empty() {
+                statement = text;
+            }
+        });
+        LOGGED.lock().unwrap().push(statement);
+    }
+}
+
+/// SQLite has no wire, so this reads sqlx's log, which leaves out BEGIN, COMMIT and ROLLBACK.
+#[tokio::test]
+async fn a_delivery_on_sqlite_runs_what_its_snapshot_says() {
+    // The subscriber is global, because sqlx logs on the connection's own thread.
+    let statements = filter_fn(|event| event.target() == "sqlx::query" && *event.level() == Level::INFO);
+    tracing_subscriber::registry()
+        .with(statements)
+        .with(StatementLog)
+        .init();
+
+    let fixture = migrated::<Sqlite>().await;
+    let level = "info".parse().unwrap();
+    let options: SqliteConnectOptions = fixture.url.parse().unwrap();
+    let options = options.log_statements(level).log_slow_statements(level, Duration::MAX);
+    let pool = fixture.options(1).connect_with(options).await.unwrap();
+    let take = || std::mem::take(&mut *LOGGED.lock().unwrap());
+    assert_snapshot("sqlite", &transcript(&pool, take).await);
+}
+
+/// Fails if even the cheapest of many deliveries allocates 5% more than the recorded figure. That figure is a median,
+/// because a delivery can save an allocation when an answer has arrived before it is polled.
+fn assert_allocations<DB: Subject>() {
+    const SAMPLES: usize = 51;
+    // Only this thread's allocations are counted, so everything has to run on it.
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
+    let fixture = runtime.block_on(migrated::<DB>());
+    let pool = runtime.block_on(fixture.pool(1));
+    let keys: Vec<String> = (0..SAMPLES).map(|number| format!("evt-{number}")).collect();
+    let [new, duplicate] = [true, false].map(|is_new| {
+        let count = |key: &String| {
+            let delivery = || assert_eq!(runtime.block_on(deliver(&pool, key)), is_new);
+            allocation_counter::measure(delivery).count_total
+        };
+        let mut counts: Vec<u64> = keys.iter().map(count).collect();
+        counts.sort_unstable();
+        counts
+    });
+    runtime.block_on(pool.close());
+
+    let medians = [new[SAMPLES / 2], duplicate[SAMPLES / 2]];
+    for (fewest, recorded) in [new[0], duplicate[0]].into_iter().zip(DB::ALLOCATIONS) {
+        assert!(
+            fewest * 100 <= recorded * 105,
+            "a new message and a duplicate make {medians:?} allocations, and used to make {:?}",
+            DB::ALLOCATIONS
+        );
+    }
+}
+
+#[test]
+fn a_delivery_on_postgres_stays_within_its_budget_of_allocations() {
+    assert_allocations::<Postgres>();
+}
+
+#[test]
+fn a_delivery_on_mariadb_stays_within_its_budget_of_allocations() {
+    assert_allocations::<MySql>();
+}
+
+#[test]
+fn a_delivery_on_sqlite_stays_within_its_budget_of_allocations() {
+    assert_allocations::<Sqlite>();
+}
+
+/// Delivers `IDEM_MESSAGES` new messages, and then `IDEM_DUPLICATES` copies of the first.
+async fn deliver_many<DB: Subject>() {
+    let count = |name| std::env::var(name).unwrap().parse::<u32>().unwrap();
+    let fixture = migrated::<DB>().await;
+    let pool = fixture.pool(1).await;
+    for number in 0..count("IDEM_MESSAGES") {
+        assert!(deliver(&pool, &format!("evt-{number}")).await);
+    }
+    for _ in 0..count("IDEM_DUPLICATES") {
+        assert!(!deliver(&pool, "evt-0").await);
+    }
+    pool.close().await;
+}
+
+#[tokio::test]
+#[ignore = "the client of benches/server_instructions.py"]
+async fn many_deliveries_on_postgres() {
+    deliver_many::<Postgres>().await;
+}
+
+#[tokio::test]
+#[ignore = "the client of benches/server_instructions.py"]
+async fn many_deliveries_on_mariadb() {
+    deliver_many::<MySql>().await;
+}
