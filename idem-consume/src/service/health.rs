@@ -61,7 +61,6 @@ struct MonitorState {
     #[cfg(feature = "console")]
     console_link: Option<String>,
     /// Whether the service's console hides data.
-    #[cfg(feature = "admin")]
     hides_data: bool,
     is_ready_once_started: bool,
 }
@@ -255,7 +254,6 @@ impl Monitor {
             admin_address: None,
             #[cfg(feature = "console")]
             console_link: None,
-            #[cfg(feature = "admin")]
             hides_data: false,
             is_ready_once_started: false,
         })))
