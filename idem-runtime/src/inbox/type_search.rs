@@ -21,8 +21,6 @@ use crate::inbox::statements::{MOST_IDS, numbers, read, run_by_index};
 
 /// The most rows that one statement reads past.
 const STEP: usize = 50_000;
-/// The same for a sweep. The search waits for its step, and the pause after a longer one would exceed its limit.
-const SWEEP_STEP: usize = 10_000;
 /// Further stragglers are left to the sweeps.
 const MOST_STRAGGLERS: usize = 10_000;
 
@@ -244,22 +242,17 @@ impl TypeSearch {
     async fn begin_step<DB: Backend>(&mut self, queue: &Queue<DB>, index: usize) -> Result<(), Error> {
         let Part { floor, ceiling, .. } = *self.part(index);
         if ceiling.is_none() && floor.due_at < self.now - 3 * MARGIN {
-            let ceiling = self.end_of_step(queue, floor, STEP).await?;
+            let ceiling = self.end_of_step(queue, floor).await?;
             self.part_mut(index).ceiling = Some(ceiling);
         }
         Ok(())
     }
 
-    /// Returns the position that is `step` rows after `from`, or the present if fewer rows are due.
-    async fn end_of_step<DB: Backend>(
-        &mut self,
-        queue: &Queue<DB>,
-        from: Position,
-        step: usize,
-    ) -> Result<Position, Error> {
+    /// Returns the position that is `STEP` rows after `from`, or the present if fewer rows are due.
+    async fn end_of_step<DB: Backend>(&mut self, queue: &Queue<DB>, from: Position) -> Result<Position, Error> {
         let select = format!(
             "SELECT {now}, 0; SELECT due_at, id FROM idem_inbox {} WHERE {} AND {} AND due_at <= (SELECT {now}) \
-             ORDER BY due_at, id LIMIT 1 OFFSET {step}",
+             ORDER BY due_at, id LIMIT 1 OFFSET {STEP}",
             DB::INBOX.due_index,
             queue.rows_of(""),
             from.or_later::<DB>(),
@@ -291,7 +284,7 @@ impl TypeSearch {
             .fold(self.rest.floor, Ord::max);
         let mut to = highest_floor;
         if from < highest_floor {
-            to = self.end_of_step(queue, from, SWEEP_STEP).await?.min(highest_floor);
+            to = self.end_of_step(queue, from).await?.min(highest_floor);
             let rows = run_by_index(&queue.pool, &[self.select_below_floors(queue, from, to)]).await?;
             let found = read(&rows.rows, DueRow::read)?;
 
