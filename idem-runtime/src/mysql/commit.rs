@@ -14,7 +14,7 @@ use crate::codes::{self, ErrorClass};
 use crate::mysql::data;
 use crate::mysql::group::GroupXid;
 use crate::mysql::query::{QueryResult, desynced, next_nonce, query};
-use crate::mysql::tx_state::{SETTINGS, Settings, TxState};
+use crate::mysql::tx_state::{Settings, TxState, select_settings};
 
 /// Checks that the transaction is still the one that inserted the claim, and commits it. Returns the session's settings
 /// as the handler left them.
@@ -30,10 +30,7 @@ pub(super) async fn commit(conn: &mut MySqlConnection, tx_state: &TxState) -> Re
     // are any, and the seal, which fails if the claim's transaction was lost.
     let seal_statements = 2 + usize::from(events.is_some());
     let events = events.unwrap_or_default();
-    let seal = format!(
-        "SELECT CAST({nonce} AS UNSIGNED), {SETTINGS}; {events}{}",
-        tx_state.seal()
-    );
+    let seal = format!("{}; {events}{}", select_settings(nonce, ""), tx_state.seal());
     let autocommit = tx_state.autocommit();
 
     // On a server outside any cluster, a successful COMMIT can be trusted. So send it in the same round trip as the

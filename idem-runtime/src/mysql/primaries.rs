@@ -14,9 +14,10 @@ use sqlx::{MySqlConnection, Row as _};
 
 use crate::codes::Unfit;
 use crate::mysql::query::{next_nonce, query};
+use crate::mysql::tx_state::WORDS;
 
-/// The column that [`check_claim`] reads. The column is NULL on MariaDB, which has no Group Replication.
-pub(crate) const SERVER: &str = "/*M!100000 NULL *//*!50720 CONCAT(@@server_uuid, ' ', DATABASE()) */";
+/// Appends the column that [`check_claim`] reads to a SELECT, except on MariaDB, which has no Group Replication.
+pub(crate) const SERVER: &str = " /*!50720 , CONCAT(@@server_uuid, ' ', DATABASE()) */";
 
 /// How long a passed check is trusted. A group can change its mode while connections stay open, and checking takes a
 /// millisecond.
@@ -35,9 +36,10 @@ pub(crate) async fn check(conn: &mut MySqlConnection) -> sqlx::Result<()> {
 
 /// Like [`check`], after a claim whose first row ends with [`SERVER`]. A recent check is reused.
 pub(crate) async fn check_claim(conn: &mut MySqlConnection, row: &MySqlRow) -> sqlx::Result<()> {
-    let Some(server) = row.try_get_unchecked::<Option<&[u8]>, _>(row.len().saturating_sub(1))? else {
+    if row.len() == WORDS + 1 {
         return Ok(());
-    };
+    }
+    let server: &[u8] = row.try_get_unchecked(WORDS + 1)?;
     let is_trusted = |checked_at: &Option<Instant>| checked_at.is_none_or(|checked_at| checked_at.elapsed() < TRUSTED);
     if passed().get(server).is_some_and(is_trusted) {
         return Ok(());

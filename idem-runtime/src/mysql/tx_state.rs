@@ -174,9 +174,7 @@ impl TxState {
                     // `autocommit` stays off, unless the delivery's only claim was a duplicate.
                     is_manual: !options.joins && (is_fresh || !claimed.is_one),
                     proof: claimed.proof,
-                    is_standalone: row
-                        .try_get_unchecked::<&[u8], _>(STANDALONE)
-                        .is_ok_and(|flag| flag == b"1"),
+                    is_standalone: about_server(row).next() == Some("1"),
                     identity: identity(row),
                 });
             }
@@ -243,9 +241,8 @@ impl TxState {
         };
         let nonce = next_nonce();
         let mark = captured.mark;
-        let text = format!(
-            "SELECT CAST({nonce} AS UNSIGNED), {SETTINGS}; RELEASE SAVEPOINT idem_mark_{mark}; SAVEPOINT idem_mark_{mark}"
-        );
+        let select = select_settings(nonce, "");
+        let text = format!("{select}; RELEASE SAVEPOINT idem_mark_{mark}; SAVEPOINT idem_mark_{mark}");
         let now = Settings::new(query(conn, text).await.whole(nonce, 3)?.first(nonce)?)?;
         restore(conn, &captured.session, &now).await
     }
@@ -310,18 +307,25 @@ impl TxState {
             let text = format!("SELECT CAST({nonce} AS UNSIGNED); {statements}DO 0");
             return query(conn, text).await.whole(nonce, count).map(drop);
         };
-        let back = self.back(statements);
-        let text = format!("SELECT CAST({nonce} AS UNSIGNED), {SETTINGS}; {back}");
+        let text = format!("{}; {}", select_settings(nonce, ""), self.back(statements));
         let now = Settings::new(query(conn, text).await.whole(nonce, count)?.first(nonce)?)?;
         restore(conn, &captured.session, &now).await
     }
 }
 
-/// The columns that read the session's settings. They follow a first column with a unique number (a nonce) that
-/// identifies the query.
-pub(crate) const SETTINGS: &str = "CAST(/*M!100000 @@SESSION.tx_read_only *//*!50720 @@SESSION.transaction_read_only */ AS UNSIGNED), \
-     DATABASE(), CURRENT_ROLE(), CAST(@@SESSION.autocommit AS UNSIGNED), \
-     CAST(ABS(TIMESTAMPDIFF(MICROSECOND, NOW(6), SYSDATE(6))) > 1000000 AS UNSIGNED)";
+/// Returns a query of `nonce`, the unique number that identifies it, and of the session's [`Settings`].
+///
+/// Each column costs the server and the client time, so all values that cannot be null share the column [`WORDS`].
+/// `more_words` adds SQL expressions to it, each after a comma.
+pub(super) fn select_settings(nonce: u64, more_words: &str) -> String {
+    format!(
+        "SELECT CAST({nonce} AS UNSIGNED), DATABASE(), CURRENT_ROLE(), \
+         CONCAT_WS(' ', {IS_READ_ONLY}, @@autocommit, TIMESTAMPDIFF(SECOND, NOW(6), SYSDATE(6)){more_words}) w"
+    )
+}
+
+/// The index of the last column of [`select_settings`].
+pub(super) const WORDS: usize = 3;
 
 /// The session's settings that a body may change. If they stayed changed, later statements would mean something else,
 /// or fail.
@@ -337,15 +341,20 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    /// Reads the columns of [`SETTINGS`].
+    /// Reads the row of [`select_settings`].
     pub(crate) fn new(row: &MySqlRow) -> sqlx::Result<Self> {
         let wrong = |_| desynced();
+        let words: &[u8] = row.try_get_unchecked(WORDS).map_err(wrong)?;
+        // As text, a switch is 0 or 1 on MySQL, and OFF or ON on MariaDB.
+        let mut flags = words
+            .split(|byte| *byte == b' ')
+            .map(|word| !matches!(word, b"0" | b"OFF"));
         Ok(Self {
-            is_read_only: row.try_get::<u64, _>(1).map_err(wrong)? != 0,
-            database: row.try_get(2).map_err(wrong)?,
-            role: row.try_get(3).map_err(wrong)?,
-            commits_by_itself: row.try_get::<u64, _>(4).map_err(wrong)? != 0,
-            is_frozen: row.try_get::<u64, _>(5).map_err(wrong)? != 0,
+            database: row.try_get(1).map_err(wrong)?,
+            role: row.try_get(2).map_err(wrong)?,
+            is_read_only: flags.next().ok_or_else(desynced)?,
+            commits_by_itself: flags.next().ok_or_else(desynced)?,
+            is_frozen: flags.next().ok_or_else(desynced)?,
         })
     }
 
@@ -397,8 +406,8 @@ async fn restore(conn: &mut MySqlConnection, before: &Settings, now: &Settings) 
 /// The name of the read-only variable on each server.
 const READ_ONLY: &str = "/*M!100000 tx_read_only *//*!50720 transaction_read_only */";
 
-/// The index of the column after the nonce and [`SETTINGS`], which is 1 on a MariaDB outside any cluster.
-const STANDALONE: usize = 6;
+/// The value of that variable.
+const IS_READ_ONLY: &str = "/*M!100000 @@tx_read_only *//*!50720 @@transaction_read_only */";
 
 /// An SQL expression that names the server and the current user. The user is included because it determines which
 /// sessions are visible in the process list.
@@ -408,9 +417,16 @@ pub(super) const SERVER_NAME: &str = "CONCAT_WS(' ', CURRENT_USER(), @@hostname,
 /// the server draws once, and its machine's address: <https://dev.mysql.com/doc/refman/8.4/en/miscellaneous-functions.html#function_uuid>
 pub(super) const SERVER_RUN: &str = "RIGHT(UUID(), 17)";
 
-/// Reads the connection's id, the server's run and its name from the column after [`STANDALONE`].
+/// Returns the words that [`before_claim`] selects after the three settings. The first is 1 on a MariaDB outside any
+/// cluster.
+fn about_server(row: &MySqlRow) -> impl Iterator<Item = &str> {
+    let words: &str = row.try_get_unchecked(WORDS).unwrap_or_default();
+    words.splitn(7, ' ').skip(3)
+}
+
+/// Reads the connection's id, the server's run and its name.
 fn identity(row: &MySqlRow) -> Option<Arc<Session>> {
-    let mut parts = row.try_get_unchecked::<&str, _>(STANDALONE + 1).ok()?.splitn(3, ' ');
+    let mut parts = about_server(row).skip(1);
     let number = parts.next()?.parse().ok()?;
     let run = parts.next()?.to_owned();
     let server = parts.next()?.to_owned();
@@ -439,10 +455,11 @@ pub(crate) fn before_claim(nonce: u64, joins: bool, in_flight: InFlight, asks_fo
     } else {
         "0"
     };
-    format!(
-        "SELECT CAST({nonce} AS UNSIGNED), {SETTINGS}, {standalone}, \
-         CONCAT_WS(' ', CONNECTION_ID(), {SERVER_RUN}, {SERVER_NAME}), {SERVER}; {write_guard}{limit}; "
-    )
+    let select = select_settings(
+        nonce,
+        &format!(", {standalone}, CONNECTION_ID(), {SERVER_RUN}, {SERVER_NAME}"),
+    );
+    format!("{select}{SERVER}; {write_guard}{limit}; ")
 }
 
 /// Returns assignments, to be appended to a SET, that limit how long the claim waits for a row on MySQL, which has no

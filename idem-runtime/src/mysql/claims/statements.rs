@@ -47,8 +47,8 @@ pub(super) fn insert(options: ClaimOptions<'_>, key: &str, fresh: u64, duplicate
     let consumer = constant(options.consumer.as_bytes());
     let key = constant(key.as_bytes());
     format!(
-        "{insert}INTO processed_messages (consumer, message_id) SELECT {consumer}, {key} FROM DUAL WHERE LAST_INSERT_ID({fresh}) > 0 \
-         ON DUPLICATE KEY UPDATE consumer = IF(LAST_INSERT_ID({duplicate}) > 0, processed_messages.consumer, processed_messages.consumer)"
+        "{insert}INTO processed_messages (consumer, message_id) VALUES (IF(LAST_INSERT_ID({fresh}), {consumer}, ''), {key}) \
+         ON DUPLICATE KEY UPDATE consumer = IF(LAST_INSERT_ID({duplicate}), consumer, consumer)"
     )
 }
 
