@@ -4,7 +4,7 @@ use sqlx::{QueryBuilder, Row as _, Sqlite, SqliteConnection};
 
 use crate::backend::claims::{ClaimKey, ClaimOptions, Claims, Engine, InsertOutcome, Row, StoredClaim};
 use crate::message::version::ClaimedVersion;
-use crate::sqlite::tx_state::TxState;
+use crate::sqlite::tx_state::{TxState, WriteGuard};
 
 /// The most claims that one INSERT adds, because a statement accepts only 32,766 parameters:
 /// <https://www.sqlite.org/limits.html#max_variable_number>
@@ -47,10 +47,10 @@ macro_rules! now {
 }
 
 /// Inserts one claim. A duplicate skips the check for a journal, since it writes nothing, and the check costs much more
-/// than looking up the key.
+/// than looking up the key. The comparison of `?3` is always false, and only [names the claim](TxState::name_claim).
 const INSERT: &str = concat!(
     "INSERT INTO processed_messages (consumer, message_id, processed_at) VALUES (?1, \
-     iif(EXISTS (SELECT 1 FROM processed_messages WHERE consumer = ?1 AND message_id = ?2), ?2, ",
+     iif(EXISTS (SELECT 1 FROM processed_messages WHERE consumer = ?1 AND message_id = ?2) OR ?3 < '0' COLLATE idem_claim, ?2, ",
     if_journaled!(),
     "?2)), ",
     now!(),
@@ -90,15 +90,23 @@ impl Claims for Sqlite {
     async fn insert(
         conn: &mut SqliteConnection,
         options: ClaimOptions<'_>,
-        _: &mut TxState,
+        tx_state: &mut TxState,
         key: &str,
     ) -> sqlx::Result<bool> {
-        let done = sqlx::query(INSERT)
-            .persistent(options.persistent)
-            .bind(options.consumer)
-            .bind(key)
-            .execute(conn)
-            .await?;
+        const MISSING_COLLATION: &str = "257";
+        let name = tx_state.name_claim();
+        let insert = || {
+            let insert = sqlx::query(INSERT).persistent(options.persistent);
+            insert.bind(options.consumer).bind(key).bind(name.to_string())
+        };
+        let done = match insert().execute(&mut *conn).await {
+            // This is the connection's first claim.
+            Err(sqlx::Error::Database(error)) if error.code().as_deref() == Some(MISSING_COLLATION) => {
+                WriteGuard::for_connection(conn).await?;
+                insert().execute(conn).await?
+            }
+            done => done?,
+        };
         Ok(done.rows_affected() == 1)
     }
 

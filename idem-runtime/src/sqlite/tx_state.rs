@@ -6,11 +6,12 @@
 //! <https://www.sqlite.org/c3ref/commit_hook.html>
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, Weak};
 
 use sqlx::{AssertSqlSafe, SqliteConnection};
 
+use crate::backend::pool::lock;
 use crate::backend::transactions::next_nonce;
 use crate::sqlite::query::now;
 
@@ -29,13 +30,23 @@ pub struct TxState {
     /// The unique number in the name of the *base*, a savepoint that precedes sqlx's own in a caller's transaction. The
     /// base is needed because sqlx reuses names, so a savepoint with sqlx's name may not be this delivery's.
     base: Option<i64>,
+    claim: Option<i64>,
 }
 
 impl TxState {
+    /// Returns a unique number for the claim to pass to the collation `idem_claim`, which notes it in the connection's
+    /// write guard. The delivery then finds that guard without a trip to sqlx's worker thread.
+    pub(crate) fn name_claim(&mut self) -> i64 {
+        *self.claim.insert(next_nonce())
+    }
+
     /// Makes the connection's commit hook refuse commits while the handler runs. Also sets the savepoint that is
     /// checked before COMMIT, unless [`BEGIN`] has done so.
     pub(crate) async fn guard_writes(&mut self, conn: &mut SqliteConnection) -> sqlx::Result<()> {
-        let write_guard = WriteGuard::for_connection(conn).await?;
+        let write_guard = match self.claim.and_then(WriteGuard::for_claim) {
+            Some(write_guard) => write_guard,
+            None => WriteGuard::for_connection(conn).await?,
+        };
         write_guard.deliveries.fetch_add(1, Ordering::AcqRel);
         self.write_guard = Some(write_guard);
         if self.base.is_none() {
@@ -115,12 +126,16 @@ impl Drop for TxState {
 /// comparison calls the collation `idem_fence`, whose callback lifts the ban.
 pub(crate) const OPEN: &str = "SELECT 'a' < 'b' COLLATE idem_fence";
 
+/// Each connection's write guard, by the address of its handle. A later connection may reuse the address.
+static GUARDS: Mutex<BTreeMap<usize, Weak<WriteGuard>>> = Mutex::new(BTreeMap::new());
+
 /// The state behind one connection's commit hook, which refuses commits while a delivery is running. Otherwise a
 /// handler whose transaction SQLite has ended would commit its later writes one by one.
 #[derive(Debug, Default)]
-struct WriteGuard {
+pub(super) struct WriteGuard {
     /// How many nested deliveries are running on the connection. Commits are refused unless this is zero.
     deliveries: AtomicUsize,
+    last_claim: AtomicI64,
 }
 
 impl WriteGuard {
@@ -129,16 +144,18 @@ impl WriteGuard {
         let _ = self.deliveries.fetch_update(Ordering::AcqRel, Ordering::Acquire, less);
     }
 
-    /// Returns the connection's write guard, which refuses commits during a delivery, and installs the commit hook and
-    /// the collation on first use. The collation holds the strong reference, because SQLite drops collations when the
-    /// connection is closed, whereas sqlx keeps hooks forever.
-    async fn for_connection(conn: &mut SqliteConnection) -> sqlx::Result<Arc<Self>> {
-        /// Each connection's write guard, by the address of its handle. A later connection may reuse the address.
-        static GUARDS: Mutex<BTreeMap<usize, Weak<WriteGuard>>> = Mutex::new(BTreeMap::new());
+    fn for_claim(claim: i64) -> Option<Arc<Self>> {
+        let has_seen = |write_guard: &Arc<Self>| write_guard.last_claim.load(Ordering::Acquire) == claim;
+        lock(&GUARDS).values().filter_map(Weak::upgrade).find(has_seen)
+    }
 
+    /// Returns the connection's write guard, which refuses commits during a delivery, and installs the commit hook and
+    /// the collations on first use. Those hold the strong references, because SQLite drops collations when the
+    /// connection is closed, whereas sqlx keeps hooks forever.
+    pub(super) async fn for_connection(conn: &mut SqliteConnection) -> sqlx::Result<Arc<Self>> {
         let mut handle = conn.lock_handle().await?;
         let address = handle.as_raw_handle().as_ptr() as usize;
-        let mut guards = GUARDS.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut guards = lock(&GUARDS);
         if let Some(write_guard) = guards.get(&address).and_then(Weak::upgrade) {
             return Ok(write_guard);
         }
@@ -161,6 +178,11 @@ impl WriteGuard {
         handle.create_collation("idem_fence", move |one, other| {
             opened.open();
             one.cmp(other)
+        })?;
+        let claimed = Arc::clone(&write_guard);
+        handle.create_collation("idem_claim", move |name, other| {
+            claimed.last_claim.store(name.parse().unwrap_or(0), Ordering::Release);
+            name.cmp(other)
         })?;
         Ok(write_guard)
     }
