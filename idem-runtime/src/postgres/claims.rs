@@ -14,10 +14,9 @@ use crate::backend::transactions::next_nonce;
 use crate::message::version::ClaimedVersion;
 use crate::postgres::claims::by_day::{READ_BY_DAY, insert_by_day};
 use crate::postgres::claims::statement::{Claiming, Value, are_new, require_local};
-use crate::postgres::data::stage_after_body;
+use crate::postgres::data::{seal_and_add, stage};
 use crate::postgres::packet::Packet;
-use crate::postgres::query::{check, desynced, quote};
-use crate::postgres::seal::SEAL;
+use crate::postgres::query::{check, desynced, query, quote};
 use crate::postgres::shortcut;
 use crate::postgres::tx_state::{COLUMNS, TxState};
 
@@ -196,30 +195,22 @@ impl Claims for Postgres {
             )
         };
 
-        // Send the value ahead as a parameter, so that users' data never appears in the statement's text.
-        let (update, body) = Box::pin(stage_after_body(conn, &update)).await?;
-
-        // Send the seal (the check that this is still the claim's transaction) in front of the UPDATE. If the handler
-        // has ended the transaction, the seal fails and the UPDATE does not run.
-        let nonce = next_nonce();
-        let mut packet = Packet::new(None);
-        let mut position = 1;
+        // Send the value ahead as a parameter, so that users' data never appears in the statement's text. The seal (the
+        // check that this is still the claim's transaction) also precedes the UPDATE, and restores the claim's settings.
         if options.joins {
-            // This form of the seal restores the claim's settings at once.
-            packet.push(format_args!(
-                "SELECT {nonce}::pg_catalog.int8, {}",
-                tx_state.seal_joined()
-            ));
-            packet.push(update);
-        } else {
-            packet.execute(&SEAL, &tx_state.seal(nonce));
-            tx_state.with_claims_settings(&mut packet, &body, |packet| {
-                position = packet.len();
-                packet.push(update);
-            });
+            let update = Box::pin(stage(conn, update)).await?;
+            let nonce = next_nonce();
+            let text = format!("SELECT {nonce}::pg_catalog.int8, {}; {update}", tx_state.seal_joined());
+            let result = query(conn, text).await.whole(nonce)?;
+            return result.done.get(1).copied().ok_or_else(desynced);
         }
-        let result = packet.send(conn).await.whole(nonce)?;
-        result.done.get(position).copied().ok_or_else(desynced)
+        let mut packet = Packet::new(None);
+        Box::pin(seal_and_add(conn, tx_state, &update, &mut packet)).await?;
+        let result = packet.send(conn).await;
+        match result.error {
+            Some(error) => Err(error),
+            None => result.done.first().copied().ok_or_else(desynced),
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use crate::backend::options::Isolation;
 use crate::backend::transactions::{CommitFailure, NextClaim, PipelinedBegin, next_nonce};
 use crate::postgres::bare_claim::BareClaim;
 use crate::postgres::packet::Packet;
-use crate::postgres::query::{QueryResult, check, desynced, is_disagreement, query};
+use crate::postgres::query::{QueryResult, desynced, is_disagreement, query};
 use crate::postgres::seal::SEAL;
 use crate::postgres::tx_state::{Sealing, TxState};
 use crate::postgres::wait::Keepalives;
@@ -32,18 +32,26 @@ pub(crate) async fn seal_and_commit(
         tx_state.sealing = Sealing::General;
     }
 
-    // Build the packet, which is sent in one round trip: the seal, the INSERT of the events, and COMMIT. The seal
-    // selects `nonce`, a unique number that proves that the result belongs to this packet.
-    let nonce = next_nonce();
+    // Build the packet, which is sent in one round trip. The seal selects a nonce, a unique number that proves that the
+    // connection is in step. The data of events needs a round trip before the packet, and the seal then goes with that.
     let session = tx_state.pipelined.as_ref().map(|pipelined| &pipelined.session);
     let mut packet = Packet::new(session);
-    add_seal(&mut packet, tx_state, nonce);
+    let mut nonce = None;
+    if tx_state.after_seal.is_none() || tx_state.group.is_some() {
+        add_seal(&mut packet, tx_state, *nonce.insert(next_nonce()));
+    }
     if let Some(events) = tx_state.after_seal.take() {
-        match Box::pin(events.stage(conn)).await {
-            Ok((insert, body)) => tx_state.with_claims_settings(&mut packet, &body, |packet| insert.add_to(packet)),
+        match Box::pin(events.seal_and_add(conn, tx_state, &mut packet)).await {
+            Ok(()) => {}
             // The session's prepared statements are not the expected ones, as happens behind a pooler.
             Err(error) if is_disagreement(&error) => return Err(CommitFailure::Unprepared(error)),
             Err(error) => return Err(CommitFailure::Seal(error)),
+        }
+    }
+    // Shorten the TCP keepalives for the whole session, so that the worker's later claims need not set them.
+    if matches!(tx_state.sealing, Sealing::Examined(_)) {
+        for statement in Keepalives::SHORT.set() {
+            packet.push(statement);
         }
     }
     let before_commit = packet.len();
@@ -133,18 +141,9 @@ fn add_seal(packet: &mut Packet<'_>, tx_state: &TxState, nonce: i64) {
     }
     match &tx_state.sealing {
         // The default: pass the transaction's id and the settings to restore as arguments.
-        Sealing::General => packet.execute(&SEAL, &tx_state.seal(nonce)),
+        Sealing::General | Sealing::Examined(_) => packet.execute(&SEAL, &tx_state.seal(nonce)),
         // The same check on a pool's connection, as a statement that stays prepared there.
         Sealing::Pooled { is_prepared, .. } => shortcut::seal(packet, *is_prepared, &tx_state.seal(nonce)),
-        // A worker's connection whose settings the claim has just read. The worker remembers them after the commit.
-        Sealing::Examined(_) => {
-            packet.execute(&SEAL, &tx_state.seal(nonce));
-            // Shorten the TCP keepalives for the whole session, so that later claims on this worker's connection need
-            // not set them for each transaction.
-            for statement in Keepalives::SHORT.set() {
-                packet.push(statement);
-            }
-        }
         // A worker's connection whose settings are remembered. Its seal has them built in, and only needs the
         // transaction's id. No transaction has the id -1, so the seal fails if the id is unknown.
         Sealing::Known(known) => {
@@ -161,7 +160,7 @@ pub(crate) async fn commit_foreign(conn: &mut PgConnection) -> Result<(), Commit
     let text = format!(
         "SELECT {nonce}::pg_catalog.int8; SAVEPOINT idem_commit; RELEASE SAVEPOINT idem_commit; COMMIT AND CHAIN"
     );
-    committed(&mut query(conn, text).await, nonce, 3)?;
+    committed(&mut query(conn, text).await, Some(nonce), 3)?;
     // This ROLLBACK only lowers sqlx's depth. Its error is ignored, because the work is already committed.
     nesting::rollback::<Postgres>(conn).await.ok();
     Ok(())
@@ -169,8 +168,9 @@ pub(crate) async fn commit_foreign(conn: &mut PgConnection) -> Result<(), Commit
 
 /// Interprets the result of a packet that has `before` statements in front of its COMMIT. An error in those statements
 /// is reported as a failed check (`Seal`), whatever its code. A later error comes from the COMMIT itself.
-fn committed(result: &mut QueryResult, nonce: i64, before: usize) -> Result<(), CommitFailure> {
-    let is_in_sync = result.rows.first().is_some_and(|row| check(row, nonce).is_ok());
+/// `nonce` is `None` if the previous round trip has just proved that the connection is in step.
+fn committed(result: &mut QueryResult, nonce: Option<i64>, before: usize) -> Result<(), CommitFailure> {
+    let is_in_sync = nonce.is_none_or(|nonce| result.first(nonce).is_ok());
     match result.error.take() {
         Some(error) if result.done.len() < before => Err(CommitFailure::Seal(error)),
         Some(error) if is_in_sync => Err(CommitFailure::Commit(error)),

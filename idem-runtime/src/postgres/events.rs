@@ -6,10 +6,20 @@ use std::sync::LazyLock;
 use sqlx::{PgConnection, Postgres};
 
 use crate::backend::query::Query as _;
-use crate::postgres::data::{stage_after_body, stage_pair};
+use crate::postgres::data::{seal_and_add, seal_and_stage};
 use crate::postgres::packet::Packet;
 use crate::postgres::query::Template;
-use crate::postgres::seal::Settings;
+use crate::postgres::seal;
+use crate::postgres::tx_state::TxState;
+
+/// The seal that stages one event's payload $6 and headers $7. It is faster than one that has to unpack an array. The
+/// headers have to be ASCII, because a body may have changed the client's encoding.
+static SEAL_AND_STAGE_ONE: LazyLock<String> = LazyLock::new(|| {
+    seal::with_staging(
+        "pg_catalog.set_config('idem.data_1', pg_catalog.encode($6, 'hex'), true) IS NULL, \
+         pg_catalog.set_config('idem.data_2', $7, true) IS NULL",
+    )
+});
 
 /// Inserts one event, whose payload and headers were stored beforehand in the settings `idem.data_1` and `idem.data_2`.
 static INSERT_ONE: LazyLock<Template> = LazyLock::new(|| {
@@ -60,37 +70,24 @@ impl EventInsert {
         }
     }
 
-    /// Sends the events' payloads and headers ahead. Returns the INSERT that reads them, and the settings that the
-    /// handler's body has left.
-    pub(crate) async fn stage(self, conn: &mut PgConnection) -> sqlx::Result<(StagedInsert, Settings)> {
+    /// Seals the transaction, sends the events' payloads and headers along, and adds the INSERT to the packet.
+    pub(crate) async fn seal_and_add(
+        self,
+        conn: &mut PgConnection,
+        tx_state: &TxState,
+        packet: &mut Packet<'_>,
+    ) -> sqlx::Result<()> {
         match self {
-            Self::Text(insert) => {
-                let (insert, settings) = stage_after_body(conn, &insert).await?;
-                Ok((StagedInsert::Text(insert), settings))
-            }
+            Self::Text(insert) => seal_and_add(conn, tx_state, &insert, packet).await,
             Self::Prepared {
                 constants,
                 payload,
                 headers,
             } => {
-                let settings = stage_pair(conn, &payload, &headers).await?;
-                Ok((StagedInsert::Prepared(constants), settings))
+                packet.execute(&INSERT_ONE, &constants);
+                let sql = &SEAL_AND_STAGE_ONE;
+                seal_and_stage(conn, tx_state, sql, |seal| seal.bind(payload).bind(headers), packet).await
             }
-        }
-    }
-}
-
-/// An [`EventInsert`] whose data the server already has.
-pub(crate) enum StagedInsert {
-    Text(String),
-    Prepared(Vec<String>),
-}
-
-impl StagedInsert {
-    pub(crate) fn add_to(self, packet: &mut Packet<'_>) {
-        match self {
-            Self::Text(insert) => packet.push(insert),
-            Self::Prepared(constants) => packet.execute(&INSERT_ONE, &constants),
         }
     }
 }

@@ -78,13 +78,28 @@ fn seal_template(user: &str, role: &str, search_path: &str) -> Template {
         set_if_changed("search_path", "body.path", "true"),
     ]
     .join(", ");
-    Template::new(format!(
-        "SELECT CASE WHEN pg_catalog.concat({for_the_session}, {until_commit}) IS NOT NULL \
+    Template::new(select(&format!("{for_the_session}, {until_commit}"), ""))
+}
+
+/// Builds a seal that also evaluates `staging`, for when one of the library's own statements follows the body. That
+/// statement needs the claim's settings, so this seal leaves them in force, and selects the body's after the nonce.
+///
+/// It has the parameters of [`SEAL`], but takes the settings as bytes, since the body may have changed the encoding.
+pub(crate) fn with_staging(staging: &str) -> String {
+    let text = |parameter: &str| format!("pg_catalog.convert_from({parameter}, 'UTF8')");
+    let for_the_session = set_all(&text("$3"), &text("$4"), &text("$5"));
+    select(&format!("{for_the_session}, {staging}"), ", body.*")
+}
+
+/// Returns a query that reads the settings into `body`, evaluates `changes`, and checks the transaction's id.
+fn select(changes: &str, more_columns: &str) -> String {
+    format!(
+        "SELECT CASE WHEN pg_catalog.concat({changes}) IS NOT NULL \
            THEN $1::pg_catalog.int8 OPERATOR(pg_catalog./) \
-             (coalesce(pg_catalog.txid_current_if_assigned(), '0') OPERATOR(pg_catalog.=) $2)::pg_catalog.int4 END \
+             (coalesce(pg_catalog.txid_current_if_assigned(), '0') OPERATOR(pg_catalog.=) $2)::pg_catalog.int4 END{more_columns} \
          FROM (SELECT pg_catalog.current_setting('session_authorization') AS user, \
            pg_catalog.current_setting('role') AS role, pg_catalog.current_setting('search_path') AS path OFFSET 0) AS body"
-    ))
+    )
 }
 
 /// Returns columns that set the session's settings to these SQL expressions, even if they seem unchanged. A body's

@@ -14,12 +14,13 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use sqlx::postgres::PgRow;
-use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Postgres, Row as _};
+use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Postgres, Row as _, SqlSafeStr as _, SqlStr};
 
 use crate::backend::options::{InFlight, Isolation};
 use crate::backend::shortcut::Shortcut;
 use crate::backend::transactions::{PipelinedBegin, Transactions as _, Wait, next_nonce};
 use crate::postgres::bare_claim::{self, BareClaim};
+use crate::postgres::commit;
 use crate::postgres::kept_session::{KeptSession, KnownSession};
 use crate::postgres::packet::Packet;
 use crate::postgres::query::{Template, check, code, desynced, is_disagreement, quote};
@@ -30,24 +31,35 @@ use crate::sqlx_internals::timeout;
 
 /// Is sent right after BEGIN, and fails instead of waiting. The claim would otherwise wait for this table lock before
 /// it can set any timeout.
-pub(crate) const LOCK: &str = "LOCK processed_messages IN ROW EXCLUSIVE MODE NOWAIT";
+const LOCK: &str = "LOCK processed_messages IN ROW EXCLUSIVE MODE NOWAIT";
 
 /// A client-side timeout for the rare waits that neither NOWAIT nor the claim's lock timeout covers, such as for an
 /// index that is being moved. The connection is given up when it expires.
 const DEADLINE: Duration = Duration::from_secs(10);
+
+/// The condition with which a claim saves the session's lock timeout, and sets a short one.
+const LIMIT_IN_CLAIM: &str = "WHERE set_config('lock_timeout', \
+    CASE WHEN set_config('idem.waits', current_setting('lock_timeout'), true) IS NOT NULL THEN '20ms' END, true) IS NOT NULL";
+
+/// Does the same after BEGIN, on a connection that the caller holds. That costs a small plan, but covers every lock, so
+/// the claim needs neither [`LOCK`] nor a [`DEADLINE`], after which the library could not close such a connection.
+const LIMIT_AT_BEGIN: &str =
+    "SELECT set_config('idem.waits', current_setting('lock_timeout'), true); SET LOCAL lock_timeout = 20";
 
 /// The seal (the check before COMMIT) for connections from a pool. The SQL comment changes the text's hash, and so
 /// gives it another prepared name than a worker's seal. That is needed because a worker assumes that none of its
 /// statements is prepared on a connection that it takes from the pool.
 static POOLED_SEAL: LazyLock<Template> = LazyLock::new(|| Template::new(format!("{} /* on a pool */", SEAL.sql)));
 
-static POOLED_CLAIM: LazyLock<Template> = LazyLock::new(|| claim_template(&has_seal()));
+static POOLED_CLAIM: LazyLock<Template> = LazyLock::new(|| claim_template(LIMIT_IN_CLAIM, &has_seal()));
+static HELD_CLAIM: LazyLock<Template> = LazyLock::new(|| claim_template("", &has_seal()));
 
 /// The claim that a worker sends until it knows its session. It reports the id of the server's process, the TCP
 /// keepalives and the session's own lock timeout. Unlike `POOLED_CLAIM`, it does not ask whether the check before
 /// COMMIT is prepared, because a worker tracks what it has prepared.
 static EXAMINING_CLAIM: LazyLock<Template> = LazyLock::new(|| {
     claim_template(
+        LIMIT_IN_CLAIM,
         "concat_ws(' ', pg_backend_pid(), current_setting('tcp_keepalives_idle'), \
          current_setting('tcp_keepalives_interval'), current_setting('idem.waits'))",
     )
@@ -55,13 +67,11 @@ static EXAMINING_CLAIM: LazyLock<Template> = LazyLock::new(|| {
 
 /// Builds a claim that selects the nonce and a [`ClaimReport`], with this expression as its `detail`. Each column and
 /// each function costs the server time, so the report is a single text that the client parses and checks.
-fn claim_template(detail: &str) -> Template {
+fn claim_template(limit: &str, detail: &str) -> Template {
     Template::new(format!(
         "WITH claimed AS (\
            INSERT INTO processed_messages (consumer, message_id, processed_at) SELECT $2::text, $3::text, clock_timestamp() \
-           WHERE set_config('lock_timeout', \
-             CASE WHEN set_config('idem.waits', current_setting('lock_timeout'), true) IS NOT NULL THEN '20ms' END, true) IS NOT NULL \
-           ON CONFLICT (consumer, message_id) DO NOTHING RETURNING 1) \
+           {limit} ON CONFLICT (consumer, message_id) DO NOTHING RETURNING 1) \
          SELECT $1::int8, concat_ws(E'\\n', count(*), coalesce(txid_current_if_assigned(), '0'), \
            getdatabaseencoding(), current_setting('client_encoding'), {detail}, \
            current_setting('session_authorization'), current_setting('role'), current_setting('search_path'), \
@@ -170,15 +180,24 @@ impl<'r> ClaimReport<'r> {
     }
 }
 
+/// Returns the statements that begin a transaction for the shortcut's claim.
+pub(crate) fn begin(shortcut: &Shortcut, isolation: Option<Isolation>) -> SqlStr {
+    let limit = if shortcut.is_held() { LIMIT_AT_BEGIN } else { LOCK };
+    AssertSqlSafe(format!("{}; {limit}", commit::begin(isolation))).into_sql_str()
+}
+
 /// Returns whether the delivery should start again with the ordinary claim after the cheaper one (the shortcut) failed
 /// with this error. If the cause is permanent, it also makes the pool avoid the shortcut for a while.
 pub(crate) fn objects(shortcut: &Shortcut, error: &sqlx::Error) -> bool {
     match code(error).as_deref() {
         // Temporary causes: a lock is held, the table is missing, or the server is a standby.
         Some("55P03" | "42P01" | "25006") => true,
-        // Permanent causes: the user has grants on columns only, or the table or the engine does not support LOCK.
-        Some("42501" | "42809" | "42601" | "0A000") => {
-            shortcut.refuse();
+        // Permanent causes: the user has grants on columns only, or the table or the engine does not support LOCK or a
+        // function. Held connections may lead to different servers, so one of them does not speak for the others.
+        Some("42501" | "42809" | "42601" | "42883" | "0A000") => {
+            if !shortcut.is_held() {
+                shortcut.refuse();
+            }
             true
         }
         _ => false,
@@ -219,7 +238,11 @@ pub(crate) async fn claim(
     };
     // Box the future, so that its size is not added to this function's future. A delivery whose claim another delivery
     // already made returns above, and never needs it.
-    let Ok(claimed) = Box::pin(timeout(DEADLINE, claiming)).await else {
+    let claimed = if shortcut.is_held() {
+        Box::pin(claiming).await
+    } else if let Ok(claimed) = Box::pin(timeout(DEADLINE, claiming)).await {
+        claimed
+    } else {
         // The claim met a wait that its lock timeout does not cover. Make the pool avoid the shortcut for a while.
         shortcut.refuse();
         return Err(io::Error::new(io::ErrorKind::TimedOut, "the claim has had no answer for ten seconds").into());
@@ -287,7 +310,8 @@ async fn claim_with_report(
     let row = if let Some(pipelined) = &tx_state.pipelined {
         begin_and_claim(conn, pipelined, nonce, consumer, key).await?
     } else {
-        let claim = sqlx::query(POOLED_CLAIM.sql.as_str()).bind(nonce).bind(consumer);
+        let claim = if shortcut.is_held() { &HELD_CLAIM } else { &POOLED_CLAIM };
+        let claim = sqlx::query(claim.sql.as_str()).bind(nonce).bind(consumer);
         claim.bind(key).fetch_optional(&mut *conn).await?
     };
 

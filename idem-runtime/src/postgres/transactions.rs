@@ -14,8 +14,8 @@ use crate::codes;
 use crate::codes::ErrorClass;
 use crate::postgres::commit::{self, begin, send_rollback};
 #[cfg(feature = "outbox")]
-use crate::postgres::data::{IS_OPEN, stage};
-#[cfg(feature = "outbox")]
+use crate::postgres::data::IS_OPEN;
+use crate::postgres::data::stage;
 use crate::postgres::events::EventInsert;
 use crate::postgres::group;
 use crate::postgres::kept_session::KeptSession;
@@ -48,13 +48,16 @@ impl Transactions for Postgres {
         isolation: Option<Isolation>,
         is_plain: bool,
     ) -> Option<SqlStr> {
-        tx_state.shortcut = if is_plain { Some((shortcut, isolation)) } else { None };
-        // Return no special BEGIN if the shortcut (the cheaper form of the claim) does not apply, or if the connection
-        // is pipelined: it then sends BEGIN and the table lock together with the claim.
-        if !is_plain || tx_state.pipelined.is_some() {
+        if !is_plain {
             return None;
         }
-        Some(AssertSqlSafe(format!("{}; {}", begin(isolation), shortcut::LOCK)).into_sql_str())
+        // A pipelined connection sends BEGIN and the table lock together with the claim.
+        let begin = tx_state
+            .pipelined
+            .is_none()
+            .then(|| shortcut::begin(&shortcut, isolation));
+        tx_state.shortcut = Some((shortcut, isolation));
+        begin
     }
 
     fn leave_shortcut(tx_state: &mut TxState, error: &sqlx::Error) -> bool {
@@ -84,7 +87,7 @@ impl Transactions for Postgres {
     }
 
     fn path(tx_state: &TxState) -> &str {
-        tx_state.search_path()
+        tx_state.settings().map_or("", |settings| &settings.search_path)
     }
 
     /// Checks that the transaction still holds the claim (the seal), and commits it. `returns_to_pool` says that the
@@ -123,8 +126,7 @@ impl Transactions for Postgres {
         commit::seal_and_commit(conn, tx_state, next_claim)
     }
 
-    /// Keeps the INSERT to be sent right after the seal (the check before COMMIT), in the same round trip. The seal
-    /// stops the INSERT if the transaction is gone.
+    /// Keeps the INSERT to be sent after the seal, the check before COMMIT, which fails if the transaction is gone.
     #[cfg(feature = "outbox")]
     async fn publish(_: &mut PgConnection, tx_state: &mut TxState, events: &[EventRow]) -> sqlx::Result<()> {
         let is_own_session = matches!(tx_state.sealing, Sealing::Known(_));
@@ -176,8 +178,10 @@ impl Transactions for Postgres {
         ));
         if let Some(events) = tx_state.after_seal.take() {
             // The statement in front of the INSERT has restored the settings, which belong to the caller from here on.
-            let (insert, _) = Box::pin(events.stage(conn)).await?;
-            insert.add_to(&mut packet);
+            let EventInsert::Text(insert) = *events else {
+                return Err(desynced());
+            };
+            packet.push(Box::pin(stage(conn, insert)).await?);
         }
         release(conn, packet, nonce).await
     }

@@ -10,7 +10,6 @@ use crate::backend::shortcut::Shortcut;
 use crate::backend::transactions::{NextClaim, PipelinedBegin, next_nonce};
 use crate::postgres::events::EventInsert;
 use crate::postgres::kept_session::{KeptSession, KnownSession};
-use crate::postgres::packet::Packet;
 use crate::postgres::query::{check, desynced, query, quote};
 use crate::postgres::seal::{Settings, is_the_callers, never_local};
 
@@ -159,41 +158,15 @@ impl TxState {
         self.captured.as_ref()?.xid
     }
 
-    pub(crate) fn search_path(&self) -> &str {
-        self.captured
-            .as_ref()
-            .map_or("", |captured| &captured.settings.search_path)
+    /// The settings with which the claim ran.
+    pub(crate) fn settings(&self) -> Option<&Settings> {
+        Some(&self.captured.as_ref()?.settings)
     }
 
     /// Whether these are the encoding, user, role and `search_path` of the claim, separated by spaces.
     pub(crate) fn is_session(&self, settings: &str) -> bool {
-        self.captured.as_ref().is_some_and(|captured| {
-            let Settings {
-                user,
-                role,
-                search_path,
-            } = &*captured.settings;
-            settings == format!("UTF8 {user} {role} {search_path}")
-        })
-    }
-
-    /// Adds one of the library's own statements to a packet, behind the seal. If the `body` has changed its settings,
-    /// the statement runs with the claim's, so that it finds the library's tables. The body's then apply again, for
-    /// whatever runs at COMMIT.
-    pub(crate) fn with_claims_settings(
-        &self,
-        packet: &mut Packet<'_>,
-        body: &Settings,
-        add_statement: impl FnOnce(&mut Packet<'_>),
-    ) {
-        match &self.captured {
-            Some(captured) if *captured.settings != *body => {
-                packet.push(captured.settings.set_locally());
-                add_statement(packet);
-                packet.push(body.set_locally());
-            }
-            _ => add_statement(packet),
-        }
+        self.settings()
+            .is_some_and(|claim| settings == format!("UTF8 {} {} {}", claim.user, claim.role, claim.search_path))
     }
 
     /// A query that returns a row, and restores the session, if the claim's transaction has been committed.

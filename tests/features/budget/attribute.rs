@@ -142,6 +142,37 @@ async fn a_delivery_on_mariadb_sends_what_its_snapshot_says() {
     assert_snapshot("mariadb", &transcript_on_the_wire::<MySql>(Wire::MySql).await);
 }
 
+/// Returns what the third delivery sends as text, on a connection that the caller holds.
+async fn sent_on_a_held_connection<DB: Subject>(wire: Wire) -> String {
+    let fixture = migrated::<DB>().await;
+    let proxy = Proxy::start(wire, &fixture.url, Duration::ZERO).await;
+    let pool = fixture.options(1).connect(&proxy.url(&fixture.url)).await.unwrap();
+    let mut conn = pool.acquire().await.unwrap();
+    for key in ["first", "second", "third"] {
+        let _ = proxy.take();
+        let body = async |_: &mut DB::Connection| Ok::<_, sqlx::Error>(());
+        assert!(
+            idem::once(&mut conn, "billing", key, body)
+                .await
+                .unwrap()
+                .is_processed()
+        );
+    }
+    proxy.take().1.join("\n")
+}
+
+#[tokio::test]
+async fn a_held_connection_to_postgres_keeps_its_seal_prepared() {
+    let sent = sent_on_a_held_connection::<Postgres>(Wire::Postgres).await;
+    assert!(sent.contains("\nEXECUTE ") && !sent.contains("txid"), "{sent}");
+}
+
+#[tokio::test]
+async fn a_held_connection_to_a_standalone_mariadb_does_not_read_its_claim_back() {
+    let sent = sent_on_a_held_connection::<MySql>(Wire::MySql).await;
+    assert!(sent.contains("COMMIT") && !sent.contains("EXISTS"), "{sent}");
+}
+
 /// The statements that sqlx has logged at INFO. Only the pool of the next test uses that level.
 static LOGGED: Mutex<Vec<String>> = Mutex::new(Vec::new());
 

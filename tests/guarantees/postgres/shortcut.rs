@@ -233,6 +233,20 @@ async fn p9_a_claim_times_out_when_the_primary_key_index_is_locked() {
 }
 
 #[tokio::test]
+async fn p9_a_held_connection_stays_usable_after_its_claim_has_timed_out_on_the_locked_index() {
+    let (test, _proxy) = watched("SET lock_timeout = '200ms'").await;
+    let mut conn = test.pool.acquire().await.unwrap();
+    let mut holder = Conn::connect(&test.fixture.url).await.unwrap();
+    let lock = "BEGIN; ALTER INDEX processed_messages_pkey SET TABLESPACE pg_default";
+    run(&mut holder, lock).await.unwrap();
+    let error = on_connection(&mut *conn, "evt-1", Body::Panics).await.unwrap_err();
+    assert!(matches!(error, Fail::Delivery(Error::InFlight(_))), "{error:?}");
+    run(&mut holder, "ROLLBACK").await.unwrap();
+    let seen = settings(&mut *conn, "evt-1").await.unwrap();
+    assert_eq!(seen, Outcome::Processed("repeatable read, 200ms, 0, 30".to_owned()));
+}
+
+#[tokio::test]
 async fn deliveries_succeed_after_the_session_is_reset_between_them() {
     let (test, _proxy) = watched("SELECT").await;
     for reset in ["DEALLOCATE ALL", "RESET ALL", "DISCARD ALL"] {
