@@ -84,7 +84,9 @@ pub(crate) async fn run(scratch: &Scratch, chosen: &[String]) -> Result<()> {
     )
     .await?;
     if CONTENDERS.iter().any(|(word, ..)| is_chosen(word, words(), chosen)) {
-        Box::pin(rates(scratch, admin, chosen)).await?;
+        for delay in [Duration::ZERO, Duration::from_millis(1)] {
+            Box::pin(rates(scratch, admin, chosen, delay)).await?;
+        }
     }
     if is_chosen(LATENCY, words(), chosen) {
         let pool = connect(scratch, Setup::of(CONNECTIONS + RESERVE)).await?;
@@ -100,9 +102,10 @@ pub(crate) async fn run(scratch: &Scratch, chosen: &[String]) -> Result<()> {
     Ok(())
 }
 
-async fn rates(scratch: &Scratch, admin: &PgPool, chosen: &[String]) -> Result<()> {
+/// Compares the contenders over a link that adds `delay` to each round trip. pg-boss only takes part without one.
+async fn rates(scratch: &Scratch, admin: &PgPool, chosen: &[String], delay: Duration) -> Result<()> {
     let mut peer = None;
-    if is_chosen(PG_BOSS, words(), chosen) {
+    if delay.is_zero() && is_chosen(PG_BOSS, words(), chosen) {
         peer = PgBoss::start(admin).await?;
     }
     let mut lines = Vec::new();
@@ -115,7 +118,11 @@ async fn rates(scratch: &Scratch, admin: &PgPool, chosen: &[String]) -> Result<(
             Way::PgBoss if peer.is_some() => 1,
             _ => continue,
         };
-        entrants.push((way, connect(scratch, Setup::of(connections)).await?));
+        let setup = Setup {
+            delay,
+            ..Setup::of(connections)
+        };
+        entrants.push((way, connect(scratch, setup).await?));
         lines.push(Line {
             name: word.to_owned(),
             messages: scaled(messages)?,
@@ -126,7 +133,11 @@ async fn rates(scratch: &Scratch, admin: &PgPool, chosen: &[String]) -> Result<(
     for line in &mut lines {
         line.rival = rival;
     }
-    compare("inbox: one UPDATE", PG_BOSS, &lines, async |_, index| {
+    let title = format!(
+        "inbox: one UPDATE, with {} ms more for each round trip",
+        delay.as_millis()
+    );
+    compare(&title, PG_BOSS, &lines, async |_, index| {
         let (way, pool) = &entrants[index];
         let messages = lines[index].messages;
         let payments = payments(messages);
