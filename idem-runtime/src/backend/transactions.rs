@@ -16,6 +16,7 @@ use crate::backend::options::{GroupOptions, InFlight, Isolation};
 use crate::backend::query::Query;
 use crate::backend::shortcut::Shortcut;
 use crate::codes::{self, ErrorClass};
+use crate::sqlx_internals::detached::LeakOnDrop;
 use crate::sqlx_internals::nesting;
 
 /// How each database begins, seals and ends a delivery's transaction. The *seal* checks before COMMIT that the
@@ -221,7 +222,9 @@ pub trait Transactions: Claims + Query {
 
     /// Opens a savepoint within an open transaction. Unlike sqlx's own nested `begin`, it leaves the outer transaction
     /// unchanged if it is dropped half-way.
-    fn savepoint(conn: &mut Self::Connection) -> impl Future<Output = sqlx::Result<()>> + Send;
+    fn savepoint(conn: &mut Self::Connection) -> impl Future<Output = sqlx::Result<()>> + Send {
+        nesting::begin::<Self>(conn, None)
+    }
 
     /// Queues a rollback to the depth `outer` without waiting. Called when a savepoint is dropped.
     fn drop_to(conn: &mut Self::Connection, outer: usize) {
@@ -283,7 +286,9 @@ pub trait Transactions: Claims + Query {
     }
 
     /// Like [`Transactions::savepoint`], but returns an sqlx transaction.
-    fn nested(conn: &mut Self::Connection) -> impl Future<Output = sqlx::Result<Transaction<'_, Self>>> + Send;
+    fn nested(conn: &mut Self::Connection) -> impl Future<Output = sqlx::Result<Transaction<'_, Self>>> + Send {
+        async { LeakOnDrop::new(Transaction::begin(conn, None)).await }
+    }
 
     /// Runs statements whose results do not matter. Boxed, since the compiler cannot prove that a future which captures
     /// the text's type is `Send`.
@@ -295,8 +300,10 @@ pub trait Transactions: Claims + Query {
     }
 
     /// Whether the transaction that sqlx believes to be open really is. Some databases end one on their own, and sqlx
-    /// does not notice.
-    fn is_alive(conn: &mut Self::Connection) -> impl Future<Output = bool> + Send;
+    /// does not notice. A server need not be asked, because the error code of a failed rollback says so.
+    fn is_alive(_conn: &mut Self::Connection) -> impl Future<Output = bool> + Send {
+        ready(true)
+    }
 
     /// Lowers sqlx's depth to `outer` after the database has ended the transaction on its own.
     fn lower_depth(conn: &mut Self::Connection, outer: usize) -> impl Future<Output = sqlx::Result<()>> + Send;

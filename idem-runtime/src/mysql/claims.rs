@@ -4,14 +4,14 @@ mod statements;
 
 use std::collections::HashSet;
 
-use sqlx::mysql::MySqlRow;
+use sqlx::mysql::{MySqlQueryResult, MySqlRow};
 use sqlx::{MySql, MySqlConnection, QueryBuilder, Row as _};
 
 use crate::backend::claims::{ClaimKey, ClaimOptions, Claims, Engine, InsertOutcome, Row, StoredClaim, keys};
 use crate::message::version::ClaimedVersion;
 use crate::mysql::claims::statements::{VersionNonces, insert, insert_rows, insert_version, proof, update_version};
 use crate::mysql::primaries;
-use crate::mysql::query::{QueryResult, affects_rows, desynced, has_number, is_first, next_nonce, query};
+use crate::mysql::query::{affects_rows, desynced, has_number, is_first, next_nonce, query};
 use crate::mysql::tx_state::{ClaimResult, TxState, after_claim, before_claim};
 
 /// The maximum number of keys in one lookup, where each key is a SELECT of its own. Statements up to this size are kept
@@ -59,18 +59,15 @@ impl Claims for MySql {
         let duplicate = next_nonce();
         let insert = insert(options, key, fresh, duplicate);
         let is_fresh = format!("LAST_INSERT_ID() = {fresh}");
-        let (result, nonce) = claim(conn, options, tx_state, &insert, &is_fresh, true).await?;
-        let is_fresh = is_first(result.statement(CLAIM)?, fresh, duplicate)?;
+        let (row, done) = claim(conn, options, tx_state, &insert, &is_fresh, true).await?;
+        let is_fresh = is_first(&done, fresh, duplicate)?;
 
-        // `mark` names the savepoint that was set after the claim. `proof` is an SQL condition that finds the claim,
-        // with which a commit on a cluster is verified.
         let claimed = ClaimResult {
-            mark: nonce,
             is_fresh,
             is_one: true,
             proof: Some(proof(options, key, None)),
         };
-        tx_state.capture(result.first(nonce)?, options, claimed)?;
+        tx_state.capture(&row, options, claimed)?;
         Ok(is_fresh)
     }
 
@@ -103,7 +100,7 @@ impl Claims for MySql {
         version: ClaimedVersion,
     ) -> sqlx::Result<bool> {
         let is_fresh;
-        let (result, nonce) = if version.may_be_first() {
+        let row = if version.may_be_first() {
             // The upsert reports what it did by setting its "last insert id" to one of these unique numbers.
             let nonces = VersionNonces {
                 inserted: next_nonce(),
@@ -111,36 +108,27 @@ impl Claims for MySql {
                 refused: next_nonce(),
             };
             let insert = insert_version(options, key, version, nonces);
-            let VersionNonces {
-                inserted,
-                updated,
-                refused,
-            } = nonces;
-            let condition = format!("LAST_INSERT_ID() IN ({inserted}, {updated})");
-            let (result, nonce) = claim(conn, options, tx_state, &insert, &condition, true).await?;
-            let done = result.statement(CLAIM)?;
-            is_fresh = done.last_insert_id() == inserted || is_first(done, updated, refused)?;
-            (result, nonce)
+            let condition = format!("LAST_INSERT_ID() IN ({}, {})", nonces.inserted, nonces.updated);
+            let (row, done) = claim(conn, options, tx_state, &insert, &condition, true).await?;
+            is_fresh = done.last_insert_id() == nonces.inserted || is_first(&done, nonces.updated, nonces.refused)?;
+            row
         } else {
             let applied = next_nonce();
             let update = update_version(options, key, version, applied);
             // Decide by the row count whether the version was applied. The "last insert id", which the UPDATE's WHERE
             // clause sets to `applied`, cannot tell: the server may set it for a row that another condition then
             // rejects.
-            let (result, nonce) = claim(conn, options, tx_state, &update, "ROW_COUNT() > 0", true).await?;
-            is_fresh = affects_rows(result.statement(CLAIM)?, applied)? > 0;
-            (result, nonce)
+            let (row, done) = claim(conn, options, tx_state, &update, "ROW_COUNT() > 0", true).await?;
+            is_fresh = affects_rows(&done, applied)? > 0;
+            row
         };
 
-        // Save what the check before COMMIT needs. `mark` names the savepoint that was set after the claim, and `proof`
-        // is an SQL condition that finds the claim.
         let claimed = ClaimResult {
-            mark: nonce,
             is_fresh,
             is_one: true,
             proof: Some(proof(options, key, Some(version))),
         };
-        tx_state.capture(result.first(nonce)?, options, claimed)?;
+        tx_state.capture(&row, options, claimed)?;
         Ok(is_fresh)
     }
 
@@ -222,10 +210,10 @@ async fn insert_few(
         "{head} consumer = IF(LAST_INSERT_ID(LAST_INSERT_ID() | 1) > 0, processed_messages.consumer, processed_messages.consumer)"
     );
     let all_are_new = format!("LAST_INSERT_ID() = {first} << {}", rows.len());
-    let (result, nonce) = claim(conn, options, tx_state, &insert, &all_are_new, false).await?;
+    let (row, done) = claim(conn, options, tx_state, &insert, &all_are_new, false).await?;
 
     // If the id does not start with the nonce, this result is left over from a cancelled statement.
-    let bits = result.statement(CLAIM)?.last_insert_id();
+    let bits = done.last_insert_id();
     if bits >> rows.len() != first {
         return Err(desynced());
     }
@@ -233,15 +221,12 @@ async fn insert_few(
         .map(|position| bits >> (rows.len() - position) & 1 == 0)
         .collect();
 
-    // Save what the check before COMMIT needs. `mark` names the savepoint that was set after the claim, and `proof` is
-    // an SQL condition that finds the first claim.
     let claimed = ClaimResult {
-        mark: nonce,
         is_fresh: fresh.iter().all(|&is_fresh| is_fresh),
         is_one: false,
         proof: rows.first().map(|row| proof(options, row.place.key, None)),
     };
-    tx_state.capture(result.first(nonce)?, options, claimed)?;
+    tx_state.capture(&row, options, claimed)?;
     Ok(fresh)
 }
 
@@ -259,22 +244,19 @@ async fn insert_chunk(
     let insert =
         format!("{head} repeats = IF(LAST_INSERT_ID({existed}) > 0, COALESCE(processed_messages.repeats, 0) + 1, 0)");
     let all_are_new = format!("ROW_COUNT() = {}", rows.len());
-    let (result, nonce) = claim(conn, options, tx_state, &insert, &all_are_new, false).await?;
-    let done = result.statement(CLAIM)?;
+    let (row, done) = claim(conn, options, tx_state, &insert, &all_are_new, false).await?;
     // Check that the result belongs to this INSERT, and is not left over from a cancelled statement. Its "last insert
     // id" must be one of the two unique numbers that the INSERT sets.
-    is_first(done, inserted, existed)?;
+    is_first(&done, inserted, existed)?;
     // MySQL counts an updated row twice, so the count equals the number of rows only if all were inserted.
     let are_new = usize::try_from(done.rows_affected()).ok() == Some(rows.len());
 
-    // Save what the check before COMMIT needs. `mark` names the savepoint that was set after the claim.
     let claimed = ClaimResult {
-        mark: nonce,
         is_fresh: are_new,
         is_one: false,
         proof: None,
     };
-    tx_state.capture(result.first(nonce)?, options, claimed)?;
+    tx_state.capture(&row, options, claimed)?;
     if are_new {
         return Ok(vec![true; rows.len()]);
     }
@@ -357,8 +339,8 @@ const UNKNOWN_VARIABLE: u16 = 1193;
 /// session read-only outside this transaction, so that the handler cannot write if the transaction is lost. It stays
 /// set if the SQL condition `is_fresh` holds afterwards.
 ///
-/// `is_one` says that the delivery has only one claim to make. Returns the statements' result, and the nonce that
-/// identifies it.
+/// `is_one` says that the delivery has only one claim to make. Returns the row that describes the session, and the
+/// result of `claim`.
 async fn claim(
     conn: &mut MySqlConnection,
     options: ClaimOptions<'_>,
@@ -366,10 +348,10 @@ async fn claim(
     claim: &str,
     is_fresh: &str,
     is_one: bool,
-) -> sqlx::Result<(QueryResult, u64)> {
+) -> sqlx::Result<(MySqlRow, MySqlQueryResult)> {
     let nonce = next_nonce();
     let start = tx_state.begin();
-    // Count the statements that begin the transaction, so that their results can be removed below.
+    // Count the statements that begin the transaction, whose results precede the others.
     let mut begin_statements = start.matches(';').count();
     let begin = |asks_for_cluster| before_claim(nonce, options.joins, options.in_flight, asks_for_cluster);
     let end = after_claim(is_fresh, nonce, options, is_one);
@@ -396,22 +378,18 @@ async fn claim(
         // Expect five more statements: two before the claim, the claim itself, and two after it. Then refuse a cluster
         // with several primaries, on which a claim does not exclude other nodes.
         let result = result.whole(nonce, begin_statements + 5)?;
-        primaries::check_claim(conn, result.first(nonce)?).await?;
-        Ok(result)
+        let row = result.rows.into_iter().next().ok_or_else(desynced)?;
+        let done = result.done.into_iter().nth(begin_statements + CLAIM);
+        primaries::check_claim(conn, &row).await?;
+        Ok((row, done.ok_or_else(desynced)?))
     };
 
-    match claimed.await {
-        Ok(mut result) => {
-            result.done.drain(..begin_statements);
-            Ok((result, nonce))
-        }
-        // The connection still works, so remove the write guard again.
-        Err(error @ (sqlx::Error::Database(_) | sqlx::Error::Configuration(_))) => {
-            tx_state.lift(conn, options).await?;
-            Err(error)
-        }
-        Err(error) => Err(error),
+    let claimed = claimed.await;
+    // The connection still works after these errors, so remove the write guard again.
+    if let Err(sqlx::Error::Database(_) | sqlx::Error::Configuration(_)) = claimed {
+        tx_state.lift(conn, options).await?;
     }
+    claimed
 }
 
 /// Returns the storage engine of the claims table, or `None` if the table does not exist. Waits at most one second for

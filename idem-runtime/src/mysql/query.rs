@@ -39,10 +39,6 @@ impl QueryResult {
         }
         Ok(self)
     }
-
-    pub(crate) fn statement(&self, index: usize) -> sqlx::Result<&MySqlQueryResult> {
-        self.done.get(index).ok_or_else(desynced)
-    }
 }
 
 /// Runs the statements of a text, up to the first that fails.

@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use sqlx::{AssertSqlSafe, Connection as _, MySql, MySqlConnection, Row as _, SqlSafeStr, SqlStr, Transaction};
+use sqlx::{AssertSqlSafe, Connection as _, MySql, MySqlConnection, Row as _, SqlSafeStr, SqlStr};
 
 use crate::backend::claims::ClaimOptions;
 #[cfg(feature = "outbox")]
@@ -23,7 +23,7 @@ use crate::mysql::group::GroupXid;
 use crate::mysql::query::has_number;
 use crate::mysql::query::{desynced, next_nonce, query};
 use crate::mysql::tx_state::TxState;
-use crate::sqlx_internals::detached::{LeakOnDrop, start};
+use crate::sqlx_internals::detached::start;
 use crate::sqlx_internals::{SQLX_SAVEPOINT, nesting, sleep};
 
 impl Transactions for MySql {
@@ -167,7 +167,7 @@ impl Transactions for MySql {
     }
 
     fn path(tx_state: &TxState) -> &str {
-        tx_state.database()
+        tx_state.database().unwrap_or_default()
     }
 
     async fn prove(conn: &mut MySqlConnection, tx_state: &TxState) -> sqlx::Result<()> {
@@ -305,20 +305,6 @@ impl Transactions for MySql {
     /// sqlx would not know of it, and the caller's next write would be committed by autocommit.
     async fn doom(conn: &mut MySqlConnection, _: usize) {
         Self::disconnect(conn).await;
-    }
-
-    async fn savepoint(conn: &mut MySqlConnection) -> sqlx::Result<()> {
-        nesting::begin::<Self>(conn, None).await
-    }
-
-    async fn nested(conn: &mut MySqlConnection) -> sqlx::Result<Transaction<'_, Self>> {
-        LeakOnDrop::new(Transaction::begin(conn, None)).await
-    }
-
-    /// Always returns `true`, because on MySQL the error code of a failed rollback already says whether the transaction
-    /// is gone.
-    async fn is_alive(_: &mut MySqlConnection) -> bool {
-        true
     }
 
     /// Runs `statement` in the caller's transaction. Returns `false`, and writes nothing, if that transaction has

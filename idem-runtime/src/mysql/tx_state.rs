@@ -66,10 +66,10 @@ pub(super) struct CapturedState {
 
 /// What the round trip that inserted a claim found out.
 pub(crate) struct ClaimResult {
-    pub(crate) mark: u64,
     pub(crate) is_fresh: bool,
     /// Whether there was only one claim to make.
     pub(crate) is_one: bool,
+    /// An SQL condition that finds the claim, with which a commit on a cluster is verified.
     pub(crate) proof: Option<String>,
 }
 
@@ -90,20 +90,19 @@ impl TxState {
         }
     }
 
+    /// The session's settings as the claim found them.
+    fn session(&self) -> Option<&Settings> {
+        Some(&self.captured.as_ref()?.session)
+    }
+
     /// The database in which the claim was made.
-    pub(crate) fn database(&self) -> &str {
-        let database = self
-            .captured
-            .as_ref()
-            .and_then(|captured| captured.session.database.as_deref());
-        database.unwrap_or_default()
+    pub(crate) fn database(&self) -> Option<&str> {
+        self.session()?.database.as_deref()
     }
 
     /// Whether a claim was made, and found `autocommit` on.
     pub(crate) fn commits_by_itself(&self) -> bool {
-        self.captured
-            .as_ref()
-            .is_some_and(|captured| captured.session.commits_by_itself)
+        self.session().is_some_and(|session| session.commits_by_itself)
     }
 
     /// Restores the session's settings after a claim that failed, and so removes the write guard, which keeps the
@@ -155,7 +154,7 @@ impl TxState {
         options: ClaimOptions<'_>,
         claimed: ClaimResult,
     ) -> sqlx::Result<()> {
-        let mark = claimed.mark;
+        let mark = row.try_get(0)?;
         let is_fresh = claimed.is_fresh;
         match &mut self.captured {
             Some(captured) => {
@@ -210,8 +209,7 @@ impl TxState {
     /// Returns the assignment that restores `autocommit`. It must follow COMMIT or ROLLBACK, since turning `autocommit`
     /// on commits whatever is open. If a COMMIT fails, the rest of its packet does not run.
     pub(super) fn autocommit(&self) -> String {
-        let captured = self.captured.as_ref();
-        let commits = captured.is_none_or(|captured| captured.session.commits_by_itself);
+        let commits = self.session().is_none_or(|session| session.commits_by_itself);
         format!("SESSION autocommit = {}", u8::from(commits))
     }
 
@@ -236,20 +234,52 @@ impl TxState {
     /// restores the session, since the handler may have switched to another database, and the next statement must use
     /// the claim's.
     pub(crate) async fn prove(&self, conn: &mut MySqlConnection) -> sqlx::Result<()> {
-        let Some(captured) = &self.captured else {
-            return Err(desynced());
-        };
-        let nonce = next_nonce();
-        let mark = captured.mark;
-        let select = select_settings(nonce, "");
-        let text = format!("{select}; RELEASE SAVEPOINT idem_mark_{mark}; SAVEPOINT idem_mark_{mark}");
-        let now = Settings::new(query(conn, text).await.whole(nonce, 3)?.first(nonce)?)?;
-        restore(conn, &captured.session, &now).await
+        let mark = self.captured.as_ref().ok_or_else(desynced)?.mark;
+        let renew = format!("RELEASE SAVEPOINT idem_mark_{mark}; SAVEPOINT idem_mark_{mark}");
+        self.run_and_restore(conn, &renew).await
     }
 
-    /// Restores the session's settings that the body changed. `now` has their current values.
+    /// Runs `statements` behind a query of the session's settings, and then restores those that the body changed.
+    async fn run_and_restore(&self, conn: &mut MySqlConnection, statements: &str) -> sqlx::Result<()> {
+        let nonce = next_nonce();
+        let text = format!("{}; {statements}", select_settings(nonce, ""));
+        let count = 2 + statements.matches(';').count();
+        let now = Settings::new(query(conn, text).await.whole(nonce, count)?.first(nonce)?)?;
+        self.restore(conn, &now).await
+    }
+
+    /// Restores the settings in which `now` differs from what the claim found. Usually none does, and nothing is sent.
     pub(super) async fn restore(&self, conn: &mut MySqlConnection, now: &Settings) -> sqlx::Result<()> {
-        restore(conn, &self.captured.as_ref().ok_or_else(desynced)?.session, now).await
+        let Some(before) = self.session() else { return Ok(()) };
+        let mut statements = Vec::new();
+        if before.database != now.database
+            && let Some(database) = &before.database
+        {
+            statements.push(format!("USE {}", quote(database)));
+        }
+        if before.role != now.role {
+            statements.push(match &before.role {
+                // MySQL reports the roles as a list that is already quoted, so use it as it is. MariaDB's single role still
+                // needs quotes.
+                Some(role) if role.contains('`') => format!("SET ROLE {role}"),
+                Some(role) if role != "NONE" => format!("SET ROLE `{role}`"),
+                _ => "SET ROLE NONE".to_owned(),
+            });
+        }
+
+        // The handler has stopped the session's clock with `SET timestamp`, which would give later claims an old time.
+        if now.is_frozen {
+            statements.push("SET SESSION timestamp = DEFAULT".to_owned());
+        }
+        if statements.is_empty() {
+            return Ok(());
+        }
+
+        // Select a unique number first, to prove that the result is not left over from a cancelled statement.
+        let count = statements.len();
+        let nonce = next_nonce();
+        let text = format!("SELECT CAST({nonce} AS UNSIGNED); {}", statements.join("; "));
+        query(conn, text).await.whole(nonce, 1 + count).map(drop)
     }
 
     /// Inserts the events into the outbox. In the delivery's own transaction, the INSERT is only saved, to be sent
@@ -272,9 +302,7 @@ impl TxState {
     /// Makes the session read-only outside the current transaction, so that the handler cannot write if the transaction
     /// is lost. A claim that takes only one statement has already done that.
     pub(crate) async fn guard_writes(&mut self, conn: &mut MySqlConnection) -> sqlx::Result<()> {
-        let Some(captured) = &mut self.captured else {
-            return Err(desynced());
-        };
+        let captured = self.captured.as_mut().ok_or_else(desynced)?;
         if captured.is_guarded {
             return Ok(());
         }
@@ -287,10 +315,7 @@ impl TxState {
     /// transaction, its timeouts. The SET also resets `completion_type`: if the handler had changed that, COMMIT would
     /// open another transaction.
     pub(crate) fn back(&self, statements: &str) -> String {
-        let is_read_only = self
-            .captured
-            .as_ref()
-            .is_some_and(|captured| captured.session.is_read_only);
+        let is_read_only = self.session().is_some_and(|session| session.is_read_only);
         format!(
             "{statements}SET SESSION {READ_ONLY} = {}, SESSION completion_type = 'NO_CHAIN'{}",
             u8::from(is_read_only),
@@ -301,15 +326,11 @@ impl TxState {
     /// Runs `statements`, and then restores the session as the claim found it. Nothing is restored if one of the
     /// statements fails.
     pub(crate) async fn restore_after(&self, conn: &mut MySqlConnection, statements: &str) -> sqlx::Result<()> {
-        let nonce = next_nonce();
-        let count = 2 + statements.matches(';').count();
-        let Some(captured) = &self.captured else {
-            let text = format!("SELECT CAST({nonce} AS UNSIGNED); {statements}DO 0");
-            return query(conn, text).await.whole(nonce, count).map(drop);
+        let statements = match self.captured {
+            Some(_) => self.back(statements),
+            None => format!("{statements}DO 0"),
         };
-        let text = format!("{}; {}", select_settings(nonce, ""), self.back(statements));
-        let now = Settings::new(query(conn, text).await.whole(nonce, count)?.first(nonce)?)?;
-        restore(conn, &captured.session, &now).await
+        self.run_and_restore(conn, &statements).await
     }
 }
 
@@ -368,39 +389,6 @@ impl Settings {
 
 fn quote(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))
-}
-
-/// Restores the settings that differ between `before` and `now`. Usually none do, and nothing is sent.
-async fn restore(conn: &mut MySqlConnection, before: &Settings, now: &Settings) -> sqlx::Result<()> {
-    let mut statements = Vec::new();
-    if before.database != now.database
-        && let Some(database) = &before.database
-    {
-        statements.push(format!("USE {}", quote(database)));
-    }
-    if before.role != now.role {
-        statements.push(match &before.role {
-            // MySQL reports the roles as a list that is already quoted, so use it as it is. MariaDB's single role still
-            // needs quotes.
-            Some(role) if role.contains('`') => format!("SET ROLE {role}"),
-            Some(role) if role != "NONE" => format!("SET ROLE `{role}`"),
-            _ => "SET ROLE NONE".to_owned(),
-        });
-    }
-
-    // The handler has stopped the session's clock with `SET timestamp`, which would give later claims an old time.
-    if now.is_frozen {
-        statements.push("SET SESSION timestamp = DEFAULT".to_owned());
-    }
-    if statements.is_empty() {
-        return Ok(());
-    }
-
-    // Select a unique number first, to prove that the result is not left over from a cancelled statement.
-    let count = statements.len();
-    let nonce = next_nonce();
-    let text = format!("SELECT CAST({nonce} AS UNSIGNED); {}", statements.join("; "));
-    query(conn, text).await.whole(nonce, 1 + count).map(drop)
 }
 
 /// The name of the read-only variable on each server.

@@ -206,11 +206,8 @@ impl Claims for Postgres {
         }
         let mut packet = Packet::new(None);
         Box::pin(seal_and_add(conn, tx_state, &update, &mut packet)).await?;
-        let result = packet.send(conn).await;
-        match result.error {
-            Some(error) => Err(error),
-            None => result.done.first().copied().ok_or_else(desynced),
-        }
+        let result = packet.send(conn).await.complete()?;
+        result.done.first().copied().ok_or_else(desynced)
     }
 }
 

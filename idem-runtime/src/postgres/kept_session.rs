@@ -13,7 +13,7 @@ use crate::postgres::wait::Keepalives;
 /// Behind a pooler in transaction mode, the next transaction may run in another session. That shows when the server's
 /// prepared statements or its process id differ from those recorded here. The state is then [abandoned](Self::abandon),
 /// and the worker neither prepares nor remembers anything more.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct KeptSession(Arc<Mutex<SessionState>>);
 
 #[derive(Debug, Default)]
@@ -42,11 +42,6 @@ pub(crate) struct KnownSession {
 }
 
 impl KeptSession {
-    /// Creates the state of a session in which nothing is prepared yet.
-    pub(crate) fn new() -> Self {
-        Self(Arc::default())
-    }
-
     pub(crate) fn abandon(&self) {
         self.state().is_abandoned = true;
     }

@@ -26,13 +26,16 @@ impl QueryResult {
         Ok(row)
     }
 
+    /// Fails unless all statements completed.
+    pub(crate) fn complete(mut self) -> sqlx::Result<Self> {
+        self.error.take().map_or(Ok(self), Err)
+    }
+
     /// Fails unless all statements completed and the first row has the nonce.
     pub(crate) fn whole(self, nonce: i64) -> sqlx::Result<Self> {
-        if let Some(error) = self.error {
-            return Err(error);
-        }
-        self.first(nonce)?;
-        Ok(self)
+        let result = self.complete()?;
+        result.first(nonce)?;
+        Ok(result)
     }
 }
 

@@ -141,10 +141,7 @@ impl<'r> ClaimReport<'r> {
             return None;
         };
         let is_fresh = count == "1";
-        let xid = match xid.parse::<i64>().ok()? {
-            0 => None,
-            xid => Some(xid),
-        };
+        let xid = Some(xid.parse::<i64>().ok()?).filter(|xid| *xid != 0);
         // If the claim was inserted but the transaction has no id, Citus wrote the row on another node. Return `None`,
         // so that the ordinary claim runs and reports that.
         if is_fresh && xid.is_none() {
@@ -276,10 +273,7 @@ async fn claim_in_known_session(
     };
     let mut packet = Packet::new(Some(&pipelined.session));
     let claim = BareClaim::add(&mut packet, pipelined.clone(), known, consumer, key);
-    let result = packet.send(conn).await;
-    if let Some(error) = result.error {
-        return Err(error);
-    }
+    let result = packet.send(conn).await.complete()?;
 
     // The INSERT returns no row for a duplicate. An empty result could also be left over from another statement, so the
     // rollback checks that the connection is in step.
@@ -371,8 +365,7 @@ async fn begin_and_claim(
     // statements or neither. If a pooler switches sessions, the claim then fails, before the handler's body has run.
     packet.prepare(&SEAL);
     packet.execute(&EXAMINING_CLAIM, &[format!("'{nonce}'"), quote(consumer), quote(key)]);
-    let result = packet.send(conn).await;
-    result.error.map_or(Ok(result.rows.into_iter().next()), Err)
+    Ok(packet.send(conn).await.complete()?.rows.into_iter().next())
 }
 
 /// Rolls back, and begins a new transaction for the ordinary claim. On a connection that sends BEGIN with its claim, it

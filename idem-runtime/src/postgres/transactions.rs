@@ -1,7 +1,7 @@
 //! Begins, checks and ends transactions and savepoints on PostgreSQL.
 
 use futures_util::future::BoxFuture;
-use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Postgres, SqlSafeStr, SqlStr, Transaction};
+use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Postgres, SqlSafeStr, SqlStr};
 
 use crate::backend::claims::ClaimOptions;
 #[cfg(feature = "outbox")]
@@ -51,13 +51,12 @@ impl Transactions for Postgres {
         if !is_plain {
             return None;
         }
+        let (shortcut, _) = tx_state.shortcut.insert((shortcut, isolation));
         // A pipelined connection sends BEGIN and the table lock together with the claim.
-        let begin = tx_state
-            .pipelined
-            .is_none()
-            .then(|| shortcut::begin(&shortcut, isolation));
-        tx_state.shortcut = Some((shortcut, isolation));
-        begin
+        if tx_state.pipelined.is_some() {
+            return None;
+        }
+        Some(shortcut::begin(shortcut, isolation))
     }
 
     fn leave_shortcut(tx_state: &mut TxState, error: &sqlx::Error) -> bool {
@@ -67,7 +66,7 @@ impl Transactions for Postgres {
     type KeptSession = KeptSession;
 
     fn keep_session(may_prepare: bool) -> KeptSession {
-        let session = KeptSession::new();
+        let session = KeptSession::default();
         if !may_prepare {
             session.abandon();
         }
@@ -257,10 +256,6 @@ impl Transactions for Postgres {
         Box::pin(aborted::disconnect(conn)).await;
     }
 
-    async fn nested(conn: &mut PgConnection) -> sqlx::Result<Transaction<'_, Self>> {
-        LeakOnDrop::new(Transaction::begin(conn, None)).await
-    }
-
     /// Does nothing. After an error, PostgreSQL aborts a transaction instead of ending it, and so refuses later writes
     /// by itself.
     async fn guard_writes(_: &mut PgConnection, _: &mut TxState) -> sqlx::Result<()> {
@@ -316,10 +311,6 @@ impl Transactions for Postgres {
     /// intact.
     async fn prove(_: &mut PgConnection, _: &TxState) -> sqlx::Result<()> {
         Ok(())
-    }
-
-    async fn is_alive(_: &mut PgConnection) -> bool {
-        true
     }
 
     async fn lower_depth(_: &mut PgConnection, _: usize) -> sqlx::Result<()> {

@@ -182,20 +182,15 @@ impl TxState {
     /// Returns columns, to be appended after a nonce, that restore the session as the claim found it. The text is empty
     /// before the claim.
     pub(crate) fn restoring(&self) -> String {
-        let Some(captured) = &self.captured else {
-            return String::new();
-        };
-        let columns = captured.settings.restore_columns(never_local);
-        format!(", {columns}")
+        let columns = |claim: &Settings| format!(", {}", claim.restore_columns(never_local));
+        self.settings().map(columns).unwrap_or_default()
     }
 
     /// Like [`restoring`](Self::restoring), but the columns also set what seems unchanged, which undoes a `SET`
     /// that a `SET LOCAL` hides.
     pub(crate) fn restoring_all(&self) -> String {
-        let Some(captured) = &self.captured else {
-            return String::new();
-        };
-        format!(", {}", captured.settings.set_columns())
+        let columns = |claim: &Settings| format!(", {}", claim.set_columns());
+        self.settings().map(columns).unwrap_or_default()
     }
 
     pub(crate) fn is_set(&self) -> bool {

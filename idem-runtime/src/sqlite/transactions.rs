@@ -142,10 +142,6 @@ impl Transactions for Sqlite {
         }
     }
 
-    async fn savepoint(conn: &mut SqliteConnection) -> sqlx::Result<()> {
-        nesting::begin::<Self>(conn, None).await
-    }
-
     /// Rolls back a dropped savepoint. It queues one rollback or, inside another savepoint, waits for sqlx's worker
     /// thread and queues as many as are needed.
     ///

@@ -43,8 +43,8 @@ macro_rules! subject {
 }
 
 subject!(Postgres, sqlx::PgConnection, [78, 38]);
-subject!(MySql, sqlx::MySqlConnection, [181, 121]);
-subject!(Sqlite, sqlx::SqliteConnection, [43, 31]);
+subject!(MySql, sqlx::MySqlConnection, [164, 110]);
+subject!(Sqlite, sqlx::SqliteConnection, [45, 31]);
 
 /// Delivers a message, waits until the pool has its only connection back, and returns whether the message was new.
 async fn deliver<DB: Subject>(pool: &Pool<DB>, key: &str) -> bool {

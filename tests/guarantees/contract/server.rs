@@ -190,6 +190,8 @@ async fn a_delivery_takes_the_expected_number_of_round_trips() {
     let _ = on_connection(&test.pool, "warm", Body::Succeeds).await.unwrap();
     let held = on_connection(&mut test.pool.acquire().await.unwrap(), "held", Body::Succeeds).await;
     assert!(held.is_ok());
+    let full = deliver(Form::Transaction, &test.pool, "full", Body::Succeeds).await;
+    assert!(full.is_ok());
     for form in FORMS {
         let message = format!("{form:?}");
         let count = async |body, held: bool| {
