@@ -41,6 +41,8 @@ mod text;
 mod view;
 mod visit;
 
+#[doc(hidden)]
+pub use crate::text::MOST_COUNTED;
 pub use access::Access;
 #[cfg(debug_assertions)]
 #[doc(hidden)]

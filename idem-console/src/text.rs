@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use chrono::{DateTime, Datelike as _, Timelike as _};
 
 /// Counts stop here, so that no page reads a whole table.
-pub(crate) const MOST_COUNTED: u32 = 10_000;
+pub const MOST_COUNTED: u32 = 10_000;
 
 /// A number with commas.
 pub(crate) fn number(number: u64) -> String {

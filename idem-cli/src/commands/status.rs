@@ -3,6 +3,7 @@
 mod attention;
 mod declarations;
 pub(super) mod handler;
+mod letters;
 mod replicas;
 mod schedules;
 
@@ -21,6 +22,7 @@ use crate::text::{self, Align};
 
 use attention::Attention;
 use declarations::DeclarationSection;
+use letters::LetterSection;
 use replicas::ReplicaSection;
 
 #[derive(Serialize)]
@@ -34,6 +36,8 @@ struct Document {
     reported: ReplicaSection,
     #[serde(flatten)]
     declared: DeclarationSection,
+    #[serde(skip)]
+    letters: LetterSection,
     #[serde(serialize_with = "tables")]
     tables: Vec<Status>,
 }
@@ -113,6 +117,7 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, exact: bool, estim
         attention: Attention::read(database, tables.iter().any(|table| table.is_estimate)).await,
         reported: ReplicaSection::read(database).await,
         declared: DeclarationSection::read(database).await,
+        letters: LetterSection::read(database, &tables).await,
         tables,
     };
 
@@ -139,6 +144,7 @@ fn text(head: &str, document: &Document) -> String {
         out.push('\n');
         write_table(&mut out, status, document).ok();
     }
+    document.letters.write(&mut out).ok();
 
     let is_estimate = document.tables.iter().any(|table| table.is_estimate);
     if is_estimate {
@@ -211,32 +217,5 @@ fn write_table(out: &mut String, status: &Status, document: &Document) -> std::f
         ]);
     }
 
-    write!(out, "{table}")?;
-
-    // Add the counts of dead-lettered and discarded claims, if there are any.
-    write_states(out, &status.consumers, number)
-}
-
-/// Writes the counts of dead-lettered and discarded claims, for the consumers that have any.
-fn write_states(out: &mut String, consumers: &[Consumer], number: impl Fn(Option<u64>) -> String) -> std::fmt::Result {
-    let has_any = |consumer: &&Consumer| consumer.given_up.max(consumer.discarded) > Some(0);
-    let consumers: Vec<&Consumer> = consumers.iter().filter(has_any).collect();
-    if consumers.is_empty() {
-        return Ok(());
-    }
-
-    let mut table = text::Table::new(&[
-        ("consumer", Align::Left),
-        ("dead-lettered", Align::Right),
-        ("discarded", Align::Right),
-    ]);
-    for consumer in consumers {
-        table.row([
-            text::shown(&consumer.name),
-            number(consumer.given_up),
-            number(consumer.discarded),
-        ]);
-    }
-
-    writeln!(out, "\n{table}`idem dead groups` shows why messages were dead-lettered")
+    write!(out, "{table}")
 }

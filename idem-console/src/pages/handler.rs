@@ -59,7 +59,7 @@ fn figures(status: &HandlerStatus) -> Markup {
             dl.figures {
                 (fact("Running", &html! { (number(status.running)) }))
                 (fact("Calls", &total(&calls)))
-                (fact("Failed", &total(&failed)))
+                (fact("Failed calls", &total(&failed)))
                 (fact("Median", &time(|minute| minute.median)))
                 (fact("99th percentile", &time(|minute| minute.p99)))
             }
@@ -161,7 +161,7 @@ fn routes(visit: &Visit, replicas: &Replicas, handler: &str, status: &HandlerSta
 fn settings(status: &HandlerStatus) -> Markup {
     html! {
         section.card id="settings" {
-            div.head { h2 { "Settings" } span.faint { "all others have their defaults" } }
+            div.head { h2 { "Settings" } span.faint { "all others are the service's" } }
             dl.facts {
                 (fact("function", &html! { @for function in &status.functions { p.mono { (name(function)) } } }))
                 @for (setting, values) in &status.settings {

@@ -12,7 +12,7 @@ use sqlx::Pool;
 use crate::cache::Reading;
 use crate::problem::Problem;
 use crate::summary::waiting::Total;
-use crate::text::number;
+use crate::text::{count, number};
 use crate::view::chart;
 use crate::view::parts::{Tone, empty, handler_link, loading, name, time};
 use crate::visit::Visit;
@@ -98,7 +98,7 @@ fn figures(handler: &str, rate: Option<&Rate>, inbox: &[Group]) -> Markup {
     let claims = rate.map_or(&idle, |rate| &rate.claims);
     let given_up = rate.map_or(&idle, |rate| &rate.given_up);
     let all: u64 = claims.iter().sum();
-    let failed: u64 = given_up.iter().sum();
+    let dead: u64 = given_up.iter().sum();
     let to_retry = Total::new(inbox, |group| {
         group.handler.as_deref() == Some(handler) && matches!(group.state, State::Failed | State::Outage)
     });
@@ -106,8 +106,8 @@ fn figures(handler: &str, rate: Option<&Rate>, inbox: &[Group]) -> Markup {
     html! {
         (chart::bars(claims, given_up))
         span.figure {
-            (number(all.saturating_sub(failed))) small { " applied" }
-            @if failed > 0 { br; small.failed { (number(failed)) " failed" } }
+            (number(all.saturating_sub(dead))) small { " applied" }
+            @if dead > 0 { br; small.failed { (count(dead, "dead letter")) } }
             @if to_retry.messages > 0 { br; small.failed { (to_retry) " to retry" } }
         }
     }

@@ -14,7 +14,7 @@ on_each_database! {
 
 impl Db {
     /// Stores a letter as the loop `orders` does.
-    async fn put_without_key(&self, id: &str) {
+    pub(super) async fn put_without_key(&self, id: &str) {
         let received = Received::new("{}").header("idem-id", id);
         with_pool!(self, pool => DeadLetters::new(pool).put_without_key("orders", &received, "no").await.unwrap());
     }

@@ -8,6 +8,7 @@ use crate::db::{Db, on_each_database};
 
 on_each_database! {
     show_describes_dead_lettered_and_discarded_claims_in_words
+    the_table_in_status_adds_up_to_the_dead_letters_that_need_attention
     forget_refuses_a_claim_until_its_dead_letter_is_dropped
     forget_refuses_a_claim_that_is_dead_lettered_during_the_prompt
 }
@@ -51,6 +52,19 @@ async fn show_describes_dead_lettered_and_discarded_claims_in_words(db: Db) {
         &["dead-lettered  discarded", "`idem dead groups`"],
     );
     assert_eq!(db.line("forget billing lookalike --yes --json").json()["removed"], 1);
+}
+
+async fn the_table_in_status_adds_up_to_the_dead_letters_that_need_attention(db: Db) {
+    let db = db.with_letters();
+    db.three_letters().await;
+    db.put_without_key("unreadable").await;
+    // These two letters share one claim.
+    for version in [7, 8] {
+        db.give_up(Delivery::of("mail", "list").version(version), "no").await;
+    }
+    let status = db.line("status").done();
+    let words = status.split_whitespace().collect::<Vec<_>>().join(" ");
+    has(&words, &["6 dead letters", "billing 2 0 0 mail 3 0 0 orders 1 0 0"]);
 }
 
 async fn forget_refuses_a_claim_until_its_dead_letter_is_dropped(db: Db) {
