@@ -177,6 +177,8 @@ pub(crate) struct Args {
     pub(crate) root: Option<Path>,
     /// The name and the token of each argument, in source order. A misspelt argument is listed under its correct name.
     written: Vec<(&'static str, Ident)>,
+    /// The name and the value of each argument as text, which operators are shown.
+    pub(crate) texts: Vec<(&'static str, String)>,
     /// The first value that the user gave without a name, as in `#[idempotent("billing")]`.
     positional: Option<TokenTree>,
 }
@@ -274,7 +276,9 @@ impl Args {
                     input,
                     errors,
                 };
+                let start = input.cursor();
                 read(self, &mut reader);
+                self.texts.push((argument, written::value(start, input.cursor())));
 
                 // Record the argument even if its value was invalid, so that it is not also reported as missing.
                 self.written.push((argument, name));

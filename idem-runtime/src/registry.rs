@@ -69,6 +69,9 @@ pub struct Handler {
     /// Whether the handler has both `coalesce` and `allow_pool`.
     pub(crate) coalesces_with_pool: bool,
     pub(crate) allows_shared_consumer: bool,
+    /// The attribute's optional arguments as they are written, for a service's report.
+    #[doc(hidden)]
+    pub arguments: &'static [(&'static str, &'static str)],
     /// The name and the value of each part of the declaration, normalised so that harmless edits do not change them.
     pub(crate) normal_form: &'static [(&'static str, &'static str)],
     /// All the handler's effects, including those with `no_ledger`.
@@ -153,6 +156,7 @@ impl Handler {
             group_isolation: None,
             coalesces_with_pool: false,
             allows_shared_consumer: false,
+            arguments: &[],
             normal_form: &[],
             effect_facts: &[],
             time: None,
@@ -269,6 +273,12 @@ impl Handler {
     #[must_use]
     pub const fn time(mut self, time: &'static str) -> Self {
         self.time = Some(time);
+        self
+    }
+
+    #[must_use]
+    pub const fn arguments(mut self, arguments: &'static [(&'static str, &'static str)]) -> Self {
+        self.arguments = arguments;
         self
     }
 

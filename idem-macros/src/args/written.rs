@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use proc_macro2::{Delimiter, Group, Span, TokenStream, TokenTree};
 use quote::ToTokens;
+use syn::buffer::Cursor;
 use syn::{Expr, LitStr};
 
 /// An expression, with its text as the user wrote it.
@@ -14,16 +15,37 @@ pub(crate) struct ExprWithText {
 
 impl ExprWithText {
     pub(super) fn new(expression: Expr, quoted: Option<&LitStr>) -> Self {
-        let text = match quoted.map(LitStr::value) {
-            Some(text) if text.contains('\n') => text.split_whitespace().collect::<Vec<_>>().join(" "),
-            Some(text) => text.trim().to_owned(),
-            None => {
-                let mut printer = Printer::default();
-                printer.print(expression.to_token_stream());
-                printer.text
-            }
-        };
+        let text = text_of(expression.to_token_stream(), quoted);
         Self { expression, text }
+    }
+}
+
+/// Returns the text of the `= value` between two cursors, or `yes` for an argument without a value.
+pub(super) fn value(mut cursor: Cursor<'_>, end: Cursor<'_>) -> String {
+    let mut tokens = Vec::new();
+    while cursor < end
+        && let Some((token, next)) = cursor.token_tree()
+    {
+        tokens.push(token);
+        cursor = next;
+    }
+    if tokens.is_empty() {
+        return "yes".to_owned();
+    }
+    let value: TokenStream = tokens.into_iter().skip(1).collect();
+    let quoted = syn::parse2(value.clone()).ok();
+    text_of(value, quoted.as_ref())
+}
+
+fn text_of(tokens: TokenStream, quoted: Option<&LitStr>) -> String {
+    match quoted.map(LitStr::value) {
+        Some(text) if text.contains('\n') => text.split_whitespace().collect::<Vec<_>>().join(" "),
+        Some(text) => text.trim().to_owned(),
+        None => {
+            let mut printer = Printer::default();
+            printer.print(tokens);
+            printer.text
+        }
     }
 }
 

@@ -89,6 +89,15 @@ pub(super) fn call(handler: &Handler, args: &Args, key: &ExprWithText, runtime: 
 
     // Add the description of the keys and the body, which startup compares with the previous deploy's.
     builder.extend(declaration(handler, args, runtime));
+
+    let settings = args
+        .texts
+        .iter()
+        .filter(|(name, _)| !["key", "consumer", "crate"].contains(name));
+    let settings: Vec<_> = settings.map(|(name, value)| quote!((#name, #value))).collect();
+    if !settings.is_empty() {
+        builder.extend(quote!(.arguments(&[#(#settings),*])));
+    }
     quote!(#private::register!(#builder);)
 }
 

@@ -142,6 +142,10 @@ impl HandlerStatus {
                 let patterns = self.routes.entry(process.address(consumer)).or_default();
                 patterns.extend(handler.patterns.iter().cloned());
                 self.functions.insert(handler.function.clone());
+                if handler.is_lagging {
+                    let lagging = self.settings.entry("on_lagging".to_owned()).or_default();
+                    lagging.extend(handler.patterns.iter().cloned());
+                }
                 has_handler = true;
             }
         }

@@ -59,7 +59,12 @@ fn settings(workload: &Workload, timeout: Option<Duration>) -> BTreeMap<String, 
     let given = all
         .into_iter()
         .filter_map(|(name, value)| Some((name.to_owned(), value?)));
-    given.collect()
+    // Add the attribute's other arguments as they are written.
+    let mut settings: BTreeMap<String, String> = given.collect();
+    for &(name, value) in declared.arguments {
+        settings.entry(name.to_owned()).or_insert_with(|| clipped(value));
+    }
+    settings
 }
 
 fn minute((number, tally): (&u64, &Tally)) -> Minute {
