@@ -258,7 +258,7 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
             Next::Wait(time) => return Err(Error::effect_in_flight(self.name, pause(&record, time))),
             Next::Uncertain => {
                 failpoints::stage(Stage::Uncertain).await;
-                return Err(self.uncertain(record.key));
+                return Err(self.uncertain(record.key, &record.result.err().unwrap_or_default()));
             }
             Next::TooOld => {
                 let effect = self.name.to_owned();

@@ -12,6 +12,9 @@ const MAX_PATTERN_BYTES: usize = 300;
 /// What follows an error whose message holds up another handler, before that handler's name.
 pub(crate) const HOLDS_UP: &str = "; it holds up `";
 
+/// What follows the error of an uncertain effect, before the error of its call.
+pub(crate) const LAST_ERROR: &str = "; the effect's last error: ";
+
 /// The error's text, followed by those of its sources that it does not already contain.
 pub fn describe(error: &(dyn Error + 'static)) -> String {
     let mut text = error.to_string();
@@ -82,6 +85,8 @@ fn is_status(before: &str, word: &str) -> bool {
 fn pattern_keeping(error: &str, is_kept: fn(&str, &str) -> bool) -> String {
     const NAMES: [&str; 6] = ["column ", "constraint ", "field ", "for key ", "relation ", "table "];
     let is_in_word = |c: char| c.is_alphanumeric() || "-_.@".contains(c);
+    // Uncertain effects share a remedy, and so a group, whatever their provider has said.
+    let error = error.split_once(LAST_ERROR).map_or(error, |(own, _)| own);
     let mut pattern = String::new();
     let mut rest = error;
     while pattern.len() <= MAX_PATTERN_BYTES

@@ -175,6 +175,18 @@ async fn a_call_whose_result_cannot_be_stored_is_not_repeated() {
 }
 
 #[tokio::test]
+async fn the_error_of_an_uncertain_effect_ends_with_its_cause_also_in_a_redelivery() {
+    let world = World::new(Once).await;
+    for _ in 0..2 {
+        let call = async |_| Err::<u32, _>(anyhow::anyhow!("the bank answered 502"));
+        let effect = Effect::new("charge", ONCE, &(), call);
+        let error = Delivery::of("billing", "m1").effect(&world.pool, effect).await.unwrap_err();
+        assert!(matches!(error, Error::EffectUncertain { .. }), "{error:?}");
+        assert!(error.to_string().ends_with(": the bank answered 502"), "{error}");
+    }
+}
+
+#[tokio::test]
 async fn a_long_call_keeps_renewing_its_lease_until_it_finishes_or_times_out() {
     let world = World::new(Once).await;
     let run = async |id, provider| {

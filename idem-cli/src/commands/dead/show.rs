@@ -145,6 +145,9 @@ fn properties<DB: Backend>(
     }
     for entry in effects {
         line("effect", &format!("{} {}: {}", entry.effect, entry.key, entry.status));
+        if let Some(error) = entry.error.as_ref().filter(|error| !letter.error.contains(*error)) {
+            line("its error", error);
+        }
     }
     for (name, value) in contents.received.headers() {
         line(

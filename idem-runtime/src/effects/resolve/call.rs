@@ -81,7 +81,8 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
             Kind::Indeterminate => LedgerState::Spoiled,
         };
 
-        let release = self.statements.release(state, &describe(&*failed.source));
+        let cause = describe(&*failed.source);
+        let release = self.statements.release(state, &cause);
 
         // A call that may have acted cannot be repeated if the provider has stored an error under its key (`Spoiled`),
         // or takes no keys.
@@ -97,7 +98,7 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
 
         // Without a `find` to ask the provider later, only an operator can settle the outcome.
         if cannot_repeat && !self.can_find {
-            return Err(self.uncertain(key));
+            return Err(self.uncertain(key, &cause));
         }
 
         if state == LedgerState::Started {

@@ -12,13 +12,18 @@ use crate::effects::record::{OtherRow, Record};
 use crate::effects::resolve::request::HttpRequest;
 use crate::effects::resolve::{Resolution, Resolver};
 use crate::error::Error;
+use crate::verdict::group::LAST_ERROR;
 
 impl<DB: Backend> Resolver<'_, '_, DB> {
-    /// Returns the error for a call whose outcome is unknown, and which cannot safely be repeated.
-    pub(super) fn uncertain(&self, key: EffectKey) -> Error {
-        let reason = format!(
+    /// Returns the error for a call whose outcome is unknown, and which cannot safely be repeated. `cause` is the
+    /// last call's error, which is empty after a crash.
+    pub(super) fn uncertain(&self, key: EffectKey, cause: &str) -> Error {
+        let mut reason = format!(
             "and another call could repeat it; ask its provider, then run `idem effects settle {key}`, or use `idem::effects::Ledger`"
         );
+        if !cause.is_empty() {
+            reason.extend([LAST_ERROR, cause]);
+        }
         refusal(self.name, key, reason)
     }
 
