@@ -13,7 +13,7 @@ use super::letters::{Guest, run};
 
 async fn finds(pool: &PgPool) -> Vec<Finding> {
     let mut findings = Box::pin(idem::doctor(pool)).await.unwrap().findings;
-    findings.retain(|finding| finding.check == "sequence");
+    findings.retain(|finding| finding.check.ends_with("sequence"));
     findings
 }
 
@@ -58,6 +58,19 @@ pub(crate) async fn walk() -> BTreeSet<Place> {
     }
     let rows = sqlx::query_scalar("SELECT count(*) FROM idem_inbox").fetch_one(&owner);
     assert_eq!(rows.await.ok(), Some(1_i64), "the check leaves no row behind");
+
+    // A user who may only read is told what was left out, and which grant allows the check.
+    run(
+        &owner,
+        &format!("REVOKE INSERT ON idem_inbox, outbox FROM {}", guest.name),
+    )
+    .await;
+    let findings = finds(&guest.pool).await;
+    let [note] = &findings[..] else { panic!("{findings:?}") };
+    assert_eq!(note.severity, Severity::Note);
+    run(&owner, &format!("{} {}", steps(note)[0], guest.name)).await;
+    assert_eq!(finds(&guest.pool).await, []);
+    walked.insert(note.place());
     guest.remove(&owner).await;
     walked
 }

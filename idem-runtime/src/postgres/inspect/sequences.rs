@@ -4,6 +4,7 @@ use sqlx::{PgConnection, Postgres};
 
 use crate::backend::query::{Query as _, Row};
 use crate::finding::Finding;
+use crate::postgres::query::code;
 use crate::postgres::syntax::BOUND;
 
 /// Selects each of idem's tables that has a sequence and that this user may read: the table, its column, the sequence,
@@ -32,11 +33,16 @@ struct Sequence {
     other_columns: String,
 }
 
-/// Adds a finding for each sequence that is behind.
+/// Adds a finding for each sequence that is behind, and a note if this user cannot check some.
 pub(super) async fn examine(conn: &mut PgConnection, findings: &mut Vec<Finding>) -> sqlx::Result<()> {
+    let mut unchecked = Vec::new();
     for row in Postgres::query(conn, SEQUENCES.to_owned()).await?.rows {
         let sequence = Sequence::read(&*row)?;
-        if !sequence.is_behind(conn).await? {
+        let Some(is_behind) = sequence.is_behind(conn).await? else {
+            unchecked.push(sequence.name);
+            continue;
+        };
+        if !is_behind {
             continue;
         }
         let Sequence {
@@ -50,6 +56,13 @@ pub(super) async fn examine(conn: &mut PgConnection, findings: &mut Vec<Finding>
                  take an earlier row's turn"
             ),
             format!("`SELECT setval('{name_as_text}', max({column})) FROM {table}`"),
+        ));
+    }
+    if !unchecked.is_empty() {
+        findings.push(Finding::note(
+            "unchecked-sequence",
+            "whether the sequences are behind their tables, as after logical replication, was not checked, because this user cannot read them",
+            format!("run the doctor as the service's user, or `GRANT SELECT ON SEQUENCE {} TO` this one", unchecked.join(", ")),
         ));
     }
     Ok(())
@@ -66,8 +79,8 @@ impl Sequence {
         })
     }
 
-    /// Whether the table has an id that the sequence has yet to hand out.
-    async fn is_behind(&self, conn: &mut PgConnection) -> sqlx::Result<bool> {
+    /// Whether the table has an id that the sequence has yet to hand out. `None` if this user cannot find out.
+    async fn is_behind(&self, conn: &mut PgConnection) -> sqlx::Result<Option<bool>> {
         let Self {
             table,
             column,
@@ -88,9 +101,13 @@ impl Sequence {
             )
         };
         match Postgres::query(conn, format!("BEGIN; {BOUND}; {select}; ROLLBACK")).await {
-            Ok(result) => Ok(!result.rows.is_empty()),
-            // The user may not insert, or the server is a standby. Other checks report that where it matters.
-            Err(sqlx::Error::Database(_)) => Postgres::query(conn, "ROLLBACK".to_owned()).await.map(|_| false),
+            Ok(result) => Ok(Some(!result.rows.is_empty())),
+            Err(error @ sqlx::Error::Database(_)) => {
+                Postgres::query(conn, "ROLLBACK".to_owned()).await?;
+                // The user may not insert, or the session is read-only. Other checks report a lock or a wrong table.
+                let cannot_write = matches!(code(&error).as_deref(), Some("42501" | "25006"));
+                Ok(if cannot_write { None } else { Some(false) })
+            }
             Err(error) => Err(error),
         }
     }
