@@ -81,6 +81,8 @@ pub(crate) struct Failure<'a> {
     /// The handler's `consumer`, or else empty.
     pub(crate) handler: &'a str,
     pub(crate) id: &'a str,
+    /// The key that `idem show` takes, or empty if no handler got as far as its claim.
+    pub(crate) key: &'a str,
     pub(crate) error: &'a str,
 }
 
@@ -91,6 +93,7 @@ impl FailureLog {
         if let Some(omitted) = self.retries.admit() {
             let Failure { consumer, handler, .. } = failure;
             let id = shown(failure.id);
+            let key = shown(failure.key);
             let error = shown(failure.error);
             let rounded = Duration::from_secs(after.saturating_add(Duration::from_millis(500)).as_secs());
             let retry_in = idem::duration::write(rounded);
@@ -104,7 +107,8 @@ impl FailureLog {
                 omitted,
                 handler,
                 attempt,
-                retry_in
+                retry_in,
+                key
             );
         }
     }
@@ -115,6 +119,7 @@ impl FailureLog {
             let Failure { consumer, handler, .. } = failure;
             let show = show_command(consumer, failure.id, letter);
             let id = shown(failure.id);
+            let key = shown(failure.key);
             let error = shown(failure.error);
             // The error's text may already end with the advice.
             if let Some(advice) = advice.filter(|advice| !error.contains(advice)) {
@@ -128,7 +133,8 @@ impl FailureLog {
                     show,
                     omitted,
                     handler,
-                    advice
+                    advice,
+                    key
                 );
             } else {
                 announce!(
@@ -140,7 +146,8 @@ impl FailureLog {
                     next,
                     show,
                     omitted,
-                    handler
+                    handler,
+                    key
                 );
             }
         }

@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use idem::declarations::Records;
 use idem::failures::Filter;
 use idem::operator::{Claim, Operator, Shape, State};
 use idem::{Backend, DeadLetters};
@@ -343,6 +344,7 @@ pub(super) async fn show<DB: Backend>(database: &Database<DB>, args: &ClaimArgs)
     found.hints.splice(..0, letters_without_key(database, &found.key).await);
     found.hints.splice(..0, retries(database, &found).await);
     if found.claims.is_empty() {
+        found.hints.extend(declared_key(database, &found.consumer).await);
         terminal::note(not_found(&found));
         return Ok(Report::new("", &found)?.code(Code::No));
     }
@@ -350,6 +352,17 @@ pub(super) async fn show<DB: Backend>(database: &Database<DB>, args: &ClaimArgs)
         terminal::note(format_args!("note: {hint}"));
     }
     Report::new(text(&found), &found)
+}
+
+/// Returns a hint with the key that a service has recorded for this handler, in case the operator has a message's id
+/// instead. Ignores a failure to read, because that table is optional.
+async fn declared_key<DB: Backend>(database: &Database<DB>, consumer: &str) -> Option<String> {
+    let records = Records::read(&database.pool).await.ok()?;
+    let handler = records.handlers.iter().find(|handler| handler.consumer == consumer)?;
+    Some(format!(
+        "a key need not be the message's id; the service logs a failure with both `id` and `key`, and has declared {}",
+        text::shown(&handler.declarations.join("; "))
+    ))
 }
 
 /// Returns hints with the last error and next attempt, if the message is being retried. Ignores a failure to read,

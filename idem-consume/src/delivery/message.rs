@@ -81,6 +81,7 @@ impl<DB: Backend> MessageContext<DB> {
             consumer: handler.unwrap_or(&status.consumer),
             handler: handler.unwrap_or_default(),
             id: origin::text(&self.received, ID_HEADER).unwrap_or_default(),
+            key: &received.claimed_key().unwrap_or_default(),
             error,
         };
         match sequel {

@@ -150,6 +150,7 @@ impl<DB: Backend> Replays<DB> {
                         consumer: &letter.consumer,
                         handler: &letter.consumer,
                         id,
+                        key: letter.key.as_deref().unwrap_or_default(),
                         error: &describe(error.as_error()),
                     };
                     failures.write_letter(failure, "stays a dead letter", Some(letter.id), None);

@@ -124,6 +124,17 @@ impl Received {
         self.trail().stored_letter
     }
 
+    /// The stored form of the key under which a handler has tried to claim this message.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn claimed_key(&self) -> Option<String> {
+        self.trail().key.clone()
+    }
+
+    pub(crate) fn note_key(&self, key: &str) {
+        self.trail().key.get_or_insert_with(|| key.to_owned());
+    }
+
     pub(crate) fn admission(&self) -> Option<Arc<dyn Admission>> {
         self.trail().admission.as_ref()?.upgrade()
     }
@@ -286,10 +297,12 @@ impl<'c, S: Source<'c>> Source<'c> for On<S> {
         if let Request::Batch(batch) = request {
             let members = (0..).map_while(|index| self.received.member(index));
             for (member, identity) in members.zip(batch.identities()) {
+                member.note_key(identity.key);
                 member.note(batch.consumer, hash(identity), None);
             }
         }
         if let Request::Message(message) = request {
+            self.received.note_key(message.identity().key);
             self.received.note(message.consumer, hash(message.identity()), None);
             // Remember which claim this handler makes, but only if the pruner could remove it without a later delivery
             // noticing. That cannot happen with a `version`, whose row is never pruned, or with a `time`, where a

@@ -98,6 +98,8 @@ struct Records {
 pub(crate) struct Trail {
     /// For each handler that was called: its consumer, its business key or else its message key, and its fingerprint.
     pub(crate) called: Vec<(String, String, Option<fingerprint::Bytes>)>,
+    /// The business key, or else the key, of the first handler that was called.
+    pub(crate) key: Option<String>,
     /// The consumer and the key of each handler that made the message a dead letter.
     pub(crate) given_up: Vec<(String, String)>,
     pub(crate) has_published: bool,

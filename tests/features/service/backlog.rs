@@ -44,7 +44,7 @@ pub(super) async fn grouped(
 
 #[derive(serde::Deserialize)]
 pub(super) struct Payload {
-    key: String,
+    pub(super) key: String,
 }
 
 /// Gives a consumer its route.

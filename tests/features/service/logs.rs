@@ -4,8 +4,10 @@
 
 use std::process::Command;
 
+use idem_consume::service::Json;
 use tracing_subscriber::fmt::writer::MakeWriterExt as _;
 
+use super::backlog::Payload;
 use super::hazards::assert_has;
 use super::*;
 
@@ -95,6 +97,21 @@ fn p18_failures_go_to_stderr_without_a_tracing_subscriber() {
     assert!(!log.contains("has started"), "{log}");
 }
 
+#[idempotent(key = "payload.key", consumer = "by-field", attempts = 3, retain = "forever")]
+async fn by_field(_tx: &mut PgConnection, Json(payload): Json<Payload>) -> anyhow::Result<()> {
+    Err(idem::error::Marked::permanent("never").into())
+}
+
+#[idempotent(
+    key = "payload.key",
+    version = "i64::from(!payload.key.is_empty())",
+    consumer = "by-version",
+    attempts = 3
+)]
+async fn by_version(_tx: &mut PgConnection, Json(payload): Json<Payload>) -> anyhow::Result<()> {
+    Err(idem::error::Marked::permanent("never").into())
+}
+
 /// Has one message fail for good on the route that `IDEM_TEST_LOG` names, and prints its dead letter's id.
 #[tokio::test]
 async fn scenario_a_permanent_failure_creates_a_dead_letter() {
@@ -115,6 +132,7 @@ async fn scenario_a_permanent_failure_creates_a_dead_letter() {
     test.send(topic, id, r#"{"key": "a"}"#);
     let routes = test.consumer().on("bill", bill).on("audit", audit).on("other", echo);
     let routes = routes.on("batch", super::backlog::batched);
+    let routes = routes.on("field", by_field).on("version", by_version);
     test.settle(routes.on("group", super::backlog::grouped)).await;
     assert_eq!(letters(&test.pool).await[0].letter.id, 1);
 }
@@ -149,6 +167,22 @@ fn a_permanent_failure_logs_one_error_line_with_the_command_to_inspect_its_dead_
         assert_has(&log, "message given up");
         assert_has(&log, "new group of letters");
         assert_eq!(log.contains("delivery failed"), route != "unknown", "{log}");
+    }
+}
+
+#[test]
+fn a_failure_is_logged_with_both_the_messages_id_and_its_key_unless_keys_are_hidden() {
+    for (route, id, key) in [
+        ("field", "m-1", "a"),
+        ("version", "m-1", "a"),
+        ("batch", "m-1", "m-1"),
+        ("group", "m-1", "m-1"),
+        ("field secret", "(hidden)", "(hidden)"),
+    ] {
+        let log = stderr_of("logs::scenario_a_permanent_failure_creates_a_dead_letter", route);
+        let (_, fields) = alarms(&log)[0].split_once("a message has failed").unwrap();
+        assert_has(fields, &format!(r#" id="{id}""#));
+        assert_has(fields, &format!(r#" key="{key}""#));
     }
 }
 

@@ -20,6 +20,8 @@ use crate::until;
     consumer = "exports",
     attempts = 3,
     backoff = "1h..2h",
+    in_flight = "fail",
+    redelivery = "4d",
     retain = "forever"
 )]
 async fn export(tx: &mut Tx<Postgres>, id: MessageId, Json(plan): Json<String>) -> anyhow::Result<()> {
@@ -41,7 +43,7 @@ async fn clean_up(tx: &mut Tx<Postgres>, id: MessageId) -> anyhow::Result<()> {
 async fn start(fixture: &Fixture<Postgres>, limit: usize) {
     let service = Service::new(&fixture.pool(6).await, "test")
         .tenant(&idem::Tenant::new(fixture.name()).unwrap())
-        .on("export.*", export)
+        .on_lagging("export.*", export)
         .on("often", clean_up)
         .schedule("often", "* * * * * *")
         .schedule("export.yearly", "0 0 29 2 *")
@@ -106,11 +108,17 @@ async fn p20_the_handlers_page_and_status_add_up_what_three_replicas_are_doing()
         &[
             "in 3 processes",
             "limit: 2, 3",
+            "in_flight: fail",
+            "redelivery: 4d",
+            "on_lagging: export.*",
             "job-stuck",
             "99th percentile",
             "is busy",
         ],
     );
+    let unknown = command(&["show", "exports", "unknown", "--url", &fixture.url]).output();
+    let unknown = String::from_utf8(unknown.unwrap().stderr).unwrap();
+    has(&unknown, &["both `id` and `key`", "export(key = "]);
     let schedules = &document(&fixture.url, &[])["schedules"];
     assert!(schedules[1]["last_tick"].as_str().unwrap() < schedules[1]["next_tick"].as_str().unwrap());
 
