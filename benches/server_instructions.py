@@ -65,6 +65,8 @@ def postgres(home: Path, port: int) -> Server:
 
 def mariadb(home: Path, port: int) -> Server:
     common = ["--no-defaults", f"--datadir={home}/data", f"--tmpdir={home}", "--innodb-use-native-aio=0"]
+    # By default, InnoDB reserves more address space than valgrind has.
+    common += ["--loose-innodb-buffer-pool-size-max=128M"]
     common += ["--user=root"] if os.geteuid() == 0 else []
     address = [f"--port={port}", f"--socket={home}/socket"]
     return Server(
