@@ -1,9 +1,12 @@
-//! What needs no person raises no alarm. The handlers here have effects, which would change what the doctor finds in the
-//! suite `console`.
+//! What needs no person raises no alarm, and what needs one is named. The handlers here have effects, which would change
+//! what the doctor finds in the suite `console`.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 #![allow(clippy::duplicate_mod, reason = "one file is compiled once for each database")]
 
+mod expected;
+mod named;
 mod quiet;
+mod stage;
 
 #[path = "."]
 mod postgres {
