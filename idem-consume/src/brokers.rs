@@ -26,11 +26,11 @@ use idem::Received;
 use tokio_util::sync::CancellationToken;
 
 use crate::brokers::budget::{Budget, Reservation};
-use crate::consumer::control::Status;
 use crate::consumer::doctor::RedeliveryInfo;
 use crate::delivery::result::LaggingCall;
 use crate::delivery::state::Wait;
 use crate::error::Error;
+use crate::health::status::Status;
 
 /// Where a [`Consumer`](crate::Consumer) gets its messages: a queue, a topic or a stream.
 ///

@@ -3,10 +3,7 @@
 pub(crate) mod control;
 pub(crate) mod doctor;
 pub(crate) mod hazards;
-pub(crate) mod meters;
-pub(crate) mod progress;
 pub(crate) mod run;
-pub(crate) mod stop;
 
 use std::fmt;
 use std::sync::Arc;
@@ -22,23 +19,25 @@ use sqlx::Pool;
 
 use crate::brokers::Broker;
 use crate::brokers::budget::Budget;
-use crate::consumer::control::{Control, Status};
-use crate::consumer::doctor::{Finding, RedeliveryInfo};
+use crate::consumer::control::Control;
+use crate::consumer::doctor::RedeliveryInfo;
 use crate::consumer::run::Runner;
-use crate::consumer::stop::{StopSignal, with_signal};
-use crate::delivery::admission::{Entrance, Limit};
 use crate::delivery::decide::LONG_WAIT;
+use crate::delivery::entrance::{Entrance, Limit};
 use crate::delivery::handler::{self, HandlerFn};
 use crate::delivery::pace::Rate;
 use crate::delivery::routing::{Route, always};
 use crate::delivery::settlement::{DEADLINE, Settlement};
 use crate::delivery::shared::ConsumerParts;
 use crate::error::Error;
+use crate::health::finding::Finding;
+use crate::health::status::Status;
 #[cfg(feature = "service")]
 use crate::inbox::waits::Waiting;
 use crate::message::Message;
 use crate::message::id::{Id, Order};
 use crate::message::reader::Reader;
+use crate::stop::{StopSignal, with_signal};
 
 /// Receives messages from a broker, calls your code for each, and then acknowledges, retries or dead-letters it.
 ///

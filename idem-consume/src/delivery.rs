@@ -7,15 +7,12 @@
 //! An *inbox copy* is a row in the inbox table that holds the message for one handler. That handler is called later
 //! from the row, so the original message can be acknowledged.
 
-pub(crate) mod admission;
-mod admit;
 mod call;
-mod calls;
 pub(crate) mod context;
 pub(crate) mod decide;
+pub(crate) mod entrance;
 pub(crate) mod handler;
 pub(crate) mod history;
-mod judge;
 mod lagging;
 pub(crate) mod lanes;
 mod message;
@@ -25,11 +22,12 @@ pub(crate) mod otel;
 pub(crate) mod outages;
 pub(crate) mod pace;
 mod park;
-pub(crate) mod place;
 pub(crate) mod places;
+mod record;
 pub(crate) mod replicas;
 pub(crate) mod result;
 pub(crate) mod routing;
+pub(crate) mod running;
 mod sequence;
 pub(crate) mod session;
 mod settle;
@@ -37,6 +35,8 @@ pub(crate) mod settlement;
 pub(crate) mod shared;
 pub(crate) mod state;
 pub(crate) mod store;
+mod turn;
+mod verdict;
 mod wait;
 pub(crate) mod workload;
 

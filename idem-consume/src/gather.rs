@@ -146,7 +146,7 @@ impl<T: Send + 'static, R: Send + 'static> Gatherer<T, R> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::delivery::admission::Limit;
+    use crate::delivery::entrance::Limit;
 
     /// Each request is its own size, and is answered with its whole batch.
     fn echo() -> Arc<Gatherer<usize, Vec<usize>>> {

@@ -23,6 +23,7 @@ mod consumer;
 mod delivery;
 mod error;
 mod gather;
+mod health;
 #[cfg(feature = "service")]
 pub mod inbox;
 mod log;
@@ -31,6 +32,7 @@ mod message;
 mod replicas;
 #[cfg(feature = "service")]
 pub mod service;
+mod stop;
 pub mod testing;
 
 /// The client that [`redis::Stream`] takes, in the version that this crate uses.
@@ -60,10 +62,11 @@ pub use brokers::{Broker, custom};
 #[doc(hidden)]
 pub use compiled::compiled;
 pub use consumer::Consumer;
-pub use consumer::control::{Control, Health};
-pub use consumer::doctor::Finding;
-pub use delivery::admission::Limit;
+pub use consumer::control::Control;
+pub use delivery::entrance::Limit;
 pub use error::Error;
+pub use health::finding::Finding;
+pub use health::status::Health;
 #[cfg(feature = "service")]
 pub use inbox::Inbox;
 pub use message::Message;

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use idem::decode;
 use sqlx::error::DatabaseError;
 
-use crate::consumer::doctor::Finding;
+use crate::health::finding::Finding;
 use crate::message::id::{Headers, Id, Order};
 use crate::message::reader::{OpenEnvelope, Reader};
 

@@ -9,19 +9,19 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::brokers::INBOX;
-use crate::consumer::progress::Phase;
-use crate::delivery::admission::{Entry, HandlerEntrance, Pass, Round};
-use crate::delivery::calls::HandlerCall;
 use crate::delivery::context::Delivery;
 use crate::delivery::decide::{self, Inbox, QUICK_CALL, Waited};
+use crate::delivery::entrance::{Entry, HandlerEntrance, Pass, Round};
 use crate::delivery::message::MessageContext;
-use crate::delivery::place::Place;
+use crate::delivery::record::HandlerCall;
 use crate::delivery::replicas::Need;
 use crate::delivery::result::{CallResult, Interruption};
 use crate::delivery::routing::Target;
+use crate::delivery::running::Place;
 use crate::delivery::state::{Blocker, CallState};
 use crate::delivery::store::Store;
 use crate::delivery::workload::Workload;
+use crate::health::progress::Phase;
 
 /// What is needed to call one handler. It does not borrow the handler's call, whose state others read meanwhile.
 pub(super) struct Start<'a, DB: Backend> {

@@ -9,21 +9,21 @@ use tokio_util::sync::CancellationToken;
 
 use crate::brokers::Incoming;
 use crate::brokers::budget::Reservation;
-use crate::consumer::control::{Impairment, Status};
-use crate::consumer::meters::GaugeGuard;
-use crate::consumer::progress::ProgressHandle;
-use crate::delivery::admission::Round;
-use crate::delivery::calls::HandlerCall;
 use crate::delivery::decide::{Facts, HandOver, Inbox, Order};
+use crate::delivery::entrance::Round;
 use crate::delivery::lanes::KeyPermit;
 use crate::delivery::message::{DeliveryCount, MessageContext};
-use crate::delivery::place::Place;
+use crate::delivery::record::HandlerCall;
 use crate::delivery::result::{Interruption, LaggingCall};
 use crate::delivery::routing::Target;
+use crate::delivery::running::Place;
 use crate::delivery::session::SessionLink;
 use crate::delivery::settlement::Upstream;
 use crate::delivery::shared::ConsumerParts;
 use crate::delivery::state::{CallState, Turn};
+use crate::health::meters::GaugeGuard;
+use crate::health::progress::ProgressHandle;
+use crate::health::status::{Impairment, Status};
 use crate::message::reader::OpenEnvelope;
 
 /// A message's id and what its envelope holds, or why the message cannot be read.

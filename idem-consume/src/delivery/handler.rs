@@ -12,8 +12,8 @@ use idem::error::{AsError, Marked};
 use idem::failures::{Culprit, Handled, Reason, asks_for_delay, panic_message};
 use idem::{Backend, BatchOutcome, Received, Verdict};
 
-use crate::delivery::place::Place;
 use crate::delivery::places::Share;
+use crate::delivery::running::Place;
 use crate::error::describe_failure;
 use crate::gather::{Bounds, Gatherer};
 use crate::message::Message;

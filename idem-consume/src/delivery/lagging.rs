@@ -12,16 +12,16 @@ use futures_util::future::join_all;
 use idem::Backend;
 use tokio::time::sleep;
 
-use crate::consumer::progress::Phase;
-use crate::delivery::admission::next_pause;
 use crate::delivery::call::{AdmittedCall, Called};
 use crate::delivery::context::Delivery;
 use crate::delivery::decide::QUICK_CALL;
+use crate::delivery::entrance::next_pause;
 use crate::delivery::lanes::KeyPermit;
-use crate::delivery::place::Place;
 use crate::delivery::result::{CallResult, Interruption, LaggingCall};
+use crate::delivery::running::Place;
 use crate::delivery::state::Blocker;
 use crate::delivery::store::{Purpose, Store};
+use crate::health::progress::Phase;
 
 impl<DB: Backend> Delivery<'_, DB> {
     /// Runs a lagging handler's call until it ends, or until it has a copy in the inbox.

@@ -7,8 +7,8 @@ use idem::failures::ID_HEADER;
 use idem::{Backend, Received};
 
 use crate::brokers::INBOX;
-use crate::consumer::control::Status;
 use crate::delivery::shared::ConsumerParts;
+use crate::health::status::Status;
 use crate::log::Failure;
 use crate::message::origin;
 use crate::message::reader::OpenEnvelope;

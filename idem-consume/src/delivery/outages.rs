@@ -11,10 +11,10 @@ use std::time::{Duration, SystemTime};
 use idem::health::Condition;
 use tokio::time::Instant;
 
-use crate::consumer::control::{Impairment, Status};
 use crate::delivery::decide::{LONGEST_PAUSE, RECHECK};
 use crate::delivery::result::CallResult;
 use crate::delivery::state::{Blocker, CallState, Culprit, FailureKind};
+use crate::health::status::{Impairment, Status};
 
 /// This many new messages may fail in a row before the next one has to wait.
 const FREE_PROBES: u32 = 3;

@@ -4,16 +4,16 @@
 use idem::Backend;
 use tokio::time::{sleep, timeout};
 
-use crate::consumer::progress::Phase;
-use crate::delivery::admission::next_pause;
-use crate::delivery::calls::HandlerCall;
 use crate::delivery::context::Delivery;
 use crate::delivery::decide::HandOver;
+use crate::delivery::entrance::next_pause;
+use crate::delivery::record::HandlerCall;
 use crate::delivery::replicas::{Need, Recipient, Replicas};
 use crate::delivery::result::Interruption;
 use crate::delivery::state::{Blocker, CallState, Wait};
 use crate::delivery::store::{NewCopy, Parcel, Purpose, Store};
 use crate::error::{Error, Resubscribe, describe};
+use crate::health::progress::Phase;
 
 /// Why one try to store a message or a dead letter did not succeed.
 pub(super) enum StoreError {

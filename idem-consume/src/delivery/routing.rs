@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use idem::{Backend, Received};
 
-use crate::delivery::admission::HandlerEntrance;
+use crate::delivery::entrance::HandlerEntrance;
 use crate::delivery::handler::HandlerFn;
 use crate::delivery::workload::Workload;
 use crate::message::reader::OpenEnvelope;

@@ -14,16 +14,16 @@ use idem::Backend;
 use idem::inbox::FirstCopy;
 use tokio::time::{Instant, sleep_until};
 
-use crate::consumer::doctor::Finding;
 use crate::delivery::call::Called;
-use crate::delivery::calls::HandlerCall;
 use crate::delivery::context::Delivery;
 use crate::delivery::decide::{self, QUICK_CALL};
 use crate::delivery::park::copies_of;
-use crate::delivery::place::Place;
+use crate::delivery::record::HandlerCall;
 use crate::delivery::result::Interruption;
 use crate::delivery::routing::Target;
+use crate::delivery::running::Place;
 use crate::delivery::state::{Blocker, CallState};
+use crate::health::finding::Finding;
 
 /// One round of a message's calls.
 struct Sequence<'a, 'd, DB: Backend> {

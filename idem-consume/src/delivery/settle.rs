@@ -6,14 +6,14 @@ use idem::{Backend, Received};
 use tokio::time::Instant;
 
 use crate::brokers::Letter;
-use crate::consumer::progress::Phase;
-use crate::delivery::admission::{Entry, Round};
-use crate::delivery::calls::HandlerCall;
 use crate::delivery::context::Delivery;
+use crate::delivery::entrance::{Entry, Round};
 use crate::delivery::message::Sequel;
 use crate::delivery::park::StoreError;
+use crate::delivery::record::HandlerCall;
 use crate::delivery::result::Interruption;
 use crate::delivery::settlement::PendingLetter;
+use crate::health::progress::Phase;
 use crate::message::origin;
 
 impl<DB: Backend> Delivery<'_, DB> {

@@ -9,9 +9,9 @@ use idem::{Backend, DeadLetters, Received};
 use tokio::time::timeout;
 
 use crate::brokers::{Letter, Settle};
-use crate::consumer::control::Status;
 use crate::delivery::session::SessionLink;
 use crate::error::Error;
+use crate::health::status::Status;
 
 /// How long a server may take to answer. The brokers' own deadlines are shorter, and give better errors.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(40);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use idem::delivery::Workers;
 use idem::{Backend, Policy};
 
-use crate::delivery::admission::Entrance;
+use crate::delivery::entrance::Entrance;
 use crate::delivery::outages::Outages;
 use crate::delivery::replicas::Replicas;
 use crate::delivery::routing::Route;

@@ -5,13 +5,13 @@ use std::time::Duration;
 use idem::Backend;
 use tokio::time::{Instant, sleep};
 
-use crate::consumer::progress::Phase;
-use crate::delivery::admission::Round;
-use crate::delivery::calls::HandlerCall;
 use crate::delivery::context::Delivery;
 use crate::delivery::decide::{Cause, Delay};
+use crate::delivery::entrance::Round;
+use crate::delivery::record::HandlerCall;
 use crate::delivery::result::Interruption;
 use crate::delivery::state::{Blocker, CallState, Culprit, FailureKind, Wait};
+use crate::health::progress::Phase;
 
 impl<DB: Backend> Delivery<'_, DB> {
     /// Does the bookkeeping before a message waits, in the process or at the broker: pauses the consumer after an

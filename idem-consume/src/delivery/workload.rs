@@ -11,10 +11,10 @@ use idem::retention::Handler as Declared;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
-use crate::consumer::progress::condition;
 use crate::delivery::decide::{Pressure, QUICK_CALL};
 use crate::delivery::history::History;
 use crate::delivery::pace::{Pace, PaceTurn};
+use crate::health::progress::condition;
 
 pub(crate) struct Workload {
     pub(crate) declared: &'static Declared,

@@ -16,11 +16,11 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::brokers::{Broker, Capabilities, INBOX, Incoming, Letter, Origin, Session, SessionOptions, Settle};
-use crate::consumer::control::Impairment;
 use crate::consumer::doctor::RedeliveryInfo;
 use crate::delivery::result::LaggingCall;
 use crate::delivery::state;
 use crate::error::Error;
+use crate::health::status::Impairment;
 use crate::inbox::backlogs::Backlogs;
 use crate::inbox::commands::{Command, LeaseRequest, store_leased};
 use crate::inbox::waits::{Waits, stored_form};

@@ -7,7 +7,7 @@ use idem::Backend;
 use idem::inbox::{NewRow, Queue};
 use tokio::time::timeout;
 
-use crate::delivery::admission::Limit;
+use crate::delivery::entrance::Limit;
 use crate::error::describe;
 use crate::gather::{Bounds, Gatherer};
 

@@ -12,13 +12,13 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::consumer::control::{Impairment, Status};
-use crate::consumer::doctor::Finding;
-use crate::consumer::progress::{Progress, later};
 use crate::delivery::outages::Outages;
 use crate::delivery::result::LaggingCall;
 use crate::delivery::state::{Wait, WaitReason};
 use crate::error::Error;
+use crate::health::finding::Finding;
+use crate::health::progress::{Progress, later};
+use crate::health::status::{Impairment, Status};
 use crate::inbox::commands::{Command, LeaseRequest};
 use crate::inbox::order::CopyOrder;
 use crate::inbox::statement::SharedStatement;

@@ -6,7 +6,7 @@ use idem::Backend;
 use idem::doctor::Severity;
 use idem::duration::write;
 
-use crate::consumer::doctor::Finding;
+use crate::health::finding::Finding;
 use crate::service::declarations::overlap;
 use crate::service::health::Monitor;
 use crate::service::routes::{RouteEntry, Routes};

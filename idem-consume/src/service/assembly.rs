@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use crate::consumer::hazards;
 use crate::consumer::{address, share};
-use crate::delivery::admission::{HandlerEntrance, Limit};
+use crate::delivery::entrance::{HandlerEntrance, Limit};
 use crate::error::Error;
 use crate::log::FailureLog;
 use crate::message::id::Id;

@@ -12,7 +12,7 @@ use idem::{Backend, Outbox, Pruner, Tenant};
 use sqlx::Pool;
 use tokio_util::sync::CancellationToken;
 
-use crate::consumer::doctor::Finding;
+use crate::health::finding::Finding;
 use crate::inbox::Inbox;
 #[cfg(feature = "serve")]
 use crate::service::address::ListenAddress;

@@ -8,8 +8,8 @@ use idem::operator::Operator;
 use sqlx::Pool;
 use tokio::time::timeout;
 
-use crate::consumer::doctor::Finding;
 use crate::delivery::settlement::DEADLINE;
+use crate::health::finding::Finding;
 use crate::service::health::Monitor;
 
 /// The largest difference that causes no warning. It exceeds the query's timeout, so a slow answer cannot look like a

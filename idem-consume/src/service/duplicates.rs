@@ -7,7 +7,7 @@ use std::sync::{Mutex, PoisonError};
 use idem::Backend;
 use idem::retention::Handler as Declared;
 
-use crate::consumer::doctor::Finding;
+use crate::health::finding::Finding;
 use crate::message::Message;
 
 /// The name of the check, for `waive`.

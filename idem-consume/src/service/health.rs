@@ -9,7 +9,7 @@ use idem::health::Condition;
 use tokio::sync::watch;
 
 use crate::consumer::control::Control;
-use crate::consumer::doctor::Finding;
+use crate::health::finding::Finding;
 use crate::log::{announce, loop_error};
 
 pub(super) const NOT_RUNNING: &str = "the service is not running";

@@ -11,8 +11,8 @@ use idem::operator::{Claim, Operator, Table};
 use idem::{Backend, Claimed, Delivery};
 use sqlx::Pool;
 
-use crate::consumer::doctor::Finding;
 use crate::error::Error;
+use crate::health::finding::Finding;
 use crate::message::id::Id;
 use crate::message::reader::Reader;
 

@@ -15,11 +15,11 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use crate::consumer::progress::later;
-use crate::consumer::stop::Deadline;
-use crate::delivery::admission::next_pause;
+use crate::delivery::entrance::next_pause;
 use crate::error::{Error, describe};
+use crate::health::progress::later;
 use crate::service::health::{Monitor, PartHandle, Probe};
+use crate::stop::Deadline;
 
 /// A loop that failed stays unhealthy until it has run again for this long, so that a loop that keeps failing never
 /// looks healthy.
@@ -199,7 +199,8 @@ mod tests {
     use std::sync::Mutex;
 
     use super::*;
-    use crate::consumer::control::{Control, Status};
+    use crate::consumer::control::Control;
+    use crate::health::status::Status;
 
     /// Each loop's name, when it was told to stop, and its deadline, in seconds since the start.
     type Stops = Arc<Mutex<Vec<(&'static str, u64, u64)>>>;

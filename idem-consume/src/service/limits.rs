@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use idem::{Backend, Policy};
 
-use crate::delivery::admission::Limit;
+use crate::delivery::entrance::Limit;
 use crate::delivery::pace::Rate;
 use crate::delivery::workload::Workload;
 use crate::error::Error;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use idem::Policy;
 use idem::retention::Handler as Declared;
 
-use crate::delivery::admission::Limit;
+use crate::delivery::entrance::Limit;
 use crate::delivery::pace::Rate;
 
 #[derive(Default)]

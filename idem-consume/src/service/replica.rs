@@ -17,9 +17,9 @@ use idem::replicas::{Knowledge, LEASE, Member, Presence, Report, Schedule};
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
-use crate::consumer::control::Status;
-use crate::delivery::admission::next_pause;
+use crate::delivery::entrance::next_pause;
 use crate::error::describe;
+use crate::health::status::Status;
 use crate::replicas::{Peers, View};
 use crate::service::builder::{Service, Settings};
 use crate::service::declarations::RecordState;

@@ -9,7 +9,7 @@ use idem::declarations::{FormerRoute, split_sender};
 use idem::message::Pattern;
 use idem::replicas::{IgnoredType, Report, Warning};
 
-use crate::consumer::doctor::Finding;
+use crate::health::finding::Finding;
 use crate::service::health::Monitor;
 
 /// The most ignored types that are counted separately for each consumer. `IgnoredType::kind` states this number.

@@ -17,7 +17,7 @@ use idem::{Backend, Policy, Received, replicas};
 use crate::brokers::{Capabilities, INBOX, TypeGroups};
 use crate::consumer::Consumer;
 use crate::consumer::hazards::{self, Sample};
-use crate::delivery::admission::HandlerEntrance;
+use crate::delivery::entrance::HandlerEntrance;
 use crate::delivery::handler::{Judgement, single};
 use crate::delivery::routing::{Route, Target};
 use crate::delivery::workload::Workload;

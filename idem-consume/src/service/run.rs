@@ -8,7 +8,6 @@ use idem::Backend;
 use idem::doctor::one_line;
 use idem::duration::write;
 
-use crate::consumer::stop::{StopSignal, with_signal};
 use crate::error::{Error, describe};
 use crate::log::announce;
 use crate::service::assembly::Assembly;
@@ -19,6 +18,7 @@ use crate::service::lifecycle::StopCause;
 use crate::service::log;
 #[cfg(feature = "serve")]
 use crate::service::server::Server;
+use crate::stop::{StopSignal, with_signal};
 
 const POOL_CLOSED: &str = "the pool was closed while the service was running; stop the service first";
 

@@ -15,13 +15,13 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::consumer::progress::later;
-use crate::consumer::stop::Deadline;
 use crate::error::Error;
+use crate::health::progress::later;
 use crate::log::announce;
 use crate::service::connections;
 use crate::service::health::{Monitor, Probe};
 use crate::service::lifecycle::{Loop, LoopError, Stop, StopCause, time_for_work};
+use crate::stop::Deadline;
 
 /// The server's name in the health.
 pub(super) const PART: &str = "server";

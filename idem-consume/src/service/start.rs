@@ -18,8 +18,9 @@ use crate::brokers::INBOX;
 use crate::consumer::doctor;
 use crate::consumer::examine;
 use crate::consumer::run::Runner;
-use crate::delivery::admission::next_pause;
+use crate::delivery::entrance::next_pause;
 use crate::error::{Error, describe};
+use crate::health::finding::Finding;
 use crate::log::announce;
 use crate::service::builder::{Events, Settings};
 use crate::service::declarations::{self, RecordState};
@@ -72,7 +73,7 @@ impl Judge {
     }
 
     /// Warns of a finding, unless its check is waived.
-    pub(super) fn warn(&self, finding: &doctor::Finding) {
+    pub(super) fn warn(&self, finding: &Finding) {
         if self.waives(finding.check) {
             self.note(finding);
         } else {
@@ -81,7 +82,7 @@ impl Judge {
     }
 
     /// Shows a finding in the health, without a warning in the log.
-    pub(super) fn note(&self, finding: &doctor::Finding) {
+    pub(super) fn note(&self, finding: &Finding) {
         self.monitor.add_finding(finding.to_string(), false);
     }
 
@@ -306,7 +307,7 @@ async fn check_memory<DB: Backend>(settings: &Settings<DB>, loops: &[CheckedLoop
     {
         return Ok(());
     }
-    let finding = doctor::Finding::warning(
+    let finding = Finding::warning(
         "in-memory",
         "THIS SERVICE LOSES MESSAGES: its broker is in memory, but its database is not; whatever the broker holds at a \
          stop or a crash is gone, including committed events that have left the outbox",

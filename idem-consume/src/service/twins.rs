@@ -14,7 +14,7 @@ use sqlx::Pool;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use crate::consumer::doctor::Finding;
+use crate::health::finding::Finding;
 use crate::service::context::Context;
 
 /// The name of the check, for `waive`.

@@ -9,11 +9,12 @@ use idem::{Backend, DeadLetters};
 
 use crate::brokers::INBOX;
 use crate::brokers::budget::Budget;
-use crate::consumer::control::{Control, Status};
+use crate::consumer::control::Control;
 use crate::consumer::run::Runner;
 use crate::delivery::routing::Route;
 use crate::delivery::settlement::Settlement;
 use crate::delivery::shared::{ConsumerParts, InboxParts, ServiceParts};
+use crate::health::status::Status;
 use crate::inbox::session::Source;
 use crate::inbox::store::DatabaseStore;
 use crate::inbox::waits::{Waiting, Waits};

@@ -14,8 +14,8 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::brokers::INBOX;
-use crate::consumer::doctor::Finding;
 use crate::error::Error;
+use crate::health::finding::Finding;
 use crate::inbox::Inbox;
 use crate::inbox::statement::bounded;
 use crate::inbox::webhook::traffic::Traffic;

@@ -25,13 +25,13 @@ use tokio::time::{Instant, sleep};
 
 use crate::brokers::Broker;
 use crate::brokers::budget::Budget;
-use crate::consumer::control::Status;
 use crate::consumer::run::Runner;
-use crate::delivery::admission::{Entrance, Limit};
+use crate::delivery::entrance::{Entrance, Limit};
 use crate::delivery::outages::Outages;
 use crate::delivery::routing::always;
 use crate::delivery::settlement::Settlement;
 use crate::delivery::shared::{ConsumerParts, InboxParts, ServiceParts};
+use crate::health::status::Status;
 use crate::message::id::{Id, Order};
 use crate::message::reader::Reader;
 use inbox::Inbox;

@@ -11,8 +11,8 @@ use tokio_util::sync::CancellationToken;
 use super::{Acker, Intake, Source, open};
 use crate::brokers::budget::Budget;
 use crate::brokers::{Incoming, Letter, Origin, SessionOptions};
-use crate::consumer::control::Status;
 use crate::error::Error;
+use crate::health::status::Status;
 
 /// The time between two extensions.
 const PERIOD: Duration = Duration::from_secs(1);

@@ -15,7 +15,7 @@ use super::fixture::{Fixture, Sample};
 use crate::brokers::custom::BoxError;
 use crate::consumer::Consumer;
 use crate::consumer::control::Control;
-use crate::delivery::admission::Limit;
+use crate::delivery::entrance::Limit;
 use crate::error::Error;
 use crate::message::Message;
 use crate::message::id::Order;

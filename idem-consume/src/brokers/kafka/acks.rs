@@ -16,8 +16,8 @@ use super::connection::REQUEST_TIMEOUT;
 use super::offsets::Window;
 use crate::brokers::budget::Budget;
 use crate::brokers::{Letter, Settle};
-use crate::consumer::control::Status;
 use crate::error::Error;
+use crate::health::status::Status;
 use crate::message::origin;
 
 /// What all partitions of a session share.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::consumer::control::{Impairment, Status};
+use crate::health::status::{Impairment, Status};
 
 /// How long an operation may fail or hang before the consumer is unhealthy. This leaves time for a leader election.
 pub(super) const TOLERANCE: Duration = Duration::from_secs(10);

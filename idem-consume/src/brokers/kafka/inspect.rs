@@ -7,8 +7,9 @@ use rdkafka::metadata::Metadata;
 
 use super::connection::{Layout, Settings};
 use super::topology::{Admin, missing, on_a_thread, options};
-use crate::consumer::doctor::{Finding, RedeliveryInfo};
+use crate::consumer::doctor::RedeliveryInfo;
 use crate::error::Error;
+use crate::health::finding::Finding;
 
 pub(super) async fn examine(settings: &Settings) -> Result<RedeliveryInfo, Error> {
     on_a_thread(settings, describe).await

@@ -14,9 +14,9 @@ use idem::duration::write;
 use serde_json::{Value, json};
 
 use super::topology::{Topology, ask, max_deliver};
-use crate::consumer::control::Status;
-use crate::consumer::doctor::Finding;
 use crate::error::Error;
+use crate::health::finding::Finding;
+use crate::health::status::Status;
 
 /// The declared `MaxAckPending`. Postponed messages count as pending, so with the server's default, 1,000 of them would
 /// block all others.

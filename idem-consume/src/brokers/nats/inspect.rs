@@ -8,8 +8,9 @@ use idem::duration::write;
 
 use super::gaps::{self, Gap};
 use super::topology::{Topology, max_deliver};
-use crate::consumer::doctor::{Finding, RedeliveryInfo};
+use crate::consumer::doctor::RedeliveryInfo;
 use crate::error::Error;
+use crate::health::finding::Finding;
 
 /// Reads the stream's and the consumer's settings for the doctor. If `declare` has yet to create one of them, this uses
 /// the settings that it will get.

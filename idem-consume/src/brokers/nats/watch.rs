@@ -17,8 +17,8 @@ use super::gaps::{self, Gap};
 use super::ledger::Ledger;
 use super::topology::{Durable, Topology, max_deliver};
 use super::unreadable;
-use crate::consumer::control::{Impairment, Status};
 use crate::error::Error;
+use crate::health::status::{Impairment, Status};
 
 const PERIOD: Duration = Duration::from_secs(5);
 /// How often to look for losses while the server does not answer, as happens if the user lacks the permission. This is

@@ -19,8 +19,8 @@ use super::buffer::ReceiveBuffer;
 use super::publisher::Publisher;
 use super::topology::{BROKERS_LIMIT, Topology, channel, find, is_missing, limit};
 use crate::brokers::{Incoming, Session, SessionOptions};
-use crate::consumer::control::Impairment;
 use crate::error::{Error, Resubscribe};
+use crate::health::status::Impairment;
 
 const RECEIVE: &str = "receive from RabbitMQ";
 

@@ -8,8 +8,9 @@ use idem::duration::write;
 use lapin::Connection;
 
 use super::topology::{BROKERS_LIMIT, Topology, channel, find, is_missing};
-use crate::consumer::doctor::{Finding, RedeliveryInfo};
+use crate::consumer::doctor::RedeliveryInfo;
 use crate::error::{Error, describe};
+use crate::health::finding::Finding;
 
 /// Finds out for the doctor how long and how often the queue may redeliver a message, and what could lose one.
 pub(super) async fn examine(topology: &Topology) -> Result<RedeliveryInfo, Error> {

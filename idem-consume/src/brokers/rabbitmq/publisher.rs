@@ -14,8 +14,8 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
 use super::topology::{Topology, channel};
-use crate::consumer::control::Status;
 use crate::error::{Error, describe};
+use crate::health::status::Status;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 

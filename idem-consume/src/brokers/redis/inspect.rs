@@ -8,8 +8,9 @@ use idem::duration::write;
 use redis::{FromRedisValue, InfoDict, Value, cmd};
 
 use super::topology::{ConsumerGroup, added, connection};
-use crate::consumer::doctor::{Finding, RedeliveryInfo};
+use crate::consumer::doctor::RedeliveryInfo;
 use crate::error::Error;
+use crate::health::finding::Finding;
 
 type Fields = HashMap<String, Value>;
 

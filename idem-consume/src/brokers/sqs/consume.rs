@@ -14,8 +14,8 @@ use super::backlog::{Activity, InFlight};
 use super::topology::Topology;
 use crate::brokers::ack_deadline::{self, Acker, Intake, Source};
 use crate::brokers::{Incoming, Letter, Origin, Session, SessionOptions};
-use crate::consumer::control::Status;
 use crate::error::Error;
+use crate::health::status::Status;
 
 /// SQS refuses to hide a message for more than 12 hours after it was received. The last minute is for slow requests.
 pub(super) const CEILING: Duration = Duration::from_mins(12 * 60 - 1);

@@ -3,8 +3,9 @@
 use idem::duration::write;
 
 use super::topology::{RETENTION, Topology};
-use crate::consumer::doctor::{Finding, RedeliveryInfo};
+use crate::consumer::doctor::RedeliveryInfo;
 use crate::error::Error;
+use crate::health::finding::Finding;
 
 /// Reads the queue's retention and redrive policy for the doctor. If `declare` has yet to create the queue, this uses
 /// the attributes that it will get.

@@ -10,8 +10,8 @@ use aws_sdk_sqs::operation::get_queue_url::GetQueueUrlError;
 use aws_sdk_sqs::types::QueueAttributeName as Attribute;
 use serde_json::{Value, json};
 
-use crate::consumer::control::Status;
 use crate::error::Error;
+use crate::health::status::Status;
 
 const FIFO: &str = ".fifo";
 /// 14 days, the most that SQS allows.

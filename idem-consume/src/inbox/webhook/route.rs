@@ -16,8 +16,8 @@ use idem::inbox::NewRow;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use crate::consumer::doctor::Finding;
 use crate::error::describe;
+use crate::health::finding::Finding;
 use crate::inbox::Inbox;
 use crate::inbox::statement::{LATE, MOST_REQUESTS, bounded};
 use crate::inbox::webhook::body::{BodyBudget, too_large};

@@ -10,7 +10,7 @@ use idem::delivery::shared_by_pool;
 use idem::replicas::{Requests, WebhookRoute};
 use sqlx::Pool;
 
-use crate::consumer::doctor::Finding;
+use crate::health::finding::Finding;
 use crate::log::{Limiter, announce, shown};
 
 /// How a request has ended.

@@ -6,9 +6,9 @@ use std::time::{Duration, SystemTime};
 use idem::duration::write;
 use idem::replicas::{Activity, Call, Minute, RunningCall};
 
-use crate::consumer::progress::system_time;
 use crate::delivery::history::{Failure, Tally};
 use crate::delivery::workload::Workload;
+use crate::health::progress::system_time;
 
 /// The most calls of one handler that a report lists.
 const MOST_CALLS: usize = 10;

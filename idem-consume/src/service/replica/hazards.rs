@@ -2,7 +2,7 @@
 
 use idem::replicas::Knowledge;
 
-use crate::consumer::doctor::Finding;
+use crate::health::finding::Finding;
 use crate::replicas::{Peers, Table, View};
 
 const CHECK: &str = "replicas";

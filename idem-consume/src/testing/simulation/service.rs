@@ -13,13 +13,13 @@ use tokio::time::sleep;
 
 use super::ledger::{AUDIT, BILL, MAIL, STATS, Topic};
 use super::world::{Fault, World, number_of};
-use crate::consumer::control::Status;
-use crate::delivery::admission::{HandlerEntrance, Limit};
+use crate::delivery::entrance::{HandlerEntrance, Limit};
 use crate::delivery::handler::{Judgement, single};
 use crate::delivery::replicas::{Need, Recipient, Replicas};
 use crate::delivery::routing::{Route, Target};
 use crate::delivery::state::{Standing, Turn};
 use crate::delivery::workload::Workload;
+use crate::health::status::Status;
 use crate::message::Message;
 
 static HANDLERS: [Declared; 3] = [

@@ -19,7 +19,7 @@ use idem::coalescing::{Admission, Link, Position, Stage};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::delivery::admission::{HandlerEntrance, Pass};
+use crate::delivery::entrance::{HandlerEntrance, Pass};
 use crate::delivery::lanes::Invitation;
 use crate::delivery::workload::{RunningCall, Workload};
 

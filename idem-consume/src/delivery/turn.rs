@@ -8,13 +8,13 @@ use futures_util::FutureExt as _;
 use idem::Backend;
 use tokio::time::{Instant, timeout};
 
-use crate::consumer::progress::Phase;
 use crate::delivery::context::Delivery;
 use crate::delivery::lanes::KeyPermit;
 use crate::delivery::replicas::Need;
 use crate::delivery::result::Interruption;
 use crate::delivery::state::{Turn, Wait};
 use crate::delivery::workload::Workload;
+use crate::health::progress::Phase;
 
 /// How often a message tries to share a transaction with the previous message of its key, before it just waits for that
 /// message to finish. Each failure cancels the handler calls of all later messages of the key. Without this bound, a

@@ -1,0 +1,364 @@
+//! The health that a running consumer reports, and the state behind it.
+
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::time::{Duration, SystemTime};
+
+use idem::health::Condition;
+use tokio::sync::watch;
+
+use crate::delivery::workload::Workload;
+use crate::error::{Error, describe};
+use crate::health::finding::Finding;
+use crate::health::meters::{GaugeGuard, Meters};
+use crate::health::progress::Progress;
+use crate::log::{FailureLog, announce, shown};
+use crate::stop::Deadline;
+
+/// A consumer's state at one moment.
+///
+/// | There is a stall at once if | There is one after `stall_after` if |
+/// |---|---|
+/// | the loop is not running, or not connected | messages wait in the process, and none is settled |
+/// | an outage holds a message, or a dead letter cannot be stored | messages wait behind one that does not move, in its key or at the broker |
+/// | three connections in a row have soon failed, and settled nothing | messages fail in a suspected outage, and none succeeds |
+/// | the broker reports a fault, such as a forbidden group | the broker has messages, but delivers none (after half that time, the loop reconnects) |
+///
+/// In a service, a long call alone is no stall. A handler is stuck once its messages have waited for `stall_after` while
+/// it has started none, beyond the time that its own `timeout` and rate allow.
+///
+/// While nothing arrives, the loop asks the broker for its backlog every ten seconds, which also finds a silent
+/// connection. Each of the loop's own requests has a deadline, of 40 seconds at most.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Health {
+    /// Whether the consumer has a connection to the broker.
+    pub is_connected: bool,
+    /// Whether the consumer has been told to pause, in this process or on all replicas.
+    pub is_paused: bool,
+    /// How many messages are running, or waiting for their turn or their next attempt.
+    pub unsettled: usize,
+    /// How many of the unsettled messages wait for an outage to end, or for their dead letter to be stored.
+    pub held: usize,
+    /// How many acknowledgements are known not to have reached the broker. Their messages return as duplicates.
+    pub lost_acknowledgements: usize,
+    /// Why the consumer is not healthy, and since when. The reason may quote a handler's error.
+    pub stall: Option<Condition>,
+    /// A message that has been running or waiting for a long time. This alone does not make the consumer unhealthy.
+    pub wait: Option<Condition>,
+    /// The last time that the broker was found to have dropped messages before they were handled.
+    pub last_loss: Option<Condition>,
+    /// The loop's last error, from which it may have recovered since.
+    pub last_error: Option<String>,
+    /// Warnings about the consumer's id, order and messages. They do not make it unhealthy. Each is also logged once,
+    /// or written to stderr if no `tracing` subscriber would show it.
+    pub findings: Vec<Finding>,
+}
+
+impl Health {
+    /// Whether there is no [`stall`](Self::stall). Use this for readiness and alerts, not for liveness: restarting the
+    /// process does not end an outage.
+    #[must_use]
+    pub fn is_healthy(&self) -> bool {
+        self.stall.is_none()
+    }
+}
+
+/// A consumer's health and pause state, which its main task, its broker connections and every `Control` share.
+pub(crate) struct Status {
+    pub(crate) consumer: String,
+    pub(crate) paused: watch::Sender<PauseState>,
+    pub(crate) meters: Meters,
+    pub(crate) progress: Progress,
+    /// The time at which running deliveries are cancelled. It is set only while the consumer is stopping or pausing.
+    pub(crate) deadline: Arc<Deadline>,
+    /// The log for handlers' failures, which a service sets. Without a service, the user's closure has to log them.
+    pub(crate) failures: OnceLock<FailureLog>,
+    /// The work of the consumer's routed handlers, which a service sets.
+    pub(crate) handlers: OnceLock<Vec<Arc<Workload>>>,
+    notes: Mutex<Notes>,
+}
+
+/// Who has paused the consumer.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct PauseState {
+    /// The program, in this process.
+    pub(crate) here: bool,
+    /// An operator, on all replicas.
+    pub(crate) everywhere: bool,
+}
+
+impl PauseState {
+    pub(crate) fn is_any(self) -> bool {
+        self.here || self.everywhere
+    }
+}
+
+/// The parts of a consumer's health that are not counters or gauges.
+struct Notes {
+    /// How long messages may wait without progress. `None` while the consumer is not running.
+    stall_after: Option<Duration>,
+    /// When the consumer last started, ended, connected or disconnected.
+    changed: SystemTime,
+    /// The reasons why the consumer is unhealthy. Each lasts until its `Impairment` is dropped.
+    impairments: Vec<Weak<Condition>>,
+    last_loss: Option<Condition>,
+    last_error: Option<Condition>,
+    findings: Vec<Finding>,
+    /// The backlog that the broker last reported on the current connection.
+    backlog: Option<u64>,
+}
+
+impl Notes {
+    /// Returns the stall that began at the last change, with the last error if that has occurred since.
+    fn with_cause(&self, what: &str) -> Condition {
+        match self.last_error.as_ref().filter(|error| error.since >= self.changed) {
+            Some(error) => Condition::new(format!("{what}: {}", error.reason), self.changed),
+            None => Condition::new(what, self.changed),
+        }
+    }
+}
+
+impl Status {
+    pub(crate) fn new(consumer: String) -> Self {
+        Self {
+            paused: watch::Sender::default(),
+            meters: Meters::new(&consumer),
+            progress: Progress::default(),
+            deadline: Arc::default(),
+            failures: OnceLock::new(),
+            handlers: OnceLock::new(),
+            notes: Mutex::new(Notes {
+                stall_after: None,
+                changed: SystemTime::now(),
+                impairments: Vec::new(),
+                last_loss: None,
+                last_error: None,
+                findings: Vec::new(),
+                backlog: None,
+            }),
+            consumer,
+        }
+    }
+
+    /// Creates the status for the consumer's second receive loop, which delivers the messages that wait in the inbox
+    /// for a retry. That loop has its own metrics, but pauses together with the main one.
+    pub(crate) fn for_copies(&self) -> Self {
+        let status = Self {
+            paused: self.paused.clone(),
+            consumer: self.consumer.clone(),
+            ..Self::new(format!("{}/inbox", self.consumer))
+        };
+        status.failures.get_or_init(FailureLog::default);
+        status
+    }
+
+    /// Returns the consumer's current health. Its `stall` is the most basic reason why the consumer is unhealthy, if
+    /// any.
+    pub(crate) fn health(&self) -> Health {
+        let notes = self.notes();
+        let meters = &self.meters;
+        let is_connected = meters.connected.get() == 1;
+        let is_paused = self.paused.borrow().is_any();
+
+        // An impairment is a problem that some part of the consumer has reported. It lasts until that part drops it.
+        let impairment = notes.impairments.iter().find_map(Weak::upgrade);
+
+        // `stall_after` is set only while the consumer runs.
+        let stall = if let Some(stall_after) = notes.stall_after {
+            if is_paused && meters.held.get() == 0 {
+                // A pause is deliberate, so it is healthy, unless a message is held up by a failure.
+                None
+            } else if !is_connected && self.progress.is_inbox() {
+                Some(notes.with_cause("cannot read the inbox"))
+            } else if !is_connected {
+                Some(notes.with_cause("not connected to the broker"))
+            } else if let Some(impairment) = impairment {
+                Some(Condition::clone(&impairment))
+            } else {
+                // Prefer a handler whose own calls are stuck to one that only waits for their places.
+                let stalls = self.handlers().filter_map(|handler| handler.stall(stall_after));
+                let stalls = stalls.chain(self.progress.stall(stall_after));
+                stalls.min_by_key(|stall| stall.handler.is_none())
+            }
+        } else {
+            Some(notes.with_cause("the consumer is not running"))
+        };
+
+        Health {
+            is_connected,
+            is_paused,
+            unsettled: meters.unsettled.get(),
+            held: meters.held.get(),
+            lost_acknowledgements: meters.lost_acknowledgements.get(),
+            stall,
+            wait: notes
+                .stall_after
+                .and_then(|stall_after| self.progress.wait(stall_after)),
+            last_loss: notes.last_loss.clone(),
+            last_error: notes.last_error.as_ref().map(|error| error.reason.clone()),
+            findings: notes.findings.clone(),
+        }
+    }
+
+    /// Marks the consumer as running, and updates its health metrics every second, until the future is dropped.
+    pub(crate) async fn watch(&self, stall_after: Duration) -> Infallible {
+        struct RunningGuard<'a>(&'a Status);
+        impl Drop for RunningGuard<'_> {
+            fn drop(&mut self) {
+                self.0.set_stall_after(None);
+                self.0.meters.stalled.set(true);
+            }
+        }
+
+        self.set_stall_after(Some(stall_after));
+        let _running = RunningGuard(self);
+        loop {
+            self.meters.stalled.set(!self.health().is_healthy());
+            self.meters.oldest.set_to(self.oldest().unwrap_or_default().as_secs());
+            self.handlers()
+                .for_each(|handler| self.warn_of_long_calls(handler, stall_after));
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    }
+
+    pub(crate) fn handlers(&self) -> impl Iterator<Item = &Arc<Workload>> {
+        self.handlers.get().into_iter().flatten()
+    }
+
+    /// The time after which a call counts as long.
+    pub(crate) fn long_call(&self) -> Duration {
+        self.notes().stall_after.unwrap_or(Duration::MAX)
+    }
+
+    /// The age of the oldest message in the process.
+    pub(crate) fn oldest(&self) -> Option<Duration> {
+        self.progress.oldest(self.long_call())
+    }
+
+    /// Logs each of the handler's calls once it has run for `stall_after`. On SQLite, also warns if a call has kept
+    /// everybody else from writing for a second.
+    fn warn_of_long_calls(&self, workload: &Workload, stall_after: Duration) {
+        let consumer = workload.declared.consumer;
+        let handler = workload.declared.name;
+        for call in workload.new_long_calls(stall_after) {
+            let id = shown(&call.message_id);
+            let seconds = call.age.as_secs();
+            announce!(
+                WARN,
+                "a call is taking long, and has no timeout",
+                consumer,
+                handler,
+                id,
+                seconds
+            );
+        }
+
+        if workload.longest_write() >= Duration::from_secs(1) {
+            let what = format!(
+                "`{handler}` has kept its transaction open for over a second; SQLite has one writer, so other handlers \
+                 wait meanwhile, and webhooks may get a 503"
+            );
+            let remedy = "move its slow work into an `#[effect]`, which runs before the transaction, or use PostgreSQL";
+            self.warn(Some(Finding::warning("long-write", what, remedy)));
+        }
+    }
+
+    fn set_stall_after(&self, stall_after: Option<Duration>) {
+        let mut notes = self.notes();
+        notes.stall_after = stall_after;
+        notes.changed = SystemTime::now();
+    }
+
+    pub(crate) fn set_connected(&self, is_connected: bool) {
+        self.meters.connected.set(is_connected);
+        self.notes().changed = SystemTime::now();
+        self.set_backlog(None);
+    }
+
+    pub(crate) fn set_backlog(&self, backlog: Option<u64>) {
+        self.meters.backlog.set_to(backlog.unwrap_or(0));
+        self.notes().backlog = backlog;
+    }
+
+    #[cfg(feature = "service")]
+    pub(crate) fn backlog(&self) -> Option<u64> {
+        self.notes().backlog
+    }
+
+    pub(crate) fn lose_acknowledgement(&self) {
+        self.meters.lost_acknowledgements.increment();
+    }
+
+    /// Makes the consumer unhealthy for this reason, until the returned guard is dropped. The guard may be kept across
+    /// reconnections.
+    pub(crate) fn impair(&self, reason: impl Into<String>) -> Impairment {
+        self.impair_with(Condition::new(reason, SystemTime::now()))
+    }
+
+    pub(crate) fn impair_with(&self, condition: Condition) -> Impairment {
+        let condition = Arc::new(condition);
+        let impairments = &mut self.notes().impairments;
+        impairments.retain(|impairment| impairment.strong_count() > 0);
+        impairments.push(Arc::downgrade(&condition));
+        Impairment { _condition: condition }
+    }
+
+    /// Records that `error` keeps a message stuck in the process. Until the returned guards are dropped, the message
+    /// counts in the `held` gauge, and the consumer is unhealthy.
+    pub(crate) fn hold(&self, error: &str) -> (GaugeGuard<'_>, Impairment) {
+        let reason = format!("a message is held: {}", &error[..error.floor_char_boundary(500)]);
+        let impairment = self.impair(reason);
+        (self.meters.held.count(), impairment)
+    }
+
+    /// Reports that the broker has dropped messages that no handler has seen. `what` names them, and the remedy.
+    pub(crate) fn report_loss(&self, what: impl Into<String>) {
+        let consumer = &self.consumer;
+        let loss: String = what.into();
+        announce!(ERROR, "the broker has dropped messages", consumer, loss);
+        self.meters.losses.increment();
+        self.meters
+            .last_loss
+            .set_to(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
+        self.notes().last_loss = Some(Condition::new(loss, SystemTime::now()));
+    }
+
+    /// Logs a warning and adds it to the health's `findings`, unless an equal one is already there. Its text must not
+    /// vary from message to message, or the list would grow without bound.
+    pub(crate) fn warn(&self, finding: Option<Finding>) {
+        let Some(finding) = finding else { return };
+        let mut notes = self.notes();
+        if !notes.findings.contains(&finding) {
+            notes.findings.push(finding.clone());
+            drop(notes);
+            finding.announce();
+        }
+    }
+
+    /// Logs and counts an error that the consumer recovers from, and keeps it as the health's `last_error`.
+    pub(crate) fn report(&self, error: &Error) {
+        self.report_text(describe(error));
+    }
+
+    pub(crate) fn report_text(&self, error: String) {
+        self.meters.errors.increment();
+        #[cfg(feature = "tracing")]
+        tracing::warn!(target: "idem", consumer = self.consumer, error = crate::log::loop_error(&error), "the consumer's loop met an error");
+        self.note_error(error);
+    }
+
+    pub(crate) fn note_error(&self, error: String) {
+        self.notes().last_error = Some(Condition::new(error, SystemTime::now()));
+    }
+
+    fn notes(&self) -> MutexGuard<'_, Notes> {
+        self.notes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A guard that keeps the consumer unhealthy until it is dropped.
+#[must_use]
+pub(crate) struct Impairment {
+    _condition: Arc<Condition>,
+}
