@@ -99,7 +99,7 @@ groups:
 
       - alert: IdemOutage
         expr: max by (job, consumer) (idem_breaker_open) > 0
-        for: 10m
+        for: 2m
         labels:
           severity: critical
         annotations:
@@ -146,7 +146,7 @@ groups:
 
       - alert: IdemBackgroundStalled
         expr: sum by (job, task) (idem_background_stalled) > 0
-        for: 5m
+        for: 2m
         labels:
           severity: critical
         annotations:
@@ -155,7 +155,7 @@ groups:
 
       - alert: IdemConsumerStalled
         expr: max by (job, consumer) (idem_consumer_stalled) > 0
-        for: 5m
+        for: 2m
         labels:
           severity: critical
         annotations:

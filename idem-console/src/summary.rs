@@ -6,11 +6,10 @@ pub(crate) mod replicas;
 pub(crate) mod waiting;
 pub(crate) mod webhooks;
 
-use std::time::Duration;
-
 use idem::declarations::Records;
 use idem::effects::{Ledger, Status};
 use idem::failures::Backlog;
+use idem::health::thresholds::{LAG, STALL};
 use idem::operator::{Actions, Job, JobState, Operator};
 use idem::replicas::Replicas;
 use idem::{Backend, DeadLetters, Outbox};
@@ -103,6 +102,9 @@ impl Tables {
         let unhandled = replicas.unhandled(&inbox.groups, &self.letters);
         all.extend(unhandled.iter().map(replicas::unhandled_concern));
         all.extend(self.concerns.iter().cloned());
+        if replicas::awaits_replay(replicas) {
+            all.retain(|concern| !matches!(concern.kind, "marked_letters" | "no_replayer"));
+        }
         all.extend(inbox.concerns(replicas));
         all
     }
@@ -260,7 +262,7 @@ pub(crate) fn outbox_concerns(status: idem::outbox::Status) -> Vec<Concern> {
     // events and no relay at all. Otherwise only report a wait of over five minutes.
     let lag = status.oldest.unwrap_or_default();
     let waited = format!("An event has waited for {}", text::duration(lag));
-    let stuck = if lag > Duration::from_mins(1) && status.ranges_without_owner > 0 || status.schemas_without_relay > 0 {
+    let stuck = if lag > STALL && status.ranges_without_owner > 0 || status.schemas_without_relay > 0 {
         let next_step =
             "Start your service, or run `Outbox::relay` for each outbox. If a relay is running, check its errors.";
         Some(Concern::new(
@@ -268,7 +270,7 @@ pub(crate) fn outbox_concerns(status: idem::outbox::Status) -> Vec<Concern> {
             "Events are waiting, but no relay is sending them".to_owned(),
             next_step,
         ))
-    } else if lag > Duration::from_mins(5) {
+    } else if lag > LAG {
         let next_step = "Unless its key is blocked, check the broker or run more relays.";
         Some(Concern::new("outbox_lag", waited, next_step))
     } else {

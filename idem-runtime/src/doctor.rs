@@ -258,7 +258,14 @@ async fn examine_features<DB: Backend>(
     let readable = tables.readable;
     #[cfg(feature = "outbox")]
     if readable.contains(&INBOX_TABLE.name) {
-        crate::inbox::checks::examine::<DB>(conn, findings).await?;
+        let groups = crate::inbox::checks::late_groups::<DB>(conn).await?;
+        if !groups.is_empty() {
+            // If the reports cannot be read, no rate explains a backlog.
+            let replicas = crate::replicas::Replicas::read_reports::<DB>(conn).await;
+            let replicas = replicas.unwrap_or_default();
+            let judge = |group| crate::inbox::checks::judge(group, replicas.paces_group(group));
+            findings.extend(groups.iter().filter_map(judge));
+        }
     }
 
     // The checks of dead letters and effects read the claims too, so skip them if the claims cannot be read. Another

@@ -1,5 +1,8 @@
 //! Reports whether background work makes progress. The relay, the pruner and the replayer each have a [`Monitor`].
 
+#[doc(hidden)]
+pub mod thresholds;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::pin::pin;
@@ -23,6 +26,26 @@ pub struct Condition {
     pub handler: Option<String>,
     /// Whether that handler waits for an outage to end.
     pub is_outage: bool,
+    /// Set for a wait that needs a person, although it is no stall.
+    pub attention: Option<Attention>,
+}
+
+/// Why a wait needs a person. Its texts quote no message, and their wording may change.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Attention {
+    /// What is wrong.
+    pub what: String,
+    /// What to do about it.
+    pub remedy: String,
+}
+
+impl Attention {
+    #[doc(hidden)]
+    pub fn new(what: String, remedy: impl Into<String>) -> Self {
+        let remedy = remedy.into();
+        Self { what, remedy }
+    }
 }
 
 impl Condition {
@@ -33,6 +56,7 @@ impl Condition {
             since,
             handler: None,
             is_outage: false,
+            attention: None,
         }
     }
 }

@@ -11,7 +11,7 @@ pub struct Concern {
     /// `letters`, `marked_letters`, `no_replayer`, `uncertain_effects`, `too_old_effects`, `stranded_effects`,
     /// `dead_events`, `refused_events`, `no_relay`, `outbox_lag`, `inbox_outage`, `inbox_lag`, `inbox_clock`,
     /// `stalled`, `long_call`, `loss`, `no_process`, `silent_process`, `paused`, `unhandled`, `interrupted_job`, `unaccepted_change`,
-    /// `unanswered_effects`, `contested_owner`, `refused_webhooks`, `route`, `doctor` or `unreadable`.
+    /// `unanswered_effects`, `contested_owner`, `refused_webhooks`, `route`, `handler`, `doctor` or `unreadable`.
     pub kind: &'static str,
     /// How many dead letters, effects, events or messages it is about, if that is known.
     pub count: Option<u64>,

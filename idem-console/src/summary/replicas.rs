@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use idem::health::thresholds::LAG;
 use idem::replicas::{Note, Pause, Process, Replicas, Unhandled};
 
 use crate::problem::capitalized;
@@ -16,6 +17,7 @@ use crate::text::{count, duration};
 pub(super) fn concerns(replicas: &Replicas, inbox: &Waiting) -> Vec<Concern> {
     let mut all = absences(replicas);
     all.extend(stalls(replicas, inbox));
+    all.extend(named_handlers(replicas));
     all.extend(long_calls(replicas));
     all.extend(losses(replicas));
     all.extend(webhooks::concerns(replicas));
@@ -113,6 +115,29 @@ fn stalls(replicas: &Replicas, inbox: &Waiting) -> Vec<Concern> {
     // Each consumer of a stuck handler reports it.
     concerns.dedup_by(|one, other| one.what == other.what);
     concerns
+}
+
+/// Returns one concern for each wait that needs a person, however many processes and consumers report it.
+fn named_handlers(replicas: &Replicas) -> Vec<Concern> {
+    let mut concerns = BTreeMap::new();
+    for process in replicas.live() {
+        for note in process.report.parts.iter().filter_map(|part| part.wait.as_ref()) {
+            let Some(attention) = &note.attention else { continue };
+            let what = format!("In `{}`, {}", process.service, attention.what);
+            let concern = Concern::new("handler", what.clone(), &attention.remedy);
+            concerns.insert(what, concern.because(Some(note.reason.clone())));
+        }
+    }
+    concerns.into_values().collect()
+}
+
+/// Whether a healthy replayer is going to try the marked dead letters again, and has not been waiting for long.
+pub(crate) fn awaits_replay(replicas: &Replicas) -> bool {
+    replicas.live().any(|process| {
+        let replayer = process.report.parts.iter().find(|part| part.name == "replayer");
+        let is_brief = |wait: &Note| process.age(wait) < LAG;
+        replayer.is_some_and(|part| part.stall.is_none() && part.wait.as_ref().is_some_and(is_brief))
+    })
 }
 
 fn stuck_handler(stall: &Note) -> Option<&str> {

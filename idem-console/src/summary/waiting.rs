@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::time::Duration;
 
 use idem::Backend;
+use idem::health::thresholds::{ALERT, LAG, OUTAGE, STALL};
 use idem::inbox::{Filter, Group, State};
 use idem::replicas::{Note, Replicas};
 use sqlx::Pool;
@@ -12,11 +12,7 @@ use sqlx::Pool;
 use crate::summary::concern::Concern;
 use crate::text::{self, at_least};
 
-/// An outage needs attention once it has lasted this long. Until then it cannot be told from ordinary retries, such as
-/// those after a provider's `Retry-After`.
-const LONG_OUTAGE: Duration = Duration::from_mins(2);
-/// Replaces [`LONG_OUTAGE`] for an outage that delays at least [`MANY_MESSAGES`].
-const LONG_WIDE_OUTAGE: Duration = Duration::from_secs(15);
+/// An outage that delays fewer messages is hard to tell from ordinary retries, so it needs attention later.
 const MANY_MESSAGES: u64 = 5;
 
 /// Returns a filter for the whole inbox that reads a limited number of rows, so that a page stays fast.
@@ -101,18 +97,18 @@ impl Waiting {
         })
     }
 
-    /// Returns the groups' concerns, except for groups that wait because of a pause or a missing handler.
+    /// Returns the groups' concerns, except for groups that wait because of a rate, a pause or a missing handler.
     pub(super) fn concerns(&self, replicas: &Replicas) -> Vec<Concern> {
         let groups = self.groups.iter().zip(&self.errors);
         groups
             .filter(|(group, _)| !is_explained(group, replicas))
-            .filter_map(|(group, error)| Some(self.concern(group)?.because(error.clone())))
+            .filter_map(|(group, error)| Some(self.concern(group, replicas)?.because(error.clone())))
             .collect()
     }
 
     /// Whether this part of a service is stalled by a handler's outage that is left to [`concerns`](Self::concerns).
     pub(super) fn explains_stall(&self, replicas: &Replicas, part: &str, stall: &Note) -> bool {
-        let is_brief = stall.handler.is_some() && stall.seconds < LONG_OUTAGE.as_secs();
+        let is_brief = stall.handler.is_some() && stall.seconds < ALERT.as_secs();
         let waits_for_it = |group: &Group| {
             group.state == State::Outage
                 && part.strip_prefix("consumer ") == Some(&group.queue)
@@ -124,7 +120,7 @@ impl Waiting {
 
     /// Returns a concern if a group of the inbox's messages, which share a handler and a state, needs an operator's
     /// attention. That is so if they wait for a long outage, are long overdue, or are held up by a wrong clock.
-    fn concern(&self, group: &Group) -> Option<Concern> {
+    fn concern(&self, group: &Group, replicas: &Replicas) -> Option<Concern> {
         let whose = group.handler.as_ref().unwrap_or(&group.queue);
         let is_sibling = |other: &Group| other.queue == group.queue && other.handler == group.handler;
         let has_outage = |other: &Group| is_sibling(other) && other.state == State::Outage;
@@ -137,7 +133,9 @@ impl Waiting {
 
         let messages = at_least(total.messages, total.may_be_more, "message");
         let is_wide = total.messages >= MANY_MESSAGES;
-        let long = if is_wide { LONG_WIDE_OUTAGE } else { LONG_OUTAGE };
+        let long = if is_wide { OUTAGE } else { ALERT };
+        let is_read = replicas.live().next().is_some() && !replicas.lacks_process(&group.queue, None);
+        let late = if is_read { LAG } else { STALL };
         let concern = match group.state {
             State::Outage if group.oldest >= long => {
                 let mut what = format!("An outage is delaying {messages} for `{whose}`");
@@ -154,16 +152,14 @@ impl Waiting {
                 Concern::new("inbox_outage", what, &next_step)
             }
             // Do not report a lag that the same handler's outage already explains.
-            State::Ready if group.overdue > Duration::from_mins(1) && !self.groups.iter().any(has_outage) => {
-                Concern::new(
-                    "inbox_lag",
-                    format!(
-                        "`{whose}` is {} behind, with {messages} pending",
-                        text::duration(group.overdue)
-                    ),
-                    "Start your service, or check its health. If it is only busy, run more processes.",
-                )
-            }
+            State::Ready if group.overdue > late && !self.groups.iter().any(has_outage) => Concern::new(
+                "inbox_lag",
+                format!(
+                    "`{whose}` is {} behind, with {messages} pending",
+                    text::duration(group.overdue)
+                ),
+                "Start your service, or check its health. If it is only busy, run more processes.",
+            ),
             State::Postdated => Concern::new(
                 "inbox_clock",
                 format!("The database's clock has gone back, which holds up {messages} for `{whose}`"),
@@ -177,8 +173,8 @@ impl Waiting {
     }
 }
 
-/// Whether the group waits because it is paused or no process has its handler. Both have concerns of their own.
+/// Whether the group waits for its rate, a pause or a missing handler. The last two have concerns of their own.
 fn is_explained(group: &Group, replicas: &Replicas) -> bool {
     let is_unhandled = group.handler.is_some() && replicas.lacks_process(&group.queue, group.handler.as_deref());
-    is_unhandled || replicas.pauses_group(group)
+    is_unhandled || replicas.pauses_group(group) || replicas.paces_group(group)
 }

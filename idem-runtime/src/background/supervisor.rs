@@ -14,6 +14,7 @@ use crate::duration::write;
 use crate::error::Error;
 use crate::error::step::Step;
 use crate::health::Monitor;
+use crate::health::thresholds::STALL;
 use crate::sqlx_internals::{sleep, timeout};
 
 /// After a timeout, the next try may take this many times as long.
@@ -52,7 +53,7 @@ impl Supervisor {
     pub(crate) fn new(task: &'static str) -> Self {
         Self {
             monitor: Monitor::new(task),
-            timeout: Duration::from_mins(1),
+            timeout: STALL,
             state: Arc::default(),
         }
     }

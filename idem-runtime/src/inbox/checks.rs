@@ -9,28 +9,35 @@ use crate::backend::Backend;
 use crate::backend::inbox::indexed;
 use crate::duration::write;
 use crate::finding::{Finding, counted};
+use crate::health::thresholds::LAG;
 use crate::inbox::entry::{Group, State};
 use crate::inbox::ranges;
 
 /// How many rows are read for a handler, of each of three kinds: due, not due yet, and waiting behind an earlier row.
 const MOST_ROWS: u32 = 400;
-const LAG: Duration = Duration::from_mins(5);
 const LONG_WAIT: Duration = Duration::from_hours(24);
 
-pub(crate) async fn examine<DB: Backend>(conn: &mut DB::Connection, findings: &mut Vec<Finding>) -> sqlx::Result<()> {
+/// Returns the groups that have a finding, unless a rate explains their wait.
+pub(crate) async fn late_groups<DB: Backend>(conn: &mut DB::Connection) -> sqlx::Result<Vec<Group>> {
+    let mut groups = Vec::new();
     for rows in ranges::handlers::<DB>(conn).await? {
         let table = ranges::first_rows::<DB>(&rows, MOST_ROWS);
         let select = Group::select_from(DB::SYNTAX, &table, "is_cut", "1 = 1");
         for row in DB::query(conn, indexed::<DB>(&select)).await?.rows {
-            findings.extend(judge(Group::read(&*row)?));
+            groups.push(Group::read(&*row)?);
         }
     }
-    Ok(())
+    groups.retain(|group| judge(group, false).is_some());
+    Ok(groups)
 }
 
 /// Warns if a message of the group is overdue, or has waited for very long.
-fn judge(group: Group) -> Option<Finding> {
-    let whom = group.handler.map(|name| format!(" for `{name}`")).unwrap_or_default();
+pub(crate) fn judge(group: &Group, is_paced: bool) -> Option<Finding> {
+    let whom = group
+        .handler
+        .as_ref()
+        .map(|name| format!(" for `{name}`"))
+        .unwrap_or_default();
     let has = format!(
         "the inbox `{}` has {}{}{whom}",
         group.queue,
@@ -38,7 +45,7 @@ fn judge(group: Group) -> Option<Finding> {
         counted(group.messages, "message")
     );
     let is_overdue = matches!(group.state, State::Ready | State::Outage) && group.overdue > LAG;
-    let (what, remedy) = if is_overdue {
+    let (what, remedy) = if is_overdue && !is_paced {
         (
             format!("{has}, and one has been due for {}", write(group.overdue)),
             "run a service with that inbox and handler, and check its health; or drop them with `idem inbox drop`",

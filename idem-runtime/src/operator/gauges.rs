@@ -37,14 +37,15 @@ pub async fn measure<DB: Backend>(pool: &Pool<DB>) -> Result<(), Error> {
         EFFECTS_UNSETTLED.series(&[name]).gauge().set(value(count));
     }
 
-    // Find how long the inbox's most overdue message has waited, leaving out paused ones.
+    // Find how long the inbox's most overdue message has waited, leaving out those that a pause or a rate explains.
     let inbox = Filter::all()
         .reading_at_most(Filter::OVERVIEW_ROWS)
         .groups(pool)
         .await?;
     let replicas = Replicas::read(pool).await?;
     let is_due = |group: &&Group| matches!(group.state, State::Ready | State::Outage) && !replicas.pauses_group(group);
-    let overdue = inbox.iter().filter(is_due).map(|group| group.overdue).max();
+    let late = inbox.iter().filter(is_due).filter(|group| !replicas.paces_group(group));
+    let overdue = late.map(|group| group.overdue).max();
     INBOX_OVERDUE.series(&[]).gauge().set(overdue.unwrap_or_default());
 
     // Count the work that no process is doing: messages without a handler, interrupted jobs, consumers without a
@@ -58,7 +59,10 @@ pub async fn measure<DB: Backend>(pool: &Pool<DB>) -> Result<(), Error> {
         .into_iter()
         .filter(|consumer| consumer.processes == 0);
     let silent = replicas.processes.iter().filter(|process| process.is_missed());
+    let parts = replicas.live().flat_map(|process| &process.report.parts);
+    let named = parts.filter_map(|part| part.wait.as_ref()?.attention.as_ref());
     for (kind, count) in [
+        ("handler", named.count() as u64),
         ("unhandled", unhandled.iter().map(|group| group.messages).sum()),
         ("interrupted_job", interrupted.count() as u64),
         ("no_process", absent.count() as u64),

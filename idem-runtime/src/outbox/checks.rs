@@ -8,17 +8,12 @@ use crate::backend::inspect::{Purpose, Tables};
 use crate::backend::tables::{BLOCKS, LEASES, OUTBOX, OUTBOX_TABLES, SENT};
 use crate::duration;
 use crate::finding::{Finding, Severity, counted};
+use crate::health::thresholds::{LAG, STALL};
 use crate::outbox::reach::{shared_leases, unrelayed, without_relay};
 use crate::outbox::status::{RANGES, Status};
 use crate::registry::handlers;
 use crate::registry::retain::Retain;
 use crate::registry::windows::Windows;
-
-/// How long an event may be due while no relay holds the lease on its key, before the doctor warns. This is several
-/// times the default lease, so another relay should have taken over by then.
-const WITHOUT_OWNER: Duration = Duration::from_mins(1);
-
-const LAG: Duration = Duration::from_mins(5);
 
 /// Warns if a consumer prunes its claims while an event may still arrive again. The consumer may process the event at
 /// once, while the relay sends it for the last time at `max_age`, and the broker then redelivers it for a while longer.
@@ -106,7 +101,7 @@ async fn examine_own<DB: Backend>(
 fn lag(status: Status) -> Option<Finding> {
     let oldest = status.oldest?;
     let waited = duration::write(Duration::from_mins(oldest.as_secs() / 60));
-    if status.ranges_without_owner > 0 && oldest > WITHOUT_OWNER {
+    if status.ranges_without_owner > 0 && oldest > STALL {
         return Some(Finding::warning(
             "outbox-owner",
             format!(

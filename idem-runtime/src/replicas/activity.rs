@@ -26,6 +26,9 @@ pub struct Activity {
     /// How many calls wait for a place, or for the handler's limit or rate.
     #[serde(skip_serializing_if = "is_zero")]
     pub waiting: u64,
+    /// Whether those calls start as often as the handler's rate allows.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_at_rate: bool,
     /// The recent minutes in which calls have ended, the oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub minutes: Vec<Minute>,

@@ -172,7 +172,7 @@ pub struct IgnoredType {
     pub count: u64,
 }
 
-/// A warning that a process has logged.
+/// A warning of a process.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -240,6 +240,9 @@ pub struct Note {
     /// Whether that handler waits for an outage to end.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_outage: bool,
+    /// Set for a wait that needs a person, although it is no stall.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub attention: Option<Warning>,
 }
 
 /// A call of a handler that has not ended.

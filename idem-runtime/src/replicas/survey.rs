@@ -98,6 +98,18 @@ impl Replicas {
         }
     }
 
+    /// Reads only the reports, on the doctor's connection.
+    pub(crate) async fn read_reports<DB: Backend>(conn: &mut DB::Connection) -> sqlx::Result<Self> {
+        let mut replicas = Self::default();
+        for row in DB::query(conn, Process::select(DB::SYNTAX, "report", "1 = 1"))
+            .await?
+            .rows
+        {
+            replicas.processes.push(Process::read(&*row)?);
+        }
+        Ok(replicas)
+    }
+
     async fn read_if_present<DB: Backend>(pool: &Pool<DB>) -> Result<Option<Self>, Error> {
         let mut guard = ConnectionGuard::acquire(pool).await?;
         if !exist(&mut guard).await? {
@@ -184,6 +196,22 @@ impl Replicas {
             .filter(|consumer| consumer.name == queue)
             .flat_map(|consumer| &consumer.handlers);
         self.live().next().is_some() && !handlers.any(|own| handler.is_none_or(|name| own.consumer == name))
+    }
+
+    /// Whether these rows of the inbox only wait for their handler's rate. Rows without a handler may be for any of their
+    /// consumer's, so each that has work must be at its rate.
+    #[must_use]
+    pub fn paces_group(&self, group: &Group) -> bool {
+        let paces = |process: &Process| {
+            let consumers = process.consumers.iter().filter(|consumer| consumer.name == group.queue);
+            let handlers = consumers.flat_map(|consumer| &consumer.handlers);
+            let mut names: Vec<&String> = handlers.map(|handler| &handler.consumer).collect();
+            names.retain(|name| group.handler.as_ref().is_none_or(|own| own == *name));
+            let all = process.report.handlers.iter();
+            let mut busy = all.filter(|one| one.waiting > 0 && names.contains(&&one.handler));
+            busy.clone().next().is_some() && busy.all(|one| one.is_at_rate)
+        };
+        group.state == State::Ready && self.live().any(paces)
     }
 
     /// Whether a pause explains why these rows of the inbox wait.

@@ -63,9 +63,9 @@ catalog! {
     INBOX_MESSAGES = Gauge("idem.inbox.messages", Count, ["state"])
         "Messages and waiting copies in all inboxes.";
     INBOX_OVERDUE = Gauge("idem.inbox.overdue", Seconds, [])
-        "How long the most overdue inbox message has been due, unless it is paused.";
+        "How long the most overdue inbox message has been due, unless it is paused or waits for a rate.";
     REPLICA_PROBLEMS = Gauge("idem.replicas.problems", Count, ["kind"])
-        "Messages without a live handler, consumers without a process, silent processes, and interrupted replays or drops.";
+        "Handlers that need attention, messages without a live handler, consumers without a process, silent processes, and interrupted replays or drops.";
 
     OUTBOX_SENDS = Counter("idem.outbox.sends", Count, ["outcome"])
         "Completed attempts to send an event to its broker.";

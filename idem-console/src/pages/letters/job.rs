@@ -13,6 +13,7 @@ use crate::params::Params;
 use crate::problem::Problem;
 use crate::reply::{Answer, Reply};
 use crate::summary::START_A_REPLAYER;
+use crate::summary::replicas::awaits_replay;
 use crate::text::{self, count, number};
 use crate::view::parts::{Tone, banner, data, heading, name, post_button, time};
 use crate::visit::Visit;
@@ -165,6 +166,8 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> 
     // any are still marked.
     let is_open = progress.marked > 0 || matches!(job.state, JobState::Running | JobState::Interrupted);
     let lacks_replayer = progress.marked > 0 && !app.letters.has_active_worker().await?;
+    let replicas = app.read_replicas().await;
+    let is_awaited = replicas.is_some_and(|reading| reading.result.as_ref().is_ok_and(awaits_replay));
     let ActionWords { noun, ongoing, .. } = words(job.action);
     let title = match job.state {
         JobState::Stopped => format!("{noun} stopped"),
@@ -192,7 +195,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> 
     let body = html! {
         div.focus id="live" data-refresh=[refresh] {
             (heading(Some((visit.url("/letters"), "Dead letters")), &html! { (title) }, &html! {}))
-            (warnings(visit, &job, &progress, lacks_replayer))
+            (warnings(visit, &job, &progress, lacks_replayer, is_awaited))
             (undone(visit, &progress.undone))
             section.card {
                 div.pad.text {
@@ -218,7 +221,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> 
 
 /// Renders the banners that say why a bulk replay or drop is not finishing. A replay only marks dead letters, and a
 /// replayer in the service then delivers them. `lacks_replayer` means that some are marked, but no replayer is active.
-fn warnings(visit: &Visit, job: &Job, progress: &JobProgress, lacks_replayer: bool) -> Markup {
+fn warnings(visit: &Visit, job: &Job, progress: &JobProgress, lacks_replayer: bool, is_awaited: bool) -> Markup {
     // A replayer may also be active, but have finished none of this job's dead letters.
     let is_stuck = lacks_replayer || progress.marked > 0 && progress.done + progress.failed == 0;
     html! {
@@ -231,6 +234,8 @@ fn warnings(visit: &Visit, job: &Job, progress: &JobProgress, lacks_replayer: bo
         } @else if job.state == JobState::Stopped && progress.marked > 0 {
             (banner(Tone::Warn, "Some dead letters are still marked, because they were being replayed. If they stay \
                 marked, stop the job again."))
+        } @else if is_stuck && is_awaited {
+            (banner(Tone::Info, "These dead letters are waiting for their next try."))
         } @else if is_stuck && job.idle > PICKED_UP_WITHIN {
             (banner(Tone::Warn, &format!("No replayer is finishing these dead letters. Check that their consumer is \
                 not paused. {START_A_REPLAYER}")))

@@ -191,13 +191,14 @@ impl<DB: Backend> Replayer<'_, DB> {
             result = seen.await.inspect_err(telemetry::replayer_failed);
         }
 
-        // An error or a stuck dead letter makes the run count as failed. One that only waits is reported separately.
+        // An error or a stuck dead letter makes the run count as failed. Until that is a stall, it is only a wait.
         let error = result.as_ref().err().map(ToString::to_string);
         match error.or(run.stuck.values().next().cloned()) {
             Some(reason) => self.supervisor.failed(reason),
             None => self.supervisor.completed(),
         }
-        self.supervisor.monitor.set_wait(run.waiting.values().next().cloned());
+        let mut waits = run.waiting.values().chain(run.stuck.values());
+        self.supervisor.monitor.set_wait(waits.next().cloned());
         result.map(|()| run.replays)
     }
 

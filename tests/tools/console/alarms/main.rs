@@ -6,6 +6,7 @@
 mod expected;
 mod named;
 mod quiet;
+mod rules;
 mod stage;
 
 #[path = "."]

@@ -1,0 +1,22 @@
+//! How long work may wait before that is reported. The health, `idem status`, the console and the doctor all use these,
+//! and a test compares them with `monitoring/alerts.yml`.
+
+use std::time::Duration;
+
+/// A handler that keeps a thread or SQLite's writer to itself for this long is logged.
+pub const MOMENT: Duration = Duration::from_secs(1);
+
+/// An outage is a stall after this long without a success. If it delays many messages, it then needs attention too.
+pub const OUTAGE: Duration = Duration::from_secs(10);
+
+/// By default, work that does not move for this long is stalled.
+pub const STALL: Duration = Duration::from_mins(1);
+
+/// Any outage needs attention after this long, and a stall raises an alert.
+pub const ALERT: Duration = Duration::from_mins(2);
+
+/// Work that moves, but is this far behind, needs attention.
+pub const LAG: Duration = Duration::from_mins(5);
+
+/// Replaces [`OUTAGE`] while only messages fail that others have overtaken.
+pub const ISOLATED_OUTAGE: Duration = Duration::from_mins(10);
