@@ -145,7 +145,7 @@ impl Consumer {
             max_bytes: Budget::DEFAULT,
             timeout: None,
             rate: None,
-            stall_after: Duration::from_mins(1),
+            stall_after: idem::health::thresholds::STALL,
             status: Arc::new(Status::new(name.into())),
             has_own_policy: false,
             #[cfg(feature = "service")]
@@ -260,8 +260,8 @@ impl Consumer {
     }
 
     /// Sets how long messages may wait while none is settled, before the consumer is [unhealthy](Control::health). Keep
-    /// it above the duration of the slowest delivery, unless that has a `timeout` of its own. A service also reports each
-    /// call that runs for this long. Default: a minute.
+    /// it above the duration of the slowest delivery, unless that is a routed handler's and has a timeout. A service also
+    /// reports each call without a timeout that runs for this long. Default: a minute.
     pub fn stall_after(mut self, time: Duration) -> Self {
         self.stall_after = time;
         self
@@ -448,6 +448,7 @@ impl Consumer {
         let lease = Duration::ZERO;
 
         let entrance = Arc::new(Entrance::new(&self.status.consumer, limit, spacing));
+        self.status.observe(&entrance.outages);
         let settlement = Settlement {
             status: self.status,
             letters: Box::new(DeadLetters::new(workers.pool())),
@@ -463,6 +464,7 @@ impl Consumer {
             lease,
             capacity: limit.capacity(),
             type_groups: None,
+            workloads: Vec::new(),
             budget: Budget::new(self.max_bytes),
             shared: Arc::new(ConsumerParts {
                 system,

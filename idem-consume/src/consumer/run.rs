@@ -12,6 +12,7 @@ use futures_util::future::{BoxFuture, Fuse, FusedFuture as _};
 use idem::Backend;
 use idem::decode::exact_header;
 use idem::failures::ID_HEADER;
+use idem::health::thresholds::STALL;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::error::Elapsed;
@@ -27,9 +28,10 @@ use crate::delivery::entrance::next_pause;
 use crate::delivery::lanes::Lanes;
 use crate::delivery::session::SessionLink;
 use crate::delivery::shared::ConsumerParts;
+use crate::delivery::workload::Workload;
 use crate::error::{Error, describe};
-use crate::health::progress::later;
 use crate::health::status::{Impairment, Status};
+use crate::health::wait::later;
 use crate::log::announce;
 use crate::message::id::Order;
 use crate::message::origin;
@@ -42,10 +44,6 @@ const MAX_CLOSE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The longest time between two requests for the backlog of a broker that sends nothing.
 const LONGEST_PROBE_PERIOD: Duration = Duration::from_secs(10);
-
-/// A broker connection that lasts this long counts as working, even if it acknowledged no message. If three connections
-/// in a row fail before they count as working, the consumer becomes unhealthy.
-const STABLE: Duration = Duration::from_mins(1);
 
 /// How long a broker connection must survive after acknowledging a message before it counts as working. The
 /// acknowledgement itself may be what makes the broker close the connection.
@@ -64,6 +62,8 @@ pub(crate) struct Runner<DB: Backend> {
     pub(crate) capacity: usize,
     pub(crate) type_groups: Option<TypeGroups>,
     pub(crate) budget: Budget,
+    /// The routed handlers whose long calls this loop logs.
+    pub(crate) workloads: Vec<Arc<Workload>>,
     pub(crate) shared: Arc<ConsumerParts<DB>>,
 }
 
@@ -107,9 +107,14 @@ impl<DB: Backend> Runner<DB> {
     /// Consumes messages until `stop` completes. `stop` may yield a deadline for the running deliveries, which applies
     /// if it is earlier than the end of the consumer's own grace period.
     pub(crate) async fn run(&self, stop: BoxFuture<'_, Option<Instant>>) -> Result<(), Error> {
+        let warn = || {
+            for workload in &self.workloads {
+                workload.warn_of_long_calls(self.status(), self.stall_after);
+            }
+        };
         tokio::select! {
             biased;
-            never = self.status().watch(self.stall_after) => match never {},
+            never = self.status().watch(self.stall_after, self.shared.system == INBOX, warn) => match never {},
             ended = self.until(stop) => ended,
         }
     }
@@ -163,15 +168,14 @@ impl<DB: Backend> Runner<DB> {
 
         // Without a connection, we cannot ask whether messages are waiting, so let the health check assume that they
         // are.
-        self.status().progress.suspect_backlog();
-        self.status().progress.set_is_inbox(self.shared.system == INBOX);
+        self.status().progress.note_backlog(true);
         loop {
             let error = match self.connect().await {
                 Ok(new) => {
                     *has_connected = true;
                     let since = Instant::now();
                     let error = self.receive(open.insert(new), work).await;
-                    self.status().progress.connection_ended();
+                    self.status().progress.note_backlog(true);
                     *open = None;
 
                     // The session has ended on purpose, for example to change its prefetch, so reconnect at once.
@@ -285,7 +289,7 @@ impl<DB: Backend> Runner<DB> {
                     let backlog = backlog.ok().and_then(Result::ok);
                     // Messages that only come to wait again keep the probe from running, and are never acknowledged.
                     if backlog == Some(0) {
-                        self.status().progress.refute_backlog();
+                        self.status().progress.note_backlog(false);
                     }
                     self.status().set_backlog(backlog.map(|ready| ready.saturating_add(open.session.withheld())));
                 }
@@ -310,7 +314,7 @@ impl<DB: Backend> Runner<DB> {
 
                     // Tell the health check whether messages are waiting. Reconnect if the broker has had some for too
                     // long, while this process has had none.
-                    if has_backlog { progress.suspect_backlog() } else { progress.refute_backlog() }
+                    progress.note_backlog(has_backlog);
                     if !has_backlog || !progress.is_empty() {
                         undelivered_since = None;
                     } else if undelivered_since.get_or_insert_with(Instant::now).elapsed() >= self.stall_after / 2 {
@@ -330,7 +334,7 @@ impl<DB: Backend> Runner<DB> {
             }
             sleep(AFTERMATH).await;
         };
-        timeout(STABLE.min(self.stall_after), settled).await.ok();
+        timeout(STALL.min(self.stall_after), settled).await.ok();
     }
 
     /// Spawns the task that delivers one message. The message joins its key's queue before the spawn, so that messages
@@ -358,7 +362,7 @@ impl<DB: Backend> Runner<DB> {
         let lane = key
             .as_ref()
             .map(|key| BuildHasherDefault::<DefaultHasher>::new().hash_one(key));
-        let tracked = self.status().progress.track(lane, incoming.sent);
+        let tracked = self.status().progress.track(key.clone(), incoming.sent);
         let mut key_permit = key.zip(lane).map(|(key, hash)| work.lanes.join(key, hash));
         let arrival = if is_new && self.shared.entrance.own.is_serial {
             Some(work.arrivals.join(Vec::new(), 0))
@@ -461,7 +465,7 @@ impl<DB: Backend> Runner<DB> {
         // The consumer may run again after a pause, so clear the deadline, and the health check's note that messages
         // are waiting.
         self.status().deadline.set(None);
-        self.status().progress.refute_backlog();
+        self.status().progress.note_backlog(false);
     }
 
     fn status(&self) -> &Arc<Status> {

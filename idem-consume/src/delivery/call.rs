@@ -21,7 +21,7 @@ use crate::delivery::running::Place;
 use crate::delivery::state::{Blocker, CallState};
 use crate::delivery::store::Store;
 use crate::delivery::workload::Workload;
-use crate::health::progress::Phase;
+use crate::health::wait::Why;
 
 /// What is needed to call one handler. It does not borrow the handler's call, whose state others read meanwhile.
 pub(super) struct Start<'a, DB: Backend> {
@@ -131,8 +131,7 @@ impl<DB: Backend> Delivery<'_, DB> {
         let entrance = target.entrance.as_ref().unwrap_or(&self.shared.entrance.own);
         let is_follower = before.is_some();
         if let Some(workload) = &entrance.workload {
-            self.tracked.is_with(workload.declared.name);
-            self.tracked.excuse(workload.wait_for_rate());
+            self.tracked.is_with(workload.declared.name, workload.wait_for_rate());
         }
 
         let pass = if start.may_make_way {
@@ -145,12 +144,13 @@ impl<DB: Backend> Delivery<'_, DB> {
         };
         start.started_at.get_or_init(Instant::now);
 
+        if let Some(declared) = target.declared {
+            self.tracked.is_with(declared.name, target.timeout);
+        }
         // A follower still counts as waiting behind the previous message in the health check.
         if !is_follower {
-            self.tracked.enter(Phase::Running);
+            self.tracked.enter(Why::Call);
         }
-        self.tracked
-            .excuse(target.declared.and_then(|declared| declared.timeout));
 
         // If the handler shares transactions, give it this message's position among those of its key.
         let order = self.key_permit.as_ref().zip(self.queue()).map(|(permit, queue)| {

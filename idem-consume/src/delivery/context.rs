@@ -72,7 +72,7 @@ pub(crate) struct Delivery<'a, DB: Backend> {
     /// The concurrency permits. They are kept after the handlers return, until the message waits or is acknowledged, so
     /// that the limit also bounds how many messages are being inserted into the inbox for a retry.
     pub(super) slot: Option<Arc<Place>>,
-    /// Keeps the consumer unhealthy while an outage or a pause holds up the message.
+    /// Tells the health that an outage or a pause holds up the message.
     pub(super) hold: Option<(GaugeGuard<'a>, Impairment)>,
     pub(super) cancelled: CancellationToken,
     pub(super) upstream: Upstream,
@@ -176,6 +176,7 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
             targets.retain(is_own);
         }
         self.message.id = id.into();
+        self.tracked.identify(&self.message.id);
         // Keep the opened envelope only if it was not decompressed, because the memory budget counts only the bytes
         // that arrived. A compressed envelope is opened again for each call.
         self.message.opened = opened.filter(|opened| !opened.is_inflated(self.message.received.payload()));

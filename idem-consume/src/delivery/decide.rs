@@ -69,7 +69,7 @@ pub(crate) struct Facts {
     pub(crate) waited: Duration,
     /// The time since the message was sent.
     pub(crate) age: Duration,
-    /// Whether the message's previous wait [made the consumer unhealthy](Delay::is_held).
+    /// Whether the message's previous wait [was held](Delay::is_held).
     pub(crate) was_held: bool,
     /// The threshold for returning a waiting message to the broker. It is [`LONG_WAIT`], except in the simulation.
     pub(crate) long_wait: Duration,
@@ -201,7 +201,7 @@ pub(crate) struct Delay {
     pub(crate) call: usize,
     pub(crate) cause: Cause,
     pub(crate) after: Duration,
-    /// Whether the wait makes the consumer unhealthy at once.
+    /// Whether an outage or a pause keeps the message, which soon makes the consumer unhealthy.
     pub(crate) is_held: bool,
     /// Whether the wait is deliberate, so that the health check does not count it as time without progress.
     pub(crate) is_expected: bool,
@@ -346,7 +346,6 @@ fn delay(calls: &[CallState], facts: &Facts) -> Option<Delay> {
             call,
             cause: if has_outage { Cause::Outage } else { Cause::Pause },
             after,
-            // Make the consumer unhealthy at once.
             is_held: true,
             is_expected: false,
         });

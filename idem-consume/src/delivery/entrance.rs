@@ -10,9 +10,11 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
 use crate::delivery::decide::LONGEST_PAUSE;
+use crate::delivery::outages::Outages;
 use crate::delivery::pace::{Pace, PaceTurn, paced};
 use crate::delivery::places::{Owner, Permit, Places, Share};
 use crate::delivery::workload::Workload;
+use crate::health::wait::{Source, Wait, Why};
 
 /// How many deliveries may run at once. Consumers that get clones of it share the bound, and their handlers take turns.
 #[derive(Debug, Clone)]
@@ -229,6 +231,20 @@ impl HandlerEntrance {
     }
 }
 
+impl Source for HandlerEntrance {
+    fn waits(&self) -> Vec<Wait> {
+        let Some(workload) = &self.workload else {
+            return Vec::new();
+        };
+        // Calls that wait for a shared transaction count as running, so only the places show whom they wait for.
+        if self.shares().any(Share::is_shut_out) {
+            let why = Why::Place;
+            return Vec::from_iter(workload.queue(None).map(|wait| Wait { why, ..wait }));
+        }
+        Vec::from_iter(workload.queue(workload.timeout()))
+    }
+}
+
 /// What all handlers of a consumer have to pass: its rate, and the pause after an outage. A handler's calls start first
 /// come, first served, so a message that keeps failing cannot starve the other messages, whose success would show that an
 /// outage is over.
@@ -238,6 +254,7 @@ impl HandlerEntrance {
 pub(crate) struct Entrance {
     /// The entrance of the consumer's closure, and of messages that reach no handler.
     pub(crate) own: Arc<HandlerEntrance>,
+    pub(crate) outages: Arc<Outages>,
     new: Pause,
     retries: Pause,
     pace: Option<Pace>,
@@ -289,6 +306,7 @@ impl Entrance {
     pub(crate) fn new(consumer: &str, limit: &Limit, spacing: Option<Duration>) -> Self {
         Self {
             own: Arc::new(HandlerEntrance::new(limit, limit.share(consumer))),
+            outages: Arc::default(),
             new: Pause::default(),
             retries: Pause::default(),
             pace: spacing.map(Pace::new),

@@ -76,11 +76,11 @@ impl Judgement {
 
     /// Corrects the result of a call that has only recorded a timeout or a panic, so that it describes that failure.
     pub(crate) fn of_aborted_call(mut self, received: &Received) -> Self {
-        if let Some(failure) = received.last_failure()
-            && self.verdict.reason() != Reason::Outage
-        {
+        if let Some(failure) = received.last_failure() {
             self.error = failure;
-            self.culprit = Culprit::Other;
+            if self.verdict.reason() != Reason::Outage {
+                self.culprit = Culprit::Other;
+            }
         }
         self
     }

@@ -21,7 +21,7 @@ use crate::delivery::result::{CallResult, Interruption, LaggingCall};
 use crate::delivery::running::Place;
 use crate::delivery::state::Blocker;
 use crate::delivery::store::{Purpose, Store};
-use crate::health::progress::Phase;
+use crate::health::wait::Why;
 
 impl<DB: Backend> Delivery<'_, DB> {
     /// Runs a lagging handler's call until it ends, or until it has a copy in the inbox.
@@ -80,9 +80,9 @@ impl<DB: Backend> Delivery<'_, DB> {
         let Some(LaggingCall { declared, result }) = self.running_call.take() else {
             return;
         };
-        self.tracked.is_with(declared.name);
-        self.tracked.enter(Phase::Running);
-        self.tracked.excuse(declared.timeout);
+        let timeout = self.calls.iter().filter_map(|call| call.target.timeout).max();
+        self.tracked.is_with(declared.name, timeout);
+        self.tracked.enter(Why::Call);
 
         // A call that was interrupted goes back to the inbox, because an earlier copy of its key may be waiting there.
         let blocked = |_| CallResult::blocked(Blocker::EarlierCopy, "its call was withdrawn");

@@ -1,37 +1,36 @@
-//! Pauses a handler that has met an outage, while the other handlers go on. Only a consumer with an inbox can do that.
+//! Each handler's failures since its last success, which the health reads. With an inbox, they also pause a handler
+//! that has met an outage, while the other handlers go on.
 //!
 //! An outage is taken to be no wider than its evidence. A failure only counts against the whole handler if the message is
 //! new to it, and no other message has succeeded since the call began. Any other failure holds up only its own key.
 
 use std::collections::{BTreeMap, HashSet};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, SystemTime};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use idem::health::Condition;
+use idem::health::thresholds::{ISOLATED_OUTAGE, OUTAGE, STALL};
 use tokio::time::Instant;
 
 use crate::delivery::decide::{LONGEST_PAUSE, RECHECK};
 use crate::delivery::result::CallResult;
 use crate::delivery::state::{Blocker, CallState, Culprit, FailureKind};
-use crate::health::status::{Impairment, Status};
+use crate::health::wait::{Source, Wait, Why};
 
 /// This many new messages may fail in a row before the next one has to wait.
 const FREE_PROBES: u32 = 3;
 /// The pause after the next new message has failed. It doubles with each further one.
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 
-/// If new messages fail, the consumer becomes unhealthy once the handler has had no success for this long.
-const QUIET_WITH_EVIDENCE: Duration = Duration::from_secs(10);
-/// The same, if only messages fail that other messages have overtaken.
-const QUIET_WITHOUT_EVIDENCE: Duration = Duration::from_mins(10);
+/// Stands for the messages that wait at the broker, whose doubt any acknowledgement ends.
+pub(super) const ANY_HANDLER: &str = "";
 
 /// The most failing messages that are remembered for a handler.
 const MOST_FAILING: usize = 10_000;
 
 /// The outages of one consumer's handlers.
+#[derive(Default)]
 pub(crate) struct Outages {
-    status: Arc<Status>,
     by_handler: Mutex<BTreeMap<&'static str, History>>,
 }
 
@@ -47,14 +46,15 @@ struct History {
     last_success: Option<Instant>,
     /// The hashes of the ids of the messages whose last call may have met an outage.
     failing: HashSet<u64>,
-    /// Whether the circuit breaker may still report an outage of this handler.
-    is_suspected: bool,
+    /// The failures that have used up no attempt. The circuit breaker may report them as an outage.
+    failures: Option<Wait>,
+    doubt: Option<Wait>,
     outage: Option<Outage>,
 }
 
 /// The failures since a handler's last success. They are forgotten when a call gets through, or no message waits.
 struct Outage {
-    error: String,
+    wait: Wait,
     /// How many of the failures count against the whole handler. Without any, its calls are not held back.
     evidence: u32,
     /// When the next message may be called that has not failed yet.
@@ -63,17 +63,9 @@ struct Outage {
     retry_at: Instant,
     /// Whether messages that have not failed may be waiting in the inbox.
     may_have_new: bool,
-    impairment: Option<Impairment>,
 }
 
 impl Outages {
-    pub(crate) fn new(status: Arc<Status>) -> Self {
-        Self {
-            status,
-            by_handler: Mutex::default(),
-        }
-    }
-
     /// Decides whether the handler may be called now. During an outage, one new message and one that has failed are let
     /// through at a time, so a message that keeps failing never takes the turn of a new one.
     ///
@@ -130,21 +122,50 @@ impl Outages {
 
     pub(crate) fn has_just_succeeded(&self, handler: &str) -> bool {
         let last_success = self.lock().get(handler).and_then(|history| history.last_success);
-        last_success.is_some_and(|success| success.elapsed() < QUIET_WITH_EVIDENCE)
+        last_success.is_some_and(|success| success.elapsed() < OUTAGE)
     }
 
     /// Whether other messages show that the handler works.
     pub(crate) fn works(&self, handler: &str) -> bool {
-        self.lock().get(handler).is_some_and(History::works)
+        self.lock().get(handler).and_then(History::works_until) > Some(Instant::now())
     }
 
-    /// Begins, prolongs or ends the handler's outage, depending on how this call ended.
+    /// Records how a routed handler's call has ended.
     pub(super) fn note_call(&self, probe: &Probe<'_>, result: &CallResult) {
         let mut handlers = self.lock();
         let history = handlers.entry(probe.handler).or_default();
         let CallState::Failed(failure) = result.state else {
             history.last_success = Some(Instant::now());
-            history.is_suspected = false;
+            history.failures = None;
+            history.doubt = None;
+            return;
+        };
+        if failure.kind != FailureKind::Undecided {
+            history.doubt = None;
+        }
+        if matches!(failure.kind, FailureKind::Outage | FailureKind::Undecided) {
+            // The next call is likely to take as long as this one.
+            let time = failure.after.saturating_add(probe.started.elapsed());
+            add_failure(&mut history.failures, Why::Failures, probe.handler, &result.error, time);
+        }
+    }
+
+    /// Records that a message has left the process for `time`, after a failure that may be an outage.
+    pub(super) fn note_doubt(&self, handler: &'static str, error: &str, time: Duration) {
+        let mut handlers = self.lock();
+        let doubt = &mut handlers.entry(handler).or_default().doubt;
+        add_failure(doubt, Why::Doubt, handler, error, time);
+    }
+
+    pub(super) fn note_acknowledgement(&self) {
+        self.lock().remove(ANY_HANDLER);
+    }
+
+    /// Begins, prolongs or ends the handler's outage, depending on how this call ended.
+    pub(super) fn pace(&self, probe: &Probe<'_>, result: &CallResult) {
+        let mut handlers = self.lock();
+        let history = handlers.entry(probe.handler).or_default();
+        let CallState::Failed(failure) = result.state else {
             return history.end_outage(probe);
         };
         match (failure.kind, failure.culprit) {
@@ -158,23 +179,22 @@ impl Outages {
             }
             (FailureKind::Outage | FailureKind::Undecided | FailureKind::InFlight, _) => history.try_again(),
         }
-        history.update_health(probe.handler, &self.status);
     }
 
     /// Ends each outage whose pause is over, if no message waits in the inbox for its handler. Only a call of the
-    /// handler would end the outage otherwise, and none may ever come. Updates the health for the others.
+    /// handler would end the outage otherwise, and none may ever come.
     ///
     /// Returns the handlers that may have met an outage, and have none now.
     pub(crate) fn end_idle(&self, has_copies: impl Fn(&str) -> bool) -> Vec<&'static str> {
         let mut recovered = Vec::new();
         for (&handler, history) in self.lock().iter_mut() {
-            if !has_copies(handler) {
+            if handler != ANY_HANDLER && !has_copies(handler) {
+                history.doubt = None;
                 history.outage.take_if(|outage| outage.retry_at <= Instant::now());
-                if history.outage.is_none() && std::mem::take(&mut history.is_suspected) {
+                if history.outage.is_none() && history.failures.take().is_some() {
                     recovered.push(handler);
                 }
             }
-            history.update_health(handler, &self.status);
         }
         recovered
     }
@@ -184,6 +204,34 @@ impl Outages {
     }
 }
 
+impl Source for Outages {
+    fn waits(&self) -> Vec<Wait> {
+        let mut waits = Vec::new();
+        for history in self.lock().values() {
+            let failures = history.failures.iter().chain(&history.doubt);
+            waits.extend(failures.filter(|wait| !has_lapsed(wait)).cloned());
+            if let Some(Outage { wait, .. }) = &history.outage {
+                let until = history.works_until().unwrap_or(wait.since);
+                waits.push(Wait { until, ..wait.clone() });
+            }
+        }
+        waits
+    }
+}
+
+/// Begins or continues a run of failures, whose next result is due after `time`.
+fn add_failure(run: &mut Option<Wait>, why: Why, handler: &'static str, error: &str, time: Duration) {
+    run.take_if(|wait| has_lapsed(wait));
+    let wait = run.get_or_insert(Wait::new(Some(handler), why, Instant::now()));
+    wait.set_error(error);
+    wait.prolong(time);
+}
+
+/// Whether the failed messages should long have come back, so that another process must have received them.
+fn has_lapsed(wait: &Wait) -> bool {
+    wait.until.elapsed() >= STALL
+}
+
 impl Probe<'_> {
     fn hash(&self) -> u64 {
         BuildHasherDefault::<DefaultHasher>::new().hash_one(self.message_id)
@@ -191,17 +239,17 @@ impl Probe<'_> {
 }
 
 impl History {
-    fn works(&self) -> bool {
+    /// Until when the last success outweighs the failures.
+    fn works_until(&self) -> Option<Instant> {
         let quiet = match &self.outage {
-            Some(outage) if outage.evidence > 0 => QUIET_WITH_EVIDENCE,
-            _ => QUIET_WITHOUT_EVIDENCE,
+            Some(outage) if outage.evidence > 0 => OUTAGE,
+            _ => ISOLATED_OUTAGE,
         };
-        self.last_success.is_some_and(|success| success.elapsed() < quiet)
+        Some(self.last_success? + quiet)
     }
 
     /// Remembers that the message has failed. Returns whether it had not before.
     fn note_failing(&mut self, probe: &Probe<'_>) -> bool {
-        self.is_suspected = true;
         if self.failing.len() >= MOST_FAILING {
             self.failing.clear();
         }
@@ -215,14 +263,14 @@ impl History {
         let pause = pause.min(LONGEST_PAUSE);
         let is_new = self.note_failing(probe);
         let outage = self.outage.get_or_insert_with(|| Outage {
-            error: result.error[..result.error.floor_char_boundary(500)].to_owned(),
+            wait: Wait::new(Some(probe.handler), Why::Outage, now),
             evidence: 0,
             new_at: now,
             retry_at: now,
             may_have_new: true,
-            impairment: None,
         });
 
+        outage.wait.set_error(&result.error);
         outage.retry_at = now + pause;
         if is_new && self.last_success.is_none_or(|success| success < probe.started) {
             outage.evidence = outage.evidence.saturating_add(1);
@@ -250,22 +298,6 @@ impl History {
             self.failing.remove(&probe.hash());
         }
     }
-
-    /// Makes the consumer unhealthy until the outage ends, unless other messages show that the handler works.
-    fn update_health(&mut self, handler: &str, status: &Status) {
-        if self.works() {
-            return;
-        }
-        if let Some(Outage { error, impairment, .. }) = &mut self.outage {
-            impairment.get_or_insert_with(|| {
-                let reason = format!("`{handler}` waits for an outage to end: {error}");
-                let mut condition = Condition::new(reason, SystemTime::now());
-                condition.handler = Some(handler.to_owned());
-                condition.is_outage = true;
-                status.impair_with(condition)
-            });
-        }
-    }
 }
 
 impl Outage {
@@ -275,5 +307,26 @@ impl Outage {
             Some(doublings) => (FIRST_PAUSE * 2_u32.pow(doublings.min(10))).min(LONGEST_PAUSE),
             None => Duration::ZERO,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_suspected_outage_ends_when_its_messages_have_left_the_inbox_but_not_while_one_is_at_the_broker() {
+        let outages = Outages::default();
+        let give_back = |handler| outages.note_doubt(handler, "refused", Duration::from_hours(1));
+        give_back("mails");
+        give_back("payments");
+        outages.end_idle(|handler| handler == "payments");
+        assert_eq!(outages.waits().len(), 1);
+        outages.end_idle(|handler| handler == "shipping");
+        assert_eq!(outages.waits().len(), 0);
+
+        give_back(ANY_HANDLER);
+        outages.end_idle(|_| false);
+        assert_eq!(outages.waits().len(), 1);
     }
 }

@@ -55,8 +55,12 @@ impl Pace {
         }
     }
 
+    pub(crate) fn next_start(&self) -> Instant {
+        *self.next_start.borrow()
+    }
+
     pub(crate) fn allows_start(&self) -> bool {
-        *self.next_start.borrow() <= Instant::now()
+        self.next_start() <= Instant::now()
     }
 
     /// Lets the next call start at once, unless another has started since this turn. So turns never accumulate.
@@ -99,7 +103,7 @@ impl Pace {
     }
 
     fn take_turn(&self) -> PaceTurn {
-        let due = *self.next_start.borrow();
+        let due = self.next_start();
         let next_start = due + due.elapsed().saturating_sub(LATENESS) + self.spacing;
         self.next_start.send_replace(next_start);
         PaceTurn(next_start)

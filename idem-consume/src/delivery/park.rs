@@ -13,7 +13,7 @@ use crate::delivery::result::Interruption;
 use crate::delivery::state::{Blocker, CallState, Wait};
 use crate::delivery::store::{NewCopy, Parcel, Purpose, Store};
 use crate::error::{Error, Resubscribe, describe};
-use crate::health::progress::Phase;
+use crate::health::wait::Why;
 
 /// Why one try to store a message or a dead letter did not succeed.
 pub(super) enum StoreError {
@@ -90,7 +90,7 @@ impl<DB: Backend> Delivery<'_, DB> {
         };
 
         // Wait for recent knowledge of the other versions' routes, and list the handlers that only they have.
-        self.tracked.enter(Phase::Settling);
+        self.tracked.enter(Why::Settlement);
         self.until_known(Need::Routes).await;
         let mut recipients = self.recipients_in_order(&*service.replicas)?;
 
@@ -170,7 +170,7 @@ impl<DB: Backend> Delivery<'_, DB> {
                 Err(StoreError::Interrupted(interruption)) => return Err(interruption),
                 Err(StoreError::Failed(error)) => error,
             };
-            hold.get_or_insert_with(|| self.status().hold(&error));
+            hold.get_or_insert_with(|| self.status().hold(Why::Fault, &error));
             self.status().report_text(error);
             self.unless_cancelled(sleep(next_pause(&mut pauses))).await?;
         }

@@ -180,6 +180,12 @@ impl Share {
         self.places.state().free > 0
     }
 
+    /// Whether other owners hold all places.
+    pub(crate) fn is_shut_out(&self) -> bool {
+        let state = self.places.state();
+        state.free == 0 && state.accounts[self.account].running == 0
+    }
+
     pub(crate) fn keeps_place(&self) -> bool {
         self.places.state().keeps_place
     }

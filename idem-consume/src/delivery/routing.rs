@@ -1,6 +1,7 @@
 //! The handlers that a message is routed to.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use idem::{Backend, Received};
 
@@ -20,6 +21,8 @@ pub(crate) struct Target<DB: Backend> {
     /// What `#[idempotent]` registered for the handler, including the name under which its dead letters are stored.
     /// `None` for the closure of `Consumer::run`.
     pub(crate) declared: Option<&'static idem::retention::Handler>,
+    /// A routed handler's timeout: its own, or else that of its consumer or its service.
+    pub(crate) timeout: Option<Duration>,
     /// Where the handler's calls wait to start. `None` for a closure, which uses the consumer's own entrance.
     pub(crate) entrance: Option<Arc<HandlerEntrance>>,
     /// Whether the consumer has other handlers, whose messages this one's could hold up.
@@ -48,6 +51,7 @@ pub(crate) fn always<DB: Backend>(handler: HandlerFn<DB>) -> Route<DB> {
     let target = Arc::new(Target {
         handler,
         declared: None,
+        timeout: None,
         entrance: None,
         has_rivals: false,
         is_lagging: false,

@@ -79,9 +79,9 @@ impl Place {
     }
 
     /// Lists the call among its handler's running calls, until [`end`](Self::end).
-    pub(crate) fn begin(&self, message_id: &Arc<str>, row: Option<i64>) {
+    pub(crate) fn begin(&self, message_id: &Arc<str>, row: Option<i64>, timeout: Option<Duration>) {
         let workload = self.entrance.workload.as_ref();
-        self.state().running = workload.map(|workload| workload.run(message_id, row));
+        self.state().running = workload.map(|workload| workload.run(message_id, row, timeout));
     }
 
     pub(crate) fn end(&self) {

@@ -102,7 +102,7 @@ impl<DB: Backend> Delivery<'_, DB> {
         let row = first_copy.map(|first| first.position);
         first_copy.is_some_and(|first| first.has_failed)
             || self.shared.replicas().is_some_and(|all| all.has_paused(handler))
-            || self.shared.inbox().is_some_and(|inbox| inbox.outages.slows(handler))
+            || self.shared.outages().slows(handler)
             || workload.is_held_back(row, self.status().long_call())
     }
 }
@@ -199,7 +199,7 @@ impl<DB: Backend> Sequence<'_, '_, DB> {
                     .first()
                     .and_then(|first| self.calls[*first].target.declared)
                 {
-                    self.delivery.tracked.is_with(declared.name);
+                    self.delivery.tracked.is_with(declared.name, None);
                 }
             }
         }

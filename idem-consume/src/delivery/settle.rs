@@ -13,7 +13,7 @@ use crate::delivery::park::StoreError;
 use crate::delivery::record::HandlerCall;
 use crate::delivery::result::Interruption;
 use crate::delivery::settlement::PendingLetter;
-use crate::health::progress::Phase;
+use crate::health::wait::Why;
 use crate::message::origin;
 
 impl<DB: Backend> Delivery<'_, DB> {
@@ -71,7 +71,7 @@ impl<DB: Backend> Delivery<'_, DB> {
     ) -> Result<(), StoreError> {
         // Go through the concurrency limit, so that a flood of bad messages takes no more connections than good ones
         // would.
-        self.tracked.enter(Phase::Ready);
+        self.tracked.enter(Why::Place);
         let entrance = &self.shared.entrance;
         let entry = Entry {
             round: Round::First,
@@ -80,7 +80,7 @@ impl<DB: Backend> Delivery<'_, DB> {
             is_first: true,
         };
         let permits = self.unless_cancelled(entrance.enter(&entrance.own, entry)).await?;
-        self.tracked.enter(Phase::Settling);
+        self.tracked.enter(Why::Settlement);
         let settlement = &self.shared.settlement;
 
         // Store the letters from the last to the first. `store` returns `false` for one that is too large for the
@@ -102,9 +102,10 @@ impl<DB: Backend> Delivery<'_, DB> {
     }
 
     pub(super) async fn acknowledge(&self) {
-        self.tracked.enter(Phase::Settling);
+        self.tracked.enter(Why::Settlement);
         if self.shared.settlement.acknowledge(&self.upstream).await {
             self.tracked.settled();
+            self.shared.outages().note_acknowledgement();
         }
     }
 }

@@ -38,11 +38,14 @@ pub(crate) struct ServiceParts {
 /// What a consumer needs if its messages may wait in the inbox.
 #[derive(Clone)]
 pub(crate) struct InboxParts {
-    pub(crate) outages: Arc<Outages>,
     pub(crate) overtakes_missing_rows: bool,
 }
 
 impl<DB: Backend> ConsumerParts<DB> {
+    pub(crate) fn outages(&self) -> &Arc<Outages> {
+        &self.entrance.outages
+    }
+
     pub(crate) fn replicas(&self) -> Option<&dyn Replicas> {
         Some(&*self.service.get()?.replicas)
     }

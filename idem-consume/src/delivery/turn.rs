@@ -14,7 +14,7 @@ use crate::delivery::replicas::Need;
 use crate::delivery::result::Interruption;
 use crate::delivery::state::{Turn, Wait};
 use crate::delivery::workload::Workload;
-use crate::health::progress::Phase;
+use crate::health::wait::Why;
 
 /// How often a message tries to share a transaction with the previous message of its key, before it just waits for that
 /// message to finish. Each failure cancels the handler calls of all later messages of the key. Without this bound, a
@@ -45,7 +45,7 @@ impl<DB: Backend> Delivery<'_, DB> {
         }
         self.waited_for_key = arrived.elapsed();
         if self.unroutable.is_none() {
-            self.tracked.enter(Phase::Ready);
+            self.tracked.enter(Why::Place);
         }
         Ok(())
     }
@@ -70,9 +70,7 @@ impl<DB: Backend> Delivery<'_, DB> {
         // Mark this message as running only once the previous message of its key has finished. Until then, the health
         // check sees it as waiting.
         let reporter = self.tracked.reporter();
-        let leading = settled
-            .map(|()| reporter(Phase::Running))
-            .then(|()| std::future::pending());
+        let leading = settled.map(|()| reporter(Why::Call)).then(|()| std::future::pending());
         tokio::select! {
             biased;
             () = self.call_behind(queue) => {}
@@ -108,9 +106,8 @@ impl<DB: Backend> Delivery<'_, DB> {
     }
 
     fn has_outage(&self) -> bool {
-        let Some(inbox) = self.shared.inbox() else { return false };
         let mut handlers = self.calls.iter().filter_map(|call| call.target.consumer());
-        handlers.any(|handler| inbox.outages.contains(handler))
+        handlers.any(|handler| self.shared.outages().contains(handler))
     }
 
     /// Finds out which version of the service has to deliver this message, which is a copy from the inbox.
@@ -155,9 +152,10 @@ impl<DB: Backend> Delivery<'_, DB> {
             }
             let error = replicas.last_error();
             let error = error.as_deref().unwrap_or("the database did not respond");
-            let _hold = self
-                .status()
-                .hold(&format!("the process cannot report to its replicas: {error}"));
+            let _hold = self.status().hold(
+                Why::Fault,
+                &format!("the process cannot report to its replicas: {error}"),
+            );
             replicas.until_known(need).await;
         })
         .await;

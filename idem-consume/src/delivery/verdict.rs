@@ -33,21 +33,26 @@ impl<DB: Backend> MessageContext<DB> {
             return CallResult::blocked(Blocker::Paused, format!("the handler `{handler}` is paused"));
         }
 
-        // With an inbox, outages are tracked for each handler.
-        let Some((inbox, handler)) = self.shared.inbox().zip(target.consumer()) else {
+        let Some(handler) = target.consumer() else {
             return self.call_and_log(target, holds_up, place).await;
         };
+        // Only with an inbox can one handler be paused while the others go on.
+        let is_paced = self.shared.inbox().is_some();
+        let outages = self.shared.outages();
         let probe = Probe {
             handler,
             message_id: &self.id,
             started: Instant::now(),
         };
         let leaves_place = || target.entrance.as_ref().is_some_and(|entrance| entrance.leaves_place());
-        if let Err(blocker) = inbox.outages.admit(&probe, leaves_place) {
+        if is_paced && let Err(blocker) = outages.admit(&probe, leaves_place) {
             return CallResult::blocked(blocker, "its handler waits for an outage to end");
         }
         let result = self.call_and_log(target, holds_up, place).await;
-        inbox.outages.note_call(&probe, &result);
+        outages.note_call(&probe, &result);
+        if is_paced {
+            outages.pace(&probe, &result);
+        }
         result
     }
 
@@ -65,7 +70,7 @@ impl<DB: Backend> MessageContext<DB> {
             message.mark_as_holding_up(handler);
         }
 
-        place.begin(&self.id, self.row);
+        place.begin(&self.id, self.row, target.timeout);
         let judgement = self.judge(&target.handler, &message, place).await;
         place.end();
 

@@ -8,10 +8,11 @@ use tokio::time::{Instant, sleep};
 use crate::delivery::context::Delivery;
 use crate::delivery::decide::{Cause, Delay};
 use crate::delivery::entrance::Round;
+use crate::delivery::outages::ANY_HANDLER;
 use crate::delivery::record::HandlerCall;
 use crate::delivery::result::Interruption;
 use crate::delivery::state::{Blocker, CallState, Culprit, FailureKind, Wait};
-use crate::health::progress::Phase;
+use crate::health::wait::Why;
 
 impl<DB: Backend> Delivery<'_, DB> {
     /// Does the bookkeeping before a message waits, in the process or at the broker: pauses the consumer after an
@@ -39,14 +40,21 @@ impl<DB: Backend> Delivery<'_, DB> {
             Some(inbox_error) if inbox_error != own_error => format!("{own_error}; {inbox_error}"),
             _ => own_error.to_owned(),
         };
-        self.tracked.failed(&error);
+        // Another delivery's call may take as long as the handler's timeout allows.
+        let timeout = self.calls[delay.call].target.timeout;
+        self.tracked
+            .failed(&error, timeout.filter(|_| delay.cause == Cause::InFlight));
 
-        // `hold` keeps the consumer unhealthy for as long as it exists. Keep an earlier one, so that its start time
-        // stays.
+        // Keep an earlier `hold`, so that its start time stays.
         if !delay.is_held {
             self.hold = None;
         } else if self.hold.is_none() {
-            self.hold = Some(self.status().hold(&error));
+            let why = if delay.cause == Cause::Pause {
+                Why::Fault
+            } else {
+                Why::Outage
+            };
+            self.hold = Some(self.status().hold(why, &error));
         }
         self.waiting_since.get_or_insert_with(Instant::now);
     }
@@ -56,9 +64,9 @@ impl<DB: Backend> Delivery<'_, DB> {
         if delay.is_expected {
             self.tracked.allow_delay(delay.after);
         }
-        self.tracked.enter(Phase::Delayed);
+        self.tracked.enter(Why::Retry);
         self.unless_cancelled(sleep(delay.after)).await?;
-        self.tracked.enter(Phase::Ready);
+        self.tracked.enter(Why::Place);
         self.round = Round::Retry;
         self.has_tried_inbox = false;
         self.message.received = self.message.received_anew();
@@ -69,7 +77,7 @@ impl<DB: Backend> Delivery<'_, DB> {
     /// Asks the broker to deliver the message again after `best`, or at least `least`. Returns whether the broker took
     /// the message back.
     pub(super) async fn return_to_broker(&self, delay: Delay, least: Duration, best: Duration) -> bool {
-        self.tracked.enter(Phase::Settling);
+        self.tracked.enter(Why::Settlement);
         let settlement = &self.shared.settlement;
         let postponing = settlement.postpone(
             &self.upstream,
@@ -79,9 +87,10 @@ impl<DB: Backend> Delivery<'_, DB> {
             best,
         );
         let Some(time) = postponing.await else { return false };
-        match delay.cause {
-            Cause::Outage | Cause::Undecided => self.tracked.returned_in_doubt(time, None),
-            _ => self.tracked.returned(time),
+        let error = self.calls[delay.call].error();
+        self.tracked.returned(error, time);
+        if matches!(delay.cause, Cause::Outage | Cause::Undecided) {
+            self.shared.outages().note_doubt(ANY_HANDLER, error, time);
         }
         true
     }
@@ -91,23 +100,22 @@ impl<DB: Backend> Delivery<'_, DB> {
     /// only `settled` counts as progress.
     pub(super) fn return_to_inbox(&self, call: usize, wait: Wait, is_in_doubt: bool) {
         let call = &self.calls[call];
-        self.tracked.failed(call.error());
+        self.tracked.returned(call.error(), wait.after);
         if let CallState::Blocked(Blocker::OtherHandler | Blocker::Sibling) = call.state() {
-            // The message only waits for another handler. Record the wait without calling `settled`, or the health
+            // The message only waits for another handler. Do not call `settled`, or the health
             // check would miss that the other handler is stuck.
-            self.tracked.returned(wait.after);
             self.upstream.handle.wait_again(wait, Some(call.error()));
             return;
         }
 
-        let is_handler_working = |handler| self.shared.inbox().is_some_and(|inbox| inbox.outages.works(handler));
-        if is_in_doubt && (call.failure().is_none() || !call.target.consumer().is_some_and(is_handler_working)) {
+        let outages = self.shared.outages();
+        let handler = call.target.consumer().unwrap_or(ANY_HANDLER);
+        if is_in_doubt && (call.failure().is_none() || !outages.works(handler)) {
             // The failure may be an outage, so do not call `settled`. The consumer then becomes unhealthy if no
             // other message succeeds.
-            self.tracked.returned_in_doubt(wait.after, call.target.consumer());
+            outages.note_doubt(handler, call.error(), wait.after);
         } else {
             // This is an ordinary wait for a retry, so the consumer is working as it should.
-            self.tracked.returned(wait.after);
             self.tracked.settled();
         }
         self.leave_retry_to_replicas(call);
@@ -121,10 +129,9 @@ impl<DB: Backend> Delivery<'_, DB> {
             return;
         };
         if let Some(service) = self.shared.service.get()
-            && let Some(inbox) = &service.inbox
             && matches!(failure.kind, FailureKind::Outage | FailureKind::Undecided)
             && failure.culprit == Culprit::Other
-            && !inbox.outages.has_just_succeeded(handler)
+            && !self.shared.outages().has_just_succeeded(handler)
             && service.replicas.has_others()
         {
             service.store.leave_to_others(handler, failure.after);

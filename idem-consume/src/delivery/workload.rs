@@ -5,16 +5,20 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use idem::duration::write;
-use idem::health::Condition;
+use idem::health::thresholds::MOMENT;
 use idem::retention::Handler as Declared;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
+#[cfg(feature = "service")]
+use crate::delivery::decide::LONG_WAIT;
 use crate::delivery::decide::{Pressure, QUICK_CALL};
 use crate::delivery::history::History;
 use crate::delivery::pace::{Pace, PaceTurn};
-use crate::health::progress::condition;
+use crate::health::finding::Finding;
+use crate::health::status::Status;
+use crate::health::wait::{Source, Wait, Why, later};
+use crate::log::{announce, shown};
 
 pub(crate) struct Workload {
     pub(crate) declared: &'static Declared,
@@ -48,20 +52,17 @@ struct SlowCalls {
     count: u32,
 }
 
-struct Call {
+/// A call that has not ended.
+#[derive(Clone)]
+pub(crate) struct Call {
     number: u64,
-    message_id: Arc<str>,
+    pub(crate) message_id: Arc<str>,
     /// The id of the message's row, if it is a copy from the inbox.
     row: Option<i64>,
-    started: Instant,
+    pub(crate) started: Instant,
+    timeout: Option<Duration>,
     writes_since: Option<Instant>,
     is_logged: bool,
-}
-
-/// A call that has not ended.
-pub(crate) struct LongCall {
-    pub(crate) message_id: Arc<str>,
-    pub(crate) age: Duration,
 }
 
 impl Workload {
@@ -92,12 +93,21 @@ impl Workload {
         Arc::clone(self.limit.as_ref()?).acquire_owned().await.ok()
     }
 
-    /// Whether calls that have all run for ten seconds fill the handler's own limit, so that another may wait long.
+    /// Whether another call may wait long, for the handler's rate or because long calls fill its own limit.
     #[cfg(feature = "service")]
     pub(crate) fn is_full(&self) -> bool {
-        let is_long = |call: &Call| call.started.elapsed() >= Duration::from_secs(10);
-        self.limit.as_ref().is_some_and(|limit| limit.available_permits() == 0)
-            && self.state().running.back().is_some_and(is_long)
+        let is_long = |call: &Call| call.started.elapsed() >= LONG_WAIT;
+        let is_at_limit = self.limit.as_ref().is_some_and(|limit| limit.available_permits() == 0);
+        let is_far_off = |pace: &Pace| pace.next_start() > Instant::now() + LONG_WAIT;
+        is_at_limit && self.state().running.back().is_some_and(is_long) || self.pace.as_ref().is_some_and(is_far_off)
+    }
+
+    /// Whether calls wait, and start about as often as the handler's own rate allows.
+    #[cfg(feature = "service")]
+    pub(crate) fn is_at_rate(&self) -> bool {
+        let Some(pace) = &self.pace else { return false };
+        let state = self.state();
+        state.waiting > 0 && state.interval <= 2 * pace.spacing && pace.next_start().elapsed() < MOMENT
     }
 
     /// Whether a call that has not started has to wait for the handler's own limit or rate.
@@ -113,7 +123,7 @@ impl Workload {
         }
     }
 
-    /// Whether a call that started at this time is reported as taking long.
+    /// Whether a call that started at this time has taken so long that its message's next handler may go.
     pub(crate) fn is_long_call(&self, started: Instant, stall_after: Duration) -> bool {
         self.declared.timeout.is_none() && started.elapsed() >= stall_after
     }
@@ -124,9 +134,10 @@ impl Workload {
             let state = self.state();
             Some(state.running.iter().find(|call| call.row == Some(row))?.started)
         });
+        let is_stuck = |wait: Wait| wait.why == Why::OwnCalls && wait.until.elapsed() >= stall_after;
         match started {
             Some(started) => self.is_long_call(started, stall_after),
-            None => self.is_throttled() || self.stall(stall_after).is_some_and(|stall| stall.handler.is_some()),
+            None => self.is_throttled() || self.queue(self.declared.timeout).is_some_and(is_stuck),
         }
     }
 
@@ -157,7 +168,12 @@ impl Workload {
     }
 
     /// Lists a call as running, until the result is dropped.
-    pub(crate) fn run(self: &Arc<Self>, message_id: &Arc<str>, row: Option<i64>) -> RunningCall {
+    pub(crate) fn run(
+        self: &Arc<Self>,
+        message_id: &Arc<str>,
+        row: Option<i64>,
+        timeout: Option<Duration>,
+    ) -> RunningCall {
         let mut state = self.state();
         state.calls += 1;
         let number = state.calls;
@@ -166,6 +182,7 @@ impl Workload {
             message_id: Arc::clone(message_id),
             row,
             started: Instant::now(),
+            timeout,
             writes_since: None,
             is_logged: false,
         });
@@ -185,11 +202,10 @@ impl Workload {
         read(&self.state().history)
     }
 
-    /// Returns the message's id and the start of each running call, oldest first.
+    /// Returns the running calls, oldest first.
     #[cfg(feature = "service")]
-    pub(crate) fn running(&self) -> Vec<(Arc<str>, Instant)> {
-        let describe = |call: &Call| (Arc::clone(&call.message_id), call.started);
-        self.state().running.iter().map(describe).collect()
+    pub(crate) fn running(&self) -> VecDeque<Call> {
+        self.state().running.clone()
     }
 
     pub(crate) fn pressure(&self) -> Pressure {
@@ -208,58 +224,62 @@ impl Workload {
         Some(spacing.saturating_mul(self.pressure().waiting.saturating_add(1)))
     }
 
-    /// Returns a stall if the handler's messages wait, and it has started none for `stall_after`. The time that its own
-    /// rate and timeout allow does not count.
-    pub(crate) fn stall(&self, stall_after: Duration) -> Option<Condition> {
+    /// Describes the calls that wait to start. The rate explains a part of that wait, and so does a running call's `timeout`.
+    pub(super) fn queue(&self, timeout: Option<Duration>) -> Option<Wait> {
         let state = self.state();
-        let spacing = self.pace.as_ref().map_or(Duration::ZERO, |pace| pace.spacing);
-        let timeout = state.running.front().and(self.declared.timeout).unwrap_or_default();
-        if state.waiting == 0 || state.standstill() < stall_after.saturating_add(spacing + timeout) {
+        if state.waiting == 0 {
             return None;
         }
-
-        let name = self.declared.name;
-        let Some(oldest) = state.running.front() else {
-            let reason = format!("no progress: the messages of `{name}` are waiting for a free slot");
-            return Some(condition(reason, state.waiting_since));
-        };
-        let reason = format!(
-            "`{name}` is stuck: its messages wait, and none of its calls ends ({} running, the oldest for {})",
-            state.running.len(),
-            write(Duration::from_secs(oldest.started.elapsed().as_secs())),
-        );
-        let mut stall = condition(reason, state.waiting_since);
-        stall.handler = Some(name.to_owned());
-        Some(stall)
+        let mut wait = Wait::new(Some(self.declared.name), Why::Place, state.waiting_since);
+        wait.until += self.pace.as_ref().map_or(Duration::ZERO, |pace| pace.spacing);
+        if !state.running.is_empty() {
+            wait.why = Why::OwnCalls;
+            wait.until = later(wait.until, timeout.unwrap_or_default());
+        }
+        Some(wait)
     }
 
-    /// Returns the calls that have run for this time, oldest first. A handler with a timeout of its own has none.
-    pub(crate) fn long_calls(&self, time: Duration) -> Vec<LongCall> {
-        self.find_long_calls(time, |_| true)
+    /// The longest timeout among the running calls.
+    pub(super) fn timeout(&self) -> Option<Duration> {
+        self.state().running.iter().filter_map(|call| call.timeout).max()
     }
 
-    /// Like [`long_calls`](Self::long_calls), but returns each call only once.
-    pub(crate) fn new_long_calls(&self, time: Duration) -> Vec<LongCall> {
-        self.find_long_calls(time, |call| !std::mem::replace(&mut call.is_logged, true))
-    }
-
-    fn find_long_calls(&self, time: Duration, is_wanted: impl Fn(&mut Call) -> bool) -> Vec<LongCall> {
-        let mut found = Vec::new();
+    /// Logs each of the handler's calls once it has run for `stall_after`. On SQLite, also warns if a call has kept
+    /// everybody else from writing for a second.
+    pub(crate) fn warn_of_long_calls(&self, status: &Status, stall_after: Duration) {
+        let consumer = self.declared.consumer;
+        let handler = self.declared.name;
+        let mut new_calls = Vec::new();
         for call in &mut self.state().running {
-            let age = call.started.elapsed();
-            if !self.is_long_call(call.started, time) {
-                break;
-            }
-            if is_wanted(call) {
-                let message_id = Arc::clone(&call.message_id);
-                found.push(LongCall { message_id, age });
+            if call.is_long(stall_after) && !std::mem::replace(&mut call.is_logged, true) {
+                new_calls.push(call.clone());
             }
         }
-        found
+        for call in new_calls {
+            let id = shown(&call.message_id);
+            let seconds = call.started.elapsed().as_secs();
+            announce!(
+                WARN,
+                "a call is taking long, and has no timeout",
+                consumer,
+                handler,
+                id,
+                seconds
+            );
+        }
+
+        if self.longest_write() >= MOMENT {
+            let what = format!(
+                "`{handler}` has kept its transaction open for over a second; SQLite has one writer, so other handlers \
+                 wait meanwhile, and webhooks may get a 503"
+            );
+            let remedy = "move its slow work into an `#[effect]`, which runs before the transaction, or use PostgreSQL";
+            status.warn(Some(Finding::warning("long-write", what, remedy)));
+        }
     }
 
     /// The longest time for which a call has held the only writer of its database, as on SQLite.
-    pub(crate) fn longest_write(&self) -> Duration {
+    fn longest_write(&self) -> Duration {
         let state = self.state();
         let running = state.running.iter().filter_map(|call| call.writes_since);
         running
@@ -269,6 +289,23 @@ impl Workload {
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Source for Workload {
+    fn waits(&self) -> Vec<Wait> {
+        let describe = |call: &Call| Wait {
+            until: later(call.started, call.timeout.unwrap_or_default()),
+            ..Wait::new(Some(self.declared.name), Why::Call, call.started)
+        };
+        self.state().running.iter().map(describe).collect()
+    }
+}
+
+impl Call {
+    /// Whether the call has run for this time, and has no timeout to say that it may.
+    pub(crate) fn is_long(&self, time: Duration) -> bool {
+        self.timeout.is_none() && self.started.elapsed() >= time
     }
 }
 

@@ -6,13 +6,15 @@ use std::time::{Duration, SystemTime};
 
 use idem::health::Condition;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
-use crate::delivery::workload::Workload;
 use crate::error::{Error, describe};
 use crate::health::finding::Finding;
+use crate::health::judge::{Verdict, judge};
 use crate::health::meters::{GaugeGuard, Meters};
 use crate::health::progress::Progress;
-use crate::log::{FailureLog, announce, shown};
+use crate::health::wait::{Source, Wait, Why};
+use crate::log::{FailureLog, announce};
 use crate::stop::Deadline;
 
 /// A consumer's state at one moment.
@@ -20,12 +22,14 @@ use crate::stop::Deadline;
 /// | There is a stall at once if | There is one after `stall_after` if |
 /// |---|---|
 /// | the loop is not running, or not connected | messages wait in the process, and none is settled |
-/// | an outage holds a message, or a dead letter cannot be stored | messages wait behind one that does not move, in its key or at the broker |
+/// | a dead letter cannot be stored | messages wait behind one that does not move, in its key or at the broker |
 /// | three connections in a row have soon failed, and settled nothing | messages fail in a suspected outage, and none succeeds |
 /// | the broker reports a fault, such as a forbidden group | the broker has messages, but delivers none (after half that time, the loop reconnects) |
 ///
+/// An outage is a stall after ten seconds without a success, or after `stall_after` if that is shorter.
+///
 /// In a service, a long call alone is no stall. A handler is stuck once its messages have waited for `stall_after` while
-/// it has started none, beyond the time that its own `timeout` and rate allow.
+/// it has started none, beyond the time that its timeout and rate allow.
 ///
 /// While nothing arrives, the loop asks the broker for its backlog every ten seconds, which also finds a silent
 /// connection. Each of the loop's own requests has a deadline, of 40 seconds at most.
@@ -44,7 +48,8 @@ pub struct Health {
     pub lost_acknowledgements: usize,
     /// Why the consumer is not healthy, and since when. The reason may quote a handler's error.
     pub stall: Option<Condition>,
-    /// A message that has been running or waiting for a long time. This alone does not make the consumer unhealthy.
+    /// A message that has been running or waiting for a long time, or a handler that needs
+    /// [attention](Condition::attention). This alone does not make the consumer unhealthy.
     pub wait: Option<Condition>,
     /// The last time that the broker was found to have dropped messages before they were handled.
     pub last_loss: Option<Condition>,
@@ -74,8 +79,6 @@ pub(crate) struct Status {
     pub(crate) deadline: Arc<Deadline>,
     /// The log for handlers' failures, which a service sets. Without a service, the user's closure has to log them.
     pub(crate) failures: OnceLock<FailureLog>,
-    /// The work of the consumer's routed handlers, which a service sets.
-    pub(crate) handlers: OnceLock<Vec<Arc<Workload>>>,
     notes: Mutex<Notes>,
 }
 
@@ -100,8 +103,9 @@ struct Notes {
     stall_after: Option<Duration>,
     /// When the consumer last started, ended, connected or disconnected.
     changed: SystemTime,
-    /// The reasons why the consumer is unhealthy. Each lasts until its `Impairment` is dropped.
-    impairments: Vec<Weak<Condition>>,
+    /// Whether the messages come from the inbox, which the health then does not call a broker.
+    is_inbox: bool,
+    sources: Vec<Weak<dyn Source>>,
     last_loss: Option<Condition>,
     last_error: Option<Condition>,
     findings: Vec<Finding>,
@@ -127,11 +131,11 @@ impl Status {
             progress: Progress::default(),
             deadline: Arc::default(),
             failures: OnceLock::new(),
-            handlers: OnceLock::new(),
             notes: Mutex::new(Notes {
                 stall_after: None,
                 changed: SystemTime::now(),
-                impairments: Vec::new(),
+                is_inbox: false,
+                sources: Vec::new(),
                 last_loss: None,
                 last_error: None,
                 findings: Vec::new(),
@@ -161,28 +165,24 @@ impl Status {
         let is_connected = meters.connected.get() == 1;
         let is_paused = self.paused.borrow().is_any();
 
-        // An impairment is a problem that some part of the consumer has reported. It lasts until that part drops it.
-        let impairment = notes.impairments.iter().find_map(Weak::upgrade);
-
-        // `stall_after` is set only while the consumer runs.
-        let stall = if let Some(stall_after) = notes.stall_after {
-            if is_paused && meters.held.get() == 0 {
-                // A pause is deliberate, so it is healthy, unless a message is held up by a failure.
-                None
-            } else if !is_connected && self.progress.is_inbox() {
-                Some(notes.with_cause("cannot read the inbox"))
-            } else if !is_connected {
-                Some(notes.with_cause("not connected to the broker"))
-            } else if let Some(impairment) = impairment {
-                Some(Condition::clone(&impairment))
-            } else {
-                // Prefer a handler whose own calls are stuck to one that only waits for their places.
-                let stalls = self.handlers().filter_map(|handler| handler.stall(stall_after));
-                let stalls = stalls.chain(self.progress.stall(stall_after));
-                stalls.min_by_key(|stall| stall.handler.is_none())
-            }
-        } else {
+        let mut verdict = Verdict::default();
+        if let Some(stall_after) = notes.stall_after {
+            let mut snapshot = self.progress.snapshot(stall_after, notes.is_inbox);
+            let sources = notes.sources.iter().filter_map(Weak::upgrade);
+            snapshot.others.extend(sources.flat_map(|source| source.waits()));
+            verdict = judge(&snapshot);
+        }
+        let stall = if notes.stall_after.is_none() {
             Some(notes.with_cause("the consumer is not running"))
+        } else if is_paused && meters.held.get() == 0 {
+            // A pause is deliberate, so it is healthy, unless a message is held up by a failure.
+            None
+        } else if is_connected {
+            verdict.stall
+        } else if notes.is_inbox {
+            Some(notes.with_cause("cannot read the inbox"))
+        } else {
+            Some(notes.with_cause("not connected to the broker"))
         };
 
         Health {
@@ -192,9 +192,7 @@ impl Status {
             held: meters.held.get(),
             lost_acknowledgements: meters.lost_acknowledgements.get(),
             stall,
-            wait: notes
-                .stall_after
-                .and_then(|stall_after| self.progress.wait(stall_after)),
+            wait: verdict.wait,
             last_loss: notes.last_loss.clone(),
             last_error: notes.last_error.as_ref().map(|error| error.reason.clone()),
             findings: notes.findings.clone(),
@@ -202,7 +200,7 @@ impl Status {
     }
 
     /// Marks the consumer as running, and updates its health metrics every second, until the future is dropped.
-    pub(crate) async fn watch(&self, stall_after: Duration) -> Infallible {
+    pub(crate) async fn watch(&self, stall_after: Duration, is_inbox: bool, each_second: impl Fn()) -> Infallible {
         struct RunningGuard<'a>(&'a Status);
         impl Drop for RunningGuard<'_> {
             fn drop(&mut self) {
@@ -211,19 +209,22 @@ impl Status {
             }
         }
 
+        self.notes().is_inbox = is_inbox;
         self.set_stall_after(Some(stall_after));
         let _running = RunningGuard(self);
         loop {
             self.meters.stalled.set(!self.health().is_healthy());
             self.meters.oldest.set_to(self.oldest().unwrap_or_default().as_secs());
-            self.handlers()
-                .for_each(|handler| self.warn_of_long_calls(handler, stall_after));
+            each_second();
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
     }
 
-    pub(crate) fn handlers(&self) -> impl Iterator<Item = &Arc<Workload>> {
-        self.handlers.get().into_iter().flatten()
+    /// Includes the source's waits in the health once, for as long as it exists.
+    pub(crate) fn observe<S: Source + 'static>(&self, source: &Arc<S>) {
+        let sources = &mut self.notes().sources;
+        sources.retain(|other| other.strong_count() > 0 && !std::ptr::addr_eq(other.as_ptr(), Arc::as_ptr(source)));
+        sources.push(Arc::<S>::downgrade(source));
     }
 
     /// The time after which a call counts as long.
@@ -234,34 +235,6 @@ impl Status {
     /// The age of the oldest message in the process.
     pub(crate) fn oldest(&self) -> Option<Duration> {
         self.progress.oldest(self.long_call())
-    }
-
-    /// Logs each of the handler's calls once it has run for `stall_after`. On SQLite, also warns if a call has kept
-    /// everybody else from writing for a second.
-    fn warn_of_long_calls(&self, workload: &Workload, stall_after: Duration) {
-        let consumer = workload.declared.consumer;
-        let handler = workload.declared.name;
-        for call in workload.new_long_calls(stall_after) {
-            let id = shown(&call.message_id);
-            let seconds = call.age.as_secs();
-            announce!(
-                WARN,
-                "a call is taking long, and has no timeout",
-                consumer,
-                handler,
-                id,
-                seconds
-            );
-        }
-
-        if workload.longest_write() >= Duration::from_secs(1) {
-            let what = format!(
-                "`{handler}` has kept its transaction open for over a second; SQLite has one writer, so other handlers \
-                 wait meanwhile, and webhooks may get a 503"
-            );
-            let remedy = "move its slow work into an `#[effect]`, which runs before the transaction, or use PostgreSQL";
-            self.warn(Some(Finding::warning("long-write", what, remedy)));
-        }
     }
 
     fn set_stall_after(&self, stall_after: Option<Duration>) {
@@ -293,23 +266,23 @@ impl Status {
     /// Makes the consumer unhealthy for this reason, until the returned guard is dropped. The guard may be kept across
     /// reconnections.
     pub(crate) fn impair(&self, reason: impl Into<String>) -> Impairment {
-        self.impair_with(Condition::new(reason, SystemTime::now()))
+        self.add_wait(Why::Fault, reason.into())
     }
 
-    pub(crate) fn impair_with(&self, condition: Condition) -> Impairment {
-        let condition = Arc::new(condition);
-        let impairments = &mut self.notes().impairments;
-        impairments.retain(|impairment| impairment.strong_count() > 0);
-        impairments.push(Arc::downgrade(&condition));
-        Impairment { _condition: condition }
-    }
-
-    /// Records that `error` keeps a message stuck in the process. Until the returned guards are dropped, the message
-    /// counts in the `held` gauge, and the consumer is unhealthy.
-    pub(crate) fn hold(&self, error: &str) -> (GaugeGuard<'_>, Impairment) {
+    /// Records that a fault or an outage keeps a message in the process, and counts it in the `held` gauge, until the
+    /// returned guards are dropped.
+    pub(crate) fn hold(&self, why: Why, error: &str) -> (GaugeGuard<'_>, Impairment) {
         let reason = format!("a message is held: {}", &error[..error.floor_char_boundary(500)]);
-        let impairment = self.impair(reason);
+        let impairment = self.add_wait(why, reason);
         (self.meters.held.count(), impairment)
+    }
+
+    fn add_wait(&self, why: Why, error: String) -> Impairment {
+        let mut wait = Wait::new(None, why, Instant::now());
+        wait.error = error;
+        let wait = Arc::new(wait);
+        self.observe(&wait);
+        Impairment { _wait: wait }
     }
 
     /// Reports that the broker has dropped messages that no handler has seen. `what` names them, and the remedy.
@@ -357,8 +330,8 @@ impl Status {
     }
 }
 
-/// A guard that keeps the consumer unhealthy until it is dropped.
+/// A guard that keeps a fault or an outage in the health until it is dropped.
 #[must_use]
 pub(crate) struct Impairment {
-    _condition: Arc<Condition>,
+    _wait: Arc<Wait>,
 }

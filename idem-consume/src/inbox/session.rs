@@ -97,13 +97,12 @@ impl<DB: Backend> Broker for Source<DB> {
             let waits = self.waits.clone();
             task.spawn(async move {
                 let closing = pump.options.cancelled.clone();
-                let progress = pump.options.status.progress.clone();
                 let pumping = pump.run(subscription, received);
 
                 // If this session reads messages that wait for a retry, also count and monitor those rows until it
                 // closes.
                 let Some(waits) = waits else { return pumping.await };
-                let watching = waits.watch(&progress, &closing).map(Ok);
+                let watching = waits.watch(&closing).map(Ok);
                 try_join(pumping, watching).await.map(drop)
             });
             Ok(Box::new(InboxSession {

@@ -17,8 +17,8 @@ use crate::delivery::result::LaggingCall;
 use crate::delivery::state::{Wait, WaitReason};
 use crate::error::Error;
 use crate::health::finding::Finding;
-use crate::health::progress::{Progress, later};
 use crate::health::status::{Impairment, Status};
+use crate::health::wait::later;
 use crate::inbox::commands::{Command, LeaseRequest};
 use crate::inbox::order::CopyOrder;
 use crate::inbox::statement::SharedStatement;
@@ -85,7 +85,7 @@ pub(crate) struct Waits<DB: Backend> {
     pub(crate) handlers: Vec<&'static str>,
     /// Notified when a message has been stored in the inbox, to wake the task that reads them.
     pub(crate) stored: Notify,
-    pub(crate) outages: Arc<Outages>,
+    outages: Arc<Outages>,
     policy: Policy,
     status: Arc<Status>,
     peers: Arc<Peers>,
@@ -113,6 +113,7 @@ impl<DB: Backend> Waits<DB> {
         settings: Waiting,
         handlers: Vec<&'static str>,
         policy: Policy,
+        outages: Arc<Outages>,
         status: Arc<Status>,
         peers: Arc<Peers>,
     ) -> Self {
@@ -123,7 +124,7 @@ impl<DB: Backend> Waits<DB> {
             settings,
             handlers,
             stored: Notify::new(),
-            outages: Arc::new(Outages::new(Arc::clone(&status))),
+            outages,
             policy,
             status,
             peers,
@@ -203,8 +204,8 @@ impl<DB: Backend> Waits<DB> {
 
     /// Until `stop`, regularly counts the rows that wait in the inbox, and checks for a wrong database clock and for
     /// long-lived transaction snapshots. This runs beside the task that delivers the rows, because counting millions of
-    /// them may be slow, or exceed the database's time limit. `progress` is that of the loop which delivers the rows.
-    pub(crate) async fn watch(&self, progress: &Progress, stop: &CancellationToken) {
+    /// them may be slow, or exceed the database's time limit.
+    pub(crate) async fn watch(&self, stop: &CancellationToken) {
         const EVERY: Duration = Duration::from_secs(5);
         const DEADLINE: Duration = Duration::from_secs(30);
         const COUNT: &str = "count the messages that wait in the inbox";
@@ -212,9 +213,7 @@ impl<DB: Backend> Waits<DB> {
         let mut snapshot_since = Instant::now();
         while !stop.is_cancelled() {
             let began = Instant::now();
-            let counted = timeout(DEADLINE, self.count(progress))
-                .await
-                .map_err(Error::cannot(COUNT));
+            let counted = timeout(DEADLINE, self.count()).await.map_err(Error::cannot(COUNT));
             let counted = counted.and_then(|counted| counted.map_err(Error::cannot(COUNT)));
             if let Err(error) = &counted {
                 self.status.report(error);
@@ -242,7 +241,7 @@ impl<DB: Backend> Waits<DB> {
             let pause = (began.elapsed() * 10).clamp(EVERY, DEADLINE);
             let has_postdated_rows = self.state().postdated.is_some();
             if counted.is_ok() && self.is_empty() && !has_postdated_rows && snapshot.is_none() {
-                stop.run_until_cancelled(self.rest(progress, pause)).await;
+                stop.run_until_cancelled(self.rest(pause)).await;
             } else {
                 timeout(pause, stop.cancelled()).await.ok();
             }
@@ -250,10 +249,10 @@ impl<DB: Backend> Waits<DB> {
     }
 
     /// Waits until there may be something to count or to warn of, without a query of its own.
-    async fn rest(&self, progress: &Progress, every: Duration) {
+    async fn rest(&self, every: Duration) {
         let stored_here = async {
             while self.is_empty() {
-                self.end_idle_outages(progress, |_| false);
+                self.end_idle_outages(|_| false);
                 sleep(every).await;
             }
         };
@@ -290,7 +289,7 @@ impl<DB: Backend> Waits<DB> {
 
     /// Refreshes the number of waiting rows from the table, since other processes store and remove rows too. Warns of
     /// rows for a handler that no known version of the service has.
-    async fn count(&self, progress: &Progress) -> Result<(), idem::Error> {
+    async fn count(&self) -> Result<(), idem::Error> {
         // Count the rows of each handler, and separate this process's handlers from the others.
         let all = self.queue.copies().await?.into_iter();
         let (copies, foreign): (Vec<_>, Vec<_>) = all.partition(|(name, _)| self.handlers.contains(&&**name));
@@ -315,17 +314,16 @@ impl<DB: Backend> Waits<DB> {
         }
         drop(state);
 
-        self.end_idle_outages(progress, |handler| copies.iter().any(|(name, _)| name == handler));
+        self.end_idle_outages(|handler| copies.iter().any(|(name, _)| name == handler));
         Ok(())
     }
 
     /// Ends the outages of the handlers that have no waiting rows. Otherwise only a call in this process would end one,
     /// and none may come if another process has finished those rows.
-    fn end_idle_outages(&self, progress: &Progress, has_copies: impl Fn(&str) -> bool) {
-        for handler in self.outages.end_idle(&has_copies) {
+    fn end_idle_outages(&self, has_copies: impl Fn(&str) -> bool) {
+        for handler in self.outages.end_idle(has_copies) {
             self.policy.end_outage(handler);
         }
-        progress.refute_doubt(has_copies);
     }
 
     fn state(&self) -> MutexGuard<'_, WaitsState> {

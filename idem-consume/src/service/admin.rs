@@ -187,9 +187,18 @@ fn health(monitors: &Monitors, question: Question) -> Response {
 
 fn part(part: &Part, options: Options) -> Value {
     let condition = |condition: &Option<Condition>| {
-        let Condition { reason, since, .. } = condition.as_ref()?;
+        let Condition {
+            reason,
+            since,
+            attention,
+            ..
+        } = condition.as_ref()?;
         let since = since.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-        Some(json!({"reason": options.show(reason), "since": since}))
+        let mut json = json!({"reason": options.show(reason), "since": since});
+        if let Some(attention) = attention {
+            json["attention"] = json!({"what": attention.what, "remedy": attention.remedy});
+        }
+        Some(json)
     };
     json!({
         "name": part.name,

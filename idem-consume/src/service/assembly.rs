@@ -252,14 +252,17 @@ fn build<DB: Backend>(
         let peers = Arc::new(routes.peers(&settings.monitor.health().name, &consumer));
         let timeout = consumer.timeout;
         let mut statuses = vec![Arc::clone(&consumer.status)];
-        let workloads = routes.entries.iter().map(|entry| Arc::clone(&entry.workload));
-        consumer.status.handlers.get_or_init(|| workloads.collect());
+        let workloads: Vec<_> = routes.entries.iter().map(|entry| Arc::clone(&entry.workload)).collect();
         let entrance = |entry: &RouteEntry<DB>| {
             HandlerEntrance::routed(&entry.workload, entry.has_queue(), &limit, &default_limit)
         };
         let entrances: Vec<_> = routes.entries.iter().map(entrance).collect();
+        for entrance in &entrances {
+            consumer.status.observe(entrance);
+        }
         let route = || routes.for_loop(context, workers, default_limit.size, &entrances);
         let mut runner = consumer.runner(workers.clone(), route(), &limit)?;
+        runner.workloads.clone_from(&workloads);
         // Under a limit of one, no type may overtake another's backlog.
         if !limit.is_serial() {
             runner.type_groups = routes.type_groups();
@@ -281,11 +284,19 @@ fn build<DB: Backend>(
         reported.push(ReportedConsumer {
             peers,
             statuses,
+            workloads,
             timeout,
         });
         let handlers = routes.entries.iter().map(|entry| entry.declared).collect();
         loops.push(CheckedLoop::new(runner, handlers, Judge::new(settings)));
         all.push(routes);
+    }
+
+    // Consumers share their places, so each one's health needs the running calls of all handlers.
+    for status in reported.iter().filter_map(|consumer| consumer.statuses.first()) {
+        for workload in reported.iter().flat_map(|consumer| &consumer.workloads) {
+            status.observe(workload);
+        }
     }
     Ok(ConsumerLoops {
         loops,

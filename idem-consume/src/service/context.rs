@@ -1,5 +1,6 @@
 //! Calls a handler within the service's hooks.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,6 +8,7 @@ use idem::Backend;
 use idem::error::{AsError as _, Marked};
 
 use crate::consumer::hazards;
+use crate::health::blocking;
 use crate::message::Message;
 use crate::message::reader::Reader;
 use crate::service::batches::{BatchMessage, Batcher};
@@ -77,7 +79,7 @@ impl Context {
         } else {
             &self.hooks[..]
         };
-        let result = hook::run(hooks, name, content, message, delivery).await;
+        let result = blocking::watch(name, pin!(hook::run(hooks, name, content, message, delivery))).await;
 
         // Make the service unhealthy if the handler has published an event that nothing will send.
         if !self.has_relay && message.has_published() {

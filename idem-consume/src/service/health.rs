@@ -108,7 +108,7 @@ pub struct Part {
     pub name: String,
     /// Why the part is not healthy, and since when. A consumer's reason may quote a handler's error.
     pub stall: Option<Condition>,
-    /// Work that takes or waits long. By itself, that leaves the part healthy.
+    /// Work that takes or waits long, and may need [attention](Condition::attention). By itself, that leaves the part healthy.
     pub wait: Option<Condition>,
     /// The last time that a consumer's broker was found to have dropped messages before they were handled.
     pub last_loss: Option<Condition>,

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::delivery::entrance::next_pause;
 use crate::error::{Error, describe};
-use crate::health::progress::later;
+use crate::health::wait::later;
 use crate::service::health::{Monitor, PartHandle, Probe};
 use crate::stop::Deadline;
 

@@ -112,7 +112,7 @@ impl<DB: Backend> Replays<DB> {
         // Let a replay take as long as its handler's timeout allows.
         let entries = routes.iter().flat_map(|routes| &routes.entries);
         let timeouts = entries.filter_map(|entry| entry.declared.timeout.or(context.timeout));
-        let longest_call = timeouts.fold(Duration::from_mins(1), Duration::max);
+        let longest_call = timeouts.fold(idem::health::thresholds::STALL, Duration::max);
 
         // `holds` postpones a letter whose handler is paused, or that only another version can replay.
         let holds = ReplayHolds {
@@ -218,7 +218,7 @@ impl<DB: Backend> Holds<DB> for ReplayHolds<DB> {
         } else if view.is_paused || view.paused_handlers.iter().any(is_called) {
             "it is paused"
         } else if routes.entries.iter().any(is_full) {
-            "long calls fill its handler's limit"
+            "it waits for its handler's limit or rate"
         } else if peers.turn(&view, letter, handler, origin::text(letter, origin::OFFERED_TO)) == Turn::Theirs {
             THEIRS
         } else {

@@ -18,6 +18,7 @@ use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use crate::delivery::entrance::next_pause;
+use crate::delivery::workload::Workload;
 use crate::error::describe;
 use crate::health::status::Status;
 use crate::replicas::{Peers, View};
@@ -63,6 +64,7 @@ impl<DB: Backend, S> Service<DB, S> {
 pub(super) struct ReportedConsumer {
     pub(super) peers: Arc<Peers>,
     pub(super) statuses: Vec<Arc<Status>>,
+    pub(super) workloads: Vec<Arc<Workload>>,
     pub(super) timeout: Option<Duration>,
 }
 

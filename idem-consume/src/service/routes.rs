@@ -22,6 +22,7 @@ use crate::delivery::handler::{Judgement, single};
 use crate::delivery::routing::{Route, Target};
 use crate::delivery::workload::Workload;
 use crate::error::Error;
+use crate::health::blocking;
 use crate::message::Message;
 use crate::message::origin;
 use crate::message::reader::{OpenEnvelope, Reader};
@@ -268,7 +269,8 @@ impl<DB: Backend> Routes<DB> {
             let deliver = move |received: &Received, messages: Messages<'_>| {
                 let delivering = call(received.on(source.clone()), messages, &())?;
                 let context = Arc::clone(&context);
-                Ok(delivering.inspect(move |result| context.inspect(name, result)).boxed())
+                let delivering = delivering.inspect(move |result| context.inspect(name, result));
+                Ok(blocking::watch(name, delivering).boxed())
             };
             let queue = Batches::new(entry.declared.consumer, workers.pool(), transactions);
             Batcher::new(queue, workers, timeout(entry), Box::new(deliver))
@@ -312,6 +314,7 @@ impl<DB: Backend> Routes<DB> {
             Arc::new(Target {
                 handler: single(handler, timeout(entry)),
                 declared: Some(entry.declared),
+                timeout: timeout(entry),
                 entrance: Some(Arc::clone(entrance)),
                 has_rivals: self.entries.len() > 1,
                 is_lagging: self.entries.len() > 1 && self.lags(entry),

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::error::Error;
-use crate::health::progress::later;
+use crate::health::wait::later;
 use crate::log::announce;
 use crate::service::connections;
 use crate::service::health::{Monitor, Probe};

@@ -27,7 +27,6 @@ use crate::service::lifecycle::{Loop, LoopError, Stop};
 pub(super) fn attach<DB: Backend>(runner: &Runner<DB>, peers: &Arc<Peers>, waits: Option<Arc<Waits<DB>>>) {
     let shared = &runner.shared;
     let inbox = waits.as_ref().map(|waits| InboxParts {
-        outages: Arc::clone(&waits.outages),
         overtakes_missing_rows: waits.settings.overtakes_missing_rows,
     });
     let store = DatabaseStore {
@@ -67,6 +66,7 @@ impl<DB: Backend> WaitingLoop<DB> {
             settings,
             handlers,
             shared.policy.clone(),
+            Arc::clone(shared.outages()),
             Arc::clone(status),
             Arc::clone(peers),
         );
@@ -81,6 +81,7 @@ impl<DB: Backend> WaitingLoop<DB> {
             broker: Box::new(Source::new(queue, Some(waits))),
             reader: Arc::clone(&first.reader),
             type_groups: None,
+            workloads: Vec::new(),
             budget: Budget::new(first.budget.limit()),
             shared: Arc::new(ConsumerParts {
                 workers: shared.workers.clone(),

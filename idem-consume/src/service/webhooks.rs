@@ -29,9 +29,6 @@ use crate::service::routes::Routes;
 use crate::service::start::Judge;
 
 const EVERY: Duration = Duration::from_secs(2);
-/// If the table of running processes cannot be used, an inbox counts as unread once a message in it has been due for
-/// this long.
-const OVERDUE: Duration = Duration::from_mins(1);
 
 /// The [tenant](crate::inbox::Verified::tenant) that a webhook was verified for. A message without one becomes a dead
 /// letter.
@@ -228,7 +225,7 @@ impl<DB: Backend> Watcher<DB> {
             // The inbox is unread if no live process consumes it. If the list of processes is empty, its table cannot
             // be used, since this process would be in it. In that case, judge by how long the messages have been due.
             let is_unread = if replicas.processes.is_empty() {
-                overdue > OVERDUE
+                overdue > idem::health::thresholds::STALL
             } else {
                 !consumers.any(|consumer| consumer.queue == queue)
             };

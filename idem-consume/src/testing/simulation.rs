@@ -27,7 +27,6 @@ use crate::brokers::Broker;
 use crate::brokers::budget::Budget;
 use crate::consumer::run::Runner;
 use crate::delivery::entrance::{Entrance, Limit};
-use crate::delivery::outages::Outages;
 use crate::delivery::routing::always;
 use crate::delivery::settlement::Settlement;
 use crate::delivery::shared::{ConsumerParts, InboxParts, ServiceParts};
@@ -52,6 +51,11 @@ enum Program {
     ServiceBesideHang,
     /// A service whose calls take random times, and that has no outages.
     ServiceWithSlowCalls,
+    /// A service whose only fault stops `mail`.
+    ServiceWithoutMail,
+    /// A consumer with only retries and restarts.
+    OrdinaryConsumer,
+    OrdinaryService,
 }
 
 #[test]
@@ -93,6 +97,31 @@ fn p19_p20_under_random_faults_each_handler_of_a_service_gets_all_its_messages_i
     ] {
         assert!(traces.iter().any(|line| line.contains(event)), "no run has: {event}");
     }
+}
+
+#[test]
+fn p16_ordinary_retries_and_restarts_raise_no_alarm() {
+    assert_holds(Program::OrdinaryConsumer);
+    assert_holds(Program::OrdinaryService);
+}
+
+#[test]
+fn p16_a_handler_that_is_stuck_past_its_threshold_is_reported_under_its_name() {
+    let traces = assert_holds(Program::ServiceWithoutMail);
+    for event in [
+        "`mail` is stuck",
+        "`mail` waits for an outage",
+        "`mail` gets nothing done",
+    ] {
+        assert!(traces.iter().any(|line| line.contains(event)), "no run has: {event}");
+    }
+}
+
+#[test]
+fn the_simulation_detects_a_threshold_that_is_too_long_or_too_short() {
+    let with = |stall_after| Safeguards { stall_after, ..SHIPPED };
+    assert_violates(Program::ServiceWithoutMail, with(STALL_AFTER * 3 / 2), "no alarm says");
+    assert_violates(Program::OrdinaryService, with(STALL_AFTER / 20), "a false alarm");
 }
 
 #[test]
@@ -261,20 +290,23 @@ fn run(program: Program, seed: u64, safeguards: Safeguards) -> Run {
     runtime.block_on(async {
         let world = World::new(seed);
         let mut statuses = vec![Arc::new(Status::new("billing".to_owned()))];
-        if program != Program::Consumer {
+        let is_service = !matches!(program, Program::Consumer | Program::OrdinaryConsumer);
+        if is_service {
             world.state().add_service(seed);
-            if program == Program::ServiceBesideHang {
-                world.state().keep_only_a_hang();
-            } else if program == Program::ServiceWithSlowCalls {
-                world.state().make_calls_slow(seed);
-            }
-            if world.state().ledger().has_inbox {
-                // Start with inbox rows that no route leads to, and add a status for the loop that reads the inbox.
-                Inbox::add_strays(&world);
-                statuses.push(Arc::new(Status::new("copies".to_owned())));
-            }
         }
-        let result = simulate(&world, &statuses, safeguards).await;
+        match program {
+            Program::Consumer | Program::Service => {}
+            Program::ServiceBesideHang => world.state().keep_only_a_hang(),
+            Program::ServiceWithSlowCalls => world.state().make_calls_slow(seed),
+            Program::ServiceWithoutMail => world.state().stop_only_mail(seed),
+            Program::OrdinaryConsumer | Program::OrdinaryService => world.state().make_ordinary(),
+        }
+        if is_service && world.state().ledger().has_inbox {
+            // Start with inbox rows that no route leads to, and add a status for the loop that reads the inbox.
+            Inbox::add_strays(&world);
+            statuses.push(Arc::new(Status::new("copies".to_owned())));
+        }
+        let result = simulate(program, &world, &statuses, safeguards).await;
         let mut state = world.state();
         Run {
             result: result.map_err(|violation| format!("{violation}; {}", state.story())),
@@ -284,16 +316,18 @@ fn run(program: Program, seed: u64, safeguards: Safeguards) -> Run {
 }
 
 /// Runs the consumer, and restarts it whenever it ends, until the observer finds a violation or finishes its checks.
-async fn simulate(world: &World, statuses: &[Arc<Status>], safeguards: Safeguards) -> Result<(), String> {
+async fn simulate(
+    program: Program,
+    world: &World,
+    statuses: &[Arc<Status>],
+    safeguards: Safeguards,
+) -> Result<(), String> {
     // The handlers are scripted, so the pool never connects. Set the acquire timeout and the time limit of shared
     // transactions as high as possible, because batching measures both by the real clock, which would make runs differ.
     let pool = PgPoolOptions::new()
         .acquire_timeout(NEVER)
         .connect_lazy_with(PgConnectOptions::new());
     idem::coalescing::set_turn_limit(&pool, NEVER);
-    if world.state().service.is_some() {
-        statuses[0].handlers.get_or_init(service::workloads);
-    }
     let serving = async {
         loop {
             let runners = process(world, statuses, &pool, safeguards);
@@ -318,7 +352,7 @@ async fn simulate(world: &World, statuses: &[Arc<Status>], safeguards: Safeguard
         }
     };
     let observing = async {
-        observe(world, statuses).await?;
+        observe(program, world, statuses).await?;
         if world.state().service.is_some() {
             check_service(world, statuses)
         } else {
@@ -335,25 +369,28 @@ async fn simulate(world: &World, statuses: &[Arc<Status>], safeguards: Safeguard
 /// Builds the loops of one process, one for each status. The first loop reads the broker, and the second, if any, reads
 /// the messages that wait in the inbox.
 fn process(world: &World, statuses: &[Arc<Status>], pool: &PgPool, safeguards: Safeguards) -> Vec<Runner<Postgres>> {
-    let inbox = Inbox::new(world, Outages::new(Arc::clone(&statuses[0])), safeguards);
+    let limit = match world.state().service {
+        Some(_) => Limit::for_connections(CONNECTIONS).with_groups(),
+        None => Limit::new(PERMITS),
+    };
+    let entrance = Arc::new(Entrance::new("billing", &limit, None));
+    statuses[0].observe(&entrance.outages);
+    let inbox = Inbox::new(world, Arc::clone(&entrance.outages), safeguards);
     let service = world.state().service.as_ref().map(|ledger| ServiceParts {
         replicas: Arc::new(world.clone()),
         store: Arc::new(inbox.clone()),
         inbox: if ledger.has_inbox {
             Some(InboxParts {
-                outages: Arc::clone(&inbox.outages),
                 overtakes_missing_rows: ledger.overtakes_missing_rows,
             })
         } else {
             None
         },
     });
-    let limit = match service {
-        Some(_) => Limit::for_connections(CONNECTIONS).with_groups(),
-        None => Limit::new(PERMITS),
+    let entrances = match service {
+        Some(_) => service::entrances(&statuses[0], &limit),
+        None => Vec::new(),
     };
-    let entrance = Arc::new(Entrance::new("billing", &limit, None));
-    let entrances = service::entrances(&statuses[0], &limit);
     let order = if world.state().is_ordered {
         Order::Key
     } else {
@@ -376,6 +413,7 @@ fn process(world: &World, statuses: &[Arc<Status>], pool: &PgPool, safeguards: S
         lease: Duration::ZERO,
         capacity: PERMITS,
         type_groups: None,
+        workloads: Vec::new(),
         budget: Budget::new(safeguards.budget),
         shared: Arc::new(ConsumerParts {
             system: "simulation",
@@ -396,7 +434,7 @@ fn process(world: &World, statuses: &[Arc<Status>], pool: &PgPool, safeguards: S
 }
 
 /// Pauses the consumer when the faults say so, and fails if it reports itself healthy while no message makes progress.
-async fn observe(world: &World, statuses: &[Arc<Status>]) -> Result<(), String> {
+async fn observe(program: Program, world: &World, statuses: &[Arc<Status>]) -> Result<(), String> {
     let start = Instant::now();
     let mut resumed = start;
     let mut last_report = String::new();
@@ -418,6 +456,17 @@ async fn observe(world: &World, statuses: &[Arc<Status>]) -> Result<(), String> 
         if report != last_report {
             state.record(&report);
             last_report = report;
+        }
+        let loops = || statuses.iter().map(|status| status.health()).collect::<Vec<_>>();
+        match program {
+            Program::OrdinaryConsumer | Program::OrdinaryService | Program::ServiceWithoutMail
+                if state.is_at_rest() =>
+            {
+                return state.check_quiet(&loops());
+            }
+            Program::OrdinaryConsumer | Program::OrdinaryService => state.check_quiet(&loops())?,
+            Program::ServiceWithoutMail => state.check_named(&loops())?,
+            _ => {}
         }
         // Restart the stall timer after a pause or a restart, since a new process does not know how long its
         // predecessor was stalled.

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::endpoints::{payment, serving};
 use super::running::{PAY, Running, answer, fetch, send};
-use super::world::{Fault, HOUR, World};
+use super::world::{Fault, HOUR, World, book};
 
 async fn add_message(world: &World, id: &str) {
     let mut tx = world.pool.begin().await.unwrap();
@@ -143,7 +143,8 @@ async fn p16_a_service_with_http_routes_stays_ready_during_a_provider_outage() {
     ];
     for (serves, options, ready, shows_data) in cases {
         let world = World::new().await;
-        let service = world.booking().admin_with("127.0.0.1:0", options);
+        let consumer = world.inbox.consumer().stall_after(Duration::from_secs(2));
+        let service = world.service(consumer.on("#", book)).admin_with("127.0.0.1:0", options);
         let routes = if serves { Some(world.api()) } else { None };
         let running = Running::start(&world, service, routes).await;
         let running = running.started().await;

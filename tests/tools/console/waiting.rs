@@ -1,5 +1,6 @@
 //! What the overview, the inbox's page, `idem` and the health routes say about waiting messages.
 
+use std::process::Stdio;
 use std::time::{Duration, SystemTime};
 
 use idem::error::Marked;
@@ -63,6 +64,7 @@ async fn during_an_outage(store: &Store<Postgres>, console: Console<Postgres>, v
             !has_message && copies.list(&store.pool, 100).await.unwrap().len() == 6
         })
         .await;
+        until("the stall", async || monitor.health().to_string().contains("outage")).await;
         let origin = format!("http://{}", monitor.admin_address().unwrap());
         visit(Site::at(origin.clone()), Site::at(origin + "/console")).await;
     };
@@ -140,13 +142,22 @@ async fn the_health_route_and_console_hide_message_data_according_to_the_hiding_
 
 #[test]
 fn logs_hide_message_data_under_the_global_options_but_not_under_the_consoles_option() {
-    for (switch, is_logged) in [("none", true), ("all", false), ("keys", false), ("console", true)] {
+    // The processes run side by side, because each waits ten seconds for its stall.
+    let cases = [("none", true), ("all", false), ("keys", false), ("console", true)];
+    let children = cases.map(|(switch, is_logged)| {
         let mut command = std::process::Command::new(std::env::current_exe().unwrap());
         let command = command.args([
             "--exact",
             "waiting::the_health_route_and_console_hide_message_data_according_to_the_hiding_option",
         ]);
-        let output = command.env("IDEM_TEST_HIDE", switch).output().unwrap();
+        let command = command
+            .env("IDEM_TEST_HIDE", switch)
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
+        (switch, is_logged, command.spawn().unwrap())
+    });
+    for (switch, is_logged, child) in children {
+        let output = child.wait_with_output().unwrap();
         assert!(output.status.success(), "{switch}: {output:?}");
         let log = String::from_utf8(output.stderr).unwrap();
         assert_eq!(log.contains("ann@"), is_logged, "{switch}: {log}");

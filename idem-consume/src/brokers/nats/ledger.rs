@@ -7,7 +7,7 @@ use async_nats::jetstream::consumer::Info;
 use async_nats::jetstream::message;
 use tokio::time::Instant;
 
-use crate::health::progress::later;
+use crate::health::wait::later;
 
 /// After a reconnection, an ordered consumer nacks the whole unacknowledged range of sequences, without knowing which
 /// are pending. This caps that range. Older messages return after `AckWait`.

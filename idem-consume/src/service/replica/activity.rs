@@ -8,7 +8,7 @@ use idem::replicas::{Activity, Call, Minute, RunningCall};
 
 use crate::delivery::history::{Failure, Tally};
 use crate::delivery::workload::Workload;
-use crate::health::progress::system_time;
+use crate::health::wait::system_time;
 
 /// The most calls of one handler that a report lists.
 const MOST_CALLS: usize = 10;
@@ -19,11 +19,14 @@ pub(super) fn activity(workload: &Workload, timeout: Option<Duration>) -> Activi
     workload.declared.consumer.clone_into(&mut activity.handler);
     activity.settings = settings(workload, timeout);
     activity.waiting = workload.pressure().waiting.into();
+    activity.is_at_rate = workload.is_at_rate();
 
     let running = workload.running();
     activity.running = running.len() as u64;
-    for (message_id, started) in running.into_iter().take(MOST_CALLS) {
-        activity.oldest_calls.push(call(&message_id, system_time(started)));
+    for oldest in running.into_iter().take(MOST_CALLS) {
+        activity
+            .oldest_calls
+            .push(call(&oldest.message_id, system_time(oldest.started)));
     }
     workload.read_history(|history| {
         activity.minutes = history.minutes.iter().map(minute).collect();
@@ -34,11 +37,12 @@ pub(super) fn activity(workload: &Workload, timeout: Option<Duration>) -> Activi
 
 /// Lists the handler's oldest calls that have run for this time.
 pub(super) fn long_calls(workload: &Workload, time: Duration) -> impl Iterator<Item = RunningCall> {
-    workload.long_calls(time).into_iter().take(MOST_CALLS).map(|long| {
+    let calls = workload.running().into_iter().filter(move |call| call.is_long(time));
+    calls.take(MOST_CALLS).map(|long| {
         let mut call = RunningCall::default();
         workload.declared.name.clone_into(&mut call.handler);
         call.message_id = clipped(&long.message_id);
-        call.seconds = long.age.as_secs();
+        call.seconds = long.started.elapsed().as_secs();
         call
     })
 }

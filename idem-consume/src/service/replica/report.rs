@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use idem::Backend;
 use idem::health::Condition;
-use idem::replicas::{Load, Note, Part, Presence, Report};
+use idem::replicas::{Load, Note, Part, Presence, Report, Warning};
 
 use crate::service::declarations::RecordState;
 use crate::service::replica::activity::{activity, clipped, long_calls};
@@ -21,6 +21,11 @@ impl<DB: Backend> Reporter<DB> {
             note.seconds = condition.since.elapsed().unwrap_or_default().as_secs();
             note.handler = condition.handler;
             note.is_outage = condition.is_outage;
+            if let Some(attention) = condition.attention {
+                let warning = note.attention.insert(Warning::default());
+                warning.what = attention.what;
+                warning.remedy = attention.remedy;
+            }
             Some(note)
         };
         let has_started = presence == Presence::Running && self.monitor.has_started();
@@ -57,7 +62,7 @@ impl<DB: Backend> Reporter<DB> {
             let Some(status) = consumer.statuses.first() else {
                 continue;
             };
-            for workload in status.handlers() {
+            for workload in &consumer.workloads {
                 // Several consumers may have the same handler.
                 if !seen.iter().any(|other| Arc::ptr_eq(other, workload)) {
                     seen.push(Arc::clone(workload));
@@ -69,13 +74,18 @@ impl<DB: Backend> Reporter<DB> {
     }
 }
 
-/// Removes the ids and errors of single messages, which would stay in the row after the message itself has been dropped.
+/// Removes the ids, keys and errors of single messages, which would stay in the row after the message has been dropped.
 fn hide_messages(report: &mut Report) {
     const HIDDEN: &str = "(hidden)";
     for activity in &mut report.handlers {
         for call in activity.oldest_calls.iter_mut().chain(&mut activity.errors) {
             HIDDEN.clone_into(&mut call.message_id);
             call.error = call.error.as_ref().map(|_| HIDDEN.to_owned());
+        }
+    }
+    for note in report.parts.iter_mut().filter_map(|part| part.wait.as_mut()) {
+        if let Some(attention) = &note.attention {
+            note.reason.clone_from(&attention.what);
         }
     }
     for call in &mut report.long_calls {

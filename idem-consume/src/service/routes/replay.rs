@@ -106,7 +106,7 @@ async fn within_quota(
 ) -> Result<HandlerRun, HandlerError> {
     let _permit = workload.enter().await;
     let ((), turn) = paced(workload.pace.as_ref(), || async {}).await;
-    let _running = workload.run(message_id, None);
+    let _running = workload.run(message_id, None, timeout);
     let result = match timeout {
         Some(time) => tokio::time::timeout(time, call).await.unwrap_or_else(|_| {
             let error = format!("the handler was cancelled after its timeout of {time:?}");

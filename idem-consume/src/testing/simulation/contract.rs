@@ -17,7 +17,6 @@ use super::safeguards::SHIPPED;
 use super::world::World;
 use crate::brokers::budget::Budget;
 use crate::brokers::{Broker, Incoming, Session, SessionOptions};
-use crate::delivery::outages::Outages;
 use crate::delivery::state::{Wait, WaitReason};
 use crate::delivery::store::{NewCopy, Parcel, Purpose, Search, Store};
 use crate::health::status::Status;
@@ -33,7 +32,7 @@ async fn the_simulated_inbox_passes_the_contract() {
     let world = World::new(0);
     world.state().add_service(0);
     world.state().faults.clear();
-    let inbox = Inbox::new(&world, Outages::new(status()), SHIPPED);
+    let inbox = Inbox::new(&world, Arc::default(), SHIPPED);
     check(&inbox, &inbox).await;
 }
 
@@ -50,6 +49,7 @@ async fn p19_the_real_inbox_passes_the_contract() {
         Waiting::new(),
         handlers,
         idem::Policy::new(),
+        Arc::default(),
         status(),
         Arc::new(peers),
     ));

@@ -31,7 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) struct Inbox {
     world: World,
     safeguards: Safeguards,
-    pub(super) outages: Arc<Outages>,
+    outages: Arc<Outages>,
     state: Arc<Mutex<InboxState>>,
 }
 
@@ -43,11 +43,11 @@ struct InboxState {
 }
 
 impl Inbox {
-    pub(super) fn new(world: &World, outages: Outages, safeguards: Safeguards) -> Self {
+    pub(super) fn new(world: &World, outages: Arc<Outages>, safeguards: Safeguards) -> Self {
         Self {
             world: world.clone(),
             safeguards,
-            outages: Arc::new(outages),
+            outages,
             state: Arc::default(),
         }
     }

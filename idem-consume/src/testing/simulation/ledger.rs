@@ -1,6 +1,7 @@
 //! Records what each handler of the simulated service does with each message, and checks that no message is lost or
 //! reordered.
 
+mod alarms;
 mod slow_calls;
 mod transactions;
 
@@ -57,6 +58,8 @@ pub(super) struct Ledger {
     pub(super) lagging: Vec<&'static str>,
     /// Whether calls take random times, and the order of each message's handlers is checked.
     has_slow_calls: bool,
+    /// When a fault of its provider first made `mail` fail.
+    mail_fails_since: Option<Instant>,
     /// The handler that [`Fault::HandlerPaused`] is about.
     pub(super) paused: &'static str,
     pub(super) topics: Vec<Topic>,

@@ -31,18 +31,16 @@ static HANDLERS: [Declared; 3] = [
 /// A member of a batch is a message's number.
 type Queue = Batches<Postgres, usize>;
 
-pub(super) fn workloads() -> Vec<Arc<Workload>> {
-    HANDLERS
-        .iter()
-        .map(|declared| Workload::new(declared, None, None))
-        .collect()
-}
-
 /// Creates an entrance for each of the consumer's handlers.
 pub(super) fn entrances(status: &Status, limit: &Limit) -> Vec<Arc<HandlerEntrance>> {
-    let entrance =
-        |workload: &Arc<Workload>| HandlerEntrance::routed(workload, workload.declared.consumer == STATS, limit, limit);
-    status.handlers().map(entrance).collect()
+    let entrance = |declared: &'static Declared| {
+        let workload = Workload::new(declared, None, None);
+        let entrance = HandlerEntrance::routed(&workload, declared.consumer == STATS, limit, limit);
+        status.observe(&workload);
+        status.observe(&entrance);
+        entrance
+    };
+    HANDLERS.iter().map(entrance).collect()
 }
 
 impl World {
@@ -58,6 +56,7 @@ impl World {
             Arc::new(Target {
                 handler: single(handler, None),
                 declared: Some(declared),
+                timeout: None,
                 entrance: Some(Arc::clone(entrance)),
                 has_rivals: true,
                 is_lagging: lagging.contains(&declared.consumer),

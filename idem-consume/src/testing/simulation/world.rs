@@ -46,6 +46,8 @@ pub(super) enum Fault {
     MailDown,
     /// The calls of the handler `mail` do not return.
     MailHangs,
+    /// The calls of the handler `mail` fail in a way that may or may not be an outage.
+    MailTimesOut,
     InboxFull,
     /// Storing a message for a handler commits, but returns an error.
     AnswersLost,

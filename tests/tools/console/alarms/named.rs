@@ -27,6 +27,11 @@ async fn until_named(stage: &Stage, monitor: &Monitor, reason: &str) -> Concern 
 
 #[tokio::test]
 async fn p22_a_key_that_fills_the_prefetch_behind_a_long_call_is_named_with_its_handler() {
+    let mut reason = "the key `ann`";
+    if std::env::var_os("IDEM_TEST_HIDE").is_some() {
+        idem::observe::hide_keys();
+        reason = "the key `(hidden)`";
+    }
     let stage = Stage::new().await;
     let routes = stage.consumer().max_bytes(30_000).on("export", export).on("pay", pay);
     run(stage.service(routes), async |monitor| {
@@ -35,10 +40,21 @@ async fn p22_a_key_that_fills_the_prefetch_behind_a_long_call_is_named_with_its_
             stage.publish_with_key("pay", &format!("later-{number}"), "ann");
         }
         stage.publish("pay", 1);
-        let concern = until_named(&stage, monitor, "the key `ann`").await;
+        let concern = until_named(&stage, monitor, reason).await;
         assert!(concern.what.contains("`export`") && !concern.what.contains("ann"));
     })
     .await;
+}
+
+/// `hide_keys` applies to a whole process, so this runs the previous test in one of its own.
+#[test]
+fn hide_keys_keeps_the_key_out_of_the_health_and_the_console() {
+    let mut command = Command::new(std::env::current_exe().unwrap());
+    command
+        .arg("a_key_that_fills_the_prefetch")
+        .env("IDEM_TEST_HIDE", "keys");
+    let output = String::from_utf8(command.output().unwrap().stdout).unwrap();
+    assert!(output.contains("1 passed"), "{output}");
 }
 
 #[idempotent(key = "id", consumer = "grouped-payments", coalesce, retain = "forever")]
@@ -91,7 +107,8 @@ async fn p16_a_handler_whose_calls_all_time_out_is_named_as_getting_nothing_done
             stage.publish(&format!("large-{number}"), 1);
             stage.broker.settled().await;
         }
-        let concern = until_named(&stage, monitor, "after its timeout").await;
+        let reason = "gets nothing done: the handler was cancelled after its timeout";
+        let concern = until_named(&stage, monitor, reason).await;
         assert!(concern.what.contains("`renderings` gets nothing done"), "{concern:?}");
     })
     .await;

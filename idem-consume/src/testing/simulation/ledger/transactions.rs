@@ -69,6 +69,7 @@ impl WorldState {
             paused: [BILL, MAIL, STATS][random.usize(..3)],
             lagging: if random.bool() { vec![MAIL] } else { Vec::new() },
             has_slow_calls: false,
+            mail_fails_since: None,
             topics,
             calls,
             in_handler: Vec::new(),
@@ -136,6 +137,7 @@ impl WorldState {
             return (again(5000, Reason::Outage), Culprit::Database);
         }
         let is_provider_down = handler == MAIL && self.has(Fault::MailDown);
+        let times_out = handler == MAIL && self.has(Fault::MailTimesOut);
         let ledger = self.ledger();
         let Some(call) = ledger
             .calls
@@ -145,8 +147,10 @@ impl WorldState {
             // The handler has already finished this message, so it is a duplicate.
             return (DONE, Culprit::Other);
         };
-        if is_provider_down {
-            return (again(5000, Reason::Outage), Culprit::Other);
+        if is_provider_down || times_out {
+            ledger.mail_fails_since.get_or_insert_with(Instant::now);
+            let reason = if times_out { Reason::Undecided } else { Reason::Outage };
+            return (again(5000, reason), Culprit::Other);
         }
         let (verdict, culprit) = call.failures.pop().unwrap_or((call.end, Culprit::Other));
         call.has_failed_for_good = matches!(verdict, Verdict::DeadLetter { .. });
