@@ -6,6 +6,46 @@
 //!
 //! An *inbox copy* is a row in the inbox table that holds the message for one handler. That handler is called later
 //! from the row, so the original message can be acknowledged.
+//!
+//! # States
+//!
+//! ```text
+//!               ┌─────────┐   the handler commits, or finds a duplicate    ┌────────┐
+//!   routed ────►│   due   ├───────────────────────────────────────────────►│  done  │
+//!         ┌────►│         ├──────────────────────────────────┐             └────────┘
+//!         │     └─┬─────┬─┘   it fails for good              │             ┌────────┐
+//!         │       │     │ it fails, and is tried again       └────────────►│  dead  │
+//!         │       │     ▼                                                  └────────┘
+//!         │       │   ┌────────┐                                           ┌────────┐
+//!  the    ├───────│───┤ failed ├──────────────────────────────────────────►│        │
+//!  message│       ▼   └────────┘         the inbox has stored a copy       │ parked │
+//!  has    │     ┌─────────┐                                                │        │
+//!  slept  └─────┤ blocked ├───────────────────────────────────────────────►│        │
+//!               └─────────┘                                                └────────┘
+//!               not called, because of an earlier copy or handler, an outage, a pause or a backlog
+//! ```
+//!
+//! # Steps
+//!
+//! | Step | When |
+//! |---|---|
+//! | check the turn, leave to others | The message is a copy, which another version may have to deliver. |
+//! | call | A call is due. |
+//! | park | A call has to wait long, and there is an inbox. |
+//! | return to the inbox | The message is a copy, and has to wait again. |
+//! | return to the broker | The message has to wait, holds no place in an order, and has failed or would wait long. |
+//! | sleep | The message has to wait, and none of these applies. |
+//! | hand over | No call has to wait, and other versions have not got the message yet. |
+//! | refuse | No version has a route for the message, or it cannot be read. |
+//! | dead-letter | No call has to wait, and one is dead. |
+//! | acknowledge | No call has to wait. |
+//!
+//! Before a handler is called, an ordered message asks which handlers have copies of its key, and `decide::precedence`
+//! says which of those go first. It then queues behind them, as a copy for its own handler.
+//!
+//! A slow handler's call *makes way* while a place is idle: it is parked, together with the message's later calls, so
+//! that the prefetch moves on. On PostgreSQL, the next message is admitted when a commit starts, so that its claim can
+//! travel with that COMMIT.
 
 mod call;
 pub(crate) mod context;

@@ -6,6 +6,14 @@
 //!
 //! The blocked copy and the copy that leaves the lane each commit their change, and then read the lane. So if they
 //! race, at least one sees the other's change. If a process dies in between, the blocked copy only waits longer.
+//!
+//! A copy does not record the handlers that its message was routed to. A process finds them by routing the copy again,
+//! which also works for the rows of earlier releases.
+//!
+//! A message's copies are inserted together, in the order of its routes. A copy waits for the lane of an earlier
+//! handler if that lane begins with a lower id, and its handler is not in trouble. The copies of a message without a
+//! key get lanes too, under a key that is derived from the message, so the same lookup finds them. A lagging handler's
+//! running call gets a copy that is leased from the start (`delivery/lagging.rs`).
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

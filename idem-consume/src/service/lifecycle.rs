@@ -2,6 +2,9 @@
 //! restarts and stops them.
 //!
 //! All waits here are on tokio's clock, which tests can move.
+//!
+//! A stop has one deadline. The relay and the reporter stop last, because the last deliveries need them. Deliveries can
+//! read the deadline, and begin no call that it could cut off.
 
 use std::future::pending;
 use std::panic::AssertUnwindSafe;

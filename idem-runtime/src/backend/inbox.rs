@@ -1,6 +1,13 @@
 //! The statements on the inbox that differ between databases, and a cheap way to list the inbox's queues and handlers.
 //!
 //! The pruner reads the inbox even in a program that lacks the feature `outbox`.
+//!
+//! Only the first row of a *lane*, the queue of one key, is leased, and those behind it *sleep* without a due time, so
+//! a blocked key costs other keys nothing. No lock is held between statements. A lease that is lost causes a second
+//! delivery, which the claim stops; the pruner keeps claims for as long as such a row waits.
+//!
+//! No statement of a consumer's loop waits for a row. Each change names its rows by their ids and skips those that are
+//! locked, and a settlement or a wake-up that was skipped is repeated.
 
 use futures_util::future::BoxFuture;
 use sqlx::database::HasStatementCache;

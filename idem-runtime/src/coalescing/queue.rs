@@ -6,6 +6,10 @@
 //! permit holds that lane. The others wait behind it, so one key uses one connection at a time and keeps its order.
 //! If deliveries are slow and form no groups, that would leave connections idle for nothing. A lane then *spills*: its
 //! deliveries also run on the idle connections, unless the consumer guarantees their order.
+//!
+//! Under an order, a message may *follow* its predecessor into this queue. It then runs after the predecessor in the
+//! same transaction, or once the predecessor has succeeded. Otherwise its call is *withdrawn*, and made again in its
+//! turn. Messages are always settled in order.
 
 use std::collections::VecDeque;
 use std::collections::hash_map::{Entry, HashMap};

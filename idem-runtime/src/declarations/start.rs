@@ -1,5 +1,15 @@
 //! Compares a starting program's handlers with those recorded in the database, and records them if the program may
 //! start.
+//!
+//! 1. `table.rs` reads the records, and `facts.rs` looks up what each consumer has to lose.
+//! 2. Each file of `rules/` finds one kind of *hazard*: keys, ids, arrivals, transfers, routes, addresses. Two more
+//!    decide about owners and windows.
+//! 3. `plan.rs` decides about each hazard. It passes if nothing is at stake, if its name is accepted, or if it returns
+//!    to an earlier declaration. Otherwise the start is refused. Steps 2 and 3 do no I/O.
+//! 4. This module writes the result, unless another start has written since step 1. Then it begins again.
+//!
+//! A start also records the routes that have gone (`lost_routes.rs`). A running service checks each ignored message
+//! against them, and against its own routes (`idem-consume`'s `service/route_watch.rs`).
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

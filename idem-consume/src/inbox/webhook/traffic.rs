@@ -1,4 +1,6 @@
 //! What each webhook route has seen, for the log, the metrics, the health and the console.
+//!
+//! A route needs no service. It lists its counts and findings with its pool, where a service on that pool finds them.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};

@@ -1,6 +1,9 @@
 //! Lets a schedule whose cron expression was edited continue from the last tick of its previous expression.
 //!
 //! Each expression has its own row, because replicas with the old and the new one run side by side during a deploy.
+//!
+//! That row is in `idem_leases`, and has the last tick and the time when a process last ran the expression. A tick
+//! advances the row and adds its message in one transaction.
 
 use std::time::{Duration, SystemTime};
 
