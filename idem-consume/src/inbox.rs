@@ -92,6 +92,43 @@ use crate::message::id::Id;
 /// A message is delivered only if the transaction that sent it commits. If its handler fails, it waits in the inbox for
 /// its retry, or becomes a dead letter. If a process dies, another one takes its messages once their
 /// [lease](Waiting::lease) ends.
+///
+/// On SQLite, begin a transaction that sends with `idem::begin(&pool)`. One from `pool.begin()` that has already read
+/// cannot wait for another writer, and fails with "database is locked".
+///
+/// # Timing
+///
+/// A process sees its own messages at once, and other processes' messages within 250 ms, or a second if it has been
+/// idle. A failed message is stored here if its handler meets an outage, or must wait a second or more for its next
+/// attempt. After a transient database error, the threshold is ten seconds.
+///
+/// # Order across handlers
+///
+/// A handler always waits for its own earlier messages. It waits for another handler's earlier message too, with these
+/// exceptions:
+///
+/// | It does not wait if | Why |
+/// |---|---|
+/// | that message was routed to both handlers | A handler that fails lets the next one go. A failed mail about one payment does not hold up the booking of the next. |
+/// | the other handler was added with `on_lagging` | You have said that nothing depends on it. |
+/// | the other handler is paused, or no running process has it | It might never get to its message. |
+/// | the other handler's first message has failed with `sqlx::Error::RowNotFound` | The later message may be the one that writes the row. |
+///
+/// A message that waits holds up the ones after it. Its first warning and its dead letter name the handler that it
+/// holds up. After you pause its handler or drop it, the key goes on within 30 seconds.
+///
+/// Delayed messages, early `gapless` versions and dead letters do not block their key. If a later message for the
+/// *same* handler may write a missing row, use `Waiting::overtake_missing_rows`.
+///
+/// # Beside other work
+///
+/// | Situation | What the inbox does |
+/// |---|---|
+/// | A transaction that has sent or cancelled stays open | Other messages go on. If a message that is due stays locked for `stall_after`, the health is false. SQLite has one writer, so everything waits there. |
+/// | A busy handler | Its backlog does not hold up the others. A process passes over those rows once, and then starts its searches behind them. |
+/// | Several replicas | Each takes as many messages of a handler as its limit has places, and more only while messages finish within a second. A consumer with `coalesce` or a batch handler takes enough to fill its groups. |
+/// | An old snapshot, as `pg_dump` holds | Finished rows stay in the table, but most searches start behind them. A message whose transaction took over a second may start up to five seconds late, and a key's cost grows with its messages since the snapshot. On PostgreSQL, the service warns after four leases, a minute by default. |
+/// | Many delayed messages | Searches, starts and the pruner do not read them. The doctor reads the next 400. |
 pub struct Inbox<DB: Backend> {
     queue: Queue<DB>,
     /// The address of the pool, to check that the inbox and its service use the same one.

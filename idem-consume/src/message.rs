@@ -38,7 +38,7 @@ use crate::message::reader::OpenEnvelope;
 /// | is empty | Check `payload()` before you decode. |
 /// | is a Kafka tombstone | Check `is_tombstone()` before you decode, or take `Option<Json<T>>` in a service. Do not use `Id::Field`. |
 /// | is missing from a Redis entry | Name its field with `payload_field`. The letter has the entry's fields as headers. |
-/// | has the five-byte prefix of Confluent's Schema Registry | Decode what follows the prefix by its schema, as [the guide](https://docs.rs/idem-sqlx/latest/idem/guide/recipes/index.html) does. |
+/// | has the five-byte prefix of Confluent's Schema Registry | Decode what follows the prefix by its schema, as [the recipe](https://docs.rs/crate/idem-examples/latest/source/recipes/payloads.rs) does. |
 /// | is in an SNS envelope | Turn on the subscription's `RawMessageDelivery`, or use the service's `Envelope::Sns`. |
 /// | is JSON inside a JSON string, XML, an Avro file, zlib, Zstandard, LZ4, gzip in Base64, or other text | Decode `payload()` yourself. |
 ///

@@ -107,6 +107,60 @@
 //! Keep the consumer's name, its `Id`, the namespace, and each handler's `consumer` and the value of its `key`. Then no key
 //! and no id changes, and earlier dead letters replay through the routes. A dead letter from release `d53229e` has no
 //! topic, so it matches only a route by a header or a field, or `#`.
+//!
+//! # The order of a message's handlers
+//!
+//! A message's handlers run one after the other, in the order of their routes. Nobody waits for a lagging handler.
+//!
+//! A handler that is only slow, or waits for a free place, is waited for. If it keeps delaying the next one, the
+//! service warns you once. A handler that is in trouble lets the next one go. That is so if it:
+//!
+//! - has failed, or waits behind its own failed message;
+//! - is paused, or has an outage;
+//! - is stuck, or its call has run for a minute without a `timeout`;
+//! - has to wait for its own `limit_of` or `rate_of`, which startup mentions.
+//!
+//! So the order is no guarantee that the earlier handler has succeeded. If a handler needs another's result, let that
+//! handler publish an event, and consume the event.
+//!
+//! Handlers that you add with `on_lagging` run last, and hold up no later message of their key. If such a call fails,
+//! has to wait or takes longer than a quarter of a second, the service stores a copy of the message in the inbox and
+//! goes on. A call that is running is not interrupted for that. Without an inbox, or with a full one, the later
+//! messages of the key wait.
+//!
+//! # Groups and batches
+//!
+//! If a consumer has an order, successive messages of one key still share a group or a batch. They commit in order, and
+//! none overtakes a message that is being retried. This applies to messages from a broker that match only that one
+//! handler, provided it has no effects. The inbox hands out one message per key at a time.
+//!
+//! A hook from `Service::around` runs once for each message, but a batch's body runs outside of it, in a task of its
+//! own. A consumer's own `limit` counts messages, so it also limits the size of batches.
+//!
+//! # The fast path on PostgreSQL
+//!
+//! idem has a faster path for a handler that takes `&mut PgConnection` or `&mut Tx`, has one key, and has no
+//! `in_flight`, `version`, `fingerprint` or `time`, whether or not it runs in a service.
+//!
+//! In a backlog, a service also sends such a handler's claim in the same round trip as the previous message's COMMIT.
+//! Each message still has its own transaction and its own outcome, and idem adds only one round trip to your handler's.
+//! It adds two instead:
+//!
+//! - for a redelivery, and for a handler with an effect;
+//! - behind a pooler that switches sessions;
+//! - if the service has a hook, or the consumer has a `timeout` or a `limit`, unless that limit exceeds the connections
+//!   that deliveries may use.
+//!
+//! # If different messages share a key
+//!
+//! With `key = "order.account"`, each account's first order is processed, and its later ones are skipped as duplicates.
+//! A service warns of this with the finding `duplicates`, in its log and its health, when a handler has skipped more
+//! than half of the messages that the broker delivered for the first time.
+//!
+//! The check needs 32 such messages in one process, and ignores exact copies of recent ones, so a producer's occasional
+//! resend does not cause it. It cannot notice a key that only a few messages share; a fingerprint can. If a handler is
+//! meant to skip most messages, such as one that rewards a user's first login, call `waive("duplicates")` on the
+//! service.
 
 #[cfg(feature = "serve")]
 mod address;

@@ -19,6 +19,8 @@ use crate::pruning::PruneError;
 /// it. A file is written and synced to disk before the transaction that removes its claims commits. If the process dies
 /// between the two, the next run writes those claims a second time. If the transaction fails, the claims are taken out
 /// of the file again.
+///
+#[doc = include_str!("archive/restoring.md")]
 #[derive(Clone)]
 pub struct Archive(Target);
 

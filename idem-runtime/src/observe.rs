@@ -1,7 +1,40 @@
 //! Lists idem's metrics, and controls how much of your data its logs, health routes and consoles show.
 //!
-//! The guide's chapter [Observing](https://docs.rs/idem-sqlx/latest/idem/guide/observing/index.html) shows how to use
+//! The guide's chapter [Monitoring](https://docs.rs/idem-sqlx/latest/idem/guide/observing/index.html) shows how to use
 //! them.
+//!
+//! # Logs
+//!
+//! The line `the service has started` has your program's version, idem's version, the addresses that the service has
+//! bound, and its routes. Each delivery has a `delivery` span with its `consumer`, `key` and `outcome`.
+//!
+//! Each consumer logs at most ten retries and ten dead letters in ten seconds. `omitted` counts those that were left
+//! out since the previous line. The events `delivery failed`, `message given up` and `new group of letters` add details
+//! at INFO, without a limit. Outside a service, these three are warnings or errors themselves, and `delivery failed`
+//! lacks your handler's error text.
+//!
+//! # Logs of statements
+//!
+//! sqlx logs the text of statements under the target `sqlx::query`, as a warning if one takes over a second. A database
+//! server logs those that fail, and slow ones if you ask it to. That text never has payloads, headers, stored results,
+//! effects' requests and answers, error texts, or what you search for in payloads.
+//!
+//! It does have **keys, message ids, topics, fingerprints and names**, also under `hide_data()`. Binding those would
+//! add round trips to every delivery. If they hold personal data, filter out `sqlx::query`, and restrict access to the
+//! server's log.
+//!
+//! On PostgreSQL and MySQL, the data goes ahead as the parameters of a separate statement, which waits for no lock. The
+//! statement that stores it reads it from the session. These server settings can still log it:
+//!
+//! | Server | Setting | What it logs | Remedy |
+//! |---|---|---|---|
+//! | PostgreSQL | `log_statement = all`, or a `log_min_duration_statement` or sampling that catches fast statements | Parameters | `log_parameter_max_length = 0` |
+//! | PostgreSQL | `log_parameter_max_length_on_error` other than 0 | The parameters of a statement that fails | Keep the default of 0. |
+//! | PostgreSQL | `log_error_verbosity`, by default | The start of each value in a row that violates a `CHECK` or `NOT NULL` constraint | `log_error_verbosity = terse` |
+//! | MySQL, MariaDB | `general_log`, or a `long_query_time` that catches fast statements | Statements with their parameters filled in | Turn it off, or raise it. |
+//!
+//! Audit plugins, the binary log and the write-ahead log have the data too. On MySQL and MariaDB, a session keeps the
+//! last data in its variables `@idem_data_N` until it gets the next.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

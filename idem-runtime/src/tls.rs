@@ -8,6 +8,10 @@
 ///
 /// idem cannot do this for you: you connect before you first call it, and a provider installed before `main` would make your
 /// own call of rustls's `install_default` fail.
+///
+/// idem's own clients work beside any other provider. To choose their default, install it before you run the service.
+/// For another TLS library, leave the feature `tls` out, and enable the features of sqlx and of the broker's client
+/// yourself.
 #[allow(deprecated, reason = "ring is the provider that sqlx uses in all other modes")]
 pub fn install_tls_provider() {
     // An error means that a provider is installed already, which is just as good.

@@ -27,6 +27,25 @@
 //! a receipt only to the session that made it. Every call but `next` has a timeout, so any future may be dropped; the
 //! future of `next` is dropped only when the session ends. Calls run concurrently, but there is only one `next` at a
 //! time.
+//!
+//! # Notes on some brokers
+//!
+//! To test yours on a real server, implement `contract::Fixture`, and call `contract::check`.
+//!
+//! This table follows the vendors' documentation, and **only MQTT is tested**. Prefer the producer's id as the key.
+//!
+//! | Broker | Fallback id | A message is a redelivery if | To retry later |
+//! |---|---|---|---|
+//! | MQTT, QoS 1, persistent session | none | always assume so | wait in the process |
+//! | Google Pub/Sub | the topic and `messageId` | `deliveryAttempt` > 1, or missing | `modifyAckDeadline`, up to 10 minutes |
+//! | Pulsar | the topic and the whole message id, with its batch index | always assume so | negative acknowledgement |
+//! | Azure Service Bus, peek-lock | the entity and `SequenceNumber` | `DeliveryCount` > 1 | wait, then `abandon` |
+//!
+//! On Pulsar, leave the acknowledgement timeout off. On Service Bus, raise the delivery limit, which is 10 by default.
+//!
+//! MQTT takes acknowledgements in order, so a failing message soon blocks the others, and only one process can use a
+//! client id. idem cannot see messages that the server drops, so on Mosquitto, set `persistence true` and raise
+//! `max_queued_messages`.
 
 mod adapter;
 mod data;

@@ -13,6 +13,10 @@
 //! The loop refuses a durable consumer that pushes, has no payloads, or whose `AckPolicy` is not explicit: `AckAll`
 //! would acknowledge messages that are still running. A message's subject is in the header `idem-subject`.
 //!
+//! To filter subjects, create the durable consumer yourself. Its `MaxAckPending`, 1,000 by default, includes messages
+//! that wait in the server for a retry, and at that limit the server sends nothing new. JetStream domains are not
+//! supported.
+//!
 //! # Acknowledgements
 //!
 //! | The loop sends | For |

@@ -54,6 +54,22 @@ type Verifier = Box<dyn Fn(Request<Bytes>) -> BoxFuture<'static, Result<Acceptan
 ///     Ok(service.run().await?)
 /// }
 /// ```
+///
+/// # Names
+///
+/// The command line and the console tell you the stored id if you look a webhook up by the sender's own. `idem send`
+/// warns if the type has a sender's name and the id lacks it, and asks on a terminal. The library's functions match
+/// exactly.
+///
+/// The service warns if it finds one id under two names, or if a route without a name shares its inbox with another
+/// source. To name a deployed sender safely, first make the handlers' keys independent of the name, for example by
+/// taking the event's id from the payload.
+///
+/// # Refusals
+///
+/// Each route logs up to ten refusals of each outcome in ten seconds, and the metric `idem_webhook_requests_total`
+/// counts them all. If a route refuses signed requests and accepts none afterwards, the console, `idem status` and the
+/// alert `IdemWebhooksRefused` say so.
 #[must_use]
 pub struct Webhook {
     check: Check,
@@ -113,7 +129,7 @@ impl Webhook {
     ///
     /// The function gets the whole request, with the path as the client has sent it. It has to check the signature, in
     /// constant time, and the request's age. It returns the request's messages, and may choose the response. If it takes
-    /// over 30 seconds, the sender gets a 503. The guide has recipes for Shopify, Slack and Twilio.
+    /// over 30 seconds, the sender gets a 503. The examples have recipes for Shopify, Slack and Twilio.
     ///
     /// ```
     /// use idem::webhook::{Acceptance, Rejection, Verified, Webhook};
@@ -240,6 +256,9 @@ impl Webhook {
     ///
     /// Bodies have to be read before they can be verified. Beyond the first 64 KiB of each, a route holds four times this
     /// size, or 64 MiB if that is more. Further large requests get a 503.
+    ///
+    /// So strangers can neither exhaust the memory nor keep small webhooks out. A body counts until it is stored, and
+    /// storing or delivering it takes up to four times its size.
     pub fn max_bytes(mut self, bytes: usize) -> Self {
         self.max_bytes = bytes;
         self

@@ -392,6 +392,19 @@ impl<DB: Backend, S> Service<DB, S> {
     /// - **At shutdown**, the port closes, and running requests finish while deliveries go on. Then the deliveries finish,
     ///   and the relay sends the events of both. Requests get a head start of a tenth of the [grace](Self::grace). Slower
     ///   ones continue beside the last deliveries, and are cancelled when the grace ends.
+    ///
+    /// # Slow clients
+    ///
+    /// The servers of `serve` and `admin` close a connection whose request does not arrive in time:
+    ///
+    /// | Part | Limit | Response |
+    /// |---|---|---|
+    /// | Headers | Ten seconds from their first byte, or from the start of a new connection | None |
+    /// | Body | Ten seconds of silence, and at least 1 kB a second over time | 408 |
+    /// | Either, once the port has closed | One second of waiting | The same |
+    ///
+    /// These limits do not apply to a connection that is idle between requests, to WebSockets, or to HTTP/2 streams
+    /// without a length.
     #[cfg(feature = "serve")]
     pub fn serve<Kind>(mut self, address: impl ListenAddress<Kind>, router: impl Served) -> Self {
         self.settings

@@ -17,6 +17,10 @@ use crate::service::router::Router;
 impl<DB: Backend, S> Service<DB, S> {
     /// Cancels a call after this time, and rolls it back. That counts as a failed attempt. A handler's own `timeout`
     /// replaces this one, and so does that of a [`Consumer`](crate::Consumer). Default: no timeout.
+    ///
+    /// Startup warns if a handler's timeout is shorter than that of one of its providers. If you call a handler
+    /// yourself, nothing enforces its `timeout`, so the first such call logs a warning. The same goes for `backoff`,
+    /// unless your loop follows the verdict.
     pub fn timeout(mut self, time: Duration) -> Self {
         self.settings.quotas.timeout = Some(time);
         self
@@ -32,6 +36,16 @@ impl<DB: Backend, S> Service<DB, S> {
 
     /// Sets how many calls run at once in each process, for all handlers together: see
     /// [`Consumer::limit`](crate::Consumer::limit). Default: the pool's size less its [reserve](Self::reserve).
+    ///
+    /// With a limit of one, handlers do not take turns: calls start in the order in which their messages arrived. A
+    /// call that waits for a retry, a pause or a rate still holds up no other key.
+    ///
+    /// A broker delivers in its own order. So while a place is idle, a slow handler's messages move to the inbox, and
+    /// the consumer reads on. That reaches as far as nine tenths of `Waiting::max_messages`, which leaves room for
+    /// retries. The backlog of a batch handler or of one with `coalesce` stays at the broker, and so do the messages
+    /// behind a hung call with the same key.
+    ///
+    /// A consumer without an inbox cannot do that, so its messages wait at the broker behind another handler's backlog.
     pub fn limit(mut self, calls: usize) -> Self {
         if calls == 0 {
             self.settings.quotas.refuse(NO_CALLS.to_owned());

@@ -71,6 +71,9 @@ impl<DB: Backend, S> Service<DB, S> {
     ///
     /// The console and `idem status` count the ignored messages by type. A wildcard does not drop a message that was already
     /// waiting when its route was removed: that becomes a dead letter too.
+    ///
+    /// Each process counts up to fifty types for each consumer. To silence the warning about a route that only lacks
+    /// its sender's name, ignore that exact type.
     pub fn ignore(self, pattern: &str) -> Self {
         self.with_own_routes(|router| router.ignore(pattern))
     }

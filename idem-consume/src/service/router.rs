@@ -49,6 +49,26 @@ use crate::service::routes::{RouteEntry, Routes};
 /// The methods do not fail. The service refuses to start if a pattern is invalid, if a function is not under
 /// `#[idempotent]`, or if two handlers with the same `consumer` would get the same messages. A message that matches no
 /// route becomes a dead letter, unless you [ignore](Self::ignore) its type.
+///
+/// # Compared with `Service::on`
+///
+/// Routes on the service are called the *short form*, and routers the *long form*. One service can use both.
+///
+/// | | Short form | Long form |
+/// |---|---|---|
+/// | Failed messages wait | in the inbox | at the broker, with a warning at startup, unless you call `wait_in_inbox` |
+/// | A handler without `attempts` | gets ten, counted in the database, except with `time`, `no_ledger`, or an `each` over the parts of one message | relies on the broker's count, so a message that crashes the process is never dead-lettered |
+/// | Published events go | to the inbox, unless you call `publish_to` | where `publish_to` says |
+/// | Webhooks' senders | have names | have none, unless you call `name` |
+/// | `/readyz` | means started and not stopping | means healthy, unless the service serves requests |
+///
+/// In the long form, startup fails if the outbox has events but no relay. Call `publish_to`, or `relay_elsewhere` if
+/// another program sends them.
+///
+/// Under an order and without the inbox, a failing message blocks its key, and other keys continue until the blocked
+/// messages fill the *prefetch*, the number of messages fetched ahead. To turn on `wait_in_inbox` for such a consumer,
+/// replace all replicas at once, because the others cannot see waiting messages. Turn it off only while the inbox is
+/// empty.
 #[must_use = "pass it to `Service::consume`"]
 pub struct Router<DB: Backend, S = ()> {
     pub(super) consumer: Consumer,
@@ -217,6 +237,10 @@ impl<DB: Backend, S> Router<DB, S> {
     }
 
     /// Takes each message out of this envelope, before its id, its order and its routes are found.
+    ///
+    /// **Use `Id::Envelope` for CloudEvents**, in binary or structured mode. It combines the event's source and id. The
+    /// `id` alone is only unique within its source, so `Id::Field("/id")` can lose events. A consumer warns if its `Id`
+    /// reads that attribute.
     pub fn envelope(mut self, envelope: Envelope) -> Self {
         self.routes.envelope = Some(envelope);
         self.routes.reader.envelope = Some(envelope.opener());

@@ -62,6 +62,16 @@ impl<DB: Backend, S> Service<DB, S> {
     ///
     /// The service does not start if the expression is invalid, or unless exactly one inbox has a route for the type.
     /// If the handler fails, the tick is retried or becomes a dead letter, like any other message.
+    ///
+    /// If the database's clock goes back past a tick, the service is unhealthy until the clock has caught up, or you
+    /// run the statement that its health gives.
+    ///
+    /// # Daylight saving time and other services
+    ///
+    /// When daylight saving time begins or ends, fixed times, as in `0 2,14 * * *`, come once. An expression with `*`
+    /// or a step in its time keeps its pace, so it also ticks in a repeated hour.
+    ///
+    /// All services that schedule one type in one inbox need the same expressions. A different one counts as an edit.
     pub fn schedule(self, kind: impl Into<String>, cron: impl Into<String>) -> Self {
         self.add_schedule(ScheduleSettings {
             kind: kind.into(),

@@ -59,6 +59,15 @@ use crate::protocol::trace::Trace;
 /// panic resumes; redeliveries find the processed messages done. To acknowledge those right away, and get an error for
 /// the message that panics, run the handler in its own task: `idem::batch(events, |events| async move {
 /// tokio::spawn(add_credits(…, events)).await? })`, with an error type that accepts tokio's `JoinError`.
+///
+/// # Collecting a batch
+///
+/// If your broker delivers messages singly, collect what has already arrived with `ready_chunks` from futures, or with
+/// tokio's `recv_many`. Neither waits for a batch to fill up.
+///
+/// `idem::batch` may call its closure several times, so the closure cannot capture `&mut worker`. Use the pool, or put
+/// the worker in a `tokio::sync::Mutex`. If the handler has `attempts`, pass it the `Received` of the closure's first
+/// message.
 pub async fn batch<M, F, Fut, T, E, Kind>(messages: Vec<M>, handler: F) -> Vec<Result<Outcome<()>, E>>
 where
     M: Clone,

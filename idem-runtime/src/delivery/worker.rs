@@ -59,6 +59,23 @@ use crate::sqlx_internals::{nesting, timeout};
 ///
 /// On PostgreSQL, a worker uses SQL's PREPARE. Behind a pooler in transaction mode, that logs one error on the server,
 /// after which the connection does without it. [`Unprepared`](crate::Unprepared) does without it from the start.
+///
+/// # Alternatives
+///
+/// | If | Use | Round trips for one UPDATE on PostgreSQL |
+/// |---|---|---|
+/// | requests arrive on any task | `&pool` | 4, and the pool's 2 pings |
+/// | a task loops over messages | a worker | 3 |
+/// | many calls wait at once | `coalesce` | 2, and a share of the group's |
+/// | many messages have already arrived | a batch on a worker | 3 for the whole batch |
+/// | the handler is one statement | `Delivery::execute` on a worker | 1 |
+/// | the same duplicates arrive again and again | a `Memory` | none for a duplicate |
+///
+/// `fingerprint` adds one statement for a duplicate, and `attempts` up to two for a redelivery. `Delivery::execute` has
+/// no attribute that could declare `retain`, so give the pruner its consumer's window.
+///
+/// On a pool, `test_before_acquire(false)` saves one ping. A delivery that gets a broken connection then fails with a
+/// transient error. SQLite has a single writer, so use WAL mode, and one worker or a pool of one.
 pub struct Worker<DB: Backend> {
     pool: Pool<DB>,
     home: Home<DB>,

@@ -89,6 +89,25 @@ use crate::protocol::letter::progress::decode_headers;
 ///
 /// Each run notes which messages are processed before it removes any claim. If a claim is removed by other means before
 /// a pruner has seen it, its effect looks stranded, so check your own records before you undo an effect.
+///
+/// # Correcting a dead letter after a call
+///
+/// If you correct a dead letter's payload after a call, the body could record an amount that was never charged. So idem
+/// refuses the replay until you settle the earlier call:
+///
+/// | The earlier call | Settle it with | The next replay |
+/// |---|---|---|
+/// | did not happen | `--not-done`, once it is uncertain or too old | sends the corrected request |
+/// | happened, and was refunded | `--done JSON` if it has no result yet, then `--undone` | sends the corrected request |
+/// | is also right for the corrected payload | `--done JSON --replace` | gives the body that result |
+///
+/// `idem effects settle --undone` is refused while the dead letter is marked for replay.
+///
+/// # Stranded effects
+///
+/// An effect that has succeeded for a message whose body keeps failing is stranded, and the doctor reports it after an
+/// hour. To avoid that, validate messages first, and let the body record problems: if the stock has run out, store a
+/// pending refund and return `Ok`.
 pub struct Ledger<DB: Backend> {
     pub(crate) pool: Pool<DB>,
 }

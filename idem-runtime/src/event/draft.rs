@@ -38,6 +38,21 @@ use crate::message::tenant::Tenant;
 /// The builder's methods never fail. An invalid event, such as one with an empty name or a reserved header, keeps its
 /// first error, and publishing it fails with [`Error::InvalidEvent`](crate::Error::InvalidEvent) before anything is
 /// written.
+///
+/// # Headers
+///
+/// | Header | Value |
+/// |---|---|
+/// | `message-id` | The event's id |
+/// | `event-name`, `content-type` | As published |
+/// | `event-key` | The event's key, by default the handled message's `event-key` header |
+/// | `causation-id` | The handled message's `message-id`, or else the handler's key |
+/// | `correlation-id` | That message's correlation id, or else its id |
+/// | `traceparent`, `tracestate` | That message's trace context, or the current span |
+///
+/// Events inherit these values if the handler is called by a service, or with `message.source()` or
+/// `received.on(&pool)`. A handler with `each` inherits them only in a service. `Relay::cloud_events` adds the
+/// CloudEvents 1.0 headers.
 #[derive(Clone)]
 #[must_use = "an event does nothing until it is published"]
 pub struct Event(pub(crate) Result<Draft, InvalidEvent>);

@@ -15,7 +15,8 @@ pub(super) const IS_UNTAKEN: &str = "state = 'delayed' AND is_fresh = 1";
 impl<DB: Backend> Queue<DB> {
     /// Removes the delayed message with this id, in your transaction. Returns `true` if that was in time: no handler has
     /// got the message, and none will once you commit. `false` also stands for an id that was never sent, or whose
-    /// message your transaction's snapshot does not have.
+    /// message your transaction's snapshot does not have. Under REPEATABLE READ, which is MySQL's default, that is any
+    /// message that was sent after your transaction's first read.
     ///
     /// If the message becomes due while your transaction is open, the inbox passes over it. It is delivered if you roll
     /// back.

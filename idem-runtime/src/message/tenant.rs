@@ -29,8 +29,8 @@ use std::sync::Arc;
 /// already belongs to another tenant.
 ///
 /// The name is permanent, so use an id rather than something that a customer can rename. It does not select tables, and
-/// is no part of a claim: tenants that share their tables need the tenant in the handler's key instead. The guide's
-/// chapter on tenants has the recipes.
+/// is no part of a claim: tenants that share their tables need the tenant in the handler's key instead. The folder
+/// `examples/recipes` has the recipes for tenants.
 ///
 /// A *store* is a schema, a database or a file with a claims table. If a process has effects or events in several
 /// stores with the same tenant, or with none, it logs a warning, and `doctor` reports an error. It cannot see the

@@ -130,6 +130,11 @@ pub use crate::outbox::relay::settings::DEFAULT_MAX_AGE;
 /// - On Galera, or wherever several servers hand out positions, serial transactions on different nodes may get them in
 ///   the wrong order. If order matters, publish and relay on one node. Nothing is lost there, but the relay has no
 ///   cursor: each read passes over the blocked events, and over the deleted ones that an old snapshot keeps.
+/// - If a RabbitMQ queue is full, the relay probes that routing key with one event, after pauses that grow to 30
+///   seconds. Other queues with the key get a duplicate each time.
+/// - Once you retry or drop a dead letter, the events behind it are sent, however old they are.
+/// - The table is always called `outbox`, and shares the claims' schema. While it is missing, deliveries that publish
+///   fail with a transient error.
 #[must_use = "a relay does nothing until it is run"]
 pub struct Relay<DB: Backend, P> {
     pub(crate) outbox: Outbox<DB>,

@@ -196,12 +196,12 @@ async fn p12_claims_stay_in_the_table_if_the_archive_cannot_be_written() {
 
 /// The docs give a statement that restores claims from an archive before a replay.
 #[tokio::test]
-async fn the_sql_in_the_guide_restores_claims_from_the_archive() {
+async fn the_sql_in_the_docs_restores_claims_from_the_archive() {
     let (_fixture, pool) = table(1).await;
     many(&pool, "billing", "old ", 30.0 * DAY, 5).await;
     let pruner = Pruner::new(&pool).window("billing", WEEK).archive(Archive::table());
     assert_eq!(pruner.run_once().await.unwrap().archived, 5);
-    let docs = include_str!("../../../guide/src/retention.md");
+    let docs = include_str!("../../../idem-runtime/src/archive/restoring.md");
     let (_, statement) = docs.split_once(&format!("-- {}\n", db::NAME)).unwrap();
     let (statement, _) = statement.split_once(';').unwrap();
     for _ in 0..2 {

@@ -64,6 +64,19 @@ impl<DB: Backend> Actions<DB> {
     /// caused.
     ///
     /// It objects if any of this work is unfinished, or an effect is unsettled.
+    ///
+    /// idem keeps data about a message in these places:
+    ///
+    /// | Place | Holds |
+    /// |---|---|
+    /// | Claims | The key, a `fingerprint` (a hash), and the handler's result if it has `replay` |
+    /// | The inbox and dead letters | The whole message, with its headers |
+    /// | Effects | The stored request and the provider's answer |
+    /// | The outbox | Unsent events, and sent ones if the relay has `keep_sent` |
+    /// | Last errors and the audit log | Error texts, and payloads that an operator has replaced |
+    /// | Processes' reports | The ids and errors of recent calls, which `idem erase` leaves. They go after an hour, or with a stopped process's row. |
+    ///
+    /// Keys and fingerprints stay until their claims are pruned.
     pub async fn plan_erasure(&self, keys: &[String], consumer: Option<&str>) -> Result<ErasurePlan, ActionError> {
         // A stored business key starts with `|`. Remove that, because the search tries each key in all its forms.
         let keys: Vec<&str> = keys.iter().map(|key| key.strip_prefix('|').unwrap_or(key)).collect();
