@@ -90,7 +90,7 @@ impl Payments {
             // Some 400s are stored, and some are not. Either way, a corrected request gets a new key.
             400 => Err(Failed::rejected(error)),
             // This is not stored, so the same key can be used again.
-            429 => Err(Failed::rejected(Marked::transient(error))),
+            429 => Err(Failed::rejected(Marked::outage(error))),
             // These are stored, so this key gets the same answer from now on.
             402 => Err(Failed::declined(error)),
             500 => Err(Failed::indeterminate(error)),

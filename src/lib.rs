@@ -162,19 +162,22 @@ chapter! {
     pub use idem_runtime::outbox::*;
 }
 chapter! {
-    replicas,
-    #[allow(unused_imports, unreachable_pub, reason = "the module is empty without its feature")]
-    pub use idem_runtime::replicas::*;
-}
-chapter! {
     retention,
     pub use idem_runtime::retention::*;
     // By name, because the glob loses their feature's badge on docs.rs.
     #[cfg(feature = "postgres")]
     pub use idem_runtime::retention::{DayTable, Days};
 }
-merged!(clusters => databases);
-merged!(frameworks => existing_code);
+merged!(frameworks => attribute);
+
+#[doc = include_str!("replicas.md")]
+pub mod replicas {
+    #[allow(unused_imports, unreachable_pub, reason = "the module is empty without its feature")]
+    pub use idem_runtime::replicas::*;
+}
+
+#[doc = include_str!("clusters.md")]
+pub mod clusters {}
 
 #[doc = include_str!("limits.md")]
 pub mod limits {}
@@ -182,56 +185,56 @@ pub mod limits {}
 #[cfg_attr(all(doc, not(doctest)), doc = idem_macros::__page!(index))]
 #[cfg_attr(any(not(doc), doctest), doc = "The guide.")]
 pub mod guide {
-    chapter!(application);
+    chapter!(attribute);
+    chapter!(attribute_in_production);
     chapter!(brokers);
     chapter!(comparison);
     chapter!(console);
     chapter!(databases);
+    chapter!(defaults);
     chapter!(deploying);
-    chapter!(existing_code);
+    chapter!(errors);
     chapter!(fairness);
-    chapter!(fault_injection);
     chapter!(features);
     chapter!(going_faster);
     chapter!(how_it_works);
     chapter!(idempotency_keys);
-    chapter!(inbox_details);
+    chapter!(incidents);
     chapter!(keys);
-    chapter!(lifecycle);
-    chapter!(long_form);
-    chapter!(managed);
     chapter!(measurements);
     chapter!(observing);
-    chapter!(other_brokers);
     chapter!(production);
+    chapter!(promises);
     chapter!(quick_start);
-    chapter!(recipes);
     chapter!(service);
-    chapter!(settling);
-    chapter!(tenants);
     chapter!(testing);
+    chapter!(testing_handlers);
     chapter!(upgrading);
     chapter!(webhooks);
 
-    merged!(kafka nats rabbitmq redis sqs => brokers);
+    merged!(existing_code legacy_inbox migrations => attribute);
+    merged!(kafka long_form nats other_brokers rabbitmq redis sqs => brokers);
     merged!(faq => comparison);
     merged!(command_line => console);
-    merged!(legacy_inbox migrations => existing_code);
-    merged!(errors => failures);
-    merged!(proving => fault_injection);
+    merged!(managed => databases);
+    merged!(rabbitmq_by_hand => errors);
+    merged!(lifecycle => failures);
     merged!(throughput => going_faster);
+    merged!(application => idempotency_keys);
+    merged!(inbox_details jobs => inbox);
+    merged!(settling => incidents);
+    merged!(recipes tenants => index);
     merged!(speed => measurements);
-    merged!(promises => how_it_works);
-    merged!(rabbitmq_by_hand => other_brokers);
-    merged!(jobs publishers => outbox);
+    merged!(publishers => outbox);
     merged!(consumers messages => service);
+    merged!(fault_injection proving => testing_handlers);
 }
 
 /// Each chapter under the name of its file, for the links between them.
 #[cfg(doc)]
 mod chapters {
     pub(crate) use crate::guide::{self as index, *};
-    pub(crate) use crate::{arguments, effects, failures, inbox, outbox, replicas, retention};
+    pub(crate) use crate::{arguments, effects, failures, inbox, outbox, retention};
 }
 
 #[doc(hidden)]

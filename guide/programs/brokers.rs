@@ -1,39 +1,45 @@
-//! The handler of the chapter "Brokers", and the loop that calls it.
+//! The chapter on brokers. It is only compiled; the suites in `tests/integrations/brokers` run such services.
+#![expect(dead_code, reason = "these functions only build services")]
 
-use idem::idempotent;
-use idem::consumer::Consumer;
-use sqlx::{PgConnection, PgPool};
+use idem::prelude::*;
 
-#[derive(serde::Deserialize)]
-struct Payment {
-    account: i64,
-    amount: i64,
+fn rabbitmq(service: Service<Postgres>, url: &str) -> Service<Postgres> {
+    use idem::rabbitmq::Queue;
+
+    let queue = Queue::new(url, "payments").declare();
+    service.broker(queue, Id::Producer)
 }
 
-#[idempotent(key = "id", consumer = "billing", attempts = 5, retain = "forever")]
-async fn book(tx: &mut PgConnection, id: &str, payment: &Payment) -> anyhow::Result<()> {
-    let update = sqlx::query("UPDATE accounts SET credits = credits + $1 WHERE id = $2");
-    update.bind(payment.amount).bind(payment.account).execute(tx).await?;
-    Ok(())
+fn kafka(service: Service<Postgres>, servers: &str) -> Service<Postgres> {
+    use idem::kafka::Topic;
+
+    let topic = Topic::new(servers, "payments", "billing").declare(4, 3);
+    service.broker(topic, Id::Header("id"))
 }
 
-/// Runs until `stop` completes. In a program, pass `tokio::signal::ctrl_c()`.
-async fn consume(consumer: Consumer, pool: &PgPool, stop: impl Future) -> anyhow::Result<()> {
-    idem::DeadLetters::new(pool).migrate().await?;
-    let consuming = consumer.run(pool, stop, async |message| {
-        book(message.source(), message.id(), &message.json()?).await
-    });
-    Ok(consuming.await?)
+fn sqs(service: Service<Postgres>, client: &idem::sqs::aws_sdk_sqs::Client) -> Service<Postgres> {
+    use idem::sqs::Queue;
+
+    let queue = Queue::new(client, "payments").declare();
+    service.broker(queue, Id::Header("id"))
 }
 
-#[tokio::test]
-async fn a_payment_that_arrives_twice_is_booked_once() -> anyhow::Result<()> {
-    let db = crate::sandbox::open().await?;
-    let broker = idem::consumer::testing::InMemory::new();
-    for _ in 0..2 {
-        broker.publish("pay-1", r#"{"account": 1, "amount": 100}"#);
-    }
-    let consumer = Consumer::new("billing", broker.clone(), idem::consumer::Id::Producer);
-    Box::pin(consume(consumer, &db.pool, broker.settled())).await?;
-    db.close_with(100).await
+fn nats(service: Service<Postgres>, url: &str) -> Service<Postgres> {
+    use idem::nats::Stream;
+
+    let stream = Stream::new(url, "payments", "billing").declare(["payments.>"]);
+    service.broker(stream, Id::Producer)
+}
+
+fn redis(service: Service<Postgres>, url: &str) -> Service<Postgres> {
+    use idem::redis::Stream;
+
+    let stream = Stream::new(url, "payments", "billing").declare();
+    service.broker(stream, Id::Header("id"))
+}
+
+fn in_order(service: Service<Postgres>, queue: impl idem::consumer::Broker) -> Service<Postgres> {
+    use idem::consumer::{Consumer, Order};
+
+    service.broker_with(Consumer::new("orders", queue, Id::Event).order(Order::EventKey))
 }

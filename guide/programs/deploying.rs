@@ -2,8 +2,8 @@
 #![expect(dead_code, reason = "the suite `declarations` runs such programs in two builds")]
 
 use idem::{Event, Tx, idempotent};
-use idem::service::{Inbox, Json, MessageId, Router, Service};
-use sqlx::{PgPool, Postgres};
+use idem::service::{Json, MessageId, Service};
+use sqlx::Postgres;
 
 fn accepting(service: Service<Postgres>) -> Service<Postgres> {
     service.accept("billing:3f9a1c2e7b40")
@@ -19,12 +19,6 @@ async fn check_or_run(service: Service<Postgres>) -> anyhow::Result<()> {
     Ok(service.run().await?)
 }
 
-async fn without_a_service(pool: &PgPool) -> anyhow::Result<()> {
-    idem::migrate(pool).await?;
-    idem::declare(pool, "shop-production").await?;
-    Ok(())
-}
-
 #[idempotent(key = "id", consumer = "deploying-book", retain = "forever")]
 async fn book(tx: &mut Tx<'_, Postgres>, MessageId(id): MessageId) -> anyhow::Result<()> {
     tx.publish(Event::new("order.booked", &id))?;
@@ -38,6 +32,6 @@ async fn mail(tx: &mut Tx<'_, Postgres>, Json(order): Json<String>) -> anyhow::R
     Ok(())
 }
 
-fn safe_split(inbox: &Inbox<Postgres>) -> Router<Postgres> {
-    inbox.consumer().on("order.paid", book).on_lagging("order.booked", mail)
+fn safe_split(service: Service<Postgres>) -> Service<Postgres> {
+    service.on("order.paid", book).on_lagging("order.booked", mail)
 }

@@ -1,15 +1,15 @@
 //! The chapter on effects. It is only compiled; the suite `effects` runs such handlers.
 #![allow(dead_code, reason = "nothing delivers to this handler")]
 
-use std::time::Duration;
-
 use sqlx::PgConnection;
+
+use std::time::Duration;
 
 use idem::effects::{EffectKey, Failed, Provider};
 use idem::error::Marked;
 use idem::prelude::*;
 
-const PAYMENTS: Provider = Provider::keyed(Duration::from_hours(24)).timeout(Duration::from_secs(20));
+const PAYMENTS: Provider = Provider::keyed(Duration::from_hours(24));
 
 #[idempotent(key = "order.id", consumer = "charges")]
 async fn bill(
@@ -35,7 +35,7 @@ struct Payments { is_busy: bool }
 impl Payments {
     async fn charge(&self, key: &EffectKey, order: &Order) -> Result<Charge, Failed> {
         if self.is_busy {
-            return Err(Failed::rejected(Marked::transient("too many requests")));
+            return Err(Failed::rejected(Marked::outage("too many requests")));
         }
         Ok(Charge { id: format!("{}-{key}", order.id) })
     }

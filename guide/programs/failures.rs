@@ -1,44 +1,25 @@
-//! The program of the chapter on failures: a message becomes a dead letter, and is replayed.
+//! The chapter on retries and dead letters. It is only compiled; the suite `service` runs such handlers.
+#![expect(dead_code, reason = "nothing runs this service")]
 
-use idem::failures::Filter;
-use idem::{DeadLetters, Received, Verdict, idempotent};
-use sqlx::PgConnection;
+use idem::error::Marked;
+use idem::prelude::*;
 
-#[derive(serde::Deserialize)]
-struct Refund {
-    id: String,
-    account: i64,
-}
-
-#[idempotent(key = "refund.id", consumer = "refunds", attempts = 5, letter_retain = "30d")]
-async fn pay_back(tx: &mut PgConnection, refund: &Refund) -> anyhow::Result<()> {
-    let update = sqlx::query("UPDATE accounts SET credits = credits + 10 WHERE id = $1");
-    let done = update.bind(refund.account).execute(tx).await?;
-    anyhow::ensure!(done.rows_affected() == 1, "no account {}", refund.account);
+#[idempotent(key = "id", consumer = "prices", attempts = 12, backoff = "5s..30m", letter_retain = "30d")]
+async fn reprice(tx: &mut Tx<Postgres>, id: MessageId, State(rates): State<Rates>) -> anyhow::Result<()> {
+    let rate = rates.fetch("EUR").await.map_err(Marked::outage)?;
+    sqlx::query("UPDATE prices SET euros = dollars * $1").bind(rate).execute(tx).await?;
     Ok(())
 }
 
-#[tokio::test]
-async fn a_dead_letter_takes_effect_when_it_is_replayed() -> anyhow::Result<()> {
-    let db = crate::sandbox::open().await?;
-    let pool = db.pool.clone();
-    idem::migrate(&pool).await?;
-    let payload = r#"{"id": "evt-1", "account": 404}"#;
-    let is_redelivered = false;
+#[derive(Clone)]
+struct Rates(f64);
 
-    let received = Received::new(payload).redelivered(is_redelivered);
-    let result = async { pay_back(received.on(&pool), &received.json()?).await }.await;
-    let verdict = received.verdict(&result);
+impl Rates {
+    async fn fetch(&self, _currency: &str) -> std::io::Result<f64> {
+        Ok(self.0)
+    }
+}
 
-    assert!(matches!(verdict, Verdict::Acknowledge { .. }));
-    let letters = DeadLetters::new(&pool);
-    assert_eq!(letters.list(&Filter::all(), 10).await?[0].error, "no account 404");
-
-    sqlx::query("UPDATE accounts SET id = 404").execute(&pool).await?;
-    letters.replay(&Filter::all()).await?;
-    let replayer = DeadLetters::worker(&pool).on("refunds", async |letter| {
-        pay_back(letter.source(), &letter.json()?).await
-    });
-    assert_eq!(replayer.run_once().await?.done, 1);
-    db.close_with(10).await
+fn routes(pool: &sqlx::PgPool, rates: Rates) -> Service<Postgres, Rates> {
+    Service::new(pool, "shop").state(rates).on("rates.changed", reprice)
 }

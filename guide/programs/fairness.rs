@@ -3,10 +3,8 @@
 use std::time::Duration;
 
 use idem::prelude::*;
-use idem::service::Harness;
-use sqlx::PgPool;
 
-#[idempotent(key = "id", consumer = "exports", attempts = 3, timeout = "10m", backoff = "1m..1h")]
+#[idempotent(key = "id", consumer = "exports", timeout = "10m")]
 async fn export(tx: &mut Tx<Postgres>, id: MessageId) -> anyhow::Result<()> {
     add(tx, 100).await
 }
@@ -26,7 +24,7 @@ async fn add(tx: &mut sqlx::PgConnection, credits: i64) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn service(pool: &PgPool) -> Service<Postgres> {
+fn service(pool: &sqlx::PgPool) -> Service<Postgres> {
     let service = Service::new(pool, "shop")
         .on("invoice.paid", book)
         .on("export.requested", export)
@@ -46,7 +44,7 @@ fn a_service_with_settings_for_single_handlers_calls_each_of_them() -> anyhow::R
 async fn send_each_type() -> anyhow::Result<()> {
     let sandbox = crate::sandbox::open().await?;
     let pool = sandbox.pool.clone();
-    let mut app = Harness::new(move || service(&pool)).await;
+    let mut app = idem::service::Harness::new(move || service(&pool)).await;
     app.send("m-1", Event::new("invoice.paid", &())).await;
     app.send("m-2", Event::new("export.requested", &())).await;
     app.settle().await;

@@ -2,16 +2,15 @@
 
 use std::time::Duration;
 
-use idem::{Outcome, idempotent};
 use idem::consumer::{Consumer, Id};
 use idem::consumer::testing::InMemory;
-use idem::service::{Json, MessageId, Service};
+use idem::prelude::*;
 use sqlx::PgConnection;
 
 #[derive(serde::Deserialize)]
 struct Click { account: i64 }
 
-#[idempotent(each = "(id, _) in clicks", key = "id.0", consumer = "totals", attempts = 5, retain = "forever")]
+#[idempotent(each = "(id, _) in clicks", key = "id.0", consumer = "totals")]
 async fn count(tx: &mut PgConnection, clicks: Vec<(MessageId, Json<Click>)>) -> sqlx::Result<()> {
     let accounts: Vec<i64> = clicks.iter().map(|(_, Json(click))| click.account).collect();
     let sql = "UPDATE accounts SET credits = credits + sums.clicks

@@ -1,15 +1,20 @@
-//! The chapter on the inbox. It is only compiled; the suite `inbox` runs such services.
+//! The chapter on jobs. It is only compiled; the suite `inbox` runs such services.
 #![expect(dead_code, reason = "these programs run until they get a signal")]
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
-use idem::consumer::{Broker, Consumer};
 use idem::prelude::*;
-use idem::service::Waiting;
-use sqlx::PgPool;
+
+async fn send_a_job(pool: &sqlx::PgPool, invoice: &Invoice) -> anyhow::Result<()> {
+    let inbox = Inbox::new(pool, "billing-production"); // the service's namespace
+    let mut tx = idem::begin(pool).await?;
+    inbox.send(&mut tx, &format!("issued-{}", invoice.id), Event::new("invoice.issued", invoice)).await?;
+    tx.commit().await?;
+    Ok(())
+}
 
 #[derive(serde::Deserialize, serde::Serialize)]
-struct Invoice { id: String }
+pub(crate) struct Invoice { id: String }
 
 #[idempotent(key = "invoice.id", consumer = "reminders")]
 async fn issued(tx: &mut Tx<Postgres>, Json(invoice): Json<Invoice>, inbox: Inbox<Postgres>) -> anyhow::Result<()> {
@@ -19,65 +24,25 @@ async fn issued(tx: &mut Tx<Postgres>, Json(invoice): Json<Invoice>, inbox: Inbo
 }
 
 #[idempotent(key = "invoice.id", consumer = "books")]
-async fn book(tx: &mut Tx<Postgres>, Json(invoice): Json<Invoice>, inbox: Inbox<Postgres>) -> anyhow::Result<()> {
+pub(crate) async fn book(tx: &mut Tx<Postgres>, Json(invoice): Json<Invoice>, inbox: Inbox<Postgres>) -> anyhow::Result<()> {
     let was_in_time = inbox.cancel(tx, &format!("remind-{}", invoice.id)).await?;
     tracing::info!(was_in_time);
     Ok(())
 }
 
 #[idempotent(key = "id", consumer = "mails")]
-async fn mail(tx: &mut Tx<Postgres>, MessageId(id): MessageId) -> anyhow::Result<()> {
+pub(crate) async fn mail(tx: &mut Tx<Postgres>, MessageId(id): MessageId) -> anyhow::Result<()> {
     sqlx::query("INSERT INTO mails VALUES ($1)").bind(&id).execute(tx).await?;
     Ok(())
 }
 
-async fn postpone(tx: &mut sqlx::PgConnection, inbox: &Inbox<Postgres>, id: String, time: SystemTime) -> anyhow::Result<()> {
-    let reminder = Event::new("remind", &id).not_before(time);
-    let was_moved = inbox.reschedule(tx, &id, time).await?;
-    let is_new = inbox.send_if_new(tx, &id, reminder, "mails").await?;
-    anyhow::ensure!(was_moved || is_new, "the reminder has already been sent");
-    Ok(())
-}
-
-async fn send_a_job(pool: &PgPool, invoice: Invoice) -> anyhow::Result<()> {
-    let mut tx = idem::begin(pool).await?;
-    let inbox = Inbox::new(pool, "billing-production");
-    inbox.send(&mut tx, "invoice-17", Event::new("invoice.issued", &invoice)).await?;
-    tx.commit().await?;
-    Ok(())
-}
-
-async fn without_a_broker(pool: PgPool) -> anyhow::Result<()> {
+async fn without_a_broker(pool: sqlx::PgPool) -> anyhow::Result<()> {
     let service = Service::new(&pool, "billing-production")
         .on("invoice.issued", issued)
         .on("invoice.paid", book)
         .on_lagging("invoice.paid", mail)
+        .on("remind", mail)
         .on("nightly", mail)
         .schedule("nightly", "CRON_TZ=Europe/Berlin 0 3 * * *");
     Ok(service.run().await?)
-}
-
-fn long_form(pool: &PgPool, stripe: Webhook, queue: impl Broker) -> Service<Postgres> {
-    let inbox = Inbox::new(pool, "payments");
-    let app = axum::Router::new().route("/stripe", inbox.webhook(stripe));
-    Service::new(pool, "shop")
-        .consume(inbox.consumer().on("invoice.paid", book))
-        .consume(Consumer::new("orders", queue, Id::Producer).on("invoice.issued", mail))
-        .publish_to(inbox)
-        .serve("0.0.0.0:8080", app)
-}
-
-fn short_form(pool: &PgPool, stripe: Webhook, queue: impl Broker) -> Service<Postgres> {
-    Service::new(pool, "shop")
-        .inbox("payments")
-        .webhook("/stripe", stripe.unnamed())
-        .broker_with(Consumer::new("orders", queue, Id::Producer))
-        .on("invoice.paid", book)
-        .on("invoice.issued", mail)
-        .serve("0.0.0.0:8080", ())
-}
-
-fn behind(queue: impl Broker) -> Consumer {
-    let consumer = Consumer::new("billing", queue, Id::Producer).wait_in_inbox(Waiting::new());
-    consumer.timeout(Duration::from_mins(1))
 }

@@ -5,49 +5,40 @@
 #![allow(clippy::unused_async, reason = "fakes stand in for clients that wait")]
 
 #[rustfmt::skip]
-mod application;
-#[rustfmt::skip]
 mod arguments;
 #[rustfmt::skip]
+mod attribute;
+#[rustfmt::skip]
 mod brokers;
+#[rustfmt::skip]
+mod databases;
 #[rustfmt::skip]
 mod deploying;
 #[rustfmt::skip]
 mod effects;
 #[rustfmt::skip]
-mod existing_code;
+mod errors;
 #[rustfmt::skip]
 mod failures;
 #[rustfmt::skip]
 mod fairness;
 #[rustfmt::skip]
+mod going_faster;
+#[rustfmt::skip]
 mod inbox;
 #[rustfmt::skip]
 mod keys;
 #[rustfmt::skip]
-mod lifecycle;
+mod outbox;
 #[rustfmt::skip]
-mod managed;
-#[rustfmt::skip]
-mod observing;
-#[rustfmt::skip]
-mod other_brokers;
-#[rustfmt::skip]
-mod outgoing;
-#[rustfmt::skip]
-mod fault_injection;
+mod production;
 #[rustfmt::skip]
 mod quick_start;
 #[rustfmt::skip]
+#[path = "../../examples/recipes/mod.rs"]
 mod recipes;
 mod sandbox;
 #[rustfmt::skip]
 mod service;
-#[rustfmt::skip]
-mod tenants;
-#[rustfmt::skip]
-mod throttled;
-#[rustfmt::skip]
-mod going_faster;
 #[rustfmt::skip]
 mod webhooks;

@@ -124,7 +124,7 @@ fn no_dependency_has_an_upper_version_bound() {
 #[test]
 fn the_guide_shows_the_table_that_migrate_creates() {
     let table = idem::sql::POSTGRES;
-    assert!(read("guide/src/existing_code.md").contains(table.trim()), "{table}");
+    assert!(read("guide/src/attribute.md").contains(table.trim()), "{table}");
 }
 
 #[test]

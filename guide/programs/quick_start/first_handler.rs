@@ -1,12 +1,14 @@
-//! The first handler, as a whole `main.rs`. The README shows it too.
+//! The README's first handler, as a whole `main.rs`.
 
 use idem::{Outcome, idempotent};
 use sqlx::{SqliteConnection, sqlite::SqlitePoolOptions};
 
-#[idempotent(key = "id", consumer = "billing")]
-async fn credit(tx: &mut SqliteConnection, id: &str, amount: i64) -> sqlx::Result<i64> {
+struct OrderPaid { id: String, amount: i64 }
+
+#[idempotent(key = "event.id", consumer = "billing")]
+async fn credit(tx: &mut SqliteConnection, event: &OrderPaid) -> sqlx::Result<i64> {
     sqlx::query_scalar("UPDATE account SET credits = credits + $1 RETURNING credits")
-        .bind(amount).fetch_one(tx).await
+        .bind(event.amount).fetch_one(tx).await
 }
 
 #[tokio::main]
@@ -15,8 +17,9 @@ async fn main() -> sqlx::Result<()> {
     idem::migrate(&pool).await?; // creates the table `processed_messages`
     sqlx::raw_sql("CREATE TABLE account AS SELECT 0 AS credits").execute(&pool).await?;
 
-    assert_eq!(credit(&pool, "evt-1", 100).await?, Outcome::Processed(100));
-    assert_eq!(credit(&pool, "evt-1", 100).await?, Outcome::Duplicate);
+    let event = OrderPaid { id: "evt-1".into(), amount: 100 };
+    assert_eq!(credit(&pool, &event).await?, Outcome::Processed(100));
+    assert_eq!(credit(&pool, &event).await?, Outcome::Duplicate);
     println!("delivered twice, credited once");
     Ok(())
 }

@@ -19,15 +19,15 @@ async fn credit(tx: &mut Tx<Postgres>, id: MessageId, Json(event): Json<StripeEv
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
+    tracing_subscriber::fmt().init();
     let pool = sqlx::PgPool::connect(&std::env::var("DATABASE_URL")?).await?;
     sqlx::raw_sql("CREATE TABLE IF NOT EXISTS credits (customer text, amount bigint)").execute(&pool).await?;
     let secret = std::env::var("STRIPE_WEBHOOK_SECRET")?;
-    let app = axum::Router::new(); // your own routes
 
     Service::new(&pool, "shop")
         .webhook("/stripe", Webhook::stripe(&secret)?)
         .on("stripe:payment_intent.succeeded", credit)
-        .serve("0.0.0.0:8080", app)
+        .serve("0.0.0.0:8080", ()) // or your axum router
         .run().await?;
     Ok(())
 }

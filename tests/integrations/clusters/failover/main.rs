@@ -1,5 +1,5 @@
 //! A PostgreSQL primary dies, and the standby takes over: what is lost, what is applied twice, and how the settings
-//! affect that. The chapter `guide/src/databases.md` refers to these tests.
+//! affect that. The page `src/clusters.md` refers to these tests.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

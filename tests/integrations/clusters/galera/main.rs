@@ -1,4 +1,4 @@
-//! Three MariaDB Galera nodes that all take deliveries: what P2 and P3 mean in a cluster. The chapter `guide/src/databases.md`
+//! Three MariaDB Galera nodes that all take deliveries: what P2 and P3 mean in a cluster. The page `src/clusters.md`
 //! refers to these tests.
 #![allow(
     clippy::unwrap_used,

@@ -1,4 +1,4 @@
-//! Two MySQL nodes in Group Replication. `guide/src/databases.md` refers to this test. It needs MySQL itself:
+//! Two MySQL nodes in Group Replication. `src/clusters.md` refers to this test. It needs MySQL itself:
 //! `./test.sh --servers=newest cargo test -p idem-tests --test group_replication`.
 #![allow(
     clippy::unwrap_used,

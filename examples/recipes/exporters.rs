@@ -1,4 +1,4 @@
-//! The exporters of the chapter "Observing".
+//! The recipes for exporting metrics and traces.
 
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use opentelemetry::trace::TracerProvider as _;

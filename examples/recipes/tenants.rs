@@ -1,4 +1,4 @@
-//! The programs of the chapter on tenants: a pool for each tenant, and one pool for all.
+//! The recipes for tenants: a pool for each tenant, and one pool for all.
 
 use idem::{Outcome, Tenant, idempotent};
 use sqlx::postgres::PgPoolOptions;

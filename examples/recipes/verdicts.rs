@@ -1,4 +1,4 @@
-//! The loop of the chapter "Other brokers", with a stand-in for a broker's client.
+//! The recipe for dead letters in your own loop, with a stand-in for a broker's client.
 
 use std::time::Duration;
 
@@ -27,12 +27,12 @@ struct Message {
 }
 
 impl Message {
-    async fn acknowledge(&self) -> anyhow::Result<()> {
+    async fn ack(&self) -> anyhow::Result<()> {
         self.answers.lock().await.push("acknowledge");
         Ok(())
     }
 
-    async fn redeliver(&self, _after: Duration) -> anyhow::Result<()> {
+    async fn nack_after(&self, _after: Duration) -> anyhow::Result<()> {
         self.answers.lock().await.push("redeliver");
         Ok(())
     }
@@ -44,11 +44,8 @@ async fn settle(pool: &PgPool, message: &Message) -> anyhow::Result<()> {
         let result = async { bill(received.on(pool), &received.json()?).await }.await;
         match received.verdict(&result) {
             Verdict::Acknowledge { .. } => break,
-            Verdict::Redeliver {
-                after,
-                reason: Reason::Outage,
-            } => tokio::time::sleep(after).await,
-            Verdict::Redeliver { after, .. } => return message.redeliver(after).await,
+            Verdict::Redeliver { after, reason: Reason::Outage } => tokio::time::sleep(after).await,
+            Verdict::Redeliver { after, .. } => return message.nack_after(after).await,
             Verdict::DeadLetter { reason } => {
                 let letters = DeadLetters::new(pool);
                 letters.put_without_key("billing", &received, reason).await?;
@@ -56,7 +53,7 @@ async fn settle(pool: &PgPool, message: &Message) -> anyhow::Result<()> {
             }
         }
     }
-    message.acknowledge().await
+    message.ack().await
 }
 
 #[tokio::test]

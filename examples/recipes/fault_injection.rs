@@ -1,4 +1,4 @@
-//! Proofs of a plain handler, and of one with an effect.
+//! The recipe for injecting faults into a handler with an effect.
 
 use std::collections::HashSet;
 use std::sync::Mutex;
@@ -7,29 +7,6 @@ use std::time::Duration;
 use idem::effects::{EffectKey, Provider};
 use idem::idempotent;
 use sqlx::PgConnection;
-
-#[idempotent(key = "id", consumer = "proven")]
-async fn add_credits(tx: &mut PgConnection, id: &str) -> sqlx::Result<()> {
-    sqlx::query("UPDATE accounts SET credits = credits + 10").execute(tx).await?;
-    Ok(())
-}
-
-#[tokio::test]
-async fn a_correct_handler_passes_fault_injection() -> anyhow::Result<()> {
-    let db = crate::sandbox::open().await?;
-    let pool = db.pool.clone();
-    idem::migrate(&pool).await?;
-    idem::testing::Proof::new(&pool)
-        .fresh(async |pool| sqlx::query("UPDATE accounts SET credits = 0").execute(pool).await)
-        .state(async |pool| {
-            sqlx::query_scalar::<_, i64>("SELECT credits FROM accounts").fetch_one(pool).await
-        })
-        .deliver(async |pool| add_credits(pool, "evt-1").await)
-        .await
-        .assert();
-    sqlx::query("UPDATE accounts SET credits = 0").execute(&pool).await?;
-    db.close_with(0).await
-}
 
 const STRIPE: Provider = Provider::keyed(Duration::from_hours(24));
 

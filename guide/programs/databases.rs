@@ -1,4 +1,4 @@
-//! The chapter "Managed servers": Kafka with SCRAM, and the procedure for restoring a backup.
+//! The chapter on databases: Kafka with SCRAM, and the procedure for restoring a backup.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -1,0 +1,18 @@
+//! The recipes that `README.md` describes. The suite `guide` compiles them, and runs their tests.
+
+mod consumer_loop;
+mod existing_code;
+mod exporters;
+mod fault_injection;
+mod middleware;
+mod old_inbox;
+mod outgoing_webhooks;
+mod payloads;
+mod rate_limit;
+mod replayer;
+mod saga;
+mod senders;
+mod short_form;
+mod stripe;
+mod tenants;
+mod verdicts;

@@ -1,0 +1,136 @@
+//! The application that the guide's first part builds, without a service.
+
+use idem::{Outcome, idempotent};
+use sqlx::{PgConnection, PgPool};
+
+#[derive(serde::Deserialize)]
+struct OrderPaid { id: String, account: i64, amount: i64 }
+
+#[idempotent(key = "event.id", consumer = "billing")]
+async fn add_credits(tx: &mut PgConnection, event: &OrderPaid) -> anyhow::Result<i64> {
+    let sql = "UPDATE accounts SET credits = credits + $1 WHERE id = $2 RETURNING credits";
+    Ok(sqlx::query_scalar(sql).bind(event.amount).bind(event.account).fetch_one(&mut *tx).await?)
+}
+
+async fn handle(pool: &PgPool, payload: &[u8]) -> anyhow::Result<()> {
+    let event: OrderPaid = serde_json::from_slice(payload)?;
+    match add_credits(pool, &event).await? {
+        Outcome::Processed(total) => println!("the account now has {total} credits"),
+        _ => println!("{} was already processed", event.id),
+    }
+    Ok(())
+}
+
+async fn answer(pool: &PgPool, message: &mut Message) -> anyhow::Result<()> {
+    match handle(pool, &message.payload).await {
+        Ok(()) => message.ack().await,
+        Err(error) if idem::is_transient(&*error) => message.nack().await, // redeliver after a delay
+        Err(_) => message.reject().await, // move to the broker's dead-letter queue
+    }
+}
+
+/// Stands in for the message type of a broker's client.
+struct Message { payload: Vec<u8>, answers: Vec<&'static str> }
+
+impl Message {
+    async fn ack(&mut self) -> anyhow::Result<()> {
+        self.answers.push("ack");
+        Ok(())
+    }
+
+    async fn nack(&mut self) -> anyhow::Result<()> {
+        self.answers.push("nack");
+        Ok(())
+    }
+
+    async fn reject(&mut self) -> anyhow::Result<()> {
+        self.answers.push("reject");
+        Ok(())
+    }
+}
+
+#[tokio::test]
+async fn a_duplicate_is_acknowledged_a_bad_payload_is_rejected_and_an_outage_is_retried() -> anyhow::Result<()> {
+    let db = crate::sandbox::open().await?;
+    let payload = r#"{"id": "evt-1", "account": 1, "amount": 100}"#;
+    let mut message = Message { payload: payload.into(), answers: Vec::new() };
+
+    // The table of claims is missing until the migration has run.
+    answer(&db.pool, &mut message).await?;
+    idem::migrate(&db.pool).await?;
+    answer(&db.pool, &mut message).await?;
+    answer(&db.pool, &mut message).await?;
+    message.payload.clear();
+    answer(&db.pool, &mut message).await?;
+
+    assert_eq!(message.answers, ["nack", "ack", "ack", "reject"]);
+    db.close_with(100).await
+}
+
+async fn a_redelivery_adds_no_credits(pool: PgPool) -> anyhow::Result<()> {
+    idem::migrate(&pool).await?;
+    sqlx::query("INSERT INTO accounts (id, credits) VALUES (1, 0)").execute(&pool).await?;
+    let event = OrderPaid { id: "evt-1".into(), account: 1, amount: 100 };
+
+    assert_eq!(add_credits(&pool, &event).await?, Outcome::Processed(100));
+    assert_eq!(add_credits(&pool, &event).await?, Outcome::Duplicate);
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_guides_test_passes() -> anyhow::Result<()> {
+    let db = crate::sandbox::open().await?;
+    sqlx::query("DELETE FROM accounts").execute(&db.pool).await?;
+    a_redelivery_adds_no_credits(db.pool.clone()).await?;
+    db.close_with(100).await
+}
+
+#[tokio::test]
+async fn a_correct_handler_passes_fault_injection() -> anyhow::Result<()> {
+    let db = crate::sandbox::open().await?;
+    let pool = db.pool.clone();
+    idem::migrate(&pool).await?;
+    let event = OrderPaid { id: "evt-1".into(), account: 1, amount: 100 };
+    idem::testing::Proof::new(&pool)
+        .fresh(async |pool| sqlx::query("UPDATE accounts SET credits = 0").execute(pool).await)
+        .state(async |pool| {
+            sqlx::query_scalar::<_, i64>("SELECT credits FROM accounts").fetch_one(pool).await
+        })
+        .deliver(async |pool| add_credits(pool, &event).await)
+        .await
+        .assert();
+    sqlx::query("UPDATE accounts SET credits = 0").execute(&pool).await?;
+    db.close_with(0).await
+}
+
+type Conn = sqlx::PgConnection;
+
+#[idempotent(key = "event.id", consumer = "points")]
+async fn add_points(#[tx] conn: &mut Conn, event: &OrderPaid) -> sqlx::Result<()> {
+    sqlx::query("UPDATE accounts SET credits = credits + 1").execute(conn).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_alias_that_is_marked_is_the_transaction() -> anyhow::Result<()> {
+    let db = crate::sandbox::open().await?;
+    idem::migrate(&db.pool).await?;
+    let event = OrderPaid { id: "evt-1".into(), account: 1, amount: 100 };
+    assert!(add_points(&db.pool, &event).await?.is_processed());
+    db.close_with(1).await
+}
+
+#[expect(dead_code, reason = "these calls would also judge the handlers of all other chapters")]
+async fn start(pool: PgPool) -> anyhow::Result<()> {
+    idem::migrate(&pool).await?;
+
+    let report = idem::doctor(&pool).await?;
+    eprintln!("{report}");
+    anyhow::ensure!(report.is_healthy(), "the database could lose or repeat messages");
+
+    idem::declare(&pool, "shop-production").await?;
+
+    let pruner = idem::Pruner::new(&pool).on_error(|error| eprintln!("pruning has failed: {error}"));
+    tokio::spawn(pruner.run());
+    Ok(())
+}

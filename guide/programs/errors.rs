@@ -1,0 +1,28 @@
+//! The error type of the chapter on errors.
+
+#[derive(Debug, thiserror::Error)]
+enum BillingError {
+    #[error("the delivery has failed")]
+    Delivery(#[from] idem::Error),
+    #[error("the database has failed")]
+    Database(#[from] sqlx::Error),
+    #[error("the account `{0}` does not exist yet")]
+    NoAccountYet(String),
+}
+
+impl idem::error::Transience for BillingError {
+    fn is_transient(&self) -> Option<bool> {
+        match self {
+            Self::NoAccountYet(_) => Some(true),
+            _ => None, // the error's sources decide
+        }
+    }
+}
+idem::transience!(BillingError);
+
+#[test]
+fn one_variant_is_transient_and_the_sources_decide_for_the_others() {
+    assert!(idem::is_transient(&BillingError::NoAccountYet("a-1".into())));
+    assert!(idem::is_transient(&BillingError::Database(sqlx::Error::PoolTimedOut)));
+    assert!(!idem::is_transient(&BillingError::Database(sqlx::Error::RowNotFound)));
+}

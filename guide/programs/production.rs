@@ -1,0 +1,13 @@
+//! The settings that the production checklist shows. They are only compiled.
+#![expect(dead_code, reason = "this function only builds a service")]
+
+use idem::prelude::*;
+use sqlx::postgres::PgPoolOptions;
+
+async fn service(url: &str) -> sqlx::Result<Service<Postgres>> {
+    let pool = PgPoolOptions::new().max_connections(20).connect(url).await?;
+    Ok(Service::new(&pool, "shop-production")
+        .version(env!("CARGO_PKG_VERSION"))
+        .reserve(8) // deliveries use at most 12 connections
+        .admin("0.0.0.0:9090"))
+}
