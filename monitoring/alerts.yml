@@ -1,4 +1,4 @@
-# Prometheus alert rules for idem. The thresholds are starting points; the guide's chapter "Observing" says what to
+# Prometheus alert rules for idem. The thresholds are starting points; runbook.md says what to
 # do about each alert, and README.md explains the metrics.
 groups:
   - name: idem

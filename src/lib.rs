@@ -29,6 +29,10 @@ pub use idem_runtime::*;
 pub mod prelude;
 
 /// A whole service: routes, extractors, the inbox, health and the test harness. Start with [`Service`](service::Service).
+///
+/// [The reference] covers replays, batches under an order, the fast path on PostgreSQL, and the finding `duplicates`.
+///
+/// [The reference]: https://docs.rs/idem-consume/latest/idem_consume/service/index.html
 #[cfg(feature = "service")]
 pub mod service {
     pub use idem_consume::Error;
@@ -60,7 +64,9 @@ pub mod http {
     pub use idem_axum::*;
 }
 
-/// The web console, to serve on a service's admin port or in your own router.
+/// The web console, to serve on a service's admin port or in your own router. [The reference] lists its pages and limits.
+///
+/// [The reference]: https://docs.rs/idem-console/latest/idem_console/index.html
 #[cfg(feature = "console")]
 pub mod console {
     pub use idem_console::*;

@@ -75,10 +75,10 @@ const FINISH_WITHIN: Duration = Duration::from_mins(10);
 /// |---|---|
 /// | the handler returns `Ok` | that value, after the commit, whatever its status |
 /// | the request is repeated | the stored value, with `Idempotent-Replayed: true` |
-/// | the first request is still running after the handler's `in_flight`, or the service has no time left for an effect | 409, with `Retry-After` |
+/// | the first request is still running after the handler's `in_flight` (by default ten seconds), or the service has no time left for an effect | 409, with `Retry-After` |
 /// | the key was used with another fingerprint, or is in use for another business key | 422, before any call |
 /// | the same client has used the business key, with another key | that response |
-/// | another client has used the business key | 409, and a warning in the log |
+/// | another client has used the business key | 409, and a warning in the log. Without an effect, the same client gets this too once its first key has been pruned. |
 /// | the error is or wraps a [`Refusal`](crate::Refusal) | that refusal. It is stored for the key if a call was declined with it |
 /// | the error is transient, or an effect's outcome is unknown | 503, with `Retry-After` |
 /// | an effect is uncertain or too old | 500, which says that it needs an operator |
@@ -87,7 +87,8 @@ const FINISH_WITHIN: Duration = Duration::from_mins(10);
 /// After an error, the writes and events are rolled back, and a retry runs the body again. An effect that has succeeded is
 /// not called again, but **stays unrecorded unless the client retries**, or the handler of the provider's webhook claims
 /// the same business key. So validate the request in an extractor, before any effect, and let the body record what has
-/// happened. The causes of a 500 or 503 are logged with `tracing`.
+/// happened. If a charge has gone through and you cannot deliver, record a pending refund and reply with a success,
+/// such as 202. The causes of a 500 or 503 are logged with `tracing`.
 ///
 /// # Concurrency and disconnects
 ///
@@ -96,27 +97,6 @@ const FINISH_WITHIN: Duration = Duration::from_mins(10);
 ///
 /// If the client hangs up, the handler continues in a task of its own for up to ten minutes, so that no call to a
 /// provider is cut off. `Service::serve` waits for that task when it stops.
-///
-/// # Business keys
-///
-/// An answer belongs to the request's key. It also belongs to the business key if its status is below 400, or if a call
-/// to a provider has succeeded and the status is not 402.
-///
-/// | The handler | The answer | The same key again | A new key, with the same business key |
-/// |---|---|---|---|
-/// | returns a `Reply` below 400 | that reply | the same | the same |
-/// | returns a `Reply` of 402 | that reply, and its writes commit | the same | runs, and calls the provider again |
-/// | returns another `Reply` of 400 or above | that reply, and its writes commit | the same | runs, unless a call has succeeded; then it gets the same reply, so that nobody is charged twice |
-/// | gets `Failed::declined(refusal)` from its call | that refusal | the same | calls the provider again |
-/// | fails with a `Refusal` | that refusal, after a rollback | runs again | runs |
-/// | fails in another way | 503 if the error is transient, or else 500 | runs again | runs |
-///
-/// A request that runs after an error reuses the result of any call that has succeeded. If a charge has gone through
-/// and you cannot deliver, record a pending refund and reply with a success, such as 202.
-///
-/// Without an effect, idem knows which client has used a business key only while the first request's key is retained.
-/// After that, a new key gets a 409, whoever sends it. A request that meets a running one waits for up to `in_flight`,
-/// or ten seconds without it.
 pub fn endpoint<DB, F, P, Kind, S, Via>(pool: &Pool<DB>, handler: F) -> Endpoint<S>
 where
     DB: Backend,

@@ -15,6 +15,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 ///
 /// A status of 402 says that no money was taken. It leaves the handler's `business_key` free, so a request with a new
 /// key runs, and calls the provider again. Any other error status frees the business key only if no call has succeeded.
+/// Otherwise a new key gets the same reply, so that nobody is charged twice.
 ///
 /// # Example
 ///

@@ -38,11 +38,6 @@
 //! three errors for an hour, with times by its own clock. Messages that are still at a broker are only counted for
 //! their consumer, on the overview.
 //!
-//! # Behind a proxy
-//!
-//! If a proxy adds a path prefix, set `--base-path` ([`Console::base_path`]), or send `X-Forwarded-Prefix`. Behind a
-//! load balancer, give all replicas the same token.
-//!
 //! # Large tables
 //!
 //! The console adds no indexes or writes to your deliveries. Instead, it limits what it reads, and says so on the page:

@@ -206,9 +206,9 @@ impl Consumer {
     /// affects, and uses up neither the prefetch nor the broker's delivery limit.
     ///
     /// A message that succeeds writes nothing there. Under an [`Order`], each message first asks the inbox whether an
-    /// earlier one of its key waits, and then queues behind it. That keeps the order for each handler, but one
-    /// handler may overtake another. **Every replica needs this setting** before one stores a copy, or the others let
-    /// later messages overtake it.
+    /// earlier one of its key waits, and then queues behind it. **Every replica needs this setting** before one stores
+    /// a copy, or the others let later messages overtake it. So under an order, replace all replicas at once to turn it
+    /// on, and turn it off only while the inbox is empty.
     ///
     /// Unless you give the consumer a policy, it gets [`Policy::patient`].
     #[cfg(feature = "service")]

@@ -110,7 +110,7 @@ use crate::message::id::Id;
 /// | It does not wait if | Why |
 /// |---|---|
 /// | that message was routed to both handlers | A handler that fails lets the next one go. A failed mail about one payment does not hold up the booking of the next. |
-/// | the other handler was added with `on_lagging` | You have said that nothing depends on it. |
+/// | the other handler was added with `on_lagging` | You have said that nothing depends on it. The lagging handler itself still waits for the others. |
 /// | the other handler is paused, or no running process has it | It might never get to its message. |
 /// | the other handler's first message has failed with `sqlx::Error::RowNotFound` | The later message may be the one that writes the row. |
 ///

@@ -108,26 +108,6 @@
 //! and no id changes, and earlier dead letters replay through the routes. A dead letter from release `d53229e` has no
 //! topic, so it matches only a route by a header or a field, or `#`.
 //!
-//! # The order of a message's handlers
-//!
-//! A message's handlers run one after the other, in the order of their routes. Nobody waits for a lagging handler.
-//!
-//! A handler that is only slow, or waits for a free place, is waited for. If it keeps delaying the next one, the
-//! service warns you once. A handler that is in trouble lets the next one go. That is so if it:
-//!
-//! - has failed, or waits behind its own failed message;
-//! - is paused, or has an outage;
-//! - is stuck, or its call has run for a minute without a `timeout`;
-//! - has to wait for its own `limit_of` or `rate_of`, which startup mentions.
-//!
-//! So the order is no guarantee that the earlier handler has succeeded. If a handler needs another's result, let that
-//! handler publish an event, and consume the event.
-//!
-//! Handlers that you add with `on_lagging` run last, and hold up no later message of their key. If such a call fails,
-//! has to wait or takes longer than a quarter of a second, the service stores a copy of the message in the inbox and
-//! goes on. A call that is running is not interrupted for that. Without an inbox, or with a full one, the later
-//! messages of the key wait.
-//!
 //! # Groups and batches
 //!
 //! If a consumer has an order, successive messages of one key still share a group or a batch. They commit in order, and

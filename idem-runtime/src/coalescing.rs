@@ -47,6 +47,12 @@
 //! | `engine` | On MySQL and MariaDB, any table of the database has no transactions. |
 //! | `lanes` | On MySQL, `coalesce` has no value. |
 //!
+//! REPEATABLE READ is the default of MySQL and MariaDB, so set `isolation = "read committed"` there, if the body is
+//! correct at that level. For `deferred`, make the constraint `NOT DEFERRABLE`. For `history`, use a sequence or
+//! `clock_timestamp()`. For `session`, use the connection's options or `Tenant::on`.
+//!
+//! A handler also runs alone if an effect's `mut` parameter is not `Clone`, because each run of the body needs a copy.
+//!
 //! # Settings and locks
 //!
 //! On PostgreSQL, a `SET LOCAL` ends with its turn. That covers the built-in settings that affect results, and each
@@ -74,20 +80,6 @@
 //! the transaction is committed without a claim, and the body then runs again. There, `CLOSE ALL` also lets a COMMIT
 //! through. idem then removes the claims of the members that have not run, but a crash, an outage or a concurrent
 //! redelivery at that moment loses their messages.
-//!
-//! # Letting groups form
-//!
-//! | No group forms | Fix |
-//! |---|---|
-//! | at REPEATABLE READ, **the default of MySQL and MariaDB**, or at PostgreSQL's SERIALIZABLE | Set `isolation = "read committed"`, if the body is correct at that level. |
-//! | with deferrable constraints or triggers | Make them `NOT DEFERRABLE`. |
-//! | with audit triggers or history tables that use the transaction's id or `now()` | Use a sequence or `clock_timestamp()`. |
-//! | with PostgreSQL's temporary tables, MyISAM tables, or `allow_pool` | Avoid them. |
-//! | after a pool's hook has set the database, or PostgreSQL's role, `search_path` or a custom setting | Use the connection's options, or `Tenant::on`. |
-//! | on MySQL, among calls without the same value | Give `coalesce` a value. |
-//!
-//! A handler also runs alone if an effect's `mut` parameter is not `Clone`, because a body that runs again needs its
-//! own copy.
 
 pub(crate) mod abandoned;
 #[doc(hidden)]

@@ -16,18 +16,17 @@
 //! | Change or remove `business_key` or `gapless`, or remove `from_plain` | Refused. |
 //! | Change an effect's name, provider or `no_ledger` | Refused. To rename only the parameter, set `name` to the old name. |
 //! | Rename a handler's `consumer`, or replace the handler with another | Refused. The steps for a rename are below. |
-//! | Add or remove a handler, and edit another of the same type in the same deploy | Refused, because it may be a split or a merge. |
-//! | Route a handler one type in place of another | Refused in a rolling deploy, unless both types share a key. |
+//! | Add or remove a handler, and edit another of the same type in the same deploy | Refused, because it may be [a split or a merge](https://docs.rs/idem-sqlx/latest/idem/guide/deploying/index.html#splitting-or-merging-handlers). |
+//! | Replace one of a handler's routes with another | Refused in a rolling deploy, unless both types share a key. |
 //! | Let a route get its messages from a further source | It starts, with a warning. |
 //! | Rename a `Consumer`, an `Inbox` or a queue | Refused while it has a pause, or messages in the inbox. |
-//! | Give a webhook's sender a name, or change it | Refused. |
+//! | Give a webhook's sender a name, or change it | Refused. `Webhook::name` describes a safe way. |
 //! | Start a second service with the same handler, or a second relay | Refused. |
 //!
 //! A change is only refused while there is something to lose: the old declaration has claims, unsettled effects,
 //! waiting messages or a running process. An effect with `no_ledger` always counts as unsettled, because it leaves no
 //! trace. A handler that was dropped in an earlier deploy stops counting once its claims are older than 30 days and its
-//! `retain`, unless it had a `business_key`. In a rolling deploy, the new process exits, and the old replicas carry on.
-//! A rollback to a declaration that has run before starts with a warning.
+//! `retain`, unless it had a `business_key`. A rollback to a declaration that has run before starts with a warning.
 //!
 //! Some harmless edits look like changes, and need accepting: renaming a provider's constant, a function that builds a
 //! key, or the type of a key's parameter. The type inside `Json<T>` can be renamed freely.
@@ -39,7 +38,7 @@
 //!
 //! On your own database, `idem accept` without a name shows the last refusal, and asks whether to accept it.
 //!
-//! A name stands for the new declaration, so it also fits an environment that has skipped a version. For a split or a
+//! A change's name stands for the new declaration, so it also fits a database that skipped a version. For a split or a
 //! merge, it also stands for the new bodies, so it accepts no later change. A name from release 0.1.1 only counts for
 //! the first version that starts with it.
 //!
@@ -89,8 +88,8 @@
 //! # Without a service
 //!
 //! Without routes, idem cannot see which handlers get the same messages. It assumes that they do if their keys are read
-//! from the same type, or if their bodies are equal. The same goes for a service's HTTP endpoints. Such a program does
-//! not report to the database either, so idem does not know whether it is running, and cannot pause it.
+//! from the same type, or if their bodies are equal. The same goes for a service's HTTP endpoints. A program without a
+//! service does not report to the database, so idem does not know whether it is running, and cannot pause it.
 
 pub(crate) mod checks;
 mod comparison;

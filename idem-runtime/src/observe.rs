@@ -3,16 +3,6 @@
 //! The guide's chapter [Monitoring](https://docs.rs/idem-sqlx/latest/idem/guide/observing/index.html) shows how to use
 //! them.
 //!
-//! # Logs
-//!
-//! The line `the service has started` has your program's version, idem's version, the addresses that the service has
-//! bound, and its routes. Each delivery has a `delivery` span with its `consumer`, `key` and `outcome`.
-//!
-//! Each consumer logs at most ten retries and ten dead letters in ten seconds. `omitted` counts those that were left
-//! out since the previous line. The events `delivery failed`, `message given up` and `new group of letters` add details
-//! at INFO, without a limit. Outside a service, these three are warnings or errors themselves, and `delivery failed`
-//! lacks your handler's error text.
-//!
 //! # Logs of statements
 //!
 //! sqlx logs the text of statements under the target `sqlx::query`, as a warning if one takes over a second. A database

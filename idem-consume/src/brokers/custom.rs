@@ -2,7 +2,7 @@
 //!
 //! Implement [`CustomBroker`] and [`Session`], and your type is a [`Broker`](crate::Broker). The loop then does the
 //! retries, the order, the dead letters, the bounds, the reconnecting and the health. The example `mqtt` is a whole
-//! implementation, and the feature `contract` has the tests that yours has to pass.
+//! implementation. To test yours, enable the feature `contract`, implement its `Fixture`, and call `contract::check`.
 //!
 //! # What you guarantee
 //!
@@ -29,8 +29,6 @@
 //! time.
 //!
 //! # Notes on some brokers
-//!
-//! To test yours on a real server, implement `contract::Fixture`, and call `contract::check`.
 //!
 //! This table follows the vendors' documentation, and **only MQTT is tested**. Prefer the producer's id as the key.
 //!

@@ -83,17 +83,14 @@
 //! If a process is killed, its group waits until its session expires. If the process restarts sooner, a rebalance
 //! begins, and by default **no member receives anything** until then.
 //!
-//! We recommend cooperative rebalancing, in which members keep the partitions that do not move. It is not the default
-//! because librdkafka cannot mix the two kinds in one group, so a plain rolling deploy cannot switch. For a running
-//! group:
+//! With cooperative rebalancing, members keep the partitions that do not move. It is not the default because librdkafka
+//! cannot mix the two kinds in one group, so a rolling deploy cannot switch. For a running group:
 //!
 //! 1. Run `idem pause NAME`, and wait until `kafka-consumer-groups.sh --describe --state` shows the group as empty.
-//!    Paused consumers leave it.
 //! 2. Deploy with `.set("partition.assignment.strategy", "cooperative-sticky")` on every `Topic` of the group.
 //! 3. Once `idem status` shows only the new version, run `idem resume NAME`.
 //!
-//! Pause every consumer that uses the group. Without a service, stop all processes instead. A rollback needs the same
-//! steps.
+//! Pause every consumer in the group, or without a service, stop all processes. A rollback needs the same steps.
 //!
 //! With a `group.instance.id`, a process can restart without a rebalance. Each `Consumer` needs its own id, such as the
 //! pod's name and the topic.

@@ -54,22 +54,6 @@ type Verifier = Box<dyn Fn(Request<Bytes>) -> BoxFuture<'static, Result<Acceptan
 ///     Ok(service.run().await?)
 /// }
 /// ```
-///
-/// # Names
-///
-/// The command line and the console tell you the stored id if you look a webhook up by the sender's own. `idem send`
-/// warns if the type has a sender's name and the id lacks it, and asks on a terminal. The library's functions match
-/// exactly.
-///
-/// The service warns if it finds one id under two names, or if a route without a name shares its inbox with another
-/// source. To name a deployed sender safely, first make the handlers' keys independent of the name, for example by
-/// taking the event's id from the payload.
-///
-/// # Refusals
-///
-/// Each route logs up to ten refusals of each outcome in ten seconds, and the metric `idem_webhook_requests_total`
-/// counts them all. If a route refuses signed requests and accepts none afterwards, the console, `idem status` and the
-/// alert `IdemWebhooksRefused` say so.
 #[must_use]
 pub struct Webhook {
     check: Check,
@@ -198,7 +182,12 @@ impl Webhook {
     /// [`Inbox::webhook`](crate::Inbox::webhook), a sender has no name by default.
     ///
     /// The name is part of each id, so a message that is sent before and after a change of name takes effect twice. A
-    /// service refuses to start with such a change until you accept it.
+    /// service refuses to start with such a change until you accept it. To name a deployed sender safely, first make
+    /// the handlers' keys independent of the name, for example by taking the event's id from the payload. The service
+    /// warns if it finds one id under two names, or if an unnamed sender shares its inbox with another source.
+    ///
+    /// The library's functions need the whole id. The command line and the console suggest it if you leave out the
+    /// name, and `idem send` warns if the type has a name that the id lacks.
     pub fn name(mut self, name: impl Into<String>) -> Result<Self, Error> {
         let name = name.into();
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
@@ -254,11 +243,10 @@ impl Webhook {
     /// MySQL takes a little less than 16 MiB, or than its `max_allowed_packet`. A service warns at startup if its database
     /// takes less than this setting.
     ///
-    /// Bodies have to be read before they can be verified. Beyond the first 64 KiB of each, a route holds four times this
-    /// size, or 64 MiB if that is more. Further large requests get a 503.
-    ///
-    /// So strangers can neither exhaust the memory nor keep small webhooks out. A body counts until it is stored, and
-    /// storing or delivering it takes up to four times its size.
+    /// Bodies have to be read before they can be verified. Beyond the first 64 KiB of each, a route holds four times
+    /// this size, or 64 MiB if that is more. Further large requests get a 503, so strangers can neither exhaust the
+    /// memory nor keep small webhooks out. A body counts until it is stored, and storing or delivering it takes up to
+    /// four times its size.
     pub fn max_bytes(mut self, bytes: usize) -> Self {
         self.max_bytes = bytes;
         self

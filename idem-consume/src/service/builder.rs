@@ -385,26 +385,16 @@ impl<DB: Backend, S> Service<DB, S> {
     ///   has created its tables and passed its checks.
     /// - **`/readyz`** means that the service has started and is not stopping. So a provider's outage shows in `/healthz`,
     ///   but does not take your API off the load balancer.
-    /// - **A client that stalls** for ten seconds within a request's headers or body loses its connection.
+    /// - **A slow client** loses its connection, here and on the admin port. Headers must arrive within ten seconds of
+    ///   their first byte, or of the start of a new connection. A body gets a 408 if it pauses for ten seconds, or
+    ///   averages less than 1 kB a second. Once the port has closed, the server waits only one second for either. These
+    ///   limits do not apply between requests, to WebSockets, or to HTTP/2 streams without a length.
     /// - **After SIGTERM**, the port stays open for a fifth of the grace, and ten seconds at most, so that a load balancer
     ///   can notice `/readyz`. The same applies under [`run_until`](Self::run_until), except on a loopback
     ///   address or in a terminal.
     /// - **At shutdown**, the port closes, and running requests finish while deliveries go on. Then the deliveries finish,
     ///   and the relay sends the events of both. Requests get a head start of a tenth of the [grace](Self::grace). Slower
     ///   ones continue beside the last deliveries, and are cancelled when the grace ends.
-    ///
-    /// # Slow clients
-    ///
-    /// The servers of `serve` and `admin` close a connection whose request does not arrive in time:
-    ///
-    /// | Part | Limit | Response |
-    /// |---|---|---|
-    /// | Headers | Ten seconds from their first byte, or from the start of a new connection | None |
-    /// | Body | Ten seconds of silence, and at least 1 kB a second over time | 408 |
-    /// | Either, once the port has closed | One second of waiting | The same |
-    ///
-    /// These limits do not apply to a connection that is idle between requests, to WebSockets, or to HTTP/2 streams
-    /// without a length.
     #[cfg(feature = "serve")]
     pub fn serve<Kind>(mut self, address: impl ListenAddress<Kind>, router: impl Served) -> Self {
         self.settings

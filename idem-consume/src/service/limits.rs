@@ -40,12 +40,10 @@ impl<DB: Backend, S> Service<DB, S> {
     /// With a limit of one, handlers do not take turns: calls start in the order in which their messages arrived. A
     /// call that waits for a retry, a pause or a rate still holds up no other key.
     ///
-    /// A broker delivers in its own order. So while a place is idle, a slow handler's messages move to the inbox, and
-    /// the consumer reads on. That reaches as far as nine tenths of `Waiting::max_messages`, which leaves room for
-    /// retries. The backlog of a batch handler or of one with `coalesce` stays at the broker, and so do the messages
-    /// behind a hung call with the same key.
-    ///
-    /// A consumer without an inbox cannot do that, so its messages wait at the broker behind another handler's backlog.
+    /// A broker delivers in its own order. So while the limit has room, a slow handler's messages move to the inbox,
+    /// and the consumer reads on. They may fill nine tenths of `Waiting::max_messages`, which leaves room for retries.
+    /// A backlog stays at the broker, where it delays other handlers, if the consumer has no inbox, or if the handler
+    /// takes batches or has `coalesce`. So do the messages behind a hung call with the same key.
     pub fn limit(mut self, calls: usize) -> Self {
         if calls == 0 {
             self.settings.quotas.refuse(NO_CALLS.to_owned());

@@ -1,10 +1,9 @@
 //! Regularly writes this process's status to the database, reads the status of the service's other processes, and
 //! passes that on to the consumers.
 //!
-//! This *reporter* writes every two seconds while anything changes. What it has read is leased. A delivery needs that
-//! lease twice: before it calls a handler, which makes a pause hold, and before it settles the message, where it *hands
-//! the message over* to each handler that only another version has. A process with new routes is ready one lease after
-//! its first report, when nobody can act on older knowledge any more.
+//! This *reporter* writes every two seconds while anything changes. What it has read is leased (see the runtime's
+//! `replicas/member.rs`). A delivery needs that lease before it calls a handler, which makes a pause hold, and before
+//! it settles the message, where it *hands the message over* to each handler that only another version has.
 //!
 //! A message that was acknowledged before a new handler was known can still come again. So a session that has settled
 //! messages by older routes ends before it hands an ordered message over, and the next session hands them all over in

@@ -52,23 +52,15 @@ use crate::service::routes::{RouteEntry, Routes};
 ///
 /// # Compared with `Service::on`
 ///
-/// Routes on the service are called the *short form*, and routers the *long form*. One service can use both.
+/// Routes on the service are called the *short form*, and routers the *long form*. One service can use both. A router
+/// has none of the defaults that [`Service::on`](crate::Service::on) lists:
 ///
-/// | | Short form | Long form |
-/// |---|---|---|
-/// | Failed messages wait | in the inbox | at the broker, with a warning at startup, unless you call `wait_in_inbox` |
-/// | A handler without `attempts` | gets ten, counted in the database, except with `time`, `no_ledger`, or an `each` over the parts of one message | relies on the broker's count, so a message that crashes the process is never dead-lettered |
-/// | Published events go | to the inbox, unless you call `publish_to` | where `publish_to` says |
-/// | Webhooks' senders | have names | have none, unless you call `name` |
-/// | `/readyz` | means started and not stopping | means healthy, unless the service serves requests |
-///
-/// In the long form, startup fails if the outbox has events but no relay. Call `publish_to`, or `relay_elsewhere` if
-/// another program sends them.
-///
-/// Under an order and without the inbox, a failing message blocks its key, and other keys continue until the blocked
-/// messages fill the *prefetch*, the number of messages fetched ahead. To turn on `wait_in_inbox` for such a consumer,
-/// replace all replicas at once, because the others cannot see waiting messages. Turn it off only while the inbox is
-/// empty.
+/// - Failed messages wait at the broker, and startup warns, unless you call [`Consumer::wait_in_inbox`]. Under an
+///   order, they block their keys, and other keys continue only until the blocked messages fill the prefetch.
+/// - A handler without `attempts` relies on the broker's count, which a restart can reset. A message that crashes the
+///   process is then never dead-lettered.
+/// - Startup fails if the outbox has events, unless you call `publish_to` or `relay_elsewhere`.
+/// - `/readyz` is the same as `/healthz`, unless the service serves requests.
 #[must_use = "pass it to `Service::consume`"]
 pub struct Router<DB: Backend, S = ()> {
     pub(super) consumer: Consumer,
@@ -136,8 +128,13 @@ impl<DB: Backend, S> Router<DB, S> {
     /// character separates words too, as in `ObjectCreated:*` and `shop/#`.
     ///
     /// Every handler that matches is called, and has its own claim, attempts and dead letter. They are called one after
-    /// the other, in the order of their routes. One that fails, is paused or stuck, or waits for its own limit or rate lets
-    /// the next one go. A message that matches no route becomes a dead letter.
+    /// the other, in the order of their routes, and the service warns once if a slow one keeps delaying the next. A
+    /// message that matches no route becomes a dead letter. The next handler does not wait for one that:
+    ///
+    /// - has failed, or waits behind its own failed message;
+    /// - is paused, or has an outage;
+    /// - is stuck, or has been running for a minute without a `timeout`;
+    /// - has to wait for its own limit or rate.
     ///
     /// A message that has to be tried again holds up its key, and waits for the longest of its handlers' delays.
     /// Handlers without `attempts` share the broker's count.
@@ -190,10 +187,11 @@ impl<DB: Backend, S> Router<DB, S> {
 
     /// Like [`on`](Self::on), for a handler that no other handler depends on, such as one that sends mail.
     ///
-    /// A lagging handler is called after the message's other handlers, and nobody waits for it. If its call fails, has to
-    /// wait or takes long, it gets a copy of the message [in the inbox](Consumer::wait_in_inbox), and the later messages of
-    /// the key go on. It still gets its own messages in order. This applies to all routes of the handler. Without an inbox,
-    /// or with a full one, the later messages wait.
+    /// A lagging handler is called after the message's other handlers, and nobody waits for it. If its call fails, has
+    /// to wait or takes over 250 ms, it gets a copy of the message [in the inbox](Consumer::wait_in_inbox), and the
+    /// later messages of the key go on. A running call is not interrupted, and the handler still gets its own messages
+    /// in order. This applies to all routes of the handler. Without an inbox, or with a full one, the later messages
+    /// wait.
     ///
     /// ```
     /// # use idem::idempotent;

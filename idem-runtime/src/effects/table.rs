@@ -102,12 +102,6 @@ use crate::protocol::letter::progress::decode_headers;
 /// | is also right for the corrected payload | `--done JSON --replace` | gives the body that result |
 ///
 /// `idem effects settle --undone` is refused while the dead letter is marked for replay.
-///
-/// # Stranded effects
-///
-/// An effect that has succeeded for a message whose body keeps failing is stranded, and the doctor reports it after an
-/// hour. To avoid that, validate messages first, and let the body record problems: if the stock has run out, store a
-/// pending refund and return `Ok`.
 pub struct Ledger<DB: Backend> {
     pub(crate) pool: Pool<DB>,
 }

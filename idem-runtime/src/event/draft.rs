@@ -41,18 +41,12 @@ use crate::message::tenant::Tenant;
 ///
 /// # Headers
 ///
-/// | Header | Value |
-/// |---|---|
-/// | `message-id` | The event's id |
-/// | `event-name`, `content-type` | As published |
-/// | `event-key` | The event's key, by default the handled message's `event-key` header |
-/// | `causation-id` | The handled message's `message-id`, or else the handler's key |
-/// | `correlation-id` | That message's correlation id, or else its id |
-/// | `traceparent`, `tracestate` | That message's trace context, or the current span |
+/// An event is sent with `message-id` (its id), `event-name`, `content-type`, [`event-key`](Self::key),
+/// [`correlation-id`](Self::correlation), [`traceparent`](Self::traceparent) and [`tracestate`](Self::tracestate). Its
+/// `causation-id` is the handled message's `message-id`, or else the handler's key.
 ///
-/// Events inherit these values if the handler is called by a service, or with `message.source()` or
-/// `received.on(&pool)`. A handler with `each` inherits them only in a service. `Relay::cloud_events` adds the
-/// CloudEvents 1.0 headers.
+/// An event inherits values from the handled message if its handler is called by a service, or with `message.source()`
+/// or `received.on(&pool)`. With `each`, that works only in a service.
 #[derive(Clone)]
 #[must_use = "an event does nothing until it is published"]
 pub struct Event(pub(crate) Result<Draft, InvalidEvent>);

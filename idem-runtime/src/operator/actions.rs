@@ -57,22 +57,6 @@ use crate::protocol::connection::ConnectionGuard;
 /// A method fails with an [`Objection`](crate::operator::Objection) if the action is not possible, and then changes
 /// nothing. It fails with an [`Error`] if the database does, or if the tables have a newer
 /// [format](crate::sql::FORMAT). Actions on many letters or events work in steps, so some may be done by then.
-///
-/// # On the command line
-///
-/// The history names the command line's user, or the name in `IDEM_OPERATOR`.
-///
-/// Each replay or drop of dead letters is a *job* in the database, which any console can show or stop. `idem dead jobs`
-/// lists the unfinished ones, and `idem dead stop` unmarks the dead letters that have not run yet. If the process that
-/// started a job dies, resume the job with `idem dead continue`.
-///
-/// - A corrected payload is refused if it is invalid JSON, or was already used for another message. `--force` overrides
-///   that.
-/// - If the producer resends a dead-lettered message with a different payload, `idem dead show 17` lists that copy, and
-///   `--payload --copy N` prints it. A drop warns of such copies.
-/// - If a dead letter stays marked, check that a running process has its handler.
-/// - `--consumer` is another name for `--handler`, and the JSON output calls a handler `consumer`. A payload there is
-///   `{"text": …}` if it is UTF-8, and `{"hex": …}` otherwise.
 #[derive(Debug)]
 pub struct Actions<DB: Backend> {
     pool: Pool<DB>,

@@ -100,8 +100,6 @@ pub(crate) const DAYS_AHEAD: u16 = 7;
 ///
 /// # Pruning from cron
 ///
-/// The command line runs the same pruner:
-///
 /// ```sh
 /// idem prune --retain 30d --redelivery 8d --window ledger=forever --dry-run    # then again without --dry-run
 /// ```
@@ -111,23 +109,12 @@ pub(crate) const DAYS_AHEAD: u16 = 7;
 /// over the record, with a warning. **A handler without a record gets `--retain`, even if it is declared `"forever"`.**
 /// That is the case if its program is not a service, and does not call `idem::declare`.
 ///
-/// # What is deleted
+/// # What is kept longer
 ///
-/// | What | When the pruner deletes it |
-/// |---|---|
-/// | A claim | After `retain`; never if its consumer has no window |
-/// | A business key | Only with `business_retain`, because the same action may be requested a year later |
-/// | A version | Never |
-/// | A dead letter | Only with `letter_retain` |
-/// | A dead letter's claim | `retain` after the dead letter is dropped |
-/// | An effect | After its claim; never while it is unsettled |
+/// Versions are never removed, and neither are the claims of a consumer without a window. The doctor mentions such a
+/// handler in a note, which becomes a warning once the table has a million claims.
 ///
-/// The doctor mentions a handler without `retain` in a note, which becomes a warning once the table has a million
-/// claims.
-///
-/// # Claims of waiting messages
-///
-/// A waiting message may be a duplicate, so the pruner extends every claim's retention by the age of the oldest waiting
+/// A message in the inbox may be a duplicate, so the pruner extends all retention by the age of the oldest waiting
 /// message. It needs SELECT on `idem_inbox` for that. A delayed message only counts once it is due. Until then, the
 /// pruner keeps the claims whose key is that message's id. **A handler with another key has no such protection**, so
 /// give it a `retain` longer than your longest delay. The doctor warns once a message has waited for a day.
