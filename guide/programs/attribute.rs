@@ -22,10 +22,14 @@ async fn handle(pool: &PgPool, payload: &[u8]) -> anyhow::Result<()> {
 }
 
 async fn answer(pool: &PgPool, message: &mut Message) -> anyhow::Result<()> {
-    match handle(pool, &message.payload).await {
-        Ok(()) => message.ack().await,
-        Err(error) if idem::is_transient(&*error) => message.nack().await, // redeliver after a delay
-        Err(_) => message.reject().await, // move to the broker's dead-letter queue
+    let Err(error) = handle(pool, &message.payload).await else {
+        return message.ack().await;
+    };
+    eprintln!("a message has failed: {error:#}");
+    if idem::is_transient(&*error) {
+        message.nack().await // redeliver after a delay
+    } else {
+        message.reject().await // move to the broker's dead-letter queue
     }
 }
 

@@ -2,9 +2,9 @@
 
 #[derive(Debug, thiserror::Error)]
 enum BillingError {
-    #[error("the delivery has failed")]
+    #[error("the delivery has failed: {0}")]
     Delivery(#[from] idem::Error),
-    #[error("the database has failed")]
+    #[error("the database has failed: {0}")]
     Database(#[from] sqlx::Error),
     #[error("the account `{0}` does not exist yet")]
     NoAccountYet(String),
