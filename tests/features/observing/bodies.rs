@@ -39,12 +39,12 @@ impl From<idem::Error> for NoError {
 }
 
 /// Has no `'static` bound.
-#[idempotent(key = "id", consumer = "billing")]
+#[idempotent(key = "id", consumer = "billing", allow_shared_consumer)]
 async fn generic<E: Error + From<idem::Error>>(_: &mut SqliteConnection, id: u8, error: E) -> Result<(), E> {
     Err(error)
 }
 
-#[idempotent(key = "id", consumer = "billing")]
+#[idempotent(key = "id", consumer = "billing", allow_shared_consumer)]
 async fn borrows<'a>(_: &mut SqliteConnection, id: u8, error: &'a Wraps) -> Result<(), Box<dyn Error + 'a>> {
     Err(error.into())
 }
@@ -53,7 +53,7 @@ macro_rules! cases {
     ($($name:ident: $type:ty { $($error:expr => $transient:expr),* })*) => {$(
         #[tokio::test]
         async fn $name() {
-            #[idempotent(key = id, consumer = "billing")]
+            #[idempotent(key = id, consumer = "billing", allow_shared_consumer)]
             async fn fails(_: &mut SqliteConnection, id: u8, error: $type) -> Result<(), $type> {
                 Err(error)
             }

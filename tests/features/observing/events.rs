@@ -31,7 +31,7 @@ pub(crate) enum Body {
 
 pub(crate) const WORKS: Body = Body::Runs("SELECT 'body'");
 
-#[idempotent(key = "key", consumer = "billing")]
+#[idempotent(key = "key", consumer = "billing", allow_shared_consumer)]
 pub(crate) async fn handler(#[tx] tx: &mut Conn, key: &str, body: Body) -> anyhow::Result<()> {
     match body {
         Body::Runs(sql) => drop(tx.execute(sql).await),
@@ -41,13 +41,13 @@ pub(crate) async fn handler(#[tx] tx: &mut Conn, key: &str, body: Body) -> anyho
     Ok(())
 }
 
-#[idempotent(key = "key", consumer = "billing", each = "key in keys")]
+#[idempotent(key = "key", consumer = "billing", allow_shared_consumer, each = "key in keys")]
 async fn each(#[tx] _: &mut Conn, keys: Vec<&str>) -> anyhow::Result<()> {
     drop(keys);
     Ok(())
 }
 
-#[idempotent(key = "key", consumer = "billing", replay)]
+#[idempotent(key = "key", consumer = "billing", allow_shared_consumer, replay)]
 async fn replays(#[tx] _: &mut Conn, key: &str, value: f64) -> anyhow::Result<f64> {
     Ok(value)
 }

@@ -15,7 +15,7 @@ use super::{Conn, Db};
 use crate::settings::in_own_process;
 use crate::watch::{Fields, Watch};
 
-#[idempotent(key = "key", consumer = "billing", attempts = 2)]
+#[idempotent(key = "key", consumer = "billing", allow_shared_consumer, attempts = 2)]
 async fn bill(#[tx] _: &mut Conn, key: &str, fault: Option<ErrorKind>) -> anyhow::Result<()> {
     match fault {
         None => Ok(()),

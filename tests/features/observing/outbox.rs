@@ -14,7 +14,7 @@ use super::Db;
 use super::events::set_up;
 use crate::watch::{Fields, Watch};
 
-#[idempotent(key = "key", consumer = "billing")]
+#[idempotent(key = "key", consumer = "billing", allow_shared_consumer)]
 async fn ship(tx: &mut Tx<'_, Db>, key: &str, name: &str) -> anyhow::Result<()> {
     tx.publish(Event::new(name, "secret payload").key(key))?;
     Ok(())

@@ -39,13 +39,13 @@ pub(crate) struct Round {
     pub(crate) pruned: Bounds,
 }
 
-#[idempotent(key = "key", consumer = "billing", each = "key in keys")]
+#[idempotent(key = "key", consumer = "billing", allow_shared_consumer, each = "key in keys")]
 async fn each(_: &mut PgConnection, keys: Vec<String>) -> anyhow::Result<()> {
     drop(keys);
     Ok(())
 }
 
-#[idempotent(key = "key", consumer = "billing", retries = 5)]
+#[idempotent(key = "key", consumer = "billing", allow_shared_consumer, retries = 5)]
 async fn loses_twice(tx: &mut Tx<'_, Postgres>, key: &str) -> anyhow::Result<()> {
     if tx.attempt() <= 2 {
         sqlx::raw_sql(CONFLICT).execute(&mut **tx).await?;
