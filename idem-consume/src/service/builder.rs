@@ -388,7 +388,7 @@ impl<DB: Backend, S> Service<DB, S> {
     /// - **A slow client** loses its connection, here and on the admin port. Headers must arrive within ten seconds of
     ///   their first byte, or of the start of a new connection. A body gets a 408 if it pauses for ten seconds, or
     ///   averages less than 1 kB a second. Once the port has closed, the server waits only one second for either. These
-    ///   limits do not apply between requests, to WebSockets, or to HTTP/2 streams without a length.
+    ///   limits do not apply between requests, to a WebSocket, or to HTTP/2 streams without a length.
     /// - **After SIGTERM**, the port stays open for a fifth of the grace, and ten seconds at most, so that a load balancer
     ///   can notice `/readyz`. The same applies under [`run_until`](Self::run_until), except on a loopback
     ///   address or in a terminal.

@@ -60,9 +60,9 @@ pub(super) async fn seal_and_add(
     statement: &str,
     packet: &mut Packet<'_>,
 ) -> sqlx::Result<()> {
-    let packed = data::pack(statement, MOST_SLOTS, read)?;
-    packet.push(packed.statements);
-    seal_and_stage(conn, tx_state, &SEAL_AND_STAGE, |seal| seal.bind(packed.slots), packet).await
+    let data = data::pack(statement, MOST_SLOTS, read)?;
+    packet.push(data.statements);
+    seal_and_stage(conn, tx_state, &SEAL_AND_STAGE, |seal| seal.bind(data.slots), packet).await
 }
 
 /// Runs a query of [`seal::with_staging`], ahead of the packet that reads its data. If the body has changed its

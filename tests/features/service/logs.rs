@@ -98,7 +98,8 @@ fn p18_failures_go_to_stderr_without_a_tracing_subscriber() {
 }
 
 #[idempotent(key = "payload.key", consumer = "by-field", attempts = 3, retain = "forever")]
-async fn by_field(_tx: &mut PgConnection, Json(payload): Json<Payload>) -> anyhow::Result<()> {
+async fn by_field(tx: &mut PgConnection, Json(payload): Json<Payload>) -> anyhow::Result<()> {
+    sqlx::query("SELECT 1").execute(tx).await?;
     Err(idem::error::Marked::permanent("never").into())
 }
 
@@ -108,7 +109,8 @@ async fn by_field(_tx: &mut PgConnection, Json(payload): Json<Payload>) -> anyho
     consumer = "by-version",
     attempts = 3
 )]
-async fn by_version(_tx: &mut PgConnection, Json(payload): Json<Payload>) -> anyhow::Result<()> {
+async fn by_version(tx: &mut PgConnection, Json(payload): Json<Payload>) -> anyhow::Result<()> {
+    sqlx::query("SELECT 1").execute(tx).await?;
     Err(idem::error::Marked::permanent("never").into())
 }
 
