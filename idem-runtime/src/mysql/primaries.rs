@@ -14,7 +14,6 @@ use sqlx::{MySqlConnection, Row as _};
 
 use crate::codes::Unfit;
 use crate::mysql::query::{next_nonce, query};
-use crate::mysql::tx_state::WORDS;
 
 /// Appends the column that [`check_claim`] reads to a SELECT, except on MariaDB, which has no Group Replication.
 pub(crate) const SERVER: &str = " /*!50720 , CONCAT(@@server_uuid, ' ', DATABASE()) */";
@@ -36,10 +35,11 @@ pub(crate) async fn check(conn: &mut MySqlConnection) -> sqlx::Result<()> {
 
 /// Like [`check`], after a claim whose first row ends with [`SERVER`]. A recent check is reused.
 pub(crate) async fn check_claim(conn: &mut MySqlConnection, row: &MySqlRow) -> sqlx::Result<()> {
-    if row.len() == WORDS + 1 {
+    const COLUMN: usize = 4;
+    if row.len() == COLUMN {
         return Ok(());
     }
-    let server: &[u8] = row.try_get_unchecked(WORDS + 1)?;
+    let server: &[u8] = row.try_get_unchecked(COLUMN)?;
     let is_trusted = |checked_at: &Option<Instant>| checked_at.is_none_or(|checked_at| checked_at.elapsed() < TRUSTED);
     if passed().get(server).is_some_and(is_trusted) {
         return Ok(());

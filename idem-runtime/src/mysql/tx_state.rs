@@ -346,7 +346,7 @@ pub(super) fn select_settings(nonce: u64, more_words: &str) -> String {
 }
 
 /// The index of the last column of [`select_settings`].
-pub(super) const WORDS: usize = 3;
+const WORDS: usize = 3;
 
 /// The session's settings that a body may change. If they stayed changed, later statements would mean something else,
 /// or fail.

@@ -205,7 +205,7 @@ impl Claims for Postgres {
             return result.done.get(1).copied().ok_or_else(desynced);
         }
         let mut packet = Packet::new(None);
-        Box::pin(seal_and_add(conn, tx_state, &update, &mut packet)).await?;
+        Box::pin(seal_and_add(conn, tx_state.expected()?, &update, &mut packet)).await?;
         let result = packet.send(conn).await.complete()?;
         result.done.first().copied().ok_or_else(desynced)
     }

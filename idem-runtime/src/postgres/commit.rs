@@ -7,7 +7,7 @@ use crate::backend::transactions::{CommitFailure, NextClaim, PipelinedBegin, nex
 use crate::postgres::bare_claim::BareClaim;
 use crate::postgres::packet::Packet;
 use crate::postgres::query::{QueryResult, desynced, is_disagreement, query};
-use crate::postgres::seal::SEAL;
+use crate::postgres::seal::{Expected, SEAL};
 use crate::postgres::tx_state::{Sealing, TxState};
 use crate::postgres::wait::Keepalives;
 use crate::postgres::{group, shortcut};
@@ -36,12 +36,14 @@ pub(crate) async fn seal_and_commit(
     // connection is in step. The data of events needs a round trip before the packet, and the seal then goes with that.
     let session = tx_state.pipelined.as_ref().map(|pipelined| &pipelined.session);
     let mut packet = Packet::new(session);
+    let events = tx_state.after_seal.take();
+    let expected = tx_state.expected().map_err(CommitFailure::Seal)?;
     let mut nonce = None;
-    if tx_state.after_seal.is_none() || tx_state.group.is_some() {
-        add_seal(&mut packet, tx_state, *nonce.insert(next_nonce()));
+    if events.is_none() || tx_state.group.is_some() {
+        add_seal(&mut packet, tx_state, expected, *nonce.insert(next_nonce()));
     }
-    if let Some(events) = tx_state.after_seal.take() {
-        match Box::pin(events.seal_and_add(conn, tx_state, &mut packet)).await {
+    if let Some(events) = events {
+        match Box::pin(events.seal_and_add(conn, expected, &mut packet)).await {
             Ok(()) => {}
             // The session's prepared statements are not the expected ones, as happens behind a pooler.
             Err(error) if is_disagreement(&error) => return Err(CommitFailure::Unprepared(error)),
@@ -133,7 +135,7 @@ pub(crate) fn begin(isolation: Option<Isolation>) -> &'static str {
 /// also makes the commit restore the session's settings. The claim has chosen the cheapest form that this connection allows.
 ///
 /// The first statement of each form selects `nonce`, a unique number by which the caller recognises the result.
-fn add_seal(packet: &mut Packet<'_>, tx_state: &TxState, nonce: i64) {
+fn add_seal(packet: &mut Packet<'_>, tx_state: &TxState, expected: Expected<'_>, nonce: i64) {
     // A shared transaction has an open cursor that makes any COMMIT fail. Closing that cursor serves as the seal,
     // because it fails in any other transaction.
     if tx_state.group.is_some() {
@@ -141,15 +143,11 @@ fn add_seal(packet: &mut Packet<'_>, tx_state: &TxState, nonce: i64) {
     }
     match &tx_state.sealing {
         // The default: pass the transaction's id and the settings to restore as arguments.
-        Sealing::General | Sealing::Examined(_) => packet.execute(&SEAL, &tx_state.seal(nonce)),
+        Sealing::General | Sealing::Examined(_) => packet.execute(&SEAL, &expected.constants(nonce)),
         // The same check on a pool's connection, as a statement that stays prepared there.
-        Sealing::Pooled { is_prepared, .. } => shortcut::seal(packet, *is_prepared, &tx_state.seal(nonce)),
-        // A worker's connection whose settings are remembered. Its seal has them built in, and only needs the
-        // transaction's id. No transaction has the id -1, so the seal fails if the id is unknown.
-        Sealing::Known(known) => {
-            let xid = tx_state.xid().unwrap_or(-1);
-            packet.execute(&known.seal, &[format!("'{nonce}'"), format!("'{xid}'")]);
-        }
+        Sealing::Pooled { is_prepared, .. } => shortcut::seal(packet, *is_prepared, &expected.constants(nonce)),
+        // A worker's connection whose settings are remembered. Its seal has them built in.
+        Sealing::Known(known) => packet.execute(&known.seal, &[format!("'{nonce}'"), format!("'{}'", expected.xid)]),
     }
 }
 

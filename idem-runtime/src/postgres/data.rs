@@ -11,8 +11,7 @@ use crate::backend::data::{self, Place};
 use crate::backend::transactions::next_nonce;
 use crate::postgres::packet::Packet;
 use crate::postgres::query::{check, desynced};
-use crate::postgres::seal::{self, Settings};
-use crate::postgres::tx_state::TxState;
+use crate::postgres::seal::{self, Expected, Settings};
 
 /// The maximum number of settings that hold data. A session never forgets a setting's name, and each name makes its
 /// transactions a little slower to end.
@@ -56,27 +55,28 @@ pub(super) async fn stage(conn: &mut PgConnection, statements: String) -> sqlx::
 /// with the claim's settings, so that it finds the library's tables.
 pub(super) async fn seal_and_add(
     conn: &mut PgConnection,
-    tx_state: &TxState,
+    expected: Expected<'_>,
     statement: &str,
     packet: &mut Packet<'_>,
 ) -> sqlx::Result<()> {
     let data = data::pack(statement, MOST_SLOTS, read)?;
     packet.push(data.statements);
-    seal_and_stage(conn, tx_state, &SEAL_AND_STAGE, |seal| seal.bind(data.slots), packet).await
+    let bind_data = |seal: Staging| seal.bind(data.slots);
+    seal_and_stage(conn, expected, &SEAL_AND_STAGE, bind_data, packet).await
 }
 
 /// Runs a query of [`seal::with_staging`], ahead of the packet that reads its data. If the body has changed its
 /// settings, ends the packet with a statement that brings them back, for whatever runs at COMMIT.
 pub(super) async fn seal_and_stage(
     conn: &mut PgConnection,
-    tx_state: &TxState,
+    expected: Expected<'_>,
     sql: &'static str,
     bind_data: impl FnOnce(Staging) -> Staging,
     packet: &mut Packet<'_>,
 ) -> sqlx::Result<()> {
-    let claim = tx_state.settings().ok_or_else(desynced)?;
+    let claim = expected.settings;
     let nonce = next_nonce();
-    let mut seal = sqlx::query(sql).bind(nonce).bind(tx_state.xid().unwrap_or(-1));
+    let mut seal = sqlx::query(sql).bind(nonce).bind(expected.xid);
     for setting in [&claim.user, &claim.role, &claim.search_path] {
         seal = seal.bind(setting.as_bytes());
     }

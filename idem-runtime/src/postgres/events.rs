@@ -9,8 +9,7 @@ use crate::backend::query::Query as _;
 use crate::postgres::data::{seal_and_add, seal_and_stage};
 use crate::postgres::packet::Packet;
 use crate::postgres::query::Template;
-use crate::postgres::seal;
-use crate::postgres::tx_state::TxState;
+use crate::postgres::seal::{self, Expected};
 
 /// The seal that stages one event's payload $6 and headers $7. It is faster than one that has to unpack an array. The
 /// headers have to be ASCII, because a body may have changed the client's encoding.
@@ -74,11 +73,11 @@ impl EventInsert {
     pub(crate) async fn seal_and_add(
         self,
         conn: &mut PgConnection,
-        tx_state: &TxState,
+        expected: Expected<'_>,
         packet: &mut Packet<'_>,
     ) -> sqlx::Result<()> {
         match self {
-            Self::Text(insert) => seal_and_add(conn, tx_state, &insert, packet).await,
+            Self::Text(insert) => seal_and_add(conn, expected, &insert, packet).await,
             Self::Prepared {
                 constants,
                 payload,
@@ -86,7 +85,7 @@ impl EventInsert {
             } => {
                 packet.execute(&INSERT_ONE, &constants);
                 let sql = &SEAL_AND_STAGE_ONE;
-                seal_and_stage(conn, tx_state, sql, |seal| seal.bind(payload).bind(headers), packet).await
+                seal_and_stage(conn, expected, sql, |seal| seal.bind(payload).bind(headers), packet).await
             }
         }
     }

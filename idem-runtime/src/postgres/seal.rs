@@ -15,6 +15,22 @@ use crate::postgres::query::{Template, quote};
 /// The result has only one column, since each further column costs the server and the client time.
 pub(crate) static SEAL: LazyLock<Template> = LazyLock::new(|| seal_template("$3", "$4", "$5"));
 
+/// What the seal expects: the id of the claim's transaction, and the claim's settings.
+#[derive(Clone, Copy)]
+pub(crate) struct Expected<'s> {
+    pub(crate) xid: i64,
+    pub(crate) settings: &'s Settings,
+}
+
+impl Expected<'_> {
+    /// Returns the parameters of [`SEAL`].
+    pub(crate) fn constants(self, nonce: i64) -> [String; 5] {
+        let Self { xid, settings } = self;
+        let [user, role, path] = [&settings.user, &settings.role, &settings.search_path].map(|text| quote(text));
+        [format!("'{nonce}'"), format!("'{xid}'"), user, role, path]
+    }
+}
+
 /// The settings that decide which tables a session uses, and with which rights.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Settings {

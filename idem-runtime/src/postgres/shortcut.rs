@@ -14,13 +14,12 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use sqlx::postgres::PgRow;
-use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Postgres, Row as _, SqlSafeStr as _, SqlStr};
+use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Postgres, Row as _};
 
 use crate::backend::options::{InFlight, Isolation};
 use crate::backend::shortcut::Shortcut;
 use crate::backend::transactions::{PipelinedBegin, Transactions as _, Wait, next_nonce};
 use crate::postgres::bare_claim::{self, BareClaim};
-use crate::postgres::commit;
 use crate::postgres::kept_session::{KeptSession, KnownSession};
 use crate::postgres::packet::Packet;
 use crate::postgres::query::{Template, check, code, desynced, is_disagreement, quote};
@@ -177,10 +176,9 @@ impl<'r> ClaimReport<'r> {
     }
 }
 
-/// Returns the statements that begin a transaction for the shortcut's claim.
-pub(crate) fn begin(shortcut: &Shortcut, isolation: Option<Isolation>) -> SqlStr {
-    let limit = if shortcut.is_held() { LIMIT_AT_BEGIN } else { LOCK };
-    AssertSqlSafe(format!("{}; {limit}", commit::begin(isolation))).into_sql_str()
+/// Returns what has to follow BEGIN, so that the claim's waits are bounded.
+pub(crate) fn after_begin(shortcut: &Shortcut) -> &'static str {
+    if shortcut.is_held() { LIMIT_AT_BEGIN } else { LOCK }
 }
 
 /// Returns whether the delivery should start again with the ordinary claim after the cheaper one (the shortcut) failed

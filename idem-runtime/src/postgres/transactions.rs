@@ -56,7 +56,7 @@ impl Transactions for Postgres {
         if tx_state.pipelined.is_some() {
             return None;
         }
-        Some(shortcut::begin(shortcut, isolation))
+        Some(AssertSqlSafe(format!("{}; {}", begin(isolation), shortcut::after_begin(shortcut))).into_sql_str())
     }
 
     fn leave_shortcut(tx_state: &mut TxState, error: &sqlx::Error) -> bool {

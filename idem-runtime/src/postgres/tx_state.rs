@@ -11,7 +11,7 @@ use crate::backend::transactions::{NextClaim, PipelinedBegin, next_nonce};
 use crate::postgres::events::EventInsert;
 use crate::postgres::kept_session::{KeptSession, KnownSession};
 use crate::postgres::query::{check, desynced, query, quote};
-use crate::postgres::seal::{Settings, is_the_callers, never_local};
+use crate::postgres::seal::{Expected, Settings, is_the_callers, never_local};
 
 /// How many columns of a claim's result hold the transaction state.
 pub(crate) const COLUMNS: usize = 8;
@@ -207,20 +207,11 @@ impl TxState {
         self.captured.as_ref().is_some_and(|captured| captured.xid.is_none())
     }
 
-    /// Returns the parameters of `SEAL`, the check before COMMIT. If no claim was made, they make the check fail.
-    pub(crate) fn seal(&self, nonce: i64) -> [String; 5] {
-        let nonce = format!("'{nonce}'");
-        let Some(captured) = &self.captured else {
-            let null = || "NULL".to_owned();
-            return [nonce, "'-1'".to_owned(), null(), null(), null()];
-        };
-        [
-            nonce,
-            format!("'{}'", captured.xid.unwrap_or(-1)),
-            quote(&captured.settings.user),
-            quote(&captured.settings.role),
-            quote(&captured.settings.search_path),
-        ]
+    /// Fails if no claim was made. No transaction has the id -1, so the seal fails if the id is unknown.
+    pub(crate) fn expected(&self) -> sqlx::Result<Expected<'_>> {
+        let xid = self.xid().unwrap_or(-1);
+        let settings = self.settings().ok_or_else(desynced)?;
+        Ok(Expected { xid, settings })
     }
 
     /// Returns columns that do the work of `SEAL` in a caller's transaction. They check the setting `idem.mark`,

@@ -150,7 +150,7 @@ async fn p5_a_cancelled_delivery_does_not_leave_its_isolation_level_on_the_sessi
         let message = format!("{polls}");
         let level = Isolation::ReadUncommitted;
         let delivery = deliver(Way::Attribute, level, &test.pool, &message);
-        let done = idem_tests::cancelled_after(polls, delivery).await.is_some();
+        let done = idem_tests::cancelled_after(polls, Box::pin(delivery)).await.is_some();
         let mut conn = test.pool.acquire().await.unwrap();
         assert_eq!(level_of_the_session(&mut conn).await, own, "{message}");
         drop(conn);
