@@ -9,6 +9,10 @@ use crate::error::transient::{is_transient, stale};
 /// The fields are `None` if the error's type reveals nothing.
 #[derive(Clone, Copy, Default)]
 pub struct BodyError {
+    #[cfg_attr(
+        not(any(feature = "metrics", feature = "tracing")),
+        allow(dead_code, reason = "only they read it")
+    )]
     pub(crate) is_transient: Option<bool>,
     pub(crate) stale: Option<Stale>,
     pub(crate) advice: Option<&'static str>,

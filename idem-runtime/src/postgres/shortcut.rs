@@ -1,5 +1,5 @@
 //! The *shortcut*: a cheaper way to claim and to check the transaction, for a delivery with one key and no `in_flight`.
-//! It sends no statement that the server has to plan.
+//! On a pool or a worker, it sends no statement that the server has to plan.
 //!
 //! The ordinary way, the *full checks*, sends an extra statement that sets timeouts for the claim. With the shortcut,
 //! BEGIN instead locks the table without waiting, and the claim itself sets a short timeout for its row. If either

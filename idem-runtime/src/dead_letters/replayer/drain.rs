@@ -3,6 +3,11 @@
 //! The letters are replayed in one *sequence*, in the order of their ids. A service's letters belong to several consumers.
 //! Once its sequence has taken a few seconds, the other consumers *overtake* it, so that one handler's slow replays hold
 //! up no other handler. The letters of one consumer, of one ordering key and of one message always keep their order.
+#![allow(
+    clippy::zero_sized_map_values,
+    clippy::drop_non_drop,
+    reason = "sqlx's semaphore is empty until an async runtime is chosen"
+)]
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Mutex, MutexGuard, PoisonError};
