@@ -43,8 +43,8 @@ async fn clean_up(tx: &mut Tx<Postgres>, id: MessageId) -> anyhow::Result<()> {
 async fn start(fixture: &Fixture<Postgres>, limit: usize) {
     let service = Service::new(&fixture.pool(6).await, "test")
         .tenant(&idem::Tenant::new(fixture.name()).unwrap())
-        .on_lagging("export.*", export)
-        .on("often", clean_up)
+        .on("export.*", export)
+        .on_lagging("often", clean_up)
         .schedule("often", "* * * * * *")
         .schedule("export.yearly", "0 0 29 2 *")
         .timeout(Duration::from_hours(1))
@@ -110,12 +110,12 @@ async fn p20_the_handlers_page_and_status_add_up_what_three_replicas_are_doing()
             "limit: 2, 3",
             "in_flight: fail",
             "redelivery: 4d",
-            "on_lagging: export.*",
             "job-stuck",
             "99th percentile",
             "is busy",
         ],
     );
+    has(&status(&fixture.url, &["--handler", "cleanup"]), &["on_lagging: often"]);
     let unknown = command(&["show", "exports", "unknown", "--url", &fixture.url]).output();
     let unknown = String::from_utf8(unknown.unwrap().stderr).unwrap();
     has(&unknown, &["both `id` and `key`", "export(key = "]);
