@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::{fs, io};
 
+const API: &str = "https://docs.rs/idem-sqlx/latest/idem";
 const CONSUMERS: &str = "https://docs.rs/idem-consume/latest/idem_consume";
 const EXAMPLES: &str = "https://docs.rs/crate/idem-examples/latest/source";
 const LIBRARY: &str = "https://docs.rs/crate/idem-sqlx/latest/source";
@@ -86,13 +87,32 @@ fn address(link: &str, folder: &str, read_file: ReadFile<'_>) -> io::Result<Opti
         ["guide", "src", "images", name] => Some(data_url(name, &read_file(&file)?)),
         ["guide", "src", name] => Some(format!("mod@crate::chapters::{}{anchor}", name.trim_end_matches(".md"))),
         ["README.md"] => Some(format!("mod@crate{anchor}")),
-        ["src", "limits.md"] => Some(format!("mod@crate::limits{anchor}")),
+        ["src", name] => Some(format!("mod@crate::{}{anchor}", name.trim_end_matches(".md"))),
         ["idem-consume", "src", "brokers", name] => {
             Some(format!("{CONSUMERS}/{}/index.html", name.trim_end_matches(".rs")))
         }
         ["examples", ..] => Some(format!("{EXAMPLES}/{}", parts[1..].join("/"))),
         ["guide", "programs", ..] | ["monitoring", ..] | ["CHANGELOG.md"] => Some(format!("{LIBRARY}/{file}")),
-        _ => None,
+        _ => reference(&file).map(|page| format!("{API}/{page}.html")),
+    })
+}
+
+/// Returns the page of the item that a source file documents. An intra-doc link would break without the item's feature.
+fn reference(file: &str) -> Option<&'static str> {
+    Some(match file {
+        "idem-axum/src/handler.rs" => "http/fn.endpoint",
+        "idem-console/src/access.rs" => "console/struct.Access",
+        "idem-consume/src/inbox.rs" => "service/struct.Inbox",
+        "idem-consume/src/service/router.rs" => "service/struct.Router",
+        "idem-runtime/src/archive.rs" => "retention/struct.Archive",
+        "idem-runtime/src/coalescing.rs" => "coalescing/index",
+        "idem-runtime/src/declarations.rs" => "declarations/index",
+        "idem-runtime/src/delivery/worker.rs" => "struct.Worker",
+        "idem-runtime/src/effects/table.rs" => "effects/struct.Ledger",
+        "idem-runtime/src/event/draft.rs" => "struct.Event",
+        "idem-runtime/src/observe.rs" => "observe/index",
+        "idem-runtime/src/retention/pruner.rs" => "struct.Pruner",
+        _ => return None,
     })
 }
 
@@ -124,6 +144,11 @@ mod tests {
             (
                 "[a](../../examples/shop.rs)",
                 "[a](https://docs.rs/crate/idem-examples/latest/source/shop.rs)",
+            ),
+            ("[a](../../src/clusters.md#b)", "[a](mod@crate::clusters#b)"),
+            (
+                "[a](../../idem-runtime/src/retention/pruner.rs)",
+                "[a](https://docs.rs/idem-sqlx/latest/idem/struct.Pruner.html)",
             ),
             ("See [the\ntests](../../tests/soak).", "See the\ntests."),
             ("![a](images/b.svg)", "![a](data:image/svg+xml,%3Csvg%3E)"),
