@@ -41,9 +41,12 @@ impl<DB: Backend> Delivery<'_, DB> {
             _ => own_error.to_owned(),
         };
         // Another delivery's call may take as long as the handler's timeout allows.
-        let timeout = self.calls[delay.call].target.timeout;
-        self.tracked
-            .failed(&error, timeout.filter(|_| delay.cause == Cause::InFlight));
+        let timeout = if delay.cause == Cause::InFlight {
+            self.calls[delay.call].target.timeout
+        } else {
+            None
+        };
+        self.tracked.failed(&error, timeout);
 
         // Keep an earlier `hold`, so that its start time stays.
         if !delay.is_held {

@@ -232,7 +232,7 @@ impl Snapshot {
     /// Completes a sentence about a message with what that message is doing.
     fn blame(&self, subject: &str, wait: &Wait, since: Instant) -> Condition {
         let left = wait.until - self.now;
-        let handler = wait.handler.filter(|_| wait.why == Why::Call);
+        let handler = if wait.why == Why::Call { wait.handler } else { None };
         let doing = match (wait.why, handler) {
             (_, Some(handler)) => &format!("is still in its handler, `{handler}`"),
             (Why::Call, _) => "is still in its handler",
