@@ -44,7 +44,7 @@ macro_rules! subject {
 
 subject!(Postgres, sqlx::PgConnection, [78, 38]);
 subject!(MySql, sqlx::MySqlConnection, [164, 110]);
-subject!(Sqlite, sqlx::SqliteConnection, [45, 31]);
+subject!(Sqlite, sqlx::SqliteConnection, [51, 33]);
 
 /// Delivers a message, waits until the pool has its only connection back, and returns whether the message was new.
 async fn deliver<DB: Subject>(pool: &Pool<DB>, key: &str) -> bool {
@@ -211,17 +211,30 @@ async fn a_delivery_on_sqlite_runs_what_its_snapshot_says() {
     assert_snapshot("sqlite", &transcript(&pool, take).await);
 }
 
-/// Fails if even the cheapest of many deliveries allocates 5% more than the recorded figure. That figure is a median,
-/// because a delivery can save an allocation when an answer has arrived before it is polled.
-fn assert_allocations<DB: Subject>() {
+/// Makes SQLite answer only after the caller has begun to wait, as a server does.
+async fn delay_answers(pool: &Pool<Sqlite>) {
+    let mut conn = pool.acquire().await.unwrap();
+    conn.lock_handle().await.unwrap().set_progress_handler(1, || {
+        std::thread::sleep(Duration::from_micros(100));
+        true
+    });
+}
+
+/// Fails if even the cheapest of many deliveries allocates 5% more than the recorded figure.
+///
+/// sqlx allocates each time that it has to wait for part of an answer, and the scheduler would decide how often that
+/// is. So the runtime lets the whole answer arrive once it is woken, and the figure is for one wait per statement.
+fn assert_allocations<DB: Subject>(prepare: impl AsyncFnOnce(&Pool<DB>)) {
     const SAMPLES: usize = 51;
     // Only this thread's allocations are counted, so everything has to run on it.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
+        .on_thread_unpark(|| std::thread::sleep(Duration::from_millis(2)))
         .build()
         .unwrap();
     let fixture = runtime.block_on(migrated::<DB>());
     let pool = runtime.block_on(fixture.pool(1));
+    runtime.block_on(prepare(&pool));
     let keys: Vec<String> = (0..SAMPLES).map(|number| format!("evt-{number}")).collect();
     let [new, duplicate] = [true, false].map(|is_new| {
         let count = |key: &String| {
@@ -246,17 +259,17 @@ fn assert_allocations<DB: Subject>() {
 
 #[test]
 fn a_delivery_on_postgres_stays_within_its_budget_of_allocations() {
-    assert_allocations::<Postgres>();
+    assert_allocations::<Postgres>(async |_| {});
 }
 
 #[test]
 fn a_delivery_on_mariadb_stays_within_its_budget_of_allocations() {
-    assert_allocations::<MySql>();
+    assert_allocations::<MySql>(async |_| {});
 }
 
 #[test]
 fn a_delivery_on_sqlite_stays_within_its_budget_of_allocations() {
-    assert_allocations::<Sqlite>();
+    assert_allocations::<Sqlite>(delay_answers);
 }
 
 /// Delivers `IDEM_MESSAGES` new messages, and then `IDEM_DUPLICATES` copies of the first.
