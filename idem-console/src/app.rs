@@ -112,7 +112,7 @@ impl<DB: Backend> App<DB> {
             let mut report = idem::doctor(&pool).await?;
             report
                 .findings
-                .retain(|finding| !is_read_only || finding.check != "rights");
+                .retain(|finding| !is_read_only || !matches!(finding.check, "rights" | "unchecked-sequence"));
             Ok(report)
         }
     }
