@@ -1,4 +1,4 @@
-//! Completions, man pages, and the commands in the README.
+//! Completions, man pages, and the commands in the guide.
 
 use std::process::Command;
 
@@ -63,19 +63,38 @@ fn man_pages_are_generated_for_each_command() {
     nowhere.fails(8, &["/dev/null/man1 cannot be written", "hint: "]);
 }
 
+/// Splits a command line into words, and keeps text in single quotes together.
+fn words(line: &str) -> Vec<&str> {
+    let mut words = Vec::new();
+    for (index, part) in line.split('\'').enumerate() {
+        if index % 2 == 0 {
+            words.extend(part.split_whitespace());
+        } else {
+            words.push(part);
+        }
+    }
+    words
+}
+
 /// The program accepts each of these lines.
 #[test]
 fn every_command_shown_in_the_guide_exists() {
-    let chapter = include_str!("../../../guide/src/console.md");
-    let blocks = chapter.split("```").skip(1).step_by(2);
+    let mut guide = String::new();
+    for entry in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../guide/src")).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_file() {
+            guide += &std::fs::read_to_string(path).unwrap();
+        }
+    }
+    let blocks = guide.split("```").skip(1).step_by(2);
     let lines: Vec<&str> = blocks
         .flat_map(str::lines)
         .filter_map(|line| line.strip_prefix("idem "))
-        .map(|line| line.split(['#', '>']).next().unwrap().trim())
+        .map(|line| line.split(['#', '>', '|']).next().unwrap().trim())
         .collect();
     assert!(lines.len() >= 8, "{lines:?}");
     for line in lines {
-        let mut arguments: Vec<&str> = line.split_whitespace().collect();
+        let mut arguments = words(line);
         // Arguments are read from left to right, so any error before `--help` is reported.
         arguments.push("--help");
         run(&arguments).done();
