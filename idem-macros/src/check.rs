@@ -17,6 +17,7 @@ mod received;
 pub(crate) mod route;
 mod scope;
 pub(crate) mod state;
+pub(crate) mod variables;
 pub(crate) mod warnings;
 mod windows;
 

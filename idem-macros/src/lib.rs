@@ -55,7 +55,7 @@ mod types;
 /// not: the broker redelivers it.
 ///
 /// An expression may be quoted or bare. A tuple has at most 8 parts per level as a key, and 16 as a fingerprint. A
-/// parameter lives until the transaction has ended, unless the body moves it. Put `#[instrument]` below the attribute,
+/// parameter lives until the commit, unless the body moves it. Put `#[instrument]` below the attribute,
 /// because above it, it moves them all.
 ///
 /// # When it does not compile

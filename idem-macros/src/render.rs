@@ -7,7 +7,8 @@ use syn::{AttrStyle, FnArg, ItemFn, ReturnType, Type, parse_quote};
 
 use crate::args::{Args, ArgumentSpans};
 use crate::check::batch::Batch;
-use crate::check::captures::{self, Capture};
+use crate::check::captures;
+use crate::check::variables::{self, Variable};
 use crate::handler::{Handler, Transaction};
 use crate::types;
 
@@ -16,12 +17,16 @@ mod effects;
 mod ending;
 mod lifetimes;
 mod message;
+mod parameters;
 mod pools;
 mod register;
+mod returns;
+mod run;
 pub(crate) mod runtime_path;
 mod signature;
 mod warnings;
 
+use crate::render::run::RunPrinter;
 use crate::render::runtime_path::{RuntimePath, own};
 
 /// Everything that is needed to print the code for one handler's delivery.
@@ -33,7 +38,6 @@ struct DeliveryPrinter<'a> {
     args: &'a Args,
     batch: Option<&'a Batch>,
     handler: &'a Handler,
-    capture: Capture,
     runtime: RuntimePath,
 }
 
@@ -62,14 +66,17 @@ pub(crate) fn handler(handler: &Handler, transaction: &Transaction, args: &Args,
         args,
         batch,
         handler,
-        capture: captures::capture(handler, args),
         runtime: RuntimePath::new(args.root.clone()),
     };
     let runtime = &delivery.runtime;
 
     let vis = &item.vis;
     let mut outer = signature::outer(item.sig.clone(), transaction, args, batch, &handler.effects, runtime);
-    body::allow_borrow_of_self(&mut outer, &delivery.capture);
+    let variables = delivery.variables(handler.parameters());
+    if variables.iter().any(|variable| variable.name == "self") {
+        parameters::make_self_mutable(&mut outer);
+    }
+    let rebindings = parameters::rebindings(variables);
 
     // `register` adds the handler to the program's list of handlers. `proofs` are compile-time assertions that no
     // effect (a call to an external API) can act twice.
@@ -95,6 +102,7 @@ pub(crate) fn handler(handler: &Handler, transaction: &Transaction, args: &Args,
     // `pools` makes rustc warn if the body uses a pool. `steps` claims the message, runs the body, and commits.
     let pools = pools::warnings(handler, args, runtime);
     let steps = steps(&delivery);
+    let fallbacks = warnings::fallbacks(args, batch, runtime);
     let warnings = crate::check::warnings::find(handler, args);
     let warnings = warnings.iter().map(warnings::deprecated_use);
 
@@ -115,7 +123,9 @@ pub(crate) fn handler(handler: &Handler, transaction: &Transaction, args: &Args,
             #codec
             #spawn_hint
             #by_day
+            #rebindings
             #pools
+            #fallbacks
             #(#warnings)*
             #steps
         },
@@ -185,6 +195,15 @@ fn by_day(span: Span, transaction: &Type, runtime: &RuntimePath) -> Option<Token
 }
 
 impl DeliveryPrinter<'_> {
+    /// Returns the variables of these parameters that the body may change or take. One that may run again only reads them.
+    fn variables<'p>(&self, parameters: impl IntoIterator<Item = &'p FnArg>) -> Vec<Variable> {
+        if self.runs_again().is_some() {
+            return Vec::new();
+        }
+        let used = |parameter| variables::used(parameter, &self.item.block);
+        parameters.into_iter().flat_map(used).collect()
+    }
+
     /// Returns the spans of `retries` or `coalesce`, which let the body run again, or `None` if it runs only once.
     fn runs_again(&self) -> Option<ArgumentSpans> {
         if let Some(retries) = &self.args.retries {
@@ -294,6 +313,10 @@ impl DeliveryPrinter<'_> {
         // The code for each `#[effect]` wraps the code that runs after it, so build it from the last effect to the
         // first.
         for effect in all.iter().rev() {
+            let rebindings = parameters::rebindings(self.variables([&FnArg::Typed(effect.parameter.clone())]));
+            if !rebindings.is_empty() {
+                steps = quote!({ #rebindings #steps });
+            }
             steps = effects::before(&steps, effect, all, self.transaction, &self.codec(), &self.runtime);
             if let Some(read) = &effect.args.read {
                 // The query in `read` may run again too, so add the same check for it.
@@ -365,12 +388,12 @@ impl DeliveryPrinter<'_> {
         let counted = own("source");
 
         let mut statements = TokenStream::new();
-        let mut borrowed = self.pool();
-        // Bind the pool to a variable if several statements use it, so that a temporary that it borrows from stays
-        // alive.
-        if self.args.has("pool") && (self.is_in_steps() || self.args.has("attempts")) {
-            statements.extend(quote!(let #pool = #borrowed;));
-            borrowed = pool.into_token_stream();
+        let mut source = signature::source_name(self.transaction).into_token_stream();
+        // Clone the pool, so that the parameter which holds it is not borrowed while the body runs.
+        if self.args.has("pool") {
+            let cloned = self.cloned_pool();
+            statements.extend(quote!(let #pool = #cloned;));
+            source = quote!(&#pool);
         }
 
         // Create `runs`. With `coalesce`, tell it the consumer and the lane, which choose the transaction to share.
@@ -387,9 +410,7 @@ impl DeliveryPrinter<'_> {
             statements.extend(quote!(#runs.settings(#settings);));
         }
 
-        // Start from the caller's argument or the pool. With the argument `received`, attach the message as it was
-        // received, which a dead letter would store.
-        let mut source = self.source(&borrowed);
+        // With the argument `received`, attach the message as it was received, which a dead letter would store.
         if let Some(received) = &self.args.received {
             let private = self.runtime.at(received.span());
             let received = message::borrow(received);
@@ -414,108 +435,64 @@ impl DeliveryPrinter<'_> {
         (statements, source)
     }
 
-    /// Generates the call that takes a connection, begins a transaction, and claims the message.
-    fn begin(&self, source: &TokenStream) -> TokenStream {
+    /// Generates one run of the body as an expression.
+    fn run(&self, source: &TokenStream) -> TokenStream {
         let private = self.runtime.path();
         let runs = own("runs");
         let failed = own("failed");
+        let ended = own("ended");
+        let delivery = own("delivery");
         let message = self.message();
         let codec = self.codec();
-        quote!(#runs.begin(#source, #private::#message(&#message), #failed, #codec).await)
-    }
 
-    /// Generates one run as an expression: claim the message, run the body unless it is a duplicate, and commit or roll
-    /// back.
-    ///
-    /// `own` makes the names of the generated code's variables. There, `begin` returns `Err` with the final result if
-    /// the body must not run, and otherwise a `delivery` that holds the open transaction.
-    fn run(&self, source: &TokenStream) -> TokenStream {
-        let private = self.runtime.path();
-        let begin = self.begin(source);
-        let delivery = own("delivery");
-        let span = own("span");
-        let value = own("result");
-        let ended = own("ended");
         // In a batch, rebind the parameter to the messages that are not duplicates.
         let fresh = self.batch.map(|batch| {
             let pattern = &batch.messages;
             let messages = message::located(batch);
-            quote!(let #pattern = #delivery.fresh(#messages);)
+            let mut variables = self.variables(self.handler.parameters());
+            variables.retain(|variable| variable.name == pattern.ident);
+            let rebinding = parameters::rebindings(variables);
+            quote!(let #pattern = #delivery.fresh(#messages); #rebinding)
         });
         let clones = effects::mutable_results(&self.handler.effects, self.args, &self.runtime).in_each_run;
 
-        let pattern = &self.transaction.pattern;
-        let ty = lifetimes::replaced(&self.transaction.ty, "'_");
-        // Bind the user's `tx` inside the body's async block. If the user moves `tx` and uses it again, rustc suggests
-        // `&mut *tx` only for a variable that is declared in that block.
-        let transaction = own("transaction");
-        let body = body::body(
-            &quote!(let #pattern = #transaction;),
-            &ending::explained(&self.item.block, self.transaction, &self.runtime),
-            self.result,
-            &self.capture,
-            &self.runtime,
-        );
-        let rebindings = body::rebindings(&self.capture);
-
-        // `finish` commits or rolls back. It gets the body's result, and a function that classifies the handler's
-        // error.
-        let probe = body::probe(self.result);
-        let failed = own("failed");
-        let returned = body::as_result(&value, self.result, &self.runtime);
-        let watch = own("watch");
-        let body = quote!(#span.within(#body));
-        let finish = quote!(#delivery.finish(#returned, #private::#probe(#failed).classify()).await);
-
-        // With `coalesce`, other messages share the transaction, so run the body under a `watch`. That returns `None`
-        // if the body panics or takes too long, and `cut_off` then has the shared transaction rolled back.
-        let (new_watch, steps) = if self.args.has("coalesce") {
-            let steps = quote! {
-                let #value = #watch.over(#body).await;
-                match #value {
-                    #private::Some(#value) => #finish,
-                    #private::None => #delivery.cut_off(),
-                }
-            };
-            (Some(quote!(let #watch = #delivery.watch();)), steps)
+        let printer = RunPrinter {
+            block: &self.item.block,
+            transaction: self.transaction,
+            result: self.result,
+            runtime: &self.runtime,
+        };
+        let run = if self.args.has("coalesce") {
+            printer.in_group()
+        } else if self.runs_again().is_some() {
+            printer.repeatable()
         } else {
-            (None, quote!(let #value = #body.await; #finish))
+            printer.once(&captures::capture(self.handler, self.args))
         };
 
+        // `begin` takes a connection, begins a transaction, and claims the message. It returns `Err` with the final result
+        // if the body must not run, and otherwise a `delivery` that holds the open transaction.
         quote! {
-            match #begin {
+            match #runs.begin(#source, #private::#message(&#message), #failed, #codec).await {
                 #private::Err(#ended) => #ended,
                 #private::Ok(mut #delivery) => {
                     #fresh
                     #clones
-                    #rebindings
-                    let #span = #delivery.span();
-                    #new_watch
-                    let #transaction: &mut #ty = #delivery.transaction();
-                    #steps
+                    #run
                 }
             }
         }
     }
 
-    /// Generates the source of the delivery's connection: the caller's argument or, with the argument `pool`, that
-    /// borrowed pool.
-    fn source(&self, pool: &impl ToTokens) -> TokenStream {
-        if !self.args.has("pool") {
-            return signature::source_name(self.transaction).into_token_stream();
-        }
-        let span = self.args.pool.as_ref().map_or_else(Span::call_site, Spanned::span);
+    /// Generates a clone of the argument `pool`. If that was invalid, generates a placeholder that only has to
+    /// type-check.
+    fn cloned_pool(&self) -> TokenStream {
+        let pool = self.args.pool.as_ref();
+        let span = pool.map_or_else(Span::call_site, Spanned::span);
         let private = self.runtime.at(span);
+        let borrowed = pool.map_or_else(|| quote!(#private::returns()), message::borrow);
         let ty = &self.transaction.ty;
         let database = signature::database(ty, ty.span(), &self.runtime);
-        quote_spanned!(span=> #private::pool::<#database>(#pool))
-    }
-
-    /// Generates a borrow of the argument `pool`. If that was invalid, generates a placeholder that only has to
-    /// type-check.
-    fn pool(&self) -> TokenStream {
-        let private = self.runtime.path();
-        let pool = self.args.pool.as_ref();
-        pool.map_or_else(|| quote!(#private::returns()), message::borrow)
+        quote_spanned!(span=> #private::pool::<#database>(#borrowed))
     }
 }

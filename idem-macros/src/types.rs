@@ -243,6 +243,12 @@ pub(crate) fn last_segment(ty: &Type) -> Option<&PathSegment> {
     }
 }
 
+/// Whether the path names a constant or a tuple struct.
+pub(crate) fn is_capitalised(path: &syn::Path) -> bool {
+    let last = path.segments.last();
+    last.is_some_and(|last| last.ident.to_string().starts_with(char::is_uppercase))
+}
+
 fn is_one_of(segment: &PathSegment, names: &[&str]) -> bool {
     names.iter().any(|name| segment.ident == name)
 }

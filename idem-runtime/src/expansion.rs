@@ -17,6 +17,7 @@ mod coalesce;
 pub mod effects;
 mod ended;
 pub mod ending;
+pub mod fallbacks;
 mod kept;
 pub mod pools;
 #[cfg(debug_assertions)]
@@ -281,10 +282,10 @@ pub fn messages<'m>(batch: &'m Batch<'static>) -> Result<Request<'m>, Error> {
     }
 }
 
-/// The pool from which a handler with `pool` takes its connection. Accepts smart pointers, too.
+/// Clones the pool from which a handler with `pool` takes its connection. Accepts smart pointers, too.
 #[inline]
-pub fn pool<DB: Backend>(pool: &Pool<DB>) -> &Pool<DB> {
-    pool
+pub fn pool<DB: Backend>(pool: &Pool<DB>) -> Pool<DB> {
+    pool.clone()
 }
 
 /// The return type of a handler. A trait, so that aliases of `Result` work.
@@ -297,6 +298,8 @@ pub trait HandlerResult {
     type Value;
     type Error;
 
+    fn as_result(&self) -> &Result<Self::Value, Self::Error>;
+
     fn into_result(self) -> Result<Self::Value, Self::Error>;
 }
 
@@ -304,6 +307,10 @@ pub trait HandlerResult {
 impl<T, E> HandlerResult for Result<T, E> {
     type Value = T;
     type Error = E;
+
+    fn as_result(&self) -> &Self {
+        self
+    }
 
     fn into_result(self) -> Self {
         self

@@ -1,97 +1,103 @@
-//! Decides how the body's async block captures the handler's parameters.
+//! Decides how the async block of a body that runs once captures the handler's parameters.
 //!
-//! A parameter has to live until the transaction has ended, as it would in a hand-written function. A mutex's guard, for
-//! example, must not be released before COMMIT. So the block has no `move`, and takes only what the body itself moves.
+//! A parameter has to live until COMMIT, as it would in a hand-written function, because it may be a mutex's guard. The
+//! block itself commits, so that holds for whatever it takes, unless a macro hides a `return`. What it only borrows
+//! survives that too, so it borrows where it can. It does so with `&mut`, because with `&`, the handler would only be
+//! `Send` if its parameters were `Sync`.
 //!
-//! Such a block borrows the other parameters with `&`, and is then only `Send` if they are `Sync`. To spare them that, the
-//! block also borrows each of them with `&mut`. The attribute's own expressions may have made that impossible, by moving one of
-//! its fields. The block then takes those of its fields that the body uses.
+//! A variable cannot be borrowed if the attribute's own expressions may have moved a part of it. The block then takes the
+//! fields that the body uses. If the macro cannot see all of those, it leaves the choice to rustc, with `async move`.
+//!
+//! `tests/compat/shapes` compares the outcome with the plain function, and with the earlier releases.
 
 use quote::ToTokens as _;
-use syn::visit::{self, Visit};
-use syn::{Attribute, Expr, ExprField, FnArg, Ident, Item, Pat, PatType, ReceiverKind, ReturnType, Type};
+use syn::{Block, ExprField, FnArg, ReturnType};
 
 use crate::args::Args;
-use crate::check::mentions::{Mention, is_mentioned, mentions};
+use crate::check::mentions::{Mention, mentions};
+use crate::check::variables::{self, Kind, Variable};
 use crate::handler::Handler;
-use crate::types::{Bindings, bare, bindings, is_guard};
+
+mod fields;
+mod macros;
+mod whole;
+
+use crate::check::captures::whole::Remains;
 
 /// How the body's async block gets the parameters.
-pub(crate) enum Capture {
-    /// The block borrows them, and must not move any, because it may run again.
-    Shared,
-    /// The block borrows these variables with `&mut`, and takes these fields.
-    Exclusive {
-        variables: Vec<Variable>,
-        fields: Vec<ExprField>,
-    },
-    /// The block owns those that it uses. The body's value may borrow from a `&mut` among them, which it could not do
-    /// through a second borrow.
-    Move,
-}
-
-/// A variable that a parameter binds.
-pub(crate) struct Variable {
-    pub(crate) name: Ident,
-    pub(crate) kind: Kind,
-    /// The parameter's `#[cfg]` attributes.
-    pub(crate) conditions: Vec<Attribute>,
-    /// Whether it only points to its fields, so that none can be moved out of it.
-    is_pointer: bool,
-}
-
-/// What a [`Variable`] needs before it can be borrowed with `&mut`.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
-    /// Nothing, since it is declared `mut`.
-    Mutable,
-    /// A second binding that is `mut`.
-    Immutable,
-    /// A `mut` in the signature, since `self` cannot be bound again.
-    OwnedSelf,
-    /// A reborrow, since it is `&mut self`.
-    BorrowedSelf,
+#[derive(Default)]
+pub(crate) struct Capture {
+    /// Whether the block is `async move`.
+    pub(crate) is_move: bool,
+    /// The variables that the block captures whole: by value if it is `async move`, and otherwise with `&mut`.
+    pub(crate) variables: Vec<Variable>,
+    /// The fields that the block takes from the other variables.
+    pub(crate) fields: Vec<ExprField>,
 }
 
 pub(crate) fn capture(handler: &Handler, args: &Args) -> Capture {
-    if args.has("retries") || args.has("coalesce") {
-        return Capture::Shared;
-    }
+    let mut capture = Capture::default();
+    // The body's value may borrow from a `&mut` parameter, which it could not do through a second borrow.
     if result_borrows(&handler.item.sig.output) {
-        return Capture::Move;
+        capture.is_move = true;
+        return capture;
     }
-    let mut variables = Vec::new();
-    for input in handler.parameters() {
-        match input {
-            FnArg::Receiver(receiver) => {
-                let kind = match &receiver.kind {
-                    ReceiverKind::Reference(_, _, None) => continue,
-                    ReceiverKind::Reference(..) => Kind::BorrowedSelf,
-                    _ if receiver.mutability.is_some() => Kind::Mutable,
-                    _ => Kind::OwnedSelf,
-                };
-                variables.push(Variable {
-                    name: receiver.self_token.into(),
-                    kind,
-                    conditions: Vec::new(),
-                    is_pointer: kind == Kind::BorrowedSelf,
-                });
-            }
-            FnArg::Typed(input) => variables.extend(variables_of(input)),
+
+    let body = &handler.item.block;
+    let mut has_unseen_use = false;
+    let mut may_move = true;
+    for variable in captured_variables(handler) {
+        let remains = whole::remains(&variable, handler, args);
+        may_move &= !is_harmed_by_move(&variable, remains, body);
+        if remains == Remains::Whole {
+            capture.variables.push(variable);
+        } else if matches!(variable.kind, Kind::MutableReference | Kind::Pointer) {
+            has_unseen_use = true;
+        } else {
+            let used = fields::used(body, &variable.name);
+            capture.fields.extend(used.fields);
+            has_unseen_use |= !used.is_complete;
         }
     }
-    for effect in &handler.effects {
-        variables.extend(variables_of(&effect.parameter));
+
+    // If the block must not move, an unseen use is borrowed with `&`. At worst, spawning the handler does not compile.
+    if has_unseen_use && may_move {
+        capture.is_move = true;
+        capture.fields.clear();
+        // Take the variables that the body changes whole, so that it does not write to copies of their fields.
+        capture
+            .variables
+            .retain(|variable| variable.is_mutable || fields::is_written(body, &variable.name));
     }
-    variables.retain(|variable| is_mentioned(&handler.item.block, &variable.name));
-    let (variables, others): (Vec<_>, Vec<_>) = variables
-        .into_iter()
-        .partition(|variable| can_be_borrowed(variable, handler, args));
-    let others = others.iter().filter(|variable| !variable.is_pointer);
-    let fields = others
-        .flat_map(|variable| used_fields(&variable.name, handler))
-        .collect();
-    Capture::Exclusive { variables, fields }
+    capture
+}
+
+/// Whether `async move` could change what happens to this variable.
+fn is_harmed_by_move(variable: &Variable, remains: Remains, body: &Block) -> bool {
+    match (variable.kind, remains) {
+        (Kind::MutableReference, _) => false,
+        // The variable may be a guard, which a hidden `return` would drop before COMMIT.
+        (_, Remains::Whole) | (Kind::Pointer, _) => macros::may_hide_return(body),
+        // The block would take the whole `Box`, which does not compile if a field is gone.
+        (Kind::Box, Remains::SomeFields) => {
+            let is_field = |mention: &Mention| matches!(mention, Mention::Field | Mention::ReadField);
+            mentions(body, &variable.name).iter().any(is_field)
+        }
+        // `ticket.done = true` would write to a copy of the field, which the ticket's destructor never sees.
+        _ => fields::is_written(body, &variable.name),
+    }
+}
+
+/// Returns the variables for which it matters how they are captured.
+fn captured_variables(handler: &Handler) -> Vec<Variable> {
+    let effects = handler
+        .effects
+        .iter()
+        .map(|effect| FnArg::Typed(effect.parameter.clone()));
+    let parameters = handler.parameters().cloned().chain(effects);
+    let used = parameters.flat_map(|parameter| variables::used(&parameter, &handler.item.block));
+    // Leave plain data alone, so that rustc can tell if its `mut` is needless.
+    used.filter(|variable| variable.kind != Kind::PlainData).collect()
 }
 
 fn result_borrows(output: &ReturnType) -> bool {
@@ -99,145 +105,4 @@ fn result_borrows(output: &ReturnType) -> bool {
     text.replace("& 'static", "")
         .replace("'static", "")
         .contains(['&', '\''])
-}
-
-fn variables_of(input: &PatType) -> Vec<Variable> {
-    // Whatever is behind a `&` has to be `Sync` anyway.
-    if matches!(bare(&input.ty), Type::Reference(reference) if reference.mutability.is_none()) {
-        return Vec::new();
-    }
-    let mut conditions = input.attrs.clone();
-    conditions.retain(|attribute| attribute.path().is_ident("cfg"));
-
-    let is_whole = matches!(*input.pat, Pat::Ident(_));
-    let is_pointer = is_whole && (matches!(bare(&input.ty), Type::Reference(_)) || is_guard(&input.ty));
-
-    let mut names = bindings(&input.pat);
-    // Drop capitalised names, because syn parses a unit struct in a pattern as a binding.
-    names.retain(|name| !name.ident.to_string().starts_with(char::is_uppercase));
-    let variables = names.into_iter().map(|name| Variable {
-        name: name.ident.clone(),
-        kind: match (name.by_ref, name.mutability) {
-            (None, Some(_)) => Kind::Mutable,
-            _ => Kind::Immutable,
-        },
-        conditions: conditions.clone(),
-        is_pointer,
-    });
-    variables.collect()
-}
-
-/// Whether all of this variable is certainly still there, and not borrowed, when the body starts.
-fn can_be_borrowed(variable: &Variable, handler: &Handler, args: &Args) -> bool {
-    let name = &variable.name;
-    // These two expressions stay borrowed while the body runs.
-    let mut borrowed = args.pool.iter().chain(&args.received);
-    if borrowed.any(|expression| is_mentioned(expression, name)) {
-        return false;
-    }
-
-    let mut before_body = mentions_before_body(name, handler, args);
-    before_body.retain(|mention| match mention {
-        Mention::ReadField => false,
-        Mention::Field => !variable.is_pointer,
-        Mention::Whole | Mention::Other => true,
-    });
-    if before_body.is_empty() {
-        return true;
-    }
-
-    // An expression such as `event.id.unwrap()` may have moved the variable or a field of it. Only the body can show that
-    // it has not: by using the whole variable, or any of it if no expression has taken a field alone.
-    let has_all_fields = before_body.iter().all(|mention| *mention == Mention::Whole);
-    let shows_whole = |mention| match mention {
-        Mention::Whole => true,
-        Mention::Field | Mention::ReadField => has_all_fields,
-        Mention::Other => false,
-    };
-    !is_rebound(name, handler) && mentions(&handler.item.block, name).into_iter().any(shows_whole)
-}
-
-/// Whether the body has another variable of this name.
-fn is_rebound(name: &Ident, handler: &Handler) -> bool {
-    let mut rebound = Bindings::default();
-    rebound.visit_block(&handler.item.block);
-    rebound.0.iter().any(|binding| binding.ident == *name)
-}
-
-/// Returns the fields of this variable that the body uses, or none if some of them might not exist.
-fn used_fields(name: &Ident, handler: &Handler) -> Vec<ExprField> {
-    let body = &handler.item.block;
-    let mut finder = FieldFinder {
-        name,
-        found: Vec::new(),
-    };
-    if !is_rebound(name, handler) && !is_mentioned(body, &Ident::new("cfg", name.span())) {
-        finder.visit_block(body);
-    }
-    finder.found
-}
-
-/// A visitor that collects each longest path of fields that starts at a variable, such as `order.customer.id`.
-struct FieldFinder<'a> {
-    name: &'a Ident,
-    found: Vec<ExprField>,
-}
-
-impl Visit<'_> for FieldFinder<'_> {
-    fn visit_expr_field(&mut self, field: &ExprField) {
-        if is_place(&field.base) && is_mentioned(&field.base, self.name) {
-            self.found.push(field.clone());
-        } else {
-            visit::visit_expr_field(self, field);
-        }
-    }
-
-    /// Skips nested items, which cannot see the variable.
-    fn visit_item(&mut self, _: &Item) {}
-}
-
-/// Returns the mentions that may move something, in the expressions that are evaluated before the body.
-fn mentions_before_body(name: &Ident, handler: &Handler, args: &Args) -> Vec<Mention> {
-    let of_message = [
-        args.key.as_ref().map(|key| &key.expression),
-        args.business_key.as_ref(),
-        args.fingerprint.as_ref(),
-        args.version.as_ref(),
-        args.gapless.as_ref(),
-        args.time.as_ref().map(|time| &time.expression),
-    ];
-    let mut expressions: Vec<&Expr> = of_message.into_iter().flatten().flat_map(computed_parts).collect();
-    for effect in &handler.effects {
-        let args = &effect.args;
-        expressions.extend(
-            [&args.request, &args.read, &args.call, &args.find]
-                .into_iter()
-                .flatten(),
-        );
-    }
-    let found = expressions
-        .into_iter()
-        .flat_map(|expression| mentions(expression, name));
-    found.collect()
-}
-
-/// Returns the parts of a key that are more than a variable or its field. The expansion only borrows the others.
-fn computed_parts(expression: &Expr) -> Vec<&Expr> {
-    match expression {
-        Expr::Tuple(tuple) => tuple.elems.iter().flat_map(computed_parts).collect(),
-        Expr::Paren(paren) => computed_parts(&paren.expr),
-        Expr::Group(group) => computed_parts(&group.expr),
-        Expr::Reference(reference) if is_place(&reference.expr) => Vec::new(),
-        _ if is_place(expression) => Vec::new(),
-        _ => vec![expression],
-    }
-}
-
-/// Whether the expression is a variable, or a field of one.
-pub(super) fn is_place(expression: &Expr) -> bool {
-    match expression {
-        Expr::Path(_) => true,
-        Expr::Field(field) => is_place(&field.base),
-        _ => false,
-    }
 }

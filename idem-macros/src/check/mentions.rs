@@ -62,6 +62,13 @@ fn mention(before: &[TokenTree], after: &[TokenTree]) -> Option<Mention> {
         [dot, TokenTree::Ident(_), next, ..] if is_mark(dot, '.') && is_call(next) => Mention::Whole,
         [dot, TokenTree::Ident(_) | TokenTree::Literal(_), rest @ ..] if is_mark(dot, '.') => field_mention(rest),
         _ if before.last().is_some_and(|token| is_mark(token, '&')) => Mention::Whole,
+        // tracing's macros borrow the variable in `?event` and `%event`.
+        _ if before
+            .last()
+            .is_some_and(|token| is_mark(token, '?') || is_mark(token, '%')) =>
+        {
+            Mention::Whole
+        }
         _ => Mention::Other,
     })
 }

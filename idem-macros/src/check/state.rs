@@ -35,6 +35,8 @@ pub(crate) enum Suspect {
     /// A parameter or one of its fields. Only its type can show whether it is a pool, so the expansion leaves that to
     /// the type checker.
     Place(TokenStream, Span),
+    /// A call such as `state.db()` on a parameter or one of its fields, which is left to the type checker too.
+    Getter(TokenStream, Span),
 }
 
 /// Finds the expressions in the handler's body that may be pools.
@@ -42,6 +44,9 @@ pub(crate) fn suspects(handler: &Handler) -> Vec<Suspect> {
     let mut finder = finder(handler.parameters());
     finder.transaction = handler.transaction.as_ref().and_then(Transaction::name);
     finder.visit_block(&handler.item.block);
+    if finder.has_own_traits {
+        finder.found.retain(|suspect| !matches!(suspect, Suspect::Getter(..)));
+    }
     finder.found
 }
 
@@ -86,6 +91,8 @@ struct Finder {
     transaction: Option<String>,
     /// Whether the current statement has an attribute, which may remove it from the build.
     is_under_attribute: bool,
+    /// Whether the body may bring a trait into scope, whose methods cannot be called outside it.
+    has_own_traits: bool,
     found: Vec<Suspect>,
     consumed: Vec<Expr>,
 }
@@ -142,6 +149,16 @@ impl Finder {
             }
             _ => false,
         }
+    }
+
+    /// Whether this looks like a getter of a pool. Other calls are not repeated outside the body, because the type of one
+    /// such as `n.into()` depends on where it stands.
+    fn is_getter(&self, call: &ExprMethodCall) -> bool {
+        let name = call.method.to_string();
+        (name.ends_with("db") || name.ends_with("pool"))
+            && call.args.is_empty()
+            && call.turbofish.is_none()
+            && self.place(&call.receiver).is_some()
     }
 
     /// Stops tracking each name that these tokens could rebind. A name before a dot is kept, because that is a use and
@@ -235,14 +252,22 @@ impl Visit<'_> for Finder {
         if !GAUGES.iter().any(|name| call.method == name) {
             visit::visit_expr_method_call(self, call);
         }
+        if self.is_getter(call) {
+            self.report(Suspect::Getter(call.to_token_stream(), call.method.span()));
+        }
     }
 
     fn visit_expr_await(&mut self, awaited: &ExprAwait) {
+        let earlier = self.found.len();
         visit::visit_expr_await(self, awaited);
         if let Expr::MethodCall(call) = &*awaited.base
             && call.args.len() == 1
             && self.takes_pool(call, &call.args[0])
         {
+            // Do not warn twice of a getter in this call's argument.
+            if matches!(self.found[earlier..], [.., Suspect::Getter(..)]) {
+                self.found.pop();
+            }
             self.report(Suspect::Evident(call.method.span()));
         }
     }
@@ -292,6 +317,7 @@ impl Visit<'_> for Finder {
     }
 
     fn visit_item(&mut self, item: &Item) {
+        self.has_own_traits |= matches!(item, Item::Use(_) | Item::Trait(_));
         self.forget(item.to_token_stream());
     }
 }

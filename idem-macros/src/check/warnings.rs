@@ -3,9 +3,11 @@
 use crate::args::Args;
 use crate::handler::Handler;
 
+pub(crate) mod fallbacks;
 mod isolation;
 mod keys;
 mod locks;
+mod transaction;
 mod warning;
 
 pub(crate) use crate::check::warnings::warning::Warning;
@@ -15,6 +17,7 @@ pub(crate) fn find(handler: &Handler, args: &Args) -> Vec<Warning> {
     // `key` is only missing after an error. The handler then gets no warnings.
     if args.key.is_some() {
         keys::check(args, &mut warnings);
+        transaction::check(handler, &mut warnings);
         locks::check(handler, &mut warnings);
         isolation::check(handler, args, &mut warnings);
     }

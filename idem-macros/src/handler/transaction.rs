@@ -13,6 +13,7 @@ use crate::types::{
 pub(crate) struct Transaction {
     /// The parameter's position in the signature, not counting effects.
     pub(crate) index: usize,
+    pub(crate) attrs: Vec<Attribute>,
     pub(crate) pattern: Pat,
     /// The type after the `&mut`.
     pub(crate) ty: Type,
@@ -71,6 +72,7 @@ pub(super) fn find(signature: &mut Signature, errors: &mut Errors) -> Option<Tra
     }
     Some(Transaction {
         index,
+        attrs: first.attrs.clone(),
         pattern: (*first.pat).clone(),
         ty: mutable_reference(&first.ty)?.clone(),
     })

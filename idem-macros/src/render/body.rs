@@ -3,24 +3,23 @@
 use proc_macro2::{Delimiter, Group, Ident, TokenStream};
 use quote::{ToTokens, quote, quote_spanned};
 use syn::spanned::Spanned;
-use syn::{Block, FnArg, Signature, Stmt, Token, Type};
+use syn::{Block, Stmt, Type};
 
-use crate::check::captures::{Capture, Kind, Variable};
 use crate::render::runtime_path::{RuntimePath, own, own_at};
 use crate::types;
 
-/// Generates the body as an async block, with `first` before the user's statements.
+/// Generates the body in its own braces, with `first` before the user's statements.
 ///
-/// The block starts with an unreachable branch. Its statements make the block capture what `capture` says, and its
-/// `return` tells the type checker the result type. An async closure could
-/// declare that type in its signature, but rustc would then report a wrong `Ok(..)` as a mismatch of two async blocks.
-pub(super) fn body(
+/// The body starts with an unreachable `exit`, a `return` or a `break`, which tells the type checker the result type. An
+/// async closure could declare that type in its signature, but rustc would then report a wrong `Ok(..)` as a mismatch of
+/// two async blocks.
+pub(super) fn braces(
     first: &TokenStream,
     block: &Block,
+    exit: &TokenStream,
     result: &Type,
-    capture: &Capture,
     runtime: &RuntimePath,
-) -> TokenStream {
+) -> Group {
     let private = runtime.path();
     let items = block
         .stmts
@@ -29,73 +28,19 @@ pub(super) fn body(
         .count();
     // Insert our statements after the user's leading items, or clippy would warn of items after statements.
     let (items, statements) = block.stmts.split_at(items);
-    let borrows = variables(capture).iter().map(|variable| {
-        let Variable { name, conditions, .. } = variable;
-        if variable.kind == Kind::BorrowedSelf {
-            quote!(let _ = &mut *#name;)
-        } else {
-            quote!(#(#conditions)* let _ = &mut #name;)
-        }
-    });
-    let moves = match capture {
-        Capture::Exclusive { fields, .. } if !fields.is_empty() => {
-            quote!(let _ = move || { #(let _ = &raw const #fields;)* };)
-        }
-        _ => TokenStream::new(),
-    };
     let mut body = Group::new(
         Delimiter::Brace,
         quote! {
             #(#items)*
             if false {
-                #(#borrows)*
-                #moves
-                return #private::returns::<#result>();
+                #exit #private::returns::<#result>();
             }
             #first
             #(#statements)*
         },
     );
     body.set_span(block.brace_token.span.join());
-    match capture {
-        // Give `async` the span of the body's opening brace, so that rustc points there if the body moves a value that the
-        // next run needs.
-        Capture::Shared => quote_spanned!(block.brace_token.span.open()=> async #body),
-        Capture::Exclusive { .. } => quote!(async #body),
-        Capture::Move => quote!(async move #body),
-    }
-}
-
-/// The variables that the body's block borrows with `&mut`.
-fn variables(capture: &Capture) -> &[Variable] {
-    match capture {
-        Capture::Exclusive { variables, .. } => variables,
-        Capture::Shared | Capture::Move => &[],
-    }
-}
-
-/// Generates the statements that bind variables again with `mut`, so that the body's block can borrow them that way.
-pub(super) fn rebindings(capture: &Capture) -> TokenStream {
-    let mut statements = TokenStream::new();
-    for Variable {
-        name, kind, conditions, ..
-    } in variables(capture)
-    {
-        if *kind == Kind::Immutable {
-            statements.extend(quote!(#(#conditions)* let mut #name = #name;));
-        }
-    }
-    statements
-}
-
-/// Turns `self` into `mut self` if the body's block borrows it with `&mut`. Callers see no difference.
-pub(super) fn allow_borrow_of_self(signature: &mut Signature, capture: &Capture) {
-    let is_borrowed = variables(capture)
-        .iter()
-        .any(|variable| variable.kind == Kind::OwnedSelf);
-    if is_borrowed && let Some(FnArg::Receiver(receiver)) = signature.inputs.first_mut() {
-        receiver.mutability = Some(Token![mut](receiver.self_token.span));
-    }
+    body
 }
 
 /// Generates a call of a runtime function that is generic over the handler's error type, such as `failed::<E>()`.
@@ -153,11 +98,21 @@ pub(super) fn value_type(result: &Type, runtime: &RuntimePath) -> TokenStream {
 }
 
 /// Generates the variable `value` as a plain `Result`. If the return type is an alias, a trait converts it.
-pub(super) fn as_result(value: &Ident, result: &Type, runtime: &RuntimePath) -> TokenStream {
+pub(super) fn into_result(value: &Ident, result: &Type, runtime: &RuntimePath) -> TokenStream {
     if types::error_of_result(result).is_some() {
         return value.to_token_stream();
     }
     let span = result.span();
     let private = runtime.at(result.span());
     quote_spanned!(span=> #private::HandlerResult::into_result(#value))
+}
+
+/// Like [`into_result`], but borrows the variable.
+pub(super) fn as_result(value: &Ident, result: &Type, runtime: &RuntimePath) -> TokenStream {
+    if types::error_of_result(result).is_some() {
+        return quote!(&#value);
+    }
+    let span = result.span();
+    let private = runtime.at(result.span());
+    quote_spanned!(span=> <#result as #private::HandlerResult>::as_result(&#value))
 }

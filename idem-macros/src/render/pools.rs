@@ -1,6 +1,6 @@
 //! Prints the code that makes rustc warn about a pool in the handler's state, and refuse a consumed parameter.
 
-use proc_macro2::{Ident, TokenStream};
+use proc_macro2::{Ident, Span, TokenStream};
 use quote::{quote, quote_spanned};
 use syn::Block;
 use syn::spanned::Spanned as _;
@@ -26,13 +26,21 @@ pub(super) fn warnings(handler: &Handler, args: &Args, runtime: &RuntimePath) ->
         return None;
     }
 
-    let probes = suspects.iter().map(|suspect| {
-        let (probe, span) = match suspect {
-            Suspect::Evident(span) => (quote!(evident()), span),
-            Suspect::Place(place, span) => (quote!(probe(&raw const #place)), span),
-        };
-        let used = Ident::new("used", *span);
-        quote!(#private::pools::#probe.#used();)
+    let used = |span: &Span| Ident::new("used", *span);
+    let probes = suspects.iter().map(|suspect| match suspect {
+        Suspect::Evident(span) => {
+            let used = used(span);
+            quote!(#private::pools::evident().#used();)
+        }
+        Suspect::Place(place, span) => {
+            let used = used(span);
+            quote!(#private::pools::probe(&raw const #place).#used();)
+        }
+        // A getter may consume its receiver, so give it a branch of its own.
+        Suspect::Getter(call, span) => {
+            let used = used(span);
+            quote!(if false { #private::pools::returned(#call).#used(); return #private::returns(); })
+        }
     });
     Some(quote!(if false { #(#probes)* return #private::returns(); }))
 }

@@ -35,8 +35,9 @@ pub(crate) fn handlers_that_share<'h>(handlers: impl Iterator<Item = &'h Handler
                 handlers.len(),
                 places.join(", ")
             ),
-            "give each its own consumer; if they are meant to share their messages, add `allow_shared_consumer` to the \
-             attribute of each",
+            "give each its own consumer, but mind that a renamed consumer forgets its claims, and would apply a redelivered \
+             message again, so keep this name for the handler that has processed them; if they are meant to share their \
+             messages, add `allow_shared_consumer` to the attribute of each",
         ));
     }
 }

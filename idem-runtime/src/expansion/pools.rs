@@ -29,6 +29,11 @@ pub fn probe<T: ?Sized>(_: *const T) -> Pool<T> {
     Pool(PhantomData)
 }
 
+/// Takes what a getter has returned.
+pub fn returned<T>(_: T) -> Pool<T> {
+    Pool(PhantomData)
+}
+
 pub fn evident() -> Pool<Evident> {
     Pool(PhantomData)
 }

@@ -5,12 +5,12 @@
 //! it contains. So the steps return boxed futures, and what they do is generic over the database alone.
 
 use std::any::TypeId;
-use std::future::poll_fn;
+use std::future::{self, Ready, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, Either};
 use sqlx::Transaction;
 
 use crate::attempts::attempt::Attempt;
@@ -162,7 +162,14 @@ impl<'c, DB: Backend> Runs<'c, DB> {
             };
 
             let (result, may_run_again) = match started {
-                Ok(open) => return Ok(Running { open, failed, codec }),
+                Ok(open) => {
+                    return Ok(Running {
+                        open,
+                        closed: None,
+                        failed,
+                        codec,
+                    });
+                }
                 Err(EarlyExit::Skipped(decision, trace)) => (Outcome::from_decision(&decision, codec, trace), false),
                 Err(EarlyExit::Failed { error, may_run_again }) => (Err(error), may_run_again),
             };
@@ -292,6 +299,8 @@ type BeginResult<'l, DB, T, E> = Result<Running<'l, DB, T, E>, Ended<T, E>>;
 /// A delivery whose body has to run.
 pub struct Running<'l, DB: Backend, T, E> {
     open: Open<'l, DB>,
+    /// Set once [`close`](Self::close) has ended the transaction.
+    closed: Option<CloseResult>,
     failed: Failed<E>,
     codec: Option<Codec<T>>,
 }
@@ -336,21 +345,41 @@ impl<'l, DB: Backend, T, E> Running<'l, DB, T, E> {
     }
 
     /// After `Ok`, stores the value if there is a codec, seals and commits; otherwise rolls back.
+    /// [`finish`](Self::finish) then reports how that went. A handler with `coalesce` must not call this.
+    ///
+    /// The future does not borrow the result, which need not be `Sync`.
+    pub fn close(&mut self, result: &Result<T, E>, classify: Classify<E>) -> BoxFuture<'_, ()> {
+        let body = self.end_body(result, classify);
+        self.open.close_in_place(body, &mut self.closed)
+    }
+
+    /// Ends the transaction as [`close`](Self::close) does, unless that was called, and returns the run's result.
     pub fn finish(mut self, result: Result<T, E>, classify: Classify<E>) -> Finishing<'l, T, E> {
-        let body = match &result {
-            Ok(value) => {
-                self.open.trace.committing();
-                Body::Succeeded(self.codec.map(|codec| (codec.encode)(value)))
-            }
-            Err(error) => Body::Failed(classify(error)),
+        let fresh = std::mem::take(&mut self.open.fresh);
+        let closing = if let Some(closed) = self.closed.take() {
+            Either::Left(future::ready(closed))
+        } else {
+            let body = self.end_body(&result, classify);
+            Either::Right(self.open.close(body))
         };
         Finishing {
             ended: Ended {
                 result: result.map(Outcome::Processed).map_err(Origin::Body),
-                fresh: std::mem::take(&mut self.open.fresh),
+                fresh,
                 ..Ended::new(self.failed)
             },
-            closing: self.open.close(body),
+            closing,
+        }
+    }
+
+    /// Notes that the body has ended, and returns what the transaction's end has to know about its result.
+    fn end_body(&mut self, result: &Result<T, E>, classify: Classify<E>) -> Body {
+        match result {
+            Ok(value) => {
+                self.open.trace.committing();
+                Body::Succeeded(self.codec.take().map(|codec| (codec.encode)(value)))
+            }
+            Err(error) => Body::Failed(classify(error)),
         }
     }
 }
@@ -425,9 +454,7 @@ impl<'l, DB: Backend> Open<'l, DB> {
     ///
     /// The result has the error, if there is one, and says whether the delivery may run again.
     fn close(mut self, body: Body) -> BoxFuture<'l, CloseResult> {
-        if let (Body::Failed(error), Some(received)) = (&body, &self.tx.received) {
-            received.trail().advice = error.advice;
-        }
+        self.pass_on_advice(&body);
         if let Some(Turn { ended, .. }) = self.turn {
             ended.trace = Some(self.trace);
             ended.work = Some(Work {
@@ -437,7 +464,22 @@ impl<'l, DB: Backend> Open<'l, DB> {
             });
             return Box::pin(poll_fn(|_| Poll::Ready(CloseResult::default())));
         }
+        Box::pin(async move { self.end_transaction(body).await })
+    }
 
+    /// Like [`close`](Self::close), for a transaction that is not shared. Leaves the result in `closed`.
+    fn close_in_place<'a>(&'a mut self, body: Body, closed: &'a mut Option<CloseResult>) -> BoxFuture<'a, ()> {
+        self.pass_on_advice(&body);
+        Box::pin(async move { *closed = Some(self.end_transaction(body).await) })
+    }
+
+    fn pass_on_advice(&self, body: &Body) {
+        if let (Body::Failed(error), Some(received)) = (body, &self.tx.received) {
+            received.trail().advice = error.advice;
+        }
+    }
+
+    async fn end_transaction(&mut self, body: Body) -> CloseResult {
         // Let the consumer start its next message now, so that a claim is waiting when the next COMMIT is sent.
         if matches!(body, Body::Succeeded(_))
             && self.cleanup.may_chain()
@@ -445,30 +487,29 @@ impl<'l, DB: Backend> Open<'l, DB> {
         {
             admission.commit_starts();
         }
-        Box::pin(async move {
-            // If the body has a value to store, list the claims that get it.
-            let keys = match body {
-                Body::Succeeded(Some(_)) => self.request.keys_with_value(),
-                _ => Vec::new(),
-            };
-            let mut steps = Steps::new(self.tx.transaction.connection(), self.cleanup, self.level);
-            #[cfg(feature = "outbox")]
-            steps.publishes(&self.tx.events);
-            let finished = steps
-                .finish(body, self.request.consumer(), &keys, &mut self.trace)
-                .await;
-            CloseResult {
-                error: finished.err(),
-                may_run_again: self.level.may_run_again(self.cleanup),
-            }
-        })
+
+        // If the body has a value to store, list the claims that get it.
+        let keys = match body {
+            Body::Succeeded(Some(_)) => self.request.keys_with_value(),
+            _ => Vec::new(),
+        };
+        let mut steps = Steps::new(self.tx.transaction.connection(), self.cleanup, self.level);
+        #[cfg(feature = "outbox")]
+        steps.publishes(&self.tx.events);
+        let finished = steps
+            .finish(body, self.request.consumer(), &keys, &mut self.trace)
+            .await;
+        CloseResult {
+            error: finished.err(),
+            may_run_again: self.level.may_run_again(self.cleanup),
+        }
     }
 }
 
 /// The future of [`Running::finish`]. The body's result stays outside the box, since it need not be `Send`.
 #[must_use]
 pub struct Finishing<'l, T, E> {
-    closing: BoxFuture<'l, CloseResult>,
+    closing: Either<Ready<CloseResult>, BoxFuture<'l, CloseResult>>,
     ended: Ended<T, E>,
 }
 
@@ -479,7 +520,7 @@ impl<T, E> Future for Finishing<'_, T, E> {
     type Output = Ended<T, E>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Ended<T, E>> {
-        let CloseResult { error, may_run_again } = ready!(self.closing.as_mut().poll(context));
+        let CloseResult { error, may_run_again } = ready!(Pin::new(&mut self.closing).poll(context));
         let empty = Ended::new(self.ended.failed);
         let mut ended = std::mem::replace(&mut self.ended, empty);
         ended.may_run_again = may_run_again;

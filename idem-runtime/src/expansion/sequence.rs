@@ -63,7 +63,9 @@ async fn deliver<DB: Backend>(
             Ok(mut running) => {
                 let result = running.span().within(body(running.transaction::<Tx<'_, DB>>())).await;
                 // After `Ok`, this stores the value and the events, checks that the transaction is still the claim's,
-                // and commits. Otherwise it rolls back.
+                // and commits. Otherwise it rolls back. A body that runs only once does so at the end of its async
+                // block, while its parameters are alive. The others leave it to `finish`.
+                running.close(&result, |error| BodyError::from_error(error)).await;
                 running.finish(result, |error| BodyError::from_error(error)).await
             }
         };

@@ -54,6 +54,37 @@ async fn in_a_field(tx: &mut PgConnection, locked: Locked) -> sqlx::Result<()> {
     increment(tx).await
 }
 
+struct Deposit {
+    id: u32,
+    account: String,
+    _lock: Guard,
+}
+
+impl Deposit {
+    fn new(id: u32, lock: Guard) -> Self {
+        Self {
+            id,
+            account: "a".to_owned(),
+            _lock: lock,
+        }
+    }
+}
+
+#[idempotent(key = "deposit.id", consumer = "moved-field")]
+async fn moves_another_field(tx: &mut PgConnection, deposit: Deposit) -> sqlx::Result<()> {
+    sqlx::query("SELECT $1").bind(deposit.account).execute(&mut *tx).await?;
+    increment(tx).await
+}
+
+#[idempotent(key = format!("order-{}", locked.id), consumer = "branch")]
+async fn moves_on_another_branch(tx: &mut PgConnection, locked: Locked) -> sqlx::Result<()> {
+    if *locked.calls == 0 {
+        return increment(tx).await;
+    }
+    drop(locked);
+    Ok(())
+}
+
 /// Makes a hundred calls at once, each under the same lock.
 async fn assert_no_update_is_lost<F>(call: fn(PgPool, u32, Guard) -> F)
 where
@@ -83,6 +114,16 @@ async fn a_guard_among_the_parameters_is_held_until_the_commit() {
     assert_no_update_is_lost(|pool, id, calls| async move { Locked { id, calls }.method(&pool).await }).await;
     assert_no_update_is_lost(|pool, id, calls| async move { destructures(&pool, Locked { id, calls }).await }).await;
     assert_no_update_is_lost(|pool, id, calls| async move { in_a_field(&pool, Locked { id, calls }).await }).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_guard_is_held_until_the_commit_although_the_body_may_move_its_parameter() {
+    assert_no_update_is_lost(|pool, id, lock| async move { moves_another_field(&pool, Deposit::new(id, lock)).await })
+        .await;
+    assert_no_update_is_lost(
+        |pool, id, calls| async move { moves_on_another_branch(&pool, Locked { id, calls }).await },
+    )
+    .await;
 }
 
 /// Is `Send`, but not `Sync`.

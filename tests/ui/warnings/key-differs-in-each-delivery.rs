@@ -66,7 +66,7 @@ async fn named_alike(tx: &mut PgConnection, event: &Event, now: u64) -> sqlx::Re
 }
 
 #[idempotent(key = "event.name", consumer = "in_the_body")]
-async fn in_the_body(tx: &mut PgConnection, event: &Event) -> sqlx::Result<()> {
+async fn in_the_body(_tx: &mut PgConnection, event: &Event) -> sqlx::Result<()> {
     let row_id = Uuid::new_v4();
     Ok(())
 }

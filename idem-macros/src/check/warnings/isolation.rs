@@ -7,26 +7,39 @@ use syn::LitStr;
 use crate::args::Args;
 use crate::check::warnings::warning::Warning;
 use crate::handler::Handler;
+use crate::types::database;
 
 const STATEMENT: &str = "set transaction isolation level ";
 
 const LEVELS: [&str; 4] = ["serializable", "repeatable read", "read committed", "read uncommitted"];
 
+const POSTGRES_DEFAULT: &str = "read committed";
+
 pub(super) fn check(handler: &Handler, args: &Args, warnings: &mut Vec<Warning>) {
     // PostgreSQL accepts the statement if it names the level that the transaction already has.
-    if !args.has("isolation") {
-        search(handler.item.block.to_token_stream(), warnings);
+    if args.has("isolation") {
+        return;
     }
+    let database = handler
+        .transaction
+        .as_ref()
+        .and_then(|transaction| database(&transaction.ty));
+    let accepted = match database {
+        Some("Postgres") | None => Some(POSTGRES_DEFAULT),
+        Some(_) => None,
+    };
+    search(handler.item.block.to_token_stream(), accepted, warnings);
 }
 
 /// Looks at each string, also in the arguments of macros such as `query!`.
-fn search(tokens: TokenStream, warnings: &mut Vec<Warning>) {
+fn search(tokens: TokenStream, accepted: Option<&str>, warnings: &mut Vec<Warning>) {
     for token in tokens {
         if let TokenTree::Group(group) = &token {
-            search(group.stream(), warnings);
+            search(group.stream(), accepted, warnings);
         } else if let TokenTree::Literal(literal) = &token
             && let Ok(string) = syn::parse2::<LitStr>(literal.to_token_stream())
             && let Some(level) = level_in(&string.value())
+            && Some(level) != accepted
         {
             warnings.push(Warning {
                 name: "isolation_is_set_too_late",

@@ -8,7 +8,7 @@ use syn::{BinOp, Expr, ExprCall, ExprMethodCall, ExprPath, Macro, Path, Stmt, To
 
 use crate::args::Args;
 use crate::check::arrival::CLOCKS;
-use crate::check::captures::is_place;
+use crate::check::variables::is_place;
 use crate::check::warnings::warning::Warning;
 use crate::types::text;
 

@@ -136,10 +136,10 @@ fn the_retries_argument_wraps_the_delivery_in_a_loop() {
         &expanded,
         &[
             quote! {
-                let pool = &self.pool;
+                let pool = P::pool::<P::Postgres>(&self.pool);
                 let mut runs = P::Runs::of::<PgConnection>();
                 runs.called_at(P::site!("billing", "add"));
-                let mut source = P::Some(P::pool::<P::Postgres>(pool));
+                let mut source = P::Some(&pool);
             },
             quote!(runs.begin(source.take(), P::message(&message), failed, codec).await),
         ],
@@ -202,13 +202,9 @@ fn the_pool_argument_removes_the_transaction_parameter_from_the_signature() {
         &expanded,
         &[
             quote!(async fn add(&self, event: &Event) -> Result<P::Outcome<i64>, Error>),
-            quote!(runs.begin(
-                P::Some(P::pool::<P::Postgres>(&self.pool)),
-                P::message(&message),
-                failed,
-                P::None
-            )),
-            quote!(let transaction: &mut PgConnection = delivery.transaction();),
+            quote!(let pool = P::pool::<P::Postgres>(&self.pool);),
+            quote!(runs.begin(P::Some(&pool), P::message(&message), failed, P::None)),
+            quote!(let transaction: &mut PgConnection = running.transaction();),
         ],
     );
     // A parameter that is a pool is allowed if `pool` names it. Any other pool parameter is refused.

@@ -53,7 +53,7 @@ fn items_at_the_start_of_the_body_stay_before_the_generated_statements() {
     );
     let text = pretty(&expanded);
     let item = text.find("const STEP").unwrap();
-    let hint = text.find("if false").unwrap();
+    let hint = text.rfind("if false").unwrap();
     assert!(item < hint, "{text}");
 }
 

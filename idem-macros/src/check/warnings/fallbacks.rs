@@ -1,0 +1,161 @@
+//! Finds a key that falls back to a constant, so that all messages without an id count as one.
+//!
+//! A fallback in a tuple is left alone, because the other parts may still tell the messages apart. So is an empty one,
+//! because a delivery with an empty key fails.
+
+use syn::punctuated::Punctuated;
+use syn::{Block, Expr, ExprCall, ExprLit, ExprMethodCall, Lit, Macro, Path, Stmt, Token};
+
+use crate::args::Args;
+use crate::types::is_capitalised;
+
+/// The methods that turn a value into another form of the same key.
+const CONVERSIONS: [&str; 8] = [
+    "as_bytes",
+    "as_ref",
+    "as_str",
+    "clone",
+    "into",
+    "to_owned",
+    "to_string",
+    "to_vec",
+];
+
+/// What the syntax shows about a constant.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Constant {
+    Empty,
+    NotEmpty,
+    /// The default of its type, of which only the type checker knows whether it is empty.
+    Default,
+}
+
+/// An expression that may yield a constant in place of a missing value.
+pub(crate) struct Fallback {
+    pub(crate) expression: Expr,
+    pub(crate) constant: Constant,
+}
+
+/// Returns the fallbacks of `key` and `business_key` that are not known to be empty.
+pub(crate) fn find(args: &Args) -> impl Iterator<Item = Fallback> {
+    let key = args.key.as_ref().map(|key| &key.expression);
+    let fallbacks = key.into_iter().chain(&args.business_key).filter_map(fallback_in);
+    fallbacks.filter(|fallback| fallback.constant != Constant::Empty)
+}
+
+fn fallback_in(key: &Expr) -> Option<Fallback> {
+    let key = unwrapped(key);
+    let constant = match key {
+        Expr::Macro(call) => return fallback_in_format(&call.mac),
+        Expr::MethodCall(call) => fallback_of_method(call)?,
+        Expr::Match(cases) => {
+            let is_none = |pattern: &syn::Pat| matches!(pattern, syn::Pat::Ident(name) if name.ident == "None");
+            constant(&cases.arms.iter().find(|arm| is_none(&arm.pat))?.body)?
+        }
+        Expr::If(branches) if matches!(*branches.cond, Expr::Let(_)) => constant(&branches.else_branch.as_ref()?.1)?,
+        _ => return None,
+    };
+    Some(Fallback {
+        expression: key.clone(),
+        constant,
+    })
+}
+
+fn fallback_of_method(call: &ExprMethodCall) -> Option<Constant> {
+    match (call.method.to_string().as_str(), call.args.first()) {
+        ("unwrap_or_default", None) => Some(Constant::Default),
+        ("unwrap_or" | "map_or", Some(value)) => constant(value),
+        ("unwrap_or_else" | "map_or_else", Some(Expr::Closure(closure))) => constant(&closure.body),
+        ("unwrap_or_else" | "map_or_else", Some(Expr::Path(function))) => returned_by(&function.path),
+        _ => None,
+    }
+}
+
+/// Looks into `format!("order-{}", id.unwrap_or(0))`, where the fallback is the only part that varies.
+fn fallback_in_format(call: &Macro) -> Option<Fallback> {
+    let arguments = call
+        .parse_body_with(Punctuated::<Expr, Token![,]>::parse_terminated)
+        .ok()?;
+    let [
+        Expr::Lit(ExprLit {
+            lit: Lit::Str(template),
+            ..
+        }),
+        value,
+    ] = arguments.iter().collect::<Vec<_>>()[..]
+    else {
+        return None;
+    };
+    let template = template.value();
+    if !call.path.is_ident("format") || template.matches('{').count() != 1 {
+        return None;
+    }
+    let mut fallback = fallback_in(value)?;
+    if template != "{}" {
+        fallback.constant = Constant::NotEmpty;
+    }
+    Some(fallback)
+}
+
+/// Returns `None` unless the expression is evidently a constant.
+fn constant(expression: &Expr) -> Option<Constant> {
+    match unwrapped(expression) {
+        Expr::Lit(literal) => Some(match &literal.lit {
+            Lit::Str(text) if text.value().is_empty() => Constant::Empty,
+            Lit::ByteStr(bytes) if bytes.value().is_empty() => Constant::Empty,
+            _ => Constant::NotEmpty,
+        }),
+        Expr::Unary(negated) => constant(&negated.expr),
+        Expr::Path(path) if is_capitalised(&path.path) => Some(Constant::NotEmpty),
+        Expr::Call(call) => constant_call(call),
+        _ => None,
+    }
+}
+
+fn constant_call(call: &ExprCall) -> Option<Constant> {
+    let Expr::Path(function) = &*call.func else {
+        return None;
+    };
+    let is_conversion = is_capitalised(&function.path) || function.path.segments.last()?.ident == "from";
+    match call.args.len() {
+        0 => returned_by(&function.path),
+        1 if is_conversion => constant(&call.args[0]),
+        _ => None,
+    }
+}
+
+/// Returns the constant of a well-known function without parameters.
+fn returned_by(function: &Path) -> Option<Constant> {
+    let names: Vec<String> = function
+        .segments
+        .iter()
+        .map(|segment| segment.ident.to_string())
+        .collect();
+    let names: Vec<&str> = names.iter().map(String::as_str).collect();
+    match names[..] {
+        [.., "String" | "Vec", "new"] => Some(Constant::Empty),
+        [.., "nil" | "max"] => Some(Constant::NotEmpty),
+        [.., "default"] => Some(Constant::Default),
+        _ => None,
+    }
+}
+
+/// Removes the parentheses, borrows and conversions around an expression.
+fn unwrapped(expression: &Expr) -> &Expr {
+    match expression {
+        Expr::Paren(paren) => unwrapped(&paren.expr),
+        Expr::Group(group) => unwrapped(&group.expr),
+        Expr::Reference(reference) => unwrapped(&reference.expr),
+        Expr::Cast(cast) => unwrapped(&cast.expr),
+        Expr::Block(block) => only_expression(&block.block).map_or(expression, unwrapped),
+        Expr::MethodCall(call) if CONVERSIONS.iter().any(|name| call.method == name) => unwrapped(&call.receiver),
+        _ => expression,
+    }
+}
+
+fn only_expression(block: &Block) -> Option<&Expr> {
+    match block.stmts.as_slice() {
+        [Stmt::Expr(expression, None)] => Some(expression),
+        _ => None,
+    }
+}
