@@ -5,6 +5,11 @@ pub(crate) mod features;
 pub(crate) use sqlx_core::rt::{sleep, spawn, timeout, yield_now};
 pub(crate) use sqlx_core::sync::AsyncSemaphore;
 
+/// Whether this thread has a runtime on which sqlx can spawn a task. sqlx only tells by panicking.
+pub(crate) fn can_spawn() -> bool {
+    std::panic::catch_unwind(|| drop(spawn(async {}))).is_ok()
+}
+
 /// Returns the future that sqlx would spawn when the connection is dropped: it tests the connection, and returns it to
 /// the pool. Dropping the future closes the connection.
 pub(crate) fn return_to_pool<DB: sqlx::Database>(

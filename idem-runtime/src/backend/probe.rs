@@ -15,7 +15,7 @@ pub trait Probe: Transactions {
     const COUNTER_STEP: Option<i64> = None;
 
     /// Returns a query that counts this user's sessions whose current statement has run for at least this long, and
-    /// which may be writing. `None` for a database without sessions.
+    /// which may be writing or waiting to write. `None` for a database without sessions.
     fn count_stuck_sessions(_age: Duration) -> Option<String> {
         None
     }

@@ -34,8 +34,8 @@ pub struct Syntax {
     pub(crate) or_update: fn(key: &str) -> String,
     /// Makes an INSERT or UPDATE of at most one row return that row, which the condition `row` finds.
     pub(crate) returning: fn(columns: &str, table: &str, row: &str) -> String,
-    /// Is appended to queries, so that they leave no transaction open even with `autocommit` off.
-    pub(crate) after_reading: &'static str,
+    /// Wraps queries, so that they use no old snapshot and leave no transaction open, even with `autocommit` off.
+    pub(crate) reading: fn(&str) -> String,
     /// Wraps a statement in a transaction of its own, whatever the session's defaults are. It uses READ COMMITTED,
     /// which takes no gap locks and has no serialization failures.
     pub(crate) committed: fn(&str) -> String,
@@ -81,9 +81,9 @@ impl Syntax {
         or_null(text.map(|text| self.text(text)))
     }
 
-    /// Appends whatever is needed so that these queries leave no transaction open.
+    /// Adds whatever is needed so that these queries leave no transaction open.
     pub(crate) fn read(&self, queries: &str) -> String {
-        format!("{queries}{}", self.after_reading)
+        (self.reading)(queries)
     }
 }
 

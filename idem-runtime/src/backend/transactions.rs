@@ -61,6 +61,10 @@ pub trait Transactions: Claims + Query {
     /// depth.
     const END_EMPTY: &str;
 
+    /// The statement after which a transaction that was only just begun can be ended with a plain COMMIT. It fails if
+    /// the transaction may hold someone else's writes. Only used where BEGIN is pipelined.
+    const ENSURE_EMPTY: &str = "";
+
     /// What a worker remembers about its connection between deliveries. Clones share it.
     type KeptSession: Clone + Send + Sync + Unpin + 'static;
 
@@ -112,11 +116,11 @@ pub trait Transactions: Claims + Query {
 
     /// Checks that the transaction which [`Transactions::begin_with`] opened still holds the claim, and commits it.
     /// Resets sqlx's transaction depth to 0, unless the connection sends BEGIN with its claims. If the connection
-    /// returns to its pool right after, a last statement may be left for the pool to send.
+    /// returns to its pool right after, the depth may be left at 1, for the guard to lower with [`commit_nothing`].
     fn seal_and_commit(
         conn: &mut Self::Connection,
         tx_state: &mut Self::TxState,
-        returns_to_pool: bool,
+        options: CommitOptions,
     ) -> impl Future<Output = Result<(), CommitFailure>> + Send;
 
     /// Whether the open transaction can end with [`Transactions::commit_and_chain`].
@@ -134,7 +138,11 @@ pub trait Transactions: Claims + Query {
         tx_state: &mut Self::TxState,
         _next_claim: &mut (dyn FnMut() -> Option<NextClaim> + Send),
     ) -> impl Future<Output = Result<Option<Self::TxState>, CommitFailure>> + Send {
-        async move { Self::seal_and_commit(conn, tx_state, false).await.map(|()| None) }
+        async move {
+            Self::seal_and_commit(conn, tx_state, CommitOptions::default())
+                .await
+                .map(|()| None)
+        }
     }
 
     /// Returns the session's setting that determined which claims table was used: the `search_path` on PostgreSQL, or
@@ -346,6 +354,23 @@ pub(crate) async fn roll_back_to<DB: Transactions>(conn: &mut DB::Connection, ou
         }
     }
     Ok(())
+}
+
+/// Lowers sqlx's depth to 0 after a COMMIT that sqlx has not seen. A second COMMIT does that, because a ROLLBACK would
+/// show as a failure in the server's statistics. No outcome depends on it.
+pub(crate) async fn commit_nothing<DB: Transactions>(conn: &mut DB::Connection) {
+    if nesting::commit::<DB>(conn).await.is_err() {
+        nesting::start_rollback::<DB>(conn);
+    }
+}
+
+/// What a commit has to know about its connection.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct CommitOptions {
+    /// Whether the connection goes back to its pool right afterwards.
+    pub(crate) returns_to_pool: bool,
+    /// Whether statements may be kept prepared.
+    pub(crate) persistent: bool,
 }
 
 /// The session's own lock timeout in milliseconds, saved so that it can be restored.

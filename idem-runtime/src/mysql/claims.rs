@@ -12,7 +12,7 @@ use crate::message::version::ClaimedVersion;
 use crate::mysql::claims::statements::{VersionNonces, insert, insert_rows, insert_version, proof, update_version};
 use crate::mysql::primaries;
 use crate::mysql::query::{affects_rows, desynced, has_number, is_first, next_nonce, query};
-use crate::mysql::tx_state::{ClaimResult, TxState, after_claim, before_claim};
+use crate::mysql::tx_state::{ClaimResult, Mark, TxState, after_claim, before_claim};
 
 /// The maximum number of keys in one lookup, where each key is a SELECT of its own. Statements up to this size are kept
 /// prepared. Closing a statement is slow: the command has no response, so the next command waits about 40 ms for a
@@ -63,6 +63,7 @@ impl Claims for MySql {
         let is_fresh = is_first(&done, fresh, duplicate)?;
 
         let claimed = ClaimResult {
+            mark: Mark::on(conn),
             is_fresh,
             is_one: true,
             proof: Some(proof(options, key, None)),
@@ -124,6 +125,7 @@ impl Claims for MySql {
         };
 
         let claimed = ClaimResult {
+            mark: Mark::on(conn),
             is_fresh,
             is_one: true,
             proof: Some(proof(options, key, Some(version))),
@@ -222,6 +224,7 @@ async fn insert_few(
         .collect();
 
     let claimed = ClaimResult {
+        mark: Mark::on(conn),
         is_fresh: fresh.iter().all(|&is_fresh| is_fresh),
         is_one: false,
         proof: rows.first().map(|row| proof(options, row.place.key, None)),
@@ -252,6 +255,7 @@ async fn insert_chunk(
     let are_new = usize::try_from(done.rows_affected()).ok() == Some(rows.len());
 
     let claimed = ClaimResult {
+        mark: Mark::on(conn),
         is_fresh: are_new,
         is_one: false,
         proof: None,
@@ -354,7 +358,7 @@ async fn claim(
     // Count the statements that begin the transaction, whose results precede the others.
     let mut begin_statements = start.matches(';').count();
     let begin = |asks_for_cluster| before_claim(nonce, options.joins, options.in_flight, asks_for_cluster);
-    let end = after_claim(is_fresh, nonce, options, is_one);
+    let end = after_claim(is_fresh, Mark::on(conn), options, is_one);
 
     let claimed = async {
         let shortcut = tx_state.shortcut.as_ref();

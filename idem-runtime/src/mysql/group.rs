@@ -38,8 +38,8 @@ const CLUSTER: Kind = Kind {
 pub(crate) struct GroupXid {
     /// The transaction's id, as a constant.
     pub(crate) xid: String,
-    /// The statements that end the empty transaction which sqlx began, set the group's timeouts, and start the XA
-    /// transaction.
+    /// The statements that set the group's timeouts, and start the XA transaction. They fail if a transaction is open,
+    /// which is then rolled back.
     pub(crate) begin: String,
     pub(crate) options: GroupOptions,
     /// The values that the counters must have after the last body. `None` if the server does not report them.
@@ -78,8 +78,7 @@ impl GroupXid {
         // user variables, to be restored afterwards. Only MariaDB runs `/*M! … */`, and only MySQL `/*!50720 … */`.
         let seconds = options.backstop().as_secs();
         let begin = format!(
-            "ROLLBACK AND NO CHAIN NO RELEASE; \
-             SET @idem_idle = @@SESSION.wait_timeout, @idem_lock = @@SESSION.innodb_lock_wait_timeout, \
+            "SET @idem_idle = @@SESSION.wait_timeout, @idem_lock = @@SESSION.innodb_lock_wait_timeout, \
                @idem_time = /*M!100100 @@SESSION.max_statement_time *//*!50720 @@SESSION.max_execution_time */, \
                SESSION wait_timeout = {seconds}, SESSION innodb_lock_wait_timeout = CAST(LEAST(@@SESSION.innodb_lock_wait_timeout, {seconds}) AS UNSIGNED), \
                SESSION /*M!100100 max_statement_time = IF(@@max_statement_time BETWEEN 0.000001 AND {seconds}, @@max_statement_time, {seconds}) */\

@@ -7,6 +7,9 @@ use futures_util::StreamExt as _;
 use sqlx::mysql::{MySqlDatabaseError, MySqlQueryResult, MySqlRow};
 use sqlx::{AssertSqlSafe, Either, Executor as _, MySqlConnection, Row as _};
 
+/// The error number with which SET TRANSACTION refuses an open transaction.
+pub(crate) const TRANSACTION_IN_PROGRESS: u16 = 1568;
+
 /// The result of a packet of statements.
 #[derive(Default)]
 pub(crate) struct QueryResult {

@@ -9,7 +9,11 @@ use crate::backend::side_queries::SideQueries as _;
 use crate::backend::syntax::Syntax;
 use crate::mysql::data;
 use crate::mysql::inbox::without_index_names;
-use crate::mysql::query::{constant, has_number};
+use crate::mysql::query::{self, TRANSACTION_IN_PROGRESS, constant, has_number};
+
+/// The start of a statement that fails in an open transaction. It keeps the library's own statements from committing what
+/// someone has left on the connection, without a ROLLBACK that would count as a failure in the server's statistics.
+const REFUSE_OPEN: &str = "SET TRANSACTION";
 
 impl Query for MySql {
     const SYNTAX: &Syntax = &Syntax {
@@ -24,16 +28,14 @@ impl Query for MySql {
         no_table: "FROM DUAL",
         or_update: |_| "ON DUPLICATE KEY UPDATE".to_owned(),
         returning: |columns, table, row| format!("; SELECT {columns} FROM {table} WHERE {row} AND ROW_COUNT() > 0"),
-        after_reading: "; ROLLBACK AND NO CHAIN NO RELEASE",
+        reading: |queries| format!("{REFUSE_OPEN} READ WRITE; {queries}; COMMIT AND NO CHAIN NO RELEASE"),
         committed: |statement| {
             format!(
-                "ROLLBACK AND NO CHAIN NO RELEASE; SET TRANSACTION ISOLATION LEVEL READ COMMITTED; START TRANSACTION; \
-                 {statement}; COMMIT AND NO CHAIN NO RELEASE"
+                "{REFUSE_OPEN} ISOLATION LEVEL READ COMMITTED; START TRANSACTION; {statement}; COMMIT AND NO CHAIN NO RELEASE"
             )
         },
         poll: |writes, select| match writes {
-            // With `autocommit` off, the first ROLLBACK ends an old snapshot, and the second the query's own.
-            "" => format!("ROLLBACK AND NO CHAIN NO RELEASE; {}", Self::SYNTAX.read(select)),
+            "" => Self::SYNTAX.read(select),
             _ => (Self::SYNTAX.committed)(&format!("{writes}{select}")),
         },
         #[cfg(feature = "effects")]
@@ -53,14 +55,14 @@ impl Query for MySql {
     fn query(conn: &mut MySqlConnection, sql: String) -> BoxFuture<'_, sqlx::Result<QueryResult>> {
         Box::pin(async move {
             let unhinted = without_index_names(&sql);
-            let mut result = data::query(conn, sql).await;
+            let mut result = send(conn, sql).await;
 
             // A program's own migration may have given the inbox's indexes other names (ER_KEY_DOES_NOT_EXITS).
-            // Statements that name those indexes begin by rolling back, and are safe to repeat.
+            // Statements that name those indexes are rolled back first, and are safe to repeat.
             if let Some(unhinted) = unhinted
                 && result.error.as_ref().is_some_and(|error| has_number(error, 1176))
             {
-                result = data::query(conn, unhinted).await;
+                result = send(conn, unhinted).await;
             }
             if let Some(error) = result.error {
                 return Err(error);
@@ -75,6 +77,22 @@ impl Query for MySql {
             Ok(all)
         })
     }
+}
+
+/// Sends the statements. If their first one refuses an open transaction, rolls that back and sends them again.
+async fn send(conn: &mut MySqlConnection, statements: String) -> query::QueryResult {
+    if !statements.starts_with(REFUSE_OPEN) {
+        return data::query(conn, statements).await;
+    }
+    let result = data::query(conn, statements.clone()).await;
+    let is_open = result
+        .error
+        .as_ref()
+        .is_some_and(|error| has_number(error, TRANSACTION_IN_PROGRESS));
+    if is_open && result.done.is_empty() {
+        return data::query(conn, format!("ROLLBACK AND NO CHAIN NO RELEASE; {statements}")).await;
+    }
+    result
 }
 
 impl Row for MySqlRow {

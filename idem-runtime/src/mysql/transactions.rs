@@ -13,14 +13,14 @@ use crate::backend::events::EventRow;
 use crate::backend::group::{Kind, Objection, Opening, Survey};
 use crate::backend::options::{GroupOptions, Isolation};
 use crate::backend::shortcut::Shortcut;
-use crate::backend::transactions::{self, CommitFailure, PipelinedBegin, Transactions, Wait};
+use crate::backend::transactions::{self, CommitFailure, CommitOptions, PipelinedBegin, Transactions, Wait};
 use crate::codes::{self, ErrorClass};
 use crate::mysql::commit::commit;
 #[cfg(feature = "outbox")]
 use crate::mysql::data::stage;
 use crate::mysql::group::GroupXid;
 #[cfg(feature = "outbox")]
-use crate::mysql::query::has_number;
+use crate::mysql::query::{TRANSACTION_IN_PROGRESS, has_number};
 use crate::mysql::query::{desynced, next_nonce, query};
 use crate::mysql::tx_state::TxState;
 use crate::sqlx_internals::detached::start;
@@ -34,6 +34,8 @@ impl Transactions for MySql {
     /// Resets `completion_type` first, because with another value ROLLBACK would begin a new transaction or close the
     /// connection.
     const END_EMPTY: &str = "SET SESSION completion_type = 'NO_CHAIN'; ROLLBACK";
+    /// START TRANSACTION always begins a new transaction, so only `completion_type` needs care.
+    const ENSURE_EMPTY: &str = "SET SESSION completion_type = 'NO_CHAIN'";
     const IN_TRANSACTION: Option<&str> = Some("SELECT 1 FROM DUAL WHERE @@autocommit = 0; SET TRANSACTION READ WRITE");
 
     fn begin_with(isolation: Option<Isolation>, _: Wait) -> SqlStr {
@@ -110,7 +112,7 @@ impl Transactions for MySql {
     async fn seal_and_commit(
         conn: &mut MySqlConnection,
         tx_state: &mut TxState,
-        _returns_to_pool: bool,
+        options: CommitOptions,
     ) -> Result<(), CommitFailure> {
         // In the usual case, the claim has turned `autocommit` off, and the transaction is still open.
         if tx_state.is_manual() {
@@ -120,14 +122,14 @@ impl Transactions for MySql {
             if tx_state.restore(conn, &now).await.is_err() {
                 Self::disconnect(conn).await;
             }
-            if tx_state.pipelined.is_none() {
-                // The transaction has committed, but sqlx still counts it as open. Queue a ROLLBACK, which undoes
-                // nothing and only lowers sqlx's transaction depth. It is sent with the connection's next use.
-                nesting::start_rollback::<Self>(conn);
-            } else if !tx_state.commits_by_itself() {
+            match tx_state.pipelined {
+                // sqlx has not seen the COMMIT. On a pool, the task that returns the connection lowers its depth.
+                None if options.returns_to_pool => {}
+                None => transactions::commit_nothing::<Self>(conn).await,
+                Some(_) if tx_state.commits_by_itself() => {}
                 // With `autocommit` off, reading the claim back may have begun a transaction. An error in ending it is
                 // ignored, because the delivery is already committed.
-                Self::run(conn, "ROLLBACK").await.ok();
+                Some(_) => drop(Self::run(conn, "COMMIT").await),
             }
         } else {
             // The message is a duplicate by its business key, and only its own key had to be stored. The claim already
@@ -316,7 +318,6 @@ impl Transactions for MySql {
         /// off.
         const PROOF: &str = "/*M!100000 DO 0 *//*!50720 SET TRANSACTION READ ONLY */; \
             /*M!100000 DO 0 *//*!50720 ROLLBACK AND NO CHAIN NO RELEASE */";
-        const TRANSACTION_IN_PROGRESS: u16 = 1568;
         const READ_ONLY_TRANSACTION: u16 = 1792;
         let nonce = next_nonce();
 

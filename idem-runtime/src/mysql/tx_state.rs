@@ -11,6 +11,7 @@
 //! A caller's transaction has neither protection unless [`begin`](crate::begin()) began it, because `autocommit` cannot
 //! be turned on again without a commit. If the guard is ever left set on a connection, later writes fail with an error.
 
+use std::fmt;
 use std::sync::Arc;
 
 use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, mysql::MySqlRow};
@@ -29,6 +30,7 @@ use crate::mysql::data::stage;
 use crate::mysql::group::{GroupXid, LIFT_LIMITS};
 use crate::mysql::primaries::SERVER;
 use crate::mysql::query::{desynced, next_nonce, query};
+use crate::sqlx_internals::nesting;
 
 /// The state of one delivery's transaction.
 #[derive(Debug, Default)]
@@ -48,9 +50,7 @@ pub struct TxState {
 /// What the claim found out about its transaction and its session.
 #[derive(Debug)]
 pub(super) struct CapturedState {
-    /// The unique number in the name of a savepoint that is set right after the claim. Whatever undoes the claim also
-    /// removes that savepoint, so releasing it before COMMIT proves that the claim is still there.
-    mark: u64,
+    mark: Mark,
     pub(super) session: Settings,
     /// Whether the write guard is set, or none is needed. The guard makes the session read-only outside the claim's
     /// transaction.
@@ -64,8 +64,33 @@ pub(super) struct CapturedState {
     pub(super) identity: Option<Arc<Session>>,
 }
 
+/// The savepoint that is set right after a claim. Whatever undoes the claim also removes it, so releasing it before
+/// COMMIT proves that the claim is still there.
+///
+/// It is named after sqlx's depth, because the server's statistics keep an entry for each name. Setting it replaces any
+/// leftover of that name, and a delivery that the body calls is deeper, so it cannot set this one again.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Mark {
+    depth: usize,
+}
+
+impl Mark {
+    pub(crate) fn on(conn: &MySqlConnection) -> Self {
+        Self {
+            depth: nesting::depth::<MySql>(conn),
+        }
+    }
+}
+
+impl fmt::Display for Mark {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "idem_mark_{}", self.depth)
+    }
+}
+
 /// What the round trip that inserted a claim found out.
 pub(crate) struct ClaimResult {
+    pub(crate) mark: Mark,
     pub(crate) is_fresh: bool,
     /// Whether there was only one claim to make.
     pub(crate) is_one: bool,
@@ -84,7 +109,9 @@ impl TxState {
     /// Returns the statements that begin the transaction, or an empty text if they were already sent.
     pub(crate) fn begin(&self) -> String {
         match (&self.captured, &self.group, &self.pipelined) {
-            (None, Some(group), _) => group.begin.clone(),
+            // End the empty transaction that sqlx has just begun.
+            (None, Some(group), None) => format!("COMMIT AND NO CHAIN NO RELEASE; {}", group.begin),
+            (None, Some(group), Some(_)) => group.begin.clone(),
             (None, None, Some(pipelined)) => format!("{}; ", pipelined.begin.as_str()),
             _ => String::new(),
         }
@@ -154,18 +181,15 @@ impl TxState {
         options: ClaimOptions<'_>,
         claimed: ClaimResult,
     ) -> sqlx::Result<()> {
-        let mark = row.try_get(0)?;
         let is_fresh = claimed.is_fresh;
         match &mut self.captured {
             Some(captured) => {
-                // The check before COMMIT releases the savepoint of the latest claim, which `mark` names.
-                captured.mark = mark;
                 captured.is_guarded |= is_fresh;
                 captured.is_manual |= !options.joins && is_fresh;
             }
             None => {
                 self.captured = Some(CapturedState {
-                    mark,
+                    mark: claimed.mark,
                     session: Settings::new(row)?,
                     // A new claim leaves the session read-only outside this transaction. A caller's transaction needs
                     // no such guard.
@@ -184,18 +208,19 @@ impl TxState {
     /// Saves the session's settings and makes it read-only outside the current transaction, as a claim would, but
     /// without inserting one.
     pub(crate) async fn fetch(&mut self, conn: &mut MySqlConnection) -> sqlx::Result<()> {
-        let mark = next_nonce();
-        let begin = before_claim(mark, false, InFlight::Wait, false);
-        let text = format!("{begin}SET SESSION {READ_ONLY} = 1; SAVEPOINT idem_mark_{mark}");
-        let result = query(conn, text).await.whole(mark, 4)?;
+        let nonce = next_nonce();
+        let mark = Mark::on(conn);
+        let begin = before_claim(nonce, false, InFlight::Wait, false);
+        let text = format!("{begin}SET SESSION {READ_ONLY} = 1; SAVEPOINT {mark}");
+        let result = query(conn, text).await.whole(nonce, 4)?;
         self.captured = Some(CapturedState {
             mark,
-            session: Settings::new(result.first(mark)?)?,
+            session: Settings::new(result.first(nonce)?)?,
             is_guarded: true,
             is_manual: true,
             proof: None,
             is_standalone: false,
-            identity: identity(result.first(mark)?),
+            identity: identity(result.first(nonce)?),
         });
         Ok(())
     }
@@ -226,8 +251,8 @@ impl TxState {
     /// Returns the statement that checks the transaction before COMMIT (the seal). It releases the savepoint that was
     /// set after the claim, and so fails if the transaction has ended or the claim was rolled back.
     pub(crate) fn seal(&self) -> String {
-        let mark = self.captured.as_ref().map_or(0, |captured| captured.mark);
-        format!("RELEASE SAVEPOINT idem_mark_{mark}; ")
+        let mark = self.captured.as_ref().map(|captured| captured.mark).unwrap_or_default();
+        format!("RELEASE SAVEPOINT {mark}; ")
     }
 
     /// Checks that the claim's transaction is still open, like [`seal`](Self::seal), but can be repeated. It also
@@ -235,7 +260,7 @@ impl TxState {
     /// the claim's.
     pub(crate) async fn prove(&self, conn: &mut MySqlConnection) -> sqlx::Result<()> {
         let mark = self.captured.as_ref().ok_or_else(desynced)?.mark;
-        let renew = format!("RELEASE SAVEPOINT idem_mark_{mark}; SAVEPOINT idem_mark_{mark}");
+        let renew = format!("RELEASE SAVEPOINT {mark}; SAVEPOINT {mark}");
         self.run_and_restore(conn, &renew).await
     }
 
@@ -479,7 +504,7 @@ pub(crate) const GUARD_OF_CLAIM: &str = "tx_read_only = 1";
 ///
 /// If the delivery's only claim is a duplicate, nothing is left to do, so `autocommit` is restored at once, which
 /// commits the transaction. With several claims that must not happen, since some of them may be fresh.
-pub(crate) fn after_claim(is_fresh: &str, mark: u64, options: ClaimOptions<'_>, is_one: bool) -> String {
+pub(crate) fn after_claim(is_fresh: &str, mark: Mark, options: ClaimOptions<'_>, is_one: bool) -> String {
     let write_guard = if options.joins {
         "SET @idem_joins = NULL".to_owned()
     } else if is_one {
@@ -490,5 +515,5 @@ pub(crate) fn after_claim(is_fresh: &str, mark: u64, options: ClaimOptions<'_>, 
         format!("SET SESSION {READ_ONLY} = IF({is_fresh}, 1, @idem_read_only)")
     };
     let lift = lift_limit(options.in_flight);
-    format!("; {write_guard}{lift}; SAVEPOINT idem_mark_{mark}")
+    format!("; {write_guard}{lift}; SAVEPOINT {mark}")
 }

@@ -26,6 +26,9 @@ static INSERT: LazyLock<Template> = LazyLock::new(|| {
     )
 });
 
+/// How long a claim waits for a lock if it is sent behind another delivery's COMMIT, whose answer waits with it.
+pub(crate) const CHAINED_WAIT_MS: u32 = 20;
+
 /// A claim that was added to a packet as a plain INSERT, with what is needed to read its result.
 pub(crate) struct BareClaim {
     nonce: i64,
@@ -40,14 +43,14 @@ impl BareClaim {
         packet: &mut Packet<'_>,
         pipelined: PipelinedBegin<KeptSession>,
         known: Arc<KnownSession>,
+        wait_ms: u32,
         consumer: &str,
         key: &str,
     ) -> Self {
         let nonce = next_nonce();
         packet.push(pipelined.begin.as_str());
-        // Wait only 20 ms for any lock. A delivery that has to wait longer starts again with the ordinary claim, which
-        // applies its real timeout.
-        packet.push("SET LOCAL lock_timeout = 20");
+        // A delivery that has to wait longer starts again with the ordinary claim, which applies its real timeout.
+        packet.push(format_args!("SET LOCAL lock_timeout = {wait_ms}"));
         // Prepare the seal (the check before COMMIT) in the same packet as the claim, so that a session has either both
         // statements or neither. If a pooler switches sessions, the claim then fails, before the handler's body has
         // run.

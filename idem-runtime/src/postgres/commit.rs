@@ -1,26 +1,49 @@
-//! Checks and commits a transaction on PostgreSQL in one round trip, which may also begin the next transaction.
+//! Checks and commits a transaction on PostgreSQL. The server answers the COMMIT of an aborted transaction with ROLLBACK,
+//! which sqlx takes for success, so the seal has to fail first: <https://www.postgresql.org/docs/current/sql-commit.html>
 
 use sqlx::{Connection as _, PgConnection, Postgres, SqlSafeStr as _};
 
 use crate::backend::options::Isolation;
 use crate::backend::transactions::{CommitFailure, NextClaim, PipelinedBegin, next_nonce};
-use crate::postgres::bare_claim::BareClaim;
+use crate::postgres::bare_claim::{BareClaim, CHAINED_WAIT_MS};
+use crate::postgres::group;
 use crate::postgres::packet::Packet;
-use crate::postgres::query::{QueryResult, desynced, is_disagreement, query};
-use crate::postgres::seal::{Expected, SEAL};
+use crate::postgres::query::{QueryResult, desynced, is_disagreement, keeps_statements, query};
+use crate::postgres::seal::SEAL;
 use crate::postgres::tx_state::{Sealing, TxState};
 use crate::postgres::wait::Keepalives;
-use crate::postgres::{group, shortcut};
 use crate::sqlx_internals::detached::start;
 use crate::sqlx_internals::nesting;
 
-/// Sends the seal (the check that the transaction still holds the claim), the delivery's events and COMMIT. PostgreSQL
-/// answers the COMMIT of an aborted transaction with ROLLBACK, which sqlx takes for success, so the seal has to fail
-/// first: <https://www.postgresql.org/docs/current/sql-commit.html>
+/// Sends the seal and the delivery's events, and then lets sqlx commit the transaction that it has begun.
+pub(crate) async fn commit(
+    conn: &mut PgConnection,
+    tx_state: &mut TxState,
+    persistent: bool,
+) -> Result<(), CommitFailure> {
+    let is_plain = tx_state.after_seal.is_none() && tx_state.group.is_none();
+    if is_plain && persistent && keeps_statements(conn) {
+        let expected = tx_state.expected().map_err(failed_seal)?;
+        if !expected.verify(conn).await.map_err(failed_seal)? {
+            return Err(CommitFailure::Lost);
+        }
+    } else {
+        let mut packet = Packet::new(None);
+        let nonce = add_seal(conn, tx_state, &mut packet).await.map_err(failed_seal)?;
+        let result = packet.send(conn).await.complete().map_err(failed_seal)?;
+        if let Some(nonce) = nonce {
+            result.first(nonce).map_err(failed_seal)?;
+        }
+    }
+    nesting::commit::<Postgres>(conn).await.map_err(CommitFailure::Commit)
+}
+
+/// Sends the seal, the delivery's events and COMMIT in one packet, on a worker's connection. sqlx does not see that
+/// COMMIT, and goes on counting one transaction.
 ///
-/// On a worker's connection whose session settings are already known, the packet ends with a BEGIN and the claim that
-/// `next_claim` returns, if any. If that claim is newly inserted, the result is the state of its transaction.
-pub(crate) async fn seal_and_commit(
+/// If the worker knows its session, the packet ends with a BEGIN and the claim that `next_claim` returns, if any. If that
+/// claim is newly inserted, the result is the state of its transaction.
+pub(crate) async fn commit_pipelined(
     conn: &mut PgConnection,
     tx_state: &mut TxState,
     next_claim: &mut (dyn FnMut() -> Option<NextClaim> + Send),
@@ -28,28 +51,13 @@ pub(crate) async fn seal_and_commit(
     // `Examined` means that the worker will remember this session's settings after the commit, and use a cheaper claim
     // from then on. After that claim, a duplicate reads its row outside a transaction, which a pooler can break. A
     // disabled statement cache suggests a pooler, so fall back to `General`, which remembers nothing.
-    if matches!(tx_state.sealing, Sealing::Examined(_)) && conn.cached_statements_size() == 0 {
+    if matches!(tx_state.sealing, Sealing::Examined(_)) && !keeps_statements(conn) {
         tx_state.sealing = Sealing::General;
     }
 
-    // Build the packet, which is sent in one round trip. The seal selects a nonce, a unique number that proves that the
-    // connection is in step. The data of events needs a round trip before the packet, and the seal then goes with that.
-    let session = tx_state.pipelined.as_ref().map(|pipelined| &pipelined.session);
-    let mut packet = Packet::new(session);
-    let events = tx_state.after_seal.take();
-    let expected = tx_state.expected().map_err(CommitFailure::Seal)?;
-    let mut nonce = None;
-    if events.is_none() || tx_state.group.is_some() {
-        add_seal(&mut packet, tx_state, expected, *nonce.insert(next_nonce()));
-    }
-    if let Some(events) = events {
-        match Box::pin(events.seal_and_add(conn, expected, &mut packet)).await {
-            Ok(()) => {}
-            // The session's prepared statements are not the expected ones, as happens behind a pooler.
-            Err(error) if is_disagreement(&error) => return Err(CommitFailure::Unprepared(error)),
-            Err(error) => return Err(CommitFailure::Seal(error)),
-        }
-    }
+    let session = tx_state.pipelined.as_ref().map(|pipelined| pipelined.session.clone());
+    let mut packet = Packet::new(session.as_ref());
+    let nonce = add_seal(conn, tx_state, &mut packet).await.map_err(failed_seal)?;
     // Shorten the TCP keepalives for the whole session, so that the worker's later claims need not set them.
     if matches!(tx_state.sealing, Sealing::Examined(_)) {
         for statement in Keepalives::SHORT.set() {
@@ -57,39 +65,29 @@ pub(crate) async fn seal_and_commit(
         }
     }
     let before_commit = packet.len();
-    // sqlx does not see this COMMIT, so the caller sends a ROLLBACK through sqlx afterwards, to reset sqlx's
-    // transaction depth. AND CHAIN opens an empty transaction for that ROLLBACK to end. A connection that sends BEGIN
-    // with its claims (`session` is set) keeps its depth between deliveries, and needs neither.
-    packet.push(if session.is_some() {
-        "COMMIT"
-    } else {
-        "COMMIT AND CHAIN"
-    });
+    packet.push("COMMIT");
 
     // Append the BEGIN and the claim of a delivery that is waiting for a connection, which saves it a round trip.
     let mut chained = None;
-    if let (Some(session), Sealing::Known(known)) = (session, &tx_state.sealing)
+    if let (Some(session), Sealing::Known(known)) = (&session, &tx_state.sealing)
         && let Some(next) = next_claim()
     {
         let pipelined = PipelinedBegin {
             begin: begin(next.isolation).into_sql_str(),
             session: session.clone(),
         };
-        let claim = BareClaim::add(&mut packet, pipelined, known.clone(), &next.consumer, &next.key);
+        let claim = BareClaim::add(
+            &mut packet,
+            pipelined,
+            known.clone(),
+            CHAINED_WAIT_MS,
+            &next.consumer,
+            &next.key,
+        );
         chained = Some((next, claim));
     }
 
     let mut result = packet.send(conn).await;
-
-    // If unexpected prepared statements stopped the packet before its COMMIT, the message is not at fault. Make the
-    // pool stop using its prepared seal for a while.
-    let is_before_commit = result.done.len() < before_commit;
-    if let Some(error) = result.error.take_if(|error| is_before_commit && is_disagreement(error)) {
-        if let Sealing::Pooled { shortcut, .. } = &tx_state.sealing {
-            shortcut.refuse();
-        }
-        return Err(CommitFailure::Unprepared(error));
-    }
 
     // If the COMMIT has completed, any later result or error belongs to the next delivery's claim, which was sent
     // behind it. Take those out, so that they do not affect this delivery's outcome.
@@ -131,23 +129,38 @@ pub(crate) fn begin(isolation: Option<Isolation>) -> &'static str {
     }
 }
 
-/// Adds the *seal* to the packet: the check before COMMIT, which fails unless the transaction still holds the claim. It
-/// also makes the commit restore the session's settings. The claim has chosen the cheapest form that this connection allows.
-///
-/// The first statement of each form selects `nonce`, a unique number by which the caller recognises the result.
-fn add_seal(packet: &mut Packet<'_>, tx_state: &TxState, expected: Expected<'_>, nonce: i64) {
-    // A shared transaction has an open cursor that makes any COMMIT fail. Closing that cursor serves as the seal,
-    // because it fails in any other transaction.
-    if tx_state.group.is_some() {
-        return group::lift_guard(packet, tx_state, nonce);
+/// Adds the seal and the delivery's events to the packet, and returns the nonce that its first statement selects. Returns
+/// `None` if the seal has already been sent with the events' data, which needs a round trip before the packet.
+async fn add_seal(
+    conn: &mut PgConnection,
+    tx_state: &mut TxState,
+    packet: &mut Packet<'_>,
+) -> sqlx::Result<Option<i64>> {
+    let events = tx_state.after_seal.take();
+    let expected = tx_state.expected()?;
+    let nonce = (events.is_none() || tx_state.group.is_some()).then(next_nonce);
+    if let Some(nonce) = nonce {
+        match &tx_state.sealing {
+            // Closing a group's cursor serves as its seal, because that fails in any other transaction.
+            _ if tx_state.group.is_some() => group::lift_guard(packet, tx_state, nonce),
+            Sealing::General | Sealing::Examined(_) => packet.execute(&SEAL, &expected.constants(nonce)),
+            Sealing::Known(known) => {
+                packet.execute(&known.seal, &[format!("'{nonce}'"), format!("'{}'", expected.xid)]);
+            }
+        }
     }
-    match &tx_state.sealing {
-        // The default: pass the transaction's id and the settings to restore as arguments.
-        Sealing::General | Sealing::Examined(_) => packet.execute(&SEAL, &expected.constants(nonce)),
-        // The same check on a pool's connection, as a statement that stays prepared there.
-        Sealing::Pooled { is_prepared, .. } => shortcut::seal(packet, *is_prepared, &expected.constants(nonce)),
-        // A worker's connection whose settings are remembered. Its seal has them built in.
-        Sealing::Known(known) => packet.execute(&known.seal, &[format!("'{nonce}'"), format!("'{}'", expected.xid)]),
+    if let Some(events) = events {
+        Box::pin(events.seal_and_add(conn, expected, packet)).await?;
+    }
+    Ok(nonce)
+}
+
+/// Spares the message if the session's prepared statements are not the expected ones, as happens behind a pooler.
+fn failed_seal(error: sqlx::Error) -> CommitFailure {
+    if is_disagreement(&error) {
+        CommitFailure::Unprepared(error)
+    } else {
+        CommitFailure::Seal(error)
     }
 }
 
@@ -155,22 +168,18 @@ fn add_seal(packet: &mut Packet<'_>, tx_state: &TxState, expected: Expected<'_>,
 /// fails if that transaction has ended or is aborted.
 pub(crate) async fn commit_foreign(conn: &mut PgConnection) -> Result<(), CommitFailure> {
     let nonce = next_nonce();
-    let text = format!(
-        "SELECT {nonce}::pg_catalog.int8; SAVEPOINT idem_commit; RELEASE SAVEPOINT idem_commit; COMMIT AND CHAIN"
-    );
-    committed(&mut query(conn, text).await, Some(nonce), 3)?;
-    // This ROLLBACK only lowers sqlx's depth. Its error is ignored, because the work is already committed.
-    nesting::rollback::<Postgres>(conn).await.ok();
-    Ok(())
+    let text = format!("SELECT {nonce}::pg_catalog.int8; SAVEPOINT idem_commit; RELEASE SAVEPOINT idem_commit");
+    query(conn, text).await.whole(nonce).map_err(CommitFailure::Seal)?;
+    nesting::commit::<Postgres>(conn).await.map_err(CommitFailure::Commit)
 }
 
 /// Interprets the result of a packet that has `before` statements in front of its COMMIT. An error in those statements
-/// is reported as a failed check (`Seal`), whatever its code. A later error comes from the COMMIT itself.
+/// is reported as a failed seal. A later error comes from the COMMIT itself.
 /// `nonce` is `None` if the previous round trip has just proved that the connection is in step.
 fn committed(result: &mut QueryResult, nonce: Option<i64>, before: usize) -> Result<(), CommitFailure> {
     let is_in_sync = nonce.is_none_or(|nonce| result.first(nonce).is_ok());
     match result.error.take() {
-        Some(error) if result.done.len() < before => Err(CommitFailure::Seal(error)),
+        Some(error) if result.done.len() < before => Err(failed_seal(error)),
         Some(error) if is_in_sync => Err(CommitFailure::Commit(error)),
         None if is_in_sync && result.done.len() == before + 1 => Ok(()),
         _ => Err(CommitFailure::Commit(desynced())),

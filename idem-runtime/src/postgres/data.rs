@@ -3,14 +3,12 @@
 
 use std::sync::LazyLock;
 
-use sqlx::postgres::{PgArguments, PgRow};
-use sqlx::query::Query;
-use sqlx::{Connection as _, PgConnection, Postgres, Row as _};
+use sqlx::PgConnection;
 
 use crate::backend::data::{self, Place};
 use crate::backend::transactions::next_nonce;
 use crate::postgres::packet::Packet;
-use crate::postgres::query::{check, desynced};
+use crate::postgres::query::{BoundQuery, fetch_own, keeps_statements};
 use crate::postgres::seal::{self, Expected, Settings};
 
 /// The maximum number of settings that hold data. A session never forgets a setting's name, and each name makes its
@@ -33,8 +31,6 @@ fn stage_each(array: &str) -> String {
     )
 }
 
-type Staging = Query<'static, Postgres, PgArguments>;
-
 /// Fails outside a transaction, and in one that is aborted.
 pub(super) const IS_OPEN: &str = "SAVEPOINT idem_open; RELEASE SAVEPOINT idem_open";
 
@@ -47,7 +43,8 @@ pub(super) async fn stage(conn: &mut PgConnection, statements: String) -> sqlx::
     }
     let packed = data::pack(&statements, MOST_SLOTS, read)?;
     let nonce = next_nonce();
-    send(conn, sqlx::query(STAGE.as_str()).bind(nonce).bind(packed.slots), nonce).await?;
+    let staging = sqlx::query(STAGE.as_str()).persistent(keeps_statements(conn));
+    fetch_own(conn, staging.bind(nonce).bind(packed.slots), nonce).await?;
     Ok(packed.statements)
 }
 
@@ -61,7 +58,7 @@ pub(super) async fn seal_and_add(
 ) -> sqlx::Result<()> {
     let data = data::pack(statement, MOST_SLOTS, read)?;
     packet.push(data.statements);
-    let bind_data = |seal: Staging| seal.bind(data.slots);
+    let bind_data = |seal: BoundQuery| seal.bind(data.slots);
     seal_and_stage(conn, expected, &SEAL_AND_STAGE, bind_data, packet).await
 }
 
@@ -71,36 +68,16 @@ pub(super) async fn seal_and_stage(
     conn: &mut PgConnection,
     expected: Expected<'_>,
     sql: &'static str,
-    bind_data: impl FnOnce(Staging) -> Staging,
+    bind_data: impl FnOnce(BoundQuery) -> BoundQuery,
     packet: &mut Packet<'_>,
 ) -> sqlx::Result<()> {
-    let claim = expected.settings;
     let nonce = next_nonce();
-    let mut seal = sqlx::query(sql).bind(nonce).bind(expected.xid);
-    for setting in [&claim.user, &claim.role, &claim.search_path] {
-        seal = seal.bind(setting.as_bytes());
-    }
-    let row = send(conn, bind_data(seal), nonce).await?;
-    let body = Settings {
-        user: row.try_get(1)?,
-        role: row.try_get(2)?,
-        search_path: row.try_get(3)?,
-    };
-    if body != *claim {
+    let seal = bind_data(expected.bind(sql, nonce)).persistent(keeps_statements(conn));
+    let body = Settings::read(&fetch_own(conn, seal, nonce).await?)?;
+    if body != *expected.settings {
         packet.push(body.set_locally());
     }
     Ok(())
-}
-
-/// Runs a staging query, and checks that it returns its nonce.
-async fn send(conn: &mut PgConnection, query: Staging, nonce: i64) -> sqlx::Result<PgRow> {
-    // Keep the statement prepared only if the connection already has prepared statements. That saves a round trip, but
-    // some poolers lose prepared statements, and a program behind such a pooler keeps none.
-    let persistent = conn.cached_statements_size() > 0;
-    let row = query.persistent(persistent).fetch_optional(conn).await?;
-    let row = row.ok_or_else(desynced)?;
-    check(&row, nonce)?;
-    Ok(row)
 }
 
 /// Returns the SQL expression that reads a staged value.

@@ -8,6 +8,7 @@ use crate::backend::transactions::next_nonce;
 use crate::postgres::packet::Packet;
 use crate::postgres::query::query;
 use crate::postgres::tx_state::TxState;
+use crate::postgres::wait::STOP_WATCHING;
 
 /// The first value of the setting `idem.turn`, called the *mark*. The setting gets a new value after each delivery's
 /// body, so an older value shows that work was rolled back.
@@ -68,7 +69,7 @@ pub(crate) fn guard(options: GroupOptions) -> [String; 4] {
 pub(crate) fn lift_guard(packet: &mut Packet<'_>, tx_state: &TxState, nonce: i64) {
     let restore = tx_state.restoring_all();
     packet.push(format_args!(
-        "SELECT {nonce}::pg_catalog.int8{restore}, \
+        "SELECT {nonce}::pg_catalog.int8{restore}, {STOP_WATCHING}, \
          pg_catalog.set_config('lock_timeout', pg_catalog.current_setting('idem.lock_timeout'), true)"
     ));
     packet.push("CLOSE idem_group");

@@ -33,6 +33,8 @@ pub(crate) struct KnownSession {
     pub(crate) settings: Arc<Settings>,
     /// The check before COMMIT, with the settings as constants, which saves the server from parsing them each time.
     pub(crate) seal: Template,
+    /// How long a claim first waits for a lock.
+    pub(crate) first_wait_ms: u32,
     /// The statement that gives a body the session's own lock timeout, after the claim's short one.
     pub(crate) restore_lock_timeout: String,
     /// Whether the server can end a statement once the connection is closed.

@@ -160,7 +160,7 @@ async fn take_turns(mut clients: [PgConnection; 2], prepares: bool, seen: &mut O
             seen.has_failed = finds_statement(conn, numbers[1 - client]).await?
                 || !returns_its_own_result(conn, numbers[client]).await?;
         }
-        run(conn, "ROLLBACK".to_owned()).await?;
+        run(conn, "COMMIT".to_owned()).await?;
     }
     for mut conn in clients {
         // Close the prepared statement, which a pooler that does not track it would leave in the server's session.

@@ -27,7 +27,7 @@ impl Probe for Postgres {
     fn count_stuck_sessions(age: Duration) -> Option<String> {
         Some(format!(
             "SELECT count(*) FROM pg_catalog.pg_stat_activity WHERE usename = session_user AND state = 'active' \
-             AND backend_xid IS NOT NULL AND query_start <= now() - interval '{} ms'",
+             AND (backend_xid IS NOT NULL OR wait_event_type = 'Lock') AND query_start <= now() - interval '{} ms'",
             age.as_millis()
         ))
     }

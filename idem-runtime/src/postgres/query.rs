@@ -5,7 +5,10 @@ use std::fmt::Write as _;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use futures_util::StreamExt as _;
-use sqlx::{AssertSqlSafe, Either, Executor as _, FromRow, PgConnection, Row as _, postgres::PgRow};
+use sqlx::postgres::{PgArguments, PgRow};
+use sqlx::{AssertSqlSafe, Connection as _, Either, Executor as _, FromRow, PgConnection, Postgres, Row as _};
+
+pub(crate) type BoundQuery = sqlx::query::Query<'static, Postgres, PgArguments>;
 
 /// The result of a packet of statements.
 #[derive(Default)]
@@ -63,6 +66,18 @@ pub(crate) fn check(row: &PgRow, nonce: i64) -> sqlx::Result<()> {
         Ok(found) if found == nonce => Ok(()),
         _ => Err(desynced()),
     }
+}
+
+/// Runs a query with bound values, whose row starts with the nonce.
+pub(crate) async fn fetch_own(conn: &mut PgConnection, query: BoundQuery, nonce: i64) -> sqlx::Result<PgRow> {
+    let row = query.fetch_optional(conn).await?.ok_or_else(desynced)?;
+    check(&row, nonce)?;
+    Ok(row)
+}
+
+/// Whether to keep statements prepared. Some poolers lose them, and a program behind such a pooler keeps none.
+pub(crate) fn keeps_statements(conn: &PgConnection) -> bool {
+    conn.cached_statements_size() > 0
 }
 
 /// The error for a result that belongs to another statement than the one that was sent.

@@ -1,10 +1,27 @@
-//! The SQL of the *seal*, the check before COMMIT, which also restores the session's settings.
+//! The *seal*: the check before COMMIT that the transaction still holds the claim. It also restores the session's settings.
 
 use std::sync::LazyLock;
 
-use crate::postgres::query::{Template, quote};
+use sqlx::{PgConnection, Row as _, postgres::PgRow};
 
-/// The *seal*: the check before COMMIT that the transaction is still the one that holds the claim. It selects the nonce
+use crate::backend::transactions::next_nonce;
+use crate::postgres::query::{BoundQuery, Template, fetch_own, quote};
+use crate::postgres::wait::STOP_WATCHING;
+
+/// The seal whose answer the client checks. Setting a value to itself undoes a `SET` that a `SET LOCAL` hides.
+static REPORT: LazyLock<String> = LazyLock::new(|| {
+    format!(
+        "SELECT $1::pg_catalog.int8,
+  pg_catalog.current_setting('session_authorization'),
+  pg_catalog.set_config('role', pg_catalog.current_setting('role'), false),
+  pg_catalog.set_config('search_path', pg_catalog.current_setting('search_path'), false),
+  pg_catalog.txid_current_if_assigned(),
+  pg_catalog.set_config('client_encoding', 'UTF8', false),
+  {STOP_WATCHING}"
+    )
+});
+
+/// The seal that the server checks, so that other statements can follow it in one packet. It selects the nonce
 /// $1, and divides by zero unless the transaction's id is $2. Names are qualified, since the body may have put its own
 /// schemas first.
 ///
@@ -13,7 +30,10 @@ use crate::postgres::query::{Template, quote};
 /// another key. The first three only take effect with the commit, so deferred triggers still see the body's values.
 ///
 /// The result has only one column, since each further column costs the server and the client time.
-pub(crate) static SEAL: LazyLock<Template> = LazyLock::new(|| seal_template("$3", "$4", "$5"));
+pub(crate) static SEAL: LazyLock<Template> = LazyLock::new(|| seal_template(["$3", "$4", "$5"].map(String::from)));
+
+/// [`SEAL`] for [`Expected::bind`].
+static RESTORE: LazyLock<Template> = LazyLock::new(|| seal_template(bound_settings()));
 
 /// What the seal expects: the id of the claim's transaction, and the claim's settings.
 #[derive(Clone, Copy)]
@@ -23,11 +43,34 @@ pub(crate) struct Expected<'s> {
 }
 
 impl Expected<'_> {
+    /// Returns whether the claim's transaction is still open. Takes a second round trip if the body has changed a setting.
+    pub(super) async fn verify(self, conn: &mut PgConnection) -> sqlx::Result<bool> {
+        let nonce = next_nonce();
+        let row = fetch_own(conn, sqlx::query(REPORT.as_str()).bind(nonce), nonce).await?;
+        let is_open = row.try_get::<Option<i64>, _>(4)? == Some(self.xid);
+        if is_open && Settings::read(&row)? != *self.settings {
+            Box::pin(fetch_own(conn, self.bind(&RESTORE.sql, nonce), nonce)).await?;
+        }
+        Ok(is_open)
+    }
+
+    /// Binds the parameters of [`SEAL`]. The settings are bytes, since the body may have changed the encoding.
+    pub(super) fn bind(self, sql: &'static str, nonce: i64) -> BoundQuery {
+        let Settings {
+            user,
+            role,
+            search_path,
+        } = self.settings;
+        let seal = sqlx::query(sql).bind(nonce).bind(self.xid);
+        seal.bind(user.as_bytes())
+            .bind(role.as_bytes())
+            .bind(search_path.as_bytes())
+    }
+
     /// Returns the parameters of [`SEAL`].
     pub(crate) fn constants(self, nonce: i64) -> [String; 5] {
-        let Self { xid, settings } = self;
-        let [user, role, path] = [&settings.user, &settings.role, &settings.search_path].map(|text| quote(text));
-        [format!("'{nonce}'"), format!("'{xid}'"), user, role, path]
+        let [user, role, path] = self.settings.quoted();
+        [format!("'{nonce}'"), format!("'{}'", self.xid), user, role, path]
     }
 }
 
@@ -41,20 +84,28 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
+    /// Reads the three columns after the nonce.
+    pub(super) fn read(row: &PgRow) -> sqlx::Result<Self> {
+        Ok(Self {
+            user: row.try_get(1)?,
+            role: row.try_get(2)?,
+            search_path: row.try_get(3)?,
+        })
+    }
+
+    fn quoted(&self) -> [String; 3] {
+        [&self.user, &self.role, &self.search_path].map(|text| quote(text))
+    }
+
     /// Builds a [`SEAL`] that has these settings as constants, and so takes only the first two parameters.
     pub(crate) fn seal(&self) -> Template {
         // Escape each `$`, which a template would take for the start of a parameter.
-        let constant = |value: &str| quote(value).replace('$', "\\x24");
-        seal_template(
-            &constant(&self.user),
-            &constant(&self.role),
-            &constant(&self.search_path),
-        )
+        seal_template(self.quoted().map(|constant| constant.replace('$', "\\x24")))
     }
 
     /// Returns columns that set these settings for the whole session, at once.
     pub(crate) fn set_columns(&self) -> String {
-        set_all(&quote(&self.user), &quote(&self.role), &quote(&self.search_path))
+        set_all(self.quoted())
     }
 
     /// Returns a query that makes these the settings for the rest of the transaction. It returns one row.
@@ -86,8 +137,8 @@ impl Settings {
 /// The seal sets the claim's values for the session, and then the body's values for the rest of the transaction. As
 /// after a `SET` that a `SET LOCAL` follows, the former return when the transaction has committed:
 /// <https://www.postgresql.org/docs/current/sql-set.html>. `OFFSET 0` makes the server read the body's values first.
-fn seal_template(user: &str, role: &str, search_path: &str) -> Template {
-    let for_the_session = set_all(user, role, search_path);
+fn seal_template(settings: [String; 3]) -> Template {
+    let for_the_session = set_all(settings);
     let until_commit = [
         set_if_changed("session_authorization", "body.user", "true"),
         set_if_changed("role", "body.role", "true"),
@@ -99,18 +150,19 @@ fn seal_template(user: &str, role: &str, search_path: &str) -> Template {
 
 /// Builds a seal that also evaluates `staging`, for when one of the library's own statements follows the body. That
 /// statement needs the claim's settings, so this seal leaves them in force, and selects the body's after the nonce.
-///
-/// It has the parameters of [`SEAL`], but takes the settings as bytes, since the body may have changed the encoding.
 pub(crate) fn with_staging(staging: &str) -> String {
-    let text = |parameter: &str| format!("pg_catalog.convert_from({parameter}, 'UTF8')");
-    let for_the_session = set_all(&text("$3"), &text("$4"), &text("$5"));
-    select(&format!("{for_the_session}, {staging}"), ", body.*")
+    select(&format!("{}, {staging}", set_all(bound_settings())), ", body.*")
+}
+
+/// Returns the expressions for the settings that [`Expected::bind`] passes.
+fn bound_settings() -> [String; 3] {
+    ["$3", "$4", "$5"].map(|parameter| format!("pg_catalog.convert_from({parameter}, 'UTF8')"))
 }
 
 /// Returns a query that reads the settings into `body`, evaluates `changes`, and checks the transaction's id.
 fn select(changes: &str, more_columns: &str) -> String {
     format!(
-        "SELECT CASE WHEN pg_catalog.concat({changes}) IS NOT NULL \
+        "SELECT CASE WHEN pg_catalog.concat({changes}, {STOP_WATCHING}) IS NOT NULL \
            THEN $1::pg_catalog.int8 OPERATOR(pg_catalog./) \
              (coalesce(pg_catalog.txid_current_if_assigned(), '0') OPERATOR(pg_catalog.=) $2)::pg_catalog.int4 END{more_columns} \
          FROM (SELECT pg_catalog.current_setting('session_authorization') AS user, \
@@ -123,11 +175,11 @@ fn select(changes: &str, more_columns: &str) -> String {
 ///
 /// The user is only set if it has changed. Setting it fails once the login role has been renamed, and only a superuser
 /// can change it.
-fn set_all(user: &str, role: &str, search_path: &str) -> String {
+fn set_all([user, role, search_path]: [String; 3]) -> String {
     [
-        set_if_changed("session_authorization", user, "false"),
-        set("role", role, "false"),
-        set("search_path", search_path, "false"),
+        set_if_changed("session_authorization", &user, "false"),
+        set("role", &role, "false"),
+        set("search_path", &search_path, "false"),
         set("client_encoding", "'UTF8'", "false"),
     ]
     .join(", ")

@@ -14,7 +14,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use sqlx::postgres::PgRow;
-use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Postgres, Row as _};
+use sqlx::{AssertSqlSafe, PgConnection, Postgres, Row as _};
 
 use crate::backend::options::{InFlight, Isolation};
 use crate::backend::shortcut::Shortcut;
@@ -22,10 +22,10 @@ use crate::backend::transactions::{PipelinedBegin, Transactions as _, Wait, next
 use crate::postgres::bare_claim::{self, BareClaim};
 use crate::postgres::kept_session::{KeptSession, KnownSession};
 use crate::postgres::packet::Packet;
-use crate::postgres::query::{Template, check, code, desynced, is_disagreement, quote};
+use crate::postgres::query::{Template, code, desynced, fetch_own, is_disagreement, quote};
 use crate::postgres::seal::{SEAL, Settings};
 use crate::postgres::tx_state::{Sealing, TxState};
-use crate::postgres::wait::{self, Keepalives};
+use crate::postgres::wait::{Keepalives, PROBES, WATCH_CLIENT};
 use crate::sqlx_internals::timeout;
 
 /// Is sent right after BEGIN, and fails instead of waiting. The claim would otherwise wait for this table lock before
@@ -36,107 +36,62 @@ const LOCK: &str = "LOCK processed_messages IN ROW EXCLUSIVE MODE NOWAIT";
 /// index that is being moved. The connection is given up when it expires.
 const DEADLINE: Duration = Duration::from_secs(10);
 
-/// The condition with which a claim saves the session's lock timeout, and sets a short one.
-const LIMIT_IN_CLAIM: &str = "WHERE set_config('lock_timeout', \
-    CASE WHEN set_config('idem.waits', current_setting('lock_timeout'), true) IS NOT NULL THEN '20ms' END, true) IS NOT NULL";
+/// How long a claim first waits for a lock. The server logs an error when that expires, so most rivals should end sooner.
+const FIRST_WAIT_MS: u32 = 250;
 
-/// Does the same after BEGIN, on a connection that the caller holds. That costs a small plan, but covers every lock, so
-/// the claim needs neither [`LOCK`] nor a [`DEADLINE`], after which the library could not close such a connection.
-const LIMIT_AT_BEGIN: &str =
-    "SELECT set_config('idem.waits', current_setting('lock_timeout'), true); SET LOCAL lock_timeout = 20";
-
-/// The seal (the check before COMMIT) for connections from a pool. The SQL comment changes the text's hash, and so
-/// gives it another prepared name than a worker's seal. That is needed because a worker assumes that none of its
-/// statements is prepared on a connection that it takes from the pool.
-static POOLED_SEAL: LazyLock<Template> = LazyLock::new(|| Template::new(format!("{} /* on a pool */", SEAL.sql)));
-
-static POOLED_CLAIM: LazyLock<Template> = LazyLock::new(|| claim_template(LIMIT_IN_CLAIM, &has_seal()));
-static HELD_CLAIM: LazyLock<Template> = LazyLock::new(|| claim_template("", &has_seal()));
-
-/// The claim that a worker sends until it knows its session. It reports the id of the server's process, the TCP
-/// keepalives and the session's own lock timeout. Unlike `POOLED_CLAIM`, it does not ask whether the check before
-/// COMMIT is prepared, because a worker tracks what it has prepared.
-static EXAMINING_CLAIM: LazyLock<Template> = LazyLock::new(|| {
-    claim_template(
-        LIMIT_IN_CLAIM,
-        "concat_ws(' ', pg_backend_pid(), current_setting('tcp_keepalives_idle'), \
-         current_setting('tcp_keepalives_interval'), current_setting('idem.waits'))",
+/// A condition that saves the session's lock timeout, and lowers it to [`FIRST_WAIT_MS`].
+static LIMIT_WAIT: LazyLock<String> = LazyLock::new(|| {
+    format!(
+        "CASE WHEN nullif(set_config('idem.waits', current_setting('lock_timeout'), true), '0')::interval < '{FIRST_WAIT_MS}ms'
+    THEN true ELSE set_config('lock_timeout', '{FIRST_WAIT_MS}ms', true) IS NOT NULL END"
     )
 });
 
-/// Builds a claim that selects the nonce and a [`ClaimReport`], with this expression as its `detail`. Each column and
-/// each function costs the server time, so the report is a single text that the client parses and checks.
-fn claim_template(limit: &str, detail: &str) -> Template {
+static POOLED_CLAIM: LazyLock<Template> = LazyLock::new(|| claim_template(&LIMIT_WAIT, ""));
+static HELD_CLAIM: LazyLock<Template> = LazyLock::new(|| claim_template("true", ""));
+
+/// The claim that a worker sends until it knows its session. Its second column is for [`ClaimReport::examined_session`].
+static EXAMINING_CLAIM: LazyLock<Template> = LazyLock::new(|| {
+    let session = "concat_ws(' ', pg_backend_pid(), current_setting('tcp_keepalives_idle'), \
+        current_setting('tcp_keepalives_interval'), current_setting('idem.waits')), ";
+    claim_template(&LIMIT_WAIT, session)
+});
+
+/// Builds a claim that selects the nonce, `more_columns` and a [`ClaimReport`]. Each column and each function costs the
+/// server time, so the report is a single text that the client parses and checks.
+fn claim_template(limit: &str, more_columns: &str) -> Template {
     Template::new(format!(
-        "WITH claimed AS (\
-           INSERT INTO processed_messages (consumer, message_id, processed_at) SELECT $2::text, $3::text, clock_timestamp() \
-           {limit} ON CONFLICT (consumer, message_id) DO NOTHING RETURNING 1) \
-         SELECT $1::int8, concat_ws(E'\\n', count(*), coalesce(txid_current_if_assigned(), '0'), \
-           getdatabaseencoding(), current_setting('client_encoding'), {detail}, \
-           current_setting('session_authorization'), current_setting('role'), current_setting('search_path'), \
-           {watch_client}, concat(set_config('lock_timeout', current_setting('idem.waits'), true), {probes})) FROM claimed",
-        probes = wait::PROBES,
-        watch_client = wait::WATCH_CLIENT,
+        "WITH claimed AS (
+  INSERT INTO processed_messages (consumer, message_id, processed_at)
+  SELECT $2::text, $3::text, clock_timestamp()
+  WHERE {limit}
+  ON CONFLICT (consumer, message_id) DO NOTHING RETURNING 1)
+SELECT $1::int8, {more_columns}concat_ws(E'\\n', count(*), coalesce(txid_current_if_assigned(), '0'),
+  getdatabaseencoding(), current_setting('client_encoding'),
+  current_setting('session_authorization'), current_setting('role'), current_setting('search_path'),
+  {WATCH_CLIENT},
+  concat(set_config('lock_timeout', current_setting('idem.waits'), true), {PROBES}))
+FROM claimed"
     ))
 }
 
-/// Returns an expression for the claim's result. It is true if the claim is newly inserted and this session has
-/// prepared [`POOLED_SEAL`], the check before COMMIT.
-///
-/// Listing the prepared statements is slow, so the setting `idem.seal` remembers that the statement was found.
-/// DEALLOCATE ALL removes the statement but leaves that setting behind. It also removes the prepared claim, though, so
-/// the setting includes the time at which the claim was parsed, and is ignored once the claim is parsed again. The
-/// constant `'now'` gives that time:
-/// <https://www.postgresql.org/docs/current/functions-datetime.html#FUNCTIONS-DATETIME-CURRENT>
-///
-/// A transaction stays in one session, so all of this also holds behind a pooler.
-fn has_seal() -> String {
-    let name = POOLED_SEAL.name();
-    // Each function in this expression is immutable, so the server computes the text once, when it plans the claim.
-    let found = format!("'{name} ' || (date_part('epoch', 'now'::timestamp) * 1000000)::int8::text");
-    // The server would set a subquery up for every claim, even if it never runs. `query_to_xml` costs nothing until it
-    // is called. It returns an empty text if there is no row, and needs no XML library for rows without columns.
-    let listing = quote(&format!(
-        "SELECT FROM pg_catalog.pg_prepared_statements WHERE name = '{name}'"
-    ));
-    format!(
-        "CASE WHEN count(*) = 0 THEN false WHEN current_setting('idem.seal', true) = {found} THEN true \
-         WHEN query_to_xml({listing}, false, true, '')::text = '' THEN false \
-         ELSE set_config('idem.seal', {found}, false) IS NOT NULL END"
-    )
-}
-
 /// What the claim's result says about the claim and its session.
-struct ClaimReport<'r> {
+struct ClaimReport {
     is_fresh: bool,
     xid: Option<i64>,
     is_client_watched: bool,
-    /// The part in which [`POOLED_CLAIM`] and [`EXAMINING_CLAIM`] differ.
-    detail: &'r str,
     settings: Arc<Settings>,
 }
 
-impl<'r> ClaimReport<'r> {
+impl ClaimReport {
     /// Parses what the claim reports about itself and its session: one text, with a value on each line. Returns `None`
     /// in the cases that only the full checks can handle or explain: an encoding that may change keys, a line break in
     /// a name, or a claim that Citus wrote on another node.
-    fn read(row: &'r PgRow) -> Option<Self> {
-        let lines: Vec<&str> = row.try_get::<&str, _>(1).ok()?.split('\n').collect();
+    fn read(row: &PgRow) -> Option<Self> {
+        let lines: Vec<&str> = row.try_get::<&str, _>(row.len() - 1).ok()?.split('\n').collect();
 
         // The two literals are the encodings of the database and of the client.
-        let [
-            count,
-            xid,
-            "UTF8" | "SQL_ASCII",
-            "UTF8",
-            detail,
-            user,
-            role,
-            path,
-            watched,
-            _,
-        ] = lines[..]
-        else {
+        let [count, xid, "UTF8" | "SQL_ASCII", "UTF8", user, role, path, watched, _] = lines[..] else {
             return None;
         };
         let is_fresh = count == "1";
@@ -150,7 +105,6 @@ impl<'r> ClaimReport<'r> {
             is_fresh,
             xid,
             is_client_watched: watched == "t",
-            detail,
             settings: Arc::new(Settings {
                 user: user.to_owned(),
                 role: role.to_owned(),
@@ -160,15 +114,21 @@ impl<'r> ClaimReport<'r> {
     }
 
     /// Returns what [`EXAMINING_CLAIM`] has found out about its session.
-    fn examined_session(&self) -> Option<KnownSession> {
-        let mut fields = self.detail.split(' ');
+    fn examined_session(&self, row: &PgRow) -> Option<KnownSession> {
+        let fields: Vec<&str> = row.try_get::<&str, _>(1).ok()?.split(' ').collect();
+        let [pid, idle, interval, lock_timeout] = fields[..] else {
+            return None;
+        };
+        // The server shows a timeout under a second in milliseconds.
+        let own_wait_ms = lock_timeout.strip_suffix("ms").and_then(|digits| digits.parse().ok());
         Some(KnownSession {
-            pid: fields.next()?.parse().ok()?,
+            pid: pid.parse().ok()?,
             keepalives: Keepalives {
-                idle: fields.next()?.parse().ok()?,
-                interval: fields.next()?.parse().ok()?,
+                idle: idle.parse().ok()?,
+                interval: interval.parse().ok()?,
             },
-            restore_lock_timeout: format!("SET LOCAL lock_timeout = {}", quote(fields.next()?)),
+            first_wait_ms: FIRST_WAIT_MS.min(own_wait_ms.unwrap_or(u32::MAX)),
+            restore_lock_timeout: format!("SET LOCAL lock_timeout = {}", quote(lock_timeout)),
             can_watch_client: self.is_client_watched,
             seal: self.settings.seal(),
             settings: Arc::clone(&self.settings),
@@ -176,9 +136,13 @@ impl<'r> ClaimReport<'r> {
     }
 }
 
-/// Returns what has to follow BEGIN, so that the claim's waits are bounded.
-pub(crate) fn after_begin(shortcut: &Shortcut) -> &'static str {
-    if shortcut.is_held() { LIMIT_AT_BEGIN } else { LOCK }
+/// Returns `begin` and what has to follow it, so that the claim's waits are bounded.
+pub(crate) fn bounded_begin(shortcut: &Shortcut, begin: &str) -> String {
+    if shortcut.is_held() {
+        // This costs a small plan, but covers every lock. The library could not close such a connection at a `DEADLINE`.
+        return format!("{begin}; SELECT {}", *LIMIT_WAIT);
+    }
+    format!("{begin}; {LOCK}")
 }
 
 /// Returns whether the delivery should start again with the ordinary claim after the cheaper one (the shortcut) failed
@@ -231,8 +195,7 @@ pub(crate) async fn claim(
             None => claim_with_report(conn, tx_state, &shortcut, consumer, key).await,
         }
     };
-    // Box the future, so that its size is not added to this function's future. A delivery whose claim another delivery
-    // already made returns above, and never needs it.
+    // Box the future, so that a delivery whose claim was chained does not pay for its size.
     let claimed = if shortcut.is_held() {
         Box::pin(claiming).await
     } else if let Ok(claimed) = Box::pin(timeout(DEADLINE, claiming)).await {
@@ -270,7 +233,8 @@ async fn claim_in_known_session(
         return Ok(None);
     };
     let mut packet = Packet::new(Some(&pipelined.session));
-    let claim = BareClaim::add(&mut packet, pipelined.clone(), known, consumer, key);
+    let wait_ms = known.first_wait_ms;
+    let claim = BareClaim::add(&mut packet, pipelined.clone(), known, wait_ms, consumer, key);
     let result = packet.send(conn).await.complete()?;
 
     // The INSERT returns no row for a duplicate. An empty result could also be left over from another statement, so the
@@ -304,48 +268,25 @@ async fn claim_with_report(
     } else {
         let claim = if shortcut.is_held() { &HELD_CLAIM } else { &POOLED_CLAIM };
         let claim = sqlx::query(claim.sql.as_str()).bind(nonce).bind(consumer);
-        claim.bind(key).fetch_optional(&mut *conn).await?
+        fetch_own(conn, claim.bind(key), nonce).await?
     };
-
-    // The row must repeat the unique number `nonce`. Otherwise it is left over from a cancelled statement.
-    let row = row.ok_or_else(desynced)?;
-    check(&row, nonce)?;
     let Some(report) = ClaimReport::read(&row) else {
         return Ok(None);
     };
 
-    // Choose the form of the seal, the check before COMMIT. The default form stays for a duplicate, which does not
-    // commit, and for a connection that keeps no prepared statements.
-    if let Some(pipelined) = &tx_state.pipelined {
-        // Let the worker remember these settings after the commit, unless it has found itself behind a pooler.
-        if report.is_fresh
-            && !pipelined.session.is_abandoned()
-            && let Some(examined) = report.examined_session()
-        {
-            tx_state.sealing = Sealing::Examined(Box::new(examined));
-        }
-    } else if report.xid.is_some() && conn.cached_statements_size() > 0 {
-        // Use a seal that stays prepared on this connection. `detail` says whether it is prepared already.
-        tx_state.sealing = Sealing::Pooled {
-            shortcut: shortcut.clone(),
-            is_prepared: report.detail == "t",
-        };
+    // Let a worker remember these settings after the commit, unless it has found itself behind a pooler.
+    if let Some(pipelined) = &tx_state.pipelined
+        && report.is_fresh
+        && !pipelined.session.is_abandoned()
+        && let Some(examined) = report.examined_session(&row)
+    {
+        tx_state.sealing = Sealing::Examined(Box::new(examined));
     }
 
     // Save the transaction's id and the settings, which the seal checks and restores.
     tx_state.set_alone(nonce, report.xid, report.settings);
     tx_state.is_client_watched = report.is_client_watched;
     Ok(Some(report.is_fresh))
-}
-
-/// Adds the seal (the check before COMMIT) to a packet on a pooled connection, after a PREPARE if the session lacks it.
-pub(crate) fn seal(packet: &mut Packet<'_>, is_prepared: bool, constants: &[String]) {
-    let name = POOLED_SEAL.name();
-    let sql = &POOLED_SEAL.sql;
-    if !is_prepared {
-        packet.push(format_args!("PREPARE {name} AS {sql}"));
-    }
-    packet.push(format_args!("EXECUTE {name}({})", constants.join(", ")));
 }
 
 /// Sends BEGIN, the table lock and the claim in one round trip, on a worker's pipelined connection.
@@ -355,7 +296,7 @@ async fn begin_and_claim(
     nonce: i64,
     consumer: &str,
     key: &str,
-) -> sqlx::Result<Option<PgRow>> {
+) -> sqlx::Result<PgRow> {
     let mut packet = Packet::new(Some(&pipelined.session));
     packet.push(pipelined.begin.as_str());
     packet.push(LOCK);
@@ -363,7 +304,7 @@ async fn begin_and_claim(
     // statements or neither. If a pooler switches sessions, the claim then fails, before the handler's body has run.
     packet.prepare(&SEAL);
     packet.execute(&EXAMINING_CLAIM, &[format!("'{nonce}'"), quote(consumer), quote(key)]);
-    Ok(packet.send(conn).await.complete()?.rows.into_iter().next())
+    packet.send(conn).await.whole(nonce)?.rows.pop().ok_or_else(desynced)
 }
 
 /// Rolls back, and begins a new transaction for the ordinary claim. On a connection that sends BEGIN with its claim, it

@@ -36,7 +36,7 @@ impl Query for Postgres {
         no_table: "",
         or_update: |key| format!("ON CONFLICT ({key}) DO UPDATE SET"),
         returning: |columns, _, _| format!("RETURNING {columns}"),
-        after_reading: "",
+        reading: str::to_owned,
         committed: |statement| {
             let pause = if data::is_in(statement) { PAUSE } else { "" };
             format!("BEGIN ISOLATION LEVEL READ COMMITTED; {BOUND}; {pause}{statement}; COMMIT")

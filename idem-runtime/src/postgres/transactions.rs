@@ -9,7 +9,9 @@ use crate::backend::events::EventRow;
 use crate::backend::group::{Objection, Opening, Survey};
 use crate::backend::options::{GroupOptions, Isolation};
 use crate::backend::shortcut::Shortcut;
-use crate::backend::transactions::{self, CommitFailure, NextClaim, PipelinedBegin, Transactions, Wait, next_nonce};
+use crate::backend::transactions::{
+    self, CommitFailure, CommitOptions, NextClaim, PipelinedBegin, Transactions, Wait, next_nonce,
+};
 use crate::codes;
 use crate::codes::ErrorClass;
 use crate::postgres::commit::{self, begin, send_rollback};
@@ -21,7 +23,7 @@ use crate::postgres::group;
 use crate::postgres::kept_session::KeptSession;
 use crate::postgres::packet::Packet;
 use crate::postgres::query::{code, desynced, query};
-use crate::postgres::tx_state::{GroupState, Sealing, TxState, has_restored};
+use crate::postgres::tx_state::{GroupState, Sealing, TxState, claim_savepoint, has_restored};
 use crate::postgres::{aborted, hazards, shortcut, wait};
 use crate::sqlx_internals::detached::{LeakOnDrop, start};
 use crate::sqlx_internals::{SQLX_SAVEPOINT, nesting};
@@ -32,6 +34,8 @@ impl Transactions for Postgres {
     const HAS_LEVELS: bool = true;
     const COUNTS_HERE: bool = true;
     const END_EMPTY: &str = "ROLLBACK";
+    // BEGIN joins a transaction that someone has left open. That has an id if it has written anything.
+    const ENSURE_EMPTY: &str = "SELECT 1 / (txid_current_if_assigned() IS NULL)::int";
     const IN_TRANSACTION: Option<&str> = Some("SELECT 1 WHERE now() <> statement_timestamp()");
 
     fn begin_with(isolation: Option<Isolation>, wait: Wait) -> SqlStr {
@@ -56,7 +60,7 @@ impl Transactions for Postgres {
         if tx_state.pipelined.is_some() {
             return None;
         }
-        Some(AssertSqlSafe(format!("{}; {}", begin(isolation), shortcut::after_begin(shortcut))).into_sql_str())
+        Some(AssertSqlSafe(shortcut::bounded_begin(shortcut, begin(isolation))).into_sql_str())
     }
 
     fn leave_shortcut(tx_state: &mut TxState, error: &sqlx::Error) -> bool {
@@ -89,28 +93,16 @@ impl Transactions for Postgres {
         tx_state.settings().map_or("", |settings| &settings.search_path)
     }
 
-    /// Checks that the transaction still holds the claim (the seal), and commits it. `returns_to_pool` says that the
-    /// connection goes back to its pool right afterwards.
     async fn seal_and_commit(
         conn: &mut PgConnection,
         tx_state: &mut TxState,
-        returns_to_pool: bool,
+        options: CommitOptions,
     ) -> Result<(), CommitFailure> {
+        if tx_state.pipelined.is_none() {
+            return commit::commit(conn, tx_state, options.persistent).await;
+        }
         // The closure offers no other delivery's claim to be sent along with this COMMIT.
-        commit::seal_and_commit(conn, tx_state, &mut || None).await?;
-        // sqlx has not seen the COMMIT, so send a ROLLBACK through sqlx to reset its transaction depth. Skip that on a
-        // pipelined connection, where sqlx has to keep counting one transaction so that the next BEGIN can be sent with
-        // the claim.
-        if tx_state.pipelined.is_some() {
-            return Ok(());
-        }
-        if returns_to_pool {
-            // Only queue the ROLLBACK. It is sent with the ping with which the pool tests a returned connection.
-            nesting::start_rollback::<Postgres>(conn);
-        } else {
-            send_rollback(conn).await;
-        }
-        Ok(())
+        commit::commit_pipelined(conn, tx_state, &mut || None).await.map(drop)
     }
 
     fn can_chain(tx_state: &TxState) -> bool {
@@ -122,7 +114,7 @@ impl Transactions for Postgres {
         tx_state: &mut TxState,
         next_claim: &mut (dyn FnMut() -> Option<NextClaim> + Send),
     ) -> impl Future<Output = Result<Option<TxState>, CommitFailure>> + Send {
-        commit::seal_and_commit(conn, tx_state, next_claim)
+        commit::commit_pipelined(conn, tx_state, next_claim)
     }
 
     /// Keeps the INSERT to be sent after the seal, the check before COMMIT, which fails if the transaction is gone.
@@ -410,9 +402,11 @@ async fn roll_back_own(
 /// older savepoint may have the same name, and returning to that would hide the loss of the caller's earlier work.
 async fn roll_back_joined(conn: &mut PgConnection, tx_state: &TxState, outer: usize) -> sqlx::Result<()> {
     let nonce = next_nonce();
-    let claim = tx_state.savepoint().ok_or_else(desynced)?;
+    // The seal between the two rollbacks fails if the first has found another delivery's savepoint.
     let text = format!(
-        "ROLLBACK TO SAVEPOINT {claim}; ROLLBACK TO SAVEPOINT {SQLX_SAVEPOINT}{outer}; SELECT {nonce}::pg_catalog.int8"
+        "ROLLBACK TO SAVEPOINT {}; SELECT {nonce}::pg_catalog.int8, {}; ROLLBACK TO SAVEPOINT {SQLX_SAVEPOINT}{outer}",
+        claim_savepoint(outer + 1),
+        tx_state.seal_joined()
     );
     query(conn, text).await.whole(nonce)?;
     // Queue sqlx's own ROLLBACK TO, only to lower its transaction depth. It undoes nothing more, because the ROLLBACK

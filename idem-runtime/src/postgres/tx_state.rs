@@ -12,13 +12,14 @@ use crate::postgres::events::EventInsert;
 use crate::postgres::kept_session::{KeptSession, KnownSession};
 use crate::postgres::query::{check, desynced, query, quote};
 use crate::postgres::seal::{Expected, Settings, is_the_callers, never_local};
+use crate::postgres::wait::STOP_WATCHING;
 
 /// How many columns of a claim's result hold the transaction state.
-pub(crate) const COLUMNS: usize = 8;
+pub(crate) const COLUMNS: usize = 9;
 
 /// The first five columns of the transaction state, beginning with the nonce $1.
-pub(crate) const SESSION_COLUMNS: &str = "$1::int8, txid_current_if_assigned(), current_setting('search_path'), \
-    current_setting('role'), current_setting('session_authorization')";
+pub(crate) const SESSION_COLUMNS: &str = "$1::int8, current_setting('session_authorization'), \
+    current_setting('role'), current_setting('search_path'), txid_current_if_assigned()";
 
 /// A condition that raises an error unless the encodings preserve keys. Encodings other than UTF-8 merge or lack some
 /// characters, except `SQL_ASCII`, which stores bytes unchanged. sqlx sets the client's encoding, but someone may have
@@ -55,14 +56,12 @@ pub struct TxState {
     pub(crate) group: Option<GroupState>,
 }
 
-/// Which form of the seal, the check before COMMIT, the delivery sends. The claim decides that.
+/// Which form of the seal, the check before COMMIT, a packet has. The claim decides that.
 #[derive(Debug, Default)]
 pub(crate) enum Sealing {
     /// `SEAL` itself.
     #[default]
     General,
-    /// A copy of `SEAL` that stays prepared on a pool's connection.
-    Pooled { shortcut: Shortcut, is_prepared: bool },
     /// `SEAL`, on a worker's connection whose session settings the claim has just read. The worker remembers those
     /// settings if the transaction commits.
     Examined(Box<KnownSession>),
@@ -95,6 +94,8 @@ struct CapturedState {
     /// The value that `idem.mark` had before the claim. It identifies the delivery whose handler called this one, if
     /// any.
     mark_outside: String,
+    /// Whether the server was already watching the connection before the claim, as for such a delivery.
+    is_watched_outside: bool,
 }
 
 impl TxState {
@@ -114,19 +115,16 @@ impl TxState {
         // Keep the value that `idem.mark` had before this delivery's first claim, which belongs to an enclosing
         // delivery and is restored at the end. A delivery may claim in both tables, and its second claim only sees the
         // value that its first one has set.
-        let mark_outside = match self.captured.take() {
-            Some(captured) => captured.mark_outside,
-            None => row.try_get(5).map_err(wrong)?,
+        let (mark_outside, is_watched_outside) = match self.captured.take() {
+            Some(captured) => (captured.mark_outside, captured.is_watched_outside),
+            None => (row.try_get(5).map_err(wrong)?, row.try_get(6).map_err(wrong)?),
         };
         self.captured = Some(CapturedState {
             nonce,
-            xid: row.try_get(1).map_err(wrong)?,
-            settings: Arc::new(Settings {
-                search_path: row.try_get(2).map_err(wrong)?,
-                role: row.try_get(3).map_err(wrong)?,
-                user: row.try_get(4).map_err(wrong)?,
-            }),
+            xid: row.try_get(4).map_err(wrong)?,
+            settings: Arc::new(Settings::read(row).map_err(wrong)?),
             mark_outside,
+            is_watched_outside,
         });
         Ok(())
     }
@@ -139,6 +137,7 @@ impl TxState {
             xid,
             settings,
             mark_outside: String::new(),
+            is_watched_outside: false,
         });
     }
 
@@ -146,9 +145,8 @@ impl TxState {
     pub(crate) async fn fetch(&mut self, conn: &mut PgConnection) -> sqlx::Result<()> {
         let nonce = next_nonce();
         let text = format!(
-            "SELECT {nonce}::pg_catalog.int8, pg_catalog.txid_current(), \
-             pg_catalog.current_setting('search_path'), pg_catalog.current_setting('role'), \
-             pg_catalog.current_setting('session_authorization'), ''"
+            "SELECT {nonce}::pg_catalog.int8, pg_catalog.current_setting('session_authorization'), \
+             pg_catalog.current_setting('role'), pg_catalog.current_setting('search_path'), pg_catalog.txid_current(), '', false"
         );
         self.capture(query(conn, text).await.whole(nonce)?.first(nonce)?, nonce)
     }
@@ -197,11 +195,6 @@ impl TxState {
         self.captured.is_some()
     }
 
-    /// Returns the name of the [`savepoint`] that follows the claim in a caller's transaction.
-    pub(crate) fn savepoint(&self) -> Option<String> {
-        self.captured.as_ref().map(|captured| savepoint(captured.nonce))
-    }
-
     /// Whether the claim has neither written nor locked a row.
     pub(crate) fn holds_nothing(&self) -> bool {
         self.captured.as_ref().is_some_and(|captured| captured.xid.is_none())
@@ -229,22 +222,24 @@ impl TxState {
     }
 
     /// Like [`seal_joined`](Self::seal_joined), but for the end of the delivery: it also sets `idem.mark` back to the
-    /// value of the enclosing delivery.
+    /// value of the enclosing delivery, and keeps the server from interrupting the caller's COMMIT.
     pub(crate) fn seal_released(&self) -> String {
-        let outside = self.captured.as_ref().map_or("", |captured| &captured.mark_outside);
-        format!(
-            "{}, pg_catalog.set_config('idem.mark', {}, true)",
-            self.seal_joined(),
-            quote(outside)
-        )
+        let seal = self.seal_joined();
+        let Some(captured) = &self.captured else { return seal };
+        let mark = quote(&captured.mark_outside);
+        let stop = if captured.is_watched_outside {
+            "NULL"
+        } else {
+            STOP_WATCHING
+        };
+        format!("{seal}, pg_catalog.set_config('idem.mark', {mark}, true), {stop}")
     }
 }
 
-/// Returns the name of the savepoint that follows the claim with this nonce. A rollback to it proves that the claim was
-/// not undone: unlike sqlx's savepoints, it has a unique name, and unlike the setting `idem.mark`, it can be checked in
-/// an aborted transaction.
-pub(crate) fn savepoint(nonce: i64) -> String {
-    format!("idem_claim_{nonce}")
+/// Returns the name of the savepoint that follows a claim in a caller's transaction, at this depth of sqlx. Whatever undoes
+/// the claim removes it. The name has no nonce, because `pg_stat_statements` would keep an entry for each.
+pub(crate) fn claim_savepoint(depth: usize) -> String {
+    format!("idem_claim_{depth}")
 }
 
 /// Whether one of the columns of [`TxState::restoring`] has changed a setting.

@@ -12,17 +12,22 @@ use crate::postgres::query::Template;
 /// failure, the server is not notified, and keeps the transaction until its keepalive probes fail, which takes two
 /// hours by default. With these settings it takes two minutes, since `tcp_keepalives_count` is nine on Linux.
 /// <https://www.postgresql.org/docs/current/runtime-config-connection.html#GUC-TCP-KEEPALIVES-IDLE>
-pub(crate) const PROBES: &str = "CASE WHEN txid_current_if_assigned() IS NOT NULL THEN \
-    set_config('tcp_keepalives_idle', '30', true) || set_config('tcp_keepalives_interval', '10', true) END";
+pub(crate) const PROBES: &str = "CASE WHEN txid_current_if_assigned() IS NOT NULL
+    THEN set_config('tcp_keepalives_idle', '30', true) || set_config('tcp_keepalives_interval', '10', true) END";
 
 /// A condition that makes the server check once a second, until the transaction ends, whether the client has closed its
-/// connection. The server then ends a running statement, but not a COMMIT that waits for a standby:
+/// connection. The server then ends a running statement:
 /// <https://www.postgresql.org/docs/current/runtime-config-connection.html#GUC-CLIENT-CONNECTION-CHECK-INTERVAL>
 ///
 /// The condition is false, and sets nothing, where the server might refuse: before version 14, and outside Linux.
-pub(crate) const WATCH_CLIENT: &str = "CASE WHEN current_setting('client_connection_check_interval', true) IS NOT NULL \
-    AND version() LIKE '%-linux-%' THEN set_config('client_connection_check_interval', '1000', true) IS NOT NULL \
-    ELSE false END";
+pub(crate) const WATCH_CLIENT: &str = "CASE WHEN current_setting('client_connection_check_interval', true) IS NOT NULL
+      AND version() LIKE '%-linux%'
+    THEN set_config('client_connection_check_interval', '1000', true) IS NOT NULL ELSE false END";
+
+/// An expression that ends [`WATCH_CLIENT`]. Each seal has it, so that a COMMIT's deferred triggers run to their end.
+pub(crate) const STOP_WATCHING: &str =
+    "CASE WHEN pg_catalog.current_setting('client_connection_check_interval', true) OPERATOR(pg_catalog.<>) '0'
+    THEN pg_catalog.set_config('client_connection_check_interval', '0', true) END";
 
 /// Does the same as [`WATCH_CLIENT`] in a session where that was true, and needs no plan.
 pub(crate) const WATCH_CLIENT_AGAIN: &str = "SET LOCAL client_connection_check_interval = 1000";

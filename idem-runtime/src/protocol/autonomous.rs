@@ -1,6 +1,6 @@
 //! Runs the library's own short transactions, which happen before, after and between deliveries.
 
-use sqlx::{Pool, SqlStr};
+use sqlx::{AssertSqlSafe, Pool, SqlStr};
 
 use crate::backend::Backend;
 use crate::backend::ledger::LedgerSql;
@@ -41,6 +41,7 @@ pub(crate) async fn send_or<DB: Backend>(
     statements: String,
     failed: ErrorMapper,
 ) -> Result<QueryResult, Error> {
+    guard.update_depth().await;
     // These statements commit, so refuse a connection that still has an open transaction. Skip the check on a
     // connection that is set up to send BEGIN with its claim: sqlx counts a transaction there although none is open.
     if guard.pipelined.is_none() && nesting::depth::<DB>(guard.connection()) > 0 {
@@ -199,7 +200,12 @@ pub(crate) async fn start_pipelining<DB: Backend>(conn: &mut DB::Connection) -> 
     if nesting::depth::<DB>(conn) == 0 {
         let begun = nesting::begin::<DB>(conn, Some(DB::begin_outer(None))).await;
         begun.map_err(Error::at_begin)?;
-        DB::run(conn, DB::END_EMPTY).await.map_err(Error::at_begin)?;
+        // Commit if that is safe, because a ROLLBACK shows as a failure in the server's statistics.
+        let ended = match DB::run(conn, AssertSqlSafe(format!("{}; COMMIT", DB::ENSURE_EMPTY))).await {
+            Err(sqlx::Error::Database(_)) => DB::run(conn, DB::END_EMPTY).await,
+            committed => committed,
+        };
+        ended.map_err(Error::at_begin)?;
     }
     Ok(())
 }
@@ -207,8 +213,13 @@ pub(crate) async fn start_pipelining<DB: Backend>(conn: &mut DB::Connection) -> 
 /// Undoes [`start_pipelining`], so that sqlx counts no open transaction. Does nothing if it already counts none.
 pub(crate) async fn stop_pipelining<DB: Backend>(conn: &mut DB::Connection) -> Result<(), Error> {
     if DB::PIPELINES_BEGIN && nesting::depth::<DB>(conn) > 0 {
-        DB::run(conn, DB::begin_outer(None)).await.map_err(Error::at_begin)?;
-        nesting::rollback::<DB>(conn).await.map_err(Error::at_begin)?;
+        let begin = format!("{}; {}", DB::begin_outer(None).as_str(), DB::ENSURE_EMPTY);
+        let ended = match DB::run(conn, AssertSqlSafe(begin)).await {
+            Ok(()) => nesting::commit::<DB>(conn).await,
+            Err(sqlx::Error::Database(_)) => nesting::rollback::<DB>(conn).await,
+            Err(error) => Err(error),
+        };
+        ended.map_err(Error::at_begin)?;
     }
     Ok(())
 }

@@ -11,6 +11,7 @@ use sqlx::Pool;
 use sqlx::pool::PoolConnection;
 
 use crate::backend::Backend;
+use crate::backend::transactions::commit_nothing;
 use crate::error::Error;
 use crate::error::step::Step;
 use crate::sqlx_internals::{return_to_pool, spawn, timeout};
@@ -41,6 +42,40 @@ pub(crate) async fn acquire<DB: Backend>(pool: &Pool<DB>) -> Result<PoolConnecti
 pub(crate) fn release<DB: Backend>(connection: &mut PoolConnection<DB>) {
     if DB::CLOSES {
         drop(spawn(give_back(connection)));
+    }
+}
+
+/// Like [`release`], for a connection on which sqlx still counts a transaction that has committed. The task lowers that
+/// count first, so the delivery does not wait for it.
+pub(crate) fn release_committed<DB: Backend>(connection: PoolConnection<DB>) {
+    let mut guard = CloseOnDrop {
+        connection,
+        is_armed: true,
+    };
+    drop(spawn(timeout(2 * SILENCE, async move {
+        commit_nothing::<DB>(&mut guard.connection).await;
+        guard.disarm();
+        return_to_pool(&mut guard.connection).await;
+    })));
+}
+
+/// Keeps a connection from returning to its pool if its task is dropped half-way.
+struct CloseOnDrop<DB: Backend> {
+    connection: PoolConnection<DB>,
+    is_armed: bool,
+}
+
+impl<DB: Backend> CloseOnDrop<DB> {
+    fn disarm(&mut self) {
+        self.is_armed = false;
+    }
+}
+
+impl<DB: Backend> Drop for CloseOnDrop<DB> {
+    fn drop(&mut self) {
+        if self.is_armed {
+            self.connection.close_on_drop();
+        }
     }
 }
 

@@ -30,7 +30,7 @@ use crate::protocol::cut_off;
 use crate::protocol::quota::Place;
 use crate::protocol::waitlist::{Successor, Waitlist};
 use crate::protocol::watchdog::Watch;
-use crate::sqlx_internals::nesting;
+use crate::sqlx_internals::{can_spawn, nesting};
 use crate::verdict::received::Received;
 
 /// The connection of one delivery. Dropped at any point, it restores the connection's state or closes the connection.
@@ -101,6 +101,7 @@ impl<DB: Backend> Drop for ConnectionGuard<'_, DB> {
             return self.clean_up();
         }
         match std::mem::replace(&mut self.connection, Connection::GivenBack) {
+            Connection::Pooled(connection) if self.cleanup.is_depth_stale => checkout::release_committed(connection),
             Connection::Pooled(mut connection) => checkout::release(&mut connection),
             Connection::Lent(connection, home) => *home = Some((connection, Instant::now())),
             Connection::Borrowed(connection, give_back) => give_back(connection, self.cleanup.has_failed),
@@ -118,6 +119,10 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
         // replacing.
         let is_borrowed = matches!(self.connection, Connection::Borrowed(..));
         self.cleanup.close |= self.cleanup.stale.is_some() || is_borrowed && DB::CLOSES;
+        // Outside a runtime, leave the connection to sqlx, which panics. A panic of ours on top would abort the process.
+        if self.cleanup.close && self.origin.is_some() && !can_spawn() {
+            self.origin = None;
+        }
         // Close the pool's idle connections too if they probably have the same problem as this one: it may have stopped
         // answering, it is broken, its server takes no writes, or a migration has invalidated its prepared statements.
         if self.cleanup.close
@@ -171,6 +176,7 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
 
     /// Like dropping the guard, but waits until a connection from the pool is back there.
     pub(crate) async fn return_to_pool(mut self) {
+        self.update_depth().await;
         if self.is_usable()
             && let Connection::Pooled(connection) = &mut self.connection
         {
@@ -306,7 +312,22 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
         if self.cleanup.chained.take().is_some() {
             nesting::start_rollback::<DB>(connection);
         }
+        if std::mem::take(&mut self.cleanup.is_depth_stale) {
+            nesting::start_rollback::<DB>(connection);
+        }
         (connection, &mut self.cleanup)
+    }
+
+    /// Makes sqlx stop counting a transaction that has committed. Call this before using the connection again, which would
+    /// otherwise do the same with a ROLLBACK.
+    pub(crate) async fn update_depth(&mut self) {
+        if std::mem::take(&mut self.cleanup.is_depth_stale) {
+            let _watch = self.watch_statement();
+            let (conn, cleanup) = self.split();
+            let was_closing = std::mem::replace(&mut cleanup.close, true);
+            Box::pin(transactions::commit_nothing::<DB>(conn)).await;
+            cleanup.close = was_closing;
+        }
     }
 
     /// Runs work outside of a delivery. If the work fails or is cancelled, dropping the guard closes the connection,
@@ -413,6 +434,7 @@ impl<DB: Backend> TransactionHandle<'_, DB> {
 pub(crate) type OnCommit = Box<dyn FnOnce() + Send + Sync>;
 
 /// What a [`ConnectionGuard`] has to do when it is dropped.
+#[allow(clippy::struct_excessive_bools, reason = "the facts are independent")]
 pub(crate) struct Cleanup<DB: Backend> {
     /// Close the connection instead of returning it to its pool, because its state is unknown.
     close: bool,
@@ -420,6 +442,8 @@ pub(crate) struct Cleanup<DB: Backend> {
     outer: Option<usize>,
     /// Whether the server refused the delivery's SAVEPOINT. sqlx may then have rolled back more than that savepoint.
     is_refused: bool,
+    /// Whether sqlx still counts a transaction that has committed. Nothing else has been sent since.
+    is_depth_stale: bool,
     /// The session's own lock timeout, which has to be restored because the delivery replaced it with that of
     /// `in_flight`.
     limit: Option<Limit>,
@@ -460,6 +484,7 @@ impl<DB: Backend> Cleanup<DB> {
             close: false,
             outer: None,
             is_refused: false,
+            is_depth_stale: false,
             limit: None,
             tx_state: DB::TxState::default(),
             interruption: None,

@@ -311,7 +311,7 @@ pub(crate) async fn begin_outer_with<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
     statement: SqlStr,
 ) -> Result<Nesting, Error> {
-    if settled_depth::<DB>(guard.connection()).await? > 0 || guard.joins {
+    if settled_depth(guard).await? > 0 || guard.joins {
         return Err(Error::outer_transaction());
     }
     let level = Nesting::on(guard, 0);
@@ -343,7 +343,7 @@ pub(crate) async fn begin_outer_with<DB: Backend>(
 ///
 /// Returns the level at which the delivery's transaction is nested.
 async fn prepare<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, request: Request<'_>) -> Result<Nesting, Error> {
-    let outer = settled_depth::<DB>(guard.connection()).await?;
+    let outer = settled_depth(guard).await?;
     if outer > 0 && guard.is_of_pool() {
         // An earlier user of this pooled connection left a transaction open. Fail and close the connection, because
         // nobody would commit a savepoint in that transaction.
@@ -370,7 +370,9 @@ async fn prepare<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, request: Requ
 }
 
 /// Returns sqlx's transaction depth, after waiting for any rollback that was queued on the connection.
-async fn settled_depth<DB: Backend>(conn: &mut DB::Connection) -> Result<usize, Error> {
+async fn settled_depth<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>) -> Result<usize, Error> {
+    guard.update_depth().await;
+    let conn = guard.connection();
     if nesting::depth::<DB>(conn) > 0 {
         DB::settle(conn).await.map_err(Error::at_begin)?;
     }

@@ -1,6 +1,6 @@
 //! The steps of a delivery in its open transaction: the claim, and after the body the commit or the rollback.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use sqlx::SqlStr;
 
@@ -25,10 +25,14 @@ use crate::protocol::letter::replay::{self, Replay};
 use crate::protocol::request::Request;
 use crate::protocol::trace::Trace;
 use crate::protocol::watchdog::Watch;
-use crate::sqlx_internals::nesting;
+use crate::sqlx_internals::{nesting, timeout};
 
 /// How often a claim is tried again after it lost a conflict with another transaction.
 const CLAIM_RETRIES: u32 = 5;
+
+/// How long a pool's connection may take to roll back. A body that has given up on a query leaves that query running, and
+/// the ROLLBACK waits behind it.
+const ROLLBACK_DEADLINE: Duration = Duration::from_secs(3);
 
 /// The depth of a transaction or savepoint as sqlx counts it, and the settings that are needed to end it.
 #[derive(Clone, Copy)]
@@ -406,7 +410,7 @@ impl<'s, DB: Backend> Steps<'s, DB> {
             let (conn, tx_state) = self.armed.parts();
             return DB::seal_and_release(conn, tx_state).await.map_err(at_seal);
         }
-        let committed = self.armed.seal_and_commit().await;
+        let committed = self.armed.seal_and_commit(self.level.persistent).await;
         committed.map_err(|unfinished| match unfinished {
             CommitFailure::Seal(error) => at_seal(error),
             unfinished => unfinished.into(),
@@ -433,7 +437,15 @@ impl<'s, DB: Backend> Steps<'s, DB> {
         #[cfg(feature = "testing")]
         failpoints::ends();
         let _watch = Watch::statement(self.level.pool);
-        self.armed.roll_back_body().await;
+        // Keep waiting on a connection that the library cannot close, or on which a group has to find out its fate.
+        if self.level.pool.is_none() || self.level.is_group {
+            self.armed.roll_back_body().await;
+        } else if Box::pin(timeout(ROLLBACK_DEADLINE, self.armed.roll_back_body()))
+            .await
+            .is_err()
+        {
+            self.armed.leave_running();
+        }
     }
 }
 

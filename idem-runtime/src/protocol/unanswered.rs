@@ -1,8 +1,9 @@
 //! Bounds how many sessions a pool leaves behind on its server, when statements get no answer.
 //!
-//! Closing a connection does not end a session whose statement waits, as a COMMIT does for a synchronous standby. The
-//! pool opens another connection, whose COMMIT waits too, and so on until the server is full. Ending such a session is
-//! no remedy: its claim would become visible although no standby has it, and the redelivery would count as a duplicate.
+//! Closing a connection does not end a session whose statement waits, as a claim does for a lock, or a COMMIT for a
+//! synchronous standby. The pool opens another connection, which waits too, and so on until the server is full. Ending
+//! the COMMIT is no remedy: its claim would become visible although no standby has it, and the redelivery would count
+//! as a duplicate.
 //!
 //! So a pool *abandons* only as many connections as it may have open. After that, a connection keeps its place in the
 //! pool until its answer comes. It only does so while the server confirms that so many sessions are stuck, so a
@@ -21,8 +22,8 @@ use crate::backend::pool::{PoolState, lock};
 use crate::protocol::checkout::SILENCE;
 use crate::sqlx_internals::{sleep, spawn, timeout};
 
-/// A connection that was given up sooner than this after its checkout is closed without being counted. An ordinary
-/// cancellation then costs nothing.
+/// The server is only asked about its sessions once a connection has been out of its pool for this long. An ordinary
+/// cancellation gets its answer sooner, and so costs no second connection.
 const LONG_WAIT: Duration = Duration::from_secs(1);
 
 /// How often the server is asked again while connections keep their places.
@@ -46,9 +47,6 @@ pub(crate) fn close<DB: Backend>(
     permits: impl Send + 'static,
 ) {
     connection.close_on_drop();
-    if since.elapsed() < LONG_WAIT {
-        return;
-    }
     let abandoned: Arc<Abandoned> = PoolState::for_pool(&pool).shared(Abandoned::default);
     if abandoned.try_add(&pool) {
         return;
@@ -57,7 +55,11 @@ pub(crate) fn close<DB: Backend>(
         // A ping returns once the statements before it have ended, or the connection has failed.
         let ping = pin!(connection.ping());
         let answered = select(ping, pool.close_event());
-        select(answered, pin!(abandoned.add(&pool))).await;
+        let counted = async {
+            sleep(LONG_WAIT.saturating_sub(since.elapsed())).await;
+            abandoned.add(&pool).await;
+        };
+        select(answered, pin!(counted)).await;
         drop(permits);
     }));
 }

@@ -24,7 +24,7 @@ impl Query for Sqlite {
         no_table: "",
         or_update: |key| format!("ON CONFLICT ({key}) DO UPDATE SET"),
         returning: |columns, _, _| format!("RETURNING {columns}"),
-        after_reading: "",
+        reading: str::to_owned,
         committed: str::to_owned,
         poll: |writes, select| format!("{writes}{select}"),
         #[cfg(feature = "effects")]

@@ -10,7 +10,7 @@ use crate::backend::group::{Objection, Opening, Survey};
 use crate::backend::options::{InFlight, Isolation};
 #[cfg(feature = "outbox")]
 use crate::backend::query::Query as _;
-use crate::backend::transactions::{self, CommitFailure, Limit, PipelinedBegin, Transactions, Wait};
+use crate::backend::transactions::{self, CommitFailure, CommitOptions, Limit, PipelinedBegin, Transactions, Wait};
 use crate::sqlite::group;
 use crate::sqlite::query::{busy_timeout, now, savepoint, tell, wait_for};
 use crate::sqlite::tx_state::{self, TxState};
@@ -53,7 +53,7 @@ impl Transactions for Sqlite {
     async fn seal_and_commit(
         conn: &mut SqliteConnection,
         tx_state: &mut TxState,
-        _: bool,
+        _: CommitOptions,
     ) -> Result<(), CommitFailure> {
         let sealed = Self::run(conn, AssertSqlSafe(tx_state.seal())).await;
         // A transaction depth other than 1 means that the handler ended the transaction, or left a nested one open.

@@ -99,8 +99,7 @@ async fn the_batch_examples_benchmark_reports_the_expected_round_trips() {
         }
     }
     // The cost of ten more messages in each of eight rounds: ten single deliveries, with the pool's pings before and
-    // after and the ROLLBACK of the empty transaction that COMMIT AND CHAIN has begun; and ten effects in the first
-    // batch.
+    // after and the seal; and ten effects in the first batch.
     assert_eq!(round_trips[1] - round_trips[0], 8 * (10 * (4 + 3) + 10));
 }
 

@@ -71,11 +71,7 @@ async fn transcript<DB: Subject>(pool: &Pool<DB>, take: impl Fn() -> Vec<String>
         deliver(pool, key).await;
     }
     let mut text = String::new();
-    // Later requests only name what an earlier one has prepared with SQL's PREPARE.
-    for request in take().iter().filter(|request| request.starts_with("PREPARE ")) {
-        let (prepare, _) = request.split_once("; ").unwrap();
-        writeln!(text, "# Once for each connection\n{}\n", mask(prepare)).unwrap();
-    }
+    take();
     for (title, is_new) in [("A new message", true), ("A duplicate", false)] {
         assert_eq!(deliver(pool, "evt-1").await, is_new);
         writeln!(text, "# {title}").unwrap();
@@ -87,19 +83,8 @@ async fn transcript<DB: Subject>(pool: &Pool<DB>, take: impl Fn() -> Vec<String>
     text.trim_end().to_owned() + "\n"
 }
 
-/// Replaces what differs from run to run: nonces, the hashed name of a prepared statement, and its arguments.
+/// Replaces the nonces, which differ from run to run.
 fn mask(request: &str) -> String {
-    let mut request = request.to_owned();
-    if request.starts_with("EXECUTE ") {
-        request.replace_range(request.find('(').unwrap()..request.find(';').unwrap(), "({arguments})");
-    }
-    let is_name = |word: &&str| {
-        word.strip_prefix("idem_")
-            .is_some_and(|hash| u64::from_str_radix(hash, 16).is_ok())
-    };
-    if let Some(name) = request.split([' ', '\'', '(']).find(is_name) {
-        request = request.replace(name, "{name}");
-    }
     let mut masked = String::new();
     for run in request
         .as_bytes()
@@ -138,6 +123,23 @@ async fn a_delivery_on_postgres_sends_what_its_snapshot_says() {
 }
 
 #[tokio::test]
+async fn the_guide_shows_the_statements_that_a_delivery_on_postgres_sends() {
+    let words = |sql: &str| sql.split_whitespace().collect::<Vec<_>>().join(" ");
+    let page = include_str!("../../../guide/src/how_it_works.md");
+    let blocks = page.split("```sql\n").skip(1);
+    let shown: Vec<String> = blocks.map(|block| words(block.split("```").next().unwrap())).collect();
+
+    let fixture = migrated::<Postgres>().await;
+    let proxy = Proxy::start(Wire::Postgres, &fixture.url, Duration::ZERO).await;
+    proxy.record();
+    let pool = fixture.options(1).connect(&proxy.url(&fixture.url)).await.unwrap();
+    deliver(&pool, "evt-1").await;
+    let mut sent: Vec<String> = proxy.take_recorded().iter().map(|request| words(request)).collect();
+    sent.retain(|request| !["(ping)", "(prepare)", "SELECT 1"].contains(&request.as_str()));
+    assert_eq!(shown, sent);
+}
+
+#[tokio::test]
 async fn a_delivery_on_mariadb_sends_what_its_snapshot_says() {
     assert_snapshot("mariadb", &transcript_on_the_wire::<MySql>(Wire::MySql).await);
 }
@@ -164,7 +166,7 @@ async fn sent_on_a_held_connection<DB: Subject>(wire: Wire) -> String {
 #[tokio::test]
 async fn a_held_connection_to_postgres_keeps_its_seal_prepared() {
     let sent = sent_on_a_held_connection::<Postgres>(Wire::Postgres).await;
-    assert!(sent.contains("\nEXECUTE ") && !sent.contains("txid"), "{sent}");
+    assert!(sent.ends_with("\nCOMMIT") && !sent.contains("txid"), "{sent}");
 }
 
 #[tokio::test]

@@ -16,7 +16,8 @@ mod postgres {
     type Db = sqlx::Postgres;
     type Conn = sqlx::PgConnection;
     const WIRE: Option<idem_tests::Wire> = Some(idem_tests::Wire::Postgres);
-    const COMMIT: &str = "COMMIT AND CHAIN";
+    /// The request that is only a COMMIT, after the last byte of its length.
+    const COMMIT: &str = "\x0bCOMMIT\0";
     /// What a body may run after its write, in addition to [`MISDEEDS`].
     const OWN_MISDEEDS: &[&str] = &[
         "ROLLBACK AND CHAIN",

@@ -60,7 +60,7 @@ impl Counted {
     }
 }
 
-/// BEGIN, claim, body, seal with COMMIT, and the ROLLBACK that resets sqlx's depth, which the delivery does not wait for.
+/// BEGIN, claim, body, seal and COMMIT. On MySQL, the seal commits, and the last one only resets sqlx's depth.
 const PLAIN: usize = 5;
 /// BEGIN, claim, ROLLBACK.
 const DUPLICATE: usize = 3;

@@ -37,7 +37,7 @@ pub(crate) const KILL: &str = "SELECT pg_terminate_backend({})";
 pub(crate) const IS_CONNECTED: &str = "SELECT count(*) FROM pg_stat_activity WHERE pid = {}";
 /// The start of the request that begins a transaction, and a part of the one that commits it.
 pub(crate) const BEGIN_SENT: &str = "BEGIN; ";
-pub(crate) const COMMIT_SENT: &[&str] = &["; COMMIT AND CHAIN"];
+pub(crate) const COMMIT_SENT: &[&str] = &["COMMIT"];
 pub(crate) const COMMITS_ARE_REFUSED: bool = false;
 
 pub(crate) async fn level(conn: &mut Conn) -> Result<String, sqlx::Error> {

@@ -222,10 +222,12 @@ async fn a_delivery_takes_the_expected_number_of_round_trips() {
             "BEGIN, claim, body, ROLLBACK: {statements:?}"
         );
         let (processed, statements) = count(Body::Succeeds, false).await;
+        // On MySQL, the seal is sent with COMMIT.
+        let seal = usize::from(db::WIRE == Some(idem_tests::Wire::Postgres));
         assert_eq!(
             processed,
-            2 + db::STATEMENTS + db::COMMIT_SENT.len(),
-            "BEGIN, claim, body, COMMIT: {statements:?}"
+            2 + db::STATEMENTS + seal + db::COMMIT_SENT.len(),
+            "BEGIN, claim, body, seal, COMMIT: {statements:?}"
         );
         // Claims are prepared on PostgreSQL, and sent as text on MySQL.
         let sent: Vec<_> = statements

@@ -23,7 +23,7 @@ async fn packets(lacks_galera: bool) -> (Vec<String>, bool) {
     }
     let mut packets = proxy.take().1;
     // This one only resets sqlx's depth, and may or may not have been sent yet.
-    packets.retain(|sql| sql != "ROLLBACK");
+    packets.retain(|sql| sql != "COMMIT");
     (packets, test.number("SELECT 0 /*M!100000 + 1 */").await == 1)
 }
 

@@ -95,7 +95,7 @@ async fn p1_a_claim_conflict_in_the_callers_transaction_keeps_the_callers_writes
 
 /// P10: BEGIN, claim, body, and the seal together with COMMIT, if the connection goes back to a pool.
 #[tokio::test]
-async fn p10_a_delivery_on_a_pool_has_four_round_trips() {
+async fn p10_a_delivery_on_a_pool_has_five_round_trips() {
     let test = Test::new(1).await;
     let url = &test.fixture.url;
     let proxy = Proxy::start(db::WIRE.unwrap(), url, Duration::ZERO).await;
@@ -112,6 +112,6 @@ async fn p10_a_delivery_on_a_pool_has_four_round_trips() {
         // the previous return.
         let trips = proxy.take().0 - 1;
         assert_eq!(outcome.unwrap(), Outcome::Processed(7));
-        assert_eq!(trips, 4, "{message}");
+        assert_eq!(trips, 5, "{message}");
     }
 }

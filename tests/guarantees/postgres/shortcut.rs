@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use idem::error::Step;
 use idem::{Error, Worker};
 use idem_tests::Proxy;
 use sqlx::Connection as _;
@@ -51,7 +50,7 @@ async fn a_plain_delivery_sends_no_statement_that_needs_query_planning() {
     process(&test.pool, "warm").await;
     let _ = proxy.take();
     process(&test.pool, "on a pool").await;
-    assert_eq!(keywords(&proxy), "BEGIN LOCK EXECUTE");
+    assert_eq!(keywords(&proxy), "BEGIN LOCK");
 
     let (test, proxy) = watched("SELECT").await;
     let mut worker = Worker::new(&test.pool);
@@ -303,16 +302,9 @@ async fn deallocates(#[tx] tx: &mut Conn, message: &str) -> Result<(), Fail> {
 }
 
 #[tokio::test]
-async fn a_handler_that_deallocates_prepared_statements_fails_only_its_first_delivery() {
+async fn a_handler_that_deallocates_prepared_statements_is_processed() {
     let (test, _proxy) = watched("SELECT").await;
     process(&test.pool, "warm").await;
-    let error = deallocates(&test.pool, "evt-1").await.unwrap_err();
-    assert!(
-        matches!(&error, Fail::Delivery(Error::Database { step: Step::Claim, .. })),
-        "{error:?}"
-    );
-    assert!(error.is_transient());
-    assert_eq!((test.claims().await, test.effects_of("evt-1").await), (1, 0));
     for message in ["evt-1", "evt-2", "evt-3"] {
         assert_eq!(deallocates(&test.pool, message).await.unwrap(), Outcome::Processed(()));
     }

@@ -3,6 +3,7 @@
 
 mod brokers;
 mod mariadb;
+mod mysql;
 mod mysql_group;
 mod pgbouncer;
 mod postgres;
@@ -17,6 +18,7 @@ use tempfile::TempDir;
 
 pub use brokers::MessageServer;
 pub use mariadb::MariaDb;
+pub use mysql::MySql;
 pub use mysql_group::MySqlGroup;
 pub use pgbouncer::PgBouncer;
 pub use postgres::Postgres;

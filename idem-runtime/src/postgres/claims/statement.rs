@@ -3,8 +3,7 @@
 use std::collections::HashSet;
 use std::fmt::Write as _;
 
-use sqlx::postgres::{PgArguments, PgRow};
-use sqlx::query::Query;
+use sqlx::postgres::PgRow;
 use sqlx::{PgConnection, Postgres, Row as _};
 
 use crate::backend::claims::{ClaimOptions, Row};
@@ -14,18 +13,20 @@ use crate::backend::transactions::{PipelinedBegin, Wait, next_nonce};
 use crate::codes::Unfit;
 use crate::postgres::kept_session::KeptSession;
 use crate::postgres::packet::Packet;
-use crate::postgres::query::{QueryResult, Template, desynced, disagrees, query, quote};
+use crate::postgres::query::{BoundQuery, QueryResult, Template, desynced, disagrees, fetch_own, query, quote};
 use crate::postgres::seal::SEAL;
-use crate::postgres::tx_state::{self, COLUMNS, KEEPS_KEYS, SESSION_COLUMNS, TxState};
+use crate::postgres::tx_state::{COLUMNS, KEEPS_KEYS, SESSION_COLUMNS, TxState, claim_savepoint};
 use crate::postgres::{group, wait};
+use crate::sqlx_internals::nesting;
 
 /// A statement that inserts or updates claims. It is a SELECT over the write, so that it returns a row even for a
 /// duplicate. That row has the nonce, a number which proves that the result belongs to this statement.
 pub(super) struct Claiming(Template);
 
-/// The two columns of the transaction state that follow [`SESSION_COLUMNS`]. They also restore the session's own timeouts, so that the
+/// The three columns of the transaction state that follow [`SESSION_COLUMNS`]. They also restore the session's own timeouts, so that the
 /// handler's statements do not run with the claim's.
 const STATE_COLUMNS: &str = "coalesce(current_setting('idem.mark', true), ''), \
+     coalesce(current_setting('client_connection_check_interval', true) <> '0', false), \
      set_config('lock_timeout', split_part(current_setting('idem.waits'), ' ', 1), true) || \
      set_config('statement_timeout', split_part(current_setting('idem.waits'), ' ', 2), true) || \
      set_config('idem.mark', ($1::int8)::text, true)";
@@ -86,11 +87,7 @@ impl Claiming {
                 .bind(nonce)
                 .bind(options.consumer.to_owned());
             let query = values.into_iter().fold(query, |query, value| value.bind(query));
-            match query.fetch_one(conn).await {
-                // The statement always returns a row, so this result belongs to an earlier, cancelled statement.
-                Err(sqlx::Error::RowNotFound) => return Err(desynced()),
-                row => row?,
-            }
+            fetch_own(conn, query, nonce).await?
         };
         tx_state.capture(&row, nonce)?;
         tx_state.is_client_watched = row.try_get(COLUMNS - 1).map_err(|_| desynced())?;
@@ -126,7 +123,11 @@ impl Claiming {
                 // In a caller's transaction, set a savepoint after the claim. Whatever undoes the claim also removes
                 // it.
                 if options.joins {
-                    let _ = write!(text, "; SAVEPOINT {}", tx_state::savepoint(nonce));
+                    let _ = write!(
+                        text,
+                        "; SAVEPOINT {}",
+                        claim_savepoint(nesting::depth::<Postgres>(conn))
+                    );
                 }
                 query(conn, text).await
             }
@@ -202,8 +203,6 @@ pub(super) fn are_new(row: &PgRow, rows: &[Row<'_>]) -> sqlx::Result<Vec<bool>> 
     Ok(rows.iter().map(|row| new.contains(row.place.key)).collect())
 }
 
-type Claim = Query<'static, Postgres, PgArguments>;
-
 impl Value {
     pub(super) fn keys(rows: &[Row<'_>]) -> Self {
         Self::Texts(rows.iter().map(|row| row.place.key.to_owned()).collect())
@@ -223,7 +222,7 @@ impl Value {
         Self::Bytes(rows.iter().map(bytes).collect())
     }
 
-    pub(super) fn bind(self, query: Claim) -> Claim {
+    pub(super) fn bind(self, query: BoundQuery) -> BoundQuery {
         match self {
             Self::Text(text) => query.bind(text),
             Self::Number(value) => query.bind(value),
@@ -265,7 +264,7 @@ impl Value {
 /// another node. Without this check, the handler's body would run, the check before COMMIT would fail, and the body
 /// would be blamed.
 pub(super) fn require_local(row: &PgRow) -> sqlx::Result<()> {
-    match row.try_get::<Option<i64>, _>(1).map_err(|_| desynced())? {
+    match row.try_get::<Option<i64>, _>(4).map_err(|_| desynced())? {
         Some(_) => Ok(()),
         None => Err(sqlx::Error::Configuration(Box::new(Unfit::Distributed))),
     }

@@ -100,7 +100,8 @@ impl Sequence {
                  SELECT 1 WHERE coalesce((SELECT {column} FROM copy), 0) <= {highest}"
             )
         };
-        match Postgres::query(conn, format!("BEGIN; {BOUND}; {select}; ROLLBACK")).await {
+        let end = if self.is_readable { "COMMIT" } else { "ROLLBACK" };
+        match Postgres::query(conn, format!("BEGIN; {BOUND}; {select}; {end}")).await {
             Ok(result) => Ok(Some(!result.rows.is_empty())),
             Err(error @ sqlx::Error::Database(_)) => {
                 Postgres::query(conn, "ROLLBACK".to_owned()).await?;

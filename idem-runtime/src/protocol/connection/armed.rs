@@ -3,7 +3,7 @@
 use std::error::Error as StdError;
 
 use crate::backend::Backend;
-use crate::backend::transactions::CommitFailure;
+use crate::backend::transactions::{CommitFailure, CommitOptions};
 use crate::codes::Stale;
 use crate::error::Error;
 use crate::error::transient::stale;
@@ -81,12 +81,16 @@ impl<'s, DB: Backend> Armed<'s, DB> {
 
     /// Checks that the delivery's own transaction still holds its claim, and commits it. Where that is allowed, the
     /// same round trip also begins a new transaction and inserts the claim of a delivery that waits for a connection.
-    pub(crate) async fn seal_and_commit(&mut self) -> Result<(), CommitFailure> {
+    pub(crate) async fn seal_and_commit(&mut self, persistent: bool) -> Result<(), CommitFailure> {
         self.cleanup.interruption = None;
         if self.cleanup.may_chain() {
             self.cleanup.commit_and_chain(self.conn).await
         } else {
-            DB::seal_and_commit(self.conn, &mut self.cleanup.tx_state, self.returns_to_pool).await
+            let options = CommitOptions {
+                returns_to_pool: self.returns_to_pool,
+                persistent,
+            };
+            DB::seal_and_commit(self.conn, &mut self.cleanup.tx_state, options).await
         }
     }
 
@@ -98,6 +102,7 @@ impl<'s, DB: Backend> Armed<'s, DB> {
         }
         let on_commit = self.cleanup.on_commit.take();
         self.cleanup.reset();
+        self.cleanup.is_depth_stale = self.returns_to_pool && DB::COUNTS_HERE && nesting::depth::<DB>(self.conn) > 0;
         if let Some(on_commit) = on_commit {
             on_commit();
         }
@@ -111,6 +116,13 @@ impl<'s, DB: Backend> Armed<'s, DB> {
             Err(error) => self.abandon(!matches!(error, sqlx::Error::Io(_))).await,
         }
         undone.err()
+    }
+
+    /// Gives up on a rollback that waits behind one of the body's statements. The guard's drop then ends that statement.
+    pub(crate) fn leave_running(&mut self) {
+        self.cleanup.arm(self.outer);
+        // Whatever the body's error has said about the connection, no error has ended its statement.
+        self.cleanup.stale = None;
     }
 
     /// Rolls back a claim whose body has not run.

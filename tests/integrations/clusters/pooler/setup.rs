@@ -73,16 +73,16 @@ impl Setup {
             let check = sqlx::query_scalar("SHOW client_connection_check_interval").persistent(false);
             let check: String = check.fetch_one(&mut *transaction).await.unwrap();
             assert_eq!(check, "0");
-            let sql = "SELECT pg_backend_pid(), current_setting('lock_timeout'), coalesce(current_setting('idem.seal', true), '')";
-            let session: (i32, String, String) = sqlx::query_as(sql)
+            let sql = "SELECT pg_backend_pid(), current_setting('lock_timeout')";
+            let session: (i32, String) = sqlx::query_as(sql)
                 .persistent(false)
                 .fetch_one(&mut *transaction)
                 .await
                 .unwrap();
             held.push((session, transaction));
         }
-        for ((_, lock_timeout, seal), _) in &held {
-            assert_eq!((&**lock_timeout, &**seal), ("0", ""));
+        for ((_, lock_timeout), _) in &held {
+            assert_eq!(lock_timeout, "0");
         }
         let mut pids: Vec<i32> = held.iter().map(|((pid, ..), _)| *pid).collect();
         pids.sort_unstable();

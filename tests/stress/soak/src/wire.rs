@@ -75,6 +75,8 @@ pub(crate) struct Reader {
     preparing: Option<Prepared>,
     /// What the client waits for.
     now: Option<Moment>,
+    /// Whether the last request sealed a group, and left the COMMIT to the next one.
+    has_sealed_group: bool,
 }
 
 impl Reader {
@@ -87,6 +89,7 @@ impl Reader {
             prepared: HashMap::new(),
             preparing: None,
             now: None,
+            has_sealed_group: false,
         }
     }
 
@@ -120,7 +123,13 @@ impl Reader {
         match message[0] {
             b'Q' => {
                 self.now = None;
-                Moment::of(&String::from_utf8_lossy(body))
+                let sql = String::from_utf8_lossy(body);
+                let seals_group = sql.contains("CLOSE idem_group") && !sql.contains("COMMIT");
+                let follows_seal = std::mem::replace(&mut self.has_sealed_group, seals_group);
+                match Moment::of(&sql) {
+                    Some(Moment::Commit) if follows_seal => Some(Moment::GroupCommit),
+                    moment => moment.filter(|_| !seals_group),
+                }
             }
             // Parse: the statement's name, its text.
             b'P' => {
