@@ -31,9 +31,9 @@ pub(crate) async fn connect(scratch: &Scratch, setup: Setup) -> Result<PgPool> {
 }
 
 /// Runs a service for as long as the measurement takes. Like the hand-written code, it neither relays nor prunes.
-pub(crate) async fn serve<T>(
-    pool: &PgPool,
-    router: Router<Postgres, ()>,
+pub(crate) async fn serve<DB: idem::Backend, T>(
+    pool: &sqlx::Pool<DB>,
+    router: Router<DB, ()>,
     measure: impl Future<Output = Result<T>>,
 ) -> Result<T> {
     let mut measured = None;

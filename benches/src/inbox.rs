@@ -38,7 +38,12 @@ const CONTENDERS: &[(&str, u32, Way)] = &[
     (
         "ordered",
         4000,
-        Way::InOrder(|consumer| consumer.on("#", handlers::credit)),
+        Way::InOrder(1000, |consumer| consumer.on("#", handlers::credit)),
+    ),
+    (
+        "one-key",
+        200,
+        Way::InOrder(1, |consumer| consumer.on("#", handlers::credit)),
     ),
     (
         "coalesce",
@@ -63,8 +68,8 @@ const FAIRNESS: &str = "fairness";
 enum Way {
     ByHand,
     Service(Routes),
-    /// A service whose messages have 1,000 keys.
-    InOrder(Routes),
+    /// A service whose messages have this many keys.
+    InOrder(i64, Routes),
     PgBoss,
 }
 
@@ -113,7 +118,7 @@ async fn rates(scratch: &Scratch, admin: &PgPool, chosen: &[String], delay: Dura
     for &(word, messages, way) in CONTENDERS {
         let connections = match way {
             Way::ByHand => CONNECTIONS,
-            Way::Service(_) | Way::InOrder(_) if is_chosen(word, words(), chosen) => CONNECTIONS + RESERVE,
+            Way::Service(_) | Way::InOrder(..) if is_chosen(word, words(), chosen) => CONNECTIONS + RESERVE,
             // The peer has a pool of its own.
             Way::PgBoss if peer.is_some() => 1,
             _ => continue,
@@ -147,7 +152,7 @@ async fn rates(scratch: &Scratch, admin: &PgPool, chosen: &[String], delay: Dura
         let seconds = match *way {
             Way::ByHand => job_loop(admin, pool, &accounts).await?,
             Way::Service(routes) => service(admin, pool, routes, &accounts, None).await?,
-            Way::InOrder(routes) => service(admin, pool, routes, &accounts, Some(1000)).await?,
+            Way::InOrder(keys, routes) => service(admin, pool, routes, &accounts, Some(keys)).await?,
             Way::PgBoss => peer.as_mut().context("pg-boss is not running")?.drain(&accounts)?,
         };
         audit.check(Work::Update, &payments).await?;

@@ -13,6 +13,8 @@ mod link;
 mod measure;
 #[cfg(feature = "observe")]
 mod observing;
+#[cfg(feature = "service")]
+mod rates;
 #[cfg(feature = "relay")]
 mod relay;
 mod report;
@@ -49,6 +51,8 @@ const SUITES: &[&str] = &[
     "service",
     #[cfg(feature = "service")]
     "inbox",
+    #[cfg(feature = "service")]
+    "rates",
     "pruning",
     "growth",
 ];

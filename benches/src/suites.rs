@@ -61,6 +61,8 @@ pub(crate) async fn run(suite: &str, kind: Kind, chosen: &[String]) -> Result<()
         "service" => Box::pin(crate::service::run(&scratch, chosen)).await,
         #[cfg(feature = "service")]
         "inbox" => Box::pin(crate::inbox::run(&scratch, chosen)).await,
+        #[cfg(feature = "service")]
+        "rates" => Box::pin(crate::rates::run(&scratch)).await,
         "pools" => pools(&mut report, &scratch).await,
         "pruning" => pruning(&mut report, &scratch).await,
         "growth" => {

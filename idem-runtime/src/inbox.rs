@@ -3,6 +3,7 @@
 //! It holds two kinds of rows. A *message* was sent to an inbox, and is for every handler that its type is routed to. A
 //! *waiting copy* is for one handler, which could not process the message when it arrived.
 
+pub(crate) mod announcements;
 mod cancel;
 pub(crate) mod checks;
 mod counts;
@@ -13,6 +14,7 @@ pub(crate) mod queue;
 mod ranges;
 mod row;
 mod search;
+mod siblings;
 mod sleepers;
 mod statements;
 mod store;
@@ -27,9 +29,10 @@ pub use crate::inbox::entry::{Entry, Filter, Group, State};
 pub use crate::inbox::queue::Queue;
 #[doc(hidden)]
 pub use crate::inbox::{
+    announcements::listen,
     order::Occupied,
-    queue::listen,
     row::{NewRow, Taken, lane},
+    siblings::Siblings,
     subscription::{Leased, Settled, Subscription},
     ticks::{Expression, Ticks},
     type_search::TypeGroup,

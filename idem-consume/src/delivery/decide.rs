@@ -503,7 +503,8 @@ fn wait_of_blocked(blocker: Blocker, facts: &Facts) -> Wait {
     };
     Wait {
         reason: match blocker {
-            Blocker::EarlierCopy | Blocker::OtherHandler | Blocker::Sibling => WaitReason::Behind,
+            Blocker::EarlierCopy | Blocker::OtherHandler => WaitReason::Behind,
+            Blocker::Sibling => WaitReason::Sibling,
             Blocker::LookupFailed | Blocker::Outage | Blocker::RepeatedOutage => WaitReason::Outage,
             Blocker::Busy => WaitReason::Busy,
             // Nothing is wrong with the message, which can run as soon as the pause ends.

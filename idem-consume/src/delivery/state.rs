@@ -125,8 +125,11 @@ pub(crate) enum WaitReason {
     Ready,
     /// The handler has a backlog. Operators see this as `Ready`.
     Busy,
-    /// An earlier message of the same key, or an earlier handler of this message, has to go first.
+    /// An earlier message of the same key has to go first.
     Behind,
+    /// An earlier handler of this message has to go first. Operators see this as `Behind`. The store need not deliver the
+    /// message after its delay, if it sees for itself that this still holds.
+    Sibling,
     Failed,
     /// The handler failed because a query found no row. Operators see this as `Failed`.
     MissingRow,

@@ -128,6 +128,14 @@ impl Workload {
         self.declared.timeout.is_none() && started.elapsed() >= stall_after
     }
 
+    /// The ids of the copies whose calls have taken so long that their messages' next handlers may go.
+    #[cfg(feature = "service")]
+    pub(crate) fn long_rows(&self, stall_after: Duration) -> Vec<i64> {
+        let state = self.state();
+        let long = state.running.iter().filter(|call| call.is_long(stall_after));
+        long.filter_map(|call| call.row).collect()
+    }
+
     /// Whether the handler is throttled or stuck. If it is running the copy with the id `row`, only that call counts.
     pub(crate) fn is_held_back(&self, row: Option<i64>, stall_after: Duration) -> bool {
         let started = row.and_then(|row| {

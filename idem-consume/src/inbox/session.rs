@@ -6,8 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::future::{BoxFuture, try_join};
-use idem::backoff::{IDLE_AFTER, poll_interval};
+use futures_util::future::{BoxFuture, join, try_join};
 use idem::decode::exact_header;
 use idem::inbox::{Queue, Settled, State, Subscription, Taken, Wait, listen};
 use idem::{Backend, Received};
@@ -23,11 +22,10 @@ use crate::error::Error;
 use crate::health::status::Impairment;
 use crate::inbox::backlogs::Backlogs;
 use crate::inbox::commands::{Command, LeaseRequest, store_leased};
+use crate::inbox::search_timer::SearchTimer;
 use crate::inbox::waits::{Waits, stored_form};
 use crate::inbox::window::Window;
 
-/// The shortest pause between two polls of the table. The pause doubles while nothing happens.
-const SHORTEST_PAUSE: Duration = Duration::from_millis(2);
 /// How long an acknowledgement waits to be batched with others. The batch is sent sooner once half of the leased rows
 /// are in it.
 const LINGER: Duration = Duration::from_millis(20);
@@ -84,6 +82,8 @@ impl<DB: Backend> Broker for Source<DB> {
                 window: Window::new(options.capacity, options.prefetch(None).into()),
                 backlogs: Backlogs::new(options.type_groups.clone()),
                 copies_left: vec![false; self.waits.as_ref().map_or(0, |waits| waits.handlers.len())],
+                // Poll less often for messages that wait for a retry, which are less urgent than new ones.
+                timer: SearchTimer::new(if self.waits.is_some() { 4 } else { 1 }),
                 options,
                 waits: self.waits.clone(),
                 deliveries,
@@ -102,7 +102,7 @@ impl<DB: Backend> Broker for Source<DB> {
                 // If this session reads messages that wait for a retry, also count and monitor those rows until it
                 // closes.
                 let Some(waits) = waits else { return pumping.await };
-                let watching = waits.watch(&closing).map(Ok);
+                let watching = join(waits.watch(&closing), waits.watch_siblings(&closing)).map(Ok);
                 try_join(pumping, watching).await.map(drop)
             });
             Ok(Box::new(InboxSession {
@@ -178,6 +178,7 @@ impl Session for InboxSession {
 struct Pump<DB: Backend> {
     options: SessionOptions,
     window: Window,
+    timer: SearchTimer,
     /// For messages that were sent to the inbox, which types are leased apart from the others.
     backlogs: Backlogs,
     /// For copies, whether each handler's last search may have left rows behind.
@@ -207,36 +208,20 @@ impl<DB: Backend> Pump<DB> {
         };
 
         let waits = self.waits.clone();
-        // Poll less often if this task fetches messages that wait for a retry, which are less urgent than new ones.
-        let interval_factor = if waits.is_some() { 4 } else { 1 };
-        let mut last_activity = Instant::now();
+        let listen = || match &waits {
+            Some(waits) => waits.stored.notified().boxed(),
+            None => listen().boxed(),
+        };
         let mut results = Vec::new();
-        let mut pause = SHORTEST_PAUSE;
         loop {
             // Listen for rows that this process inserts. Start before the query, so that none is missed in between.
-            let mut row_inserted = match &waits {
-                Some(waits) => waits.stored.notified().boxed(),
-                None => listen().boxed(),
-            };
+            let mut row_inserted = listen();
 
             self.store_running_calls(subscription).await;
 
             // Write the results, extend the leases, and lease new rows, which go straight to the consumer.
             let round = timeout(DEADLINE, self.round(subscription, &results)).await;
-            let has_leased = round.map_err(Error::cannot(READ))?.map_err(Error::cannot(READ))?;
-
-            // Poll again soon if anything has happened. Otherwise double the pause, up to a limit that grows with the
-            // idle time.
-            let is_active = has_leased || !results.is_empty();
-            pause = if is_active {
-                last_activity = Instant::now();
-                SHORTEST_PAUSE
-            } else {
-                let longest = poll_interval(last_activity.elapsed()) * interval_factor;
-                // Cap the pause at a fraction of the lease, so that leases are extended in time.
-                let polls_per_lease = if subscription.held() > 0 { 6 } else { 3 };
-                longest.min(self.options.lease / polls_per_lease).min(pause * 2)
-            };
+            round.map_err(Error::cannot(READ))?.map_err(Error::cannot(READ))?;
             results.clear();
 
             // Choose when to poll next. Poll at once if the last query left due rows behind that there is room for, and
@@ -249,15 +234,20 @@ impl<DB: Backend> Pump<DB> {
                 .zip(self.has_more())
                 .any(|(room, has_more)| *room > 0 && has_more);
             let linger = if self.window.is_rushed() { RUSHED_LINGER } else { LINGER };
-            let mut next_poll = Instant::now();
-            if !can_lease_more {
-                let is_busy = !has_room || rooms.contains(&0);
-                next_poll += if is_busy { pause.max(linger) } else { pause };
-            }
+            let mut next_poll = if can_lease_more {
+                Instant::now()
+            } else if !has_room || rooms.contains(&0) {
+                self.timer.next_search().max(Instant::now() + linger)
+            } else {
+                self.timer.next_search()
+            };
+            let announced = self
+                .next_announced(subscription)
+                .filter(|time| has_room && *time < next_poll);
+            next_poll = announced.unwrap_or(next_poll);
 
             // After a while without work, leave the polling to the query that all idle loops share.
-            let is_idle = last_activity.elapsed() >= IDLE_AFTER && pause >= Duration::from_secs(1);
-            if is_idle && !can_lease_more && subscription.is_idle() {
+            if self.timer.is_idle() && !can_lease_more && announced.is_none() && subscription.is_idle() {
                 let handlers = self.handlers();
                 tokio::select! {
                     biased;
@@ -266,14 +256,13 @@ impl<DB: Backend> Pump<DB> {
                         // No row is leased, so the only other command closes the session.
                         _ => return subscription.release().await.map_err(Error::cannot(READ)),
                     },
-                    () = &mut row_inserted, if has_room => pause = SHORTEST_PAUSE / 2,
-                    () = subscription.rest(&handlers, pause) => {}
+                    () = &mut row_inserted, if has_room => self.note_insert(),
+                    () = subscription.rest(&handlers, self.timer.pause()) => {}
                 }
                 continue;
             }
 
-            // Collect results until half of the leased rows have one and no more are queued, a row is inserted, or it
-            // is time to poll.
+            // Collect results until half of the leased rows have one and no more are queued, or it is time to poll.
             while results.is_empty() || 2 * results.len() < subscription.held() || !commands.is_empty() {
                 tokio::select! {
                     biased;
@@ -295,15 +284,41 @@ impl<DB: Backend> Pump<DB> {
                         }
                     },
                     () = &mut row_inserted, if has_room => {
-                        // The insert may not have committed yet. If the next poll finds nothing, this doubles to the
-                        // shortest pause.
-                        pause = SHORTEST_PAUSE / 2;
-                        break;
+                        row_inserted = listen();
+                        self.note_insert();
+                        next_poll = next_poll.min(self.next_announced(subscription).unwrap_or(next_poll));
+                        if waits.is_some() || next_poll <= Instant::now() {
+                            break;
+                        }
                     }
                     () = sleep_until(next_poll) => break,
                 }
             }
         }
+    }
+
+    /// Keeps the pauses short after a copy was stored, since it may have a short delay. Messages are announced instead.
+    fn note_insert(&mut self) {
+        if self.waits.is_some() {
+            self.timer.hurry();
+        }
+    }
+
+    /// When to search for a message that this process has written, and that has not been found yet.
+    fn next_announced(&self, subscription: &Subscription<DB>) -> Option<Instant> {
+        match self.waits {
+            Some(_) => None,
+            None => Some(Instant::now() + subscription.until_announced()?),
+        }
+    }
+
+    /// Whether rows may be due, or become due soon, that nobody announces. Copies always may, since they have delays and
+    /// wake each other.
+    fn expects_more(&self, subscription: &Subscription<DB>, settled: &[Settled]) -> bool {
+        self.waits.is_some()
+            || self.has_more().contains(&true)
+            || subscription.expects_more()
+            || settled.iter().any(|(_, wait)| wait.is_some())
     }
 
     /// A row that waits for a retry names its handler. A message that was sent to the inbox has the empty name.
@@ -357,15 +372,16 @@ impl<DB: Backend> Pump<DB> {
 
     async fn settle(&self, subscription: &mut Subscription<DB>, settled: &[Settled]) -> Result<(), idem::Error> {
         let positions = subscription.settle(settled).await?;
-        match &self.waits {
-            Some(waits) => waits.order.wake_after(&positions).await,
-            None => Ok(()),
+        let Some(waits) = &self.waits else { return Ok(()) };
+        let mut returned = settled.iter().filter_map(|(_, wait)| wait.as_ref());
+        if returned.any(|wait| wait.state == State::Behind) {
+            waits.may_have_siblings.notify_one();
         }
+        waits.order.wake_after(&positions).await
     }
 
-    /// Writes the results, extends the leases, and leases new rows if there is room. Returns whether any row was
-    /// leased.
-    async fn round(&mut self, subscription: &mut Subscription<DB>, settled: &[Settled]) -> Result<bool, idem::Error> {
+    /// Writes the results, extends the leases, and leases new rows if there is room.
+    async fn round(&mut self, subscription: &mut Subscription<DB>, settled: &[Settled]) -> Result<(), idem::Error> {
         let handlers = self.handlers();
         self.settle(subscription, settled).await?;
         subscription.keep(&handlers).await?;
@@ -373,17 +389,33 @@ impl<DB: Backend> Pump<DB> {
         // Make the consumer unhealthy if another transaction has kept a row locked for too long.
         self.report_lock(subscription.locked_for());
 
+        // A result alone is no reason to search, unless its handler may have sent the message that is awaited.
+        let has_reason = settled.is_empty()
+            || self.timer.next_search() <= Instant::now()
+            || self.expects_more(subscription, settled)
+            || self.next_announced(subscription).is_some();
+        if !has_reason {
+            self.timer.note_activity(false);
+            return Ok(());
+        }
+
         let taken = match self.waits.clone() {
             Some(waits) => self.lease_copies(subscription, &waits).await?,
             None => self.lease_messages(subscription).await?,
         };
         self.has_backlog.store(self.has_more().contains(&true), Relaxed);
 
-        let has_taken = !taken.is_empty();
+        // Cap the pause at a fraction of the lease, so that leases are extended in time.
+        let polls_per_lease = if subscription.held() > 0 { 6 } else { 3 };
+        self.timer.note_search(self.options.lease / polls_per_lease);
+        if !taken.is_empty() || !settled.is_empty() {
+            self.timer.note_activity(self.expects_more(subscription, settled));
+        }
+
         for row in taken {
             self.deliver(row, &handlers, None);
         }
-        Ok(has_taken)
+        Ok(())
     }
 
     async fn store_running_calls(&mut self, subscription: &mut Subscription<DB>) {

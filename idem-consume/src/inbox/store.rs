@@ -105,7 +105,12 @@ impl<DB: Backend> Store for DatabaseStore<DB> {
                         rows.push(self.own_copy(&parcel, copy.handler, wait)?);
                     }
                     let reason = copies.first().map_or(WaitReason::Ready, |first| first.wait.reason);
-                    self.waits()?.store(rows, reason).await
+                    let waits = self.waits()?;
+                    waits.store(rows, reason).await?;
+                    if copies.iter().any(|copy| copy.wait.reason == WaitReason::Sibling) {
+                        waits.may_have_siblings.notify_one();
+                    }
+                    Ok(())
                 }
                 Purpose::Running { call, attempt } => {
                     let wait = stored_form(Wait::ready(Duration::ZERO, *attempt), None);

@@ -1,6 +1,8 @@
 //! Stores, counts and monitors the messages that wait in the inbox for one consumer's handlers. Each such row is a
 //! *copy* of a message for one handler.
 
+mod siblings;
+
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use crate::delivery::outages::Outages;
 use crate::delivery::result::LaggingCall;
 use crate::delivery::state::{Wait, WaitReason};
+use crate::delivery::workload::Workload;
 use crate::error::Error;
 use crate::health::finding::Finding;
 use crate::health::status::{Impairment, Status};
@@ -85,6 +88,9 @@ pub(crate) struct Waits<DB: Backend> {
     pub(crate) handlers: Vec<&'static str>,
     /// Notified when a message has been stored in the inbox, to wake the task that reads them.
     pub(crate) stored: Notify,
+    /// Notified when a copy may be waiting for an earlier handler of its message.
+    pub(super) may_have_siblings: Notify,
+    workloads: Vec<Arc<Workload>>,
     outages: Arc<Outages>,
     policy: Policy,
     status: Arc<Status>,
@@ -124,12 +130,19 @@ impl<DB: Backend> Waits<DB> {
             settings,
             handlers,
             stored: Notify::new(),
+            may_have_siblings: Notify::new(),
+            workloads: Vec::new(),
             outages,
             policy,
             status,
             peers,
             state: Mutex::default(),
         }
+    }
+
+    /// Adds the handlers' work in this process, which shows whether one of them hangs.
+    pub(crate) fn with_workloads(self, workloads: Vec<Arc<Workload>>) -> Self {
+        Self { workloads, ..self }
     }
 
     /// Inserts a message's copies in one transaction, and wakes the task that delivers such rows. Fails if the inbox is
@@ -174,7 +187,7 @@ impl<DB: Backend> Waits<DB> {
             state.copies += rows as u64;
             return Ok(());
         }
-        if state.has_backlog && matches!(reason, WaitReason::Busy | WaitReason::Behind) {
+        if state.has_backlog && matches!(reason, WaitReason::Busy | WaitReason::Behind | WaitReason::Sibling) {
             return Err("the inbox has no room for more of the backlog".to_owned());
         }
         let reason = format!("the inbox is full: {most} messages wait, which is the consumer's `max_messages`");
@@ -309,6 +322,9 @@ impl<DB: Backend> Waits<DB> {
         state.copies = copies.iter().map(|(_, count)| count).sum();
         self.status.meters.waiting.set_to(state.copies);
         state.has_backlog &= state.copies > 0;
+        if state.copies > 0 {
+            self.may_have_siblings.notify_one();
+        }
         if state.copies < self.settings.max_messages {
             state.full = None;
         }
@@ -336,14 +352,17 @@ pub(crate) fn stored_form(wait: Wait, error: Option<&str>) -> idem::inbox::Wait 
     idem::inbox::Wait {
         state: match wait.reason {
             WaitReason::Ready | WaitReason::Busy => State::Ready,
-            WaitReason::Behind => State::Behind,
+            WaitReason::Behind | WaitReason::Sibling => State::Behind,
             WaitReason::Failed | WaitReason::MissingRow => State::Failed,
             WaitReason::Outage => State::Outage,
             WaitReason::Early => State::Early,
             WaitReason::InFlight => State::InFlight,
         },
         is_row_missing: wait.reason == WaitReason::MissingRow,
-        after: wait.after,
+        after: match wait.reason {
+            WaitReason::Sibling => siblings::DELAY,
+            _ => wait.after,
+        },
         attempt: wait.attempt,
         error: error.map(str::to_owned),
         holds_key: wait.holds_key,

@@ -70,7 +70,7 @@ impl<DB: Backend> WaitingLoop<DB> {
             Arc::clone(status),
             Arc::clone(peers),
         );
-        let waits = Arc::new(waits);
+        let waits = Arc::new(waits.with_workloads(first.workloads.clone()));
 
         // From now on, the first loop's deliveries can store messages in the inbox.
         attach(first, peers, Some(Arc::clone(&waits)));

@@ -59,6 +59,8 @@ where
 pub struct InboxSql {
     /// Settings that precede a transaction's statements, so that the planner uses the indexes.
     pub(crate) by_index: &'static str,
+    /// Those of the settings that statements need if they have no join, and return no bytes.
+    pub(crate) seek: &'static str,
     /// The hint that follows the table's name or alias, so that a read seeks in the index of due rows.
     pub(crate) due_index: &'static str,
     /// The ORDER BY columns that sort one handler's rows without a due time by id, in a form that the index can serve.

@@ -38,6 +38,9 @@ const LONG_LINGER: Duration = Duration::from_millis(50);
 /// A busy connection goes back to its pool after this long, so that the pool can apply its hooks and its limits.
 const TENURE: Duration = Duration::from_secs(1);
 
+/// Setting a connection up for a pipelined BEGIN, and undoing that, pays off after this many deliveries in a row.
+const PAYING_STREAK: u32 = 16;
+
 /// A pool whose connections pass from one delivery to the next while deliveries are waiting. They then save the same
 /// round trips as on a [`Worker`](crate::Worker). Do not use it if the pool's `before_acquire` does something for only some
 /// deliveries, such as setting a tenant from a task-local: a delivery could then run with an earlier one's setting.
@@ -61,6 +64,8 @@ struct WorkersState<DB: Backend> {
     hooks: Arc<Hooks>,
     /// Set to false once a server lost a statement that was prepared with SQL's PREPARE, as happens behind a pooler.
     may_prepare: AtomicBool,
+    /// Whether the last streak of deliveries on a connection was long enough to pay for pipelining.
+    has_paid: AtomicBool,
     idle: Mutex<Idle<DB>>,
 }
 
@@ -82,6 +87,8 @@ struct Tenure<DB: Backend> {
     /// When the connection has to return.
     end: Instant,
     session: DB::KeptSession,
+    /// How many deliveries in a row have taken the connection over, and could pipeline their BEGIN.
+    streak: u32,
     _place: Place,
 }
 
@@ -106,6 +113,7 @@ impl<DB: Backend> Workers<DB> {
             watchdog: Watchdog::new(pool),
             hooks: Hooks::of(pool),
             may_prepare: AtomicBool::new(true),
+            has_paid: AtomicBool::new(true),
             idle: Mutex::new(Idle {
                 workers: Vec::new(),
                 is_swept: false,
@@ -195,6 +203,7 @@ impl<DB: Backend> WorkersState<DB> {
             guard.borrow_from(self.give_back(Tenure {
                 end: Instant::now() + lifetime.min(TENURE),
                 session: DB::keep_session(self.may_prepare.load(Relaxed)),
+                streak: 0,
                 _place: place,
             }));
         }
@@ -208,11 +217,19 @@ impl<DB: Backend> WorkersState<DB> {
         kept: IdleConnection<DB>,
         begin: Begin,
     ) -> Result<ConnectionGuard<'c, DB>, Error> {
-        let IdleConnection { mut guard, tenure } = kept;
-        let pipelines = begin != Begin::Separate && DB::PIPELINES_BEGIN;
+        let IdleConnection { mut guard, mut tenure } = kept;
+        let pipelines = if begin != Begin::Separate && DB::PIPELINES_BEGIN {
+            tenure.streak += 1;
+            let is_set_up = nesting::depth::<DB>(guard.connection()) > 0;
+            is_set_up || self.is_busy() || tenure.streak >= PAYING_STREAK
+        } else {
+            self.end_streak(&mut tenure);
+            false
+        };
 
         // Let COMMITs on this connection take along a waiting delivery's claim, until it has to return to the pool.
-        if begin == Begin::Chained
+        if pipelines
+            && begin == Begin::Chained
             && let Some(waitlist) = &self.deliveries
         {
             guard.chain_from(Arc::clone(waitlist), tenure.end);
@@ -233,6 +250,18 @@ impl<DB: Backend> WorkersState<DB> {
 
         // This only changes the guard's lifetime. It cannot fail, because the guard owns its connection.
         ConnectionGuard::take_owned(&mut Some(guard)).ok_or_else(Error::transaction_lost)
+    }
+
+    /// Whether a connection can expect enough deliveries to pay for pipelining.
+    fn is_busy(&self) -> bool {
+        self.has_paid.load(Relaxed) || self.deliveries.as_ref().is_some_and(|waitlist| !waitlist.is_empty())
+    }
+
+    fn end_streak(&self, tenure: &mut Tenure<DB>) {
+        let streak = std::mem::take(&mut tenure.streak);
+        if streak > 0 {
+            self.has_paid.store(streak >= PAYING_STREAK, Relaxed);
+        }
     }
 
     /// Builds the callback that takes the connection after a delivery, and keeps it idle or returns it to the pool.
@@ -278,7 +307,8 @@ impl<DB: Backend> WorkersState<DB> {
 
     /// Returns a connection to the pool as it was found, and closes it if that fails.
     fn release(self: &Arc<Self>, kept: IdleConnection<DB>) {
-        let IdleConnection { mut guard, tenure } = kept;
+        let IdleConnection { mut guard, mut tenure } = kept;
+        self.end_streak(&mut tenure);
         let session = tenure.session;
         let shared = Arc::clone(self);
         drop(spawn(timeout(2 * SILENCE, async move {

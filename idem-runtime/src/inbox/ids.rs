@@ -6,8 +6,9 @@ use crate::backend::Backend;
 use crate::backend::syntax::milliseconds;
 use crate::error::Error;
 use crate::event::draft::Event;
+use crate::inbox::announcements::await_commit;
 use crate::inbox::cancel::IS_UNTAKEN;
-use crate::inbox::queue::{Queue, wake};
+use crate::inbox::queue::Queue;
 use crate::message::key::EncodedKey;
 use crate::protocol::letter::locked::claim_row;
 
@@ -28,10 +29,10 @@ impl<DB: Backend> Queue<DB> {
         time: SystemTime,
     ) -> Result<bool, Error> {
         let now = DB::SYNTAX.now;
-        let time = i64::try_from(milliseconds(time)).unwrap_or(i64::MAX);
+        let at = i64::try_from(milliseconds(time)).unwrap_or(i64::MAX);
 
         // A time in the past means now.
-        let due = format!("CASE WHEN {now} < {time} THEN {time} ELSE {now} END");
+        let due = format!("CASE WHEN {now} < {at} THEN {at} ELSE {now} END");
 
         // Find the rows without locking them, and then update each by its primary key. An UPDATE by `message_id` would
         // make MySQL lock gaps in that index, and so block the senders of other ids.
@@ -61,7 +62,7 @@ impl<DB: Backend> Queue<DB> {
             }
 
             // Wake this process's inbox, because the message may now be due sooner.
-            wake();
+            await_commit(self.name(), id, Some(time));
             Ok(!positions.is_empty())
         };
         moved.await.map_err(Error::at_inbox)

@@ -7,7 +7,7 @@ use crate::error::Error;
 use crate::inbox::entry::{MISSING_ROW, State};
 use crate::inbox::queue::Queue;
 use crate::inbox::row::Taken;
-use crate::inbox::statements::{MOST_IDS, id_lists, on_first_row, read, run_by_index};
+use crate::inbox::statements::{MOST_IDS, fetch_by_index, id_lists, on_first_row, read, run_by_index};
 
 /// The result of `look_up`: which keys and which handlers have messages waiting in the inbox.
 #[derive(Debug)]
@@ -100,7 +100,7 @@ impl<DB: Backend> Queue<DB> {
             )
         };
         let select = format!("{} UNION ALL {} ORDER BY id LIMIT {limit}", page(0), page(1));
-        read(&run_by_index(&self.pool, &[select]).await?.rows, Taken::read)
+        read(&fetch_by_index(&self.pool, &[select], 0).await?.rows, Taken::read)
     }
 
     /// Makes the rows with these ids due now if they wait for another handler to process an earlier message of their

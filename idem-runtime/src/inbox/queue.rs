@@ -1,26 +1,14 @@
 //! Writes into one queue of the inbox.
 
-use event_listener::EventListener;
 use sqlx::Pool;
 
 use crate::backend::Backend;
 use crate::error::Error;
 use crate::event::draft::{Event, label};
+use crate::inbox::announcements::await_commit;
 use crate::inbox::row::NewRow;
 use crate::inbox::statements::numbers;
 use crate::protocol::autonomous;
-
-static WAKEUP: event_listener::Event = event_listener::Event::new();
-
-/// Completes when this process next writes into an inbox, which may be shortly before the commit.
-#[must_use]
-pub fn listen() -> EventListener {
-    WAKEUP.listen()
-}
-
-pub(crate) fn wake() {
-    WAKEUP.notify(usize::MAX);
-}
 
 /// Sends messages to an inbox, a durable queue in your database. `idem-consume`'s `Inbox` adds the consumer, webhooks
 /// and the relay's publisher.
@@ -103,9 +91,11 @@ impl<DB: Backend> Queue<DB> {
         id: &str,
         event: Event,
     ) -> Result<(), Error> {
-        let insert = self.insert(&[NewRow::message(&self.name, id, event)?])?;
+        let row = NewRow::message(&self.name, id, event)?;
+        let not_before = row.not_before();
+        let insert = self.insert(&[row])?;
         let written = Box::pin(DB::write_if_open(transaction, insert)).await;
-        wake();
+        await_commit(&self.name, id, not_before);
         let is_written = written.map_err(Error::at_inbox)?;
         if is_written { Ok(()) } else { Err(Error::outer_transaction()) }
     }

@@ -133,6 +133,13 @@ impl NewRow {
         }
     }
 
+    pub(super) fn not_before(&self) -> Option<SystemTime> {
+        match self.timing {
+            Timing::At(time) => Some(time_of(time)),
+            Timing::Now | Timing::After(..) => None,
+        }
+    }
+
     /// Replaces the payload. Compare a large row with `Queue::largest_message`.
     #[must_use]
     pub fn with_payload(self, payload: Vec<u8>) -> Self {

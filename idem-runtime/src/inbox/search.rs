@@ -149,6 +149,10 @@ impl Search {
         )
     }
 
+    pub(super) fn has_missed(&self) -> bool {
+        self.missed.is_some()
+    }
+
     pub(super) fn is_idle(&self) -> bool {
         self.missed.is_none() && self.pacing.last_took() < QUICK_SWEEP
     }

@@ -24,12 +24,12 @@ pub(super) async fn run<DB: Backend>(pool: &Pool<DB>, statements: &[String]) -> 
     send(pool, "", statements, 0).await
 }
 
-/// Like [`run`], but tells the planner to prefer indexes.
+/// Like [`run`], but tells the planner to prefer indexes. The statements must have no join, and return no bytes.
 pub(super) async fn run_by_index<DB: Backend>(pool: &Pool<DB>, statements: &[String]) -> Result<QueryResult, Error> {
-    fetch_by_index(pool, statements, 0).await
+    send(pool, DB::INBOX.seek, statements, 0).await
 }
 
-/// Like [`run_by_index`], for a result of about this many bytes.
+/// Like [`run_by_index`], for any statements. `bytes` is the result's rough size, or 0 if that is unknown.
 pub(super) async fn fetch_by_index<DB: Backend>(
     pool: &Pool<DB>,
     statements: &[String],

@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use crate::backend::Backend;
 use crate::backend::transactions::random_number;
 use crate::error::Error;
+use crate::inbox::announcements;
 use crate::inbox::queue::Queue;
 use crate::inbox::row::Taken;
 use crate::inbox::search::{DueRow, Obstacle, Search};
@@ -28,6 +29,8 @@ use crate::inbox::wait::Wait;
 
 /// In how many pieces a large row's payload is read.
 const PIECES: usize = 8;
+/// A row of this many bytes fits into the server's buffer for answers.
+const SHORT_ANSWER: usize = 2 << 10;
 
 fn is_large(row: &DueRow) -> bool {
     row.bytes > 1 << 20
@@ -49,6 +52,10 @@ pub struct Subscription<DB: Backend> {
     by_type: Option<TypeSearch>,
     sleepers: Sleepers,
     extended: Instant,
+    /// When the last search for messages began.
+    searched: Instant,
+    /// Whether this subscription has made a row due since then.
+    has_made_due: bool,
     /// Whether the last search found more *followers*, rows that wait behind an earlier row of their key, than rows to
     /// lease. The next search then reads a full page, to clear the followers' due times quickly, which hides them from
     /// later searches.
@@ -99,6 +106,8 @@ impl<DB: Backend> Subscription<DB> {
             by_type: None,
             sleepers: Sleepers::default(),
             extended: Instant::now(),
+            searched: Instant::now(),
+            has_made_due: false,
             meets_followers: false,
             expects_no_copies: false,
         }
@@ -122,6 +131,23 @@ impl<DB: Backend> Subscription<DB> {
             None => self.search.locked_for(),
         };
         unsettled.fold(unleased.max(self.sleepers.locked_for()), Duration::max)
+    }
+
+    /// In how much time to search for a message that this process has written, and that has not been found yet.
+    #[must_use]
+    pub fn until_announced(&self) -> Option<Duration> {
+        let next = announcements::next_search(self.queue.name(), self.searched)?;
+        Some(next.saturating_duration_since(Instant::now()))
+    }
+
+    /// Whether a search may soon find a message that nobody announces, such as the next one of a key, or one that was locked.
+    #[must_use]
+    pub fn expects_more(&self) -> bool {
+        self.has_made_due
+            || self.by_type.is_some()
+            || self.search.has_missed()
+            || !self.sleepers.is_idle()
+            || !self.settlements.is_empty()
     }
 
     /// Leases due rows of these handlers, up to each one's room, and stops once their sizes add up to `bytes`. With
@@ -164,9 +190,23 @@ impl<DB: Backend> Subscription<DB> {
         is_ordered: bool,
         bytes: usize,
     ) -> Result<Leased, Error> {
-        if groups.is_empty() {
-            return self.take(&[("", room)], is_ordered, bytes).await;
-        }
+        self.searched = Instant::now();
+        self.has_made_due = false;
+        let leased = match groups {
+            [] => self.take(&[("", room)], is_ordered, bytes).await?,
+            _ => self.take_apart(groups, room, is_ordered, bytes).await?,
+        };
+        announcements::note_leased(self.queue.name(), leased.rows.iter().map(|row| row.id.as_str()));
+        Ok(leased)
+    }
+
+    async fn take_apart(
+        &mut self,
+        groups: &[TypeGroup<'_>],
+        room: usize,
+        is_ordered: bool,
+        bytes: usize,
+    ) -> Result<Leased, Error> {
         let rooms: Vec<usize> = groups.iter().map(|group| group.room).chain([room]).collect();
         let limits: Vec<usize> = rooms.iter().map(|room| self.limit(*room)).collect();
 
@@ -275,7 +315,7 @@ impl<DB: Backend> Subscription<DB> {
                 self.owner,
                 self.lease_end()
             );
-            statements.push(update(&lease, &still_due(chosen)));
+            let lease = update(&lease, &still_due(chosen));
             let ours = self.ours(&ids(chosen));
             let large: Vec<DueRow> = chosen.iter().copied().filter(is_large).collect();
             let payload = match large[..] {
@@ -283,9 +323,13 @@ impl<DB: Backend> Subscription<DB> {
                 _ => format!("CASE WHEN {} THEN NULL ELSE payload END", ids(&large)),
             };
             let columns = Taken::COLUMNS;
-            statements.push(format!(
-                "SELECT {columns}, {payload} FROM idem_inbox WHERE {ours} ORDER BY id"
-            ));
+            let select = format!("SELECT {columns}, {payload} FROM idem_inbox WHERE {ours} ORDER BY id");
+            // A long answer waits for the client to read it. Commit before that, so that a frozen process holds no lock.
+            if chosen.len() == 1 && chosen[0].bytes <= SHORT_ANSWER {
+                statements.push(format!("{lease}; {select}"));
+            } else {
+                statements.extend([lease, select]);
+            }
         }
 
         // Count the rows as held before sending, so that `release` covers them even if the response is lost.
@@ -438,6 +482,7 @@ impl<DB: Backend> Subscription<DB> {
 
     /// Makes the next search find a row that just got this due time, even if that is long ago.
     fn note_due(&mut self, id: i64, due_at: i64) {
+        self.has_made_due = true;
         match &mut self.by_type {
             Some(by_type) => by_type.add_straggler(id),
             None => self.search.lower_floors(due_at),

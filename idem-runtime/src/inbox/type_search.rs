@@ -248,7 +248,8 @@ impl TypeSearch {
         Ok(())
     }
 
-    /// Returns the position that is `STEP` rows after `from`, or the present if fewer rows are due.
+    /// Returns a position that is at most `STEP` rows after `from`, or the present if fewer rows are due. A step stays within
+    /// one due time, or ends at the start of one, for the sake of [`Position::until`].
     async fn end_of_step<DB: Backend>(&mut self, queue: &Queue<DB>, from: Position) -> Result<Position, Error> {
         let select = format!(
             "SELECT {now}, 0; SELECT due_at, id FROM idem_inbox {} WHERE {} AND {} AND due_at <= (SELECT {now}) \
@@ -266,7 +267,11 @@ impl TypeSearch {
             })
         })?;
         self.now = positions.first().map_or(self.now, |clock| clock.due_at);
-        Ok(positions.last().copied().unwrap_or(from))
+        Ok(match positions.last() {
+            Some(end) if end.due_at == from.due_at => *end,
+            Some(end) => Position::start_of(end.due_at),
+            None => from,
+        })
     }
 
     /// Takes one step of the first sweep that is due, and notes the rows that it finds below their parts' floors.
@@ -309,8 +314,11 @@ impl TypeSearch {
 
     fn select_from_floor<DB: Backend>(&self, queue: &Queue<DB>, index: usize, limit: usize) -> String {
         let part = self.part(index);
-        let mut conditions = vec![part.floor.or_later::<DB>(), self.is_in_part::<DB>(index)];
-        conditions.extend(part.ceiling.map(Position::earlier::<DB>));
+        let range = match part.ceiling {
+            Some(ceiling) => part.floor.until::<DB>(ceiling),
+            None => part.floor.or_later::<DB>(),
+        };
+        let conditions = [range, self.is_in_part::<DB>(index)];
         select_in_order(queue, &index.to_string(), &conditions, limit)
     }
 
@@ -323,11 +331,7 @@ impl TypeSearch {
             )
         };
         let is_below: Vec<String> = (0..=self.groups.len()).map(is_below).collect();
-        let conditions = [
-            from.or_later::<DB>(),
-            to.earlier::<DB>(),
-            format!("({})", is_below.join(" OR ")),
-        ];
+        let conditions = [from.until::<DB>(to), format!("({})", is_below.join(" OR "))];
         select_in_order(queue, &self.index_of_part::<DB>(), &conditions, MOST_IDS)
     }
 
@@ -421,6 +425,20 @@ impl Position {
     /// The condition that a row is at this position, or after it.
     fn or_later<DB: Backend>(self) -> String {
         (DB::INBOX.compare_position)(">=", self.due_at, self.id)
+    }
+
+    /// The condition that a row is at this position or after it, and before `end`.
+    ///
+    /// A bulk send gives all its rows one due time, and PostgreSQL reads through all of those if the end is a comparison
+    /// of pairs. So this compares single columns wherever it can.
+    fn until<DB: Backend>(self, end: Self) -> String {
+        if end.due_at == self.due_at {
+            format!("due_at = {} AND id >= {} AND id < {}", self.due_at, self.id, end.id)
+        } else if end == Self::start_of(end.due_at) {
+            format!("{} AND due_at < {}", self.or_later::<DB>(), end.due_at)
+        } else {
+            format!("{} AND {}", self.or_later::<DB>(), end.earlier::<DB>())
+        }
     }
 
     /// The condition that a row is before this position.

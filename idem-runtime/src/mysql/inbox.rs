@@ -19,6 +19,7 @@ const LANE_INDEX: &str = "FORCE INDEX (idem_inbox_lane)";
 impl InboxQueries for sqlx::MySql {
     const INBOX: &InboxSql = &InboxSql {
         by_index: "",
+        seek: "",
         // Force the index, because MariaDB may otherwise search only by queue and handler, and then read all their
         // rows.
         due_index: DUE_INDEX,

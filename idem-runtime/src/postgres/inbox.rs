@@ -26,6 +26,7 @@ const OLDEST_SNAPSHOT: &str = "SELECT oldest::text::int8 FROM ( \
 impl InboxQueries for sqlx::Postgres {
     const INBOX: &InboxSql = &InboxSql {
         by_index: BY_INDEX,
+        seek: "SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off; SET LOCAL enable_sort = off; SET LOCAL jit = off; ",
         due_index: "",
         order_of_sleepers: "due_at, id",
         compare_position: |operator, due_at, id| format!("(due_at, id) {operator} ({due_at}, {id})"),

@@ -9,6 +9,7 @@ use crate::backend::syntax::one_of;
 impl InboxQueries for sqlx::Sqlite {
     const INBOX: &InboxSql = &InboxSql {
         by_index: "",
+        seek: "",
         due_index: "",
         order_of_sleepers: "due_at, id",
         compare_position: |operator, due_at, id| format!("(due_at, id) {operator} ({due_at}, {id})"),

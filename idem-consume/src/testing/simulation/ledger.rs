@@ -201,7 +201,10 @@ impl Ledger {
         }
         Some(FirstCopy {
             position,
-            has_failed: !matches!(copy.reason, WaitReason::Ready | WaitReason::Busy | WaitReason::Behind),
+            has_failed: !matches!(
+                copy.reason,
+                WaitReason::Ready | WaitReason::Busy | WaitReason::Behind | WaitReason::Sibling
+            ),
             is_row_missing,
         })
     }

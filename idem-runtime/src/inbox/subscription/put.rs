@@ -5,7 +5,7 @@ use crate::backend::syntax::one_of;
 use crate::error::Error;
 use crate::inbox::row::{NewRow, Taken};
 use crate::inbox::search::DueRow;
-use crate::inbox::statements::{read, run_by_index};
+use crate::inbox::statements::{fetch_by_index, read};
 use crate::inbox::subscription::Subscription;
 
 impl<DB: Backend> Subscription<DB> {
@@ -30,7 +30,7 @@ impl<DB: Backend> Subscription<DB> {
             Taken::COLUMNS,
             self.ours(&lanes)
         );
-        let found = run_by_index(&self.queue.pool, &[select]).await?.rows;
+        let found = fetch_by_index(&self.queue.pool, &[select], 0).await?.rows;
         let mut found = read(&found, |row| Ok((Taken::read(row)?, row.number(9)?, row.number(10)?)))?;
         found.retain(|(taken, ..)| !self.held.contains_key(&taken.position));
         found.sort_by_key(|(taken, ..)| taken.position);

@@ -6,7 +6,7 @@ use crate::error::Error;
 use crate::error::step::Step;
 use crate::history::entry::Action;
 use crate::history::recorder::{Recorder, Subject};
-use crate::inbox::queue::wake;
+use crate::inbox::announcements::wake;
 use crate::inbox::{Entry, Filter, State};
 use crate::operator::actions::Actions;
 use crate::operator::actions::outcome::{ActionError, Applied, Disposition};
