@@ -196,6 +196,7 @@ pub mod guide {
     chapter!(brokers);
     chapter!(comparison);
     chapter!(console);
+    chapter!(converting);
     chapter!(databases);
     chapter!(defaults);
     chapter!(deploying);
@@ -218,7 +219,8 @@ pub mod guide {
     chapter!(upgrading);
     chapter!(webhooks);
 
-    merged!(existing_code legacy_inbox migrations => attribute);
+    merged!(existing_code migrations => attribute);
+    merged!(legacy_inbox => converting);
     merged!(kafka long_form nats other_brokers rabbitmq redis sqs => brokers);
     merged!(faq => comparison);
     merged!(command_line => console);

@@ -5,7 +5,6 @@ mod existing_code;
 mod exporters;
 mod fault_injection;
 mod middleware;
-mod old_inbox;
 mod outgoing_webhooks;
 mod payloads;
 mod rate_limit;

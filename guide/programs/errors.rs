@@ -2,12 +2,16 @@
 
 #[derive(Debug, thiserror::Error)]
 enum BillingError {
-    #[error("the delivery has failed: {0}")]
-    Delivery(#[from] idem::Error),
     #[error("the database has failed: {0}")]
     Database(#[from] sqlx::Error),
     #[error("the account `{0}` does not exist yet")]
     NoAccountYet(String),
+}
+
+impl From<idem::Error> for BillingError {
+    fn from(error: idem::Error) -> Self {
+        sqlx::Error::from(error).into()
+    }
 }
 
 impl idem::error::Transience for BillingError {

@@ -16,6 +16,7 @@ pub(crate) mod missing_day;
 mod pool;
 pub(crate) mod step;
 pub(crate) mod transient;
+mod unanswered;
 
 pub use crate::error::cause::Cause;
 #[doc(hidden)]

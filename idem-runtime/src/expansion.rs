@@ -354,7 +354,8 @@ pub fn returns<R>() -> R {
 #[diagnostic::on_unimplemented(
     message = "the handler's error type `{Self}` cannot carry the library's own errors",
     label = "`{Self}` needs `From<idem::Error>`",
-    note = "with thiserror, add a variant: `#[error(\"delivery failed: {{0}}\")] Delivery(#[from] idem::Error)`",
+    note = "if the type has `From<sqlx::Error>`, convert with `sqlx::Error::from(error).into()`, so that a pool's timeout stays a database error",
+    note = "otherwise, with thiserror, add a variant: `#[error(\"delivery failed: {{0}}\")] Delivery(#[from] idem::Error)`",
     note = "by hand: `impl From<idem::Error> for {Self} {{ .. }}`, if the type is from your own crate (`String` is not: use your own enum); `idem::Error`, `sqlx::Error` (0.9), `anyhow::Error` and `Box<dyn Error>` already have it"
 )]
 pub trait HandlerError {

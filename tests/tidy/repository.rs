@@ -184,9 +184,9 @@ fn locked(file: &str) -> BTreeMap<String, (BTreeSet<String>, BTreeSet<String>)> 
     packages
 }
 
-/// The suites run on two versions of sqlx, and everything else is the same.
+/// The suites run on two versions of sqlx, inventory and fastrand, and everything else is the same.
 #[test]
-fn the_lock_file_for_the_oldest_sqlx_differs_from_cargo_lock_only_in_sqlx() {
+fn the_lock_file_for_the_oldest_sqlx_differs_from_cargo_lock_only_in_the_chosen_crates() {
     let newest = locked("Cargo.lock");
     let oldest = locked(".ci/oldest.lock");
     let versions_of_sqlx = |lock: &BTreeMap<String, (BTreeSet<String>, _)>| lock["sqlx"].0.clone();
@@ -197,7 +197,7 @@ fn the_lock_file_for_the_oldest_sqlx_differs_from_cargo_lock_only_in_sqlx() {
     assert_ne!(versions_of_sqlx(&newest), wanted);
     for (name, (versions, needs)) in &newest {
         // sqlx decides on the version of SQLite.
-        if name.starts_with("sqlx") || name == "libsqlite3-sys" {
+        if name.starts_with("sqlx") || ["libsqlite3-sys", "inventory", "fastrand"].contains(&name.as_str()) {
             continue;
         }
         let is_same = match oldest.get(name) {

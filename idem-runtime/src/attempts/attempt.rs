@@ -28,7 +28,7 @@ use crate::protocol::source::Connecting;
 use crate::protocol::{autonomous, failpoints};
 use crate::sqlx_internals::timeout;
 use crate::verdict::blame::Failure;
-use crate::verdict::circuit::Charge;
+use crate::verdict::circuit::{Charge, Symptom};
 use crate::verdict::judge::Standing;
 use crate::verdict::kind::{Reason, Verdict};
 use crate::verdict::received::{Moment, Received, hash};
@@ -397,6 +397,9 @@ impl<DB: Backend> Attempt<DB> {
         };
 
         telemetry::charged(message, charge.attempts, count.failures, self.limit);
+        if self.may_have_lost_race(failure, count) {
+            failure.reason = Reason::Failed;
+        }
         match self.judge(message, failure, charge, count) {
             // `give_up` returns the error `GivenUp`, or `None` if another delivery has settled the message meanwhile.
             Verdict::DeadLetter { reason } => {
@@ -414,6 +417,14 @@ impl<DB: Backend> Attempt<DB> {
             }
             verdict => Ok(verdict),
         }
+    }
+
+    /// Whether a unique violation deserves one more attempt. If two messages both find no row and insert it, the loser
+    /// finds it the next time.
+    fn may_have_lost_race(&self, failure: &Failure, count: Count) -> bool {
+        let is_violation = failure.reason == Reason::Permanent && failure.symptom == Symptom::UniqueViolation;
+        let is_from_broker = !self.received.is_replay() && self.received.trail().http.is_none();
+        is_violation && is_from_broker && count.failures == 1 && self.limit > 1
     }
 
     /// Undoes the mark in `idem_attempts` which says that this delivery has started, because its body did not run. If

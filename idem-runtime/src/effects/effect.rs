@@ -9,7 +9,7 @@ use crate::effects::key::EffectKey;
 use crate::effects::provider::Provider;
 use crate::error::Error;
 use crate::error::mark::Marked;
-use crate::error::transient::is_transient;
+use crate::error::transient::is_transient_in_effect;
 use crate::message::replay::{Codec, Replay};
 use crate::message::value::{InvalidValue, MAX_VALUE_BYTES};
 
@@ -352,7 +352,7 @@ impl Failed {
     /// Converts the failure into the delivery's error. An unknown outcome always becomes transient.
     pub(crate) fn into_error(self, effect: &str) -> Error {
         let is_unknown = matches!(self.kind, Kind::Unknown | Kind::Indeterminate);
-        let source = if is_unknown && !is_transient(&*self.source) {
+        let source = if is_unknown && !is_transient_in_effect(&*self.source) {
             Marked::transient(self.source).into()
         } else {
             self.source

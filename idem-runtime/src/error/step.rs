@@ -43,12 +43,20 @@ pub enum Step {
     Declarations,
 }
 
+const LETTER_TABLES: [&str; 4] = ["idem_attempts", "idem_dead_letters", "idem_leases", "idem_effects"];
+
 impl Step {
     /// Returns advice to append to the error's message. It is empty unless the error's code shows the cause.
     pub(super) fn remedy(self, error: &sqlx::Error) -> &'static str {
         let refusal = error.as_database_error().and_then(Refusal::of);
         let is_missing = matches!(refusal, Some(Refusal::NoTable | Refusal::NoSchema));
+        // The server's message names the table or the schema that the user may not use, in every language.
+        let is_denied = |name| refusal == Some(Refusal::NotAllowed) && error.to_string().contains(name);
         match self {
+            Step::MigrateLetters | Step::Letters if LETTER_TABLES.into_iter().any(is_denied) => {
+                "; grant SELECT, INSERT, UPDATE and DELETE on `idem_attempts`, `idem_dead_letters`, `idem_leases` and \
+                 `idem_effects` to this user; if they do not exist yet, add `idem schema --letters` to your migrations"
+            }
             Step::Migrate | Step::MigrateLetters if refusal == Some(Refusal::NotAllowed) => {
                 "; this user may not create or change tables, which since PostgreSQL 15 needs `GRANT CREATE ON SCHEMA public \
                  TO <user>`; or create them in your own migrations, with the SQL in `idem::sql`"

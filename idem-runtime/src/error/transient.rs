@@ -12,7 +12,7 @@ use crate::error::chain::{downcast, links};
 use crate::error::hidden;
 use crate::error::io::is_transient_io;
 use crate::error::step::Step;
-use crate::error::{Error, mark, pool};
+use crate::error::{Error, mark, pool, unanswered};
 
 /// Whether the same message may succeed when it is delivered again. Accepts any error: your own, one from `anyhow`, a
 /// box. The first of the following that is found anywhere in the chain of sources decides:
@@ -23,7 +23,8 @@ use crate::error::{Error, mark, pool};
 ///    [`Transience`](crate::error::Transience). `Marked` does not override a closed or exhausted pool;
 /// 3. a [`sqlx::Error`] or a database's own error;
 /// 4. tokio's `Elapsed`, or an I/O error of the network or of a resource that has run out, such as a failed DNS lookup,
-///    too many open files or a full disk. These are transient;
+///    too many open files or a full disk. These are transient, and so is a request of reqwest or hyper that has timed out,
+///    or whose peer has hung up;
 /// 5. a transient error that `idem-sea-orm` has returned, inside a wrapper that prints it but does not name it as its
 ///    source, such as `TransactionError`.
 ///
@@ -64,11 +65,36 @@ use crate::error::{Error, mark, pool};
 pub fn is_transient(error: &(dyn StdError + 'static)) -> bool {
     match origin(error) {
         Origin::Delivery(error) => error.is_transient(),
-        Origin::Cause | Origin::Network => true,
+        Origin::Cause | Origin::Network | Origin::Unanswered => true,
         Origin::Marked(is_transient) => is_transient,
         Origin::Sqlx(error) => codes::classify(error).is_transient(),
         Origin::Database(error) => codes::classify_database(error).is_transient(),
         Origin::Own => hidden_class(error).is_some(),
+    }
+}
+
+/// Like [`is_transient`], for the error of an effect's call. There, the kind of `Failed` says what a missing answer means.
+pub(crate) fn is_transient_in_effect(error: &(dyn StdError + 'static)) -> bool {
+    is_transient(error) && !is_unanswered(error)
+}
+
+/// Whether the error is transient only because an HTTP request got no answer.
+pub(crate) fn is_unanswered(error: &(dyn StdError + 'static)) -> bool {
+    matches!(origin(error), Origin::Unanswered)
+}
+
+/// Whether the handler's writes have violated a unique constraint, and no mark says what that means.
+pub(crate) fn is_unique_violation(error: &(dyn StdError + 'static)) -> bool {
+    match origin(error) {
+        Origin::Delivery(Error::Database {
+            step: Step::Commit | Step::Execute,
+            source,
+        })
+        | Origin::Sqlx(source) => source
+            .as_database_error()
+            .is_some_and(DatabaseError::is_unique_violation),
+        Origin::Database(error) => error.is_unique_violation(),
+        _ => false,
     }
 }
 
@@ -119,7 +145,7 @@ impl Error {
             | Error::GivenUp { .. }
             | Error::Isolation
             | Error::Aborted(_) => false,
-            Error::EffectFailed { source, .. } => is_transient(&**source),
+            Error::EffectFailed { source, .. } => is_transient_in_effect(&**source),
             Error::Letter(error) => error.is_transient(),
             #[allow(deprecated, reason = "the match has to be exhaustive")]
             Error::OutOfTurn { .. }
@@ -258,6 +284,8 @@ enum Origin<'e> {
     Database(&'e dyn DatabaseError),
     /// A connection error, a timeout, or a resource that has run out.
     Network,
+    /// An HTTP request that has timed out, or whose peer has hung up.
+    Unanswered,
     /// The handler's own error.
     Own,
 }
@@ -294,6 +322,8 @@ fn origin<'e>(error: &'e (dyn StdError + 'static)) -> Origin<'e> {
     in_the_database(error).unwrap_or_else(|| {
         if links(error).any(|link| is_transient_io(link) || is_elapsed(link)) {
             Origin::Network
+        } else if links(error).any(unanswered::is_unanswered) {
+            Origin::Unanswered
         } else {
             Origin::Own
         }

@@ -533,7 +533,7 @@ impl<T, E> Future for Finishing<'_, T, E> {
 
 /// A type that a handler can declare for its transaction, behind `&mut`.
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` is not a transaction that a handler can take",
+    message = "`{Self}` is not a connection or transaction of sqlx 0.9, or idem's feature for its database is off",
     label = "expected a connection or a `sqlx::Transaction`",
     note = "declare the parameter as `&mut PgConnection`, `&mut MySqlConnection`, `&mut SqliteConnection`, `&mut sqlx::Transaction<'_, DB>` or `&mut idem::Tx<'_, DB>`, and enable the feature of that database",
     note = "idem needs sqlx 0.9: if the type is right, another version may be in the tree (`cargo tree -d`)"

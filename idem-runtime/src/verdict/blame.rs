@@ -10,7 +10,7 @@ use crate::error::chain::{downcast, links};
 use crate::error::io::is_unreachable;
 use crate::error::mark::{Mark, Says};
 use crate::error::step::Step;
-use crate::error::transient::{is_conflict, is_transient, stale};
+use crate::error::transient::{is_conflict, is_transient, is_unanswered, is_unique_violation, stale};
 use crate::verdict::circuit::Symptom;
 use crate::verdict::group;
 use crate::verdict::kind::Reason;
@@ -78,6 +78,10 @@ impl Failure {
             Symptom::Panicked
         } else if rule.is_none() && links(error).any(is_unreachable) {
             Symptom::Unreachable
+        } else if rule.is_none() && is_unanswered(error) {
+            Symptom::Unanswered
+        } else if rule.is_none() && is_unique_violation(error) {
+            Symptom::UniqueViolation
         } else {
             Symptom::Unclear
         };

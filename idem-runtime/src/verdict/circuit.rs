@@ -38,6 +38,10 @@ pub(crate) enum Symptom {
     Unreachable,
     /// The provider answered with a refusal, so it is up.
     Declined,
+    /// A request got no answer. The provider may have acted on it, so it must not be repeated for as long as an outage lasts.
+    Unanswered,
+    /// A unique constraint was violated, perhaps only because another delivery inserted the row a moment earlier.
+    UniqueViolation,
     /// The handler is at fault, whatever the provider does.
     Panicked,
 }

@@ -60,6 +60,9 @@ use crate::verdict::circuit::Limits;
 /// messages cannot connect, none of their failures count, even if other messages succeed. If your messages name their
 /// own hosts, as webhooks do, treat these errors like any others: `policy.on::<std::io::Error>(|_| Some(Rule::Retry))`.
 ///
+/// The breaker never sees a timeout of reqwest, or a peer that closes the connection without an answer. Each of those
+/// counts, because the peer may have acted on the request.
+///
 /// If the body loses its connection to the database, and the database accepts a new one at the first try, there is no
 /// outage: the body has broken its own connection.
 ///

@@ -421,9 +421,12 @@ impl Received {
         }
     }
 
-    /// Records that a timeout cancelled this delivery. Returns true if a handler with `attempts` was interrupted. That
-    /// handler then has to be called again, so that it counts the failure.
-    #[doc(hidden)]
+    /// Notes that your own timeout has dropped the handler's call, and returns whether that handler has `attempts`.
+    ///
+    /// If so, call the handler once more with this `Received`, and ask for the [`verdict`](Self::verdict) on that result.
+    /// The second call skips the body, and records a transient failure with the text `error`. Without it, a dropped call
+    /// counts nothing, so a message that always hangs is never given up. A call that was still waiting for its
+    /// connection costs no attempt.
     #[must_use]
     pub fn time_out(&self, error: &str) -> bool {
         self.unfinished().abort(Abort::Timeout(error.to_owned()))

@@ -32,6 +32,7 @@ macro_rules! suite {
             mod health;
             mod letters;
             mod outages;
+            mod passing;
             mod replays;
             mod settings;
             mod several;

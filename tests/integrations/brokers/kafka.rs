@@ -4,6 +4,7 @@ mod bounds;
 mod group;
 mod losses;
 mod oauth;
+mod own_loop;
 mod records;
 mod setup;
 mod stalls;

@@ -1,0 +1,162 @@
+//! The application of the chapter on converting, before and after. The tests run the chapter's own SQL.
+
+use idem::{Outcome, idempotent};
+use idem_tests::Fixture;
+use sqlx::{PgConnection, PgPool};
+use uuid::Uuid;
+
+#[derive(Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+struct Receipt { order: i64 }
+
+#[derive(Debug, thiserror::Error)]
+enum ShopError {
+    #[error("the database has failed: {0}")]
+    Database(#[from] sqlx::Error),
+    #[error("the order was already placed")]
+    AlreadyPlaced,
+}
+
+impl From<idem::Error> for ShopError {
+    fn from(error: idem::Error) -> Self {
+        sqlx::Error::from(error).into()
+    }
+}
+
+async fn insert_order(conn: &mut PgConnection, user: i64) -> sqlx::Result<i64> {
+    sqlx::query_scalar("INSERT INTO orders (user_id) VALUES ($1) RETURNING id").bind(user).fetch_one(conn).await
+}
+
+mod before {
+    use super::{PgConnection, PgPool, Receipt, ShopError, insert_order};
+
+    async fn place(pool: &PgPool, user: i64, token: &str) -> Result<Receipt, ShopError> {
+        let mut tx = pool.begin().await?;
+        if let Some(order) = find_request(&mut tx, user, token).await? {
+            return Ok(Receipt { order });
+        }
+        let order = insert_order(&mut tx, user).await?;
+        save_request(&mut tx, user, token, order).await?;
+        tx.commit().await?;
+        Ok(Receipt { order })
+    }
+
+    pub(super) async fn checkout(pool: &PgPool, user: i64, token: &str) -> Result<Receipt, ShopError> {
+        place(pool, user, token).await
+    }
+
+    pub(super) async fn find_request(conn: &mut PgConnection, user: i64, token: &str) -> sqlx::Result<Option<i64>> {
+        let select = sqlx::query_scalar("SELECT order_id FROM requests WHERE user_id = $1 AND token = $2");
+        select.bind(user).bind(token).fetch_optional(conn).await
+    }
+
+    pub(super) async fn save_request(conn: &mut PgConnection, user: i64, token: &str, order: i64) -> sqlx::Result<()> {
+        let insert = sqlx::query("INSERT INTO requests VALUES ($1, $2, $3)");
+        insert.bind(user).bind(token).bind(order).execute(conn).await.map(drop)
+    }
+}
+
+#[allow(clippy::needless_borrow, reason = "the body stays as it was")]
+#[idempotent(key = "(user, token)", consumer = "orders", pool = "pool", replay)]
+async fn place(pool: &PgPool, mut tx: &mut PgConnection, user: i64, token: &str) -> Result<Receipt, ShopError> {
+    let order = insert_order(&mut tx, user).await?;
+    Ok(Receipt { order })
+}
+
+async fn checkout(pool: &PgPool, user: i64, token: Option<String>) -> Result<Receipt, ShopError> {
+    let token = token.unwrap_or_else(|| Uuid::new_v4().to_string());
+    match place(pool, user, &token).await? {
+        Outcome::Processed(receipt) | Outcome::Replayed(receipt) => Ok(receipt),
+        _ => Err(ShopError::AlreadyPlaced), // a claim without a result
+    }
+}
+
+/// The handler of a rolling deployment, which still uses the old table.
+#[idempotent(key = "(user, token)", consumer = "orders", replay)]
+async fn place_meanwhile(tx: &mut PgConnection, user: i64, token: &str) -> Result<Receipt, ShopError> {
+    if let Some(order) = before::find_request(tx, user, token).await? {
+        return Ok(Receipt { order });
+    }
+    let order = insert_order(tx, user).await?;
+    before::save_request(tx, user, token, order).await?;
+    Ok(Receipt { order })
+}
+
+const REQUESTS: &str = "CREATE TABLE requests (user_id bigint, token varchar(99), order_id bigint, PRIMARY KEY (user_id, token))";
+const TOKENS: [&str; 4] = ["plain", r"a|b\c", r"\|", "Größe 7"];
+
+/// The chapter's statement for this database.
+fn copy(database: &str) -> &'static str {
+    let mut blocks = include_str!("../src/converting.md").split("```").filter_map(|block| block.strip_prefix("sql\n"));
+    blocks.find(|block| block.starts_with(&format!("-- {database}"))).unwrap()
+}
+
+#[tokio::test]
+async fn requests_from_before_and_during_a_conversion_get_their_answers_and_place_no_order() -> anyhow::Result<()> {
+    let fixture = Fixture::<sqlx::Postgres>::new().await;
+    let pool = &fixture.pool(2).await;
+    sqlx::raw_sql(REQUESTS).execute(pool).await?;
+    sqlx::raw_sql("CREATE TABLE orders (id bigserial, user_id bigint)").execute(pool).await?;
+    for token in TOKENS {
+        before::checkout(pool, 7, token).await?;
+    }
+
+    idem::migrate(pool).await?;
+    assert_eq!(place_meanwhile(pool, 7, "plain").await?, Outcome::Processed(Receipt { order: 1 }));
+    assert_eq!(place_meanwhile(pool, 7, "new").await?, Outcome::Processed(Receipt { order: 5 }));
+    assert_eq!(before::checkout(pool, 7, "new").await?, Receipt { order: 5 });
+
+    sqlx::raw_sql(copy("PostgreSQL")).execute(pool).await?;
+    for (order, token) in (1..).zip(TOKENS.into_iter().chain(["new"])) {
+        assert_eq!(checkout(pool, 7, Some(token.to_owned())).await?, Receipt { order });
+    }
+    assert_eq!(checkout(pool, 7, None).await?, Receipt { order: 6 });
+    assert_eq!(checkout(pool, 7, None).await?, Receipt { order: 7 });
+
+    pool.close().await;
+    assert!(matches!(checkout(pool, 7, None).await, Err(ShopError::Database(sqlx::Error::PoolClosed))));
+    Ok(())
+}
+
+macro_rules! copies_keys_and_results {
+    ($test:ident, $name:literal, $database:ty, $connection:ty) => {
+        #[tokio::test]
+        async fn $test() -> anyhow::Result<()> {
+            #[idempotent(key = "(user, token)", consumer = "orders", replay)]
+            async fn place(#[tx] _tx: &mut $connection, user: i64, token: &str) -> sqlx::Result<Receipt> {
+                Ok(Receipt { order: 0 })
+            }
+
+            let fixture = Fixture::<$database>::new().await;
+            let pool = &fixture.pool(1).await;
+            sqlx::raw_sql(REQUESTS).execute(pool).await?;
+            idem::migrate(pool).await?;
+            for (order, token) in (1_i64..).zip(TOKENS) {
+                sqlx::query("INSERT INTO requests VALUES (7, ?, ?)").bind(token).bind(order).execute(pool).await?;
+                sqlx::raw_sql(copy($name)).execute(pool).await?;
+                assert_eq!(place(pool, 7, token).await?, Outcome::Replayed(Receipt { order }));
+            }
+            Ok(())
+        }
+    };
+}
+
+copies_keys_and_results!(the_statement_for_mysql_copies_keys_and_results, "MySQL", sqlx::MySql, sqlx::MySqlConnection);
+copies_keys_and_results!(the_statement_for_sqlite_copies_keys_and_results, "SQLite", sqlx::Sqlite, sqlx::SqliteConnection);
+
+#[tokio::test]
+async fn an_old_table_named_processed_messages_can_be_renamed_behind_a_view() -> anyhow::Result<()> {
+    let db = crate::sandbox::open().await?;
+    let pool = &db.pool;
+    sqlx::raw_sql("CREATE TABLE processed_messages (id text PRIMARY KEY)").execute(pool).await?;
+    assert!(idem::migrate(pool).await.is_err());
+    let rename = "ALTER TABLE processed_messages RENAME TO inbox;
+                  CREATE VIEW processed_messages AS SELECT * FROM inbox";
+    sqlx::raw_sql(rename).execute(pool).await?;
+    for rows in [1, 0] {
+        let old = sqlx::query("INSERT INTO processed_messages VALUES ('a') ON CONFLICT (id) DO NOTHING");
+        assert_eq!(old.execute(pool).await?.rows_affected(), rows);
+    }
+    sqlx::raw_sql("DROP VIEW processed_messages").execute(pool).await?;
+    idem::migrate(pool).await?;
+    db.close_with(0).await
+}
