@@ -10,7 +10,7 @@ use axum::body::Body;
 use axum::http::Request;
 use idem::{Backend, Event, idempotent};
 use idem_consume::Inbox;
-use idem_consume::inbox::{Verified, Webhook};
+use idem_consume::inbox::{Acceptance, Verified, Webhook};
 use idem_consume::service::{MessageId, Router};
 use sqlx::{MySqlConnection, PgConnection};
 use tokio::time::{interval, sleep, timeout};
@@ -109,7 +109,10 @@ async fn service<DB: Backend>(
 ) -> Result<Vec<f64>> {
     inbox.migrate().await?;
     let pool = inbox.pool();
-    let accept = Webhook::custom(|_, id| Ok(Verified::new(String::from_utf8_lossy(id), "credit")));
+    let accept = Webhook::from_fn(async |request| {
+        let id = String::from_utf8_lossy(request.body());
+        Ok(Acceptance::new([Verified::new(id, "credit")]))
+    });
     let endpoint = inbox.webhook::<()>(accept);
     let send = async |id: String| {
         if contender == Contender::Webhook {

@@ -18,7 +18,7 @@ impl idem::error::Transience for BillingError {
     fn is_transient(&self) -> Option<bool> {
         match self {
             Self::NoAccountYet(_) => Some(true),
-            _ => None, // the error's sources decide
+            Self::Database(_) => None, // the error's sources decide
         }
     }
 }

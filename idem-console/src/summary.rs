@@ -1,5 +1,6 @@
 //! Finds what needs attention, for the overview and for `idem status`.
 
+pub(crate) mod behind;
 mod concern;
 mod declarations;
 pub(crate) mod replicas;

@@ -73,8 +73,9 @@ pub struct Capabilities {
     pub(crate) order: bool,
 }
 
-/// Returns a number for a message's topic, which is the same for topics that lead to the same handlers.
-pub(crate) type TypeGroups = Arc<dyn Fn(&str) -> u64 + Send + Sync>;
+/// Returns a number for a message's topic, which is the same for topics that lead to the same handlers. Returns `None`
+/// for a topic whose messages others must not pass.
+pub(crate) type TypeGroups = Arc<dyn Fn(&str) -> Option<u64> + Send + Sync>;
 
 /// What the consumer loop gives a broker for a new session.
 pub struct SessionOptions {

@@ -11,6 +11,7 @@ use crate::pages::overview::schedules;
 use crate::params::Params;
 use crate::problem::Problem;
 use crate::reply::{Answer, Reply};
+use crate::summary::behind;
 use crate::text::{at_least, count, duration, microseconds, number, visible};
 use crate::view::chart;
 use crate::view::parts::{Tone, badge, data, fact, heading, message_link, name};
@@ -38,7 +39,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
             (heading(Some((visit.url("/"), "Overview")), &title, &html! { a.button href=(letters) { "Dead letters" } }))
             (figures(&status))
             div.columns {
-                div { (running(visit, &status)) (waiting(visit, handler, &status)) (errors(visit, &status)) }
+                div { (running(visit, &status)) (waiting(visit, &replicas, handler, &status)) (errors(visit, &status)) }
                 div { (routes(visit, &replicas, handler, &status)) (schedules::card(&status.schedules)) (settings(&status)) }
             }
         }
@@ -85,7 +86,7 @@ fn running(visit: &Visit, status: &HandlerStatus) -> Markup {
     }
 }
 
-fn waiting(visit: &Visit, handler: &str, status: &HandlerStatus) -> Markup {
+fn waiting(visit: &Visit, replicas: &Replicas, handler: &str, status: &HandlerStatus) -> Markup {
     html! {
         section.card id="waiting" {
             h2 { "Waiting" }
@@ -101,6 +102,9 @@ fn waiting(visit: &Visit, handler: &str, status: &HandlerStatus) -> Markup {
                         div.main {
                             a.title href=(visit.url_with("/inbox", &filter)) { (at_least(group.messages, group.may_be_more, "message")) " in the inbox" }
                             @if !group.oldest.is_zero() { p.faint.small { "the oldest for " (duration(group.oldest)) } }
+                            @if behind::is_long(group) && !behind::is_meant_to_wait(replicas, &group.queue, handler) {
+                                p.small { (badge(Tone::Warn, "needs attention")) " " (behind::NEXT_STEP) }
+                            }
                         }
                         (state_badge(group.state))
                     }

@@ -9,6 +9,7 @@ use idem::inbox::{Filter, Group, State};
 use idem::replicas::{Note, Replicas};
 use sqlx::Pool;
 
+use crate::summary::behind;
 use crate::summary::concern::Concern;
 use crate::text::{self, at_least};
 
@@ -57,6 +58,8 @@ pub(crate) struct Waiting {
     errors: Vec<Option<String>>,
     /// For each queue and handler, the other handlers that wait for it, because they have later messages of its keys.
     held_up: BTreeMap<(String, String), BTreeSet<String>>,
+    /// For each queue, the types of the first messages that have long been behind, and name no handler yet.
+    types_behind: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl Waiting {
@@ -90,10 +93,24 @@ impl Waiting {
             }
         }
 
+        let mut types_behind = BTreeMap::new();
+        for group in groups
+            .iter()
+            .filter(|group| group.handler.is_none() && behind::is_long(group))
+        {
+            let filter = first_rows().queue(&group.queue).handler("");
+            let entries = filter.state(State::Behind).list(pool, 20).await?;
+            types_behind.insert(
+                group.queue.clone(),
+                entries.into_iter().map(|entry| entry.topic).collect(),
+            );
+        }
+
         Ok(Self {
             groups,
             errors,
             held_up,
+            types_behind,
         })
     }
 
@@ -160,6 +177,14 @@ impl Waiting {
                 ),
                 "Start your service, or check its health. If it is only busy, run more processes.",
             ),
+            State::Behind if behind::is_long(group) && !self.explains_behind(group, replicas) => Concern::new(
+                "inbox_lag",
+                format!(
+                    "`{whose}` has {messages} behind earlier ones, the oldest for {}",
+                    text::duration(group.oldest)
+                ),
+                behind::NEXT_STEP,
+            ),
             State::Postdated => Concern::new(
                 "inbox_clock",
                 format!("The database's clock has gone back, which holds up {messages} for `{whose}`"),
@@ -170,6 +195,31 @@ impl Waiting {
 
         let concern = concern.counting(total.messages, total.may_be_more);
         Some(concern.shown_by("idem inbox status", "/inbox", "See the inbox"))
+    }
+
+    /// Whether messages that are behind are meant to wait, or belong to an outage or a lag that has its own concern.
+    fn explains_behind(&self, group: &Group, replicas: &Replicas) -> bool {
+        let queue = &group.queue;
+        let is_cause = |other: &Group| {
+            let held_up = other
+                .handler
+                .clone()
+                .and_then(|holder| self.held_up.get(&(queue.clone(), holder)));
+            let holds_it_up = held_up
+                .zip(group.handler.as_ref())
+                .is_some_and(|(all, own)| all.contains(own));
+            other.queue == *queue
+                && (other.handler == group.handler || holds_it_up)
+                && matches!(other.state, State::Outage | State::Ready)
+                && self.concern(other, replicas).is_some()
+        };
+        let is_meant = if let Some(handler) = &group.handler {
+            behind::is_meant_to_wait(replicas, queue, handler)
+        } else {
+            let mut types = self.types_behind.get(queue).into_iter().flatten();
+            types.all(|topic| behind::is_type_meant_to_wait(replicas, queue, topic))
+        };
+        is_meant || self.groups.iter().any(is_cause)
     }
 }
 

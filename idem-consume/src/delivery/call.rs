@@ -30,6 +30,8 @@ pub(super) struct Start<'a, DB: Backend> {
     /// Whether no other call of the message has been started in this round.
     is_first: bool,
     may_make_way: bool,
+    /// The message's next handler, if it waits for this call.
+    pub(super) waiter: Option<&'static str>,
     /// Is set when the call gets its place.
     started_at: &'a OnceLock<Instant>,
 }
@@ -117,6 +119,8 @@ impl<DB: Backend> Delivery<'_, DB> {
             holds_up: call.holds_up.clone(),
             is_first,
             may_make_way: call.may_make_way && call.target.has_rivals && self.facts().inbox == Inbox::Available,
+            // Nobody waits for a copy that has failed before.
+            waiter: self.next_handler.filter(|_| self.message.count.attempt == 1),
             started_at,
         }
     }
@@ -175,7 +179,11 @@ impl<DB: Backend> Delivery<'_, DB> {
         if call.target.is_lagging && matches!(self.facts().inbox, Inbox::Available | Inbox::Tried) {
             return Box::pin(self.run_lagging(call)).await;
         }
-        Ok((call.run(&self.message).await?, Some(place)))
+        let result = match start.waiter {
+            Some(waiter) => Box::pin(self.run_awaited(call, waiter)).await?,
+            None => call.run(&self.message).await?,
+        };
+        Ok((result, Some(place)))
     }
 
     fn has_failed(&self) -> bool {
@@ -236,8 +244,8 @@ impl<DB: Backend> Delivery<'_, DB> {
     fn makes_way(&self, target: &Target<DB>, entrance: &HandlerEntrance, waited: Waited) -> bool {
         let workload = target.workload();
         let is_throttled = || workload.is_some_and(Workload::is_throttled);
-        // Under a limit of one, a call that could start keeps its place in the order.
-        if entrance.is_serial && !is_throttled() {
+        // Under a limit of one, a call that could start keeps its place in the order, unless it lags.
+        if entrance.is_serial && !target.is_lagging && !is_throttled() {
             return false;
         }
 

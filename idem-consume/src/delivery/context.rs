@@ -40,6 +40,8 @@ pub(crate) struct Delivery<'a, DB: Backend> {
     pub(super) copy_key: Option<Vec<u8>>,
     /// If the message is a copy, and is routed to further handlers, those that go before the copy's own.
     pub(super) earlier_handlers: Option<Vec<Arc<Target<DB>>>>,
+    /// If the message is a copy, the handler whose copy waits for it.
+    pub(super) next_handler: Option<&'static str>,
     /// If the message is the copy for a call that is already running, that call.
     pub(super) running_call: Option<LaggingCall>,
     /// The calls, in the order in which they are made.
@@ -130,6 +132,7 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
             copy_for: incoming.origin.copy_for,
             copy_key: queues.copy_key,
             earlier_handlers: None,
+            next_handler: None,
             running_call: incoming.origin.running_call,
             calls: Vec::new(),
             first_lagging: None,
@@ -172,6 +175,13 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
             if targets.len() > 1 {
                 let earlier = targets[..first].iter().filter(|target| !target.is_lagging);
                 self.earlier_handlers = Some(earlier.cloned().collect());
+
+                // A handler with a limit or a rate of its own has let the next one go before it got a copy.
+                let has_limit = targets[first]
+                    .workload()
+                    .is_some_and(|own| own.most_calls.is_some() || own.pace.is_some());
+                let next = targets.get(first + 1).filter(|_| !has_limit);
+                self.next_handler = next.and_then(|next| next.name_unless_lagging());
             }
             targets.retain(is_own);
         }

@@ -33,6 +33,7 @@ impl Limit {
     ///
     /// Under a limit of exactly one, the handlers do not take turns: calls start in the order in which their messages
     /// arrived. A call that waits for a retry, a pause, a rate or an earlier message of its key holds up no other key.
+    /// Other handlers also pass the backlog of a handler that lags, or has a rate of its own.
     #[must_use]
     pub fn new(deliveries: usize) -> Self {
         let size = deliveries.clamp(1, Semaphore::MAX_PERMITS);
@@ -192,6 +193,12 @@ impl HandlerEntrance {
         entrance.counts_transactions = has_queue && !has_effects;
         entrance.workload = Some(Arc::clone(workload));
         Arc::new(entrance)
+    }
+
+    /// Keeps this handler from holding all places beside others.
+    #[cfg(feature = "service")]
+    pub(crate) fn mark_as_lagging(&self) {
+        self.shares().for_each(Share::mark_as_lagging);
     }
 
     /// Takes a place in each limit. Returns that of the chosen one first.

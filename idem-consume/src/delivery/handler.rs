@@ -14,6 +14,7 @@ use idem::{Backend, BatchOutcome, Received, Verdict};
 
 use crate::delivery::places::Share;
 use crate::delivery::running::Place;
+use crate::delivery::settlement::DEADLINE;
 use crate::error::describe_failure;
 use crate::gather::{Bounds, Gatherer};
 use crate::message::Message;
@@ -148,6 +149,15 @@ where
             let received = message.received.clone();
             let watchdog = message.workers.watchdog().clone();
             let call = Box::pin(async { handler(message).await });
+
+            // A call that only records a timeout or a panic is the database's work, which may take longer than a body may.
+            let timeout = timeout.map(|time| {
+                if received.was_aborted() {
+                    time.max(DEADLINE)
+                } else {
+                    time
+                }
+            });
 
             // The watchdog ends the call if its database is gone. `place` keeps the timeout from running while the call
             // waits for a shared transaction, and frees its permit meanwhile.

@@ -1,7 +1,8 @@
 //! Shares the places of a concurrency limit fairly among the handlers that have work.
 //!
 //! A free place goes to the waiting handler that has the fewest. If several handlers share at least four places, the
-//! last free one is *kept* for handlers that have none, so that neither a backlog nor hung calls can take it.
+//! last free one is *kept* for handlers that have none, so that neither a backlog nor hung calls can take it. With
+//! fewer places, a lagging handler still never gets them all.
 //!
 //! A *serial* limit is not fair. Its one place goes to whoever has waited longest, whichever handler that is for.
 
@@ -24,6 +25,8 @@ pub(crate) struct Places {
 struct State {
     free: usize,
     keeps_place: bool,
+    /// The most places that one lagging handler may hold.
+    most_for_lagging: usize,
     is_serial: bool,
     /// How many places have been given out so far.
     turns: u64,
@@ -33,6 +36,7 @@ struct State {
 #[derive(Debug)]
 struct Account {
     owner: Owner,
+    is_lagging: bool,
     running: usize,
     /// The value of `turns` when this account last got a place.
     last_turn: u64,
@@ -70,6 +74,7 @@ impl Places {
         let state = State {
             free: size,
             keeps_place: false,
+            most_for_lagging: size,
             is_serial: false,
             turns: 0,
             accounts: Vec::new(),
@@ -93,6 +98,7 @@ impl Places {
         let account = known.unwrap_or_else(|| {
             state.accounts.push(Account {
                 owner,
+                is_lagging: false,
                 running: 0,
                 last_turn: 0,
                 waiting: VecDeque::new(),
@@ -103,6 +109,9 @@ impl Places {
         let owners = state.accounts.iter().map(|account| &account.owner);
         let handlers = owners.filter(|owner| matches!(owner, Owner::Handler(..))).count();
         state.keeps_place = handlers > 1 && self.size >= SMALLEST_WITH_KEPT_PLACE;
+        if handlers > 1 && self.size > 1 {
+            state.most_for_lagging = self.size - 1;
+        }
         Share {
             places: Arc::clone(self),
             account,
@@ -116,7 +125,8 @@ impl Places {
 
 impl State {
     fn may_start(&self, account: &Account) -> bool {
-        self.free > usize::from(self.keeps_place && account.running > 0)
+        let is_capped = account.is_lagging && account.running >= self.most_for_lagging;
+        !is_capped && self.free > usize::from(self.keeps_place && account.running > 0)
     }
 
     fn take_place(&mut self, account: usize) {
@@ -173,6 +183,11 @@ impl Share {
             receiver
         };
         granted.await.ok()
+    }
+
+    #[cfg(feature = "service")]
+    pub(crate) fn mark_as_lagging(&self) {
+        self.places.state().accounts[self.account].is_lagging = true;
     }
 
     /// Whether a handler that has nothing running could start now.

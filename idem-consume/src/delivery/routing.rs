@@ -14,6 +14,18 @@ use crate::message::reader::OpenEnvelope;
 pub(crate) type Route<DB> =
     Box<dyn Fn(&Received, Option<&OpenEnvelope>) -> Result<Vec<Arc<Target<DB>>>, String> + Send + Sync>;
 
+/// Returns the indexes of a message's handlers, in the order of the routes that match it. `first_matches` has, for each
+/// handler, the number of its first such route.
+#[cfg(any(feature = "service", test))]
+pub(crate) fn in_order_of_routes(first_matches: impl Iterator<Item = Option<usize>>) -> Vec<usize> {
+    let matching = first_matches
+        .enumerate()
+        .filter_map(|(index, route)| Some((route?, index)));
+    let mut matching: Vec<(usize, usize)> = matching.collect();
+    matching.sort_unstable();
+    matching.into_iter().map(|(_, index)| index).collect()
+}
+
 /// A handler that messages are routed to.
 #[allow(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Target<DB: Backend> {
@@ -37,6 +49,10 @@ pub(crate) struct Target<DB: Backend> {
 }
 
 impl<DB: Backend> Target<DB> {
+    pub(super) fn name_unless_lagging(&self) -> Option<&'static str> {
+        Some(self.declared.filter(|_| !self.is_lagging)?.name)
+    }
+
     pub(crate) fn consumer(&self) -> Option<&'static str> {
         self.declared.map(|declared| declared.consumer)
     }

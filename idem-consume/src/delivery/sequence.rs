@@ -5,6 +5,7 @@
 //! lets the next one go, and so does one that lags.
 
 use std::future::ready;
+use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 
 use futures_util::future::BoxFuture;
@@ -12,14 +13,14 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use idem::Backend;
 use idem::inbox::FirstCopy;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::delivery::call::Called;
+use crate::delivery::call::{AdmittedCall, Called};
 use crate::delivery::context::Delivery;
 use crate::delivery::decide::{self, QUICK_CALL};
 use crate::delivery::park::copies_of;
 use crate::delivery::record::HandlerCall;
-use crate::delivery::result::Interruption;
+use crate::delivery::result::{CallResult, Interruption};
 use crate::delivery::routing::Target;
 use crate::delivery::running::Place;
 use crate::delivery::state::{Blocker, CallState};
@@ -92,6 +93,32 @@ impl<DB: Backend> Delivery<'_, DB> {
         }
     }
 
+    /// Runs a call for which the handler `waiter` waits. Warns if the call runs long within its timeout, or if its handler
+    /// keeps being slow.
+    pub(super) async fn run_awaited(&self, call: AdmittedCall<DB>, waiter: &str) -> Result<CallResult, Interruption> {
+        let target = Arc::clone(&call.target);
+        let mut running = pin!(call.run(&self.message));
+        let Some(workload) = target.workload() else {
+            return running.await;
+        };
+        let warn = || self.status().warn(Some(delay_warning(workload.declared.name, waiter)));
+
+        let started = Instant::now();
+        let result = if let Ok(result) = timeout(self.status().long_call(), &mut running).await {
+            result
+        } else {
+            // A call without a timeout lets the next handler go by now.
+            if target.timeout.is_some() {
+                warn();
+            }
+            running.await
+        };
+        if result.is_ok() && workload.keeps_delaying(started) {
+            warn();
+        }
+        result
+    }
+
     /// Whether a handler cannot be expected to get to a call soon. `first_copy` is the first of the copies that wait for
     /// it with the message's key.
     pub(super) fn is_in_trouble(&self, target: &Target<DB>, first_copy: Option<FirstCopy>) -> bool {
@@ -135,9 +162,7 @@ impl<DB: Backend> Sequence<'_, '_, DB> {
         }
         match (call.state(), self.started_at[index].get()) {
             (CallState::Due, Some(started_at)) => {
-                let stall_after = self.delivery.status().long_call();
-                let workload = call.target.workload();
-                !workload.is_some_and(|workload| workload.is_long_call(*started_at, stall_after))
+                call.target.timeout.is_some() || started_at.elapsed() < self.delivery.status().long_call()
             }
             (CallState::Due | CallState::Blocked(Blocker::EarlierCopy | Blocker::OtherHandler | Blocker::Busy), _) => {
                 !self.delivery.is_in_trouble(&call.target, call.first_copy)
@@ -158,9 +183,13 @@ impl<DB: Backend> Sequence<'_, '_, DB> {
 
     fn start(&mut self, index: usize) {
         let is_first = !std::mem::replace(&mut self.has_called, true);
-        let start = self
+        let mut start = self
             .delivery
             .start(&self.calls[index], is_first, &self.started_at[index]);
+        start.waiter = self
+            .calls
+            .get(index + 1)
+            .and_then(|next| next.target.name_unless_lagging());
         let call = self.delivery.call_one(start, None);
         let mut call = call.map(move |called| Event::Called(index, called)).boxed();
 
@@ -189,7 +218,6 @@ impl<DB: Backend> Sequence<'_, '_, DB> {
                     Ok((result, place)) => {
                         self.calls[index].end(result);
                         self.place = place;
-                        self.warn_if_slow(index);
                     }
                     // Let the running calls finish, but start no more.
                     Err(interruption) => self.interruption = Some(interruption),
@@ -221,25 +249,12 @@ impl<DB: Backend> Sequence<'_, '_, DB> {
         self.events
             .push(storing.map(|stored| Event::Parked(indexes, stored.is_ok())).boxed());
     }
+}
 
-    /// Warns if the handler of a call that has just ended keeps delaying the next one.
-    fn warn_if_slow(&self, index: usize) {
-        let (Some(started_at), [call, next, ..]) = (self.started_at[index].get(), &self.calls[index..]) else {
-            return;
-        };
-        let (Some(workload), Some(waiter)) = (call.target.workload(), next.target.declared) else {
-            return;
-        };
-        if !next.target.is_lagging && workload.keeps_delaying(*started_at) {
-            let slow = workload.declared.name;
-            let what = format!(
-                "`{slow}` is slow, and `{}` waits for it, because a message's handlers run in the order of their routes",
-                waiter.name
-            );
-            let remedy = format!("if nothing depends on `{slow}`, route it with `on_lagging`");
-            self.delivery
-                .status()
-                .warn(Some(Finding::warning("order", what, &remedy)));
-        }
-    }
+fn delay_warning(slow: &str, waiter: &str) -> Finding {
+    let what = format!(
+        "`{slow}` is slow, and `{waiter}` waits for it, because a message's handlers run in the order of their routes"
+    );
+    let remedy = format!("if nothing depends on `{slow}`, route it with `on_lagging`");
+    Finding::warning("order", what, &remedy)
 }

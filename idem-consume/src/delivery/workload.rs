@@ -123,11 +123,6 @@ impl Workload {
         }
     }
 
-    /// Whether a call that started at this time has taken so long that its message's next handler may go.
-    pub(crate) fn is_long_call(&self, started: Instant, stall_after: Duration) -> bool {
-        self.declared.timeout.is_none() && started.elapsed() >= stall_after
-    }
-
     /// The ids of the copies whose calls have taken so long that their messages' next handlers may go.
     #[cfg(feature = "service")]
     pub(crate) fn long_rows(&self, stall_after: Duration) -> Vec<i64> {
@@ -138,15 +133,18 @@ impl Workload {
 
     /// Whether the handler is throttled or stuck. If it is running the copy with the id `row`, only that call counts.
     pub(crate) fn is_held_back(&self, row: Option<i64>, stall_after: Duration) -> bool {
-        let started = row.and_then(|row| {
+        let is_long = row.and_then(|row| {
             let state = self.state();
-            Some(state.running.iter().find(|call| call.row == Some(row))?.started)
+            Some(
+                state
+                    .running
+                    .iter()
+                    .find(|call| call.row == Some(row))?
+                    .is_long(stall_after),
+            )
         });
         let is_stuck = |wait: Wait| wait.why == Why::OwnCalls && wait.until.elapsed() >= stall_after;
-        match started {
-            Some(started) => self.is_long_call(started, stall_after),
-            None => self.is_throttled() || self.queue(self.declared.timeout).is_some_and(is_stuck),
-        }
+        is_long.unwrap_or_else(|| self.is_throttled() || self.queue(self.timeout()).is_some_and(is_stuck))
     }
 
     /// Notes that another handler has waited for a call that has just ended. Returns whether this was at least the third

@@ -48,9 +48,14 @@ pub(super) fn judge(facts: &Snapshot) -> Verdict {
     found.extend(facts.all(Why::Doubt).filter_map(|wait| facts.failures(wait)));
     found.extend(facts.all(Why::Backlog).filter_map(|wait| facts.backlog(wait)));
     found.extend(facts.all(Why::Place).filter_map(|wait| facts.crowded_handler(wait)));
-    // Failures are no second problem beside a stall, which is usually their outage.
-    if found.is_empty() {
-        found.extend(facts.all(Why::Failures).filter_map(|wait| facts.failures(wait)));
+    // Failures are no second problem beside a stall of their handler or of the whole consumer, which is usually their outage.
+    for failures in facts.all(Why::Failures).filter_map(|wait| facts.failures(wait)) {
+        if found
+            .iter()
+            .all(|other| other.handler.is_some() && other.handler != failures.handler)
+        {
+            found.push(failures);
+        }
     }
 
     let stall = found.iter().find(|found| found.attention.is_none()).cloned();

@@ -63,7 +63,7 @@ impl Backlogs {
             return UNGROUPED;
         }
 
-        let group = group_of(topic);
+        let Some(group) = group_of(topic) else { return UNGROUPED };
         self.types.insert(topic.to_owned(), group);
         if let Some(backlog) = self.apart.get_mut(&group) {
             backlog.topics.insert(topic.to_owned());

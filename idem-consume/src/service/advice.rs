@@ -13,12 +13,12 @@ use crate::service::routes::{RouteEntry, Routes};
 use crate::service::start::Judge;
 
 pub(super) fn check_routes<DB: Backend>(routes: &Routes<DB>, judge: &Judge) {
-    for (index, entry) in routes.entries.iter().enumerate() {
+    for entry in &routes.entries {
         if let Some(finding) = short_timeout(entry, routes.timeout) {
             judge.warn(&finding);
         }
         if !routes.lags(entry)
-            && let Some(finding) = overtaken(entry, routes, index)
+            && let Some(finding) = overtaken(entry, routes)
         {
             judge.note(&finding);
         }
@@ -42,19 +42,22 @@ fn short_timeout<DB: Backend>(entry: &RouteEntry<DB>, default: Option<Duration>)
     Some(Finding::warning("timeout", what, remedy))
 }
 
-/// Finds a handler that gets the same messages after the one at `index`, and goes first while that one waits for its own
+/// Finds a handler that gets the same messages after the one of `entry`, and goes first while that one waits for its own
 /// limit or rate.
-fn overtaken<DB: Backend>(entry: &RouteEntry<DB>, routes: &Routes<DB>, index: usize) -> Option<Finding> {
+fn overtaken<DB: Backend>(entry: &RouteEntry<DB>, routes: &Routes<DB>) -> Option<Finding> {
     if entry.workload.most_calls.is_none() && entry.workload.pace.is_none() {
         return None;
     }
-    let runs_later = |(position, other): &(usize, &RouteEntry<DB>)| *position > index || routes.lags(other);
-    let shares_a_type = |other: &&RouteEntry<DB>| {
-        let mut patterns = entry.patterns.iter();
-        patterns.any(|own| other.patterns.iter().any(|pattern| overlap(&own.text, &pattern.text)))
+    let follows = |other: &&RouteEntry<DB>| {
+        entry.routes().any(|(own_number, own)| {
+            let mut later = other
+                .routes()
+                .filter(|(number, _)| *number > own_number || routes.lags(other));
+            later.any(|(_, pattern)| overlap(&own.text, &pattern.text))
+        })
     };
-    let later = routes.entries.iter().enumerate().filter(runs_later);
-    let next = later.map(|(_, other)| other).find(shares_a_type)?;
+    let mut others = routes.entries.iter().filter(|other| !std::ptr::eq(*other, entry));
+    let next = others.find(follows)?;
 
     let first = entry.declared.name;
     let what = format!(

@@ -257,16 +257,16 @@ fn build<DB: Backend>(
             HandlerEntrance::routed(&entry.workload, entry.has_queue(), &limit, &default_limit)
         };
         let entrances: Vec<_> = routes.entries.iter().map(entrance).collect();
-        for entrance in &entrances {
+        for (entry, entrance) in routes.entries.iter().zip(&entrances) {
+            if routes.lags(entry) {
+                entrance.mark_as_lagging();
+            }
             consumer.status.observe(entrance);
         }
         let route = || routes.for_loop(context, workers, default_limit.size, &entrances);
         let mut runner = consumer.runner(workers.clone(), route(), &limit)?;
         runner.workloads.clone_from(&workloads);
-        // Under a limit of one, no type may overtake another's backlog.
-        if !limit.is_serial() {
-            runner.type_groups = routes.type_groups();
-        }
+        runner.type_groups = routes.type_groups(limit.is_serial());
 
         // Connect the consumer to its replicas. With an inbox, also build the loop that delivers the messages that wait
         // there. Without one, warn.

@@ -128,13 +128,14 @@ impl<DB: Backend, S> Router<DB, S> {
     /// character separates words too, as in `ObjectCreated:*` and `shop/#`.
     ///
     /// Every handler that matches is called, and has its own claim, attempts and dead letter. They are called one after
-    /// the other, in the order of their routes, and the service warns once if a slow one keeps delaying the next. A
+    /// the other, in the order of the matching routes, and the service warns once if a slow one keeps delaying the next. A
     /// message that matches no route becomes a dead letter. The next handler does not wait for one that:
     ///
     /// - has failed, or waits behind its own failed message;
     /// - is paused, or has an outage;
     /// - is stuck, or has been running for a minute without a `timeout`;
-    /// - has to wait for its own limit or rate.
+    /// - has to wait for its own limit or rate;
+    /// - is in flight for another delivery of the same message. Only a duplicate without an ordering key meets that.
     ///
     /// A message that has to be tried again holds up its key, and waits for the longest of its handlers' delays.
     /// Handlers without `attempts` share the broker's count.
@@ -166,8 +167,10 @@ impl<DB: Backend, S> Router<DB, S> {
 
         // A handler that is already routed only gains a pattern, so that a message which matches both calls it once.
         let entries = &mut self.routes.entries;
+        let number = entries.iter().map(|entry| entry.patterns.len()).sum();
         if let Some(entry) = entries.iter_mut().find(|entry| std::ptr::eq(entry.declared, declared)) {
             entry.patterns.push(pattern);
+            entry.route_numbers.push(number);
             return Ok(());
         }
         // For routes of `Service::on`, count failed attempts even if the handler has no `attempts`. Exclude a handler
@@ -176,6 +179,7 @@ impl<DB: Backend, S> Router<DB, S> {
         let counts_attempts = self.is_own && declared.can_count_attempts() && declared.is_batch == takes_batches;
         entries.push(RouteEntry {
             patterns: vec![pattern],
+            route_numbers: vec![number],
             declared,
             takes_batches,
             is_lagging: false,
@@ -192,6 +196,9 @@ impl<DB: Backend, S> Router<DB, S> {
     /// later messages of the key go on. A running call is not interrupted, and the handler still gets its own messages
     /// in order. This applies to all routes of the handler. Without an inbox, or with a full one, the later messages
     /// wait.
+    ///
+    /// Beside other handlers, one lagging handler never holds all of two or more places. Several can hold them all
+    /// between them, so give slow ones a [`limit_of`](crate::Service::limit_of).
     ///
     /// ```
     /// # use idem::idempotent;

@@ -19,7 +19,7 @@ use crate::consumer::Consumer;
 use crate::consumer::hazards::{self, Sample};
 use crate::delivery::entrance::HandlerEntrance;
 use crate::delivery::handler::{Judgement, single};
-use crate::delivery::routing::{Route, Target};
+use crate::delivery::routing::{Route, Target, in_order_of_routes};
 use crate::delivery::workload::Workload;
 use crate::error::Error;
 use crate::health::blocking;
@@ -54,6 +54,8 @@ pub(super) struct Routes<DB: Backend, S = ()> {
 /// One handler, with all the patterns that lead to it.
 pub(super) struct RouteEntry<DB: Backend, S = ()> {
     pub(super) patterns: Vec<Pattern>,
+    /// For each pattern, how many of the consumer's routes were added before it.
+    pub(super) route_numbers: Vec<usize>,
     pub(super) declared: &'static Declared,
     pub(super) takes_batches: bool,
     pub(super) is_lagging: bool,
@@ -66,10 +68,24 @@ impl<DB: Backend, S> RouteEntry<DB, S> {
     pub(super) fn share(&self) -> Self {
         Self {
             patterns: self.patterns.clone(),
+            route_numbers: self.route_numbers.clone(),
             call: Arc::clone(&self.call),
             workload: Arc::clone(&self.workload),
             ..*self
         }
+    }
+
+    /// The handler's routes, each as its number and its pattern.
+    pub(super) fn routes(&self) -> impl Iterator<Item = (usize, &Pattern)> {
+        self.route_numbers.iter().copied().zip(&self.patterns)
+    }
+
+    /// The number of the handler's first route that matches one of these types.
+    fn first_match(&self, types: &[String]) -> Option<usize> {
+        let (number, _) = self
+            .routes()
+            .find(|(_, pattern)| types.iter().any(|kind| pattern.matches(kind)))?;
+        Some(number)
     }
 
     /// Whether the handler's calls wait in a queue, to share transactions.
@@ -104,6 +120,7 @@ impl<DB: Backend, S> Routes<DB, S> {
     pub(super) fn map_handlers<T>(self, wrap: impl Fn(ErasedHandler<DB, S>) -> ErasedHandler<DB, T>) -> Routes<DB, T> {
         let entries = self.entries.into_iter().map(|entry| RouteEntry {
             patterns: entry.patterns,
+            route_numbers: entry.route_numbers,
             declared: entry.declared,
             takes_batches: entry.takes_batches,
             is_lagging: entry.is_lagging,
@@ -144,8 +161,7 @@ impl<DB: Backend, S> Routes<DB, S> {
 
     /// The indexes of the entries that match one of these types, in the order in which they are called.
     fn matching(&self, types: &[String]) -> Vec<usize> {
-        let matches = |index: &usize| any_match(&self.entries[*index].patterns, types);
-        let mut matching: Vec<usize> = (0..self.entries.len()).filter(matches).collect();
+        let mut matching = in_order_of_routes(self.entries.iter().map(|entry| entry.first_match(types)));
         matching.sort_by_key(|index| self.lags(&self.entries[*index]));
         matching
     }
@@ -372,7 +388,8 @@ impl<DB: Backend> Routes<DB> {
     }
 
     /// Returns the function that tells which topics lead to the same handlers, or `None` if there is only one handler.
-    pub(super) fn type_groups(self: &Arc<Self>) -> Option<TypeGroups> {
+    /// Under a serial limit, messages keep their order of arrival, so only those of lagging and paced handlers get a group.
+    pub(super) fn type_groups(self: &Arc<Self>, is_serial: bool) -> Option<TypeGroups> {
         if self.entries.len() < 2 {
             return None;
         }
@@ -381,11 +398,13 @@ impl<DB: Backend> Routes<DB> {
             // If the type is read from elsewhere, the topic is still the best guess at which messages are alike.
             let is_type = matches!(routes.by, RouteBy::AnyName | RouteBy::Topic) && routes.envelope.is_none();
             let hasher = BuildHasherDefault::<DefaultHasher>::new();
-            if is_type {
-                hasher.hash_one(routes.matching(&[topic.to_owned()]))
-            } else {
-                hasher.hash_one(topic)
+            if !is_type {
+                return (!is_serial).then(|| hasher.hash_one(topic));
             }
+            let matching = routes.matching(&[topic.to_owned()]);
+            let may_be_passed = |entry: &RouteEntry<DB>| routes.lags(entry) || entry.workload.pace.is_some();
+            let keeps_order = is_serial && !routes.select(&matching).all(may_be_passed);
+            (!keeps_order).then(|| hasher.hash_one(&matching))
         }))
     }
 

@@ -439,6 +439,13 @@ impl Received {
         self.unfinished().abort(Abort::Panic(message.to_owned()))
     }
 
+    /// Whether the delivery has timed out or panicked, so that a further call only counts that failure.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn was_aborted(&self) -> bool {
+        self.unfinished().was_aborted()
+    }
+
     /// Whether the delivery has panicked, so that a further call only counts that failure.
     #[doc(hidden)]
     #[must_use]

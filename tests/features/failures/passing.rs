@@ -146,8 +146,8 @@ async fn p15_a_user_without_rights_on_the_tables_of_attempts_is_told_the_missing
     for table in ["processed_messages", "idem_format", "effects"] {
         grant(table).await;
     }
-    let (scheme, rest) = world.fixture.url.split_once("://").unwrap();
-    let url = format!("{scheme}://{login}@{}", rest.split_once('@').unwrap().1);
+    let (protocol, rest) = world.fixture.url.split_once("://").unwrap();
+    let url = format!("{protocol}://{login}@{}", rest.split_once('@').unwrap().1);
     let pool = world.fixture.options(1).connect(&url).await.unwrap();
 
     let received = world.received("a").redelivered(true);

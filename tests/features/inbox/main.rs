@@ -26,8 +26,10 @@ mod postgres {
     mod outages;
     mod queue;
     mod routes;
+    mod searches;
     mod settings;
     mod short_form;
+    mod slow_handlers;
     mod trips;
     mod waits;
     mod webhook_edges;
@@ -52,8 +54,10 @@ mod mysql {
     mod outages;
     mod queue;
     mod routes;
+    mod searches;
     mod settings;
     mod short_form;
+    mod slow_handlers;
     mod trips;
     mod waits;
     mod webhook_edges;

@@ -33,12 +33,17 @@ async fn the_console_can_pause_and_resume_a_consumer() {
         let link = monitor.console_link().unwrap();
         assert!(link.ends_with("/console-acme%2Feu/"), "{link}");
         let site = Site::at(link.trim_end_matches('/').to_owned());
-        site.get("/").await.has(200, &["consumer door", "replayer", "Pause"]);
+        // The overview says that it is loading until its first reading is done.
+        site.wait_for("/", "Pause")
+            .await
+            .has(200, &["consumer door", "replayer", "Pause"]);
         site.post("/loops", "name=replayer&paused=true").await.has(404, &[]);
         site.post("/loops", "name=consumer door&paused=true")
             .await
             .has(303, &[]);
-        site.get("/").await.has(200, &["was paused by", "Resume"]);
+        site.wait_for("/", "was paused by")
+            .await
+            .has(200, &["was paused by", "Resume"]);
         broker.publish_to("hello", "m-1", &[], "{}");
         site.post("/loops", "name=consumer door&paused=false")
             .await

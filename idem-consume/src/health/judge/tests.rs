@@ -104,3 +104,17 @@ async fn p16_other_messages_progress_excuses_a_slow_message_but_not_its_blocked_
     facts.messages.push(wait("", Key, 0));
     assert!(judge(&facts).stall.is_some());
 }
+
+#[tokio::test(start_paused = true)]
+async fn p16_one_handlers_outage_hides_only_its_own_failures() {
+    let others = vec![
+        wait("mail", Outage, 0),
+        wait("mail", Failures, 70),
+        wait("pay", Failures, 70),
+    ];
+    let expected = [
+        "red: `mail` waits for an outage to end: 503",
+        "named: `pay` gets nothing done: 503",
+    ];
+    assert_eq!(alarms(&snapshot(60, vec![], others)), expected);
+}

@@ -58,6 +58,8 @@ pub(super) struct Ledger {
     pub(super) lagging: Vec<&'static str>,
     /// Whether calls take random times, and the order of each message's handlers is checked.
     has_slow_calls: bool,
+    /// The service's timeout for all handlers.
+    pub(super) timeout: Option<Duration>,
     /// When a fault of its provider first made `mail` fail.
     mail_fails_since: Option<Instant>,
     /// The handler that [`Fault::HandlerPaused`] is about.

@@ -16,7 +16,7 @@ use super::world::{Fault, World, number_of};
 use crate::delivery::entrance::{HandlerEntrance, Limit};
 use crate::delivery::handler::{Judgement, single};
 use crate::delivery::replicas::{Need, Recipient, Replicas};
-use crate::delivery::routing::{Route, Target};
+use crate::delivery::routing::{Route, Target, in_order_of_routes};
 use crate::delivery::state::{Standing, Turn};
 use crate::delivery::workload::Workload;
 use crate::health::status::Status;
@@ -49,14 +49,15 @@ impl World {
     pub(super) fn routes(&self, pool: &PgPool, entrances: &[Arc<HandlerEntrance>]) -> Route<Postgres> {
         let queue = Arc::new(Queue::new(STATS, pool, 1));
         let lagging = self.state().ledger().lagging.clone();
+        let timeout = self.state().ledger().timeout;
         let target = |(declared, entrance): (&'static Declared, &Arc<HandlerEntrance>)| {
             let world = self.clone();
             let queue = Arc::clone(&queue);
             let handler = move |message| world.clone().call(declared.consumer, Arc::clone(&queue), message);
             Arc::new(Target {
-                handler: single(handler, None),
+                handler: single(handler, timeout),
                 declared: Some(declared),
-                timeout: None,
+                timeout,
                 entrance: Some(Arc::clone(entrance)),
                 has_rivals: true,
                 is_lagging: lagging.contains(&declared.consumer),
@@ -64,19 +65,22 @@ impl World {
                 releases_at_commit: false,
             })
         };
-        let targets: Vec<_> = HANDLERS.iter().zip(entrances).map(target).collect();
+        // Reverse the handlers, as if the routes of other types had named them first.
+        let targets: Vec<_> = HANDLERS.iter().zip(entrances).map(target).rev().collect();
         let world = self.clone();
         Box::new(move |message, _| {
             let topic = world.topic(message);
             if topic == Topic::Audited {
                 return Err("no route matches".to_owned());
             }
-            let is_routed = |target: &&Arc<Target<Postgres>>| {
-                target
-                    .consumer()
-                    .is_some_and(|handler| topic.handlers().contains(&handler))
+            let first_match = |target: &Arc<Target<Postgres>>| {
+                topic
+                    .handlers()
+                    .iter()
+                    .position(|handler| target.consumer() == Some(handler))
             };
-            Ok(targets.iter().filter(is_routed).cloned().collect())
+            let matching = in_order_of_routes(targets.iter().map(first_match));
+            Ok(matching.into_iter().map(|index| Arc::clone(&targets[index])).collect())
         })
     }
 

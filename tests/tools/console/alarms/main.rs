@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 #![allow(clippy::duplicate_mod, reason = "one file is compiled once for each database")]
 
+mod behind;
 mod expected;
 mod named;
 mod quiet;

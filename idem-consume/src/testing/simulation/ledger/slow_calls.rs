@@ -29,6 +29,16 @@ impl WorldState {
             call.failures
                 .retain(|(verdict, culprit)| verdict.reason() == Reason::Failed && *culprit == Culprit::Other);
         }
+
+        // Let one call of `bill` take longer than a call without a timeout is waited for.
+        let paid = ledger.topics.iter().position(|topic| *topic == Topic::Paid);
+        if let Some(call) = paid.and_then(|number| ledger.calls.get_mut(&(number, BILL)))
+            && seed % 5 == 4
+        {
+            call.duration = Duration::from_secs(100);
+            call.failures.clear();
+            ledger.timeout = Some(Duration::from_mins(10));
+        }
     }
 
     /// Records a violation if `mail` starts although `bill` has neither finished the message, nor is in trouble.

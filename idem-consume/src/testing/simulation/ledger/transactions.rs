@@ -69,6 +69,7 @@ impl WorldState {
             paused: [BILL, MAIL, STATS][random.usize(..3)],
             lagging: if random.bool() { vec![MAIL] } else { Vec::new() },
             has_slow_calls: false,
+            timeout: None,
             mail_fails_since: None,
             topics,
             calls,

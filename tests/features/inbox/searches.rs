@@ -1,0 +1,108 @@
+//! The inbox is searched when there is a reason to. Other tests' writes would be such reasons, so each of these runs in
+//! a process of its own.
+
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use idem::Event;
+use idem::inbox::{NewRow, Queue, Subscription};
+use idem_consume::Inbox;
+use idem_tests::consuming::until;
+use idem_tests::{Proxy, Wire};
+use tokio::time::sleep;
+
+use super::world::{Running, World, book};
+
+/// Runs the current test in a new process, unless this is that process.
+fn has_run_elsewhere() -> bool {
+    if std::env::var_os("IDEM_TEST_ALONE").is_some() {
+        return false;
+    }
+    let mut command = Command::new(std::env::current_exe().unwrap());
+    command.args(["--exact", std::thread::current().name().unwrap()]);
+    let output = command.env("IDEM_TEST_ALONE", "1").output().unwrap();
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert!(printed.contains(" 1 passed"), "{printed}");
+    true
+}
+
+#[tokio::test]
+async fn p23_a_job_that_arrives_alone_costs_one_search_one_lease_and_one_deletion_beside_the_polls() {
+    const JOBS: usize = 10;
+    if has_run_elsewhere() {
+        return;
+    }
+    let mut world = World::with_connections(10).await;
+    let url = world.fixture.url.clone();
+    let wire = if url.starts_with("postgres") {
+        Wire::Postgres
+    } else {
+        Wire::MySql
+    };
+    let proxy = Proxy::start(wire, &url, Duration::ZERO).await;
+    world.pool = world.fixture.options(10).connect(&proxy.url(&url)).await.unwrap();
+    world.inbox = Inbox::new(&world.pool, "billing");
+    let running = Running::start(world.short_form().on("book", book));
+    let job = async |id: String| {
+        let row = NewRow::message("billing", &id, Event::new("book", &())).unwrap();
+        world.inbox.put(&[row]).await.unwrap();
+        world.until_waiting(&[]).await;
+        sleep(Duration::from_millis(100)).await;
+    };
+    until("the start", async || running.monitor.health().is_healthy()).await;
+    job("first".to_owned()).await;
+    sleep(Duration::from_secs(1)).await;
+
+    let began = Instant::now();
+    let _ = proxy.take();
+    for number in 0..JOBS {
+        job(number.to_string()).await;
+    }
+    let (_, packets) = proxy.take();
+    // Messages are polled four times a second, and copies once. A slow machine only raises this bound.
+    let polls = usize::try_from(began.elapsed().as_millis() / 200).unwrap() + 12;
+    for (text, most_packets, most_statements) in [
+        ("ORDER BY l.due_at, l.id", JOBS + polls, 9),
+        ("is_fresh = 0", JOBS, 13),
+        ("DELETE ", JOBS, 9),
+    ] {
+        let is_of_kind = |packet: &&String| packet.contains(text) && packet.contains("idem_inbox");
+        let found: Vec<&String> = packets.iter().filter(is_of_kind).collect();
+        assert!(
+            (JOBS..=most_packets).contains(&found.len()),
+            "{} of `{text}`",
+            found.len()
+        );
+        assert!(
+            found.iter().all(|packet| packet.split("; ").count() <= most_statements),
+            "{}",
+            found[0]
+        );
+    }
+    running.stop().await;
+}
+
+#[tokio::test]
+async fn p19_a_message_whose_transaction_commits_30_ms_later_is_awaited_until_it_is_leased() {
+    if has_run_elsewhere() {
+        return;
+    }
+    let world = World::new().await;
+    let queue = Queue::new(&world.pool, "billing");
+    let mut subscription = Subscription::new(queue.clone(), Duration::from_secs(15));
+    let mut search = async || {
+        let leased = subscription.take_by_type(&[], 8, true, usize::MAX).await.unwrap();
+        (leased.rows.len(), subscription.until_announced())
+    };
+    assert_eq!(search().await, (0, None));
+
+    let mut tx = world.pool.begin().await.unwrap();
+    let began = Instant::now();
+    queue.send(&mut tx, "late", Event::new("book", &())).await.unwrap();
+    sleep(Duration::from_millis(30)).await;
+    let (found, pause) = search().await;
+    assert_eq!(found, 0);
+    assert!(pause.unwrap() <= began.elapsed());
+    tx.commit().await.unwrap();
+    assert_eq!(search().await, (1, None));
+}
