@@ -81,12 +81,13 @@ async fn place_meanwhile(tx: &mut PgConnection, user: i64, token: &str) -> Resul
     Ok(Receipt { order })
 }
 
+const CHAPTER: &str = include_str!("../src/converting.md");
 const REQUESTS: &str = "CREATE TABLE requests (user_id bigint, token varchar(99), order_id bigint, PRIMARY KEY (user_id, token))";
 const TOKENS: [&str; 4] = ["plain", r"a|b\c", r"\|", "Größe 7"];
 
 /// The chapter's statement for this database.
 fn copy(database: &str) -> &'static str {
-    let mut blocks = include_str!("../src/converting.md").split("```").filter_map(|block| block.strip_prefix("sql\n"));
+    let mut blocks = CHAPTER.split("```").filter_map(|block| block.strip_prefix("sql\n"));
     blocks.find(|block| block.starts_with(&format!("-- {database}"))).unwrap()
 }
 
@@ -118,7 +119,7 @@ async fn requests_from_before_and_during_a_conversion_get_their_answers_and_plac
 }
 
 macro_rules! copies_keys_and_results {
-    ($test:ident, $name:literal, $database:ty, $connection:ty) => {
+    ($test:ident, $name:literal, $database:ty, $connection:ty, $boolean:literal) => {
         #[tokio::test]
         async fn $test() -> anyhow::Result<()> {
             #[idempotent(key = "(user, token)", consumer = "orders", replay)]
@@ -135,13 +136,19 @@ macro_rules! copies_keys_and_results {
                 sqlx::raw_sql(copy($name)).execute(pool).await?;
                 assert_eq!(place(pool, 7, token).await?, Outcome::Replayed(Receipt { order }));
             }
+
+            assert!(CHAPTER.contains($boolean));
+            let select = concat!("SELECT CAST(json_array(", $boolean, ") AS char) FROM (SELECT 1 AS paid) AS old");
+            assert_eq!(sqlx::query_scalar::<_, String>(select).fetch_one(pool).await?, "[true]");
             Ok(())
         }
     };
 }
 
-copies_keys_and_results!(the_statement_for_mysql_copies_keys_and_results, "MySQL", sqlx::MySql, sqlx::MySqlConnection);
-copies_keys_and_results!(the_statement_for_sqlite_copies_keys_and_results, "SQLite", sqlx::Sqlite, sqlx::SqliteConnection);
+copies_keys_and_results!(the_statement_for_mysql_copies_keys_and_results, "MySQL", sqlx::MySql, sqlx::MySqlConnection,
+    "JSON_EXTRACT(IF(paid, 'true', 'false'), '$')");
+copies_keys_and_results!(the_statement_for_sqlite_copies_keys_and_results, "SQLite", sqlx::Sqlite, sqlx::SqliteConnection,
+    "json(iif(paid, 'true', 'false'))");
 
 #[tokio::test]
 async fn an_old_table_named_processed_messages_can_be_renamed_behind_a_view() -> anyhow::Result<()> {

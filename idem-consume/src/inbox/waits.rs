@@ -27,6 +27,10 @@ use crate::inbox::order::CopyOrder;
 use crate::inbox::statement::SharedStatement;
 use crate::replicas::Peers;
 
+/// The delay of a copy that waits for an earlier handler. It only decides if no process makes the check in `siblings.rs`, as
+/// after a rollback to 0.1.3.
+const SIBLING_DELAY: Duration = Duration::from_mins(10);
+
 /// How a consumer's messages wait in the inbox: see [`Consumer::wait_in_inbox`](crate::Consumer::wait_in_inbox).
 #[derive(Debug, Clone)]
 #[must_use]
@@ -360,7 +364,7 @@ pub(crate) fn stored_form(wait: Wait, error: Option<&str>) -> idem::inbox::Wait 
         },
         is_row_missing: wait.reason == WaitReason::MissingRow,
         after: match wait.reason {
-            WaitReason::Sibling => siblings::DELAY,
+            WaitReason::Sibling => SIBLING_DELAY,
             _ => wait.after,
         },
         attempt: wait.attempt,

@@ -3,8 +3,6 @@
 //! A backlog has thousands of them, and a timer in each would rewrite them all again and again. So they are stored with a
 //! long delay, and one query finds those that may go. A copy that is woken still checks for itself whether it has to wait.
 
-use std::time::Duration;
-
 use idem::Backend;
 use idem::backoff::Pacing;
 use idem::inbox::Siblings;
@@ -15,9 +13,6 @@ use crate::delivery::decide::{LONGEST_PAUSE, RECHECK};
 use crate::delivery::replicas::Replicas as _;
 use crate::error::Error;
 use crate::inbox::waits::Waits;
-
-/// The delay of such a copy. It only decides if no process makes the check, as after a rollback to 0.1.3.
-pub(super) const DELAY: Duration = Duration::from_mins(10);
 
 impl<DB: Backend> Waits<DB> {
     /// Until `stop`, wakes the copies that no longer have to wait for an earlier handler.

@@ -42,7 +42,9 @@ async fn named(stage: &Stage, service: Service<Postgres, Calls>, handler: &str) 
         .await;
         assert_eq!(behind().await, []);
 
-        let backdate = sqlx::raw_sql("UPDATE idem_inbox SET waits_from = waits_from - 360000 WHERE due_at IS NULL");
+        let backdate = sqlx::raw_sql(
+            "UPDATE idem_inbox SET waits_from = waits_from - 360000 WHERE message_id NOT IN ('m-0', 'm-1')",
+        );
         backdate.execute(&stage.pool).await.unwrap();
         found = behind().await;
         assert!(monitor.health().is_healthy());
