@@ -266,7 +266,7 @@ fn with_an_inbox_a_message_that_has_to_wait_long_is_stored_there() {
 fn later_handlers_move_to_the_inbox_together_with_a_busy_one_and_a_lagging_one_moves_for_any_wait() {
     let lagging = Facts { first_lagging: Some(1), ..INBOX };
     assert_steps(&[
-        (&[Blocked(Blocker::Busy), Blocked(Sibling)], INBOX, "inbox: #0 Busy 0ns, attempt 1; #1 Behind 1s, attempt 1"),
+        (&[Blocked(Blocker::Busy), Blocked(Sibling)], INBOX, "inbox: #0 Busy 0ns, attempt 1; #1 Sibling 1s, attempt 1"),
         (&[failed(Error, Other, 100), failed(Error, Other, 100)], lagging, "inbox: #1 Failed 100ms, attempt 2"),
         (&[Done, failed(InFlight, Other, 100)], lagging, "inbox: #1 InFlight 100ms, attempt 1"),
         (&[Done, failed(Outage, Database, 1000)], lagging, "process: #1 Outage 1s, held"),

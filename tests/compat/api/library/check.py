@@ -26,8 +26,8 @@ LIBRARIES = {"idem": "."} | {
 
 OWN_PATH = re.compile(rf"\b(?:{'|'.join(LIBRARIES)})(?:::\w+)+")
 
-# A warning of the attribute, which names a function inside the handler, or one of rustc about an unused handler.
-FALSE_ALARM = re.compile(r"use of deprecated function `[^`]*\{closure#|function `\w+` is never used")
+# A warning of the attribute, which names a hidden function, or one of rustc about an unused handler.
+FALSE_ALARM = re.compile(r"use of deprecated \w+ `[^`]*(\{closure#|::__private::)|function `\w+` is never used")
 
 
 def documents() -> dict[str, Json]:
