@@ -120,7 +120,11 @@ impl<DB: Backend> Delivery<'_, DB> {
             is_first,
             may_make_way: call.may_make_way && call.target.has_rivals && self.facts().inbox == Inbox::Available,
             // Nobody waits for a copy that has failed before.
-            waiter: self.next_handler.filter(|_| self.message.count.attempt == 1),
+            waiter: if self.message.count.attempt == 1 {
+                self.next_handler
+            } else {
+                None
+            },
             started_at,
         }
     }

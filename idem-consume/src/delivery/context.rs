@@ -180,8 +180,9 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
                 let has_limit = targets[first]
                     .workload()
                     .is_some_and(|own| own.most_calls.is_some() || own.pace.is_some());
-                let next = targets.get(first + 1).filter(|_| !has_limit);
-                self.next_handler = next.and_then(|next| next.name_unless_lagging());
+                if !has_limit {
+                    self.next_handler = targets.get(first + 1).and_then(|next| next.name_unless_lagging());
+                }
             }
             targets.retain(is_own);
         }

@@ -50,7 +50,11 @@ pub(crate) struct Target<DB: Backend> {
 
 impl<DB: Backend> Target<DB> {
     pub(super) fn name_unless_lagging(&self) -> Option<&'static str> {
-        Some(self.declared.filter(|_| !self.is_lagging)?.name)
+        if self.is_lagging {
+            None
+        } else {
+            Some(self.declared?.name)
+        }
     }
 
     pub(crate) fn consumer(&self) -> Option<&'static str> {

@@ -128,7 +128,8 @@ impl Reader {
                 let follows_seal = std::mem::replace(&mut self.has_sealed_group, seals_group);
                 match Moment::of(&sql) {
                     Some(Moment::Commit) if follows_seal => Some(Moment::GroupCommit),
-                    moment => moment.filter(|_| !seals_group),
+                    _ if seals_group => None,
+                    moment => moment,
                 }
             }
             // Parse: the statement's name, its text.
