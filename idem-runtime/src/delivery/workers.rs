@@ -64,8 +64,8 @@ struct WorkersState<DB: Backend> {
     hooks: Arc<Hooks>,
     /// Set to false once a server lost a statement that was prepared with SQL's PREPARE, as happens behind a pooler.
     may_prepare: AtomicBool,
-    /// Whether the last streak of deliveries on a connection was long enough to pay for pipelining.
-    has_paid: AtomicBool,
+    /// Whether the last streak of deliveries on a connection paid for pipelining, or a delivery has had to wait since.
+    is_busy: AtomicBool,
     idle: Mutex<Idle<DB>>,
 }
 
@@ -113,7 +113,7 @@ impl<DB: Backend> Workers<DB> {
             watchdog: Watchdog::new(pool),
             hooks: Hooks::of(pool),
             may_prepare: AtomicBool::new(true),
-            has_paid: AtomicBool::new(true),
+            is_busy: AtomicBool::new(true),
             idle: Mutex::new(Idle {
                 workers: Vec::new(),
                 is_swept: false,
@@ -164,7 +164,13 @@ impl<DB: Backend> WorkersState<DB> {
         let Some(waitlist) = &self.deliveries else {
             return self.lend(true).await;
         };
-        match self.in_time(waitlist.wait(claim)).await? {
+        let turn = if let Some(place) = waitlist.quota.try_take() {
+            Turn::Place(place)
+        } else {
+            self.is_busy.store(true, Relaxed);
+            self.in_time(waitlist.wait(claim)).await?
+        };
+        match turn {
             // The future is boxed, because a busy consumer rarely needs it.
             Turn::Place(place) => Box::pin(self.take(Some(place), Begin::Chained)).await,
             Turn::Chained(guard) => ConnectionGuard::take_owned(&mut Some(guard)).ok_or_else(Error::transaction_lost),
@@ -221,7 +227,7 @@ impl<DB: Backend> WorkersState<DB> {
         let pipelines = if begin != Begin::Separate && DB::PIPELINES_BEGIN {
             tenure.streak += 1;
             let is_set_up = nesting::depth::<DB>(guard.connection()) > 0;
-            is_set_up || self.is_busy() || tenure.streak >= PAYING_STREAK
+            is_set_up || self.is_busy.load(Relaxed) || tenure.streak >= PAYING_STREAK
         } else {
             self.end_streak(&mut tenure);
             false
@@ -252,25 +258,24 @@ impl<DB: Backend> WorkersState<DB> {
         ConnectionGuard::take_owned(&mut Some(guard)).ok_or_else(Error::transaction_lost)
     }
 
-    /// Whether a connection can expect enough deliveries to pay for pipelining.
-    fn is_busy(&self) -> bool {
-        self.has_paid.load(Relaxed) || self.deliveries.as_ref().is_some_and(|waitlist| !waitlist.is_empty())
-    }
-
     fn end_streak(&self, tenure: &mut Tenure<DB>) {
         let streak = std::mem::take(&mut tenure.streak);
         if streak > 0 {
-            self.has_paid.store(streak >= PAYING_STREAK, Relaxed);
+            self.is_busy.store(streak >= PAYING_STREAK, Relaxed);
         }
     }
 
     /// Builds the callback that takes the connection after a delivery, and keeps it idle or returns it to the pool.
-    fn give_back(self: &Arc<Self>, tenure: Tenure<DB>) -> GiveBack<DB> {
+    fn give_back(self: &Arc<Self>, mut tenure: Tenure<DB>) -> GiveBack<DB> {
         let shared = Arc::clone(self);
         Box::new(move |connection: PoolConnection<DB>, has_failed| {
             let mut guard = ConnectionGuard::pooled(connection, &shared.pool);
             guard.close_unless_run();
             let is_due = has_failed || shared.pool.is_closed() || Instant::now() >= tenure.end;
+            // A streak that a failure cuts short says nothing about the load.
+            if has_failed {
+                tenure.streak = 0;
+            }
             let kept = IdleConnection { guard, tenure };
             if is_due {
                 return shared.release(kept);

@@ -212,7 +212,7 @@ async fn a_delivery_without_options_sends_one_claim_statement() {
             };
             assert_eq!(of("INTO processed_messages"), claims, "{statements:?}");
             assert!(statements[0].starts_with(db::BEGIN_SENT), "{form:?}");
-            let is_plain = statements[1].contains(db::CLAIM);
+            let is_plain = statements[1].replace("\n  ", " ").contains(db::CLAIM);
             assert_eq!(is_plain, !business_key, "the claim is the first: {statements:?}");
             assert!(statements[1 + claims].contains("INSERT INTO effects"), "{statements:?}");
             assert!(counted.test.claims().await > 0);

@@ -194,3 +194,27 @@ async fn visit(site: &Site) {
     browser.sees("Paused by").await;
     browser.close().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p16_messages_that_are_long_behind_a_retry_are_named_by_the_status_the_overview_and_the_handlers_page() {
+    let fixture = Fixture::<Postgres>::new().await;
+    let pool = fixture.pool(4).await;
+    start(&fixture, 2).await;
+    for (id, plan) in [("first", "fail"), ("second", "work")] {
+        send(&pool, id, Event::new("export.csv", &plan).key("ann")).await;
+    }
+    until("a copy that is behind", async || {
+        let backdate =
+            "UPDATE idem_inbox SET waits_from = waits_from - 360000 WHERE handler = 'exports' AND due_at IS NULL";
+        sqlx::raw_sql(backdate).execute(&pool).await.unwrap().rows_affected() == 1
+    })
+    .await;
+
+    let site = Site::of(Console::new(&pool)).await;
+    site.get("/handler?name=exports").await.has(200, &["needs attention"]);
+    site.wait_for("/", "behind earlier ones").await;
+    has(
+        &status(&fixture.url, &[]),
+        &["`exports` has 1 message behind earlier ones"],
+    );
+}
