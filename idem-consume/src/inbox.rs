@@ -31,6 +31,7 @@
 mod backlogs;
 mod commands;
 pub(crate) mod order;
+mod pump;
 mod search_timer;
 pub(crate) mod session;
 pub(crate) mod statement;
