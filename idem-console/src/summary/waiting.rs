@@ -211,6 +211,7 @@ impl Waiting {
             other.queue == *queue
                 && (other.handler == group.handler || holds_it_up)
                 && matches!(other.state, State::Outage | State::Ready)
+                && !is_explained(other, replicas)
                 && self.concern(other, replicas).is_some()
         };
         let is_meant = if let Some(handler) = &group.handler {

@@ -142,7 +142,11 @@ impl State {
             let accounts = self.accounts.iter().enumerate();
             let candidates = accounts.filter(|(_, account)| !account.waiting.is_empty() && self.may_start(account));
             let (index, _) = if self.is_serial {
-                candidates.min_by_key(|(_, account)| account.waiting.front().map(|waiter| waiter.since))?
+                // The longest wait wins, except that a lagging handler does not get two turns in a row.
+                candidates.min_by_key(|(_, account)| {
+                    let yields = account.is_lagging && account.last_turn == self.turns;
+                    (yields, account.waiting.front().map(|waiter| waiter.since))
+                })?
             } else {
                 candidates.min_by_key(|(_, account)| (account.running, account.last_turn))?
             };

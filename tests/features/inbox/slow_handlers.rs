@@ -122,6 +122,32 @@ async fn p22_under_a_limit_of_one_other_handlers_pass_a_lagging_backlog_in_their
 }
 
 #[tokio::test]
+async fn p17_under_a_limit_of_one_a_lagging_backlog_in_the_inbox_keeps_its_own_order() {
+    let world = World::new().await;
+    world.script.fail("mail", Fault::Slow);
+    world.send("mail", numbered("", 30)).await;
+    let running = Running::start(world.short_form().on("book", book).on_lagging("mail", mail).limit(1));
+    world.until_applied("mail", 10).await;
+    world.script.fix();
+    world.finish([running]).await;
+    assert_eq!(world.applied("mail").await, numbered("mail ", 30));
+}
+
+#[tokio::test]
+async fn p22_under_a_limit_of_one_a_payment_passes_paced_mails_before_they_have_all_become_copies() {
+    let world = World::new().await;
+    world.send("mail", numbered("", 2000)).await;
+    world.send("book", ["payment"]).await;
+    let service = world.short_form().on("book", book).on("mail", mail).limit(1);
+    let running = Running::start(service.rate_of(mail, 1, Duration::from_hours(1)));
+    world.until_applied("book", 1).await;
+    running.stop().await;
+
+    let copies = sqlx::query_scalar::<_, i64>("SELECT count(*) FROM idem_inbox WHERE handler = 'mails'");
+    assert!(copies.fetch_one(&world.pool).await.unwrap() < 1900);
+}
+
+#[tokio::test]
 async fn p16_a_timeout_that_takes_longer_to_record_than_the_handler_may_run_counts_as_an_attempt() {
     let world = World::new().await;
     world.script.fail("book", Fault::Hang);
