@@ -32,7 +32,7 @@ pub mod prelude;
 ///
 /// [The reference] covers replays, batches under an order, the fast path on PostgreSQL, and the finding `duplicates`.
 ///
-/// [The reference]: https://docs.rs/idem-consume/latest/idem_consume/service/index.html
+/// [The reference]: idem_consume::service
 #[cfg(feature = "service")]
 pub mod service {
     pub use idem_consume::Error;
@@ -66,7 +66,7 @@ pub mod http {
 
 /// The web console, to serve on a service's admin port or in your own router. [The reference] lists its pages and limits.
 ///
-/// [The reference]: https://docs.rs/idem-console/latest/idem_console/index.html
+/// [The reference]: idem_console
 #[cfg(feature = "console")]
 pub mod console {
     pub use idem_console::*;
@@ -80,7 +80,7 @@ pub mod sea_orm {
 
 /// Consumes from Kafka, and publishes to it. [The reference] has the details.
 ///
-/// [The reference]: https://docs.rs/idem-consume/latest/idem_consume/kafka/index.html
+/// [The reference]: idem_consume::kafka
 #[cfg(feature = "kafka")]
 pub mod kafka {
     pub use idem_consume::kafka::*;
@@ -89,7 +89,7 @@ pub mod kafka {
 
 /// Consumes from NATS JetStream, and publishes to it. [The reference] has the details.
 ///
-/// [The reference]: https://docs.rs/idem-consume/latest/idem_consume/nats/index.html
+/// [The reference]: idem_consume::nats
 #[cfg(feature = "nats")]
 pub mod nats {
     pub use idem_consume::async_nats;
@@ -99,7 +99,7 @@ pub mod nats {
 
 /// Consumes from RabbitMQ, and publishes to it. [The reference] has the details.
 ///
-/// [The reference]: https://docs.rs/idem-consume/latest/idem_consume/rabbitmq/index.html
+/// [The reference]: idem_consume::rabbitmq
 #[cfg(feature = "rabbitmq")]
 pub mod rabbitmq {
     pub use idem_consume::rabbitmq::*;
@@ -108,7 +108,7 @@ pub mod rabbitmq {
 
 /// Consumes from Redis Streams, and publishes to them. [The reference] has the details.
 ///
-/// [The reference]: https://docs.rs/idem-consume/latest/idem_consume/redis/index.html
+/// [The reference]: idem_consume::redis
 #[cfg(feature = "redis")]
 pub mod redis {
     pub use idem_consume::redis::*;
@@ -118,7 +118,7 @@ pub mod redis {
 
 /// Consumes from Amazon SQS, and publishes to it. [The reference] has the details.
 ///
-/// [The reference]: https://docs.rs/idem-consume/latest/idem_consume/sqs/index.html
+/// [The reference]: idem_consume::sqs
 #[cfg(feature = "sqs")]
 pub mod sqs {
     pub use idem_consume::aws_sdk_sqs;
@@ -243,6 +243,35 @@ pub mod guide {
 mod chapters {
     pub(crate) use crate::guide::{self as index, *};
     pub(crate) use crate::{arguments, effects, failures, inbox, outbox, retention};
+}
+
+/// The items behind features that chapters link to. Without its feature, such a link leads to the list of features.
+#[cfg(doc)]
+mod optional {
+    macro_rules! targets {
+        ($($feature:literal: $name:ident in $($module:ident)::+,)+) => {$(
+            #[cfg(feature = $feature)]
+            pub(crate) use $($module)::+::$name;
+            #[cfg(not(feature = $feature))]
+            pub(crate) use crate::guide::features as $name;
+        )+};
+    }
+
+    targets! {
+        "console": Access in crate::console,
+        "declarations": declarations in crate,
+        "effects": Ledger in crate::effects,
+        "http": endpoint in crate::http,
+        "kafka": kafka in idem_consume,
+        "nats": nats in idem_consume,
+        "outbox": Event in crate,
+        "rabbitmq": rabbitmq in idem_consume,
+        "redis": redis in idem_consume,
+        "service": Inbox in crate::service,
+        "service": Router in crate::service,
+        "service": custom in crate::consumer,
+        "sqs": sqs in idem_consume,
+    }
 }
 
 #[doc(hidden)]

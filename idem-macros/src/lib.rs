@@ -131,7 +131,7 @@ pub fn __page(name: TokenStream) -> TokenStream {
     match page::read(root.as_ref(), &name.to_string()) {
         Ok(text) => quote::quote!(#text).into(),
         Err(error) => {
-            let message = format!("the page `{name}`, or one of its images, cannot be read: {error}");
+            let message = format!("the page `{name}` cannot be converted: {error}");
             quote::quote!(::core::compile_error!(#message)).into()
         }
     }

@@ -6,8 +6,6 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::{fs, io};
 
-const API: &str = "https://docs.rs/idem-sqlx/latest/idem";
-const CONSUMERS: &str = "https://docs.rs/idem-consume/latest/idem_consume";
 const EXAMPLES: &str = "https://docs.rs/crate/idem-examples/latest/source";
 const LIBRARY: &str = "https://docs.rs/crate/idem-sqlx/latest/source";
 
@@ -43,7 +41,7 @@ fn convert(text: &str, folder: &str, read_file: ReadFile<'_>) -> io::Result<Stri
     Ok(page)
 }
 
-/// Appends a line of prose to `page`, and rewrites its links. A link that has no target in the API docs becomes plain
+/// Appends a line of prose to `page`, and rewrites its links. A link to a file that is not published becomes plain
 /// text.
 fn push_prose(page: &mut String, mut line: &str, folder: &str, read_file: ReadFile<'_>) -> io::Result<()> {
     while let Some((before, rest)) = line.split_once("](")
@@ -88,31 +86,39 @@ fn address(link: &str, folder: &str, read_file: ReadFile<'_>) -> io::Result<Opti
         ["guide", "src", name] => Some(format!("mod@crate::chapters::{}{anchor}", name.trim_end_matches(".md"))),
         ["README.md"] => Some(format!("mod@crate{anchor}")),
         ["src", name] => Some(format!("mod@crate::{}{anchor}", name.trim_end_matches(".md"))),
-        ["idem-consume", "src", "brokers", name] => {
-            Some(format!("{CONSUMERS}/{}/index.html", name.trim_end_matches(".rs")))
-        }
         ["examples", ..] => Some(format!("{EXAMPLES}/{}", parts[1..].join("/"))),
         ["guide", "programs", ..] | ["monitoring", ..] | ["CHANGELOG.md"] => Some(format!("{LIBRARY}/{file}")),
-        _ => reference(&file).map(|page| format!("{API}/{page}.html")),
+        ["tests" | "benches", ..] | ["CONTRIBUTING.md"] => None,
+        _ => Some(format!("crate::{}{anchor}", item(&file)?)),
     })
 }
 
-/// Returns the page of the item that a source file documents. An intra-doc link would break without the item's feature.
-fn reference(file: &str) -> Option<&'static str> {
-    Some(match file {
-        "idem-axum/src/handler.rs" => "http/fn.endpoint",
-        "idem-console/src/access.rs" => "console/struct.Access",
-        "idem-consume/src/inbox.rs" => "service/struct.Inbox",
-        "idem-consume/src/service/router.rs" => "service/struct.Router",
-        "idem-runtime/src/archive.rs" => "retention/struct.Archive",
-        "idem-runtime/src/coalescing.rs" => "coalescing/index",
-        "idem-runtime/src/declarations.rs" => "declarations/index",
-        "idem-runtime/src/delivery/worker.rs" => "struct.Worker",
-        "idem-runtime/src/effects/table.rs" => "effects/struct.Ledger",
-        "idem-runtime/src/event/draft.rs" => "struct.Event",
-        "idem-runtime/src/observe.rs" => "observe/index",
-        "idem-runtime/src/retention/pruner.rs" => "struct.Pruner",
-        _ => return None,
+/// Returns the path of the item that a source file documents. `optional` has the items that need a feature.
+fn item(file: &str) -> io::Result<&'static str> {
+    Ok(match file {
+        "idem-axum/src/handler.rs" => "optional::endpoint",
+        "idem-console/src/access.rs" => "optional::Access",
+        "idem-consume/src/brokers/custom.rs" => "optional::custom",
+        "idem-consume/src/brokers/kafka.rs" => "optional::kafka",
+        "idem-consume/src/brokers/nats.rs" => "optional::nats",
+        "idem-consume/src/brokers/rabbitmq.rs" => "optional::rabbitmq",
+        "idem-consume/src/brokers/redis.rs" => "optional::redis",
+        "idem-consume/src/brokers/sqs.rs" => "optional::sqs",
+        "idem-consume/src/inbox.rs" => "optional::Inbox",
+        "idem-consume/src/service/router.rs" => "optional::Router",
+        "idem-runtime/src/archive.rs" => "retention::Archive",
+        "idem-runtime/src/coalescing.rs" => "coalescing",
+        "idem-runtime/src/declarations.rs" => "optional::declarations",
+        "idem-runtime/src/delivery/worker.rs" => "Worker",
+        "idem-runtime/src/effects/table.rs" => "optional::Ledger",
+        "idem-runtime/src/event/draft.rs" => "optional::Event",
+        "idem-runtime/src/observe.rs" => "observe",
+        "idem-runtime/src/retention/pruner.rs" => "Pruner",
+        _ => {
+            return Err(io::Error::other(format!(
+                "the link to `{file}` has no target in the API docs; give it one in `idem-macros/src/page.rs`"
+            )));
+        }
     })
 }
 
@@ -135,6 +141,13 @@ mod tests {
     use super::convert;
 
     #[test]
+    fn a_link_to_an_unknown_source_file_is_an_error() {
+        let chapter = "# Title\n[a](../../idem-runtime/src/moved.rs)";
+        let converted = convert(chapter, "guide/src", &|_| Ok(Vec::new()));
+        assert!(converted.is_err_and(|error| error.to_string().contains("`idem-runtime/src/moved.rs`")));
+    }
+
+    #[test]
     fn the_headings_and_links_of_a_chapter_are_rewritten_for_rustdoc() -> std::io::Result<()> {
         for (chapter, page) in [
             ("## Section", "# Section"),
@@ -146,10 +159,7 @@ mod tests {
                 "[a](https://docs.rs/crate/idem-examples/latest/source/shop.rs)",
             ),
             ("[a](../../src/clusters.md#b)", "[a](mod@crate::clusters#b)"),
-            (
-                "[a](../../idem-runtime/src/retention/pruner.rs)",
-                "[a](https://docs.rs/idem-sqlx/latest/idem/struct.Pruner.html)",
-            ),
+            ("[a](../../idem-runtime/src/retention/pruner.rs)", "[a](crate::Pruner)"),
             ("See [the\ntests](../../tests/soak).", "See the\ntests."),
             ("![a](images/b.svg)", "![a](data:image/svg+xml,%3Csvg%3E)"),
         ] {

@@ -190,7 +190,7 @@ use crate::error::Error;
 /// connection fails, or if the topic is missing and not declared. After that, the consumer reconnects by itself, and
 /// reports problems in its [`Health`](crate::Health). [The reference] has the details.
 ///
-/// [The reference]: https://docs.rs/idem-consume/latest/idem_consume/kafka/index.html
+/// [The reference]: crate::kafka
 #[must_use]
 pub struct Topic {
     settings: Settings,
@@ -237,7 +237,7 @@ impl Topic {
     /// Each consumer is a member of its own. One that shares its group and its `group.instance.id` with another
     /// consumer of the process refuses to start.
     ///
-    /// [skips nothing]: https://docs.rs/idem-consume/latest/idem_consume/kafka/index.html#where-a-group-starts
+    /// [skips nothing]: crate::kafka#where-a-group-starts
     pub fn set(mut self, property: impl Into<String>, value: impl Into<String>) -> Self {
         self.settings.client.set(property, value);
         self

@@ -155,7 +155,7 @@ use crate::error::Error;
 /// connection fails, or if the durable consumer is missing and not declared. After that, the consumer reconnects by
 /// itself, and reports problems in its [`Health`](crate::Health). [The reference] has the details.
 ///
-/// [The reference]: https://docs.rs/idem-consume/latest/idem_consume/nats/index.html
+/// [The reference]: crate::nats
 #[must_use]
 pub struct Stream {
     topology: Topology,

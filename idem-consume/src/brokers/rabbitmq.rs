@@ -131,7 +131,7 @@ use crate::error::Error;
 /// connection fails, or if the queue is missing and not declared. After that, the consumer reconnects by itself,
 /// and reports problems in its [`Health`](crate::Health). [The reference] has the details.
 ///
-/// [The reference]: https://docs.rs/idem-consume/latest/idem_consume/rabbitmq/index.html
+/// [The reference]: crate::rabbitmq
 #[must_use]
 pub struct Queue {
     topology: Topology,

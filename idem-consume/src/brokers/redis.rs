@@ -115,7 +115,7 @@ use crate::error::Error;
 /// connection fails, or if the group is missing and not declared. After that, the consumer reconnects by itself,
 /// and reports problems in its [`Health`](crate::Health). [The reference] has the details.
 ///
-/// [The reference]: https://docs.rs/idem-consume/latest/idem_consume/redis/index.html
+/// [The reference]: crate::redis
 #[must_use]
 pub struct Stream {
     group: ConsumerGroup,
@@ -129,7 +129,7 @@ impl Stream {
     ///
     /// The URL may also name [Sentinels]: `redis+sentinel://HOST:PORT,HOST:PORT/NAME`.
     ///
-    /// [Sentinels]: https://docs.rs/idem-consume/latest/idem_consume/redis/index.html#failover
+    /// [Sentinels]: crate::redis#failover
     pub fn new(url: impl Into<String>, key: impl Into<String>, group: impl Into<String>) -> Self {
         Self::on(Server::Url(url.into()), key.into(), group.into())
     }

@@ -119,7 +119,7 @@ use crate::error::Error;
 /// connection fails, or if the queue is missing and not declared. After that, the consumer reconnects by itself,
 /// and reports problems in its [`Health`](crate::Health). [The reference] has the details.
 ///
-/// [The reference]: https://docs.rs/idem-consume/latest/idem_consume/sqs/index.html
+/// [The reference]: crate::sqs
 #[derive(Clone)]
 #[must_use]
 pub struct Queue {
