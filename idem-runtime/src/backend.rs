@@ -40,6 +40,8 @@ use crate::backend::prune::Prune;
 use crate::backend::schema::Schema;
 use crate::backend::side_queries::SideQueries;
 use crate::backend::transactions::Transactions;
+use crate::backend::transactions::groups::Groups;
+use crate::backend::transactions::kept_sessions::KeptSessions;
 
 /// A database that holds claims: `Postgres`, `MySql` (also for MariaDB) or `Sqlite`, each behind the feature of the
 /// same name. The trait is sealed, because the library's guarantees are tested for each database.
@@ -49,7 +51,18 @@ use crate::backend::transactions::Transactions;
     note = "idem needs sqlx 0.9: if the type is right, another version may be in the tree (`cargo tree -d`)"
 )]
 pub trait Backend:
-    Transactions + Probe + Schema + Inspect + Prune + Inject + SideQueries + OutboxQueries + InboxQueries + Operations
+    Transactions
+    + Groups
+    + KeptSessions
+    + Probe
+    + Schema
+    + Inspect
+    + Prune
+    + Inject
+    + SideQueries
+    + OutboxQueries
+    + InboxQueries
+    + Operations
 {
 }
 

@@ -1,6 +1,9 @@
 //! What a delivery needs from a database to begin, check and end its transaction, and the *nonces* with which a query
 //! proves that a result is its own.
 
+pub(crate) mod groups;
+pub(crate) mod kept_sessions;
+
 use std::future::ready;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -11,8 +14,7 @@ use sqlx::{SqlSafeStr, SqlStr, Transaction};
 use crate::backend::claims::{ClaimOptions, Claims};
 #[cfg(feature = "outbox")]
 use crate::backend::events::EventRow;
-use crate::backend::group::{Objection, Opening, Survey};
-use crate::backend::options::{GroupOptions, InFlight, Isolation};
+use crate::backend::options::{InFlight, Isolation};
 use crate::backend::query::Query;
 use crate::backend::shortcut::Shortcut;
 use crate::codes::{self, ErrorClass};
@@ -53,36 +55,9 @@ pub trait Transactions: Claims + Query {
         false
     }
 
-    /// Whether a worker sends BEGIN with its claim: see [`PipelinedBegin`]. Pipelining pays only where statements are
-    /// round trips.
-    const PIPELINES_BEGIN: bool;
-
     /// The statement that ends an empty or failed transaction on the server. It does not change sqlx's transaction
     /// depth.
     const END_EMPTY: &str;
-
-    /// The statement after which a transaction that was only just begun can be ended with a plain COMMIT. It fails if
-    /// the transaction may hold someone else's writes. Only used where BEGIN is pipelined.
-    const ENSURE_EMPTY: &str = "";
-
-    /// What a worker remembers about its connection between deliveries. Clones share it.
-    type KeptSession: Clone + Send + Sync + Unpin + 'static;
-
-    /// Creates the `KeptSession` for a connection that a worker has just taken. `may_prepare` says whether deliveries
-    /// may prepare statements and change settings in the connection's session.
-    fn keep_session(may_prepare: bool) -> Self::KeptSession;
-
-    /// Undoes what a worker's deliveries have left in the connection's session, such as prepared statements. Returns
-    /// `false` if the server's session is not the one that they used, as happens behind a pooler.
-    fn restore_session(
-        _conn: &mut Self::Connection,
-        _session: &Self::KeptSession,
-    ) -> impl Future<Output = sqlx::Result<bool>> + Send {
-        ready(Ok(true))
-    }
-
-    /// Creates the initial transaction state of a delivery that sends BEGIN with its claim.
-    fn pipelined(pipelined: PipelinedBegin<Self::KeptSession>) -> Self::TxState;
 
     /// Does what a claim does besides its INSERT, in a transaction that [`Transactions::begin_outer`] opened: fills
     /// `tx_state` for the check before COMMIT, and sets the guard that refuses writes if the transaction is lost.
@@ -123,28 +98,6 @@ pub trait Transactions: Claims + Query {
         options: CommitOptions,
     ) -> impl Future<Output = Result<(), CommitFailure>> + Send;
 
-    /// Whether the open transaction can end with [`Transactions::commit_and_chain`].
-    fn can_chain(_tx_state: &Self::TxState) -> bool {
-        false
-    }
-
-    /// Like [`Transactions::seal_and_commit`] on a pipelined connection. If `next_claim` returns a claim, also begins a
-    /// new transaction and makes that claim, in the round trip of the COMMIT.
-    ///
-    /// Returns the state of the new transaction if its claim is fresh. Otherwise that transaction is rolled back. An
-    /// error is always about the first transaction.
-    fn commit_and_chain(
-        conn: &mut Self::Connection,
-        tx_state: &mut Self::TxState,
-        _next_claim: &mut (dyn FnMut() -> Option<NextClaim> + Send),
-    ) -> impl Future<Output = Result<Option<Self::TxState>, CommitFailure>> + Send {
-        async move {
-            Self::seal_and_commit(conn, tx_state, CommitOptions::default())
-                .await
-                .map(|()| None)
-        }
-    }
-
     /// Returns the session's setting that determined which claims table was used: the `search_path` on PostgreSQL, or
     /// the current database on MySQL. It is empty on SQLite.
     fn path(tx_state: &Self::TxState) -> &str;
@@ -152,55 +105,6 @@ pub trait Transactions: Claims + Query {
     /// Fails unless the transaction is still the one that [`Transactions::begin_with`] opened. Does nothing on a
     /// database where the statement that stores the body's value makes this check itself.
     fn prove(conn: &mut Self::Connection, tx_state: &Self::TxState) -> impl Future<Output = sqlx::Result<()>> + Send;
-
-    /// How many transactions can write at the same time.
-    const MOST_WRITERS: u32 = u32::MAX;
-
-    /// Marks the transaction that just began as shared by a *group* of deliveries. Once the group's claims are
-    /// inserted, a COMMIT in a handler's body fails, and the server enforces the group's timeouts.
-    fn open_group(_tx_state: &mut Self::TxState, _options: GroupOptions) {}
-
-    /// Returns the statement that begins a group's transaction, or `None` if the ordinary statement will do.
-    fn begin_group(_options: GroupOptions) -> Option<SqlStr> {
-        None
-    }
-
-    /// Whether all statements of a transaction read one snapshot at this isolation level, however it is spelled.
-    fn keeps_snapshot(_level: &str) -> bool {
-        false
-    }
-
-    /// Checks, after the claims of a shared transaction are inserted, whether the deliveries' bodies may run in that
-    /// one transaction. Returns the reason if they may not.
-    fn begin_turns(
-        conn: &mut Self::Connection,
-        tx_state: &mut Self::TxState,
-        opening: Opening<'_, Self>,
-    ) -> impl Future<Output = sqlx::Result<Option<Objection>>> + Send;
-
-    /// Checks, after one delivery's body ran in a shared transaction, that the transaction still contains the work of
-    /// all earlier deliveries. The body could have rolled back to another delivery's savepoint. Also restores the
-    /// session's settings for the next body.
-    fn check_turn(
-        conn: &mut Self::Connection,
-        tx_state: &mut Self::TxState,
-    ) -> impl Future<Output = sqlx::Result<()>> + Send {
-        Self::prove(conn, tx_state)
-    }
-
-    /// Checks, after the last body in a shared transaction ran, whether the work of all deliveries may be committed
-    /// together. Returns the reason if it may not.
-    fn end_turns(
-        conn: &mut Self::Connection,
-        tx_state: &Self::TxState,
-        survey: &Survey,
-    ) -> impl Future<Output = sqlx::Result<Option<Objection>>> + Send;
-
-    /// Returns a query that detects whether a body committed the group's transaction. If so, the query returns a row
-    /// and restores the session. `None` on a database where a body cannot bypass the guard against COMMIT.
-    fn commit_probe(_tx_state: &Self::TxState) -> Option<String> {
-        None
-    }
 
     /// Inserts the delivery's events into the outbox, or keeps the INSERT to be sent in the round trip of the COMMIT.
     /// The events must not be stored if the delivery's transaction is gone.
@@ -402,29 +306,6 @@ pub enum CommitFailure {
     Lost,
     /// The error came during or after COMMIT, so it is unknown whether the commit took effect.
     Unknown(sqlx::Error),
-}
-
-/// What a delivery starts with on a *pipelined* connection, where BEGIN needs no round trip of its own.
-///
-/// A body's nested `begin()` is a savepoint only if sqlx counts an open transaction, and the one call that raises this
-/// count discards the rows of its statement. So BEGIN and the claim usually take a round trip each. On a pipelined
-/// connection, sqlx goes on counting one transaction between deliveries, while the server has none. A delivery sends
-/// BEGIN with its claim, and leaves the count alone at its end. No other code may get hold of such a connection.
-#[derive(Debug, Clone)]
-pub struct PipelinedBegin<Session = ()> {
-    /// The BEGIN statement, which is sent in front of the first claim.
-    pub(crate) begin: SqlStr,
-    /// The connection's [`Transactions::KeptSession`].
-    pub(crate) session: Session,
-}
-
-/// The claim of a delivery that waits for a connection, which another delivery can send along with its COMMIT. It has
-/// one key, and goes into `processed_messages`.
-#[derive(Debug)]
-pub struct NextClaim {
-    pub(crate) consumer: String,
-    pub(crate) key: String,
-    pub(crate) isolation: Option<Isolation>,
 }
 
 /// Returns a nonce: a number that no earlier result on any connection of this process contains.

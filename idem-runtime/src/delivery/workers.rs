@@ -10,7 +10,7 @@ use sqlx::pool::PoolConnection;
 
 use crate::backend::Backend;
 use crate::backend::pool::Purpose;
-use crate::backend::transactions::NextClaim;
+use crate::backend::transactions::kept_sessions::NextClaim;
 use crate::error::Error;
 use crate::error::step::Step;
 use crate::protocol::autonomous::{start_pipelining, stop_pipelining};

@@ -18,6 +18,7 @@ use sqlx::{MySql, MySqlConnection, Row as _};
 use crate::backend::group::{Hazard, Kind, Objection, Opening};
 use crate::backend::options::GroupOptions;
 use crate::backend::query::Query as _;
+use crate::backend::transactions::groups::Groups as _;
 use crate::backend::transactions::{Transactions as _, random_number};
 use crate::mysql::query::{constant, next_nonce, query};
 

@@ -1,41 +1,39 @@
 //! Begins, checks and ends transactions and savepoints on MySQL and MariaDB.
 
+mod groups;
+mod kept_sessions;
+
 use std::fmt::Write as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use sqlx::{AssertSqlSafe, Connection as _, MySql, MySqlConnection, Row as _, SqlSafeStr, SqlStr};
+use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, SqlSafeStr, SqlStr};
 
 use crate::backend::claims::ClaimOptions;
 #[cfg(feature = "outbox")]
 use crate::backend::events::EventRow;
-use crate::backend::group::{Kind, Objection, Opening, Survey};
-use crate::backend::options::{GroupOptions, Isolation};
+use crate::backend::options::Isolation;
 use crate::backend::shortcut::Shortcut;
-use crate::backend::transactions::{self, CommitFailure, CommitOptions, PipelinedBegin, Transactions, Wait};
+use crate::backend::transactions::{self, CommitFailure, CommitOptions, Transactions, Wait};
 use crate::codes::{self, ErrorClass};
 use crate::mysql::commit::commit;
 #[cfg(feature = "outbox")]
 use crate::mysql::data::stage;
-use crate::mysql::group::GroupXid;
 #[cfg(feature = "outbox")]
 use crate::mysql::query::{TRANSACTION_IN_PROGRESS, has_number};
-use crate::mysql::query::{desynced, next_nonce, query};
+use crate::mysql::query::{next_nonce, query};
 use crate::mysql::tx_state::TxState;
 use crate::sqlx_internals::detached::start;
 use crate::sqlx_internals::{SQLX_SAVEPOINT, nesting, sleep};
 
 impl Transactions for MySql {
-    const PIPELINES_BEGIN: bool = true;
     const CLOSES: bool = true;
     const HAS_LEVELS: bool = true;
     const COUNTS_HERE: bool = true;
     /// Resets `completion_type` first, because with another value ROLLBACK would begin a new transaction or close the
     /// connection.
     const END_EMPTY: &str = "SET SESSION completion_type = 'NO_CHAIN'; ROLLBACK";
-    /// START TRANSACTION always begins a new transaction, so only `completion_type` needs care.
-    const ENSURE_EMPTY: &str = "SET SESSION completion_type = 'NO_CHAIN'";
     const IN_TRANSACTION: Option<&str> = Some("SELECT 1 FROM DUAL WHERE @@autocommit = 0; SET TRANSACTION READ WRITE");
 
     fn begin_with(isolation: Option<Isolation>, _: Wait) -> SqlStr {
@@ -51,61 +49,12 @@ impl Transactions for MySql {
         None
     }
 
-    type KeptSession = ();
-
-    fn keep_session(_: bool) {}
-
-    fn pipelined(pipelined: PipelinedBegin) -> TxState {
-        TxState::pipelined(pipelined)
-    }
-
     async fn capture_state(conn: &mut MySqlConnection, tx_state: &mut TxState) -> sqlx::Result<()> {
         tx_state.fetch(conn).await
     }
 
     async fn guard_writes(conn: &mut MySqlConnection, tx_state: &mut TxState) -> sqlx::Result<()> {
         tx_state.guard_writes(conn).await
-    }
-
-    fn open_group(tx_state: &mut TxState, options: GroupOptions) {
-        let level = begin(options.isolation).trim_end_matches("START TRANSACTION");
-        tx_state.group = Some(GroupXid::new(options, level));
-    }
-
-    /// Only REPEATABLE READ keeps a snapshot. Under SERIALIZABLE every read takes a lock, and so sees the latest rows.
-    fn keeps_snapshot(level: &str) -> bool {
-        level.to_lowercase().starts_with("repeatable")
-    }
-
-    async fn begin_turns(
-        conn: &mut MySqlConnection,
-        tx_state: &mut TxState,
-        opening: Opening<'_, Self>,
-    ) -> sqlx::Result<Option<Objection>> {
-        let captured = tx_state.captured.as_ref().ok_or_else(desynced)?;
-        let group = tx_state.group.as_mut().ok_or_else(desynced)?;
-        group.options.checks_turns |= !captured.is_standalone;
-        let configured = opening.connect_options.get_database().unwrap_or_default();
-        let database = captured.session.database.as_deref().unwrap_or_default();
-        if !group.options.has_tenant && !database.eq_ignore_ascii_case(configured) {
-            return Ok(Some(Objection::Hazard(Kind::SESSION.hazard(format!("USE {database}")))));
-        }
-        group.begin_turns(conn, opening, &captured.session.schema()).await
-    }
-
-    async fn end_turns(conn: &mut MySqlConnection, tx_state: &TxState, _: &Survey) -> sqlx::Result<Option<Objection>> {
-        tx_state.group.as_ref().ok_or_else(desynced)?.end_turns(conn).await
-    }
-
-    async fn check_turn(conn: &mut MySqlConnection, tx_state: &mut TxState) -> sqlx::Result<()> {
-        if tx_state.group.as_ref().is_none_or(|group| group.options.checks_turns) {
-            tx_state.prove(conn).await?;
-        } else {
-            // Read any pending results, so that the next handler in this shared transaction does not get the error of a
-            // statement that this handler cancelled.
-            conn.flush().await?;
-        }
-        tx_state.group.as_mut().ok_or_else(desynced)?.stop_waiting(conn).await
     }
 
     /// Checks that the transaction still holds the claim (the seal), commits it, and restores the session's settings.

@@ -24,7 +24,8 @@ use crate::backend::probe::{Session, TransactionId};
 #[cfg(feature = "outbox")]
 use crate::backend::query::Query as _;
 use crate::backend::shortcut::Shortcut;
-use crate::backend::transactions::{PipelinedBegin, Transactions as _};
+use crate::backend::transactions::Transactions as _;
+use crate::backend::transactions::kept_sessions::PipelinedBegin;
 #[cfg(feature = "outbox")]
 use crate::mysql::data::stage;
 use crate::mysql::group::{GroupXid, LIFT_LIMITS};

@@ -9,7 +9,8 @@ use std::sync::{Arc, LazyLock};
 use sqlx::postgres::PgRow;
 use sqlx::{PgConnection, Row as _};
 
-use crate::backend::transactions::{PipelinedBegin, next_nonce};
+use crate::backend::transactions::kept_sessions::PipelinedBegin;
+use crate::backend::transactions::next_nonce;
 use crate::postgres::kept_session::{KeptSession, KnownSession};
 use crate::postgres::packet::Packet;
 use crate::postgres::query::{Template, check, query, quote};

@@ -4,7 +4,8 @@
 use sqlx::{Connection as _, PgConnection, Postgres, SqlSafeStr as _};
 
 use crate::backend::options::Isolation;
-use crate::backend::transactions::{CommitFailure, NextClaim, PipelinedBegin, next_nonce};
+use crate::backend::transactions::kept_sessions::{NextClaim, PipelinedBegin};
+use crate::backend::transactions::{CommitFailure, next_nonce};
 use crate::postgres::bare_claim::{BareClaim, CHAINED_WAIT_MS};
 use crate::postgres::group;
 use crate::postgres::packet::Packet;

@@ -15,7 +15,7 @@ use sqlx::{PgConnection, Postgres};
 use crate::backend::group::{Hazard, Kind, Objection, Survey};
 use crate::backend::options::GroupOptions;
 use crate::backend::query::Query as _;
-use crate::backend::transactions::Transactions as _;
+use crate::backend::transactions::groups::Groups as _;
 use crate::postgres::query::desynced;
 use crate::postgres::tx_state::GroupState;
 

@@ -18,7 +18,8 @@ use sqlx::{AssertSqlSafe, PgConnection, Postgres, Row as _};
 
 use crate::backend::options::{InFlight, Isolation};
 use crate::backend::shortcut::Shortcut;
-use crate::backend::transactions::{PipelinedBegin, Transactions as _, Wait, next_nonce};
+use crate::backend::transactions::kept_sessions::PipelinedBegin;
+use crate::backend::transactions::{Transactions as _, Wait, next_nonce};
 use crate::postgres::bare_claim::{self, BareClaim};
 use crate::postgres::kept_session::{KeptSession, KnownSession};
 use crate::postgres::packet::Packet;

@@ -1,17 +1,17 @@
 //! Begins, checks and ends transactions and savepoints on PostgreSQL.
 
+mod groups;
+mod kept_sessions;
+
 use futures_util::future::BoxFuture;
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Postgres, SqlSafeStr, SqlStr};
 
 use crate::backend::claims::ClaimOptions;
 #[cfg(feature = "outbox")]
 use crate::backend::events::EventRow;
-use crate::backend::group::{Objection, Opening, Survey};
-use crate::backend::options::{GroupOptions, Isolation};
+use crate::backend::options::Isolation;
 use crate::backend::shortcut::Shortcut;
-use crate::backend::transactions::{
-    self, CommitFailure, CommitOptions, NextClaim, PipelinedBegin, Transactions, Wait, next_nonce,
-};
+use crate::backend::transactions::{self, CommitFailure, CommitOptions, Transactions, Wait, next_nonce};
 use crate::codes;
 use crate::codes::ErrorClass;
 use crate::postgres::commit::{self, begin, send_rollback};
@@ -20,22 +20,18 @@ use crate::postgres::data::IS_OPEN;
 use crate::postgres::data::stage;
 use crate::postgres::events::EventInsert;
 use crate::postgres::group;
-use crate::postgres::kept_session::KeptSession;
 use crate::postgres::packet::Packet;
 use crate::postgres::query::{code, desynced, query};
-use crate::postgres::tx_state::{GroupState, Sealing, TxState, claim_savepoint, has_restored};
-use crate::postgres::{aborted, hazards, shortcut, wait};
+use crate::postgres::tx_state::{Sealing, TxState, claim_savepoint, has_restored};
+use crate::postgres::{aborted, shortcut, wait};
 use crate::sqlx_internals::detached::{LeakOnDrop, start};
 use crate::sqlx_internals::{SQLX_SAVEPOINT, nesting};
 
 impl Transactions for Postgres {
-    const PIPELINES_BEGIN: bool = true;
     const CLOSES: bool = true;
     const HAS_LEVELS: bool = true;
     const COUNTS_HERE: bool = true;
     const END_EMPTY: &str = "ROLLBACK";
-    // BEGIN joins a transaction that someone has left open. That has an id if it has written anything.
-    const ENSURE_EMPTY: &str = "SELECT 1 / (txid_current_if_assigned() IS NULL)::int";
     const IN_TRANSACTION: Option<&str> = Some("SELECT 1 WHERE now() <> statement_timestamp()");
 
     fn begin_with(isolation: Option<Isolation>, wait: Wait) -> SqlStr {
@@ -67,24 +63,6 @@ impl Transactions for Postgres {
         (tx_state.shortcut.take()).is_some_and(|(shortcut, _)| shortcut::objects(&shortcut, error))
     }
 
-    type KeptSession = KeptSession;
-
-    fn keep_session(may_prepare: bool) -> KeptSession {
-        let session = KeptSession::default();
-        if !may_prepare {
-            session.abandon();
-        }
-        session
-    }
-
-    async fn restore_session(conn: &mut PgConnection, session: &KeptSession) -> sqlx::Result<bool> {
-        session.restore(conn).await
-    }
-
-    fn pipelined(pipelined: PipelinedBegin<KeptSession>) -> TxState {
-        TxState::pipelined(pipelined)
-    }
-
     async fn capture_state(conn: &mut PgConnection, tx_state: &mut TxState) -> sqlx::Result<()> {
         tx_state.fetch(conn).await
     }
@@ -103,18 +81,6 @@ impl Transactions for Postgres {
         }
         // The closure offers no other delivery's claim to be sent along with this COMMIT.
         commit::commit_pipelined(conn, tx_state, &mut || None).await.map(drop)
-    }
-
-    fn can_chain(tx_state: &TxState) -> bool {
-        matches!(tx_state.sealing, Sealing::Known(_))
-    }
-
-    fn commit_and_chain(
-        conn: &mut PgConnection,
-        tx_state: &mut TxState,
-        next_claim: &mut (dyn FnMut() -> Option<NextClaim> + Send),
-    ) -> impl Future<Output = Result<Option<TxState>, CommitFailure>> + Send {
-        commit::commit_pipelined(conn, tx_state, next_claim)
     }
 
     /// Keeps the INSERT to be sent after the seal, the check before COMMIT, which fails if the transaction is gone.
@@ -252,51 +218,6 @@ impl Transactions for Postgres {
     /// by itself.
     async fn guard_writes(_: &mut PgConnection, _: &mut TxState) -> sqlx::Result<()> {
         Ok(())
-    }
-
-    fn open_group(tx_state: &mut TxState, options: GroupOptions) {
-        tx_state.group = Some(GroupState {
-            options,
-            mark: group::FIRST_MARK,
-            settings: Vec::new(),
-            values: Vec::new(),
-        });
-    }
-
-    fn begin_group(options: GroupOptions) -> Option<SqlStr> {
-        let begin = begin(options.isolation);
-        let guard = group::guard(options).join("; ");
-        Some(AssertSqlSafe(format!("{begin}; {guard}")).into_sql_str())
-    }
-
-    fn keeps_snapshot(level: &str) -> bool {
-        !level.to_lowercase().starts_with("read")
-    }
-
-    async fn begin_turns(
-        conn: &mut PgConnection,
-        tx_state: &mut TxState,
-        opening: Opening<'_, Self>,
-    ) -> sqlx::Result<Option<Objection>> {
-        hazards::before_turns(conn, tx_state.group.as_mut().ok_or_else(desynced)?, opening.survey).await
-    }
-
-    async fn end_turns(
-        conn: &mut PgConnection,
-        tx_state: &TxState,
-        survey: &Survey,
-    ) -> sqlx::Result<Option<Objection>> {
-        hazards::after_turns(conn, tx_state.group.as_ref().ok_or_else(desynced)?, survey).await
-    }
-
-    async fn check_turn(conn: &mut PgConnection, tx_state: &mut TxState) -> sqlx::Result<()> {
-        group::check_turn(conn, tx_state).await
-    }
-
-    /// PostgreSQL needs this query, because a body can commit a shared transaction: `CLOSE ALL` removes the cursor that
-    /// otherwise makes its COMMIT fail.
-    fn commit_probe(tx_state: &TxState) -> Option<String> {
-        tx_state.commit_probe()
     }
 
     /// Does nothing, because the statement that stores a value is sent behind its own check that the transaction is

@@ -7,7 +7,8 @@ use sqlx::{PgConnection, Row as _, ValueRef as _, postgres::PgRow};
 
 use crate::backend::options::{GroupOptions, Isolation};
 use crate::backend::shortcut::Shortcut;
-use crate::backend::transactions::{NextClaim, PipelinedBegin, next_nonce};
+use crate::backend::transactions::kept_sessions::{NextClaim, PipelinedBegin};
+use crate::backend::transactions::next_nonce;
 use crate::postgres::events::EventInsert;
 use crate::postgres::kept_session::{KeptSession, KnownSession};
 use crate::postgres::query::{check, desynced, query, quote};

@@ -4,7 +4,8 @@ use std::borrow::Cow;
 
 use crate::backend::claims::{ClaimKey, ClaimOptions};
 use crate::backend::options::{self, InFlight, Isolation};
-use crate::backend::transactions::{NextClaim, Wait};
+use crate::backend::transactions::Wait;
+use crate::backend::transactions::kept_sessions::NextClaim;
 use crate::error::Error;
 #[cfg(feature = "outbox")]
 use crate::event::pending::{Origin, Pending};

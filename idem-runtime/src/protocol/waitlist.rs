@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_util::future::{Either, select};
 
 use crate::backend::pool::lock;
-use crate::backend::transactions::NextClaim;
+use crate::backend::transactions::kept_sessions::NextClaim;
 use crate::protocol::mailbox::Mailbox;
 use crate::protocol::quota::{Place, Quota, Waiter};
 use crate::sqlx_internals::sleep;

@@ -1,24 +1,24 @@
 //! Begins, checks and ends transactions and savepoints on SQLite.
 
+mod groups;
+mod kept_sessions;
+
 use futures_util::future::BoxFuture;
 use sqlx::{AssertSqlSafe, Connection, Row as _, SqlSafeStr, SqlStr, Sqlite, SqliteConnection, Transaction};
 
 use crate::backend::claims::ClaimOptions;
 #[cfg(feature = "outbox")]
 use crate::backend::events::{self, EventRow};
-use crate::backend::group::{Objection, Opening, Survey};
 use crate::backend::options::{InFlight, Isolation};
 #[cfg(feature = "outbox")]
 use crate::backend::query::Query as _;
-use crate::backend::transactions::{self, CommitFailure, CommitOptions, Limit, PipelinedBegin, Transactions, Wait};
-use crate::sqlite::group;
+use crate::backend::transactions::{self, CommitFailure, CommitOptions, Limit, Transactions, Wait};
 use crate::sqlite::query::{busy_timeout, now, savepoint, tell, wait_for};
 use crate::sqlite::tx_state::{self, TxState};
 use crate::sqlx_internals::detached::start;
 use crate::sqlx_internals::nesting;
 
 impl Transactions for Sqlite {
-    const PIPELINES_BEGIN: bool = false;
     /// The connection need not be closed when a delivery is cancelled, because sqlx's worker thread rolls back a BEGIN
     /// whose result nobody receives.
     const CLOSES: bool = false;
@@ -26,7 +26,6 @@ impl Transactions for Sqlite {
     /// sqlx counts the transaction depth on the connection's worker thread, so the depth that is visible here may lag
     /// behind.
     const COUNTS_HERE: bool = false;
-    const MOST_WRITERS: u32 = 1;
     const END_EMPTY: &str = "ROLLBACK";
     const IN_TRANSACTION: Option<&str> = None;
 
@@ -112,18 +111,6 @@ impl Transactions for Sqlite {
             Self::query(conn, events::insert(Self::SYNTAX, "", events)).await?;
         }
         Ok(())
-    }
-
-    async fn begin_turns(
-        conn: &mut SqliteConnection,
-        _: &mut TxState,
-        _: Opening<'_, Self>,
-    ) -> sqlx::Result<Option<Objection>> {
-        Ok(group::deferred_keys(conn).await?.pop().map(Objection::Hazard))
-    }
-
-    async fn end_turns(conn: &mut SqliteConnection, _: &TxState, _: &Survey) -> sqlx::Result<Option<Objection>> {
-        Ok(group::deferred_by_body(conn).await?.map(Objection::Hazard))
     }
 
     fn path(_: &TxState) -> &'static str {
@@ -261,14 +248,6 @@ impl Transactions for Sqlite {
     /// statements in order, whether or not anybody waits for the result.
     fn start_lifting_limit(conn: &mut SqliteConnection, limit: Limit) {
         start(Self::lift_limit(conn, limit));
-    }
-
-    type KeptSession = ();
-
-    fn keep_session(_: bool) {}
-
-    fn pipelined(_: PipelinedBegin) -> TxState {
-        TxState::default()
     }
 
     async fn commit_foreign(conn: &mut SqliteConnection) -> Result<(), CommitFailure> {

@@ -7,7 +7,7 @@ use sqlx::{SqlStr, Transaction};
 use crate::backend::Backend;
 use crate::backend::options::{GroupOptions, InFlight, Isolation};
 use crate::backend::shortcut::Shortcut;
-use crate::backend::transactions::PipelinedBegin;
+use crate::backend::transactions::kept_sessions::PipelinedBegin;
 use crate::protocol::connection::{Cleanup, ConnectionGuard, TransactionHandle};
 use crate::protocol::request::Request;
 use crate::sqlx_internals::nesting;
