@@ -4,11 +4,13 @@
 //! which has a partition for each day. Every delivery claims in the plain table first and in the order of the keys, so
 //! that no two deliveries deadlock.
 
-use std::collections::{HashMap, HashSet};
+mod batch;
+mod days;
+
 use std::time::SystemTime;
 
 use crate::backend::Backend;
-use crate::backend::claims::{ClaimKey, ClaimOptions, InsertOutcome, NoDay, Row, StoredClaim};
+use crate::backend::claims::{ClaimKey, ClaimOptions, InsertOutcome, Row, StoredClaim};
 use crate::codes::{self, ErrorClass};
 use crate::error::Error;
 use crate::error::cause::Cause;
@@ -17,11 +19,11 @@ use crate::error::missing_day::MissingDay;
 use crate::message::fingerprint::Digest;
 use crate::message::key::EncodedKey;
 use crate::message::time::Time as _;
-use crate::message::time::day::{Day, InvalidTime};
 use crate::message::tombstone::Tombstone;
 use crate::message::value::InvalidValue;
 use crate::message::version::ClaimedVersion;
-use crate::protocol::request::{BatchEntry, BatchRequest, MOST_CLAIMS, MessageRequest, Request};
+use crate::protocol::decide::days::{no_day, no_days, why_no_day};
+use crate::protocol::request::{MOST_CLAIMS, MessageRequest, Request};
 
 /// The result of a claim.
 #[derive(Debug)]
@@ -183,96 +185,6 @@ impl<DB: Backend> Claimer<'_, DB> {
         }
     }
 
-    /// Returns whether each message is fresh. Of several messages with one key, only the first can be.
-    async fn decide_batch(&mut self, request: &BatchRequest<'_>) -> Result<Vec<bool>, Error> {
-        let all = &request.messages;
-        let mut firsts: HashMap<&str, usize> = HashMap::with_capacity(all.len());
-        for (index, message) in all.iter().enumerate() {
-            let first = *firsts.entry(message.key.as_str()).or_insert(index);
-            let content = |message: &BatchEntry| message.fingerprint.map(|digest| digest.bytes);
-            if content(&all[first]) != content(message) {
-                return Err(Error::Mismatch);
-            }
-        }
-        let mut messages: Vec<(&str, usize)> = firsts.into_iter().collect();
-        messages.sort_unstable();
-        let known = self.claim_batch(request, &messages).await?;
-        let mut fresh = vec![false; all.len()];
-        for (key, index) in messages {
-            fresh[index] = !known.contains(key);
-        }
-        Ok(fresh)
-    }
-
-    /// Claims the messages at these indexes, and returns the keys that were already claimed in either table.
-    async fn claim_batch<'m>(
-        &mut self,
-        request: &'m BatchRequest<'_>,
-        distinct: &[(&str, usize)],
-    ) -> Result<HashSet<&'m str>, Error> {
-        let mut plain: Vec<Row<'m>> = Vec::new();
-        let mut by_day: Vec<Row<'m>> = Vec::new();
-        let mut fingerprints = HashMap::new();
-        for (_, index) in distinct {
-            let message = &request.messages[*index];
-            let key = message.key.as_str();
-            let fingerprint = message.fingerprint.as_ref();
-            if let Some(fingerprint) = fingerprint {
-                fingerprints.insert(key, fingerprint);
-            }
-
-            // A message with a day is claimed in the table that is partitioned by day. While its handler is moving
-            // there (`from_plain`), it is claimed in the plain table too, which may have its earlier claim.
-            if message.day.is_none() || request.from_plain {
-                plain.push(row(ClaimKey { day: None, key }, fingerprint));
-            }
-            if message.day.is_some() {
-                let day = message.day;
-                by_day.push(row(ClaimKey { day, key }, fingerprint));
-            }
-        }
-
-        let mut known = HashSet::new();
-        self.claim_in(&plain, request.has_letters, &fingerprints, &mut known)
-            .await?;
-        // Leave out the messages that the plain table already had. They are duplicates, and claiming them by day would
-        // fail if their day's partition has been dropped.
-        by_day.retain(|row| !known.contains(row.place.key));
-        self.claim_in(&by_day, false, &fingerprints, &mut known).await?;
-        Ok(known)
-    }
-
-    /// Inserts claims into one of the tables, and adds the keys that were already there to `known`. Fails if one of
-    /// those has another fingerprint or, if the handler stores dead letters (`has_letters`), belongs to one.
-    async fn claim_in<'m>(
-        &mut self,
-        rows: &[Row<'m>],
-        has_letters: bool,
-        fingerprints: &HashMap<&str, &Digest>,
-        known: &mut HashSet<&'m str>,
-    ) -> Result<(), Error> {
-        if rows.is_empty() {
-            return Ok(());
-        }
-        let are_new = self.insert(rows).await?;
-        let claims = rows.iter().map(|row| row.place).zip(are_new);
-        let existing: Vec<ClaimKey<'m>> = claims.filter(|(_, is_new)| !*is_new).map(|(claim, _)| claim).collect();
-
-        // Read an existing claim only if there is something to check in it.
-        let needs_check = |claim: &&ClaimKey<'m>| has_letters || fingerprints.contains_key(claim.key);
-        let to_check: Vec<ClaimKey<'m>> = existing.iter().filter(needs_check).copied().collect();
-        for claim in &self.read(&to_check).await? {
-            compare(claim, fingerprints.get(claim.key.as_str()).copied())?;
-
-            // A tombstone marks a message that was dead-lettered or discarded. It has to be delivered by itself.
-            if has_letters && !tombstones(claim).is_empty() {
-                return Err(BatchRequest::NEEDS_SPLIT);
-            }
-        }
-        known.extend(existing.iter().map(|claim| claim.key));
-        Ok(())
-    }
-
     /// Claims in one of the tables, and returns whether each claim is new.
     async fn insert(&mut self, rows: &[Row<'_>]) -> Result<Vec<bool>, Error> {
         let day = rows.first().and_then(|row| row.place.day);
@@ -388,102 +300,5 @@ fn compare(claim: &StoredClaim, fingerprint: Option<&Digest>) -> Result<(), Erro
     match (&claim.fingerprint, fingerprint) {
         (Some(stored), Some(fingerprint)) => Error::unless_same(fingerprint.compare(stored)),
         _ => Ok(()),
-    }
-}
-
-fn no_days() -> sqlx::Error {
-    sqlx::Error::Configuration(
-        "`time` needs PostgreSQL, which partitions claims by day; leave it out for other databases".into(),
-    )
-}
-
-/// Returns the error that explains why a message's day has no partition. `here` is today by this machine's clock.
-///
-/// Partitions are created in the order of their days, each only once. So a missing day up to the last one created was
-/// removed, along with its claims.
-///
-/// The database's clock decides which days are in the future, since this machine's clock may be wrong. But the
-/// message's time is only reported as too far ahead if it is in the future by both clocks. One day ahead is tolerated,
-/// because clocks may differ by some hours, and days begin earlier in the east.
-fn why_no_day(missing: NoDay, here: Option<Day>) -> Error {
-    let NoDay {
-        day,
-        today,
-        oldest,
-        next,
-        last_made,
-    } = missing;
-    let was_made = last_made.is_some_and(|last| day <= last);
-    let (Some(day), Some(today)) = (Day::from_number(day), Day::from_number(today)) else {
-        return InvalidTime::OutOfRange.into();
-    };
-    // Report a day as expired only if a partition exists for today or earlier. Otherwise its partition did not expire
-    // normally: if all partitions are in the future, the database's clock was ahead when the others were dropped, and
-    // if there are none, someone dropped them.
-    let lacks_current_partitions = oldest.is_none_or(|oldest| oldest > today.number());
-    if was_made {
-        let next = next.and_then(Day::from_number).unwrap_or(today);
-        return if day < today && !lacks_current_partitions {
-            Error::Expired { day, oldest: next }
-        } else {
-            no_day(day, MissingDay::Removed)
-        };
-    }
-
-    // The day was never created. If it is tomorrow at the latest, it should have been.
-    if day.number() <= today.number() + 1 {
-        return no_day(day, MissingDay::NotMade);
-    }
-
-    // The day is further ahead by the database's clock, but not by this machine's.
-    if here.is_some_and(|here| day.number() <= here.number() + 1) {
-        return no_day(day, MissingDay::ClocksDiffer { today });
-    }
-    Error::TooFarAhead { day, today }
-}
-
-fn no_day(day: Day, why: MissingDay) -> Error {
-    Error::NoDay {
-        day,
-        why,
-        cause: Cause::no_day(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Partitions exist for the days from 100 to 120 except 105, and today is 113.
-    #[test]
-    fn the_error_for_a_day_without_a_partition_says_why_the_partition_is_missing() {
-        let of = |day: i32, today: i32, here: i32| {
-            let there = |known: &i32| *known != 105;
-            let missing = NoDay {
-                day,
-                today,
-                oldest: Some(100),
-                next: (100..=120).filter(there).find(|known| *known > day),
-                last_made: Some(120),
-            };
-            match why_no_day(missing, Day::from_number(here)) {
-                Error::Expired { oldest, .. } => format!("kept from {}", oldest.number()),
-                Error::TooFarAhead { .. } => "too far ahead".to_owned(),
-                Error::NoDay { why, .. } => format!("{why:?}"),
-                other => other.to_string(),
-            }
-        };
-        assert_eq!(of(99, 113, 113), "kept from 100");
-        assert_eq!(of(105, 113, 113), "kept from 106");
-        assert_eq!(of(105, 105, 105), "Removed");
-        assert_eq!(of(105, 104, 104), "Removed");
-        // Every remaining partition is in the future: the database's clock was ahead for a while, and the pruner
-        // dropped the current days.
-        assert_eq!(of(90, 90, 90), "Removed");
-        assert_eq!(of(121, 113, 113), "too far ahead");
-        assert_eq!(of(121, 120, 113), "NotMade");
-        assert_eq!(of(125, 130, 130), "NotMade");
-        // The database's clock is behind.
-        assert!(of(121, 113, 120).starts_with("ClocksDiffer"));
     }
 }

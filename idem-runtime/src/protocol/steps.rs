@@ -1,13 +1,16 @@
 //! The steps of a delivery in its open transaction: the claim, and after the body the commit or the rollback.
 
+#[cfg(feature = "outbox")]
+mod events;
+mod turns;
+
 use std::time::{Duration, Instant};
 
 use sqlx::SqlStr;
 
 use crate::backend::Backend;
 use crate::backend::claims::{ClaimKey, ClaimOptions};
-use crate::backend::group::{Objection, Opening, Survey};
-use crate::backend::options::{GroupOptions, InFlight};
+use crate::backend::options::InFlight;
 use crate::backend::transactions::{CommitFailure, Wait};
 use crate::backoff::Retries;
 use crate::error::Error;
@@ -259,50 +262,6 @@ impl<'s, DB: Backend> Steps<'s, DB> {
         trace.body_failed(error);
     }
 
-    /// Ends the work of one delivery in a shared transaction, after its body succeeded. Checks that the transaction is
-    /// intact, and stores `value` under the delivery's claim.
-    pub(crate) async fn end_turn(
-        &mut self,
-        options: GroupOptions,
-        consumer: &str,
-        claim: ClaimKey<'_>,
-        value: Option<Result<String, InvalidValue>>,
-    ) -> Result<(), Error> {
-        // If the body ran under a savepoint of its own, check that it left no other one open, and release it. The
-        // expected depth of 2 is the shared transaction and that savepoint.
-        if options.nests {
-            DB::settle(self.armed.conn).await.map_err(Error::at_seal)?;
-            self.expect_depth(2)?;
-            DB::release(self.armed.conn).await.map_err(Error::at_seal)?;
-        }
-        let (conn, tx_state) = self.armed.parts();
-        DB::check_turn(conn, tx_state).await.map_err(Error::at_seal)?;
-        // Compare sqlx's transaction depth only now: on SQLite, it is not up to date until a statement such as the
-        // check above has run.
-        self.expect_depth(1)?;
-        match value {
-            Some(json) => Box::pin(self.store(consumer, &[claim], json)).await,
-            None => Ok(()),
-        }
-    }
-
-    /// See [`Transactions::begin_turns`](crate::backend::transactions::Transactions::begin_turns).
-    pub(crate) async fn begin_turns(&mut self, opening: Opening<'_, DB>) -> sqlx::Result<Option<Objection>> {
-        let (conn, tx_state) = self.armed.parts();
-        DB::begin_turns(conn, tx_state, opening).await
-    }
-
-    /// See [`Transactions::end_turns`](crate::backend::transactions::Transactions::end_turns).
-    pub(crate) async fn end_turns(&mut self, survey: &Survey) -> sqlx::Result<Option<Objection>> {
-        let (conn, tx_state) = self.armed.parts();
-        DB::end_turns(conn, tx_state, survey).await
-    }
-
-    /// See [`Transactions::commit_probe`](crate::backend::transactions::Transactions::commit_probe).
-    pub(crate) fn commit_probe(&mut self) -> Option<String> {
-        DB::commit_probe(self.armed.parts().1)
-    }
-
     /// Writes the body's value into the claims with these keys, so that a duplicate can return it (`replay`).
     async fn store(
         &mut self,
@@ -446,45 +405,5 @@ impl<'s, DB: Backend> Steps<'s, DB> {
         {
             self.armed.leave_running();
         }
-    }
-}
-
-#[cfg(feature = "outbox")]
-impl<'s, DB: Backend> Steps<'s, DB> {
-    /// Makes the commit write these events.
-    pub(crate) fn publishes(&mut self, events: &'s Pending) {
-        self.events = Some(events).filter(|events| !events.rows.is_empty() || events.is_in_doubt);
-    }
-
-    /// Inserts the delivery's events into the outbox, or queues that INSERT to be sent with the commit.
-    async fn publish(&mut self, events: &Pending) -> Result<(), Error> {
-        use crate::codes::{self, ErrorClass};
-        use crate::error::step::Step;
-        use crate::protocol::stores::Deriving;
-
-        // Fail if it is unknown whether a savepoint that published some of these events was rolled back.
-        if events.is_in_doubt {
-            return Err(Error::transaction_lost());
-        }
-        let (conn, tx_state) = self.armed.parts();
-
-        // Event ids are derived from the tenant and the message. The first time, check whether another schema or
-        // database is in use under the same tenant, and warn if so: its events could get the same ids.
-        let deriving = Deriving {
-            route: &events.route,
-            path: DB::path(tx_state),
-        };
-        if deriving.is_new() {
-            deriving.note::<DB>(conn).await.map_err(Error::at_seal)?;
-        }
-        let Err(error) = DB::publish(conn, tx_state, &events.rows).await else {
-            return Ok(());
-        };
-        // The INSERT of the events also fails if the handler's body has ended the transaction. Check whether that
-        // happened, and if so, report it instead of the INSERT's error.
-        if !matches!(codes::classify(&error), ErrorClass::Conflict | ErrorClass::Disconnected) {
-            DB::prove(conn, tx_state).await.map_err(Error::at_seal)?;
-        }
-        Err(Error::database(Step::Publish)(error))
     }
 }
