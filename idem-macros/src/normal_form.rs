@@ -2,7 +2,7 @@
 //!
 //! Users' databases store this form, and startup compares it with the running program's. So **it must never change** for
 //! code that has not changed, whatever the version of idem, of `syn` or of rustc. `normal_form/tests.rs` has golden values.
-//! A change to it needs a new `VERSION` in the runtime's `declarations/table.rs`.
+//! A change to it needs a new `VERSION` in the runtime's `features/declarations/table.rs`.
 
 mod scope;
 mod tokens;

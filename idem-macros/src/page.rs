@@ -106,14 +106,14 @@ fn item(file: &str) -> io::Result<&'static str> {
         "idem-consume/src/brokers/sqs.rs" => "optional::sqs",
         "idem-consume/src/inbox.rs" => "optional::Inbox",
         "idem-consume/src/service/router.rs" => "optional::Router",
-        "idem-runtime/src/archive.rs" => "retention::Archive",
-        "idem-runtime/src/coalescing.rs" => "coalescing",
-        "idem-runtime/src/declarations.rs" => "optional::declarations",
+        "idem-runtime/src/features/archive.rs" => "retention::Archive",
+        "idem-runtime/src/features/coalescing.rs" => "coalescing",
+        "idem-runtime/src/features/declarations.rs" => "optional::declarations",
         "idem-runtime/src/delivery/worker.rs" => "Worker",
-        "idem-runtime/src/effects/table.rs" => "optional::Ledger",
+        "idem-runtime/src/features/effects/table.rs" => "optional::Ledger",
         "idem-runtime/src/event/draft.rs" => "optional::Event",
-        "idem-runtime/src/observe.rs" => "observe",
-        "idem-runtime/src/retention/pruner.rs" => "Pruner",
+        "idem-runtime/src/util/observe.rs" => "observe",
+        "idem-runtime/src/operating/retention/pruner.rs" => "Pruner",
         _ => {
             return Err(io::Error::other(format!(
                 "the link to `{file}` has no target in the API docs; give it one in `idem-macros/src/page.rs`"
@@ -159,7 +159,10 @@ mod tests {
                 "[a](https://docs.rs/crate/idem-examples/latest/source/shop.rs)",
             ),
             ("[a](../../src/clusters.md#b)", "[a](mod@crate::clusters#b)"),
-            ("[a](../../idem-runtime/src/retention/pruner.rs)", "[a](crate::Pruner)"),
+            (
+                "[a](../../idem-runtime/src/operating/retention/pruner.rs)",
+                "[a](crate::Pruner)",
+            ),
             ("See [the\ntests](../../tests/soak).", "See the\ntests."),
             ("![a](images/b.svg)", "![a](data:image/svg+xml,%3Csvg%3E)"),
         ] {

@@ -1,6 +1,8 @@
 //! Deliveries without the attribute: the types behind [`claim`](crate::claim()), [`once`](crate::once()),
 //! [`begin`](crate::begin()) and [`Batch`](crate::Batch).
 
+// May import the foundations and `protocol`.
+
 pub(crate) mod batch;
 pub(crate) mod builder;
 pub(crate) mod claim;
@@ -9,6 +11,8 @@ pub(crate) mod claim;
 pub mod detached;
 mod executor;
 pub(crate) mod fallback;
+#[cfg(feature = "memory")]
+pub(crate) mod memory;
 pub(crate) mod once;
 pub(crate) mod outcome;
 pub(crate) mod outer;
@@ -30,13 +34,13 @@ pub use crate::delivery::outer::{Outer, begin_with};
 pub use crate::delivery::publish::OpenTransaction;
 pub use crate::delivery::workers::Workers;
 #[doc(hidden)]
-pub use crate::message::fingerprint::CompareStored;
-#[doc(hidden)]
-pub use crate::protocol::http::{
+pub use crate::features::http::{
     exchange::{Conclusion, Ending, Exchange},
     gate::Gate,
     source::HttpSource,
 };
+#[doc(hidden)]
+pub use crate::message::fingerprint::CompareStored;
 pub use crate::protocol::tenant::OfTenant;
 #[doc(hidden)]
 pub use crate::protocol::watchdog::{Abandoned, Watchdog};

@@ -8,21 +8,21 @@ use crate::delivery::tx::Tx;
 pub use crate::delivery::batch::ClaimedBatch;
 pub use crate::delivery::claim::{Claim, StoredValue};
 pub use crate::delivery::once::AsyncFunc;
-pub use crate::doctor::doctor_with;
 pub use crate::error::cause::Cause;
 pub use crate::error::convert::AsError;
 pub use crate::error::step::Step;
-pub use crate::finding::{Finding, Report, Severity};
 pub use crate::message::{
     Day, Fingerprint, InvalidConsumer, InvalidKey, InvalidTime, InvalidValue, InvalidVersion, KeyWriter,
     MAX_CONSUMER_BYTES, MAX_KEY_BYTES, MAX_VALUE_BYTES, OptionalKey, Replay, Time, Version,
 };
-pub use crate::retention::{
+pub use crate::operating::doctor::doctor_with;
+pub use crate::operating::retention::{
     Archive, Due, Handler, InvalidRetain, InvalidWindow, PruneError, Pruned, Retain, Windows, handlers,
 };
+pub use crate::util::finding::{Finding, Report, Severity};
 #[cfg(feature = "postgres")]
 #[allow(deprecated, reason = "programs that use the alias get the warning")]
-pub use crate::{postgres::deprecated::Partition, retention::Days};
+pub use crate::{databases::postgres::deprecated::Partition, operating::retention::Days};
 
 /// The earlier name of [`Batch`](crate::Batch).
 #[doc(hidden)]

@@ -29,14 +29,14 @@ pub use crate::error::step::Step;
 #[doc(hidden)]
 pub use crate::error::transient::remember_if_transient;
 
-use crate::codes;
-use crate::finding::Report;
 use crate::message::consumer::InvalidConsumer;
 use crate::message::invalid_event::InvalidEvent;
 use crate::message::key::InvalidKey;
 use crate::message::time::day::{Day, InvalidTime};
 use crate::message::value::InvalidValue;
 use crate::message::version::InvalidVersion;
+use crate::util::codes;
+use crate::util::finding::Report;
 
 /// The error returned when a delivery has no [`Outcome`](crate::Outcome). This delivery applied nothing, so do not
 /// acknowledge the message. There are two cases in which it may have applied something. After

@@ -3,6 +3,8 @@
 //! Each function here requires one bound, and the expansion calls it with the span of the user's tokens. So rustc
 //! reports a wrong type once, and where the user wrote it. The wrappers that the functions return meet that bound for
 //! every type, so nothing is reported again further on. `sequence.rs` shows the delivery itself.
+//!
+//! May import the foundations, `protocol`, `delivery`, `features` and `operating`.
 #![allow(
     clippy::must_use_candidate,
     clippy::missing_errors_doc,

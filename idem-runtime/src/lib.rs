@@ -19,79 +19,62 @@
     )
 )]
 
-mod archive;
-mod attempts;
+// `protocol` and `delivery` make a message take effect once, and `features`, `operating`, `expansion` and `databases`
+// build on them. The other folders are the foundations, which import only each other.
+
 mod backend;
-mod background;
-#[doc(hidden)]
-pub mod backoff;
-pub mod coalescing;
-mod codes;
-mod copies;
-mod dead_letters;
-#[cfg(feature = "declarations")]
-pub mod declarations;
-#[cfg(feature = "declarations")]
-mod declare;
-#[doc(hidden)]
-pub mod decode;
+mod databases;
 pub mod delivery;
 mod deprecated;
-pub mod doctor;
-#[doc(hidden)]
-pub mod duration;
-pub mod effects;
-mod engines;
 pub mod error;
 #[cfg(feature = "outbox")]
 mod event;
 #[doc(hidden)]
 pub mod expansion;
-pub mod failures;
-mod finding;
-mod format;
-pub mod health;
-mod history;
-#[cfg(feature = "outbox")]
-pub mod inbox;
-#[cfg(feature = "memory")]
-mod memory;
+mod features;
 pub mod message;
-#[cfg(feature = "mysql")]
-mod mysql;
-pub mod observe;
-pub mod operator;
-#[cfg(feature = "outbox")]
-pub mod outbox;
-#[cfg(feature = "postgres")]
-mod postgres;
+mod operating;
 mod protocol;
-mod pruning;
-mod reach;
 mod registry;
-#[cfg(feature = "outbox")]
-pub mod replicas;
-pub mod retention;
-mod schema;
-#[cfg(feature = "sqlite")]
-mod sqlite;
-mod sqlx_internals;
 #[cfg(any(feature = "metrics", feature = "tracing"))]
 mod telemetry;
+mod util;
+mod verdict;
+
+// The groups are private, and users find these modules at the crate's root.
+pub use features::coalescing;
+#[cfg(feature = "declarations")]
+pub use features::declarations;
+pub use features::effects;
+pub use features::failures;
+pub use features::health;
+#[cfg(feature = "outbox")]
+pub use features::inbox;
+#[cfg(feature = "outbox")]
+pub use features::outbox;
+#[cfg(feature = "outbox")]
+pub use features::replicas;
 #[cfg(feature = "outbox")]
 #[doc(hidden)]
-pub mod test_support;
+pub use features::test_support;
+pub use operating::doctor;
+pub use operating::operator;
+pub use operating::retention;
 #[cfg(feature = "testing")]
-pub mod testing;
-#[cfg(feature = "tls")]
-mod tls;
-mod verdict;
+pub use operating::testing;
+#[doc(hidden)]
+pub use util::backoff;
+#[doc(hidden)]
+pub use util::decode;
+#[doc(hidden)]
+pub use util::duration;
+pub use util::observe;
 
 // Define these modules even when their feature is off, because `idem-sqlx` re-exports their items unconditionally.
 #[cfg(not(feature = "outbox"))]
 #[doc(hidden)]
 pub mod inbox {
-    pub use crate::copies::{FirstCopy, held_up_by};
+    pub use crate::util::copies::{FirstCopy, held_up_by};
 }
 #[cfg(not(feature = "outbox"))]
 #[doc(hidden)]
@@ -103,13 +86,12 @@ pub mod replicas {}
 pub use backend::Backend;
 pub use backend::options::InFlight;
 pub use backend::options::Isolation;
-pub use dead_letters::table::DeadLetters;
-#[cfg(feature = "declarations")]
-pub use declare::{Declare, declare};
 pub use delivery::batch::Batch;
 pub use delivery::builder::Delivery;
 pub use delivery::claim::{Claimed, claim};
 pub use delivery::fallback::batch;
+#[cfg(feature = "memory")]
+pub use delivery::memory::Memory;
 pub use delivery::once::once;
 pub use delivery::outcome::{BatchOutcome, Outcome};
 pub use delivery::outer::{begin, commit};
@@ -121,22 +103,23 @@ pub use delivery::tx::Tx;
 pub use delivery::worker::Worker;
 #[doc(hidden)]
 pub use deprecated::*;
-pub use doctor::doctor;
 pub use error::Error;
 pub use error::transient::is_transient;
 #[cfg(feature = "outbox")]
 pub use event::draft::Event;
-#[cfg(feature = "memory")]
-pub use memory::Memory;
+pub use features::dead_letters::table::DeadLetters;
+#[cfg(feature = "outbox")]
+pub use features::outbox::table::Outbox;
 pub use message::key::{KafkaKey, Key};
 pub use message::tenant::Tenant;
-#[cfg(feature = "outbox")]
-pub use outbox::table::Outbox;
+#[cfg(feature = "declarations")]
+pub use operating::declare::{Declare, declare};
+pub use operating::doctor::doctor;
+pub use operating::retention::pruner::Pruner;
+pub use operating::schema::{migrate, sql};
 pub use protocol::source::{Source, Unprepared};
-pub use retention::pruner::Pruner;
-pub use schema::{migrate, sql};
 #[cfg(feature = "tls")]
-pub use tls::install_tls_provider;
+pub use util::tls::install_tls_provider;
 pub use verdict::kind::Verdict;
 pub use verdict::policy::Policy;
 pub use verdict::received::Received;

@@ -1,5 +1,7 @@
 //! The delivery algorithm: begin a transaction, insert the claim, run the handler's body, check that the transaction is
 //! intact, and commit. Start reading in `driver.rs`.
+//!
+//! May import only the foundations.
 
 pub(crate) mod autonomous;
 pub(crate) mod checkout;
@@ -10,7 +12,6 @@ pub(crate) mod driver;
 pub(crate) mod failpoints;
 pub(crate) mod first_use;
 pub(crate) mod hooks;
-pub(crate) mod http;
 pub(crate) mod letter;
 pub(crate) mod mailbox;
 pub(crate) mod quota;

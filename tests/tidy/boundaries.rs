@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use crate::layers::{DATABASES, is_database};
+use crate::layers::DATABASES;
 use crate::source::{Token, assert_none, product_code, root, sources, tree};
 
 /// The sources of the published libraries and of the command line.
@@ -43,7 +43,7 @@ fn is_name_of_a_database(identifier: &str) -> bool {
 fn files_that_name_a_database(src: &Path) -> Vec<String> {
     let mut found = Vec::new();
     for (source, tokens) in product_code(src) {
-        if source.module.first().is_some_and(|top| is_database(top)) {
+        if source.module.first().is_some_and(|top| top == "databases") {
             continue;
         }
         let names = (0..tokens.len()).filter_map(|at| match &tokens[at..] {
@@ -92,8 +92,8 @@ fn the_database_name_check_ignores_comments_and_strings() {
         let src = tree(&[
             ("lib.rs", "#[cfg(test)] mod simulation;"),
             ("simulation.rs", "use sqlx::Sqlite;"),
-            ("postgres.rs", "use sqlx::Postgres;"),
-            ("mysql/claims.rs", "use sqlx::MySql;"),
+            ("databases/postgres.rs", "use sqlx::Postgres;"),
+            ("databases/mysql/claims.rs", "use sqlx::MySql;"),
             ("shared.rs", text),
         ]);
         assert_eq!(
@@ -114,7 +114,7 @@ fn files_with_internals_of_sqlx(src: &Path) -> Vec<String> {
 #[test]
 fn only_one_file_uses_the_internals_of_sqlx() {
     let mut files = in_the_product(files_with_internals_of_sqlx);
-    files.retain(|file| file != "idem-runtime/src/sqlx_internals.rs");
+    files.retain(|file| file != "idem-runtime/src/util/sqlx_internals.rs");
     assert_none(
         "only `sqlx_internals.rs` names `sqlx_core` or `_sqlx_savepoint_`",
         &files,

@@ -2,6 +2,7 @@
 //! code does not import a database's module.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
 use std::path::Path;
 
 use crate::imports::{Crate, Import, Location};
@@ -12,39 +13,38 @@ use crate::source::{assert_none, root, tree};
 #[rustfmt::skip]
 const LAYERS: [(&str, &[&str]); 9] = [
     ("idem-runtime", &[
-        "duration decode message sqlx_internals codes copies tls",
-        "backoff finding registry",
+        "util/duration util/decode message util/sqlx_internals util/codes util/copies util/tls",
+        "util/backoff util/finding registry",
         "backend",
         "error",
         "telemetry",
-        "observe",
+        "util/observe",
         "verdict",
         "event",
         "protocol",
         "delivery",
-        "health",
-        "background",
-        "engines reach",
-        "format",
-        "pruning",
-        "archive history",
-        "dead_letters",
-        "attempts",
-        "coalescing failures",
-        "effects",
-        "outbox",
-        "inbox",
-        "replicas",
-        "declarations test_support",
-        "retention",
-        "testing",
-        "doctor",
-        "memory",
+        "features/health features/http",
+        "features/background",
+        "features/engines features/reach",
+        "features/format",
+        "features/pruning",
+        "features/archive features/history",
+        "features/dead_letters",
+        "features/attempts",
+        "features/coalescing features/failures",
+        "features/effects",
+        "features/outbox",
+        "features/inbox",
+        "features/replicas",
+        "features/declarations features/test_support",
+        "operating/retention",
+        "operating/testing",
+        "operating/doctor",
+        "operating/schema",
+        "operating/declare operating/operator",
         "expansion",
-        "schema",
-        "declare operator",
-        "postgres mysql sqlite",
-        "deprecated",
+        "databases/postgres databases/mysql databases/sqlite",
+        "util features operating databases deprecated",
     ]),
     ("idem-macros", &[
         "duration errors page types",
@@ -125,23 +125,39 @@ const LAYERS: [(&str, &[&str]); 9] = [
     ]),
 ];
 
-/// The runtime's top-level modules that hold one database each.
+/// The modules of the runtime's folder `databases`.
 pub(crate) const DATABASES: [&str; 3] = ["postgres", "mysql", "sqlite"];
 
-pub(crate) fn is_database(module: &str) -> bool {
-    DATABASES.contains(&module)
+/// The runtime's groups above its foundations, lowest first.
+const GROUPS: [&str; 6] = [
+    "protocol",
+    "delivery",
+    "features",
+    "operating",
+    "expansion",
+    "databases",
+];
+
+/// The database whose module contains this file.
+fn database(file: &Location) -> Option<&str> {
+    file.file.strip_prefix("databases/")?.split(['/', '.']).next()
+}
+
+fn group(file: &Location) -> Option<usize> {
+    GROUPS.iter().position(|group| *group == file.top)
 }
 
 fn read(name: &str) -> Crate {
     Crate::read(&root().join(name).join("src"))
 }
 
-/// The imports that the layers govern. The crate's root may name everything, and a shared module may give an item of a
-/// database's module its public path.
+/// The imports that the layers govern. The crate's root may name everything, and a module may give an item of a
+/// database or of `features/http` its public path.
 fn governed(krate: &Crate) -> Vec<Import> {
     let mut imports = krate.imports();
     imports.retain(|import| {
-        let is_public_path = import.is_pub_use && is_database(&import.to.top) && !is_database(&import.from.top);
+        let is_private = database(&import.to).is_some() || import.to.file.starts_with("features/http/");
+        let is_public_path = import.is_pub_use && is_private && import.from.top != import.to.top;
         !import.from.top.is_empty() && !is_public_path
     });
     imports
@@ -291,17 +307,66 @@ fn the_layer_check_reports_every_violation() {
     );
 }
 
+/// The imports from another group that is not lower, or that the importing group's root does not name after "May import".
+fn against_the_groups(src: &Path) -> Vec<String> {
+    let is_named = |import: &Import| {
+        let root = fs::read_to_string(src.join(format!("{}.rs", import.from.top))).unwrap();
+        let rule = root.lines().find(|line| line.contains(" May import "));
+        rule.is_some_and(|rule| rule.contains(&format!("`{}`", import.to.top)))
+    };
+    let mut found = Vec::new();
+    for import in governed(&Crate::read(src)) {
+        // `deprecated.rs` only gives old names to items from everywhere.
+        if group(&import.to).is_none() || import.from.top == import.to.top || import.from.top == "deprecated" {
+            continue;
+        }
+        if group(&import.to) > group(&import.from) || !is_named(&import) {
+            found.push(import.to_string());
+        }
+    }
+    found
+}
+
+#[test]
+fn each_group_of_the_runtime_imports_only_what_its_root_allows() {
+    assert_none(
+        "a group imports only the foundations, and the lower groups that its root names",
+        &against_the_groups(&root().join("idem-runtime/src")),
+    );
+}
+
+#[test]
+fn the_group_check_finds_an_import_that_points_upward_or_is_not_named() {
+    for (file, rule, is_found) in [
+        ("operating.rs", "May import `features`.", false),
+        ("operating.rs", "May import `protocol`.", true),
+        ("protocol.rs", "May import `features`.", true),
+        ("error.rs", "Errors.", true),
+    ] {
+        let text = format!("//! {rule}\nuse crate::features::Item;");
+        let src = tree(&[("features.rs", "pub struct Item;"), (file, &text)]);
+        assert_eq!(
+            against_the_groups(src.path()).len(),
+            usize::from(is_found),
+            "{file}: {rule}"
+        );
+    }
+}
+
 fn imports_of_databases(krate: &Crate) -> Vec<String> {
     let mut imports = governed(krate);
-    imports.retain(|import| is_database(&import.to.top) && import.from.top != import.to.top);
+    imports.retain(|import| database(&import.to).is_some() && database(&import.from) != database(&import.to));
     imports.iter().map(ToString::to_string).collect()
 }
 
 #[test]
 fn shared_code_does_not_import_a_database_specific_module() {
     let krate = read("idem-runtime");
-    for database in DATABASES {
-        assert!(krate.files().any(|file| file.top == database), "no module `{database}`");
+    for name in DATABASES {
+        assert!(
+            krate.files().any(|file| database(file) == Some(name)),
+            "no module `{name}`"
+        );
     }
     assert_none(
         "shared code reaches a database through the traits of `backend`",
@@ -312,20 +377,24 @@ fn shared_code_does_not_import_a_database_specific_module() {
 #[test]
 fn the_import_check_finds_a_database_import_through_a_re_export() {
     for (file, text, is_found) in [
-        ("shared.rs", "use crate::postgres::Days;", true),
+        ("shared.rs", "use crate::databases::postgres::Days;", true),
         ("shared.rs", "use crate::public::Days;", true),
-        ("shared.rs", "pub(crate) use crate::postgres::Days;", true),
-        ("shared.rs", "fn f() { each!(pool => crate::postgres::f(pool)) }", true),
-        ("mysql/days.rs", "use crate::postgres::Days;", true),
-        ("mysql.rs", "pub use crate::postgres::Days;", true),
-        ("shared.rs", "pub use crate::postgres::Days;", false),
+        ("shared.rs", "pub(crate) use crate::databases::postgres::Days;", true),
+        (
+            "shared.rs",
+            "fn f() { each!(pool => crate::databases::postgres::f(pool)) }",
+            true,
+        ),
+        ("databases/mysql/days.rs", "use crate::databases::postgres::Days;", true),
+        ("databases/mysql.rs", "pub use crate::databases::postgres::Days;", true),
+        ("shared.rs", "pub use crate::databases::postgres::Days;", false),
         ("shared.rs", "use sqlx::postgres::PgRow;", false),
-        ("lib.rs", "use postgres::Days;", false),
-        ("postgres/days.rs", "use super::Days;", false),
+        ("lib.rs", "use databases::postgres::Days;", false),
+        ("databases/postgres/days.rs", "use super::Days;", false),
     ] {
         let src = tree(&[
-            ("postgres.rs", "pub struct Days;"),
-            ("public.rs", "pub use crate::postgres::Days;"),
+            ("databases/postgres.rs", "pub struct Days;"),
+            ("public.rs", "pub use crate::databases::postgres::Days;"),
             (file, text),
         ]);
         let found = imports_of_databases(&Crate::read(src.path()));

@@ -52,10 +52,10 @@ fn package<'p>(packages: &'p [Value], name: &str) -> &'p Value {
 /// The macro crate cannot depend on the runtime, and a symbolic link would not build from a checkout on Windows.
 #[test]
 fn the_macro_and_runtime_crates_have_identical_duration_parsers() {
-    let copies = ["idem-macros", "idem-runtime"].map(|name| read(&format!("{name}/src/duration.rs")));
+    let copies = ["idem-macros/src/duration.rs", "idem-runtime/src/util/duration.rs"].map(read);
     assert!(
         copies[0] == copies[1],
-        "copy idem-runtime/src/duration.rs to idem-macros/src"
+        "copy idem-runtime/src/util/duration.rs to idem-macros/src"
     );
 }
 

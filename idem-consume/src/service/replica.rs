@@ -2,7 +2,7 @@
 //! passes that on to the consumers.
 //!
 //! This *reporter* writes every two seconds while anything changes. What it has read is leased (see the runtime's
-//! `replicas/member.rs`). A delivery needs that lease before it calls a handler, which makes a pause hold, and before
+//! `features/replicas/member.rs`). A delivery needs that lease before it calls a handler, which makes a pause hold, and before
 //! it settles the message, where it *hands the message over* to each handler that only another version has.
 //!
 //! A message that was acknowledged before a new handler was known can still come again. So a session that has settled

@@ -8,7 +8,7 @@ use sqlx::Pool;
 use crate::backend::group::Hazard;
 use crate::backend::tables::SideTable;
 use crate::backend::transactions::Transactions;
-use crate::finding::Finding;
+use crate::util::finding::Finding;
 
 /// The doctor's checks that differ between databases. The default methods report nothing, for a database that lacks the
 /// checked feature.

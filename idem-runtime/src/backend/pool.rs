@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use sqlx::{Database, Pool};
 
 use crate::message::tenant::Tenant;
-use crate::sqlx_internals::{AsyncSemaphore, PoolEnd};
+use crate::util::sqlx_internals::{AsyncSemaphore, PoolEnd};
 
 static POOLS: RwLock<BTreeMap<usize, PoolEntry>> = RwLock::new(BTreeMap::new());
 

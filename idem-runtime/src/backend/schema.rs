@@ -4,9 +4,9 @@ use std::future::ready;
 use std::time::{Duration, Instant};
 
 use crate::backend::transactions::Transactions;
-use crate::backoff::Backoff;
-use crate::codes::{self, ErrorClass};
-use crate::sqlx_internals::sleep;
+use crate::util::backoff::Backoff;
+use crate::util::codes::{self, ErrorClass};
+use crate::util::sqlx_internals::sleep;
 
 /// How a database creates and upgrades the tables.
 pub trait Schema: Transactions {

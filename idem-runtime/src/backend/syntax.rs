@@ -39,7 +39,7 @@ pub struct Syntax {
     /// Wraps a statement in a transaction of its own, whatever the session's defaults are. It uses READ COMMITTED,
     /// which takes no gap locks and has no serialization failures.
     pub(crate) committed: fn(&str) -> String,
-    /// Builds the statements of the [idle loops' poll](crate::background::poll), in as few bytes as possible. `writes`
+    /// Builds the statements of the [idle loops' poll](crate::features::background::poll), in as few bytes as possible. `writes`
     /// is empty, or has statements that each end with a semicolon.
     pub(crate) poll: fn(writes: &str, select: &str) -> String,
     /// Begins a transaction that only reads.

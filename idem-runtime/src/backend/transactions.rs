@@ -17,9 +17,9 @@ use crate::backend::events::EventRow;
 use crate::backend::options::{InFlight, Isolation};
 use crate::backend::query::Query;
 use crate::backend::shortcut::Shortcut;
-use crate::codes::{self, ErrorClass};
-use crate::sqlx_internals::detached::LeakOnDrop;
-use crate::sqlx_internals::nesting;
+use crate::util::codes::{self, ErrorClass};
+use crate::util::sqlx_internals::detached::LeakOnDrop;
+use crate::util::sqlx_internals::nesting;
 
 /// How each database begins, seals and ends a delivery's transaction. The *seal* checks before COMMIT that the
 /// transaction is still the one that holds the claim. `protocol/driver.rs` calls these methods in order. The default

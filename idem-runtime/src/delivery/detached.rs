@@ -118,5 +118,5 @@ impl<DB: Backend> DetachedSavepoint<DB> {
 
 /// Awaits a future for at most this long, on sqlx's async runtime.
 pub async fn within<F: Future>(limit: Duration, future: F) -> Option<F::Output> {
-    crate::sqlx_internals::timeout(limit, future).await.ok()
+    crate::util::sqlx_internals::timeout(limit, future).await.ok()
 }

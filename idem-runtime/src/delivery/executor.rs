@@ -6,7 +6,7 @@ use futures_util::stream::BoxStream;
 use sqlx::{Database, Either, Execute, Executor, SqlStr};
 
 use crate::delivery::tx::Tx;
-use crate::sqlx_internals::features::{with_macros, without_macros};
+use crate::util::sqlx_internals::features::{with_macros, without_macros};
 
 type Row<DB> = <DB as Database>::Row;
 type Step<DB> = Either<<DB as Database>::QueryResult, Row<DB>>;

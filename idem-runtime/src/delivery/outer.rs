@@ -15,7 +15,7 @@ use crate::protocol::failpoints::{self, Point};
 use crate::protocol::source::{Connecting, Source, ready};
 use crate::protocol::steps::{Nesting, Steps};
 use crate::protocol::trace::Trace;
-use crate::sqlx_internals::nesting;
+use crate::util::sqlx_internals::nesting;
 
 /// Begins a transaction for deliveries to join, from a pool or a connection. Deliveries can also join a transaction
 /// from sqlx's own `begin`, but this one is safer:

@@ -1,9 +1,9 @@
 //! `retry`: runs a delivery again after it lost a conflict.
 
-use crate::backoff::Retries;
 use crate::error::convert::AsError;
 use crate::error::transient::is_conflict;
 use crate::protocol::trace::Trace;
+use crate::util::backoff::Retries;
 
 /// Runs a unit of work again if it lost a conflict with another transaction: after a serialization failure or a
 /// deadlock, and only then. Between two runs it waits some milliseconds, outside of any transaction, with exponential

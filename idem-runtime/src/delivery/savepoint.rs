@@ -9,7 +9,7 @@ use crate::delivery::once::AsyncFunc;
 use crate::error::Error;
 #[cfg(feature = "outbox")]
 use crate::event::pending::Pending;
-use crate::sqlx_internals::{SQLX_SAVEPOINT, nesting};
+use crate::util::sqlx_internals::{SQLX_SAVEPOINT, nesting};
 
 /// Runs a part of a handler in a savepoint. If the closure fails, its writes are rolled back and the transaction goes
 /// on, even on PostgreSQL, where a failed statement otherwise aborts the whole transaction. Use it for statements that

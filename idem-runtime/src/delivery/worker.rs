@@ -17,7 +17,7 @@ use crate::protocol::first_use;
 use crate::protocol::received::PoolSource;
 use crate::protocol::request::Request;
 use crate::protocol::source::{Cached, Connecting, EffectSource, Source};
-use crate::sqlx_internals::{nesting, timeout};
+use crate::util::sqlx_internals::{nesting, timeout};
 
 /// Keeps one connection of a pool for a loop of deliveries, and replaces it when it breaks. Pass `&mut worker` where
 /// you would pass `&pool`, with one worker for each task.

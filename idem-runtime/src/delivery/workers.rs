@@ -25,7 +25,7 @@ use crate::protocol::request::Request;
 use crate::protocol::source::{Connecting, EffectSource, Sharing, Source};
 use crate::protocol::waitlist::{Turn, Waitlist};
 use crate::protocol::watchdog::Watchdog;
-use crate::sqlx_internals::{nesting, sleep, spawn, timeout};
+use crate::util::sqlx_internals::{nesting, sleep, spawn, timeout};
 
 /// How long an idle connection is kept for the next delivery. A short wait is needed because the next delivery only
 /// starts after the previous one has returned its result.

@@ -2,9 +2,9 @@
 
 use std::error::Error as StdError;
 
-use crate::codes::Stale;
 use crate::error::advice;
 use crate::error::transient::{is_transient, stale};
+use crate::util::codes::Stale;
 
 /// The fields are `None` if the error's type reveals nothing.
 #[derive(Clone, Copy, Default)]

@@ -1,16 +1,16 @@
 //! Maps errors of sqlx to errors of the library, depending on the step that failed.
 
 use crate::backend::transactions::CommitFailure;
-use crate::codes;
-use crate::codes::ErrorClass;
 use crate::error::Error;
 use crate::error::cause::Cause;
 use crate::error::find::carried;
 use crate::error::letter::LetterError;
 use crate::error::step::Step;
-use crate::finding::{Finding, Report};
 use crate::message::fingerprint::Comparison;
 use crate::message::tombstone::{Tombstone, time_of};
+use crate::util::codes;
+use crate::util::codes::ErrorClass;
+use crate::util::finding::{Finding, Report};
 
 impl Error {
     /// Whether the connection is unusable.

@@ -11,7 +11,7 @@ use std::sync::{Mutex, PoisonError};
 
 use sea_orm::{ConnAcquireErr, DbErr};
 
-use crate::codes::ErrorClass;
+use crate::util::codes::ErrorClass;
 
 /// How many different errors are remembered. A failed delivery looks its error up right after its rollback, so this has
 /// to exceed the number of deliveries that can fail at once.

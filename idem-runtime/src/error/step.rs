@@ -1,7 +1,7 @@
 //! The step of the work at which the database failed, and what to do about it.
 
-use crate::codes;
-use crate::codes::refusal::Refusal;
+use crate::util::codes;
+use crate::util::codes::refusal::Refusal;
 
 /// What the library was doing when the database failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

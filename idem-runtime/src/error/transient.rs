@@ -4,8 +4,6 @@ use std::error::Error as StdError;
 
 use sqlx::error::DatabaseError;
 
-use crate::codes;
-use crate::codes::{ErrorClass, Stale};
 use crate::error::cause::Cause;
 use crate::error::chain::{downcast, links};
 #[cfg(feature = "sea-orm")]
@@ -13,6 +11,8 @@ use crate::error::hidden;
 use crate::error::io::is_transient_io;
 use crate::error::step::Step;
 use crate::error::{Error, mark, pool, unanswered};
+use crate::util::codes;
+use crate::util::codes::{ErrorClass, Stale};
 
 /// Whether the same message may succeed when it is delivered again. Accepts any error: your own, one from `anyhow`, a
 /// box. The first of the following that is found anywhere in the chain of sources decides:

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::decode;
 use crate::message::invalid_event::InvalidEvent;
+use crate::util::decode;
 use crate::verdict::received::Received;
 
 pub(crate) type Headers = BTreeMap<String, String>;

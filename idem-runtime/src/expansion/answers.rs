@@ -9,9 +9,9 @@ use std::marker::PhantomData;
 use futures_util::future::BoxFuture;
 
 use crate::backend::Backend;
-use crate::effects::effect::{Call, Effect, Failed, Found, Json, unfit};
-use crate::effects::read::Reads;
 use crate::expansion::effects::Storable;
+use crate::features::effects::effect::{Call, Effect, Failed, Found, Json, unfit};
+use crate::features::effects::read::Reads;
 use crate::message::replay::Codec;
 
 /// The type of the value that a `call` returns. rustc infers it from the call before it looks at the parameter, so a

@@ -2,8 +2,6 @@
 
 use std::error::Error as StdError;
 
-use crate::attempts::attempt::Attempt;
-use crate::attempts::second;
 use crate::backend::Backend;
 use crate::delivery::batch::Batch;
 use crate::delivery::builder::Delivery;
@@ -15,6 +13,8 @@ use crate::error::body::BodyError;
 use crate::error::convert::AsError;
 use crate::expansion::ended::{Ended, Origin};
 use crate::expansion::run::Runs;
+use crate::features::attempts::attempt::Attempt;
+use crate::features::attempts::second;
 use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::received::ReceivedSource;
 use crate::protocol::request::{MessageRequest, Request};

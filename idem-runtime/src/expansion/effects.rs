@@ -3,24 +3,24 @@
 pub use core::assert;
 use std::time::Duration;
 
-pub use crate::effects::effect::Effect;
-pub use crate::effects::provider::Provider;
+pub use crate::features::effects::effect::Effect;
+pub use crate::features::effects::provider::Provider;
 pub use crate::protocol::source::EffectSource;
 
-use crate::attempts::attempt::Attempt;
 use crate::backend::Backend;
 use crate::backend::tables::EFFECTS;
 use crate::delivery::builder::Delivery;
 use crate::delivery::outcome::Outcome;
-use crate::effects::effect::{Calls, Json, unfit};
-use crate::effects::key::EffectKey;
-use crate::effects::names;
-use crate::effects::read::{Fence, Reads};
-use crate::effects::resolve::request::HttpRequest;
-use crate::effects::resolve::{Resolution, resolve, try_claim};
 use crate::error::Error;
 use crate::expansion::ended::{Ended, Failed};
 use crate::expansion::run::Runs;
+use crate::features::attempts::attempt::Attempt;
+use crate::features::effects::effect::{Calls, Json, unfit};
+use crate::features::effects::key::EffectKey;
+use crate::features::effects::names;
+use crate::features::effects::read::{Fence, Reads};
+use crate::features::effects::resolve::request::HttpRequest;
+use crate::features::effects::resolve::{Resolution, resolve, try_claim};
 use crate::message::consumer;
 use crate::message::replay::{Codec, Replay};
 use crate::protocol::decide::{Decision, Earlier, earlier_value};

@@ -1,9 +1,9 @@
 //! The result of one run of a delivery, and the decision to run it again after a conflict with another transaction.
 
-use crate::backoff;
 use crate::delivery::outcome::{BatchOutcome, Outcome};
 use crate::error::Error;
 use crate::error::transient::is_conflict;
+use crate::util::backoff;
 
 /// Converts the library's errors to the handler's.
 pub type Failed<E> = fn(Error) -> E;

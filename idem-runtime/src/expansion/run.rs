@@ -13,19 +13,19 @@ use std::task::{Context, Poll, ready};
 use futures_util::future::{BoxFuture, Either};
 use sqlx::Transaction;
 
-use crate::attempts::attempt::Attempt;
 use crate::backend::Backend;
-use crate::coalescing::seat::Work;
 use crate::delivery::outcome::Outcome;
 use crate::delivery::tx::Tx;
-#[cfg(feature = "effects")]
-use crate::effects::read::Fence;
 use crate::error::Error;
 use crate::error::body::BodyError;
 use crate::expansion::coalesce::{GroupResult, Member, Placement, Turn, Watch};
 use crate::expansion::ended::{Ended, Failed, Origin};
 use crate::expansion::kept::{CloneFn, Kept};
 use crate::expansion::site::Site;
+use crate::features::attempts::attempt::Attempt;
+use crate::features::coalescing::seat::Work;
+#[cfg(feature = "effects")]
+use crate::features::effects::read::Fence;
 use crate::message::replay::Codec;
 use crate::protocol::connection::{Cleanup, TransactionHandle};
 use crate::protocol::driver::{Begin, Driver, EarlyExit, Fresh, Hold, SourceAnswer};

@@ -28,7 +28,7 @@ impl Precompile for Deliveries {
             let delivery = Delivery::of("", "");
             #[cfg(feature = "effects")]
             {
-                use crate::effects::{Effect, Failed, Provider};
+                use crate::features::effects::{Effect, Failed, Provider};
 
                 let effect = Effect::new("", Provider::once(), &(), async |_| Ok::<(), Failed>(()));
                 delivery.effect(pool, effect).await.ok();

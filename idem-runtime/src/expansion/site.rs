@@ -6,9 +6,9 @@ use std::io::Write as _;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Mutex, PoisonError};
 
-use crate::doctor::program::handlers_that_share;
-use crate::finding::Finding;
+use crate::operating::doctor::program::handlers_that_share;
 use crate::registry::{Handler, handlers};
+use crate::util::finding::Finding;
 
 /// The handlers that have been called, each with its database's name.
 static CALLED: Mutex<Vec<(&str, &Handler)>> = Mutex::new(Vec::new());
@@ -97,7 +97,7 @@ impl Site {
 fn announce(finding: &Finding) {
     #[cfg(feature = "tracing")]
     if tracing::event_enabled!(target: "idem", tracing::Level::WARN) {
-        let finding = crate::finding::one_line(&finding.to_string());
+        let finding = crate::util::finding::one_line(&finding.to_string());
         tracing::warn!(target: "idem", %finding, "handlers share a consumer");
         return;
     }

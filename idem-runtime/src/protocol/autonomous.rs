@@ -7,13 +7,13 @@ use crate::backend::ledger::LedgerSql;
 use crate::backend::options::Isolation;
 use crate::backend::query::QueryResult;
 use crate::backend::tables::SideTable;
-use crate::codes;
 use crate::error::Error;
 use crate::error::letter::LetterError;
 use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::driver::begin_outer_with;
 use crate::protocol::steps::{Nesting, Steps};
-use crate::sqlx_internals::nesting;
+use crate::util::codes;
+use crate::util::sqlx_internals::nesting;
 
 /// Runs and commits one statement that is written for all databases, in one round trip. If the statement contains
 /// [users' data](crate::backend::data), that data is sent first, as bound parameters.

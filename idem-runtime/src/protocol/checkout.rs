@@ -14,7 +14,7 @@ use crate::backend::Backend;
 use crate::backend::transactions::commit_nothing;
 use crate::error::Error;
 use crate::error::step::Step;
-use crate::sqlx_internals::{return_to_pool, spawn, timeout};
+use crate::util::sqlx_internals::{return_to_pool, spawn, timeout};
 
 /// A connection that has not answered for this long may have gone silent.
 pub(crate) const SILENCE: Duration = Duration::from_secs(5);

@@ -22,7 +22,6 @@ use crate::backend::pool::address;
 use crate::backend::probe::Interruption;
 use crate::backend::route::Route;
 use crate::backend::transactions::{self, Limit};
-use crate::codes::Stale;
 use crate::error::Error;
 use crate::error::transient::stale;
 use crate::protocol::checkout::{self, SILENCE};
@@ -30,7 +29,8 @@ use crate::protocol::cut_off;
 use crate::protocol::quota::Place;
 use crate::protocol::waitlist::{Successor, Waitlist};
 use crate::protocol::watchdog::Watch;
-use crate::sqlx_internals::{can_spawn, nesting};
+use crate::util::codes::Stale;
+use crate::util::sqlx_internals::{can_spawn, nesting};
 use crate::verdict::received::Received;
 
 /// The connection of one delivery. Dropped at any point, it restores the connection's state or closes the connection.

@@ -15,7 +15,7 @@ use crate::backend::Backend;
 use crate::backend::probe::{Interruption, Session};
 use crate::protocol::checkout::SILENCE;
 use crate::protocol::unanswered;
-use crate::sqlx_internals::{spawn, timeout};
+use crate::util::sqlx_internals::{spawn, timeout};
 
 /// Closes a connection on which a statement may be running, and ends that statement if there is an `interruption`.
 /// `since` is when the connection was taken from the pool. `permits` are kept for as long as it stays open.

@@ -11,7 +11,6 @@ use std::time::SystemTime;
 
 use crate::backend::Backend;
 use crate::backend::claims::{ClaimKey, ClaimOptions, InsertOutcome, Row, StoredClaim};
-use crate::codes::{self, ErrorClass};
 use crate::error::Error;
 use crate::error::cause::Cause;
 use crate::error::letter::LetterError;
@@ -24,6 +23,7 @@ use crate::message::value::InvalidValue;
 use crate::message::version::ClaimedVersion;
 use crate::protocol::decide::days::{no_day, no_days, why_no_day};
 use crate::protocol::request::{MOST_CLAIMS, MessageRequest, Request};
+use crate::util::codes::{self, ErrorClass};
 
 /// The result of a claim.
 #[derive(Debug)]

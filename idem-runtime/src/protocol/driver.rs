@@ -23,7 +23,7 @@ use crate::protocol::source::{Cached, Source};
 use crate::protocol::steps::{Nesting, Steps};
 use crate::protocol::trace::Trace;
 use crate::protocol::watchdog::Watch;
-use crate::sqlx_internals::nesting;
+use crate::util::sqlx_internals::nesting;
 use crate::verdict::received::Received;
 
 /// Takes a connection for a delivery, begins the transaction and inserts the claim. It then holds the connection until

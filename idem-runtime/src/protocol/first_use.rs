@@ -12,12 +12,12 @@ use futures_util::FutureExt as _;
 use crate::backend::Backend;
 use crate::backend::claims::Engine;
 use crate::backend::pool::PoolState;
-use crate::codes::{self, ErrorClass};
 use crate::error::Error;
 use crate::error::cause::Cause;
 use crate::error::step::Step;
-use crate::finding::{Finding, Report};
 use crate::protocol::connection::ConnectionGuard;
+use crate::util::codes::{self, ErrorClass};
+use crate::util::finding::{Finding, Report};
 
 /// Fails if the table of claims uses a storage engine without transactions. Once a pool has passed, it is not checked
 /// again. Call this only for databases that have several storage engines.

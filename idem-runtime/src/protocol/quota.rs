@@ -7,7 +7,7 @@ use sqlx::Pool;
 
 use crate::backend::Backend;
 use crate::backend::pool::{PoolState, Purpose, QuotaState, lock};
-use crate::sqlx_internals::AsyncSemaphore;
+use crate::util::sqlx_internals::AsyncSemaphore;
 
 /// A semaphore with one permit for each connection that may be used.
 pub(crate) struct Quota(Arc<QuotaState>);

@@ -6,11 +6,11 @@ use sqlx::Pool;
 
 use crate::backend::Backend;
 use crate::backend::route::Route;
-use crate::codes::{self, ErrorClass};
 use crate::error::Error;
 use crate::protocol::connection::{ConnectionGuard, Lending};
 use crate::protocol::stores::Deriving;
-use crate::sqlx_internals::nesting;
+use crate::util::codes::{self, ErrorClass};
+use crate::util::sqlx_internals::nesting;
 use crate::verdict::http_trail::HttpTrail;
 use crate::verdict::received::Received;
 

@@ -12,7 +12,6 @@ use crate::backend::Backend;
 use crate::backend::claims::{ClaimKey, ClaimOptions};
 use crate::backend::options::InFlight;
 use crate::backend::transactions::{CommitFailure, Wait};
-use crate::backoff::Retries;
 use crate::error::Error;
 use crate::error::body::BodyError;
 use crate::error::transient::is_conflict;
@@ -28,7 +27,8 @@ use crate::protocol::letter::replay::{self, Replay};
 use crate::protocol::request::Request;
 use crate::protocol::trace::Trace;
 use crate::protocol::watchdog::Watch;
-use crate::sqlx_internals::{nesting, timeout};
+use crate::util::backoff::Retries;
+use crate::util::sqlx_internals::{nesting, timeout};
 
 /// How often a claim is tried again after it lost a conflict with another transaction.
 const CLAIM_RETRIES: u32 = 5;

@@ -20,7 +20,7 @@ use sqlx::{Connection as _, Pool};
 use crate::backend::Backend;
 use crate::backend::pool::{PoolState, lock};
 use crate::protocol::checkout::SILENCE;
-use crate::sqlx_internals::{sleep, spawn, timeout};
+use crate::util::sqlx_internals::{sleep, spawn, timeout};
 
 /// The server is only asked about its sessions once a connection has been out of its pool for this long. An ordinary
 /// cancellation gets its answer sooner, and so costs no second connection.

@@ -14,7 +14,7 @@ use crate::backend::pool::lock;
 use crate::backend::transactions::kept_sessions::NextClaim;
 use crate::protocol::mailbox::Mailbox;
 use crate::protocol::quota::{Place, Quota, Waiter};
-use crate::sqlx_internals::sleep;
+use crate::util::sqlx_internals::sleep;
 
 /// How long a delivery at least relies on a claim that another one is sending for it, and half as long as it does at
 /// most. The COMMIT in front of that claim can wait for a lock or a standby, which must not hold up other keys.

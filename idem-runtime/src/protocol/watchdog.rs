@@ -21,7 +21,7 @@ use crate::backend::transactions::Wait;
 use crate::error::Error;
 use crate::error::step::Step;
 use crate::protocol::checkout::SILENCE;
-use crate::sqlx_internals::{sleep, timeout};
+use crate::util::sqlx_internals::{sleep, timeout};
 
 /// How often the watchdog examines a delivery, and how long its *probe*, a query on a new connection, may take.
 const INTERVAL: Duration = Duration::from_secs(10);

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
-use crate::duration;
 use crate::registry::handlers;
 use crate::registry::recorded::{RecordedWindows, decode};
 use crate::registry::retain::Retain;
+use crate::util::duration;
 
 /// How long the claims of each consumer are kept, and how long its broker may redeliver.
 ///

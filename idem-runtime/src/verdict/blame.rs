@@ -3,7 +3,6 @@
 use std::error::Error as StdError;
 use std::time::Duration;
 
-use crate::codes::Stale;
 use crate::error::Error;
 use crate::error::cause::Cause;
 use crate::error::chain::{downcast, links};
@@ -11,6 +10,7 @@ use crate::error::io::is_unreachable;
 use crate::error::mark::{Mark, Says};
 use crate::error::step::Step;
 use crate::error::transient::{is_conflict, is_transient, is_unanswered, is_unique_violation, stale};
+use crate::util::codes::Stale;
 use crate::verdict::circuit::Symptom;
 use crate::verdict::group;
 use crate::verdict::kind::Reason;

@@ -5,9 +5,9 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::backoff::Backoff;
-use crate::codes::refusal::Refusal;
 use crate::error::chain::{downcast, links};
+use crate::util::backoff::Backoff;
+use crate::util::codes::refusal::Refusal;
 use crate::verdict::breaker::{Breaker, Outage};
 use crate::verdict::circuit::Limits;
 

@@ -6,9 +6,9 @@ use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
-use crate::decode;
 use crate::error::convert::AsError;
 use crate::message::fingerprint;
+use crate::util::decode;
 use crate::verdict::admission::{Admission, Deadline};
 use crate::verdict::blame::Failure;
 use crate::verdict::http_trail::HttpTrail;

@@ -201,7 +201,7 @@ async fn the_sql_in_the_docs_restores_claims_from_the_archive() {
     many(&pool, "billing", "old ", 30.0 * DAY, 5).await;
     let pruner = Pruner::new(&pool).window("billing", WEEK).archive(Archive::table());
     assert_eq!(pruner.run_once().await.unwrap().archived, 5);
-    let docs = include_str!("../../../idem-runtime/src/archive/restoring.md");
+    let docs = include_str!("../../../idem-runtime/src/features/archive/restoring.md");
     let (_, statement) = docs.split_once(&format!("-- {}\n", db::NAME)).unwrap();
     let (statement, _) = statement.split_once(';').unwrap();
     for _ in 0..2 {

@@ -35,7 +35,7 @@ const NOT_WALKED: [(&str, &str); 6] = [
     // This one only tells `migrate` to upgrade the table.
     ("sqlite/schema.rs", "RowNotFound"),
     // The command line has its own words for this one, and those are walked.
-    ("src/pruning.rs", "because the archive cannot be written"),
+    ("src/features/pruning.rs", "because the archive cannot be written"),
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

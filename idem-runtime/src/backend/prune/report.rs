@@ -1,6 +1,6 @@
 //! What a run of the pruner did, and what a run would do.
 
-use crate::finding::counted;
+use crate::util::finding::counted;
 
 /// What a run of the pruner did.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

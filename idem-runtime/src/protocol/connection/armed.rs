@@ -4,12 +4,12 @@ use std::error::Error as StdError;
 
 use crate::backend::Backend;
 use crate::backend::transactions::{CommitFailure, CommitOptions};
-use crate::codes::Stale;
 use crate::error::Error;
 use crate::error::transient::stale;
 use crate::protocol::connection::{Cleanup, OnCommit};
 use crate::protocol::watchdog::Watch;
-use crate::sqlx_internals::nesting;
+use crate::util::codes::Stale;
+use crate::util::sqlx_internals::nesting;
 
 /// The connection of an open transaction or savepoint. Dropping the [`ConnectionGuard`] rolls the transaction back,
 /// unless one of these methods has already ended it.

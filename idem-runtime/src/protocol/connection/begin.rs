@@ -10,7 +10,7 @@ use crate::backend::shortcut::Shortcut;
 use crate::backend::transactions::kept_sessions::PipelinedBegin;
 use crate::protocol::connection::{Cleanup, ConnectionGuard, TransactionHandle};
 use crate::protocol::request::Request;
-use crate::sqlx_internals::nesting;
+use crate::util::sqlx_internals::nesting;
 
 /// In these methods, `outer` is sqlx's depth before the transaction, and a `statement` of `None` sets a savepoint.
 impl<DB: Backend> ConnectionGuard<'_, DB> {

@@ -21,7 +21,7 @@ use crate::backend::Backend;
 use crate::backend::transactions::CommitFailure;
 use crate::protocol::connection::{Chain, ChainedClaim, Cleanup, ConnectionGuard};
 use crate::protocol::waitlist::Waitlist;
-use crate::sqlx_internals::yield_now;
+use crate::util::sqlx_internals::yield_now;
 
 impl<DB: Backend> ConnectionGuard<'_, DB> {
     /// Lets each delivery on this connection send the claim of a delivery from `waitlist` together with its COMMIT.

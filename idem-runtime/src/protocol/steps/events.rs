@@ -1,12 +1,12 @@
 //! The step that writes a delivery's events before its commit.
 
 use crate::backend::Backend;
-use crate::codes::{self, ErrorClass};
 use crate::error::Error;
 use crate::error::step::Step;
 use crate::event::pending::Pending;
 use crate::protocol::steps::Steps;
 use crate::protocol::stores::Deriving;
+use crate::util::codes::{self, ErrorClass};
 
 impl<'s, DB: Backend> Steps<'s, DB> {
     /// Makes the commit write these events.

@@ -1,6 +1,6 @@
 //! The messages of one key, which may follow each other into the queue of a group or a batch.
 //!
-//! The steps are those of `idem-consume`'s `lanes.rs` and `delivery/call.rs`, and of the runtime's `coalescing/`. Any task may
+//! The steps are those of `idem-consume`'s `lanes.rs` and `delivery/call.rs`, and of the runtime's `features/coalescing/`. Any task may
 //! be frozen between two steps. A message that is not settled comes again in a new session, which starts from the same state.
 
 use stateright::{Model, Property};

@@ -2,7 +2,7 @@
 //!
 //! Each process has a consumer, which takes messages from the broker, and a reader of the table. Either may be frozen
 //! between any two steps. The steps are those of `idem-consume`'s `delivery/waiting.rs` and the runtime's
-//! `inbox/subscription.rs`. As elsewhere, the time for which a worker holds a message is part of the redelivery window.
+//! `features/inbox/subscription.rs`. As elsewhere, the time for which a worker holds a message is part of the redelivery window.
 
 use stateright::{Model, Property};
 

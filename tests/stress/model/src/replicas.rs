@@ -1,6 +1,6 @@
 //! A process with a new handler starts beside old replicas, which may be frozen between any two steps.
 //!
-//! The steps are those of the runtime's `replicas/member.rs`, and of `idem-consume`'s `delivery/handover.rs`. A report
+//! The steps are those of the runtime's `features/replicas/member.rs`, and of `idem-consume`'s `delivery/handover.rs`. A report
 //! writes the process's row, and then reads the others'. An answer that is lost is a report that ends early. With slow commits,
 //! a report may look at its own row instead of writing it, and a write may become visible long after its time was taken.
 

@@ -1,6 +1,6 @@
 //! The ledger of effects: one message, two workers, a slow network, a provider with a webhook, and a clock.
 //!
-//! | here | in `idem-runtime/src/effects` |
+//! | here | in `idem-runtime/src/features/effects` |
 //! |---|---|
 //! | [`Action::Start`], [`Action::StartChanged`] | `Resolver::start` |
 //! | [`Action::Decide`], [`Action::FindFails`] | `Resolver::find`, then `next` |

@@ -1,0 +1,81 @@
+//! Creates and upgrades the tables on MySQL and MariaDB while consumers run, and records their format.
+
+use sqlx::mysql::MySqlDatabaseError;
+use sqlx::{AssertSqlSafe, MySqlConnection};
+
+use crate::backend::schema::{DdlRetry, Record, Schema};
+use crate::features::format::FORMAT;
+use crate::operating::schema::sql;
+
+/// Fails unless the table has every column that the library uses, and the pruner's index.
+const PROBE: &str = "SELECT consumer, message_id, processed_at, version, fingerprint, result, repeats \
+        FROM processed_messages FORCE INDEX (processed_messages_processed_at) WHERE 1 = 0";
+
+/// Limits the session's waits for locks to a second. Variables keep the previous limits for [`UNBOUND`].
+const BOUND: &str = "SET @idem_lock_wait = @@SESSION.lock_wait_timeout, SESSION lock_wait_timeout = 1, \
+    @idem_row_wait = @@SESSION.innodb_lock_wait_timeout, SESSION innodb_lock_wait_timeout = 1";
+
+const UNBOUND: &str = "SET SESSION lock_wait_timeout = @idem_lock_wait, SESSION innodb_lock_wait_timeout = @idem_row_wait, \
+    @idem_lock_wait = NULL, @idem_row_wait = NULL";
+
+impl Schema for sqlx::MySql {
+    const BEFORE_CREATE: &str = "";
+    // Roll back after reading the tables' format, because with `autocommit` off, even a read begins a transaction.
+    const AFTER_READING_FORMAT: Option<&str> = Some("ROLLBACK AND NO CHAIN NO RELEASE");
+
+    async fn probe_claims(conn: &mut MySqlConnection) -> sqlx::Result<()> {
+        sqlx::raw_sql(PROBE).execute(conn).await.map(drop)
+    }
+
+    async fn upgrade_claims(conn: &mut MySqlConnection) -> sqlx::Result<()> {
+        sqlx::raw_sql(BOUND).execute(&mut *conn).await?;
+        let done = change(conn).await;
+        let unbound = sqlx::raw_sql(UNBOUND).execute(conn).await;
+        done.and(unbound.map(drop))
+    }
+
+    async fn locate_format(_: &mut MySqlConnection) -> sqlx::Result<Record> {
+        Ok(Record::Found("idem_format".to_owned(), None))
+    }
+
+    /// Checks that the server is not read-only. A replica would accept an administrator's write, and would then differ
+    /// from its source.
+    fn may_record_format(_: &str, _: bool) -> String {
+        "SELECT 1 FROM DUAL WHERE CAST(@@read_only AS BINARY) IN ('0', 'OFF')".to_owned()
+    }
+
+    async fn record_format(conn: &mut MySqlConnection, table: &str, create: Option<String>) -> sqlx::Result<()> {
+        let create = create.map(|create| create + " ENGINE = InnoDB; ").unwrap_or_default();
+        let statements =
+            format!("{create}INSERT IGNORE INTO {table} (version) VALUES ({FORMAT}); COMMIT AND NO CHAIN NO RELEASE");
+        sqlx::raw_sql(BOUND).execute(&mut *conn).await?;
+        let done = sqlx::raw_sql(AssertSqlSafe(statements)).execute(&mut *conn).await;
+        let unbound = sqlx::raw_sql(UNBOUND).execute(conn).await;
+        done.and(unbound).map(drop)
+    }
+}
+
+/// Creates the table and runs each upgrade statement. MySQL has no "IF NOT EXISTS" for adding a column or an index, so
+/// an error about a duplicate name counts as success.
+async fn change(conn: &mut MySqlConnection) -> sqlx::Result<()> {
+    let mut retry = DdlRetry::new();
+    for statement in std::iter::once(sql::MYSQL).chain(sql::MYSQL_UPGRADE.split_inclusive(";\n")) {
+        while let Err(error) = sqlx::raw_sql(statement).execute(&mut *conn).await {
+            if is_there(&error) {
+                break;
+            }
+            if !retry.allows(&error).await {
+                return Err(error);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Whether the error reports a duplicate name of a column or of an index.
+fn is_there(error: &sqlx::Error) -> bool {
+    error
+        .as_database_error()
+        .and_then(|error| error.try_downcast_ref::<MySqlDatabaseError>())
+        .is_some_and(|error| matches!(error.number(), 1060 | 1061))
+}

@@ -1,0 +1,121 @@
+//! How portable statements are spelled and run on MySQL and MariaDB.
+
+use futures_util::future::BoxFuture;
+use sqlx::mysql::{MySqlQueryResult, MySqlRow};
+use sqlx::{MySql, MySqlConnection, Row as _};
+
+use crate::backend::query::{Query, QueryResult, Row};
+use crate::backend::side_queries::SideQueries as _;
+use crate::backend::syntax::Syntax;
+use crate::databases::mysql::data;
+use crate::databases::mysql::inbox::without_index_names;
+use crate::databases::mysql::query::{self, TRANSACTION_IN_PROGRESS, constant, has_number};
+
+/// The start of a statement that fails in an open transaction. It keeps the library's own statements from committing what
+/// someone has left on the connection, without a ROLLBACK that would count as a failure in the server's statistics.
+const REFUSE_OPEN: &str = "SET TRANSACTION";
+
+impl Query for MySql {
+    const SYNTAX: &Syntax = &Syntax {
+        quote: |text| constant(text.as_bytes()),
+        fingerprint: |bytes| constant(bytes),
+        now: "(TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) DIV 1000)",
+        #[cfg(feature = "outbox")]
+        soon: "UNIX_TIMESTAMP()*1000+999",
+        timestamp: "CURRENT_TIMESTAMP(6)",
+        for_update: "FOR UPDATE",
+        headers: Self::HEADERS,
+        no_table: "FROM DUAL",
+        or_update: |_| "ON DUPLICATE KEY UPDATE".to_owned(),
+        returning: |columns, table, row| format!("; SELECT {columns} FROM {table} WHERE {row} AND ROW_COUNT() > 0"),
+        reading: |queries| format!("{REFUSE_OPEN} READ WRITE; {queries}; COMMIT AND NO CHAIN NO RELEASE"),
+        committed: |statement| {
+            format!(
+                "{REFUSE_OPEN} ISOLATION LEVEL READ COMMITTED; START TRANSACTION; {statement}; COMMIT AND NO CHAIN NO RELEASE"
+            )
+        },
+        poll: |writes, select| match writes {
+            "" => Self::SYNTAX.read(select),
+            _ => (Self::SYNTAX.committed)(&format!("{writes}{select}")),
+        },
+        #[cfg(feature = "effects")]
+        begin_reading: "START TRANSACTION READ ONLY",
+        #[cfg(feature = "effects")]
+        count_changes: None,
+        tables: &crate::backend::tables::MYSQL,
+        opens_transaction: true,
+        settings: None,
+        is_embedded: false,
+        store: "SELECT DATABASE(), DATABASE(), 0",
+        cluster: None,
+        #[cfg(feature = "outbox")]
+        through_gate,
+    };
+
+    fn query(conn: &mut MySqlConnection, sql: String) -> BoxFuture<'_, sqlx::Result<QueryResult>> {
+        Box::pin(async move {
+            let unhinted = without_index_names(&sql);
+            let mut result = send(conn, sql).await;
+
+            // A program's own migration may have given the inbox's indexes other names (ER_KEY_DOES_NOT_EXITS).
+            // Statements that name those indexes are rolled back first, and are safe to repeat.
+            if let Some(unhinted) = unhinted
+                && result.error.as_ref().is_some_and(|error| has_number(error, 1176))
+            {
+                result = send(conn, unhinted).await;
+            }
+            if let Some(error) = result.error {
+                return Err(error);
+            }
+            let mut all = QueryResult {
+                rows: Vec::new(),
+                changed: result.done.iter().map(MySqlQueryResult::rows_affected).sum(),
+            };
+            for row in result.rows {
+                all.add_row(row);
+            }
+            Ok(all)
+        })
+    }
+}
+
+/// Sends the statements. If their first one refuses an open transaction, rolls that back and sends them again.
+async fn send(conn: &mut MySqlConnection, statements: String) -> query::QueryResult {
+    if !statements.starts_with(REFUSE_OPEN) {
+        return data::query(conn, statements).await;
+    }
+    let result = data::query(conn, statements.clone()).await;
+    let is_open = result
+        .error
+        .as_ref()
+        .is_some_and(|error| has_number(error, TRANSACTION_IN_PROGRESS));
+    if is_open && result.done.is_empty() {
+        return data::query(conn, format!("ROLLBACK AND NO CHAIN NO RELEASE; {statements}")).await;
+    }
+    result
+}
+
+impl Row for MySqlRow {
+    fn optional_number(&self, column: usize) -> sqlx::Result<Option<i64>> {
+        self.try_get_unchecked(column)
+    }
+
+    fn optional_text(&self, column: usize) -> sqlx::Result<Option<String>> {
+        self.try_get_unchecked(column)
+    }
+
+    fn optional_bytes(&self, column: usize) -> sqlx::Result<Option<Vec<u8>>> {
+        self.try_get_unchecked(column)
+    }
+}
+
+/// Returns an SQL expression that evaluates to `value`, and takes a shared lock on one of the two rows (gates) of
+/// `idem_outbox_gates` until the transaction ends. The relay tests these locks to see whether an open transaction may
+/// still commit an event with a low position. Writers switch rows every 250 ms, so each row is free now and then.
+#[cfg(feature = "outbox")]
+pub(crate) fn through_gate(schema: &str, value: &str) -> String {
+    let gate = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() / 250 % 2;
+    // COALESCE still gives the value if the row of `idem_outbox_gates` is missing. No lock is taken then, which is
+    // safe: the relay cannot lock that row either, and so keeps assuming that a writer holds it.
+    format!("COALESCE((SELECT {value} FROM {schema}idem_outbox_gates WHERE gate = {gate} LOCK IN SHARE MODE), {value})")
+}

@@ -1,0 +1,329 @@
+//! Begins, checks and ends transactions and savepoints on MySQL and MariaDB.
+
+mod groups;
+mod kept_sessions;
+
+use std::fmt::Write as _;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, SqlSafeStr, SqlStr};
+
+use crate::backend::claims::ClaimOptions;
+#[cfg(feature = "outbox")]
+use crate::backend::events::EventRow;
+use crate::backend::options::Isolation;
+use crate::backend::shortcut::Shortcut;
+use crate::backend::transactions::{self, CommitFailure, CommitOptions, Transactions, Wait};
+use crate::databases::mysql::commit::commit;
+#[cfg(feature = "outbox")]
+use crate::databases::mysql::data::stage;
+#[cfg(feature = "outbox")]
+use crate::databases::mysql::query::{TRANSACTION_IN_PROGRESS, has_number};
+use crate::databases::mysql::query::{next_nonce, query};
+use crate::databases::mysql::tx_state::TxState;
+use crate::util::codes::{self, ErrorClass};
+use crate::util::sqlx_internals::detached::start;
+use crate::util::sqlx_internals::{SQLX_SAVEPOINT, nesting, sleep};
+
+impl Transactions for MySql {
+    const CLOSES: bool = true;
+    const HAS_LEVELS: bool = true;
+    const COUNTS_HERE: bool = true;
+    /// Resets `completion_type` first, because with another value ROLLBACK would begin a new transaction or close the
+    /// connection.
+    const END_EMPTY: &str = "SET SESSION completion_type = 'NO_CHAIN'; ROLLBACK";
+    const IN_TRANSACTION: Option<&str> = Some("SELECT 1 FROM DUAL WHERE @@autocommit = 0; SET TRANSACTION READ WRITE");
+
+    fn begin_with(isolation: Option<Isolation>, _: Wait) -> SqlStr {
+        begin(isolation).into_sql_str()
+    }
+
+    fn begin_outer(isolation: Option<Isolation>) -> SqlStr {
+        begin(isolation).into_sql_str()
+    }
+
+    fn take_shortcut(tx_state: &mut TxState, shortcut: Shortcut, _: Option<Isolation>, _: bool) -> Option<SqlStr> {
+        tx_state.shortcut = Some(shortcut);
+        None
+    }
+
+    async fn capture_state(conn: &mut MySqlConnection, tx_state: &mut TxState) -> sqlx::Result<()> {
+        tx_state.fetch(conn).await
+    }
+
+    async fn guard_writes(conn: &mut MySqlConnection, tx_state: &mut TxState) -> sqlx::Result<()> {
+        tx_state.guard_writes(conn).await
+    }
+
+    /// Checks that the transaction still holds the claim (the seal), commits it, and restores the session's settings.
+    async fn seal_and_commit(
+        conn: &mut MySqlConnection,
+        tx_state: &mut TxState,
+        options: CommitOptions,
+    ) -> Result<(), CommitFailure> {
+        // In the usual case, the claim has turned `autocommit` off, and the transaction is still open.
+        if tx_state.is_manual() {
+            // Once `commit` succeeds, a failure to restore the session does not fail the delivery. But the connection
+            // is closed then, so that it cannot go on to claim in another database.
+            let now = commit(conn, tx_state).await?;
+            if tx_state.restore(conn, &now).await.is_err() {
+                Self::disconnect(conn).await;
+            }
+            match tx_state.pipelined {
+                // sqlx has not seen the COMMIT. On a pool, the task that returns the connection lowers its depth.
+                None if options.returns_to_pool => {}
+                None => transactions::commit_nothing::<Self>(conn).await,
+                Some(_) if tx_state.commits_by_itself() => {}
+                // With `autocommit` off, reading the claim back may have begun a transaction. An error in ending it is
+                // ignored, because the delivery is already committed.
+                Some(_) => drop(Self::run(conn, "COMMIT").await),
+            }
+        } else {
+            // The message is a duplicate by its business key, and only its own key had to be stored. The claim already
+            // committed that key by turning `autocommit` back on. Commit through sqlx anyway, because it still counts
+            // an open transaction.
+            let ended = nesting::commit::<Self>(conn).await;
+            ended.map_err(CommitFailure::Commit)?;
+        }
+        Ok(())
+    }
+
+    async fn roll_back_claim(conn: &mut MySqlConnection, tx_state: &mut TxState, outer: usize) -> sqlx::Result<()> {
+        match tx_state.pipelined {
+            Some(_) if tx_state.is_manual() => tx_state.restore_after(conn, &tx_state.rollback()).await,
+            // There is nothing to roll back: the claim's statements have already ended the transaction, by turning
+            // `autocommit` back on.
+            Some(_) if tx_state.commits_by_itself() => Ok(()),
+            Some(_) => Self::run(conn, "ROLLBACK").await,
+            None if outer == 0 && tx_state.is_manual() => Self::undo(conn, tx_state, 0, true).await,
+            None => transactions::roll_back_to::<Self>(conn, outer).await,
+        }
+    }
+
+    /// Prepares to repeat the claim: rolls back, and makes the session writable again. It keeps the session's original
+    /// settings, which the first claim saved in `tx_state`.
+    async fn claim_again(
+        conn: &mut MySqlConnection,
+        tx_state: &mut TxState,
+        options: ClaimOptions<'_>,
+    ) -> sqlx::Result<()> {
+        tx_state.take_down(conn, options).await
+    }
+
+    #[cfg(feature = "outbox")]
+    async fn publish(conn: &mut MySqlConnection, tx_state: &mut TxState, events: &[EventRow]) -> sqlx::Result<()> {
+        tx_state.publish(conn, events).await
+    }
+
+    fn path(tx_state: &TxState) -> &str {
+        tx_state.database().unwrap_or_default()
+    }
+
+    async fn prove(conn: &mut MySqlConnection, tx_state: &TxState) -> sqlx::Result<()> {
+        tx_state.prove(conn).await
+    }
+
+    /// Commits the caller's own transaction, after checking that it is still open. The check sets and releases a
+    /// savepoint, which fails outside a transaction. It also selects a unique number (a nonce), because on a connection
+    /// that is out of step, another statement's result could pass for that of COMMIT.
+    async fn commit_foreign(conn: &mut MySqlConnection) -> Result<(), CommitFailure> {
+        let nonce = next_nonce();
+        let select = format!(
+            "SELECT CAST({nonce} AS UNSIGNED), CAST(@@autocommit AS UNSIGNED); \
+                 SAVEPOINT idem_commit; RELEASE SAVEPOINT idem_commit; SET SESSION completion_type = 'NO_CHAIN'"
+        );
+        let result = query(conn, select).await.whole(nonce, 4);
+        let result = result.map_err(CommitFailure::Seal)?;
+        let row = result.first(nonce).map_err(CommitFailure::Seal)?;
+        if row.try_get(1).ok() != Some(1_u64) {
+            return Err(CommitFailure::Seal(sqlx::Error::Configuration(
+                    "with autocommit = 0 there is always a transaction, and no way to see that the one with the deliveries is gone; leave autocommit on".into(),
+                )));
+        }
+        let committed = nesting::commit::<Self>(conn).await;
+        committed.map_err(CommitFailure::Commit)
+    }
+
+    /// Ends a delivery inside the caller's transaction. One round trip checks that the claim was not rolled back,
+    /// releases the delivery's savepoint, and restores the session's settings. It also sets the savepoint again, so
+    /// that sqlx's ROLLBACK TO, which is needed to lower its transaction depth, undoes nothing.
+    async fn seal_and_release(conn: &mut MySqlConnection, tx_state: &mut TxState) -> sqlx::Result<()> {
+        let level = nesting::depth::<Self>(conn).saturating_sub(1);
+        let release = format!(
+            "{}RELEASE SAVEPOINT {SQLX_SAVEPOINT}{level}; SAVEPOINT {SQLX_SAVEPOINT}{level}; ",
+            tx_state.seal()
+        );
+        tx_state.restore_after(conn, &release).await?;
+        nesting::start_rollback::<Self>(conn);
+        Ok(())
+    }
+
+    /// Rolls a delivery back, and restores the session's settings. In the delivery's own transaction, it also sends
+    /// UNLOCK TABLES, because the locks of a handler's LOCK TABLES would otherwise remain.
+    ///
+    /// `outer` is sqlx's transaction depth before the delivery began, which is 0 unless it joined a caller's
+    /// transaction.
+    async fn undo(conn: &mut MySqlConnection, tx_state: &mut TxState, outer: usize, _: bool) -> sqlx::Result<()> {
+        if outer == 0 {
+            tx_state.restore_after(conn, &tx_state.rollback()).await?;
+            // The server has already rolled everything back. The following rollbacks only bring sqlx's transaction
+            // depth down to 0.
+            while nesting::depth::<Self>(conn) > 1 {
+                Self::lower_depth(conn, 1).await?;
+            }
+            nesting::start_rollback::<Self>(conn);
+            return Ok(());
+        }
+        // Roll back to the delivery's savepoint by name, not through sqlx. If the handler's own nested `begin()` was
+        // cancelled, sqlx's transaction depth is one too low, although the savepoint still exists.
+        let back = format!("ROLLBACK TO SAVEPOINT {SQLX_SAVEPOINT}{outer}; ");
+        let is_gone = |error: &sqlx::Error| codes::classify(error) == ErrorClass::NoTransaction;
+        let mut undone = tx_state.restore_after(conn, &back).await;
+        // Retry once after "savepoint does not exist". That error may belong to a ROLLBACK TO that sqlx queued earlier,
+        // for one of the handler's savepoints.
+        if undone.as_ref().is_err_and(is_gone) {
+            undone = tx_state.restore_after(conn, &back).await;
+        }
+        match undone {
+            Err(error) if is_gone(&error) => {
+                // The savepoint is gone, perhaps with the caller's whole transaction, so it is unknown what remains of
+                // the caller's work. Restore the session and roll everything back, so that the caller cannot commit a
+                // part of it.
+                tx_state.restore_after(conn, "").await?;
+                Self::lower_depth(conn, outer).await
+            }
+            Err(error) => Err(error),
+            // The handler left nested transactions open, whose savepoints the rollback has removed. Recreate them, so
+            // that sqlx can roll back level by level.
+            Ok(()) if nesting::depth::<Self>(conn) > outer + 1 => {
+                set_levels(conn, outer).await?;
+                transactions::roll_back_to::<Self>(conn, outer).await
+            }
+            // Only sqlx's depth is left to lower, so queue that rollback without waiting.
+            Ok(()) => {
+                Self::drop_to(conn, outer);
+                Ok(())
+            }
+        }
+    }
+
+    /// Starts to roll back and to make the session writable again, without waiting. That works after a panic or an
+    /// early return, when the connection is idle. If a statement is still running, nothing is sent, and the session
+    /// stays read-only.
+    fn drop_delivery(conn: &mut MySqlConnection, tx_state: &mut TxState, outer: usize) {
+        // Catch a panic from sqlx, which can happen when it reads the rest of a cancelled statement's result. The panic
+        // must not escape from a drop, and such a connection has to be closed anyway.
+        if cfg!(panic = "unwind") && tx_state.is_manual() && nesting::depth::<Self>(conn) == 1 {
+            let take_down = Self::run(conn, AssertSqlSafe(tx_state.back(&tx_state.rollback())));
+            catch_unwind(AssertUnwindSafe(|| start(take_down))).ok();
+        }
+        Self::drop_to(conn, outer);
+    }
+
+    /// Lowers sqlx's transaction depth to `outer`, when its savepoints no longer exist on the server. It begins an
+    /// empty transaction with those savepoints, and lets sqlx roll back through them. Afterwards no transaction is open
+    /// on the server, so [`commit`](crate::commit) notices that the caller's transaction was lost.
+    async fn lower_depth(conn: &mut MySqlConnection, outer: usize) -> sqlx::Result<()> {
+        // Roll back first, because START TRANSACTION would commit whatever is still open.
+        Self::run(conn, "ROLLBACK; START TRANSACTION").await?;
+        set_levels(conn, 1).await?;
+        while nesting::depth::<Self>(conn) > outer {
+            nesting::rollback::<Self>(conn).await?;
+        }
+        if outer > 0 {
+            Self::run(conn, "ROLLBACK").await?;
+        }
+        Ok(())
+    }
+
+    async fn disconnect(conn: &mut MySqlConnection) {
+        const TRIES: u32 = 100;
+        Box::pin(async move {
+            for _ in 0..TRIES {
+                let result = Self::run(conn, "KILL CONNECTION_ID()").await;
+                if matches!(result, Err(sqlx::Error::Io(_))) {
+                    return;
+                }
+                sleep(Duration::from_millis(5)).await;
+            }
+        })
+        .await;
+    }
+
+    /// Makes sure that the caller's transaction cannot commit, by closing the connection. A ROLLBACK would be unsafe:
+    /// sqlx would not know of it, and the caller's next write would be committed by autocommit.
+    async fn doom(conn: &mut MySqlConnection, _: usize) {
+        Self::disconnect(conn).await;
+    }
+
+    /// Runs `statement` in the caller's transaction. Returns `false`, and writes nothing, if that transaction has
+    /// ended.
+    #[cfg(feature = "outbox")]
+    async fn write_if_open(conn: &mut MySqlConnection, statement: String) -> sqlx::Result<bool> {
+        /// Detects an open transaction on MySQL, which has no `@@in_transaction` but refuses SET TRANSACTION while one
+        /// is open. If none is open, the ROLLBACK undoes the setting. A savepoint would prove nothing with `autocommit`
+        /// off.
+        const PROOF: &str = "/*M!100000 DO 0 *//*!50720 SET TRANSACTION READ ONLY */; \
+            /*M!100000 DO 0 *//*!50720 ROLLBACK AND NO CHAIN NO RELEASE */";
+        const READ_ONLY_TRANSACTION: u16 = 1792;
+        let nonce = next_nonce();
+
+        // Send the users' data ahead as parameters, so that it never appears in the statement's text.
+        let statement = stage(conn, statement, nonce).await?;
+
+        // Ask whether a transaction is open. MariaDB answers in the second column, and MySQL by refusing `PROOF`, in
+        // which case only the first of the three statements completes.
+        let select = format!(
+            "SELECT CAST({nonce} AS UNSIGNED), CAST(/*M!100000 @@in_transaction + */ 0 AS UNSIGNED), \
+             CAST(@@autocommit AS UNSIGNED); {PROOF}"
+        );
+        let mut result = query(conn, select).await;
+        let is_open_on_mysql = result
+            .error
+            .take_if(|error| has_number(error, TRANSACTION_IN_PROGRESS))
+            .is_some();
+        let result = result.whole(nonce, if is_open_on_mysql { 1 } else { 3 })?;
+        let row = result.first(nonce)?;
+        if !is_open_on_mysql && row.try_get::<u64, _>(1)? == 0 {
+            return Ok(false);
+        }
+        let is_manual = row.try_get::<u64, _>(2)? == 0;
+        // Send the statement as a separate command, because Galera reports an aborted transaction only between
+        // commands.
+        match Self::run(conn, AssertSqlSafe(statement)).await {
+            // Report that the caller's transaction is gone. The transaction of `idem::begin` was lost, and the server
+            // began another one in its place. That one is read-only, because idem sets the session so to stop stray
+            // writes.
+            Err(error) if is_manual && has_number(&error, READ_ONLY_TRANSACTION) => Ok(false),
+            written => written.map(|()| true),
+        }
+    }
+
+    fn run<'a>(conn: &'a mut MySqlConnection, sql: impl SqlSafeStr + Send + 'a) -> BoxFuture<'a, sqlx::Result<()>> {
+        Box::pin(async move { sqlx::raw_sql(sql).execute(conn).await.map(drop) })
+    }
+}
+
+/// Returns the statements that begin a transaction. They avoid BEGIN, which starts a program block with
+/// `sql_mode = ORACLE`. SET TRANSACTION applies to the next transaction only:
+/// <https://dev.mysql.com/doc/refman/8.4/en/set-transaction.html>
+fn begin(isolation: Option<Isolation>) -> &'static str {
+    match isolation {
+        None => "START TRANSACTION",
+        Some(Isolation::ReadUncommitted) => "SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED; START TRANSACTION",
+        Some(Isolation::ReadCommitted) => "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; START TRANSACTION",
+        Some(Isolation::RepeatableRead) => "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; START TRANSACTION",
+        Some(Isolation::Serializable) => "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE; START TRANSACTION",
+    }
+}
+
+/// Recreates the savepoints that sqlx needs to roll back from its current depth to `outer`.
+async fn set_levels(conn: &mut MySqlConnection, outer: usize) -> sqlx::Result<()> {
+    let mut text = "DO 0".to_owned();
+    for level in outer..nesting::depth::<MySql>(conn) {
+        let _ = write!(text, "; SAVEPOINT {SQLX_SAVEPOINT}{level}");
+    }
+    MySql::run(conn, AssertSqlSafe(text)).await
+}

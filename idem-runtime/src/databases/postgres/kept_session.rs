@@ -1,0 +1,102 @@
+//! What a worker remembers about its connection's session, from one delivery to the next.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use sqlx::PgConnection;
+
+use crate::databases::postgres::query::{Template, is_disagreement, query};
+use crate::databases::postgres::seal::Settings;
+use crate::databases::postgres::wait::Keepalives;
+
+/// The state of a session that a worker keeps. Clones share it.
+///
+/// Behind a pooler in transaction mode, the next transaction may run in another session. That shows when the server's
+/// prepared statements or its process id differ from those recorded here. The state is then [abandoned](Self::abandon),
+/// and the worker neither prepares nor remembers anything more.
+#[derive(Debug, Clone, Default)]
+pub struct KeptSession(Arc<Mutex<SessionState>>);
+
+#[derive(Debug, Default)]
+struct SessionState {
+    /// The names of the statements that were prepared with SQL's PREPARE, in that order.
+    prepared: Vec<String>,
+    known: Option<Arc<KnownSession>>,
+    is_abandoned: bool,
+}
+
+/// What a worker knows about its session once a delivery with the simplest kind of claim has committed there. Later
+/// claims need not read the session's settings again, because the check before each COMMIT restores them.
+#[derive(Debug)]
+pub(crate) struct KnownSession {
+    /// The id of the server's process.
+    pub(crate) pid: i32,
+    pub(crate) settings: Arc<Settings>,
+    /// The check before COMMIT, with the settings as constants, which saves the server from parsing them each time.
+    pub(crate) seal: Template,
+    /// How long a claim first waits for a lock.
+    pub(crate) first_wait_ms: u32,
+    /// The statement that gives a body the session's own lock timeout, after the claim's short one.
+    pub(crate) restore_lock_timeout: String,
+    /// Whether the server can end a statement once the connection is closed.
+    pub(crate) can_watch_client: bool,
+    /// The session's TCP keepalive settings from before the worker shortened them.
+    pub(crate) keepalives: Keepalives,
+}
+
+impl KeptSession {
+    pub(crate) fn abandon(&self) {
+        self.state().is_abandoned = true;
+    }
+
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.state().is_abandoned
+    }
+
+    /// Whether the statement with this name is prepared. Returns `None` if the state was abandoned.
+    pub(crate) fn has_prepared(&self, name: &str) -> Option<bool> {
+        let state = self.state();
+        if state.is_abandoned {
+            return None;
+        }
+        Some(state.prepared.iter().any(|prepared| prepared == name))
+    }
+
+    pub(crate) fn add_prepared(&self, name: String) {
+        self.state().prepared.push(name);
+    }
+
+    pub(crate) fn known(&self) -> Option<Arc<KnownSession>> {
+        let state = self.state();
+        if state.is_abandoned { None } else { state.known.clone() }
+    }
+
+    pub(crate) fn remember(&self, known: KnownSession) {
+        self.state().known = Some(Arc::new(known));
+    }
+
+    /// Restores the TCP keepalives and removes the prepared statements, before the connection returns to its pool.
+    /// Returns `false` if the server's prepared statements are not the recorded ones.
+    pub(crate) async fn restore(&self, conn: &mut PgConnection) -> sqlx::Result<bool> {
+        let state = std::mem::take(&mut *self.state());
+        let mut statements = Vec::new();
+        if !state.is_abandoned {
+            let deallocate = |name: &String| format!("DEALLOCATE {name}");
+            statements.extend(state.prepared.iter().rev().map(deallocate));
+        }
+        if let Some(known) = state.known {
+            statements.extend(known.keepalives.set());
+        }
+        if statements.is_empty() {
+            return Ok(!state.is_abandoned);
+        }
+        match query(conn, statements.join("; ")).await.error {
+            None => Ok(!state.is_abandoned),
+            Some(error) if is_disagreement(&error) => Ok(false),
+            Some(error) => Err(error),
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, SessionState> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

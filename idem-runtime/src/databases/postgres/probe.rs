@@ -1,0 +1,72 @@
+//! Looks for a transaction on PostgreSQL by its id, which also works through a pooler.
+
+use std::time::Duration;
+
+use sqlx::{PgConnection, Postgres};
+
+use crate::backend::probe::{Fate, Interruption, Probe, ProbeResult, TransactionId};
+use crate::databases::postgres::query::{code, scalar};
+use crate::databases::postgres::tx_state::TxState;
+
+/// Identifies the server by its start time. It selects null on a standby, which does not know the primary's open
+/// transactions.
+const SERVER: &str =
+    "SELECT CASE WHEN NOT pg_is_in_recovery() THEN date_part('epoch', pg_postmaster_start_time())::text END";
+
+impl Probe for Postgres {
+    // Each transaction of a session holds a lock, and gets the next number of that session:
+    // <https://www.postgresql.org/docs/current/transaction-id.html>
+    const STATEMENT_COUNTER: Option<&str> = Some(
+        "SELECT pid::int8, split_part(virtualtransaction, '/', 2) FROM pg_catalog.pg_locks \
+         WHERE pid = pg_backend_pid() LIMIT 1",
+    );
+
+    // An idle session also runs a transaction when it catches up with other sessions' changes to the catalog.
+    const COUNTER_STEP: Option<i64> = Some(1);
+
+    fn count_stuck_sessions(age: Duration) -> Option<String> {
+        Some(format!(
+            "SELECT count(*) FROM pg_catalog.pg_stat_activity WHERE usename = session_user AND state = 'active' \
+             AND (backend_xid IS NOT NULL OR wait_event_type = 'Lock') AND query_start <= now() - interval '{} ms'",
+            age.as_millis()
+        ))
+    }
+
+    fn transaction_id(tx_state: &TxState) -> Option<TransactionId> {
+        Some(TransactionId {
+            number: tx_state.xid()?.unsigned_abs(),
+            server: String::new(),
+        })
+    }
+
+    fn interruption(tx_state: &TxState) -> Option<Interruption> {
+        tx_state.is_client_watched.then_some(Interruption::Close)
+    }
+
+    async fn probe(
+        conn: &mut PgConnection,
+        transaction: Option<(&TransactionId, Duration)>,
+    ) -> sqlx::Result<Option<ProbeResult>> {
+        let Some(server) = scalar::<Option<String>>(conn, SERVER, &[]).await? else {
+            return Ok(None);
+        };
+        let fate = match transaction {
+            Some((id, _)) => fate(conn, id).await?,
+            None => Fate::Unknown,
+        };
+        Ok(Some(ProbeResult { server, fate }))
+    }
+}
+
+async fn fate(conn: &mut PgConnection, id: &TransactionId) -> sqlx::Result<Fate> {
+    let select = "SELECT CASE WHEN pg_is_in_recovery() THEN 'in progress' ELSE coalesce(txid_status($1), '') END";
+    match scalar::<String>(conn, select, &[id.number.to_string()]).await {
+        Ok(status) if status == "in progress" => Ok(Fate::Open),
+        Ok(status) if status == "committed" => Ok(Fate::Committed),
+        Ok(_) => Ok(Fate::Ended),
+        // The code invalid_parameter_value means that this server has not given out the id yet, so the transaction
+        // began on a server that has since been replaced.
+        Err(error) if code(&error).as_deref() == Some("22023") => Ok(Fate::Orphaned),
+        Err(error) => Err(error),
+    }
+}

@@ -1,0 +1,346 @@
+//! Decides whether a program may start with its handlers, and computes what to record about them. This file does no
+//! I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::features::declarations::comparison::{Comparison, OldDeclaration};
+use crate::features::declarations::declaration::Address;
+use crate::features::declarations::facts::Facts;
+use crate::features::declarations::hazard::{Hazard, HazardKind, Stake};
+use crate::features::declarations::history::{self, Fate};
+use crate::features::declarations::lost_routes;
+use crate::features::declarations::program::{NewDeclaration, Program};
+use crate::features::declarations::record::{Change, EntryStatus, THE_PROGRAM};
+use crate::features::declarations::refusal::{Refusal, how_to_accept};
+use crate::features::declarations::rules::{addresses, arrivals, ids, keys, owners, routes, transfers, windows};
+use crate::features::declarations::table::Snapshot;
+use crate::message::tombstone::time_of;
+use crate::util::duration;
+use crate::util::finding::{Finding, Report, Severity};
+
+/// How long a change that nobody accepted stays in the table after a program last tried it.
+const KEEP_REFUSED: Duration = Duration::from_hours(7 * 24);
+
+/// The decision about one start, and what to write for it.
+pub(super) struct StartPlan {
+    /// The new contents of the tables. After a refusal, only the list of changes differs from the old contents.
+    pub(super) next: Snapshot,
+    /// The warnings, or why the program must not start.
+    pub(super) verdict: Result<Vec<Finding>, Refusal>,
+    /// Whether only running processes cause the refusal. It would then end if they turn out to be dead, so the start
+    /// retries for a while.
+    pub(super) may_pass_soon: bool,
+    /// The pauses to copy after a `Consumer` was renamed, as pairs of its old and its new address.
+    pub(super) carried_pauses: Vec<(Address, Address)>,
+    /// The same, for `Consumer`s that are named after a namespace that was adopted. The adoption's own pause ends.
+    pub(super) adopted: Vec<(Address, Address)>,
+}
+
+/// Collects what was decided about each unsafe change (hazard) that a starting program makes.
+#[derive(Default)]
+struct Decisions {
+    findings: Vec<Finding>,
+    /// What happens to each affected entry, which is identified by its consumer and its index.
+    fates: BTreeMap<(String, usize), Fate>,
+    /// The description of each accepted change, by the change's name.
+    accepted: BTreeMap<String, String>,
+    /// The description of each refused change, by the change's name.
+    refused: BTreeMap<String, String>,
+    /// Whether some refusal would remain even if all running processes ended.
+    has_lasting_refusal: bool,
+    carried_pauses: BTreeSet<(Address, Address)>,
+}
+
+/// Compares a starting program's handlers with the recorded ones, and decides whether it may start. Returns that
+/// verdict, together with `next`: the records as they are to be written.
+pub(super) fn plan(program: &Program, stored: &Snapshot, facts: &Facts) -> StartPlan {
+    let mut next = stored.clone();
+    let mut decisions = Decisions::default();
+
+    // Make the program's namespace the owner of those of its handlers that have none.
+    owners::claim(program, &mut next, facts, &mut decisions.findings);
+    // If another namespace (another application on this database) owns one of the handlers, refuse the start without
+    // comparing the declarations. A comparison would wrongly list this program's differences as changes for the owner
+    // to accept.
+    if decisions.is_refused() {
+        decisions.has_lasting_refusal = true;
+        return decisions.refuse(stored.clone());
+    }
+
+    // Collect the unsafe changes (hazards) that each rule finds, and decide about each. If the program's tenant has
+    // only been given a new name, `name_tenant` first moves the records to that name.
+    let mut declared = declarations(program, &next, &mut decisions.findings);
+    history::name_tenant(program, &mut next);
+    history::undo_formatting(&mut declared, &next);
+    let comparison = Comparison::new(program, &declared, &next, facts);
+    let mut hazards = keys::hazards(&comparison);
+    hazards.extend(ids::hazards(&comparison));
+    hazards.extend(arrivals::hazards(&comparison, &mut decisions.findings));
+    hazards.extend(transfers::hazards(&comparison));
+    hazards.extend(routes::hazards(&comparison, &mut decisions.findings));
+    hazards.extend(addresses::hazards(&comparison, &mut decisions.findings));
+    for hazard in &hazards {
+        decisions.decide(hazard, &comparison, stored);
+    }
+    if decisions.is_refused() {
+        return decisions.refuse(stored.clone());
+    }
+
+    // The program may start. Warn if it brings back a handler that was replaced, and mark the recorded declarations
+    // that harmless edits have superseded.
+    if hazards.is_empty() {
+        decisions.findings.extend(returns(&comparison));
+    }
+    let mut adopted = BTreeSet::new();
+    for (old, after) in addresses::adopted(&comparison, &mut decisions.findings) {
+        decisions.set_fate(old, Fate::Becomes(EntryStatus::Replaced));
+        adopted.extend(old.declaration.address().map(|before| (before.clone(), after.clone())));
+    }
+    for (place, fate) in history::superseded(&comparison) {
+        decisions.fates.entry(place).or_insert(fate);
+    }
+
+    // Record the accepted changes, the retention periods (windows), and the start itself.
+    for (name, description) in &decisions.accepted {
+        note(&mut next, name, description);
+        next.accept(name, THE_PROGRAM);
+    }
+    let consumers: BTreeSet<&str> = declared.iter().map(|new| new.consumer).collect();
+    for consumer in consumers {
+        decisions
+            .findings
+            .extend(update_windows(program, consumer, &mut next, facts));
+    }
+    history::record_start(program, &declared, &decisions.fates, &mut next, facts);
+    lost_routes::record(program, stored, facts, &mut next);
+    decisions.findings.extend(lost_routes::warnings(program, stored, facts));
+
+    // Forget changes that nobody accepted, once no program has tried them for a while.
+    let oldest = time_of(next.now) - KEEP_REFUSED;
+    next.changes
+        .retain(|_, change| change.accepted.is_some() || change.seen > oldest);
+    StartPlan {
+        next,
+        verdict: Ok(without_repeats(decisions.findings)),
+        may_pass_soon: false,
+        carried_pauses: decisions.carried_pauses.into_iter().collect(),
+        adopted: adopted.into_iter().collect(),
+    }
+}
+
+/// Returns the program's handler declarations that are to be compared with the stored ones. It leaves out handlers that
+/// are compiled into the program but not routed, if another namespace owns them. It also leaves out, with a warning,
+/// handlers whose stored record cannot be read.
+fn declarations(program: &Program, stored: &Snapshot, findings: &mut Vec<Finding>) -> Vec<NewDeclaration> {
+    let ours = program.owned();
+    let mut declared = program.declarations();
+    declared.retain(|new| {
+        if stored.unreadable.contains(new.consumer) {
+            let what = format!(
+                "the record of the handler `{}` is damaged, or from a newer release of idem, so no change to it is checked",
+                new.consumer
+            );
+            let remedy = "upgrade idem; or delete the consumer's row from `idem_declarations`, and start again";
+            findings.push(Finding::warning("declaration", what, remedy));
+            return false;
+        }
+        let owner = stored.records.get(new.consumer).and_then(|record| record.owner.as_ref());
+        ours.contains(new.consumer) || owner.is_none_or(|owner| owner.namespace == program.namespace)
+    });
+    declared
+}
+
+impl Decisions {
+    fn is_refused(&self) -> bool {
+        self.findings.iter().any(|finding| finding.severity == Severity::Error)
+    }
+
+    /// Decides about one unsafe change. It passes if nothing is at risk, if the change is accepted, if it is a
+    /// rollback, or if its check is waived. Otherwise the start is refused.
+    ///
+    /// The decision is collected in `self`, including the *fate* of the old declaration: what becomes of its stored
+    /// entry.
+    fn decide(&mut self, hazard: &Hazard<'_>, comparison: &Comparison<'_>, stored: &Snapshot) {
+        let program = comparison.program;
+        let Some(stake) = hazard.stake(comparison) else {
+            // The old handler has no stored data and is not running, so allow the change. Also delete its stored
+            // declarations: nobody accepted this change, so a later return to the old version must be checked, and not
+            // be allowed as a rollback.
+            for old in comparison.recorded_for(hazard.old.consumer) {
+                self.set_fate(old, Fate::Forgotten);
+            }
+            return;
+        };
+
+        let is_accepted = |name: &String| program.accepted.contains(name) || stored.is_accepted(name);
+        let former_name = hazard.former_name.as_ref();
+        let former_name = former_name.filter(|name| is_accepted(name) && is_for_this_change(name, comparison, stored));
+        if is_accepted(&hazard.change) || former_name.is_some() {
+            // The change is accepted, in the program's code or by an operator.
+            for name in former_name.into_iter().chain([&hazard.change]) {
+                self.accepted.entry(name.clone()).or_insert(hazard.description());
+            }
+
+            // A renamed `Consumer` inherits the pauses of its old name.
+            if hazard.kind == HazardKind::Renames {
+                self.carried_pauses
+                    .extend(addresses::pauses_to_carry(comparison, hazard));
+            }
+
+            // With `Joins`, both declarations stay in use.
+            if hazard.kind != HazardKind::Joins {
+                self.set_fate(hazard.old, Fate::Becomes(EntryStatus::Replaced));
+            }
+        } else if let Some(earlier) = hazard.earlier {
+            // The program returns to an earlier declaration, so only warn. If an accepted change had replaced that one,
+            // this reverses it, and the present declaration counts as replaced in turn.
+            self.findings.push(rollback(&hazard.what));
+            let status = if earlier.is_replaced() {
+                EntryStatus::Replaced
+            } else {
+                EntryStatus::Superseded
+            };
+            self.set_fate(hazard.old, Fate::Becomes(status));
+        } else if hazard.kind == HazardKind::ReplacesEnvelopeId && program.waives_id_change {
+            self.findings
+                .push(Finding::note("id-change", &hazard.what, hazard.remedy));
+            self.set_fate(hazard.old, Fate::Forgotten);
+        } else {
+            // Refuse the start. If only a running process is at risk, the refusal ends when that process does. Several
+            // hazards can belong to one change, which is reported once.
+            self.has_lasting_refusal |= stake != Stake::Running;
+            if !self.refused.contains_key(&hazard.change) {
+                self.refused.insert(hazard.change.clone(), hazard.description());
+                self.findings.push(error(hazard, stake, comparison.now));
+            }
+        }
+    }
+
+    fn set_fate(&mut self, old: OldDeclaration<'_>, fate: Fate) {
+        self.fates.insert((old.consumer.to_owned(), old.index), fate);
+    }
+
+    /// Builds the plan for a refused start. It records only the refused changes, so that operators can see them.
+    fn refuse(mut self, mut next: Snapshot) -> StartPlan {
+        for (name, description) in &self.refused {
+            note(&mut next, name, description);
+        }
+        self.findings.retain(|finding| finding.severity == Severity::Error);
+        let refusal = Refusal {
+            report: Report::new(self.findings),
+            changes: self.refused.into_keys().collect(),
+        };
+        StartPlan {
+            next,
+            verdict: Err(refusal),
+            may_pass_soon: !self.has_lasting_refusal,
+            carried_pauses: Vec::new(),
+            adopted: Vec::new(),
+        }
+    }
+}
+
+/// Whether an acceptance under a name from release 0.1.1 was given for this program: either no program has used it yet,
+/// or this one has no body that has not run before, for any tenant.
+fn is_for_this_change(name: &str, comparison: &Comparison<'_>, stored: &Snapshot) -> bool {
+    let has_run = |new: &NewDeclaration| {
+        let mut entries = stored
+            .records
+            .get(new.consumer)
+            .into_iter()
+            .flat_map(|record| &record.entries);
+        entries.any(|entry| entry.declaration.body == new.declaration.body)
+    };
+    !stored.changes.get(name).is_some_and(Change::is_deployed) || comparison.declared.iter().all(has_run)
+}
+
+fn error(hazard: &Hazard<'_>, stake: Stake, now: i64) -> Finding {
+    let check = match hazard.kind {
+        HazardKind::ReplacesEnvelopeId => "id-change",
+        HazardKind::Replaces | HazardKind::Renames | HazardKind::Reroutes | HazardKind::Joins => "declaration",
+    };
+    let stake = match stake {
+        Stake::Stored(what) => what,
+        Stake::Running => "a running process",
+    };
+    let Hazard { what, old, new, .. } = hazard;
+    let seconds = now.saturating_sub(old.entry.started_at).max(0).unsigned_abs() / 1000;
+    let unit = if seconds < 3600 { 1 } else { 3600 };
+    let what = format!(
+        "{what}\n  recorded, with {stake}: {}\n  last started: {} ago{}\n  this program: {new}",
+        old.declaration,
+        duration::write(Duration::from_secs((seconds / unit * unit).max(1))),
+        old.origin()
+    );
+    Finding::error(check, what, hazard.remedy)
+}
+
+/// Warns about handlers that come back after an accepted change replaced them. The rules do not report this, because
+/// such a handler matches its own recorded declaration.
+fn returns(comparison: &Comparison<'_>) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for new in comparison
+        .declared
+        .iter()
+        .filter(|new| comparison.program.owned().contains(new.consumer))
+    {
+        let mut recorded = comparison.recorded_for(new.consumer);
+        if recorded.any(|old| old.is_replaced() && *old.declaration == new.declaration) {
+            findings.push(rollback(&format!(
+                "the handler `{}` was replaced, so messages that were processed since then could take effect twice",
+                new.consumer
+            )));
+        }
+    }
+    findings
+}
+
+fn rollback(what: &str) -> Finding {
+    Finding::warning(
+        "declaration",
+        format!("this program returns to an earlier declaration: {what}"),
+        "if you are rolling back, or an old replica has restarted during a deploy, finish that soon; otherwise deploy the \
+         newer version again",
+    )
+}
+
+/// Records the consumer's retention periods in `next`. Returns a warning if shorter periods have to wait for
+/// acceptance.
+fn update_windows(program: &Program, consumer: &str, next: &mut Snapshot, facts: &Facts) -> Option<Finding> {
+    let has_something_to_lose = facts.with_claims.contains(consumer) || facts.with_waiting_work.contains(consumer);
+    let record = next.records.entry(consumer.to_owned()).or_default();
+    let declared = windows::declared(program, consumer);
+    if let Some(outdated) = windows::outdated_acceptance(record, declared) {
+        next.changes.remove(&outdated);
+    }
+    let (shortening, description) = windows::update(consumer, record, declared, has_something_to_lose)?;
+    let name = shortening.change.clone();
+    record.shortening = Some(shortening);
+    note(next, &name, &description);
+    if program.accepted.contains(&name) || next.is_accepted(&name) {
+        next.accept(&name, THE_PROGRAM);
+        return None;
+    }
+    let what = format!("{description}; the old window stays in force");
+    let remedy = format!("to shorten it, {}", how_to_accept(&[name]));
+    Some(Finding::warning("declaration", what, remedy))
+}
+
+/// Records that a program started, or tried to start, with this change.
+fn note(next: &mut Snapshot, name: &str, description: &str) {
+    let now = time_of(next.now);
+    let change = next.change(name);
+    description.clone_into(&mut change.description);
+    change.seen = now;
+}
+
+fn without_repeats(findings: Vec<Finding>) -> Vec<Finding> {
+    let mut distinct = Vec::new();
+    for finding in findings {
+        if !distinct.contains(&finding) {
+            distinct.push(finding);
+        }
+    }
+    distinct
+}

@@ -1,0 +1,110 @@
+//! Describes the handlers of a starting program, for the comparison with those recorded in the database.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::features::declarations::declaration::{Address, Declaration, Route};
+use crate::registry::Handler;
+
+/// A program's handlers, routes and settings. A `Service` and [`declare`](crate::declare()) fill this in.
+#[derive(Debug, Clone)]
+pub struct Program {
+    /// The deployment's name.
+    pub namespace: String,
+    /// The name of the pool's tenant.
+    pub tenant: Option<String>,
+    /// Every handler that is linked. One binary may have several roles, each of which routes only some.
+    pub handlers: Vec<&'static Handler>,
+    /// The handlers that are routed, once for each `Consumer`. `None` for a program that is not a service.
+    pub routes: Option<Vec<(&'static Handler, Route)>>,
+    /// Tells whether some message type matches both of two patterns.
+    pub overlap: fn(&str, &str) -> bool,
+    /// Whether the program sends the outbox's events.
+    pub relays: bool,
+    /// The names of the changes that the program's code accepts.
+    pub accepted: Vec<String>,
+    /// Whether the program waives the check `id-change`.
+    pub waives_id_change: bool,
+    /// The id under which the process is going to report.
+    pub process: Option<i64>,
+    /// The version that the program has given itself.
+    pub version: Option<String>,
+    /// For each inbox, the names of the senders whose webhooks this program receives. An unnamed one has the empty name.
+    pub senders: BTreeMap<String, BTreeSet<String>>,
+    /// The patterns that the program has given to `ignore`.
+    pub ignored: BTreeSet<String>,
+}
+
+/// A declaration of the starting program, with its consumer's name.
+pub(super) struct NewDeclaration {
+    pub(super) consumer: &'static str,
+    pub(super) declaration: Declaration,
+    /// A hash of the body that formatting does not change.
+    pub(super) shape: String,
+}
+
+impl Program {
+    /// Describes a program that has these handlers, and no routes.
+    #[must_use]
+    pub fn new(namespace: &str, handlers: Vec<&'static Handler>) -> Self {
+        Self {
+            namespace: namespace.to_owned(),
+            tenant: None,
+            handlers,
+            routes: None,
+            overlap: |one, other| one == other,
+            relays: false,
+            accepted: Vec::new(),
+            waives_id_change: false,
+            process: None,
+            version: None,
+            senders: BTreeMap::new(),
+            ignored: BTreeSet::new(),
+        }
+    }
+
+    /// Returns a declaration for each route, and one for each handler that has no route.
+    pub(super) fn declarations(&self) -> Vec<NewDeclaration> {
+        let declare = |handler: &'static Handler, route: Option<Route>| {
+            let declaration = Declaration::new(handler, self.tenant.as_deref(), route);
+            let shape = handler.normal_form.iter().find(|(name, _)| *name == "shape");
+            NewDeclaration {
+                consumer: handler.consumer,
+                shape: shape.map_or(declaration.body.as_str(), |(_, shape)| shape).to_owned(),
+                declaration,
+            }
+        };
+        let routes = self.routes.as_deref().unwrap_or_default();
+        let mut all = Vec::new();
+        for (handler, route) in routes {
+            let mut route = route.clone();
+            route.patterns.sort();
+            all.push(declare(handler, Some(route)));
+        }
+        for handler in &self.handlers {
+            if !routes.iter().any(|(routed, _)| std::ptr::eq(*routed, *handler)) {
+                all.push(declare(handler, None));
+            }
+        }
+        // Sort the declarations, because the order in which handlers are linked differs between builds.
+        all.sort_by_cached_key(|declared| (declared.consumer, declared.declaration.function.clone()));
+        all
+    }
+
+    /// Returns the consumers for which the program receives messages. For a service, that excludes handlers that it
+    /// links but does not route.
+    pub(super) fn owned(&self) -> BTreeSet<&'static str> {
+        match &self.routes {
+            Some(routes) => routes.iter().map(|(handler, _)| handler.consumer).collect(),
+            None => self.handlers.iter().map(|handler| handler.consumer).collect(),
+        }
+    }
+
+    /// The senders whose webhooks reach this address through this program.
+    pub(super) fn senders_at(&self, address: &Address) -> BTreeSet<String> {
+        self.senders.get(&address.name).cloned().unwrap_or_default()
+    }
+
+    pub(super) fn addresses(&self) -> BTreeSet<&Address> {
+        self.routes.iter().flatten().map(|(_, route)| &route.address).collect()
+    }
+}

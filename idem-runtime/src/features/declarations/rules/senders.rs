@@ -1,0 +1,73 @@
+//! Detects from a handler's patterns that a webhook's sender was named, renamed or left without a name.
+//!
+//! The name precedes both the types and the ids of the sender's messages. So a route that changes from `invoice.paid`
+//! to `stripe:invoice.paid` gets the same messages under other ids.
+
+use std::collections::BTreeSet;
+
+use crate::features::declarations::comparison::{Comparison, OldDeclaration};
+use crate::features::declarations::declaration::Route;
+
+/// A pattern, split at the colon after a sender's name. The name is empty if there is none.
+struct ScopedPattern<'a> {
+    sender: &'a str,
+    types: &'a str,
+}
+
+/// Splits a type, an id or a pattern into the name of its sender, which is empty if there is none, and the rest.
+#[must_use]
+pub fn split_sender(text: &str) -> (&str, &str) {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    match text.split_once(':') {
+        Some((sender, rest)) if sender.bytes().all(is_allowed) => (sender, rest),
+        _ => ("", text),
+    }
+}
+
+fn patterns(route: &Route) -> impl Iterator<Item = ScopedPattern<'_>> {
+    route.patterns.iter().map(|pattern| {
+        let (sender, types) = split_sender(pattern);
+        ScopedPattern { sender, types }
+    })
+}
+
+pub(crate) fn names(route: &Route) -> BTreeSet<&str> {
+    patterns(route).map(|pattern| pattern.sender).collect()
+}
+
+/// Whether a sender seems to be renamed: `after` receives message types from a new sender, and `old` received the
+/// same types from a sender that had no name or is gone. A sender that loses its name also counts as renamed. Adding
+/// a sender beside other named senders does not.
+pub(super) fn is_renamed(comparison: &Comparison<'_>, old: OldDeclaration<'_>, after: &Route) -> bool {
+    let Some(before) = &old.declaration.route else {
+        return false;
+    };
+    // Only webhooks have senders, and they arrive through the inbox.
+    if !after.address.is_inbox() {
+        return false;
+    }
+    // If the webhooks themselves are known to be unchanged, the program has only corrected a route.
+    let senders = comparison.program.senders_at(&after.address);
+    if !senders.is_empty() && old.entry.senders.as_ref() == Some(&senders) {
+        return false;
+    }
+
+    let overlap = comparison.program.overlap;
+    let old_names = names(before);
+    let new_names = names(after);
+    for old in patterns(before) {
+        let is_gone = !new_names.contains(old.sender);
+        for new in patterns(after).filter(|new| overlap(old.types, new.types)) {
+            let is_new = !old_names.contains(new.sender);
+            // A pattern without a sender's name matches the messages of any sender. So an old one counts as a sender
+            // that may have left, and a new one as a sender that may have arrived.
+            let may_have_left = is_gone || old.sender.is_empty();
+            let may_have_arrived = is_new || new.sender.is_empty();
+            // At least one of the two names must really have changed.
+            if (is_gone || is_new) && may_have_left && may_have_arrived {
+                return true;
+            }
+        }
+    }
+    false
+}

@@ -1,0 +1,228 @@
+//! Compares a starting program's handlers with those recorded in the database, and records them if the program may
+//! start.
+//!
+//! 1. `table.rs` reads the records, and `facts.rs` looks up what each consumer has to lose.
+//! 2. Each file of `rules/` finds one kind of *hazard*: keys, ids, arrivals, transfers, routes, addresses. Two more
+//!    decide about owners and windows.
+//! 3. `plan.rs` decides about each hazard. It passes if nothing is at stake, if its name is accepted, or if it returns
+//!    to an earlier declaration. Otherwise the start is refused. Steps 2 and 3 do no I/O.
+//! 4. This module writes the result, unless another start has written since step 1. Then it begins again.
+//!
+//! A start also records the routes that have gone (`lost_routes.rs`). A running service checks each ignored message
+//! against them, and against its own routes (`idem-consume`'s `service/route_watch.rs`).
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use sqlx::Pool;
+
+use crate::backend::Backend;
+use crate::backend::tables::declarations::DECLARATIONS;
+use crate::error::Error;
+use crate::error::letter::LetterError;
+use crate::features::declarations::declaration::Address;
+use crate::features::declarations::facts::Facts;
+use crate::features::declarations::lost_routes::{self, FormerRoute};
+use crate::features::declarations::plan::{StartPlan, plan};
+use crate::features::declarations::program::Program;
+use crate::features::declarations::refusal::{DeclareError, Refusal};
+use crate::features::declarations::table::Snapshot;
+use crate::protocol::autonomous;
+use crate::protocol::connection::ConnectionGuard;
+use crate::util::codes;
+use crate::util::finding::{Finding, Report};
+use crate::util::sqlx_internals::sleep;
+
+/// How long a start retries if only a running process causes its refusal. A killed process still counts as running for
+/// 15 seconds, so the start waits a little longer than that.
+const WAIT_FOR_SILENCE: Duration = Duration::from_secs(17);
+
+/// The result of the comparison for a program that may start.
+#[derive(Debug)]
+pub struct Started {
+    /// The warnings and notes.
+    pub findings: Vec<Finding>,
+    /// Whether the tables of declarations could be used.
+    pub is_recorded: bool,
+    /// The routes that the program's `Consumer`s have lost.
+    pub former_routes: Vec<FormerRoute>,
+}
+
+#[allow(clippy::missing_errors_doc, reason = "the type of the error says why")]
+impl Program {
+    /// Compares the program with the records, and writes nothing. Unlike a start, it fails if it cannot read them,
+    /// unless the database is new.
+    pub async fn check<DB: Backend>(&self, pool: &Pool<DB>) -> Result<Started, DeclareError> {
+        let Some((stored, plan)) = self.plan(pool).await? else {
+            if is_new(pool).await? {
+                return Ok(in_new_database());
+            }
+            return Err(unchecked(
+                "the tables `idem_declarations` and `idem_changes` are missing, or may not be read",
+            ));
+        };
+        if let Some(consumer) = self.owned().into_iter().find(|name| stored.unreadable.contains(*name)) {
+            let what = format!("the record of the handler `{consumer}` is damaged, or from a newer release of idem");
+            return Err(unchecked(&what));
+        }
+        self.started(plan)
+    }
+
+    fn started(&self, plan: StartPlan) -> Result<Started, DeclareError> {
+        Ok(Started {
+            findings: plan.verdict?,
+            is_recorded: true,
+            former_routes: lost_routes::of_program(self, &plan.next),
+        })
+    }
+
+    /// Compares the program's handlers with those that earlier starts recorded, and records them unless an unsafe
+    /// change refuses the start. Returns the warnings, and whether the program could be recorded.
+    pub async fn start<DB: Backend>(&self, pool: &Pool<DB>) -> Result<Started, DeclareError> {
+        let began = Instant::now();
+        loop {
+            let Some((stored, plan)) = self.plan(pool).await? else {
+                // The tables cannot be read, so start unchecked, with a warning.
+                return Ok(unrecorded(Vec::new()));
+            };
+
+            // Only a running process causes the refusal. It may have just been killed, so wait for it to fall silent.
+            if plan.may_pass_soon && began.elapsed() < WAIT_FOR_SILENCE {
+                sleep(Duration::from_secs(1)).await;
+                continue;
+            }
+
+            // A renamed `Consumer` inherits the pauses of its old name, in the same transaction.
+            let mut pauses = Vec::new();
+            for (from, to) in &plan.carried_pauses {
+                pauses.push(copy_pauses::<DB>(from, to));
+            }
+            for (from, to) in &plan.adopted {
+                pauses.extend(end_adoption::<DB>(from, to));
+            }
+            // Write the plan even if it refuses the start, because the write detects whether another program started in
+            // the meantime. The refusal could then be caused by that program's new claims, so the comparison is
+            // repeated.
+            match stored.replace(pool, &plan.next, &pauses).await {
+                Ok(true) => return self.started(plan),
+                // This user may read the tables but not write them. The verdict still applies.
+                Err(Error::Database { source, .. }) if codes::is_denied(&source) => {
+                    return Ok(unrecorded(plan.verdict?));
+                }
+                Err(error) => return Err(error.into()),
+                // Another process wrote first, so compare again. Each retry means that one start succeeded, so there is
+                // at most one retry for each other process.
+                Ok(false) => sleep(Duration::from_millis(fastrand::u64(..50))).await,
+            }
+        }
+    }
+
+    /// Returns the consumers for which this namespace has recorded a route.
+    pub async fn recorded_consumers<DB: Backend>(&self, pool: &Pool<DB>) -> Result<BTreeSet<String>, Error> {
+        let stored = Snapshot::read(&mut ConnectionGuard::acquire(pool).await?).await?;
+        let mut consumers = BTreeSet::new();
+        for (consumer, record) in stored.unwrap_or_default().records {
+            let mut entries = record.entries.iter();
+            if entries.any(|entry| entry.namespace == self.namespace && entry.declaration.route.is_some()) {
+                consumers.insert(consumer);
+            }
+        }
+        Ok(consumers)
+    }
+
+    /// Reads the records and the facts, and decides about the start. Returns `None` if the tables cannot be read.
+    ///
+    /// The records are read first, because a program records its start before it writes any claim.
+    async fn plan<DB: Backend>(&self, pool: &Pool<DB>) -> Result<Option<(Snapshot, StartPlan)>, Error> {
+        let stored = Snapshot::read(&mut ConnectionGuard::acquire(pool).await?).await?;
+        let Some(stored) = stored else { return Ok(None) };
+        let mut facts = Box::pin(Facts::gather(pool, self, &stored)).await?;
+        for inbox in lost_routes::inboxes(self, &stored, &facts.fleet) {
+            facts.read_waiting_types(pool, inbox).await?;
+        }
+        let plan = plan(self, &stored, &facts);
+        Ok(Some((stored, plan)))
+    }
+}
+
+/// Lets the program start without a record, and adds a warning that its changes are not checked.
+fn unrecorded(mut findings: Vec<Finding>) -> Started {
+    findings.push(Finding::warning(
+        "declaration",
+        "this program cannot use the tables `idem_declarations` and `idem_changes`, so nothing stops a change to a handler, \
+         or a second program, from applying messages twice or losing them",
+        "create them with `idem migrate --letters` or `idem schema --declarations`, and grant SELECT, INSERT, UPDATE and DELETE",
+    ));
+    Started {
+        findings,
+        is_recorded: false,
+        former_routes: Vec::new(),
+    }
+}
+
+/// Whether the database is known to have none of idem's tables. An error that a table does not exist is no proof, because
+/// PostgreSQL says the same to a user who may not use its schema.
+async fn is_new<DB: Backend>(pool: &Pool<DB>) -> Result<bool, Error> {
+    let mut guard = ConnectionGuard::acquire(pool).await?;
+    let select = format!(
+        "SELECT 1 FROM ({}) AS t WHERE name IN ('processed_messages', 'idem_declarations', 'idem_changes', 'idem_inbox')",
+        DB::SYNTAX.tables.list
+    );
+    if !autonomous::run(&mut guard, &select).await?.rows.is_empty() {
+        return Ok(false);
+    }
+    // MySQL's catalog leaves out the tables that the user may not read, but its error says that a right is missing.
+    let probed = autonomous::run(&mut guard, &DECLARATIONS.probe()).await;
+    Ok(matches!(probed, Err(Error::Letter(LetterError::NoTables(_)))))
+}
+
+fn in_new_database() -> Started {
+    let finding = Finding::warning(
+        "declaration",
+        "the database has none of idem's tables, so there is nothing to compare the handlers with",
+        "unless this is the first deploy, check the database's URL",
+    );
+    Started {
+        findings: vec![finding],
+        is_recorded: false,
+        former_routes: Vec::new(),
+    }
+}
+
+fn unchecked(why: &str) -> DeclareError {
+    let what = format!("nothing could be checked, because {why}");
+    let remedy = "check the database's URL, and grant SELECT on idem's tables";
+    DeclareError::Refused(Refusal {
+        report: Report::new(vec![Finding::error("declaration", what, remedy)]),
+        changes: Vec::new(),
+    })
+}
+
+/// The beginning of the reason of a pause that an adoption has made. The old namespace follows it.
+pub(crate) const ADOPTED_FROM: &str = "adopted from ";
+
+/// Builds the statements that move the pauses of an adopted address to the address `to`, except for the adoption's own.
+fn end_adoption<DB: Backend>(from: &Address, to: &Address) -> [String; 3] {
+    let [service, name, queue] = [&from.service, &from.name, &from.queue].map(|text| DB::SYNTAX.text(text));
+    let delete = format!("DELETE FROM idem_pauses WHERE service = {service} AND consumer = {name} AND queue = {queue}");
+    [
+        format!("{delete} AND reason LIKE '{ADOPTED_FROM}%'"),
+        copy_pauses::<DB>(from, to),
+        delete,
+    ]
+}
+
+/// Builds the statement that copies the pauses of the address `from` to the address `to`. Existing pauses of `to` stay
+/// unchanged.
+pub(crate) fn copy_pauses<DB: Backend>(from: &Address, to: &Address) -> String {
+    let sql = DB::SYNTAX;
+    let constants = |address: &Address| [&address.service, &address.name, &address.queue].map(|text| sql.text(text));
+    let [service, name, queue] = constants(from);
+    format!(
+        "INSERT INTO idem_pauses (service, consumer, queue, handler, version, paused_at, actor, reason) \
+         SELECT {}, p.handler, p.version, p.paused_at, p.actor, p.reason FROM idem_pauses AS p \
+         WHERE p.service = {service} AND p.consumer = {name} AND p.queue = {queue} {} version = idem_pauses.version",
+        constants(to).join(", "),
+        (sql.or_update)("service, consumer, queue, handler"),
+    )
+}

@@ -1,0 +1,78 @@
+//! The queries with which a service monitors the inbox's table: whether it exists, how many messages wait for each
+//! handler, whether rows are dated in the future, and whether an old snapshot keeps dead rows.
+
+use std::time::Duration;
+
+use crate::backend::Backend;
+use crate::error::Error;
+use crate::features::background::poll::{self, Question, exists};
+use crate::features::inbox::entry::State;
+use crate::features::inbox::queue::Queue;
+use crate::features::inbox::statements::{numbers, read, run, run_by_index};
+
+#[doc(hidden)]
+#[allow(clippy::missing_errors_doc, reason = "each method fails if the database does")]
+impl<DB: Backend> Queue<DB> {
+    /// Fails if the table is missing, or may not be read. It reads no row.
+    pub async fn check_table(&self) -> Result<(), Error> {
+        let select = "SELECT id FROM idem_inbox WHERE 1 = 0".to_owned();
+        run(&self.pool, &[select]).await.map(drop)
+    }
+
+    /// Counts, for each handler, the *copies*: messages that wait in the inbox for that handler alone. This reads all
+    /// of them and may be slow, so nothing should wait for it.
+    pub async fn copies(&self) -> Result<Vec<(String, u64)>, Error> {
+        let select = format!(
+            "SELECT handler, count(*) FROM idem_inbox {} WHERE queue = {} AND handler > '' GROUP BY handler",
+            DB::INBOX.due_index,
+            DB::SYNTAX.text(self.name())
+        );
+        let rows = run_by_index(&self.pool, &[select]).await?.rows;
+        read(&rows, |row| Ok((row.text(0)?, row.number(1)?.unsigned_abs())))
+    }
+
+    /// Whether one of the rows that will be due next, for these handlers or for all, is in the state [`State::Postdated`].
+    pub async fn has_postdated_rows(&self, handlers: &[&str]) -> Result<bool, Error> {
+        let select = |handler: &&str| format!("SELECT 1 FROM {} LIMIT 1", self.postdated_rows(handler));
+        let selects: Vec<String> = [""].iter().chain(handlers).map(select).collect();
+        Ok(!run_by_index(&self.pool, &[selects.join("; ")]).await?.rows.is_empty())
+    }
+
+    fn postdated_rows(&self, handler: &str) -> String {
+        format!(
+            "(SELECT waits_from, state FROM idem_inbox {} WHERE {} AND due_at > (SELECT {}) \
+               ORDER BY due_at, id LIMIT 1000) AS next_rows WHERE {}",
+            DB::INBOX.due_index,
+            self.rows_of(handler),
+            DB::SYNTAX.now,
+            State::is_postdated(DB::SYNTAX)
+        )
+    }
+
+    /// Waits until one of the queries above may find something. It checks for copies at this interval, and less often for
+    /// the rest. It only adds to the poll that all idle loops share.
+    pub async fn rest_from_counting(&self, every: Duration) {
+        let copies = format!(
+            "idem_inbox {} WHERE queue = {} AND handler > ''",
+            DB::INBOX.due_index,
+            DB::SYNTAX.text(self.name())
+        );
+        let mut questions = vec![
+            Question::new(every, exists(&copies)),
+            Question::new(every * 3, exists(&self.postdated_rows(""))),
+        ];
+        if let Some(select) = DB::INBOX.oldest_snapshot {
+            questions.push(Question::new(every * 6, format!("EXISTS ({select})")));
+        }
+        poll::until(&self.pool, &questions).await;
+    }
+
+    /// Returns a number that identifies the server's oldest snapshot. Returns `None` if the table has few dead rows, or
+    /// the database does not report snapshots.
+    pub async fn oldest_snapshot(&self) -> Result<Option<i64>, Error> {
+        let Some(select) = DB::INBOX.oldest_snapshot else {
+            return Ok(None);
+        };
+        Ok(numbers(&run(&self.pool, &[select.to_owned()]).await?.rows)?.pop())
+    }
+}

@@ -1,0 +1,108 @@
+//! Moves a delayed message to another time, and sends a message only if its id is new.
+
+use std::time::SystemTime;
+
+use crate::backend::Backend;
+use crate::backend::syntax::milliseconds;
+use crate::error::Error;
+use crate::event::draft::Event;
+use crate::features::inbox::announcements::await_commit;
+use crate::features::inbox::cancel::IS_UNTAKEN;
+use crate::features::inbox::queue::Queue;
+use crate::message::key::EncodedKey;
+use crate::protocol::letter::locked::claim_row;
+
+impl<DB: Backend> Queue<DB> {
+    /// Moves the delayed message with this id to an earlier or later time, in your transaction. Returns `true` if that was
+    /// in time: no handler has got the message, and once you commit, none will before `time`. `false` also stands for an
+    /// id that was never sent. To change the payload too, [`cancel`](Self::cancel) the message and send it again.
+    ///
+    /// A message cannot move itself, because an id takes effect only once. Give each run of a recurring job its own id.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Database`]
+    pub async fn reschedule(
+        &self,
+        transaction: &mut DB::Connection,
+        id: &str,
+        time: SystemTime,
+    ) -> Result<bool, Error> {
+        let now = DB::SYNTAX.now;
+        let at = i64::try_from(milliseconds(time)).unwrap_or(i64::MAX);
+
+        // A time in the past means now.
+        let due = format!("CASE WHEN {now} < {at} THEN {at} ELSE {now} END");
+
+        // Find the rows without locking them, and then update each by its primary key. An UPDATE by `message_id` would
+        // make MySQL lock gaps in that index, and so block the senders of other ids.
+        let select = format!(
+            "SELECT id, CASE WHEN {IS_UNTAKEN} THEN 1 ELSE 0 END FROM idem_inbox WHERE {} ORDER BY id",
+            self.has_id(id)
+        );
+        let moved = async {
+            let mut positions = Vec::new();
+            for row in DB::query(transaction, select).await?.rows {
+                if row.number(1)? == 0 {
+                    // This row is not delayed, or a process has already taken it.
+                    return Ok(false);
+                }
+                positions.push(row.number(0)?);
+            }
+
+            for position in &positions {
+                let update = format!(
+                    "UPDATE idem_inbox SET due_at = {due}, sent_at = {due}, waits_from = {due} \
+                     WHERE id = {position} AND {IS_UNTAKEN}"
+                );
+                if DB::query(transaction, update).await?.changed == 0 {
+                    // A process took the row after it was read.
+                    return Ok(false);
+                }
+            }
+
+            // Wake this process's inbox, because the message may now be due sooner.
+            await_commit(self.name(), id, Some(time));
+            Ok(!positions.is_empty())
+        };
+        moved.await.map_err(Error::at_inbox)
+    }
+
+    /// Like [`send`](Self::send), but returns `false` and adds nothing if the message would be a duplicate: one with this
+    /// id is in the inbox, or the handler with this `consumer` has processed it or given it up. That handler's `key` has to
+    /// be the message's id, and it must have no `time`.
+    ///
+    /// Two transactions that race may both get `true`. Their message still takes effect once.
+    ///
+    /// # Errors
+    ///
+    /// As for [`send`](Self::send). The user also needs SELECT on `idem_inbox` and `processed_messages`.
+    pub async fn send_if_new(
+        &self,
+        transaction: &mut DB::Connection,
+        id: &str,
+        event: Event,
+        consumer: &str,
+    ) -> Result<bool, Error> {
+        // Skip the check if the id is not a valid key. `send` reports an invalid id.
+        if let Ok(key) = EncodedKey::new(id) {
+            // Look in both tables with one statement. A message's claim is committed before its row is deleted from the
+            // inbox, so one snapshot always has at least one of the two.
+            let select = format!(
+                "SELECT 1 FROM idem_inbox WHERE {} UNION ALL SELECT 1 FROM processed_messages WHERE {}",
+                self.has_id(id),
+                claim_row(DB::SYNTAX, consumer, key.as_str())
+            );
+            let found = DB::query(transaction, select).await.map_err(Error::at_inbox)?;
+            if !found.rows.is_empty() {
+                return Ok(false);
+            }
+        }
+        self.send(transaction, id, event).await?;
+        Ok(true)
+    }
+
+    fn has_id(&self, id: &str) -> String {
+        format!("message_id = {} AND {}", DB::SYNTAX.text(id), self.is_in_queue())
+    }
+}

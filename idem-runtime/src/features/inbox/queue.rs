@@ -1,0 +1,153 @@
+//! Writes into one queue of the inbox.
+
+use sqlx::Pool;
+
+use crate::backend::Backend;
+use crate::error::Error;
+use crate::event::draft::{Event, label};
+use crate::features::inbox::announcements::await_commit;
+use crate::features::inbox::row::NewRow;
+use crate::features::inbox::statements::numbers;
+use crate::protocol::autonomous;
+
+/// Sends messages to an inbox, a durable queue in your database. `idem-consume`'s `Inbox` adds the consumer, webhooks
+/// and the relay's publisher.
+///
+/// A message commits or rolls back together with your other writes, and can be delayed:
+///
+/// ```no_run
+/// # extern crate idem_runtime as idem;
+/// # #[cfg(feature = "sqlite")]
+/// # async fn example(pool: &sqlx::SqlitePool) -> Result<(), idem::Error> {
+/// use std::time::{Duration, SystemTime};
+/// use idem::Event;
+/// use idem::inbox::Queue;
+///
+/// let queue = Queue::new(pool, "shop");
+/// let tomorrow = SystemTime::now() + Duration::from_hours(24);
+///
+/// let mut tx = idem::begin(pool).await?;
+/// queue.send(&mut tx, "welcome-42", Event::new("users.welcome", &42)).await?;
+/// queue.send(&mut tx, "remind-42", Event::new("users.remind", &42).not_before(tomorrow)).await?;
+/// tx.commit().await?;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Errors
+///
+/// [`send`](Self::send) writes nothing if the event is invalid ([`Error::InvalidEvent`]) or no transaction is open
+/// ([`Error::OuterTransaction`]). It fails with [`Error::Database`] if the database fails, or the table `idem_inbox`
+/// does not exist.
+#[derive(Debug)]
+pub struct Queue<DB: Backend> {
+    pub(crate) pool: Pool<DB>,
+    name: String,
+}
+
+impl<DB: Backend> Clone for Queue<DB> {
+    fn clone(&self) -> Self {
+        Self::new(&self.pool, &self.name)
+    }
+}
+
+impl<DB: Backend> Queue<DB> {
+    /// The inbox with this name, of 1 to 255 bytes. All inboxes of a database share the table `idem_inbox`.
+    #[must_use]
+    pub fn new(pool: &Pool<DB>, name: impl Into<String>) -> Self {
+        Self {
+            pool: pool.clone(),
+            name: name.into(),
+        }
+    }
+
+    /// The inbox's name.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Adds a message in your open transaction, which may be a handler's. It is delivered after the commit.
+    ///
+    /// Handlers get `id` as the message's id, so a second message with the same id is a duplicate. It takes the place of
+    /// the event's own id. With [`not_before`](Event::not_before), the message is delayed, and leaves its key's order.
+    ///
+    /// Messages of one key are delivered in the order of these calls. So if transactions race, first lock the row that
+    /// the key stands for.
+    ///
+    /// On SQLite, begin the transaction with [`begin`](crate::begin()). One from sqlx's `begin` that has already read cannot
+    /// wait for another writer, and fails with "database is locked".
+    ///
+    /// # Errors
+    ///
+    /// [`Error::InvalidEvent`] before anything is written, [`Error::OuterTransaction`] if no transaction is open, and
+    /// [`Error::Database`].
+    // rustc quotes the next line to whoever passes a pool. A trait could give better advice, but would move the caller's
+    // `tx` instead of reborrowing it.
+    #[rustfmt::skip]
+    pub async fn send( // With a pool, write `let mut tx = idem::begin(&pool).await?;`, pass `&mut tx`, and commit.
+        &self,
+        transaction: &mut DB::Connection,
+        id: &str,
+        event: Event,
+    ) -> Result<(), Error> {
+        let row = NewRow::message(&self.name, id, event)?;
+        let not_before = row.not_before();
+        let insert = self.insert(&[row])?;
+        let written = Box::pin(DB::write_if_open(transaction, insert)).await;
+        await_commit(&self.name, id, not_before);
+        let is_written = written.map_err(Error::at_inbox)?;
+        if is_written { Ok(()) } else { Err(Error::outer_transaction()) }
+    }
+
+    pub(super) fn insert(&self, rows: &[NewRow]) -> Result<String, Error> {
+        let queue = label("inbox", self.name.clone())?;
+        let values: Vec<String> = rows.iter().map(|row| row.values(DB::SYNTAX, &queue)).collect();
+        Ok(format!(
+            "INSERT INTO idem_inbox ({}) VALUES {}",
+            NewRow::COLUMNS,
+            values.join(", ")
+        ))
+    }
+
+    /// Returns the SQL condition for this queue's rows, for a search by message id. The `coalesce` keeps the planner
+    /// from reading the whole queue through the index on `queue`.
+    pub(super) fn is_in_queue(&self) -> String {
+        format!("coalesce(queue, '') = {}", DB::SYNTAX.text(self.name()))
+    }
+
+    /// Returns the SQL condition for the rows that wait for this handler alone or, if `handler` is empty, for the
+    /// queue's messages that go to all their handlers.
+    pub(super) fn rows_of(&self, handler: &str) -> String {
+        let queue = DB::SYNTAX.text(&self.name);
+        let handler = DB::SYNTAX.text(handler);
+        format!("queue = {queue} AND handler = {handler}")
+    }
+}
+
+/// What `idem-consume` and the command line need.
+#[doc(hidden)]
+#[allow(clippy::missing_errors_doc, reason = "each method fails if the database does")]
+impl<DB: Backend> Queue<DB> {
+    /// The pool that the queue writes through.
+    #[must_use]
+    pub fn pool(&self) -> &Pool<DB> {
+        &self.pool
+    }
+
+    /// Returns the size in bytes of the largest message that the database can store in the inbox for a retry, and as a
+    /// dead letter.
+    pub async fn largest_message(&self) -> Result<usize, Error> {
+        // The limit on a database that sets no lower one. It is far below PostgreSQL's own, because statements carry
+        // their data as hexadecimal text, and the server holds several copies of that.
+        const MOST_BYTES: usize = 128 << 20;
+        /// Room for the headers that a delivery adds, and for an error's text.
+        const RESERVE: usize = 32 << 10;
+        let Some(select) = DB::INBOX.largest_value else {
+            return Ok(MOST_BYTES);
+        };
+        let result = autonomous::run_on_or(&self.pool, select, Error::at_inbox).await?;
+        let bytes = numbers(&result.rows)?.pop().unwrap_or_default();
+        Ok(usize::try_from(bytes).unwrap_or_default().saturating_sub(RESERVE))
+    }
+}

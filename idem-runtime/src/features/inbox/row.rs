@@ -1,0 +1,252 @@
+//! The rows of the inbox, as they are written and as they are taken.
+
+use std::time::{Duration, SystemTime};
+
+use crate::backend::data;
+use crate::backend::query::Row;
+use crate::backend::syntax::{Syntax, milliseconds, or_null};
+use crate::error::letter::MAX_LETTER_BYTES;
+use crate::event::draft::{Event, label};
+use crate::event::id::key_hash;
+use crate::features::inbox::entry::State;
+use crate::features::inbox::wait::{LONGEST, Wait};
+use crate::features::outbox::Outgoing;
+use crate::message::invalid_event::InvalidEvent;
+use crate::message::key::MAX_KEY_BYTES;
+use crate::message::tombstone::time_of;
+use crate::protocol::letter::progress::{Headers, decode_headers, encode_headers};
+
+/// The layout of the rows that this release writes and takes.
+pub(super) const VERSION: u32 = 1;
+
+/// Returns a row's lane: the hash that rows share if they have to run one after the other. If two keys collide, they
+/// merely wait for each other.
+#[must_use]
+pub fn lane(queue: &str, handler: &str, key: &[u8]) -> i64 {
+    key_hash(&format!("{queue}\0{handler}\0{}", key.escape_ascii()))
+}
+
+/// A row that is ready to be inserted.
+#[derive(Debug)]
+pub struct NewRow {
+    handler: String,
+    id: String,
+    topic: String,
+    pub(super) lane: Option<i64>,
+    headers: Vec<u8>,
+    pub(super) payload: Vec<u8>,
+    timing: Timing,
+    /// The subscription that holds the row from the start, or 0.
+    owner: i64,
+    /// Whether the message has already waited in an inbox. If so, this row's waiting time counts from when the message
+    /// was sent.
+    has_waited: bool,
+}
+
+#[derive(Debug)]
+enum Timing {
+    Now,
+    At(i64),
+    /// A message that is stored for one handler to process later: why and how long it waits, and when it was sent.
+    After(Wait, SystemTime),
+}
+
+impl NewRow {
+    /// The most bytes in a row that every database takes. Only webhooks and their copies may be larger.
+    pub const MAX_BYTES: usize = MAX_LETTER_BYTES - (128 << 10);
+
+    pub(super) const COLUMNS: &str = "version, queue, handler, message_id, topic, lane, is_fresh, owner, state, \
+        attempt, is_redelivered, error, sent_at, waits_from, due_at, size, headers, payload";
+
+    /// A message with the producer's id.
+    ///
+    /// # Errors
+    ///
+    /// If the id or the event is invalid.
+    pub fn message(queue: &str, id: &str, event: Event) -> Result<Self, InvalidEvent> {
+        label("inbox", queue.to_owned())?;
+        let row = event.0?.into_row(&label("id", id.to_owned())?)?;
+        let not_before = row.not_before;
+        let mut message = Self::of_event(queue, &Outgoing::from_row(row));
+        if let Some(time) = not_before {
+            message.timing = Timing::At(time);
+            message.lane = None;
+        }
+        Ok(message)
+    }
+
+    /// A message for an event from the outbox.
+    #[must_use]
+    pub fn of_event(queue: &str, event: &Outgoing) -> Self {
+        let headers: Headers = event
+            .headers()
+            .map(|(name, value)| (name.into(), value.into()))
+            .collect();
+        Self {
+            handler: String::new(),
+            id: event.id().to_owned(),
+            topic: event.topic().to_owned(),
+            lane: event.key().map(|key| lane(queue, "", key.as_bytes())),
+            headers: encode_headers(&headers),
+            payload: event.payload().to_vec(),
+            timing: Timing::Now,
+            owner: 0,
+            has_waited: false,
+        }
+    }
+
+    /// Creates a row with a *copy* of a message, which only this handler still has to process. The id and the topic are
+    /// only for operators: a delivery reads them from the headers.
+    #[must_use]
+    pub fn copy(handler: &str, [id, topic]: [&str; 2], message: Content<'_>, lane: Option<i64>, wait: Wait) -> Self {
+        let (payload, headers, sent) = message;
+        // Replace NULs before cutting the text to its column's size, because each replacement takes three bytes.
+        let shown = |text: &str, bytes| {
+            let text = text.replace('\0', "\u{fffd}");
+            text[..text.floor_char_boundary(bytes)].to_owned()
+        };
+        Self {
+            handler: handler.to_owned(),
+            id: shown(id, MAX_KEY_BYTES),
+            topic: shown(topic, 255),
+            lane: if wait.holds_key { lane } else { None },
+            headers: encode_headers(headers),
+            payload: payload.to_vec(),
+            timing: Timing::After(wait, sent),
+            owner: 0,
+            has_waited: false,
+        }
+    }
+
+    /// Says whether the copied message came from an inbox. If so, this row's waiting time counts from when the message
+    /// was sent, so that the pruner goes on keeping the claims of which the message may be a duplicate.
+    #[must_use]
+    pub fn has_waited(self, has_waited: bool) -> Self {
+        Self { has_waited, ..self }
+    }
+
+    /// Leases a copy to this owner, whose handler has already been called.
+    pub(super) fn lease(&mut self, owner: i64, lease: Duration) {
+        if let Timing::After(wait, _) = &mut self.timing {
+            wait.after = lease;
+            self.owner = owner;
+        }
+    }
+
+    pub(super) fn not_before(&self) -> Option<SystemTime> {
+        match self.timing {
+            Timing::At(time) => Some(time_of(time)),
+            Timing::Now | Timing::After(..) => None,
+        }
+    }
+
+    /// Replaces the payload. Compare a large row with `Queue::largest_message`.
+    #[must_use]
+    pub fn with_payload(self, payload: Vec<u8>) -> Self {
+        Self { payload, ..self }
+    }
+
+    /// The size of the payload and the headers.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.payload.len() + self.headers.len()
+    }
+
+    /// Returns the row's SQL values in parentheses, in the order of [`COLUMNS`](Self::COLUMNS).
+    pub(super) fn values(&self, sql: &Syntax, queue: &str) -> String {
+        self.values_with(sql, queue, &self.payload)
+    }
+
+    /// Like [`values`](Self::values), with an empty payload. Also returns the real one.
+    pub(super) fn into_values_and_payload(self, sql: &Syntax, queue: &str) -> (String, Vec<u8>) {
+        (self.values_with(sql, queue, &[]), self.payload)
+    }
+
+    fn values_with(&self, sql: &Syntax, queue: &str, payload: &[u8]) -> String {
+        let now = sql.now;
+        // The values of the columns from `state` to `due_at`.
+        let timing = match &self.timing {
+            Timing::Now => format!("'{}', 1, 0, NULL, {now}, {now}, {now}", State::Ready.name()),
+            // A delayed message. A time in the past means now.
+            Timing::At(time) => {
+                let due = format!("CASE WHEN {now} < {time} THEN {time} ELSE {now} END");
+                format!("'{}', 1, 0, NULL, {due}, {due}, {due}", State::Delayed.name())
+            }
+            // A message that is stored for one handler to process later.
+            Timing::After(wait, sent) => {
+                let sent = milliseconds(*sent).min(LONGEST.as_millis() * 2);
+                // If it has already waited in an inbox, its wait counts from when it was sent.
+                let since = if self.has_waited {
+                    format!("CASE WHEN {sent} < {now} THEN {sent} ELSE {now} END")
+                } else {
+                    now.to_owned()
+                };
+                format!(
+                    "'{}', {}, {}, {}, {sent}, {since}, {}",
+                    wait.stored_state(),
+                    wait.attempt,
+                    u8::from(wait.error.is_some() || self.owner != 0),
+                    wait.error(),
+                    wait.due(sql),
+                )
+            }
+        };
+        format!(
+            "({VERSION}, {}, {}, {}, {}, {}, 1, {}, {timing}, {}, {}, {})",
+            sql.text(queue),
+            sql.text(&self.handler),
+            sql.text(&self.id),
+            sql.text(&self.topic),
+            or_null(self.lane),
+            self.owner,
+            self.bytes(),
+            data::bytes(&self.headers),
+            data::bytes(payload),
+        )
+    }
+}
+
+/// A message's payload, its headers, and when it was sent.
+type Content<'a> = (&'a [u8], &'a [(String, Vec<u8>)], SystemTime);
+
+/// A row that a subscription has leased.
+#[derive(Debug)]
+pub struct Taken {
+    /// The row's id.
+    pub position: i64,
+    /// The only handler that the row is for. Empty for a message that goes to all its handlers.
+    pub handler: String,
+    /// The message's id.
+    pub id: String,
+    /// The message's topic.
+    pub topic: String,
+    /// One more than the message's known failures.
+    pub attempt: u32,
+    /// Whether a handler may have been called for it before.
+    pub is_redelivered: bool,
+    /// When the message was sent or, if it was delayed, when it became due.
+    pub sent: SystemTime,
+    /// The headers.
+    pub headers: Headers,
+    /// The payload.
+    pub payload: Vec<u8>,
+}
+
+impl Taken {
+    /// The columns that [`read`](Self::read) expects before the payload.
+    pub(super) const COLUMNS: &str = "id, handler, message_id, topic, attempt, is_redelivered, sent_at, headers";
+
+    pub(super) fn read(row: &dyn Row) -> sqlx::Result<Self> {
+        Ok(Self {
+            position: row.number(0)?,
+            handler: row.text(1)?,
+            id: row.text(2)?,
+            topic: row.text(3)?,
+            attempt: row.count(4)?,
+            is_redelivered: row.number(5)? != 0,
+            sent: time_of(row.number(6)?),
+            headers: decode_headers(&row.optional_bytes(7)?.unwrap_or_default()).0,
+            payload: row.optional_bytes(8)?.unwrap_or_default(),
+        })
+    }
+}

@@ -1,0 +1,236 @@
+//! Finds the rows that are due, at a cost that depends neither on locked rows nor on deleted ones.
+//!
+//! An old snapshot keeps deleted rows in the index, before the live ones. So a search starts at a *floor*, a due time
+//! just below what the last search found. A row can still appear below the floor, if its transaction commits late, or
+//! another process wakes or releases it. Nothing announces that, so now and then a *sweep* searches without a floor.
+//! Sweeps take a fixed share of the time, and so are frequent for as long as they are cheap.
+//!
+//! A search takes no locks, so it also finds rows that another transaction has locked. If it keeps finding a row that
+//! cannot be leased, it skips locked rows for a while. It does not always skip them, because that would turn each
+//! search into a write.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use crate::backend::Backend;
+use crate::backend::query::Row;
+use crate::error::Error;
+use crate::features::inbox::queue::Queue;
+use crate::features::inbox::row::VERSION;
+use crate::features::inbox::statements::{numbers, on_first_row, read, run_by_index};
+use crate::util::backoff::Pacing;
+
+/// How many milliseconds a search's lower bound on due times (its floor) stays behind the clock, at least. The rows of
+/// a transaction that commits within this time are found without a full search (a sweep).
+pub(super) const MARGIN: i64 = 1000;
+/// The pauses between searches without a lower bound (sweeps).
+pub(super) const SWEEP_PACING: Pacing = Pacing::new(50, LONGEST_SWEEP_PAUSE);
+pub(super) const LONGEST_SWEEP_PAUSE: Duration = Duration::from_secs(5);
+/// A lock that is held for less than this probably belongs to another process that is leasing the row.
+pub(super) const BRIEF_LOCK: Duration = Duration::from_millis(100);
+/// For how long searches pass over locked rows, before one checks whether that is still necessary.
+const SKIP_FOR: Duration = Duration::from_secs(1);
+
+/// The idle loops' poll has no floor. So a subscription only relies on it while a sweep is faster than this.
+const QUICK_SWEEP: Duration = Duration::from_millis(200);
+
+/// A row that is due.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct DueRow {
+    pub(super) id: i64,
+    /// The row's due time, in milliseconds on the database's clock.
+    pub(super) since: i64,
+    pub(super) lane: Option<i64>,
+    pub(super) bytes: usize,
+    /// Whether no earlier row of its key is in the inbox.
+    pub(super) is_first: bool,
+    /// The index of the handler, or of the group of types, for which the row was found.
+    pub(super) part: usize,
+}
+
+/// What one subscription's searches have learned.
+#[derive(Debug)]
+pub(super) struct Search {
+    /// For each handler, the *floor*: the earliest due time that a search reads.
+    floors: BTreeMap<String, i64>,
+    next_sweep: Option<Instant>,
+    pacing: Pacing,
+    missed: Option<MissedRow>,
+    /// Whether the last search skipped locked rows.
+    skips_locked: bool,
+}
+
+/// A row that searches keep finding as due, although it should have been leased, or have lost its due time because it
+/// is behind another row of its key.
+#[derive(Debug)]
+struct MissedRow {
+    id: i64,
+    first_found: Instant,
+    last_found: Instant,
+}
+
+/// Whether a lock kept the last search's rows from being leased.
+pub(super) enum Obstacle {
+    None,
+    /// A row is locked, so another search would find the same. The lock may end at any moment.
+    BriefLock,
+    /// A row stays locked. The next search passes over it.
+    LastingLock,
+}
+
+impl Default for Search {
+    fn default() -> Self {
+        Self {
+            floors: BTreeMap::new(),
+            next_sweep: None,
+            pacing: SWEEP_PACING,
+            missed: None,
+            skips_locked: false,
+        }
+    }
+}
+
+impl Search {
+    /// Finds due rows for each handler, up to its limit. A handler with a limit of zero is not searched.
+    ///
+    /// To skip deleted rows in the index, a search starts at each handler's *floor*, a lower bound on the due time. Now
+    /// and then, a *sweep* searches without floors, to find rows that appeared below them.
+    pub(super) async fn due<DB: Backend>(
+        &mut self,
+        queue: &Queue<DB>,
+        limits: &[(&str, usize)],
+    ) -> Result<Vec<DueRow>, Error> {
+        let began = Instant::now();
+
+        // If earlier searches kept finding a row that could not be leased, pass over locked rows for a while.
+        let is_locked = self.locked_for() >= BRIEF_LOCK;
+        self.skips_locked = is_locked && self.missed.as_ref().is_some_and(MissedRow::is_recent);
+
+        // If searches have been skipping a locked row for a while, check whether it is still locked. Search without a
+        // lower bound on the due time (a sweep), since the row may be below that bound by now.
+        let checks_lock = is_locked && !self.skips_locked;
+        let is_sweep = DB::SYNTAX.is_embedded || checks_lock || self.next_sweep.is_none_or(|next| next <= began);
+        if is_sweep {
+            self.floors.clear();
+        }
+
+        // Read the database's clock and each handler's rows in one round trip.
+        let mut selects = vec![format!("SELECT {}", DB::SYNTAX.now)];
+        let searched = || limits.iter().enumerate().filter(|(_, (_, limit))| *limit > 0);
+        selects.extend(searched().map(|(part, (handler, limit))| self.select(queue, part, handler, *limit)));
+        let rows = run_by_index(&queue.pool, &[selects.join("; ")]).await?.rows;
+        if is_sweep {
+            self.next_sweep = Some(Instant::now() + self.pacing.pause_after(began.elapsed()));
+        }
+
+        let (clock, rows) = rows.split_at(rows.len().min(1));
+        let now = numbers(clock)?.pop().unwrap_or_default();
+        let due = read(rows, DueRow::read)?;
+
+        // Move each floor to the handler's earliest due row, but keep it `MARGIN` behind the clock for late commits.
+        for (part, (handler, _)) in searched() {
+            let earliest = due.iter().find(|row| row.part == part);
+            let floor = earliest.map_or(now, |row| row.since).min(now - MARGIN);
+            self.floors.insert((*handler).to_owned(), floor);
+        }
+        Ok(due)
+    }
+
+    fn select<DB: Backend>(&self, queue: &Queue<DB>, part: usize, handler: &str, limit: usize) -> String {
+        let from_floor = self.floor(handler).map(|floor| format!("AND due_at >= {floor}"));
+        format!(
+            "SELECT {} FROM idem_inbox AS l {} WHERE {} {} AND {} ORDER BY l.due_at, l.id LIMIT {limit} {}",
+            DueRow::columns(&part.to_string()),
+            DB::INBOX.due_index,
+            queue.rows_of(handler),
+            from_floor.unwrap_or_default(),
+            is_due::<DB>(),
+            if self.skips_locked { DB::INBOX.skip_locked } else { "" },
+        )
+    }
+
+    pub(super) fn has_missed(&self) -> bool {
+        self.missed.is_some()
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.missed.is_none() && self.pacing.last_took() < QUICK_SWEEP
+    }
+
+    pub(super) fn floor(&self, handler: &str) -> Option<i64> {
+        self.floors.get(handler).copied()
+    }
+
+    /// Lowers each handler's lower bound on due times, so that the next search finds a row that just got this due time.
+    pub(super) fn lower_floors(&mut self, due_at: i64) {
+        for floor in self.floors.values_mut() {
+            *floor = due_at.min(*floor);
+        }
+    }
+
+    /// Notes the first row that the last search found but could not lease, for any reason other than a lack of room. If
+    /// the same row is missed repeatedly, it is taken to be locked.
+    ///
+    /// `id` is `None` if no row was missed. Returns whether a lock is in the way, and whether it has lasted long.
+    pub(super) fn note_miss(&mut self, id: Option<i64>) -> Obstacle {
+        // A search that passed over locked rows says nothing about them.
+        if self.skips_locked {
+            return Obstacle::None;
+        }
+
+        let now = Instant::now();
+        let Some(missed) = self.missed.as_mut().filter(|missed| Some(missed.id) == id) else {
+            // This is not the row that was missed last time, so start over.
+            self.missed = id.map(|id| MissedRow {
+                id,
+                first_found: now,
+                last_found: now,
+            });
+            return Obstacle::None;
+        };
+        missed.last_found = now;
+        if self.locked_for() < BRIEF_LOCK {
+            Obstacle::BriefLock
+        } else {
+            Obstacle::LastingLock
+        }
+    }
+
+    /// For how long a row that is due has been seen to be locked.
+    pub(super) fn locked_for(&self) -> Duration {
+        let missed = self.missed.as_ref();
+        missed.map_or(Duration::ZERO, |row| row.last_found.duration_since(row.first_found))
+    }
+}
+
+impl MissedRow {
+    fn is_recent(&self) -> bool {
+        self.last_found.elapsed() < SKIP_FOR
+    }
+}
+
+/// The condition that a row is due, and that this release can read it.
+pub(super) fn is_due<DB: Backend>() -> String {
+    // Read the clock in a subquery, because PostgreSQL does not use an index for a direct comparison with
+    // `clock_timestamp()`.
+    format!("due_at <= (SELECT {}) AND version <= {VERSION}", DB::SYNTAX.now)
+}
+
+impl DueRow {
+    /// The columns that [`read`](Self::read) expects, of the table `l`. `part` is the SQL for [`part`](Self::part).
+    pub(super) fn columns(part: &str) -> String {
+        let first = on_first_row("h.id");
+        format!("l.id, l.lane, l.size, CASE WHEN l.lane IS NULL THEN l.id ELSE {first} END, {part}, l.due_at")
+    }
+
+    pub(super) fn read(row: &dyn Row) -> sqlx::Result<Self> {
+        Ok(Self {
+            id: row.number(0)?,
+            since: row.number(5)?,
+            lane: row.optional_number(1)?,
+            bytes: row.count(2)? as usize,
+            is_first: row.number(0)? == row.number(3)?,
+            part: row.count(4)? as usize,
+        })
+    }
+}

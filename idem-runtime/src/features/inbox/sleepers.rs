@@ -1,0 +1,117 @@
+//! Wakes sleeping rows. A row *sleeps*, without a due time, while it is behind another row of its key. Once it is the
+//! first row of its *lane*, the queue of that key, it has to be woken: it gets a due time again.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use sqlx::Pool;
+
+use crate::backend::Backend;
+use crate::backend::query::Row;
+use crate::error::Error;
+use crate::features::inbox::queue::Queue;
+use crate::features::inbox::statements::{SLEEPER, id_lists, numbers, on_first_row, read, run_by_index};
+
+/// How many sleeping rows (rows without a due time) one statement reads. During an outage, millions of rows can pile up
+/// behind the first rows of their keys.
+const PAGE: i64 = 1000;
+
+/// The rows that one subscription found without a due time (asleep), although no earlier row of their key is left.
+#[derive(Debug, Default)]
+pub(super) struct Sleepers {
+    /// The rows that need a due time again, and when they were found. A row that is locked stays here until it has got
+    /// one.
+    found: BTreeMap<i64, Instant>,
+    /// For each handler whose rows are being searched, the last id that was read.
+    cursors: BTreeMap<String, i64>,
+    searched: Option<Instant>,
+}
+
+impl Sleepers {
+    /// Adds the ids from a query for [`SLEEPER`] to the rows that need a due time again. Returns whether there were
+    /// any.
+    pub(super) fn add(&mut self, rows: &[Box<dyn Row>]) -> Result<bool, Error> {
+        let ids = numbers(rows)?;
+        for id in &ids {
+            self.found.entry(*id).or_insert_with(Instant::now);
+        }
+        Ok(!ids.is_empty())
+    }
+
+    /// Gives the found rows a due time again, except those that are locked, and returns those times by id.
+    pub(super) async fn wake<DB: Backend>(&mut self, pool: &Pool<DB>) -> Result<Vec<(i64, i64)>, Error> {
+        let wake = |ids: String| {
+            let update = (DB::INBOX.update_unlocked)("due_at = waits_from", &format!("{ids} AND due_at IS NULL"));
+            format!("{update}; SELECT id, due_at FROM idem_inbox WHERE {ids} ORDER BY id")
+        };
+        let statements: Vec<String> = id_lists::<DB>(self.found.keys().copied()).map(wake).collect();
+        let rows = run_by_index(pool, &statements).await?.rows;
+        let due_times = read(&rows, |row| Ok((row.number(0)?, row.optional_number(1)?)))?;
+        let due_times = BTreeMap::from_iter(due_times);
+        self.found.retain(|id, _| due_times.get(id) == Some(&None));
+        let woken = due_times.into_iter().filter_map(|(id, due_at)| Some((id, due_at?)));
+        Ok(woken.collect())
+    }
+
+    /// Looks for rows that are the first of their key but have no due time, as a crash can leave them. Each call reads
+    /// the next page of each handler's rows without a due time. After the last page, it does nothing for `pause`.
+    pub(super) async fn search<DB: Backend>(
+        &mut self,
+        queue: &Queue<DB>,
+        handlers: &[&str],
+        pause: Duration,
+    ) -> Result<(), Error> {
+        // Each cursor is the last id read for one handler. There are none left once all pages were read.
+        if self.cursors.is_empty() {
+            if self.searched.is_some_and(|at| at.elapsed() < pause) {
+                return Ok(());
+            }
+            self.cursors = handlers.iter().map(|handler| ((*handler).to_owned(), 0)).collect();
+        }
+
+        // For each key (lane) in the page, select its first row's id if that has no due time, and then the handler, the
+        // highest id and the number of rows.
+        let select = |(handler, cursor): (&String, &i64)| {
+            format!(
+                "SELECT {}, handler, last_id, sleeping FROM ( \
+                   SELECT lane, handler, max(id) AS last_id, count(*) AS sleeping FROM ( \
+                     SELECT lane, handler, id FROM idem_inbox {} WHERE {} AND due_at IS NULL AND id > {cursor} \
+                     ORDER BY {} LIMIT {PAGE} \
+                   ) AS page_rows GROUP BY lane, handler \
+                 ) AS l",
+                on_first_row(SLEEPER),
+                DB::INBOX.due_index,
+                queue.rows_of(handler),
+                DB::INBOX.order_of_sleepers
+            )
+        };
+
+        let selects: Vec<String> = self.cursors.iter().map(select).collect();
+        let rows = run_by_index(&queue.pool, &[selects.join("; ")]).await?.rows;
+
+        // Remember the first rows that were found, to wake them later.
+        self.add(&rows)?;
+        self.searched = Some(Instant::now());
+
+        // Advance the cursors. A handler whose page was not full is finished.
+        let mut page_sizes: BTreeMap<String, i64> = BTreeMap::new();
+        for (handler, last_id, sleeping) in read(&rows, |row| Ok((row.text(1)?, row.number(2)?, row.number(3)?)))? {
+            if let Some(cursor) = self.cursors.get_mut(&handler) {
+                *cursor = last_id.max(*cursor);
+            }
+            *page_sizes.entry(handler).or_default() += sleeping;
+        }
+        self.cursors.retain(|handler, _| page_sizes.get(handler) == Some(&PAGE));
+        Ok(())
+    }
+
+    /// Whether no row has to be woken, and no search is under way.
+    pub(super) fn is_idle(&self) -> bool {
+        self.found.is_empty() && self.cursors.is_empty()
+    }
+
+    /// The longest time for which a found row has been waiting to get a due time again.
+    pub(super) fn locked_for(&self) -> Duration {
+        self.found.values().map(Instant::elapsed).max().unwrap_or_default()
+    }
+}

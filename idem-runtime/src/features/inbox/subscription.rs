@@ -1,0 +1,526 @@
+//! Leases the rows of one queue that are due, in their keys' order, and settles them.
+//!
+//! Only the first row of a *lane*, the queue of one key, is leased. A row that is found behind it is put to *sleep*: it
+//! loses its due time, so that no later search reads it. A process that removes a row, or puts one to sleep, commits
+//! that change and then checks whether the lane's first row sleeps. If two processes race, at least one sees the
+//! other's change, so no lock is needed. A periodic search wakes the rows that a crash or an operator left asleep.
+//! `tests/stress/model/src/inbox.rs` checks this protocol.
+//!
+//! No statement waits for a row, since a user's transaction may hold it for any time. Each change names its rows by their
+//! ids, and skips those that are locked. A settlement or a wake-up that was skipped is repeated until it succeeds.
+
+mod put;
+mod rest;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use crate::backend::Backend;
+use crate::backend::transactions::random_number;
+use crate::error::Error;
+use crate::features::inbox::announcements;
+use crate::features::inbox::queue::Queue;
+use crate::features::inbox::row::Taken;
+use crate::features::inbox::search::{DueRow, Obstacle, Search};
+use crate::features::inbox::sleepers::Sleepers;
+use crate::features::inbox::statements::{
+    MOST_IDS, SLEEPER, fetch_by_index, firsts, id_lists, numbers, read, run_by_index,
+};
+use crate::features::inbox::type_search::{TypeGroup, TypeSearch};
+use crate::features::inbox::wait::Wait;
+
+/// In how many pieces a large row's payload is read.
+const PIECES: usize = 8;
+/// A row of this many bytes fits into the server's buffer for answers.
+const SHORT_ANSWER: usize = 2 << 10;
+
+fn is_large(row: &DueRow) -> bool {
+    row.bytes > 1 << 20
+}
+
+/// Leases and settles the rows of one queue for one process. After an error, call [`release`](Self::release) before
+/// anything else.
+#[derive(Debug)]
+pub struct Subscription<DB: Backend> {
+    queue: Queue<DB>,
+    owner: i64,
+    lease: Duration,
+    /// By id, the rows that this subscription leased, including those whose lease statement got no response.
+    held: BTreeMap<i64, DueRow>,
+    /// The leased rows whose outcome, a deletion or a new due time, is not committed yet.
+    settlements: BTreeMap<i64, Settlement>,
+    search: Search,
+    /// Set while groups of types are searched apart.
+    by_type: Option<TypeSearch>,
+    sleepers: Sleepers,
+    extended: Instant,
+    /// When the last search for messages began.
+    searched: Instant,
+    /// Whether this subscription has made a row due since then.
+    has_made_due: bool,
+    /// Whether the last search found more *followers*, rows that wait behind an earlier row of their key, than rows to
+    /// lease. The next search then reads a full page, to clear the followers' due times quickly, which hides them from
+    /// later searches.
+    meets_followers: bool,
+    /// Whether the last [`rest`](Self::rest) only asked whether there are any copies.
+    expects_no_copies: bool,
+}
+
+/// A row's position, and why it has to wait again. `None` means that the row is done, and is deleted.
+pub type Settled = (i64, Option<Wait>);
+
+/// The result of one search.
+#[derive(Debug)]
+pub struct Leased {
+    /// The rows that were leased.
+    pub rows: Vec<Taken>,
+    /// For each handler or group that was named, whether to search again as soon as it has room, because more may be due.
+    pub has_more: Vec<bool>,
+}
+
+/// What became of the rows that a search found and that were not leased.
+struct Remainder {
+    /// There was no room for these.
+    left: Vec<DueRow>,
+    /// These were locked, were taken by another process, or are behind an earlier row of their key.
+    missed: Vec<DueRow>,
+}
+
+#[derive(Debug)]
+struct Settlement {
+    row: DueRow,
+    wait: Option<Wait>,
+    asked_at: Instant,
+}
+
+#[allow(clippy::missing_errors_doc, reason = "each method fails if the database does")]
+impl<DB: Backend> Subscription<DB> {
+    /// Creates a subscription. Its rows return to the queue if it does not renew their leases within `lease`.
+    #[must_use]
+    pub fn new(queue: Queue<DB>, lease: Duration) -> Self {
+        Self {
+            queue,
+            owner: random_number(),
+            lease,
+            held: BTreeMap::new(),
+            settlements: BTreeMap::new(),
+            search: Search::default(),
+            by_type: None,
+            sleepers: Sleepers::default(),
+            extended: Instant::now(),
+            searched: Instant::now(),
+            has_made_due: false,
+            meets_followers: false,
+            expects_no_copies: false,
+        }
+    }
+
+    /// How many rows have been taken, and not handed to [`settle`](Self::settle).
+    #[must_use]
+    pub fn held(&self) -> usize {
+        self.held.len().saturating_sub(self.settlements.len())
+    }
+
+    /// For how long another transaction's lock has kept a row from being leased, deleted or given a new due time.
+    #[must_use]
+    pub fn locked_for(&self) -> Duration {
+        let unsettled = self
+            .settlements
+            .values()
+            .map(|settlement| settlement.asked_at.elapsed());
+        let unleased = match &self.by_type {
+            Some(by_type) => by_type.locked_for(),
+            None => self.search.locked_for(),
+        };
+        unsettled.fold(unleased.max(self.sleepers.locked_for()), Duration::max)
+    }
+
+    /// In how much time to search for a message that this process has written, and that has not been found yet.
+    #[must_use]
+    pub fn until_announced(&self) -> Option<Duration> {
+        let next = announcements::next_search(self.queue.name(), self.searched)?;
+        Some(next.saturating_duration_since(Instant::now()))
+    }
+
+    /// Whether a search may soon find a message that nobody announces, such as the next one of a key, or one that was locked.
+    #[must_use]
+    pub fn expects_more(&self) -> bool {
+        self.has_made_due
+            || self.by_type.is_some()
+            || self.search.has_missed()
+            || !self.sleepers.is_idle()
+            || !self.settlements.is_empty()
+    }
+
+    /// Leases due rows of these handlers, up to each one's room, and stops once their sizes add up to `bytes`. With
+    /// `is_ordered`, it only leases the first row of each key.
+    pub async fn take(&mut self, rooms: &[(&str, usize)], is_ordered: bool, bytes: usize) -> Result<Leased, Error> {
+        if self.by_type.take().is_some() {
+            self.search = Search::default();
+        }
+        if rooms.iter().all(|(_, room)| *room == 0) {
+            self.search.note_miss(None);
+            return Ok(Leased {
+                rows: Vec::new(),
+                has_more: vec![false; rooms.len()],
+            });
+        }
+
+        let limit = |(handler, room): &(_, usize)| (*handler, self.limit(*room));
+        let limits: Vec<(&str, usize)> = rooms.iter().map(limit).collect();
+        let due = self.search.due(&self.queue, &limits).await?;
+        let rooms: Vec<usize> = rooms.iter().map(|(_, room)| *room).collect();
+        let (mut leased, remainder) = self.lease_due(due, &rooms, is_ordered, bytes).await?;
+
+        // A row that keeps being missed is probably locked by another transaction.
+        match self.search.note_miss(remainder.missed.first().map(|row| row.id)) {
+            // Another search would only find the same row, so do not spin on it.
+            Obstacle::BriefLock if leased.rows.is_empty() => leased.has_more.fill(false),
+            // The next search passes over the locked row, and may find others.
+            Obstacle::LastingLock => leased.has_more.fill(true),
+            Obstacle::None | Obstacle::BriefLock => {}
+        }
+        Ok(leased)
+    }
+
+    /// Like [`take`](Self::take), for the messages that were sent to the inbox. Each of the `groups` has its own room,
+    /// and `room` is that of all other types.
+    pub async fn take_by_type(
+        &mut self,
+        groups: &[TypeGroup<'_>],
+        room: usize,
+        is_ordered: bool,
+        bytes: usize,
+    ) -> Result<Leased, Error> {
+        self.searched = Instant::now();
+        self.has_made_due = false;
+        let leased = match groups {
+            [] => self.take(&[("", room)], is_ordered, bytes).await?,
+            _ => self.take_apart(groups, room, is_ordered, bytes).await?,
+        };
+        announcements::note_leased(self.queue.name(), leased.rows.iter().map(|row| row.id.as_str()));
+        Ok(leased)
+    }
+
+    async fn take_apart(
+        &mut self,
+        groups: &[TypeGroup<'_>],
+        room: usize,
+        is_ordered: bool,
+        bytes: usize,
+    ) -> Result<Leased, Error> {
+        let rooms: Vec<usize> = groups.iter().map(|group| group.room).chain([room]).collect();
+        let limits: Vec<usize> = rooms.iter().map(|room| self.limit(*room)).collect();
+
+        let floor = self.search.floor("").unwrap_or(0);
+        let mut search = self.by_type.take().unwrap_or_else(|| TypeSearch::new(floor));
+        search.arrange(groups);
+        let due = search.due(&self.queue, &limits).await?;
+        let (mut leased, remainder) = self.lease_due(due, &rooms, is_ordered, bytes).await?;
+        let has_more_to_read = search.advance(&remainder.left, &remainder.missed);
+        for row in &leased.rows {
+            search.remove_straggler(row.position);
+        }
+        self.by_type = Some(search);
+
+        for (has_more, has_more_to_read) in leased.has_more.iter_mut().zip(has_more_to_read) {
+            *has_more |= has_more_to_read;
+        }
+        Ok(leased)
+    }
+
+    /// How many rows to search for, to fill this room.
+    ///
+    /// *Followers* are rows that wait behind an earlier row of their key. `lease_rows` clears their due times, which
+    /// hides them from later searches. If the last search found mostly followers, read a full page to do that quickly.
+    fn limit(&self, room: usize) -> usize {
+        if self.meets_followers && room > 0 {
+            MOST_IDS
+        } else {
+            room.min(MOST_IDS)
+        }
+    }
+
+    /// Leases those of the rows that are first of their key, and for which their part has room.
+    async fn lease_due(
+        &mut self,
+        mut due: Vec<DueRow>,
+        rooms: &[usize],
+        is_ordered: bool,
+        mut bytes: usize,
+    ) -> Result<(Leased, Remainder), Error> {
+        // Interleave the parts, so that they share the bytes: first each part's first row, then each one's second.
+        let mut turns = vec![0; rooms.len()];
+        due.sort_by_cached_key(|row| {
+            turns[row.part] += 1;
+            turns[row.part]
+        });
+
+        // Rows that we already hold show up as due again if their lease could not be extended.
+        let (mut missed, due): (Vec<DueRow>, Vec<DueRow>) =
+            due.into_iter().partition(|row| self.held.contains_key(&row.id));
+        let found_in = |rows: &[DueRow], part| rows.iter().filter(|row| row.part == part).count();
+        let is_full = |(part, room): (usize, &usize)| *room > 0 && found_in(&due, part) >= self.limit(*room);
+        let mut has_more: Vec<bool> = rooms.iter().enumerate().map(is_full).collect();
+
+        let (first, mut followers): (Vec<DueRow>, Vec<DueRow>) =
+            due.iter().partition(|row| row.is_first || !is_ordered);
+        let mut left = followers.split_off(followers.len().min(MOST_IDS));
+        self.meets_followers = followers.len() > first.len();
+
+        // The row that exceeds the byte limit is still taken, so that a large one cannot get stuck.
+        let mut rooms = rooms.to_vec();
+        let mut chosen = Vec::new();
+        for row in first {
+            if rooms[row.part] > 0 && bytes > 0 && chosen.len() < MOST_IDS {
+                rooms[row.part] -= 1;
+                bytes = bytes.saturating_sub(row.bytes);
+                chosen.push(row);
+            } else {
+                left.push(row);
+            }
+        }
+        let (rows, has_sleepers) = self.lease_rows(&chosen, &followers).await?;
+
+        // More may also be due if rows were left over or lost to another process, or if a key's first row has to be woken.
+        chosen.retain(|row| !self.held.contains_key(&row.id));
+        for row in left.iter().chain(&chosen) {
+            has_more[row.part] = true;
+        }
+        for row in &followers {
+            has_more[row.part] |= has_sleepers;
+        }
+        missed.extend(chosen.into_iter().chain(followers));
+        Ok((Leased { rows, has_more }, Remainder { left, missed }))
+    }
+
+    /// Leases the chosen rows, and clears the due times of the `followers`, which wait behind an earlier row of their
+    /// key. Also returns whether the first row of one of those keys has no due time, and so has to be woken.
+    async fn lease_rows(&mut self, chosen: &[DueRow], followers: &[DueRow]) -> Result<(Vec<Taken>, bool), Error> {
+        // These updates skip rows that another transaction has locked.
+        let update = DB::INBOX.update_unlocked;
+        let ids = |rows: &[DueRow]| (DB::INBOX.has_id)(&rows.iter().map(|row| row.id).collect::<Vec<_>>());
+        let still_due = |rows: &[DueRow]| format!("{} AND due_at <= {}", ids(rows), DB::SYNTAX.now);
+        let lanes = Vec::from_iter(followers.iter().filter_map(|row| row.lane).collect::<BTreeSet<_>>());
+        let mut statements = Vec::new();
+        if !followers.is_empty() {
+            statements.push(update("due_at = NULL, owner = 0", &still_due(followers)));
+            statements.extend(firsts(&lanes, SLEEPER));
+        }
+
+        if !chosen.is_empty() {
+            // Assign `is_redelivered` before `is_fresh`. It needs the old value of `is_fresh`, and on MySQL an
+            // assignment sees the result of the earlier ones.
+            let lease = format!(
+                "is_redelivered = CASE WHEN is_fresh = 1 THEN is_redelivered ELSE 1 END, is_fresh = 0, \
+                 owner = {}, due_at = {}",
+                self.owner,
+                self.lease_end()
+            );
+            let lease = update(&lease, &still_due(chosen));
+            let ours = self.ours(&ids(chosen));
+            let large: Vec<DueRow> = chosen.iter().copied().filter(is_large).collect();
+            let payload = match large[..] {
+                [] => "payload".to_owned(),
+                _ => format!("CASE WHEN {} THEN NULL ELSE payload END", ids(&large)),
+            };
+            let columns = Taken::COLUMNS;
+            let select = format!("SELECT {columns}, {payload} FROM idem_inbox WHERE {ours} ORDER BY id");
+            // A long answer waits for the client to read it. Commit before that, so that a frozen process holds no lock.
+            if chosen.len() == 1 && chosen[0].bytes <= SHORT_ANSWER {
+                statements.push(format!("{lease}; {select}"));
+            } else {
+                statements.extend([lease, select]);
+            }
+        }
+
+        // Count the rows as held before sending, so that `release` covers them even if the response is lost.
+        self.held.extend(chosen.iter().map(|row| (row.id, *row)));
+        let bytes = chosen.iter().map(|row| row.bytes).sum();
+        let rows = fetch_by_index(&self.queue.pool, &statements, bytes).await?.rows;
+
+        // The result has one row for each of the followers' keys (`lanes`), and then the rows that were leased.
+        let (sleepers, taken) = rows.split_at(lanes.len().min(rows.len()));
+        let has_sleepers = self.sleepers.add(sleepers)?;
+
+        // Return the leased rows in the order of `chosen`. Any other was locked, or taken by another process.
+        let read = read(taken, Taken::read)?.into_iter();
+        let mut read: BTreeMap<i64, Taken> = read.map(|row| (row.position, row)).collect();
+        let mut taken = Vec::new();
+        for row in chosen {
+            let leased = match read.remove(&row.id) {
+                Some(leased) if is_large(row) => self.with_payload(leased, row.bytes).await?,
+                leased => leased,
+            };
+            match leased {
+                Some(row) => taken.push(row),
+                None => _ = self.held.remove(&row.id),
+            }
+        }
+        Ok((taken, has_sleepers))
+    }
+
+    /// Adds the payload to a large row of about this many `bytes`. Returns `None` if the row's lease is lost meanwhile.
+    ///
+    /// It reads the payload in pieces, because decoding a result takes several times its size.
+    async fn with_payload(&self, mut row: Taken, bytes: usize) -> Result<Option<Taken>, Error> {
+        let ours = self.ours(&(DB::INBOX.has_id)(&[row.position]));
+        let piece = bytes.div_ceil(PIECES);
+        row.payload.reserve_exact(bytes);
+        loop {
+            let from = row.payload.len() + 1;
+            let select = format!("SELECT substr(payload, {from}, {piece}) FROM idem_inbox WHERE {ours}");
+            let rows = fetch_by_index(&self.queue.pool, &[select], bytes).await?.rows;
+            let Some(more) = read(&rows, |row| row.optional_bytes(0))?.pop() else {
+                return Ok(None);
+            };
+            let more = more.unwrap_or_default();
+            row.payload.extend_from_slice(&more);
+            if more.len() < piece {
+                return Ok(Some(row));
+            }
+        }
+    }
+
+    /// Removes the rows that are done, and gives the others their next due time. A row whose lease has passed to another
+    /// process is left alone. A row that is locked is settled by a later call.
+    ///
+    /// Returns the positions that this subscription has let go of, which may be from earlier calls.
+    pub async fn settle(&mut self, settled: &[Settled]) -> Result<Vec<i64>, Error> {
+        // Add these outcomes to those that earlier calls could not store. A row without a `wait` is done.
+        for (id, wait) in settled {
+            let Some(row) = self.held.get(id) else { continue };
+            let settlement = Settlement {
+                row: *row,
+                wait: wait.clone(),
+                asked_at: Instant::now(),
+            };
+            self.settlements.insert(*id, settlement);
+        }
+
+        if self.settlements.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        let mut changes = Vec::new();
+        let mut done = Vec::new();
+        let mut lanes = Vec::new();
+        for Settlement { row, wait, .. } in self.settlements.values() {
+            // A row that is done, or no longer holds up its key, makes way for the next row of that key (its lane).
+            if wait.as_ref().is_none_or(|wait| !wait.holds_key) {
+                lanes.extend(row.lane);
+            }
+
+            match wait {
+                Some(wait) => changes.push(self.wait_again(row, wait)),
+                None => done.push(row.id),
+            }
+        }
+        changes.extend(id_lists::<DB>(done).map(|ids| (DB::INBOX.delete_unlocked)(&self.ours(&ids))));
+
+        // Select the rows that this subscription still owns after these changes. The changes skipped those rows because
+        // they were locked, so a later call has to try again.
+        let find_locked = |ids: String| format!("SELECT id FROM idem_inbox WHERE {} ORDER BY id", self.ours(&ids));
+        changes.extend(id_lists::<DB>(self.settlements.keys().copied()).map(find_locked));
+
+        // In the same round trip, find the rows that are now first in their lanes but have no due time, to wake them
+        // later. That adds one row for each lane to the end of the result.
+        let mut statements = vec![changes.join("; ")];
+        statements.extend(firsts(&lanes, SLEEPER));
+        let rows = run_by_index(&self.queue.pool, &statements).await?.rows;
+        let (locked, sleepers) = rows.split_at(rows.len().saturating_sub(lanes.len()));
+        self.sleepers.add(sleepers)?;
+
+        let locked = BTreeSet::from_iter(numbers(locked)?);
+        let mut positions = Vec::new();
+        for (id, settlement) in std::mem::take(&mut self.settlements) {
+            if locked.contains(&id) {
+                self.settlements.insert(id, settlement);
+                continue;
+            }
+
+            // A row that returns with its old due time may lie below where searches start.
+            if settlement.wait.as_ref().is_some_and(keeps_its_place) {
+                self.note_due(id, settlement.row.since);
+            }
+            self.held.remove(&id);
+            positions.push(id);
+        }
+        Ok(positions)
+    }
+
+    /// The statement that gives a row its next due time.
+    fn wait_again(&self, row: &DueRow, wait: &Wait) -> String {
+        let sql = DB::SYNTAX;
+        let due = if keeps_its_place(wait) {
+            row.since.to_string()
+        } else {
+            wait.due(sql)
+        };
+
+        let assignments = format!(
+            "owner = 0, due_at = {due}, state = '{}', attempt = {}, error = coalesce({}, error), lane = {}",
+            wait.stored_state(),
+            wait.attempt,
+            wait.error(),
+            if wait.holds_key { "lane" } else { "NULL" },
+        );
+        (DB::INBOX.update_unlocked)(&assignments, &self.ours(&(DB::INBOX.has_id)(&[row.id])))
+    }
+
+    /// Gives a due time to the rows that have become the first of their key. When it is time, also extends the leases,
+    /// and looks for first rows that were left without a due time.
+    pub async fn keep(&mut self, handlers: &[&str]) -> Result<(), Error> {
+        if self.extended.elapsed() >= self.lease / 3 {
+            self.extended = Instant::now();
+            self.update_held(&format!("due_at = {}", self.lease_end())).await?;
+        }
+        self.sleepers.search(&self.queue, handlers, self.lease).await?;
+        for (id, due_at) in self.sleepers.wake(&self.queue.pool).await? {
+            self.note_due(id, due_at);
+        }
+        Ok(())
+    }
+
+    /// Makes the next search find a row that just got this due time, even if that is long ago.
+    fn note_due(&mut self, id: i64, due_at: i64) {
+        self.has_made_due = true;
+        match &mut self.by_type {
+            Some(by_type) => by_type.add_straggler(id),
+            None => self.search.lower_floors(due_at),
+        }
+    }
+
+    /// Returns all leased rows to their places in the queue. One that is locked returns when its lease ends.
+    pub async fn release(&mut self) -> Result<(), Error> {
+        self.queue.check_table().await?;
+        self.sleepers.wake(&self.queue.pool).await?;
+        self.update_held("owner = 0, due_at = waits_from").await?;
+        // Start over with a new owner id. A row that was locked could not be released and keeps the old id, so it must
+        // not be mistaken for a row that this subscription has leased again.
+        *self = Self::new(self.queue.clone(), self.lease);
+        Ok(())
+    }
+
+    async fn update_held(&self, assignments: &str) -> Result<(), Error> {
+        let update = |ids: String| (DB::INBOX.update_unlocked)(assignments, &self.ours(&ids));
+        let statements: Vec<String> = id_lists::<DB>(self.held.keys().copied()).map(update).collect();
+        run_by_index(&self.queue.pool, &statements).await.map(drop)
+    }
+
+    /// Adds the condition that this subscription owns the rows. Even deletions need it, because after a failover an id
+    /// may belong to another message.
+    fn ours(&self, rows: &str) -> String {
+        format!("{rows} AND owner = {}", self.owner)
+    }
+
+    fn lease_end(&self) -> String {
+        format!("{} + {}", DB::SYNTAX.now, self.lease.as_millis())
+    }
+}
+
+/// Whether a row that returns to the queue keeps its old due time, and so its position. Only a row that was not tried
+/// does, because a row that always fails could otherwise stay at the front and starve the others.
+fn keeps_its_place(wait: &Wait) -> bool {
+    wait.error.is_none() && wait.after.is_zero()
+}

@@ -1,0 +1,22 @@
+//! What the processes of a service report to the database, and the pauses that they share.
+//!
+//! [`Replicas`] reads both, as the console and `idem status` do. `operator::Actions` pauses and resumes.
+
+mod activity;
+mod handler_status;
+mod member;
+pub(crate) mod pause;
+mod report;
+pub(crate) mod statements;
+mod survey;
+
+pub use crate::features::replicas::activity::{Activity, Call, Minute, Schedule};
+pub use crate::features::replicas::handler_status::{HandlerCall, HandlerStatus};
+#[doc(hidden)]
+pub use crate::features::replicas::member::{Knowledge, LEASE, Member};
+pub use crate::features::replicas::pause::{Address, Pause};
+pub use crate::features::replicas::report::{
+    Consumer, Handler, IgnoredType, Load, Note, Part, Presence, Process, Report, Requests, RunningCall, Warning,
+    WebhookRoute,
+};
+pub use crate::features::replicas::survey::{Replicas, Summary, Unhandled};

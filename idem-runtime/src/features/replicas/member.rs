@@ -1,0 +1,349 @@
+//! Writes this process's *report*, its row in `idem_processes`. It then reads which handlers the service's other
+//! processes have, and which consumers an operator has paused.
+//!
+//! What a process reads is *leased*: it may act on it until [`LEASE`] after it sent the report. A process commits its
+//! own row before it reads the other rows. So if a new process finds no other live process, every process that reports
+//! later will see the new one. If it does find one, it only has to wait for one lease, after which that process has
+//! seen it.
+//!
+//! While one write of the row is still running, the following reports only read, so that slow commits neither queue up
+//! on the row nor use up the lease. Such a read counts only if the process's own row is recent enough for the others to
+//! take the process for alive during a whole lease. An idle process reads in the same way: it only asks whether anything
+//! has changed, and now and then updates its row's time if that is still recent. `tests/stress/model/src/replicas.rs` checks this protocol.
+
+use std::fmt;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use sqlx::Pool;
+
+use crate::backend::Backend;
+use crate::backend::data;
+use crate::backend::pool::lock;
+use crate::backend::syntax::{milliseconds, one_of};
+use crate::backend::transactions::random_number;
+use crate::error::Error;
+use crate::event::id::key_hash;
+use crate::features::background::poll::{self, Question, exists};
+use crate::features::replicas::pause::{Address, Pause};
+use crate::features::replicas::report::{Consumer, LINGER, Presence, Process, Report, SILENT_AFTER};
+use crate::features::replicas::statements::{VERSION, exist, name, read, run};
+use crate::protocol::connection::ConnectionGuard;
+use crate::util::codes::{self, ErrorClass};
+use crate::util::sqlx_internals::{AsyncSemaphore, sleep, timeout};
+use crate::verdict::received::Moment;
+
+/// For how long a process may act on what it has read. It is also the time in which a pause takes effect.
+pub const LEASE: Duration = Duration::from_secs(5);
+
+/// A heartbeat that skips its write lets the process keep acting on what it reads only if the process's own row is
+/// younger than this. One second is subtracted for clocks that run at different rates.
+const OLDEST_ROW: Duration = SILENT_AFTER
+    .saturating_sub(LEASE)
+    .saturating_sub(Duration::from_secs(1));
+
+/// An idle process updates the time in its row about this often, which leaves room for a late answer.
+const HEARTBEAT: Duration = Duration::from_secs(6);
+
+/// The tag in the first column of the query for the process's own row, which tells its result from those of other
+/// queries.
+const OWN_ROW: i64 = 3;
+/// The same, for the query whether another process runs.
+const COMPANY: i64 = 4;
+
+/// Writes this process's row in `idem_processes`, and reads what it has to know about the other replicas.
+pub struct Member<DB: Backend> {
+    pool: Pool<DB>,
+    id: i64,
+    service: String,
+    consumers: Vec<Consumer>,
+    routes: String,
+    has_tables: AtomicBool,
+    /// A lock that is held while a heartbeat writes this process's row.
+    writing: AsyncSemaphore,
+    /// When a statement that has updated the time in this process's row was last sent.
+    written_at: Mutex<Moment>,
+}
+
+impl<DB: Backend> fmt::Debug for Member<DB> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Member")
+            .field("id", &self.id)
+            .field("service", &self.service)
+            .finish_non_exhaustive()
+    }
+}
+
+/// What one report read about the other replicas and the pauses. It is valid for [`LEASE`].
+#[derive(Debug)]
+pub struct Knowledge {
+    asked: Moment,
+    /// The service's processes whose routes differ from this one's. This process must keep messages for the handlers
+    /// that only they have. Their `report` fields are empty.
+    pub others: Vec<Process>,
+    /// The service's pauses.
+    pub pauses: Vec<Pause>,
+    /// Whether another process of the service was running, with any routes. An idle process does not update this.
+    pub has_company: bool,
+}
+
+impl Knowledge {
+    /// How long ago the report was sent, including any time for which the machine was suspended.
+    #[must_use]
+    pub fn age(&self) -> Duration {
+        self.asked.elapsed()
+    }
+
+    /// Whether its report was sent before that of the other.
+    #[must_use]
+    pub fn is_older_than(&self, other: &Self) -> bool {
+        self.asked.0 < other.asked.0
+    }
+}
+
+#[allow(clippy::missing_errors_doc, reason = "each method fails if the database does")]
+impl<DB: Backend> Member<DB> {
+    /// A process of this service, which has not reported yet.
+    #[must_use]
+    pub fn new(pool: &Pool<DB>, service: &str, consumers: Vec<Consumer>) -> Self {
+        Self {
+            pool: pool.clone(),
+            id: random_number(),
+            service: name(service),
+            routes: serde_json::to_string(&consumers).unwrap_or_default(),
+            consumers,
+            has_tables: AtomicBool::new(false),
+            writing: AsyncSemaphore::new(true, 1),
+            written_at: Mutex::new(Moment::now()),
+        }
+    }
+
+    /// The id of the process's row.
+    #[must_use]
+    pub fn id(&self) -> i64 {
+        self.id
+    }
+
+    /// A hash of the process's routes.
+    #[must_use]
+    pub fn routes_hash(&self) -> i64 {
+        key_hash(&self.routes)
+    }
+
+    /// Writes this process's heartbeat, and reads the other processes' routes and the pauses. Returns `None` if the
+    /// tables are missing, or this user may not use them.
+    pub async fn report(&self, presence: Presence, report: &Report) -> Result<Option<Knowledge>, Error> {
+        let mut guard = ConnectionGuard::acquire(&self.pool).await?;
+        let exchange = self.exchange(&mut guard, presence, report);
+
+        // Time out after `LEASE`, the time for which the process may act on what it reads, since a later answer would
+        // already be outdated. SQLite gets no timeout: that would close the connection, and lose an in-memory database.
+        let exchanged = if DB::SYNTAX.is_embedded {
+            exchange.await
+        } else {
+            timeout(LEASE, exchange).await.map_err(|_| late())?
+        };
+
+        match exchanged {
+            // The tables were dropped, or the rights to them revoked. Make the next report look for them again.
+            Err(Error::Database { source, .. }) if is_unusable(&source) => {
+                self.has_tables.store(false, Relaxed);
+                Ok(None)
+            }
+            exchanged => exchanged,
+        }
+    }
+
+    /// Writes this process's row, and reads the other processes and the service's pauses, all in one round trip.
+    /// Returns `None` if the tables are missing.
+    async fn exchange(
+        &self,
+        guard: &mut ConnectionGuard<'_, DB>,
+        presence: Presence,
+        report: &Report,
+    ) -> Result<Option<Knowledge>, Error> {
+        if !self.has_tables.load(Relaxed) && !exist(guard).await? {
+            return Ok(None);
+        }
+        self.has_tables.store(true, Relaxed);
+        let sql = DB::SYNTAX;
+        let service = sql.text(&self.service);
+        let permit = self.writing.try_acquire(1);
+
+        // If an earlier heartbeat is still writing this process's row, skip the write and only read. A start or a stop
+        // always writes, because it is reported only once.
+        let only_reads = permit.is_none() && presence == Presence::Running;
+        let first = if only_reads {
+            format!("SELECT {OWN_ROW} FROM idem_processes WHERE {}", self.recent_row())
+        } else {
+            self.upsert(presence, report)
+        };
+
+        let statements = [
+            first,
+            Process::select(sql, "NULL", &self.others()),
+            format!("{} WHERE service = {service}", Pause::SELECT),
+            format!(
+                "SELECT {COMPANY} FROM idem_processes WHERE service = {service} AND id <> {} AND state = 'running' \
+                 AND seen_at > {} - {} LIMIT 1",
+                self.id,
+                sql.now,
+                SILENT_AFTER.as_millis()
+            ),
+        ];
+        let asked = Moment::now();
+        let result = run(guard, &statements).await?;
+
+        // Without a write, the result is valid only if this process's row is recent enough for the others to see it.
+        // Otherwise fail as if the report had timed out.
+        if only_reads && read(&result, OWN_ROW, |_| Ok(()))?.is_empty() {
+            return Err(late());
+        }
+        if !only_reads {
+            *lock(&self.written_at) = asked;
+        }
+        Ok(Some(Knowledge {
+            asked,
+            others: read(&result, Process::TAG, Process::read)?,
+            pauses: read(&result, Pause::TAG, Pause::read)?,
+            has_company: !read(&result, COMPANY, |_| Ok(()))?.is_empty(),
+        }))
+    }
+
+    /// Waits for about `every`, and then renews `known` through the poll that all idle loops share. Returns `None` if
+    /// anything may have changed, or if the others may have stopped counting on this process. It then has to report.
+    pub async fn confirm(&self, known: &Knowledge, every: Duration) -> Option<Knowledge> {
+        // The rows of processes that are gone expire or are dismissed, which only a report finds out.
+        if known.others.iter().any(|other| !other.presence.is_live()) {
+            sleep(every).await;
+            return None;
+        }
+
+        // This process and those with other routes must be exactly the ones that have written recently.
+        let sql = DB::SYNTAX;
+        let service = sql.text(&self.service);
+        let recent = format!(
+            "idem_processes WHERE service = {service} AND version <= {VERSION} AND (id = {} OR routes_hash <> {}) \
+             AND state <> 'stopped' AND seen_at > {} - {}",
+            self.id,
+            self.routes_hash(),
+            sql.soon,
+            OLDEST_ROW.as_millis()
+        );
+        let ids = known.others.iter().map(|other| other.id).chain([self.id]);
+        let processes = differ(&recent, "id", ids.collect());
+        let pauses = format!("idem_pauses WHERE service = {service}");
+        let times = known.pauses.iter().map(|pause| milliseconds(pause.since));
+        let pauses = differ(&pauses, "paused_at", times.collect());
+        let mut question = Question::new(every, format!("{processes} OR {pauses}"));
+
+        // Never revive an old row here. The update commits only after the query, so a process that starts in between
+        // would neither be seen, nor see this one.
+        if lock(&self.written_at).elapsed() + every + every / 2 >= HEARTBEAT {
+            question.write = Some(format!(
+                "UPDATE idem_processes SET seen_at = {} WHERE {}",
+                sql.now,
+                self.recent_row()
+            ));
+        }
+        let asked = poll::ask(&self.pool, &question).await?;
+        if question.write.is_some() {
+            *lock(&self.written_at) = asked;
+        }
+        Some(Knowledge {
+            asked,
+            others: known.others.clone(),
+            pauses: known.pauses.clone(),
+            has_company: known.has_company,
+        })
+    }
+
+    /// Returns the SQL condition for this process's row, if it is recent enough for the process to act.
+    fn recent_row(&self) -> String {
+        let now = DB::SYNTAX.now;
+        format!("id = {} AND seen_at > {now} - {}", self.id, OLDEST_ROW.as_millis())
+    }
+
+    /// Returns an upsert of the process's row. It can insert the whole row each time, because an operator or a failover
+    /// may have removed it.
+    fn upsert(&self, presence: Presence, report: &Report) -> String {
+        let sql = DB::SYNTAX;
+        let now = sql.now;
+        let state = presence.name();
+        let report = data::text(&serde_json::to_string(report).unwrap_or_default());
+        format!(
+            "INSERT INTO idem_processes (id, version, service, state, started_at, seen_at, routes_hash, routes, report) \
+             VALUES ({}, {VERSION}, {}, '{state}', {now}, {now}, {}, {}, {report}) \
+             {} state = '{state}', seen_at = {now}, report = {report}",
+            self.id,
+            sql.text(&self.service),
+            self.routes_hash(),
+            sql.text(&self.routes),
+            (sql.or_update)("id"),
+        )
+    }
+
+    /// Returns the SQL condition for [`Knowledge::others`]. A process that disappeared still counts for [`LINGER`],
+    /// since it may be restarting. It does not if it never became ready, or if it shut down gracefully and this process
+    /// started later, and so replaced it.
+    fn others(&self) -> String {
+        let sql = DB::SYNTAX;
+        format!(
+            "service = {} AND routes_hash <> {} \
+             AND seen_at > {} - CASE WHEN state = 'starting' THEN {} ELSE {} END \
+             AND (state <> 'stopped' OR started_at > (SELECT own.started_at FROM idem_processes AS own WHERE own.id = {}))",
+            sql.text(&self.service),
+            self.routes_hash(),
+            sql.now,
+            SILENT_AFTER.as_millis(),
+            LINGER.as_millis(),
+            self.id,
+        )
+    }
+
+    /// Removes the rows of the processes that have long been gone, and whose consumers this one runs. The others stay, to
+    /// show that no process is running where one was.
+    pub async fn remove_predecessors(&self) -> Result<(), Error> {
+        let sql = DB::SYNTAX;
+        let is_gone = format!("seen_at < {} - {}", sql.now, LINGER.as_millis());
+        let condition = format!("service = {} AND {is_gone}", sql.text(&self.service));
+        let mut guard = ConnectionGuard::acquire(&self.pool).await?;
+        let result = run(&mut guard, &[Process::select(sql, "report", &condition)]).await?;
+        let address = |consumer: &Consumer| Address::new(&self.service, &consumer.name, &consumer.queue);
+        let is_own = |other| self.consumers.iter().any(|own| address(own) == address(other));
+        let gone = read(&result, Process::TAG, Process::read)?;
+        let replaced = gone
+            .iter()
+            .filter(|process| process.consumers.iter().all(is_own) && process.losses().next().is_none());
+        let ids: Vec<i64> = replaced.map(|process| process.id).collect();
+        if !ids.is_empty() {
+            let delete = format!("DELETE FROM idem_processes WHERE {} AND {is_gone}", one_of("id", ids));
+            run(&mut guard, &[delete]).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the condition that the values of this expression in these rows are no longer the `known` ones.
+fn differ(rows: &str, expression: &str, known: Vec<impl ToString>) -> String {
+    let count = known.len();
+    if count == 0 {
+        return exists(rows);
+    }
+    // One unknown row outweighs all that are missing.
+    let weight = format!("CASE WHEN {} THEN 1 ELSE {count} + 1 END", one_of(expression, known));
+    format!("(SELECT coalesce(sum({weight}), 0) FROM {rows}) <> {count}")
+}
+
+fn late() -> Error {
+    Error::at_replicas(sqlx::Error::Io(std::io::ErrorKind::TimedOut.into()))
+}
+
+fn is_unusable(error: &sqlx::Error) -> bool {
+    codes::is_denied(error)
+        || matches!(
+            codes::classify(error),
+            ErrorClass::NoTable | ErrorClass::NoTableOrTransaction
+        )
+}

@@ -1,0 +1,70 @@
+//! A pause that an operator sets for all processes of a service, and the address that identifies the paused consumer.
+
+use std::time::SystemTime;
+
+use crate::backend::query::Row;
+use crate::features::replicas::statements::name;
+use crate::message::tombstone::time_of;
+
+/// Identifies a consumer. Processes are replicas of each other for each address that they share.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub struct Address {
+    /// The service's namespace, and after a slash its tenant, if it has one.
+    pub service: String,
+    /// The consumer's name.
+    pub consumer: String,
+    /// Where its messages come from, such as `nats orders/billing`.
+    pub queue: String,
+}
+
+impl Address {
+    /// The address with these fields. Only the first 255 bytes of each count.
+    #[must_use]
+    pub fn new(service: &str, consumer: &str, queue: &str) -> Self {
+        Self {
+            service: name(service),
+            consumer: name(consumer),
+            queue: name(queue),
+        }
+    }
+
+    /// Whether the consumer reads an inbox, and no broker.
+    pub(super) fn is_inbox(&self) -> bool {
+        self.queue.starts_with("idem_inbox ")
+    }
+}
+
+/// A pause that holds for every replica, until somebody ends it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Pause {
+    /// The consumer.
+    pub address: Address,
+    /// The `consumer` of the one handler that is paused, unless the whole consumer is.
+    pub handler: Option<String>,
+    /// When the pause began, by the database's clock.
+    pub since: SystemTime,
+    /// Who paused it.
+    pub who: String,
+    /// The reason that they gave.
+    pub why: String,
+}
+
+impl Pause {
+    /// The tag in the first column of [`SELECT`](Self::SELECT), which tells its rows from those of other queries.
+    pub(super) const TAG: i64 = 1;
+
+    pub(super) const SELECT: &str =
+        "SELECT 1, service, consumer, queue, handler, paused_at, actor, reason FROM idem_pauses";
+
+    pub(super) fn read(row: &dyn Row) -> sqlx::Result<Self> {
+        Ok(Self {
+            address: Address::new(&row.text(1)?, &row.text(2)?, &row.text(3)?),
+            handler: Some(row.text(4)?).filter(|name| !name.is_empty()),
+            since: time_of(row.number(5)?),
+            who: row.text(6)?,
+            why: row.text(7)?,
+        })
+    }
+}

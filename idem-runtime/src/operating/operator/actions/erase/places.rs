@@ -1,0 +1,314 @@
+//! Lists every place that holds a message's data, and every sign that the message is unfinished. A new table that
+//! stores users' data has to be added here.
+
+use sqlx::Pool;
+
+use crate::backend::Backend;
+use crate::backend::ledger::{UNDONE, UNSETTLED};
+use crate::backend::letters::has_id;
+use crate::backend::query::{QueryResult, Row};
+use crate::backend::syntax::one_of;
+use crate::error::Error;
+use crate::event::headers::{CAUSATION_ID, from_key};
+use crate::event::id::EventId;
+use crate::features::dead_letters::queries::{MOST_CONSUMERS, consumers_in};
+use crate::features::effects::table::Ledger;
+use crate::operating::operator::actions::Actions;
+use crate::protocol::autonomous;
+
+/// Replaces the error text of an erased effect. A delivery that still needs the effect's result fails with this reason.
+const ERASED: &str = "it was erased";
+
+/// The statements of one erasure, for the tables that exist.
+#[derive(Debug, Default)]
+pub(super) struct Search {
+    pub(super) places: Vec<Place>,
+    pub(super) unfinished: Vec<BlockerQuery>,
+    /// The statement that locks the messages' effects, so that no delivery restarts them between the check and the
+    /// erasure.
+    pub(super) lock: Option<String>,
+}
+
+/// The rows of one table that hold data to erase.
+#[derive(Debug)]
+pub(super) struct Place {
+    pub(super) kind: &'static str,
+    table: &'static str,
+    condition: String,
+    /// The SET clause that erases the data. If this is `None`, the rows are deleted.
+    assignments: Option<String>,
+}
+
+impl Place {
+    pub(super) fn count(&self) -> String {
+        format!("SELECT count(*) FROM {} WHERE {}", self.table, self.condition)
+    }
+
+    pub(super) fn erase(&self) -> String {
+        match &self.assignments {
+            Some(assignments) => format!("UPDATE {} SET {assignments} WHERE {}", self.table, self.condition),
+            None => format!("DELETE FROM {} WHERE {}", self.table, self.condition),
+        }
+    }
+}
+
+/// A query for unfinished work, such as dead letters. Any row that it returns blocks the erasure.
+#[derive(Debug)]
+pub(super) struct BlockerQuery {
+    pub(super) select: String,
+    /// Describes one returned row for the operator.
+    name: fn(&dyn Row) -> sqlx::Result<String>,
+}
+
+impl BlockerQuery {
+    pub(super) fn describe(&self, result: &QueryResult) -> sqlx::Result<Vec<String>> {
+        result.rows.iter().map(|row| (self.name)(&**row)).collect()
+    }
+}
+
+/// The messages whose data is to be erased.
+struct ErasureTarget<'a, DB: Backend> {
+    pool: &'a Pool<DB>,
+    keys: &'a [&'a str],
+    /// The three forms in which each key may be stored: plain, as a business key (`|key`), and as an HTTP request's
+    /// reservation (`key|`), which may hold the response to a declined call.
+    stored: Vec<String>,
+    consumer: Option<&'a str>,
+}
+
+impl<DB: Backend> ErasureTarget<'_, DB> {
+    async fn exists(&self, table: &str) -> Result<bool, Error> {
+        let found = autonomous::run_on(self.pool, &(DB::SYNTAX.tables.find)(table)).await?;
+        Ok(!found.rows.is_empty())
+    }
+
+    /// Builds the SQL condition for the messages' rows in a table whose index starts with `consumer, message_id`.
+    /// Returns `None` if the table does not exist.
+    async fn rows_in(&self, table: &str) -> Result<Option<String>, Error> {
+        if !self.exists(table).await? {
+            return Ok(None);
+        }
+        let consumers = match self.consumer {
+            Some(consumer) => vec![consumer.to_owned()],
+            None => consumers_in(self.pool, table).await?,
+        };
+        let among = |column, texts: &[String]| one_of(column, texts.iter().map(|text| DB::SYNTAX.text(text)));
+        let keys = among("message_id", &self.stored);
+        // The consumers are only listed so that the index can be used. If the list may be truncated, leave it out,
+        // because the erasure would otherwise miss rows.
+        if consumers.len() >= MOST_CONSUMERS {
+            return Ok(Some(keys));
+        }
+        Ok(Some(format!("{} AND {keys}", among("consumer", &consumers))))
+    }
+
+    /// Restricts an SQL condition to the erasure's consumer, if it has one. It also adds `id > 0`, because MySQL with
+    /// `sql_safe_updates` requires a condition on a key column.
+    fn restrict_to_consumer(&self, condition: &str) -> String {
+        let consumer = self
+            .consumer
+            .map(|name| format!(" AND consumer = {}", DB::SYNTAX.text(name)));
+        format!("({condition}){} AND id > 0", consumer.unwrap_or_default())
+    }
+
+    /// Builds the SQL condition for the events that have one of the keys as their key, their id or their causation id.
+    fn events(&self) -> String {
+        let sql = DB::SYNTAX;
+        let ids = self.keys.iter().filter_map(|key| key.parse::<EventId>().ok());
+        let mut conditions = vec![
+            one_of("id", ids.map(|id| format!("'{id}'"))),
+            one_of("aggregateid", self.keys.iter().map(|key| sql.text(key))),
+        ];
+        for key in self.keys {
+            let header = sql.text(&format!(
+                "\"{CAUSATION_ID}\":{}",
+                serde_json::Value::from(from_key(key))
+            ));
+            conditions.push(format!("length(replace(headers, {header}, '')) < length(headers)"));
+        }
+        format!("({}) AND position > 0", conditions.join(" OR "))
+    }
+}
+
+impl Search {
+    /// Builds the statements that erase the messages with these keys from every table that exists, and the queries that
+    /// find their unfinished work. It changes nothing yet.
+    pub(super) async fn new<DB: Backend>(
+        pool: &Pool<DB>,
+        keys: &[&str],
+        consumer: Option<&str>,
+    ) -> Result<Self, Error> {
+        // Each key may be stored as a message's key, as a business key (`|key`), or as an HTTP request's reservation
+        // (`key|`).
+        let stored = keys
+            .iter()
+            .flat_map(|key| [(*key).to_owned(), format!("|{key}"), format!("{key}|")]);
+        let wanted = ErasureTarget {
+            pool,
+            keys,
+            stored: stored.collect(),
+            consumer,
+        };
+        let mut search = Self::default();
+        search.claims(&wanted).await?;
+        search.letters(&wanted).await?;
+        search.effects(&wanted).await?;
+        search.events(&wanted).await?;
+        search.inbox(&wanted).await?;
+
+        // Keep the records of operators' changes, but clear the payloads in them.
+        if wanted.exists("idem_history").await? {
+            let records = wanted.restrict_to_consumer(&Actions::<DB>::has_key(&wanted.stored));
+            let condition = format!("{records} AND (length(replaced) > 0 OR length(replacement) > 0)");
+            search.add(
+                "history record",
+                "idem_history",
+                condition,
+                Some("replaced = NULL, replacement = NULL"),
+            );
+        }
+        Ok(search)
+    }
+
+    fn add(&mut self, kind: &'static str, table: &'static str, condition: String, assignments: Option<&str>) {
+        self.places.push(Place {
+            kind,
+            table,
+            condition,
+            assignments: assignments.map(str::to_owned),
+        });
+    }
+
+    /// Adds the statements that clear the messages' stored results and delete their last errors. Also adds a query for
+    /// messages that are still being retried, which block the erasure.
+    async fn claims<DB: Backend>(&mut self, wanted: &ErasureTarget<'_, DB>) -> Result<(), Error> {
+        for (kind, table) in [
+            ("stored result", "processed_messages"),
+            ("day's stored result", "processed_messages_by_day"),
+            ("archived result", "processed_messages_archive"),
+        ] {
+            if let Some(rows) = wanted.rows_in(table).await? {
+                // Keep a result that starts with `!`: it is no user data, but the tombstone that marks a dead-lettered
+                // or discarded message.
+                self.add(
+                    kind,
+                    table,
+                    format!("{rows} AND result NOT LIKE '!%'"),
+                    Some("result = NULL"),
+                );
+            }
+        }
+
+        // An error may be stored under the id that the message arrived with, instead of its key.
+        if let Some(rows) = wanted.rows_in("idem_errors").await? {
+            let ids = one_of("received_id", wanted.keys.iter().map(|key| DB::SYNTAX.text(key)));
+            let consumer = wanted
+                .consumer
+                .map(|name| format!(" AND consumer = {}", DB::SYNTAX.text(name)));
+            let condition = format!("({rows} OR {ids}{})", consumer.unwrap_or_default());
+            self.add("last error", "idem_errors", condition, None);
+        }
+        if let Some(rows) = wanted.rows_in("idem_attempts").await? {
+            self.unfinished.push(BlockerQuery {
+                select: format!(
+                    "SELECT message_id, consumer FROM idem_attempts AS a WHERE {rows} AND NOT EXISTS (\
+                       SELECT 1 FROM processed_messages AS c WHERE c.consumer = a.consumer AND c.message_id = a.message_id)"
+                ),
+                name: |row| Ok(format!("the message `{}` that `{}` is still trying", row.text(0)?, row.text(1)?)),
+            });
+        }
+        Ok(())
+    }
+
+    /// Adds the statement that deletes the messages' archived dead letters. Also adds a query for their other dead
+    /// letters, which block the erasure.
+    async fn letters<DB: Backend>(&mut self, wanted: &ErasureTarget<'_, DB>) -> Result<(), Error> {
+        if !wanted.exists("idem_dead_letters").await? {
+            return Ok(());
+        }
+
+        // Match a dead letter by the id that its message arrived with, or by its keys.
+        let ids = wanted.keys.iter().map(|key| has_id(DB::SYNTAX, &DB::SYNTAX.text(key)));
+        let conditions: Vec<String> = ids.chain([Actions::<DB>::has_key(&wanted.stored)]).collect();
+        let letters = wanted.restrict_to_consumer(&conditions.join(" OR "));
+        self.unfinished.push(BlockerQuery {
+            select: format!(
+                "SELECT id, consumer FROM idem_dead_letters WHERE {letters} AND state <> 'archived' ORDER BY id"
+            ),
+            name: |row| Ok(format!("dead letter {} of `{}`", row.number(0)?, row.text(1)?)),
+        });
+        self.add(
+            "archived letter",
+            "idem_dead_letters",
+            format!("{letters} AND state = 'archived'"),
+            None,
+        );
+        Ok(())
+    }
+
+    /// Adds the statements that clear the requests and results of the messages' external calls (effects), including
+    /// archived ones. Also adds a query for unsettled effects, which block the erasure, and a statement that locks the
+    /// rows meanwhile.
+    async fn effects<DB: Backend>(&mut self, wanted: &ErasureTarget<'_, DB>) -> Result<(), Error> {
+        const HAS_DATA: &str = "(request IS NOT NULL OR result IS NOT NULL)";
+        const NO_DATA: &str = "request = NULL, result = NULL";
+        if let Some(rows) = wanted.rows_in("idem_effects").await? {
+            // This is the SQL expression for an effect's status.
+            let status = Ledger::new(wanted.pool).status().await?;
+            self.lock = Some(format!(
+                "SELECT 1 FROM idem_effects WHERE {rows} {}",
+                DB::SYNTAX.for_update
+            ));
+            self.unfinished.push(BlockerQuery {
+                select: format!(
+                    "SELECT effect_key, {status} FROM idem_effects AS e WHERE {rows} AND {status} IN {UNSETTLED}"
+                ),
+                name: |row| Ok(format!("the {} effect {}", row.text(1)?, row.text(0)?.to_uppercase())),
+            });
+            // Keep the error text of an undone effect, because that text is what marks it as undone.
+            let assignments = format!(
+                "{NO_DATA}, error = CASE WHEN error = '{UNDONE}' THEN error ELSE '{ERASED}' END, token = token + 1"
+            );
+            // Skip an effect whose call started after the check for unfinished work, because that call still needs its
+            // request.
+            let condition = format!("{rows} AND {HAS_DATA} AND (owner = 0 OR ends_at <= {})", DB::SYNTAX.now);
+            self.add("effect", "idem_effects", condition, Some(&assignments));
+        }
+        if let Some(rows) = wanted.rows_in("idem_effects_archive").await? {
+            self.add(
+                "archived effect",
+                "idem_effects_archive",
+                format!("{rows} AND {HAS_DATA}"),
+                Some(NO_DATA),
+            );
+        }
+        Ok(())
+    }
+
+    async fn inbox<DB: Backend>(&mut self, wanted: &ErasureTarget<'_, DB>) -> Result<(), Error> {
+        if wanted.exists("idem_inbox").await? {
+            let ids = one_of("message_id", wanted.keys.iter().map(|key| DB::SYNTAX.text(key)));
+            self.unfinished.push(BlockerQuery {
+                select: format!("SELECT id FROM idem_inbox WHERE {ids} ORDER BY id"),
+                name: |row| Ok(format!("the message at position {} of the inbox", row.number(0)?)),
+            });
+        }
+        Ok(())
+    }
+
+    async fn events<DB: Backend>(&mut self, wanted: &ErasureTarget<'_, DB>) -> Result<(), Error> {
+        // Touch `outbox` only if idem's table of sent events exists too. Without it, `outbox` may belong to another
+        // program.
+        if wanted.exists("idem_outbox_sent").await? {
+            self.unfinished.push(BlockerQuery {
+                select: format!(
+                    "SELECT position FROM outbox WHERE {} ORDER BY position",
+                    wanted.events()
+                ),
+                name: |row| Ok(format!("the unsent event at position {}", row.number(0)?)),
+            });
+            self.add("sent event", "idem_outbox_sent", wanted.events(), None);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,173 @@
+//! Runs the inbox's messages ahead of their time, or drops them.
+
+use crate::backend::Backend;
+use crate::backend::syntax::one_of;
+use crate::error::Error;
+use crate::error::step::Step;
+use crate::features::history::entry::Action;
+use crate::features::history::recorder::{Recorder, Subject};
+use crate::features::inbox::announcements::wake;
+use crate::features::inbox::{Entry, Filter, State};
+use crate::operating::operator::actions::Actions;
+use crate::operating::operator::actions::outcome::{ActionError, Applied, Disposition};
+use crate::protocol::autonomous::Transaction;
+
+/// How many rows one transaction changes.
+const CHUNK: usize = 400;
+
+/// What to do with messages in the inbox.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum InboxAction {
+    /// Ends the messages' delay, so that they are due at once.
+    Run,
+    /// Deletes the messages.
+    Drop,
+}
+
+impl InboxAction {
+    /// Whether the action can change a row in this state.
+    #[must_use]
+    pub fn applies_to(self, state: State) -> bool {
+        match state {
+            State::Taken => false,
+            State::Ready | State::Behind => self == Self::Drop,
+            _ => true,
+        }
+    }
+
+    /// Describes what the action would do, in whole sentences.
+    #[must_use]
+    pub fn consequences(self) -> Vec<String> {
+        let sentences: &[&str] = match self {
+            Self::Run => &["Your service picks up the messages on its next poll. A failure counts as an attempt."],
+            Self::Drop => &[
+                "A dropped message is deleted permanently, and later messages with the same key run without it.",
+                "Dropping does not undo any effects, and does not stop another copy that its sender delivers later.",
+            ],
+        };
+        sentences.iter().map(ToString::to_string).collect()
+    }
+}
+
+/// The rows that an action would change.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct InboxPlan {
+    /// What would be done.
+    pub action: InboxAction,
+    /// The position of each row, and the number of its next attempt.
+    pub rows: Vec<(i64, u32)>,
+    /// The positions of the selected rows to which the action does not apply, with their states.
+    pub spared: Vec<(i64, State)>,
+}
+
+impl InboxPlan {
+    /// Rebuilds a plan from the fields that a web form carried.
+    #[must_use]
+    pub fn restore(action: InboxAction, rows: Vec<(i64, u32)>) -> Self {
+        let spared = Vec::new();
+        Self { action, rows, spared }
+    }
+}
+
+#[allow(clippy::missing_errors_doc, reason = "the type describes the errors of all methods")]
+impl<DB: Backend> Actions<DB> {
+    /// Plans an action on the first `limit` rows that the filter selects.
+    pub async fn plan_inbox(
+        &self,
+        action: InboxAction,
+        filter: &Filter,
+        limit: usize,
+    ) -> Result<InboxPlan, ActionError> {
+        let mut plan = InboxPlan::restore(action, Vec::new());
+        for entry in filter.list(&self.pool, limit).await? {
+            if action.applies_to(entry.state) {
+                plan.rows.push((entry.position, entry.attempt));
+            } else {
+                plan.spared.push((entry.position, entry.state));
+            }
+        }
+        Ok(plan)
+    }
+
+    /// Applies the plan in short transactions. It skips a row that a process took or tried after the plan was made.
+    pub async fn apply_inbox(&self, plan: &InboxPlan) -> Result<Applied, ActionError> {
+        let recorder = self.recorder(Step::Inbox).await?;
+        let mut applied = Applied::new(recorder.is_active);
+        // Work from the last chunk to the first. The messages of one key run in order, so as soon as the first of them
+        // is dropped, the later ones would run before they could be dropped.
+        for chunk in plan.rows.rchunks(CHUNK) {
+            let mut tx = Transaction::begin(&self.pool).await?;
+            let changed = change::<DB>(tx.connection(), plan.action, chunk, &recorder).await;
+            applied.items.extend(tx.end(changed, Error::at_inbox).await?);
+        }
+        applied.items.sort_by_key(|(position, _)| *position);
+        wake();
+        Ok(applied)
+    }
+}
+
+/// Applies the action to the rows of `chunk` that are unchanged, and returns what became of each row. Each element of
+/// `chunk` is a row's position, and the attempt number that the plan saw.
+async fn change<DB: Backend>(
+    conn: &mut DB::Connection,
+    action: InboxAction,
+    chunk: &[(i64, u32)],
+    recorder: &Recorder<'_>,
+) -> sqlx::Result<Vec<(i64, Disposition)>> {
+    let sql = DB::SYNTAX;
+
+    // Lock the rows. Keep those that were not tried again since the plan, and whose state allows the action.
+    let filter = Filter::all().positions(chunk.iter().map(|(position, _)| *position));
+    let lock = format!("{} {}", Entry::select(sql, &filter, CHUNK), sql.for_update);
+    let rows = DB::query(conn, lock).await?.rows;
+    let entries: Vec<Entry> = rows
+        .iter()
+        .map(|row| Entry::read(&**row))
+        .collect::<sqlx::Result<_>>()?;
+    let is_planned = |entry: &&Entry| chunk.contains(&(entry.position, entry.attempt));
+    let unchanged = entries.iter().filter(is_planned);
+    let unchanged: Vec<&Entry> = unchanged.filter(|entry| action.applies_to(entry.state)).collect();
+
+    let rows = one_of("id", unchanged.iter().map(|entry| entry.position));
+    let now = sql.now;
+    let (statement, kind) = match action {
+        // Make the messages due now.
+        InboxAction::Run => (
+            format!(
+                "UPDATE idem_inbox SET due_at = {now}, \
+                   waits_from = CASE WHEN waits_from < {now} THEN waits_from ELSE {now} END WHERE {rows}"
+            ),
+            Action::RunMessage,
+        ),
+        InboxAction::Drop => (format!("DELETE FROM idem_inbox WHERE {rows}"), Action::DropMessage),
+    };
+    DB::query(conn, statement).await?;
+
+    // Record each changed row in the operators' history.
+    let subject = |entry: &&Entry| Subject {
+        consumer: entry.handler.clone(),
+        key: Some(entry.id.clone()),
+        previous_state: Some(entry.state.name().to_owned()),
+        ..Subject::default()
+    };
+    let subjects: Vec<Subject> = unchanged.iter().map(subject).collect();
+    recorder.write::<DB>(conn, kind, &subjects).await?;
+
+    // A row that was skipped has probably run in the meantime. That is what `Run` asked for, but not `Drop`.
+    let if_spared = match action {
+        InboxAction::Run => Disposition::Already,
+        InboxAction::Drop => Disposition::Changed,
+    };
+    let disposition = |position: i64| {
+        if unchanged.iter().any(|entry| entry.position == position) {
+            Disposition::Done
+        } else {
+            if_spared
+        }
+    };
+    Ok(chunk
+        .iter()
+        .map(|(position, _)| (*position, disposition(*position)))
+        .collect())
+}

@@ -1,0 +1,136 @@
+//! Pauses and resumes a consumer or a handler on all replicas, and dismisses processes that are gone.
+
+use crate::backend::Backend;
+use crate::backend::syntax::one_of;
+use crate::error::Error;
+use crate::error::step::Step;
+use crate::features::history::entry::Action;
+use crate::features::history::recorder::Subject;
+use crate::features::replicas::statements::{VERSION, name};
+use crate::features::replicas::{Address, Replicas};
+use crate::operating::operator::actions::Actions;
+use crate::operating::operator::actions::outcome::{ActionError, Applied, Disposition, ObjectionKind};
+use crate::protocol::autonomous::Transaction;
+
+/// The maximum length of the reason for a pause.
+const MOST_BYTES: usize = 500;
+
+/// These actions have no planning step, because they change no message and can be reversed.
+#[allow(clippy::missing_errors_doc, reason = "the type describes the errors of all methods")]
+impl<DB: Backend> Actions<DB> {
+    /// Pauses a consumer on every replica, or only its handler with this `consumer`, until it is
+    /// [resumed](Self::resume). Within five seconds, no delivery and no replay starts any more. A second pause replaces
+    /// the first one's reason.
+    ///
+    /// It objects if no process has reported such a consumer or handler, or if the reason has more than 500 bytes.
+    pub async fn pause(&self, address: &Address, handler: Option<&str>, why: &str) -> Result<Applied, ActionError> {
+        if why.len() > MOST_BYTES {
+            let what = format!("the reason is longer than {MOST_BYTES} bytes");
+            return Err(ObjectionKind::Invalid.because(what, "shorten it").into());
+        }
+        if !is_reported(&Replicas::read(&self.pool).await?, address, handler) {
+            let handler = handler
+                .map(|name| format!(" with the handler `{name}`"))
+                .unwrap_or_default();
+            let what = format!("no process has reported a consumer `{}`{handler}", address.consumer);
+            let remedy = "a handler's name is the `consumer` of its attribute; `idem status` lists them";
+            return Err(ObjectionKind::Missing.because(what, remedy).into());
+        }
+        let upsert = insert_pause::<DB>(address, handler, &self.who, why);
+        self.change_replicas(upsert, Action::Pause, handler.or(Some(&address.consumer)), why)
+            .await
+    }
+
+    /// Ends a [pause](Self::pause). Resuming a consumer leaves the pauses of its single handlers in place. The one item
+    /// of the result is [`Disposition::Already`] if there was no such pause.
+    pub async fn resume(&self, address: &Address, handler: Option<&str>) -> Result<Applied, ActionError> {
+        let [service, consumer, queue, name] = key::<DB>(address, handler);
+        let delete = format!(
+            "DELETE FROM idem_pauses WHERE service = {service} AND consumer = {consumer} AND queue = {queue} \
+             AND handler = {name}"
+        );
+        self.change_replicas(delete, Action::Resume, handler.or(Some(&address.consumer)), "")
+            .await
+    }
+
+    /// Forgets the processes that stopped or are silent, of one service or of all services. The other replicas then
+    /// stop keeping messages for the handlers of those processes, and the processes are no longer reported as missing.
+    /// A process that is still alive reappears with its next report.
+    pub async fn dismiss_processes(&self, service: Option<&str>) -> Result<Applied, ActionError> {
+        let mut gone = Replicas::read(&self.pool).await?.processes;
+        gone.retain(|process| !process.presence.is_live() && service.is_none_or(|service| process.service == service));
+        if gone.is_empty() {
+            return Ok(Applied::new(true));
+        }
+        let ids: Vec<i64> = gone.iter().map(|process| process.id).collect();
+        let delete = format!("DELETE FROM idem_processes WHERE {}", one_of("id", &ids));
+        let mut applied = self.change_replicas(delete, Action::Dismiss, None, "").await?;
+        applied.items = ids.into_iter().map(|id| (id, Disposition::Done)).collect();
+        Ok(applied)
+    }
+
+    /// Runs `statement`, and records it in the history in the same transaction. If the statement changes no row,
+    /// nothing is recorded and the result is `Already`.
+    async fn change_replicas(
+        &self,
+        statement: String,
+        action: Action,
+        consumer: Option<&str>,
+        why: &str,
+    ) -> Result<Applied, ActionError> {
+        let recorder = self.recorder(Step::Replicas).await?;
+        let subject = Subject {
+            consumer: consumer.map(name),
+            ..Subject::default()
+        };
+        let mut tx = Transaction::begin(&self.pool).await?;
+        let changed = async {
+            if DB::query(tx.connection(), statement).await?.changed == 0 {
+                return Ok(Disposition::Already);
+            }
+
+            // A history record holds an old and a new value. Store the operator's reason as the new one.
+            let data = [&[], why.as_bytes()];
+            recorder
+                .write_with::<DB>(tx.connection(), action, &subject, data)
+                .await?;
+            Ok(Disposition::Done)
+        };
+        let changed = changed.await;
+        let mut applied = Applied::new(recorder.is_active);
+        applied.items.push((0, tx.end(changed, Error::at_replicas).await?));
+        Ok(applied)
+    }
+}
+
+/// Builds the statement that adds a pause, or replaces the reason of an existing pause.
+pub(super) fn insert_pause<DB: Backend>(address: &Address, handler: Option<&str>, who: &str, why: &str) -> String {
+    let sql = DB::SYNTAX;
+    let who = sql.text(who);
+    let reason = sql.text(why);
+    format!(
+        "INSERT INTO idem_pauses (service, consumer, queue, handler, version, paused_at, actor, reason) \
+         VALUES ({}, {VERSION}, {}, {who}, {reason}) {} actor = {who}, reason = {reason}",
+        key::<DB>(address, handler).join(", "),
+        sql.now,
+        (sql.or_update)("service, consumer, queue, handler"),
+    )
+}
+
+/// Whether any process has reported a consumer at this address, and also this handler if one is given.
+fn is_reported(replicas: &Replicas, address: &Address, handler: Option<&str>) -> bool {
+    let mut consumers = (replicas.processes.iter()).flat_map(|process| {
+        process
+            .consumers
+            .iter()
+            .filter(|consumer| process.address(consumer) == *address)
+    });
+    consumers
+        .any(|consumer| handler.is_none_or(|name| consumer.handlers.iter().any(|reported| reported.consumer == name)))
+}
+
+/// Returns the primary key of a pause as SQL literals: service, consumer, queue and handler.
+fn key<DB: Backend>(address: &Address, handler: Option<&str>) -> [String; 4] {
+    let handler = name(handler.unwrap_or_default());
+    [&address.service, &address.consumer, &address.queue, &handler].map(|text| DB::SYNTAX.text(text))
+}

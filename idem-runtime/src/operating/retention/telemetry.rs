@@ -1,0 +1,120 @@
+//! Records the pruner's metrics and log events, with the features `metrics` and `tracing`.
+#![cfg_attr(
+    not(feature = "metrics"),
+    allow(unused_variables, clippy::unused_self, reason = "only the features use them")
+)]
+
+#[cfg(feature = "metrics")]
+use std::time::{Duration, UNIX_EPOCH};
+
+use crate::backend::prune::report::Pruned;
+use crate::features::pruning::PruneError;
+#[cfg(feature = "metrics")]
+use crate::telemetry::catalog::{PRUNER_CAUGHT_UP, PRUNER_DROPPED, PRUNER_REFUSED, PRUNER_REMOVED, PRUNER_RUNS};
+#[cfg(feature = "tracing")]
+use crate::telemetry::ending::ErrorFields;
+#[cfg(feature = "tracing")]
+use crate::telemetry::log::shows_keys;
+
+/// Reports one run of the pruner when it ends.
+pub(crate) struct RunReporter {
+    /// When the run started, as Unix time.
+    #[cfg(feature = "metrics")]
+    started: Duration,
+}
+
+impl RunReporter {
+    pub(crate) fn start() -> Self {
+        // Add zero to create the metric's series now, so that an alert also notices a pruner that never completes a
+        // run.
+        #[cfg(feature = "metrics")]
+        PRUNER_CAUGHT_UP.series(&[]).gauge().increment(0);
+        Self {
+            #[cfg(feature = "metrics")]
+            started: UNIX_EPOCH.elapsed().unwrap_or_default(),
+        }
+    }
+
+    pub(crate) fn end(self, pruned: &Pruned, error: Option<&PruneError>) {
+        #[cfg(feature = "metrics")]
+        self.count(pruned, error);
+        #[cfg(feature = "tracing")]
+        match error {
+            Some(error) => log_failure(error),
+            None => log(pruned),
+        }
+    }
+
+    #[cfg(feature = "metrics")]
+    fn count(self, pruned: &Pruned, error: Option<&PruneError>) {
+        let outcome = if error.is_some() {
+            "failed"
+        } else if pruned.is_busy {
+            "busy"
+        } else {
+            PRUNER_CAUGHT_UP.series(&[]).gauge().set(self.started);
+            let refused = u32::try_from(pruned.refused).unwrap_or(u32::MAX);
+            PRUNER_REFUSED.series(&[]).gauge().set(refused);
+            "completed"
+        };
+        PRUNER_RUNS.series(&[outcome]).counter().increment(1);
+        let days = u64::from(pruned.days_dropped);
+        PRUNER_DROPPED.series(&[]).counter().increment(days);
+    }
+}
+
+/// Adds the claims of a committed chunk to the metric, so that a long run's progress is visible before it ends.
+pub(crate) fn removed(claims: u64) {
+    #[cfg(feature = "metrics")]
+    PRUNER_REMOVED.series(&[]).counter().increment(claims);
+}
+
+/// Logs the result of a pruner's run, and warns about retention periods that are too short and claims that could not be
+/// removed.
+#[cfg(feature = "tracing")]
+fn log(pruned: &Pruned) {
+    if pruned.is_busy {
+        tracing::debug!(target: "idem", "another pruner is at work");
+    } else {
+        tracing::info!(
+            target: "idem",
+            claims = pruned.claims,
+            archived = pruned.archived,
+            letters = pruned.letters,
+            attempts = pruned.attempts,
+            effects = pruned.effects,
+            days_dropped = pruned.days_dropped,
+            days_created = pruned.days_created,
+            without_window = ?pruned.without_window,
+            "pruned"
+        );
+    }
+    if !pruned.below_record.is_empty() {
+        tracing::warn!(target: "idem", consumers = ?pruned.below_record, "the pruner's window is shorter than the recorded one");
+    }
+    if pruned.refused > 0 {
+        // The database's error may quote a key, so log it only if keys may be shown.
+        let refusal = if shows_keys() { pruned.refusal.as_deref() } else { None };
+        tracing::warn!(target: "idem", claims = pruned.refused, refusal, "the database refuses to remove claims");
+    }
+}
+
+#[cfg(feature = "tracing")]
+fn log_failure(error: &PruneError) {
+    let kind = match error {
+        PruneError::Window(_) => "window",
+        PruneError::Database(error) => ErrorFields::from_error(error).kind,
+        PruneError::Archive(_) => "archive",
+    };
+    let transient = error.is_transient();
+    let error = if shows_keys() {
+        Some(tracing::field::display(error))
+    } else {
+        None
+    };
+    if transient {
+        tracing::warn!(target: "idem", kind, transient, error, "pruning failed");
+    } else {
+        tracing::error!(target: "idem", kind, transient, error, "pruning failed");
+    }
+}

@@ -1,0 +1,18 @@
+//! Small helpers that several parts of the runtime share, such as the servers' error codes and the calls into sqlx's
+//! internals. They belong to the foundations, and know nothing about a delivery.
+//!
+//! May import only the other foundations.
+
+#[doc(hidden)]
+pub mod backoff;
+pub(crate) mod codes;
+pub(crate) mod copies;
+#[doc(hidden)]
+pub mod decode;
+#[doc(hidden)]
+pub mod duration;
+pub(crate) mod finding;
+pub mod observe;
+pub(crate) mod sqlx_internals;
+#[cfg(feature = "tls")]
+pub(crate) mod tls;

@@ -1,0 +1,15 @@
+//! Reads headers and payloads as other programs write them. `idem-consume` finds ids and orders with the same code.
+
+#[cfg(feature = "json")]
+mod cause;
+#[cfg(feature = "json")]
+mod field;
+mod headers;
+#[cfg(feature = "json")]
+pub(crate) mod json;
+
+#[cfg(feature = "json")]
+pub use crate::util::decode::cause::envelope;
+#[cfg(feature = "json")]
+pub use crate::util::decode::field::field;
+pub use crate::util::decode::headers::{MISSING_FIELD, TOMBSTONE, exact_header, header};
