@@ -114,7 +114,7 @@ async fn p13_a_redelivery_after_a_lost_commit_response_makes_no_call(world: Worl
             "RELEASE SAVEPOINT idem_mark_"
         } else {
             // The request that is only a COMMIT, after the last byte of its length.
-"\x0bCOMMIT\0"
+            "\x0bCOMMIT\0"
         });
         assert_eq!(
             (world.deliver_with(&pool, 5, SUCCEED).await, proxy.has_cut()),

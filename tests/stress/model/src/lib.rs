@@ -9,10 +9,10 @@
 //! | [`Step::Begin`] | `protocol::driver::begin`; `protocol::connection::ConnectionGuard` borrows the pool's connection |
 //! | [`Step::Claim`] | `protocol::decide`: an insert that waits for open transactions with the same key |
 //! | [`Step::Body`] | the handler, between `begin` and `finish` of `expansion::run` |
-//! | [`Step::Commit`] | `Session::commit`: the seal and COMMIT |
-//! | an `Err` of the body ([`Action::Fail`]) | `Session::roll_back` |
-//! | [`Action::Cancel`] | the drop of a `Link`: closes the connection if BEGIN may be under way |
-//! | [`Action::Prune`] | `retention::pruner`, with `retention::windows` |
+//! | [`Step::Commit`] | `Steps::commit`: the seal and COMMIT |
+//! | an `Err` of the body ([`Action::Fail`]) | `Steps::roll_back` |
+//! | [`Action::Cancel`] | the drop of a `ConnectionGuard`: closes the connection if BEGIN may be under way |
+//! | [`Action::Prune`] | `operating::retention::pruner`, with `registry::windows` |
 //! | [`Step::Acknowledge`] | the user's code, on `Ok` and never on `Err` |
 //!
 //! The database and the broker are assumed to be reliable: committed data stays; a unique index accepts no key twice,

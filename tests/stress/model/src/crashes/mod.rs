@@ -2,8 +2,8 @@
 //!
 //! There is no clock, and giving up is one step: [`crate::letters`] takes it apart. A dead process restarts at once.
 //! Every delivery takes its process's lock, flagged or not, and keeps it until its end is recorded. The steps are
-//! those of the runtime's `features/attempts/attempt.rs`; the task that records an end late is in `features/attempts/run.rs`. A statement
-//! that records many starts (`features/attempts/starts.rs`) is one interleaving of their single steps.
+//! those of the runtime's `features/attempts/attempt.rs`; the task that records an end late is in `run.rs`. A statement
+//! that records many starts (`starts.rs`) is one interleaving of their single steps.
 
 mod delivery;
 mod properties;

@@ -105,6 +105,9 @@ pub enum Mutation {
     /// Workers may call between a person's look at the provider and `settle_not_done`.
     SlowOperator,
     /// A keyed call after the settle time has the old key, unless that is known to be spoiled.
+    ///
+    /// The provider may answer with an old refusal, which permits a new key. It then forgets the old key, and a delayed
+    /// request charges too.
     OldKeyAfterWindow,
     /// Only the holder of the lease may record a success.
     FencedSuccess,

@@ -45,6 +45,9 @@ pub enum Mutation {
     /// The age is checked before the claim is inserted.
     AgeCheckFirst,
     /// An attempt without a body may be as old as one with a body.
+    ///
+    /// It has not held the key before, so an older claim may be committed and pruned while the attempt is still young.
+    /// Its age limit is therefore the smaller of `redelivery` and `retain` minus `redelivery`.
     SameAgeLimit,
     /// The pruner removes claims that were given up.
     PruneGivenUp,

@@ -1,14 +1,14 @@
 //! The outbox: transactions that publish one event each, relays, a broker and an operator.
 //!
-//! | here | in `idem-runtime/src` |
+//! | here | in `idem-runtime/src/features` |
 //! |---|---|
-//! | [`Action::Write`] | the body's lock, `protocol::driver::Session::publish`, COMMIT |
-//! | [`Step::See`], [`Step::Look`] | `outbox::relay::horizon` |
+//! | [`Action::Write`] | the body's lock, the protocol's `Steps::publish`, COMMIT |
+//! | [`Step::See`], [`Step::Look`] | `outbox::relay::watermark` |
 //! | [`Step::Front`], [`Step::Lagging`], [`Step::Due`] | `outbox::relay::read` |
 //! | [`Action::Answer`] | `outbox::relay::send` and `lanes` |
 //! | [`Step::Delete`], [`Step::Record`] | `outbox::relay::record` |
 //! | [`Action::TakeOver`] | `outbox::relay::ranges` |
-//! | [`Action::Retry`], [`Action::Discard`], [`Action::Tidy`] | `outbox::table`, `outbox::relay::sweep` |
+//! | [`Action::Retry`], [`Action::Discard`], [`Action::Tidy`] | `outbox::table`, and the relay's sweep |
 //!
 //! Nobody has to take a step, so a relay that has lost its lease may be dead, or may wake at any later time.
 
@@ -83,6 +83,9 @@ pub enum Mutation {
     /// A relay that has lost its lease still changes blocks.
     UnfencedBlocks,
     /// A relay that has lost its lease still reads from its cursor.
+    ///
+    /// That cursor has passed the events behind a block. Once the new owner frees the key, the old one sends a newer
+    /// event first.
     UnfencedRead,
     /// The relay does not go back for the events behind a block.
     NoLag,
