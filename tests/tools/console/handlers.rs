@@ -199,6 +199,7 @@ async fn visit(site: &Site) {
 async fn p16_messages_that_are_long_behind_a_retry_are_named_by_the_status_the_overview_and_the_handlers_page() {
     let fixture = Fixture::<Postgres>::new().await;
     let pool = fixture.pool(4).await;
+    idem::Tenant::new(fixture.name()).unwrap().assign(&pool).unwrap();
     start(&fixture, 2).await;
     for (id, plan) in [("first", "fail"), ("second", "work")] {
         send(&pool, id, Event::new("export.csv", &plan).key("ann")).await;
