@@ -31,6 +31,8 @@ struct World {
     random: fastrand::Rng,
     /// How many messages each key has had.
     sent: u32,
+    /// How often a handler has been made to fail.
+    failures: u32,
     /// The reminders that have to arrive.
     reminders: BTreeSet<String>,
 }
@@ -46,6 +48,7 @@ impl World {
             processes: Vec::new(),
             random: fastrand::Rng::with_seed(setting("IDEM_SEED", 1)),
             sent: 0,
+            failures: 0,
             reminders: BTreeSet::new(),
         };
         world.execute("CREATE TABLE faults (pattern varchar(50))").await;
@@ -90,8 +93,9 @@ impl World {
 
     /// Makes a handler fail for half of the keys, and sends messages until copies of them wait.
     async fn fail(&mut self, handler: &str) {
-        let first = self.random.u32(..2);
-        for key in (first..KEYS).step_by(2) {
+        // Take the other half than last time, because those keys may still be held up, and reach no handler.
+        self.failures += 1;
+        for key in (self.failures % 2..KEYS).step_by(2) {
             self.execute(&format!("INSERT INTO faults VALUES ('{handler} {key}/%')"))
                 .await;
         }
@@ -174,9 +178,8 @@ impl World {
         self.processes[number] = self.process(program);
     }
 
-    /// Checks that each handler has had each of its messages once and in order. From the number `ordered_from` on, a message
-    /// also has to come after all earlier ones of its key.
-    async fn finish(self, ordered_from: u32) {
+    /// Checks that each handler has had each of its messages once, and after all earlier ones of its key.
+    async fn finish(self) {
         self.mend().await;
         self.until_caught_up().await;
         until("an empty inbox", async || {
@@ -200,10 +203,7 @@ impl World {
             let number: u32 = number.parse().unwrap();
             if handler != "notify" {
                 let earlier = changes.entry(key).or_default();
-                assert!(
-                    number < ordered_from || number == *earlier,
-                    "{id} came after {earlier} others"
-                );
+                assert_eq!(number, *earlier, "{id} came after {earlier} others");
                 *earlier += 1;
             }
             by_handler.entry((handler, key)).or_default().push(number);
@@ -239,10 +239,9 @@ async fn p19_keys_keep_their_order_across_handlers_under_faults() {
         world.kill();
         world.send(4).await;
     }
-    world.finish(0).await;
+    world.finish().await;
 }
 
-/// The last release only keeps each handler's own order. So the order across handlers begins when its last process stops.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p17_messages_queued_by_the_last_release_arrive_once_and_in_order_in_a_mixed_deploy() {
     let old = block_in_place(|| released("subscriptions-process"));
@@ -262,12 +261,11 @@ async fn p17_messages_queued_by_the_last_release_arrive_once_and_in_order_in_a_m
     for number in 0..3 {
         world.deploy(number, CURRENT.as_ref());
     }
-    let ordered_from = world.sent;
     world.send(4).await;
     until("a copy that is held up by one of the release's", async || {
         let copies = Filter::all().handler("end").list(&world.pool, 1000).await.unwrap();
         copies.iter().any(|copy| copy.held_up_by.is_some())
     })
     .await;
-    world.finish(ordered_from).await;
+    world.finish().await;
 }
