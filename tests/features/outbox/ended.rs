@@ -69,6 +69,26 @@ async fn p14_publishing_fails_in_a_sqlx_transaction_that_the_database_has_ended(
 }
 
 #[tokio::test]
+async fn p14_with_autocommit_off_publishing_succeeds_until_the_database_ends_the_transaction() {
+    if !matches!(WIRE, Some(Wire::MySql)) {
+        return;
+    }
+    let world = shop().await;
+    for ending in ENDINGS {
+        let mut conn = world.pool.acquire().await.unwrap().detach();
+        run(&mut conn, "SET autocommit = 0").await.unwrap();
+        let mut transaction = conn.begin().await.unwrap();
+        idem::publish(&mut transaction, event("a1")).await.unwrap();
+        end(&world, &mut transaction, ending).await;
+        let result = idem::publish(&mut transaction, event("a2")).await;
+        assert!(
+            matches!(result, Err(Error::OuterTransaction(_))),
+            "{ending}: {result:?}"
+        );
+    }
+}
+
+#[tokio::test]
 async fn p14_publishing_fails_in_an_idem_transaction_that_the_database_has_ended() {
     let world = shop().await;
     for ending in ENDINGS {

@@ -262,31 +262,30 @@ impl Transactions for MySql {
     /// ended.
     #[cfg(feature = "outbox")]
     async fn write_if_open(conn: &mut MySqlConnection, statement: String) -> sqlx::Result<bool> {
-        /// Detects an open transaction on MySQL, which has no `@@in_transaction` but refuses SET TRANSACTION while one
-        /// is open. If none is open, the ROLLBACK undoes the setting. A savepoint would prove nothing with `autocommit`
-        /// off.
-        const PROOF: &str = "/*M!100000 DO 0 *//*!50720 SET TRANSACTION READ ONLY */; \
-            /*M!100000 DO 0 *//*!50720 ROLLBACK AND NO CHAIN NO RELEASE */";
+        /// Whether it is safe to write, provided that `CHECK` succeeds. MySQL has no `@@in_transaction`. But with
+        /// `autocommit` on, it forgets a savepoint outside a transaction, and in a read-only session, such as idem's
+        /// write guard leaves, a new transaction refuses the write.
+        const MAY_WRITE: &str = "/*M!100000 @@in_transaction *//*!50720 (@@autocommit OR @@transaction_read_only) */";
+        /// The SET renews the read-only mode, which would let the first write after a deadlock pass.
+        const CHECK: &str = "\
+            /*M!100000 DO 0 *//*!50720 SET SESSION transaction_read_only = @@transaction_read_only */; \
+            /*M!100000 DO 0 *//*!50720 SAVEPOINT idem_write */; \
+            /*M!100000 DO 0 *//*!50720 RELEASE SAVEPOINT idem_write */";
         const READ_ONLY_TRANSACTION: u16 = 1792;
         let nonce = next_nonce();
 
         // Send the users' data ahead as parameters, so that it never appears in the statement's text.
         let statement = stage(conn, statement, nonce).await?;
 
-        // Ask whether a transaction is open. MariaDB answers in the second column, and MySQL by refusing `PROOF`, in
-        // which case only the first of the three statements completes.
         let select = format!(
-            "SELECT CAST({nonce} AS UNSIGNED), CAST(/*M!100000 @@in_transaction + */ 0 AS UNSIGNED), \
-             CAST(@@autocommit AS UNSIGNED); {PROOF}"
+            "SELECT CAST({nonce} AS UNSIGNED), CAST({MAY_WRITE} AS UNSIGNED), CAST(@@autocommit AS UNSIGNED); {CHECK}"
         );
-        let mut result = query(conn, select).await;
-        let is_open_on_mysql = result
-            .error
-            .take_if(|error| has_number(error, TRANSACTION_IN_PROGRESS))
-            .is_some();
-        let result = result.whole(nonce, if is_open_on_mysql { 1 } else { 3 })?;
+        let result = match query(conn, select).await.whole(nonce, 4) {
+            Err(error) if codes::classify(&error) == ErrorClass::NoTransaction => return Ok(false),
+            result => result?,
+        };
         let row = result.first(nonce)?;
-        if !is_open_on_mysql && row.try_get::<u64, _>(1)? == 0 {
+        if row.try_get::<u64, _>(1)? == 0 && !refuses_set_transaction(conn).await? {
             return Ok(false);
         }
         let is_manual = row.try_get::<u64, _>(2)? == 0;
@@ -303,6 +302,18 @@ impl Transactions for MySql {
 
     fn run<'a>(conn: &'a mut MySqlConnection, sql: impl SqlSafeStr + Send + 'a) -> BoxFuture<'a, sqlx::Result<()>> {
         Box::pin(async move { sqlx::raw_sql(sql).execute(conn).await.map(drop) })
+    }
+}
+
+/// Detects an open transaction on MySQL, which refuses SET TRANSACTION in one. Otherwise the ROLLBACK undoes the setting.
+/// This is the last resort, because the refusal counts as an error in the server's statistics.
+#[cfg(feature = "outbox")]
+async fn refuses_set_transaction(conn: &mut MySqlConnection) -> sqlx::Result<bool> {
+    const PROOF: &str = "/*M!100000 DO 0 *//*!50720 SET TRANSACTION READ ONLY */; \
+        /*M!100000 DO 0 *//*!50720 ROLLBACK AND NO CHAIN NO RELEASE */";
+    match MySql::run(conn, PROOF).await {
+        Err(error) if has_number(&error, TRANSACTION_IN_PROGRESS) => Ok(true),
+        result => result.map(|()| false),
     }
 }
 
