@@ -1,7 +1,7 @@
 //! Tells this process's subscriptions what it has written, so that they search only when there may be something to find.
 //!
 //! A row that idem has committed needs one search. A message that is sent in the caller's transaction appears at a commit
-//! that idem does not see. It is *awaited* until it is leased, with pauses that double.
+//! that idem does not see. It is *awaited* until it is leased: with one search at once, and then with pauses that double.
 //!
 //! These are only hints. The regular polls find any row that was not announced.
 
@@ -14,8 +14,6 @@ use event_listener::{Event, EventListener};
 
 use crate::backend::pool::lock;
 
-/// The time that a sender gets to commit, before the first search.
-const FIRST_PAUSE: Duration = Duration::from_millis(1);
 /// A message that is delayed for longer than this is left to the polls.
 const LONGEST_DELAY: Duration = Duration::from_secs(1);
 /// A message that was rolled back, or that another process took, is awaited for this long.
@@ -91,7 +89,7 @@ pub(super) fn next_search(queue: &str, searched: Instant) -> Option<Instant> {
     }
     let next_search = |message: &Awaited| {
         let age = searched.saturating_duration_since(message.sent);
-        searched.max(message.sent) + age.max(FIRST_PAUSE)
+        searched.max(message.sent) + age
     };
     let awaited = writes.awaited.iter().filter(|message| message.queue == queue);
     awaited.map(next_search).min()
