@@ -244,19 +244,12 @@ impl<DB: Backend> Delivery<'_, DB> {
         }
     }
 
-    /// Whether the inbox can read past this message by its type, so that it holds up no other handler while it waits.
-    fn can_be_passed(&self) -> bool {
-        self.shared.system == INBOX && self.key_permit.is_none() && self.calls.len() == 1
-    }
-
     /// Whether a call that has not started keeps other handlers waiting, and can move to the inbox.
     fn makes_way(&self, target: &Target<DB>, entrance: &HandlerEntrance, waited: Waited) -> bool {
         let workload = target.workload();
         let is_throttled = || workload.is_some_and(Workload::is_throttled);
-        // Under a limit of one, a call that could start keeps its place in the order. A lagging call gives that up only
-        // if others could not pass it otherwise.
-        let keeps_order = !target.is_lagging || self.can_be_passed();
-        if entrance.is_serial && keeps_order && !is_throttled() {
+        // Under a limit of one, a call that could start keeps its place in the order.
+        if entrance.is_serial && !is_throttled() {
             return false;
         }
 

@@ -33,8 +33,8 @@ impl Limit {
     ///
     /// Under a limit of exactly one, the handlers do not take turns: calls start in the order in which their messages
     /// arrived. A call that waits for a retry, a pause, a rate or an earlier message of its key holds up no other key.
-    /// Other handlers also pass the backlog of a handler that lags, or has a rate of its own. If that backlog has to move
-    /// to the inbox to let them pass, as it does on a broker, it keeps its own order only within each ordering key.
+    /// Other handlers also pass the backlog of a handler that lags, or has a rate of its own. A lagging handler keeps its
+    /// own order, so on a broker they pass only those of its messages that fit into the prefetch.
     #[must_use]
     pub fn new(deliveries: usize) -> Self {
         let size = deliveries.clamp(1, Semaphore::MAX_PERMITS);

@@ -5,6 +5,7 @@
 //! fewer places, a lagging handler still never gets them all.
 //!
 //! A *serial* limit is not fair. Its one place goes to whoever has waited longest, whichever handler that is for.
+//! Only a lagging handler lets the others go between its calls.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

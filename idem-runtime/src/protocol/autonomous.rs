@@ -193,9 +193,9 @@ impl<DB: Backend> Transaction<DB> {
     }
 }
 
-/// Prepares a connection for a [pipelined BEGIN](crate::backend::transactions::kept_sessions::PipelinedBegin): one that is sent in the
-/// same round trip as the claim, without sqlx's knowledge. It begins a transaction through sqlx and ends it with raw
-/// SQL, so that sqlx counts one open transaction although the server has none.
+/// Prepares a connection for a [pipelined BEGIN](crate::backend::transactions::kept_sessions::PipelinedBegin): one that
+/// is sent in the same round trip as the claim, without sqlx's knowledge. It begins a transaction through sqlx and ends
+/// it with raw SQL, so that sqlx counts one open transaction although the server has none.
 pub(crate) async fn start_pipelining<DB: Backend>(conn: &mut DB::Connection) -> Result<(), Error> {
     if nesting::depth::<DB>(conn) == 0 {
         let begun = nesting::begin::<DB>(conn, Some(DB::begin_outer(None))).await;

@@ -107,13 +107,20 @@ async fn p22_a_lagging_handler_leaves_one_of_three_places_to_the_others() {
     }
 }
 
+fn start_with_one_place(world: &World) -> Running {
+    Running::start(world.short_form().on("book", book).on_lagging("mail", mail).limit(1))
+}
+
 #[tokio::test]
 async fn p22_under_a_limit_of_one_other_handlers_pass_a_lagging_backlog_in_their_order() {
-    for world in World::both().await {
+    let without_keys = numbered("", 200);
+    let with_keys = (0..200).map(|number| format!("{number}/mail")).collect();
+    for ids in [without_keys, with_keys] {
+        let world = World::new().await;
         world.script.fail("mail", Fault::Slow);
-        world.send("mail", numbered("", 200)).await;
+        world.send("mail", ids).await;
         world.send("book", numbered("", 3)).await;
-        let running = Running::start(world.short_form().on("book", book).on_lagging("mail", mail).limit(1));
+        let running = start_with_one_place(&world);
         world.until_applied("book", 3).await;
         assert!(world.script.count("mail") < 150);
         assert_eq!(world.applied("book").await, numbered("book ", 3));
@@ -122,15 +129,30 @@ async fn p22_under_a_limit_of_one_other_handlers_pass_a_lagging_backlog_in_their
 }
 
 #[tokio::test]
-async fn p17_under_a_limit_of_one_a_lagging_backlog_in_the_inbox_keeps_its_own_order() {
-    let world = World::new().await;
-    world.script.fail("mail", Fault::Slow);
-    world.send("mail", numbered("", 30)).await;
-    let running = Running::start(world.short_form().on("book", book).on_lagging("mail", mail).limit(1));
-    world.until_applied("mail", 10).await;
-    world.script.fix();
-    world.finish([running]).await;
-    assert_eq!(world.applied("mail").await, numbered("mail ", 30));
+async fn p22_under_a_limit_of_one_a_payment_passes_the_lagging_mails_in_the_prefetch() {
+    for world in World::both().await {
+        world.script.fail("mail", Fault::Slow);
+        world.send("mail", numbered("", 7)).await;
+        world.send("book", ["payment"]).await;
+        let running = start_with_one_place(&world);
+        world.until_applied("", 8).await;
+        world.finish([running]).await;
+        assert_eq!(world.applied("").await.last(), numbered("mail ", 7).last());
+    }
+}
+
+#[tokio::test]
+async fn p17_under_a_limit_of_one_a_lagging_backlog_keeps_its_own_order() {
+    for world in World::both().await {
+        world.script.fail("mail", Fault::Slow);
+        world.send("mail", numbered("", 30)).await;
+        let running = start_with_one_place(&world);
+        world.until_applied("mail", 10).await;
+        world.script.fix();
+        world.until_applied("mail", 30).await;
+        world.finish([running]).await;
+        assert_eq!(world.applied("mail").await, numbered("mail ", 30));
+    }
 }
 
 #[tokio::test]
