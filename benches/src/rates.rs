@@ -22,8 +22,8 @@ use crate::draining::{CONNECTIONS, RESERVE, serve};
 use crate::report::spread;
 use crate::settings::setting;
 
-/// Messages a second.
-const RATES: [u32; 3] = [1, 5, 40];
+/// Messages a second. The lowest rate comes last, so that its few messages are not charged for the work of a start.
+const RATES: [u32; 3] = [40, 5, 1];
 /// The messages that open the connections and fill their caches before a turn.
 const WARM_UP: u32 = 100;
 
