@@ -72,12 +72,12 @@ async fn the_batch_examples_benchmark_reports_the_expected_round_trips() {
     let fixture = Fixture::<Postgres>::new().await;
     let proxy = Proxy::start(Wire::Postgres, &fixture.url, Duration::ZERO).await;
     let url = proxy.url(&fixture.url);
-    // Per message: BEGIN, claim, effect, COMMIT. Then three of these once per batch, and finally all four.
+    // Per message: BEGIN, claim, effect, seal, COMMIT. Then four of these once per batch, and finally all five.
     let cases = [
-        ("10", ["4.00", "1.30", "0.40"]),
-        ("20", ["4.00", "1.15", "0.20"]),
+        ("10", ["5.00", "1.40", "0.50"]),
+        ("20", ["5.00", "1.20", "0.25"]),
         // Two batches, one of them not full.
-        ("150", ["4.00", "1.04", "0.05"]),
+        ("150", ["5.00", "1.05", "0.07"]),
     ];
     let mut round_trips = Vec::new();
     for (number, expected) in cases {
@@ -99,8 +99,8 @@ async fn the_batch_examples_benchmark_reports_the_expected_round_trips() {
         }
     }
     // The cost of ten more messages in each of eight rounds: ten single deliveries, with the pool's pings before and
-    // after and the seal; and ten effects in the first batch.
-    assert_eq!(round_trips[1] - round_trips[0], 8 * (10 * (4 + 3) + 10));
+    // after, and ten effects in the first batch.
+    assert_eq!(round_trips[1] - round_trips[0], 8 * (10 * (5 + 2) + 10));
 }
 
 /// The last word of a line of the table. Two columns of "median (lowest to highest)" precede it.
