@@ -20,7 +20,9 @@ use crate::databases::postgres::events::EventInsert;
 use crate::databases::postgres::group;
 use crate::databases::postgres::packet::Packet;
 use crate::databases::postgres::query::{code, desynced, query};
-use crate::databases::postgres::tx_state::{Sealing, TxState, claim_savepoint, has_restored};
+#[cfg(feature = "outbox")]
+use crate::databases::postgres::tx_state::Sealing;
+use crate::databases::postgres::tx_state::{TxState, claim_savepoint, has_restored};
 use crate::databases::postgres::{aborted, shortcut, wait};
 use crate::util::codes;
 use crate::util::codes::ErrorClass;
