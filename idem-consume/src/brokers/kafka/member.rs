@@ -354,12 +354,13 @@ impl Member {
         if let Some(start) = &state.start {
             start.commit(client)?;
         }
-        state.faults.clear(Operation::Join);
         state.growth.note_assignment();
         for assigned in assigned.elements() {
             let partition = Partition::new(&state.common, self.cancelled.child_token());
             state.partitions().insert(assigned.partition(), partition);
         }
+        // Count as joined only now, because the probe takes a joined member's partitions for its whole assignment.
+        state.faults.clear(Operation::Join);
         Ok(())
     }
 

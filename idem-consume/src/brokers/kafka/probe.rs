@@ -102,13 +102,19 @@ fn ask(
         start.note_ends(client)?;
     }
 
+    // Read both under the partitions' lock. With an assignment in between, the member would seem to have been given
+    // nothing, and would leave an added partition to others.
+    let assignment = state.partitions();
+    let owned: Vec<i32> = assignment.keys().copied().collect();
+    let is_joined = state.faults.is_joined();
+    drop(assignment);
+
     // In the protocol of Kafka 4, the broker assigns new partitions by itself.
-    let owned: Vec<i32> = state.partitions().keys().copied().collect();
     let mut unassigned = BTreeSet::new();
     if settings.is_classic() {
         let partitions = metadata.topics().first().map_or(0, |topic| topic.partitions().len());
         let partitions = i32::try_from(partitions).unwrap_or(i32::MAX);
-        let added = state.growth.note_probe(partitions, &owned, state.faults.is_joined());
+        let added = state.growth.note_probe(partitions, &owned, is_joined);
         unassigned.extend(added.filter(|number| !owned.contains(number)));
     }
 
