@@ -243,13 +243,15 @@ pub(super) fn declared<H>() -> Result<&'static Declared, String> {
     });
     let path: String = outside_brackets.collect();
 
+    // A type's name has no raw identifiers, but a module's path has, as in `shop::r#type`.
+    let module_of = |handler: &Declared| handler.module.replace("r#", "");
     let is_named = |handler: &&Declared| {
         let scope = path
             .strip_suffix(handler.name.trim_start_matches("r#"))
             .filter(|scope| scope.ends_with("::"));
         scope.is_some_and(|scope| {
             scope
-                .strip_prefix(handler.module)
+                .strip_prefix(&module_of(handler))
                 .is_some_and(|rest| rest.starts_with("::"))
         })
     };

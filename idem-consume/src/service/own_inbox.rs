@@ -212,6 +212,11 @@ impl<DB: Backend, S> Service<DB, S> {
     /// Connects the service's own inbox to its relay and its server. This waits until the service is about to run, so that
     /// the order of the builder's calls does not matter. A second call changes nothing.
     pub(super) fn connect_own_inbox(mut self) -> Result<Self, Error> {
+        // Check the routes first. One that was refused is missing, so the later checks would only ask for a route.
+        for router in &self.routers {
+            router.check()?;
+        }
+
         let Some(inbox) = self.settings.own_inbox.clone() else {
             if self.routers.iter().any(|router| router.takes_inbox) {
                 return Err(Error::Settings(format!("a handler takes an `Inbox`, but {NO_INBOX}")));

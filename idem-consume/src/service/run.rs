@@ -86,8 +86,7 @@ impl<DB: Backend> Service<DB> {
     fn run_and_report(self, stop: StopSignal<StopCause>) -> BoxFuture<'static, Result<(), Error>> {
         Box::pin(async move {
             let monitor = self.monitor();
-            let ended = async { self.connect_own_inbox()?.run_with_admin(stop).await };
-            ended.await.inspect_err(|error| {
+            self.run_with_admin(stop).await.inspect_err(|error| {
                 let service = monitor.health().name;
                 let error = one_line(&describe(error));
                 announce!(ERROR, "the service cannot run", service, error);
@@ -126,6 +125,7 @@ impl<DB: Backend> Service<DB> {
     /// Takes the service through its life: checks the database and the brokers, starts the loops, waits for `stop` or a
     /// fatal error, and shuts down within the grace period.
     async fn start_and_run(mut self, mut stop: StopSignal<StopCause>) -> Result<(), Error> {
+        self = self.connect_own_inbox()?;
         self.apply_quotas()?;
         let mut settings = self.settings;
 

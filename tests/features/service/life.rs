@@ -258,3 +258,22 @@ async fn p16_an_admin_port_that_tenants_share_reports_the_failure_of_any_tenant(
     assert!(refusal.contains("give `admin` a free address"), "{refusal}");
     one.stop().await;
 }
+
+#[tokio::test]
+async fn p16_an_admin_port_that_tenants_share_reports_a_tenant_that_is_refused_for_having_no_route() {
+    let first = Test::new().await;
+    let second = Test::new().await;
+    let address = format!("127.0.0.1:{}", idem_tests::own::free_port());
+    let service = |test: &Test| test.service(test.consumer().on("#", bill)).admin(address.clone());
+    let running = Running::start(service(&first));
+    running.until_healthy().await;
+
+    let refusal = refusal(service(&second).inbox("jobs")).await;
+    assert!(refusal.contains("no route for its messages"), "{refusal}");
+    let answer = get(&running.monitor, "/healthz").await;
+    assert!(
+        answer.contains(" 503 ") && answer.contains("the service is not running"),
+        "{answer}"
+    );
+    running.stop().await;
+}

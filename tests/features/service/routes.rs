@@ -226,6 +226,31 @@ async fn startup_is_refused_for_invalid_or_conflicting_routes() {
 }
 
 #[tokio::test]
+async fn a_service_whose_only_route_is_refused_says_why() {
+    let test = Test::new().await;
+    let closure = |_, MessageId(_): MessageId| async { anyhow::Ok(()) };
+    let refusal = refusal(test.service(test.consumer().on("#", bill)).on("mail.sent", closure)).await;
+    assert!(refusal.contains("pass the handler itself"), "{refusal}");
+}
+
+mod r#type {
+    use super::*;
+
+    #[idempotent(key = "id", consumer = "types", attempts = 3, redelivery = "1d", retain = "30d")]
+    pub(super) async fn r#match(tx: &mut PgConnection, MessageId(id): MessageId) -> anyhow::Result<()> {
+        write(tx, &id).await
+    }
+}
+
+#[tokio::test]
+async fn a_handler_whose_module_and_name_are_raw_identifiers_gets_its_messages() {
+    let test = Test::new().await;
+    test.send("type.added", "a", "");
+    test.settle(test.consumer().on("type.added", r#type::r#match)).await;
+    assert_eq!(test.effects().await, ["a"]);
+}
+
+#[tokio::test]
 async fn a_message_that_matches_two_handlers_with_the_same_consumer_is_dead_lettered() {
     let test = Test::new().await;
     test.broker
