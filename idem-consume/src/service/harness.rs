@@ -25,6 +25,7 @@ use tokio::time::{Instant, sleep};
 use crate::error::describe;
 use crate::inbox::Waiting;
 use crate::service::builder::{Events, Service};
+use crate::service::router::refusal_or;
 use crate::service::run::name_the_store;
 use crate::service::schedule::Schedule;
 use crate::service::settled::{PAUSE, Workload, open_for_test};
@@ -160,6 +161,7 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
 
         let routes: Vec<_> = routers.iter().map(|router| &router.routes).collect();
         let schedules = Schedule::all(&pool, &routes, &settings.schedules);
+        let schedules = schedules.map_err(|error| refusal_or(&routers, error));
         let mut harness = Self {
             make: Box::new(service),
             state,

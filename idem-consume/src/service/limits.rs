@@ -12,7 +12,7 @@ use crate::error::Error;
 use crate::service::builder::Service;
 use crate::service::handler::{Handler, declared};
 use crate::service::quotas::Quota;
-use crate::service::router::Router;
+use crate::service::router::{Router, refusal_or};
 
 impl<DB: Backend, S> Service<DB, S> {
     /// Cancels a call after this time, and rolls it back. That counts as a failed attempt. A handler's own `timeout`
@@ -124,7 +124,7 @@ impl<DB: Backend, S> Service<DB, S> {
                 let name = declared.name;
                 let what =
                     format!("`{name}` has a limit or a rate, but no route; add one with `on`, or remove the setting");
-                return Err(Error::Settings(what));
+                return Err(refusal_or(&self.routers, Error::Settings(what)));
             }
             workloads.push(Workload::new(declared, *limit, rate.map(Rate::spacing).transpose()?));
         }

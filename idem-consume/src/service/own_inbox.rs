@@ -16,7 +16,7 @@ use crate::service::builder::{Events, Service};
 use crate::service::content::Content;
 use crate::service::extract::{FromMessage, Scope};
 use crate::service::handler::{Handler, Parameters};
-use crate::service::router::Router;
+use crate::service::router::{Router, refusal_or};
 
 const NO_INBOX: &str = "the service has no inbox of its own on this database; add its routes with `Service::on`, or pass \
     your `Inbox` as a `State`";
@@ -212,11 +212,6 @@ impl<DB: Backend, S> Service<DB, S> {
     /// Connects the service's own inbox to its relay and its server. This waits until the service is about to run, so that
     /// the order of the builder's calls does not matter. A second call changes nothing.
     pub(super) fn connect_own_inbox(mut self) -> Result<Self, Error> {
-        // Check the routes first. One that was refused is missing, so the later checks would only ask for a route.
-        for router in &self.routers {
-            router.check()?;
-        }
-
         let Some(inbox) = self.settings.own_inbox.clone() else {
             if self.routers.iter().any(|router| router.takes_inbox) {
                 return Err(Error::Settings(format!("a handler takes an `Inbox`, but {NO_INBOX}")));
@@ -228,10 +223,11 @@ impl<DB: Backend, S> Service<DB, S> {
             .iter()
             .any(|router| router.is_own && router.routes.entries.is_empty())
         {
-            return Err(Error::Settings(format!(
+            let no_route = Error::Settings(format!(
                 "the service has the inbox `{}`, but no route for its messages; add one with `.on(\"TYPE\", handler)`",
                 inbox.name()
-            )));
+            ));
+            return Err(refusal_or(&self.routers, no_route));
         }
 
         // Let `/readyz` succeed from the start until the stop, whatever the health is.
@@ -240,7 +236,8 @@ impl<DB: Backend, S> Service<DB, S> {
         // Check that each named webhook has a route for its messages, and add the webhooks to the server.
         #[cfg(feature = "webhooks")]
         if let Some(router) = self.routers.iter().find(|router| router.is_own) {
-            super::webhooks::require_routes(&self.settings, &router.routes)?;
+            let checked = super::webhooks::require_routes(&self.settings, &router.routes);
+            checked.map_err(|no_route| refusal_or(&self.routers, no_route))?;
         }
         #[cfg(feature = "webhooks")]
         super::webhooks::mount(&mut self.settings, &inbox)?;

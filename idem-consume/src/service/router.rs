@@ -341,6 +341,13 @@ impl<DB: Backend, S> Router<DB, S> {
     }
 }
 
+/// Returns the reason why a route was refused, or `error` if none was. A refused route is missing, so a check that
+/// needs it would only ask the user to add a route that is already in their code.
+pub(super) fn refusal_or<DB: Backend, S>(routers: &[Router<DB, S>], error: Error) -> Error {
+    let refusal = routers.iter().find_map(|router| router.check().err());
+    refusal.unwrap_or(error)
+}
+
 impl<DB: Backend, S> fmt::Debug for Router<DB, S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let routes = self

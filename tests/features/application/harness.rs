@@ -154,6 +154,22 @@ async fn the_harness_fails_the_test_with_the_reason_when_the_service_is_misconfi
 }
 
 #[tokio::test]
+async fn the_harness_says_why_a_route_is_refused_with_or_without_a_schedule_that_needs_it() {
+    fn service(world: &World) -> Service<Db, Bank> {
+        let closure = |_, MessageId(_): MessageId| async { anyhow::Ok(()) };
+        world.service(world.inbox.consumer().on("night", closure))
+    }
+
+    let world = World::new().await;
+    let refused = failure(world.harness(service)).await;
+    assert!(refused.starts_with("the service cannot run: "), "{refused}");
+    assert!(refused.contains("pass the handler itself"), "{refused}");
+
+    let refused = failure(world.harness(|world| service(world).schedule("night", "0 3 * * *"))).await;
+    assert!(refused.contains("pass the handler itself"), "{refused}");
+}
+
+#[tokio::test]
 async fn run_until_settled_waits_for_retries_in_the_inbox_but_not_for_delayed_messages() {
     for world in [World::new().await, World::new().await] {
         world.inbox.migrate().await.unwrap();

@@ -76,6 +76,21 @@ fn a_service_logs_its_startup_failed_messages_health_changes_and_shutdown() {
     assert!(!log.contains("already exists"), "{log}");
 }
 
+#[tokio::test]
+async fn scenario_run_until_settled_refuses_a_route() {
+    let test = Test::new().await;
+    let closure = |_, MessageId(_): MessageId| async { anyhow::Ok(()) };
+    let service = test.service(test.consumer().on("#", closure));
+    service.run_until_settled(&test.broker).await.unwrap_err();
+}
+
+#[test]
+fn a_route_that_run_until_settled_refuses_is_logged_with_the_reason() {
+    let log = stderr_of("logs::scenario_run_until_settled_refuses_a_route", "");
+    assert_has(&log, "idem: the service cannot run");
+    assert_has(&log, "pass the handler itself");
+}
+
 #[test]
 fn hiding_keys_also_hides_the_text_of_failures_in_the_log() {
     let log = stderr_with("hiding");

@@ -233,6 +233,21 @@ async fn a_service_whose_only_route_is_refused_says_why() {
     assert!(refusal.contains("pass the handler itself"), "{refusal}");
 }
 
+#[tokio::test]
+async fn a_refused_route_is_reported_before_a_limit_or_a_webhook_that_lacks_a_route() {
+    let test = Test::new().await;
+    let closure = |_, MessageId(_): MessageId| async { anyhow::Ok(()) };
+    let service = || {
+        let service = test.service(test.consumer().on("#", bill));
+        service.on("mail.sent", audit).on("stripe:invoice.paid", closure)
+    };
+    let stripe = idem_consume::inbox::Webhook::stripe("whsec_test").unwrap();
+    for service in [service().limit_of(ship, 1), service().webhook("/stripe", stripe)] {
+        let refusal = refusal(service).await;
+        assert!(refusal.contains("pass the handler itself"), "{refusal}");
+    }
+}
+
 mod r#type {
     use super::*;
 
