@@ -187,14 +187,14 @@ pub trait Transactions: Claims + Query {
     /// Makes the server close the connection, so that its holder cannot go on using it.
     fn disconnect(conn: &mut Self::Connection) -> impl Future<Output = ()> + Send;
 
-    /// Releases the innermost savepoint.
-    fn release(conn: &mut Self::Connection) -> impl Future<Output = sqlx::Result<()>> + Send {
-        nesting::commit::<Self>(conn)
+    /// Releases the savepoint that was set at the depth `outer`, and those inside it.
+    fn release(conn: &mut Self::Connection, outer: usize) -> impl Future<Output = sqlx::Result<()>> + Send {
+        nesting::commit_to::<Self>(conn, outer)
     }
 
-    /// Rolls back to the innermost savepoint, and removes it.
-    fn roll_back_savepoint(conn: &mut Self::Connection) -> impl Future<Output = sqlx::Result<()>> + Send {
-        nesting::rollback::<Self>(conn)
+    /// Rolls back to the savepoint that was set at the depth `outer`, and lowers sqlx's depth to `outer`.
+    fn roll_back_savepoint(conn: &mut Self::Connection, outer: usize) -> impl Future<Output = sqlx::Result<()>> + Send {
+        nesting::rollback_to::<Self>(conn, outer)
     }
 
     /// Like [`Transactions::savepoint`], but returns an sqlx transaction.

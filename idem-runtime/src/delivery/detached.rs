@@ -108,6 +108,7 @@ impl<DB: Backend> DetachedSavepoint<DB> {
             nest,
             database: PhantomData,
             outer: self.outer,
+            has_spare: false,
             is_over: false,
             #[cfg(feature = "outbox")]
             events: self.events,

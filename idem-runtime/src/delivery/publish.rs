@@ -48,7 +48,7 @@ impl<DB: Backend> Tx<'_, DB> {
         F: for<'a, 't> AsyncFunc<&'a mut Tx<'t, DB>, Result<T, E>, Fut: Send>,
         E: From<Error>,
     {
-        let savepoint = Savepoint::<DB, Self>::set(self).await?;
+        let savepoint = Savepoint::<DB, Self>::set_with_spare(self).await?;
         let result = body(savepoint.nest).await;
         savepoint.end(result).await
     }

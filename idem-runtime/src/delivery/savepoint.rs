@@ -2,14 +2,14 @@
 
 use std::marker::PhantomData;
 
-use sqlx::{AssertSqlSafe, Connection, Database};
+use sqlx::{Connection, Database};
 
 use crate::backend::Backend;
 use crate::delivery::once::AsyncFunc;
 use crate::error::Error;
 #[cfg(feature = "outbox")]
 use crate::event::pending::Pending;
-use crate::util::sqlx_internals::{SQLX_SAVEPOINT, nesting};
+use crate::util::sqlx_internals::nesting;
 
 /// Runs a part of a handler in a savepoint. If the closure fails, its writes are rolled back and the transaction goes
 /// on, even on PostgreSQL, where a failed statement otherwise aborts the whole transaction. Use it for statements that
@@ -34,9 +34,12 @@ use crate::util::sqlx_internals::{SQLX_SAVEPOINT, nesting};
 ///
 /// The future may be dropped half-way: the savepoint is rolled back, and the transaction stays as it was. If it is
 /// dropped during its RELEASE, the part is kept on PostgreSQL, and on MySQL the transaction may fail at its next
-/// statement with a transient error. (sqlx's own nested `begin()` rolls the whole transaction back if it is dropped
-/// before it completes.) On MySQL a deadlock ends the whole transaction, even within a savepoint; the delivery reports
-/// that as [`Error::TransactionLost`].
+/// statement with a transient error. On MySQL a deadlock ends the whole transaction, even within a savepoint; the
+/// delivery reports that as [`Error::TransactionLost`].
+///
+/// sqlx's own nested `begin()` rolls the whole transaction back if it is dropped before it completes. If that happens
+/// inside the closure, the savepoint fails, and none of its writes are kept. To make sure of this, each call sets two
+/// savepoints on the server.
 ///
 /// # Errors
 ///
@@ -50,7 +53,7 @@ where
     F: for<'t> AsyncFunc<&'t mut C, Result<T, E>, Fut: Send>,
     E: From<Error>,
 {
-    let savepoint = Savepoint::<C::Database, C>::set(conn).await?;
+    let savepoint = Savepoint::<C::Database, C>::set_with_spare(conn).await?;
     let result = body(savepoint.nest).await;
     savepoint.end(result).await
 }
@@ -77,6 +80,8 @@ pub(super) struct Savepoint<'a, DB: Backend, C: Nest<DB>> {
     pub(super) database: PhantomData<fn() -> DB>,
     /// sqlx's transaction depth before the savepoint.
     pub(super) outer: usize,
+    /// Whether a second level of sqlx's was opened inside the savepoint. See [`Savepoint::set_with_spare`].
+    pub(super) has_spare: bool,
     /// Whether there is nothing to roll back.
     pub(super) is_over: bool,
     /// How many events were published before the savepoint.
@@ -109,6 +114,7 @@ impl<'a, DB: Backend, C: Nest<DB>> Savepoint<'a, DB, C> {
             nest,
             database: PhantomData,
             outer,
+            has_spare: false,
             is_kept: Some(false),
             is_over: !DB::COUNTS_HERE,
         };
@@ -120,6 +126,21 @@ impl<'a, DB: Backend, C: Nest<DB>> Savepoint<'a, DB, C> {
             return Err(Error::at_begin(error));
         }
         savepoint.is_over = false;
+        Ok(savepoint)
+    }
+
+    /// Like [`Savepoint::set`], for a closure that can call sqlx's own `begin()`. Opens a second level, the *spare*.
+    ///
+    /// A `begin()` that fails or is cancelled lowers sqlx's depth by one too many, so that the closure goes on to end
+    /// one level more than it has opened. That level is the spare. Without it, the closure could release the savepoint
+    /// itself, and set another with the same name. A rollback would then succeed without undoing the closure's writes.
+    pub(super) async fn set_with_spare(nest: &'a mut C) -> Result<Self, Error> {
+        let mut savepoint = Self::set(nest).await?;
+        if let Err(error) = DB::savepoint(savepoint.nest.connection()).await {
+            DB::after_failed_savepoint(savepoint.nest.connection(), savepoint.outer).await;
+            return Err(Error::at_begin(error));
+        }
+        savepoint.has_spare = true;
         Ok(savepoint)
     }
 
@@ -137,11 +158,14 @@ impl<'a, DB: Backend, C: Nest<DB>> Savepoint<'a, DB, C> {
     pub(super) async fn release(&mut self) -> Result<(), Error> {
         // Wait until sqlx's count of open transactions and savepoints is up to date.
         DB::settle(self.nest.connection()).await.map_err(Error::at_seal)?;
-        // Check the depth first. If the closure left a nested savepoint open, RELEASE would end that one instead.
-        let released = if nesting::depth::<DB>(self.nest.connection()) == self.outer + 1 {
+        // Check the depth first. It is too high if the closure left a nested transaction open, and too low if sqlx has
+        // rolled back some of the closure's writes.
+        let depth = self.outer + 1 + usize::from(self.has_spare);
+        let released = if nesting::depth::<DB>(self.nest.connection()) == depth {
             // If this future is dropped during RELEASE, it is unknown whether the writes are kept.
             self.is_kept = None;
-            DB::release(self.nest.connection()).await.map_err(Error::at_seal)
+            let released = DB::release(self.nest.connection(), self.outer).await;
+            released.map_err(Error::at_seal)
         } else {
             Err(Error::transaction_lost())
         };
@@ -166,37 +190,32 @@ impl<'a, DB: Backend, C: Nest<DB>> Savepoint<'a, DB, C> {
         // Wait for any unfinished statement on the connection. Ignore an error, because the rollback below then fails
         // too, and that failure is handled.
         DB::settle(self.nest.connection()).await.ok();
-        // If the closure's own nested `begin()` was cancelled, sqlx has already lowered its transaction depth as if our
-        // savepoint had ended, although it still exists on the server. In that case, roll back to it by name with plain
-        // SQL.
-        let rolled_back = if nesting::depth::<DB>(self.nest.connection()) <= self.outer {
-            let back = format!("ROLLBACK TO SAVEPOINT {SQLX_SAVEPOINT}{}", self.outer);
-            DB::run(self.nest.connection(), AssertSqlSafe(back)).await
+        let conn = self.nest.connection();
+        if nesting::depth::<DB>(conn) <= self.outer {
+            // The closure has ended the savepoint itself, and may have released it. A savepoint with its name need not
+            // be this one, so give the transaction up.
+            DB::doom(conn, self.outer).await;
         } else {
-            self.roll_back_levels().await
-        };
-
-        // After a protocol error, the connection cannot be trusted, so close it. After any other, `doom` keeps the
-        // transaction from committing.
-        match rolled_back {
-            Ok(()) => {}
-            Err(sqlx::Error::Protocol(_)) => DB::disconnect(self.nest.connection()).await,
-            Err(_) => DB::doom(self.nest.connection(), self.outer).await,
+            // After a protocol error, the connection cannot be trusted, so close it. After any other, `doom` keeps the
+            // transaction from committing.
+            match DB::roll_back_savepoint(conn, self.outer).await {
+                Ok(()) => {}
+                Err(sqlx::Error::Protocol(_)) => DB::disconnect(conn).await,
+                Err(_) => DB::doom(conn, self.outer).await,
+            }
         }
         self.is_over = true;
-    }
-
-    async fn roll_back_levels(&mut self) -> Result<(), sqlx::Error> {
-        while nesting::depth::<DB>(self.nest.connection()) > self.outer {
-            DB::roll_back_savepoint(self.nest.connection()).await?;
-        }
-        Ok(())
     }
 }
 
 impl<DB: Backend, C: Nest<DB>> Drop for Savepoint<'_, DB, C> {
     fn drop(&mut self) {
         if !self.is_over {
+            // Roll one level back even if the closure has ended both. sqlx's depth is then below `outer`, by which the
+            // owner of the transaction sees that it is lost.
+            if self.has_spare {
+                nesting::start_rollback::<DB>(self.nest.connection());
+            }
             DB::drop_to(self.nest.connection(), self.outer);
         }
         #[cfg(feature = "outbox")]

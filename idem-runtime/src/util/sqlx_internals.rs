@@ -38,7 +38,7 @@ pub(crate) const SQLX_SAVEPOINT: &str = "_sqlx_savepoint_";
 /// sqlx names a prepared statement on PostgreSQL with this prefix and a number.
 pub(crate) const SQLX_STATEMENT: &str = "sqlx_s_";
 
-/// sqlx's transaction depth, and the operations that change it by one.
+/// sqlx's transaction depth, and the operations that change it.
 pub(crate) mod nesting {
     use sqlx::{Database, SqlStr};
     use sqlx_core::transaction::TransactionManager;
@@ -61,6 +61,22 @@ pub(crate) mod nesting {
 
     pub(crate) fn rollback<DB: Database>(conn: &mut DB::Connection) -> impl Future<Output = sqlx::Result<()>> + Send {
         DB::TransactionManager::rollback(conn)
+    }
+
+    /// Commits one level after the other, down to the depth `outer`.
+    pub(crate) async fn commit_to<DB: Database>(conn: &mut DB::Connection, outer: usize) -> sqlx::Result<()> {
+        while depth::<DB>(conn) > outer {
+            commit::<DB>(conn).await?;
+        }
+        Ok(())
+    }
+
+    /// Rolls back one level after the other, down to the depth `outer`.
+    pub(crate) async fn rollback_to<DB: Database>(conn: &mut DB::Connection, outer: usize) -> sqlx::Result<()> {
+        while depth::<DB>(conn) > outer {
+            rollback::<DB>(conn).await?;
+        }
+        Ok(())
     }
 
     /// Queues the ROLLBACK of one level, to be sent by the connection's next use or by the pool.

@@ -84,8 +84,11 @@ async fn assert_honest(test: &Test, kind: Kind, before: Before, depth: usize, ba
     };
     is_committed &= idem::commit(outer).await.is_ok();
     test.assert_pool_is_clean(&what).await;
-    // A part may roll back to its own savepoint, which only undoes its own writes.
-    let is_own = kind == Kind::Part && back == BACK[depth];
+    // A part may roll back to either of its own two savepoints, which only undoes its own writes.
+    let is_own = kind == Kind::Part && BACK[depth..].contains(&back);
+    if is_own && is_committed {
+        assert_eq!(test.effects_of(&message).await, i64::from(writes), "{what}");
+    }
     if is_committed {
         for name in acknowledged.iter().filter(|name| !is_own || **name != message) {
             let effects = test.effects_of(name).await;

@@ -23,6 +23,7 @@ pub(crate) mod kinds;
 mod lost;
 mod marks;
 mod nested;
+mod nested_begin;
 mod one_by_one;
 mod outer_drop;
 mod own_wait;

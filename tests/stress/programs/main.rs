@@ -40,12 +40,13 @@ mod sqlite;
 use std::time::{Duration, Instant, SystemTime};
 
 /// Later seeds that have found a fault.
-const FOUND: [u64; 5] = [
+const FOUND: [u64; 6] = [
     1_798_155_500_093_524,
     1_798_155_564_195_054,
     1_798_155_564_195_131,
     1_798_155_564_195_250,
     1_798_170_963_561_690,
+    1_798_934_663_113_422,
 ];
 
 /// How long a failing program is reduced.

@@ -201,6 +201,9 @@ impl Transactions for MySql {
                 set_levels(conn, outer).await?;
                 transactions::roll_back_to::<Self>(conn, outer).await
             }
+            // The handler has ended the delivery's savepoint. If it released that and set another with the same name,
+            // the claim is still there, and the caller's commit would lose the message.
+            Ok(()) if nesting::depth::<Self>(conn) <= outer => tx_state.prove_undone(conn).await,
             // Only sqlx's depth is left to lower, so queue that rollback without waiting.
             Ok(()) => {
                 Self::drop_to(conn, outer);
@@ -229,9 +232,7 @@ impl Transactions for MySql {
         // Roll back first, because START TRANSACTION would commit whatever is still open.
         Self::run(conn, "ROLLBACK; START TRANSACTION").await?;
         set_levels(conn, 1).await?;
-        while nesting::depth::<Self>(conn) > outer {
-            nesting::rollback::<Self>(conn).await?;
-        }
+        nesting::rollback_to::<Self>(conn, outer).await?;
         if outer > 0 {
             Self::run(conn, "ROLLBACK").await?;
         }

@@ -265,6 +265,22 @@ impl TxState {
         self.run_and_restore(conn, &renew).await
     }
 
+    /// Fails unless the claim is known to be gone, after a rollback that may have left it.
+    pub(crate) async fn prove_undone(&self, conn: &mut MySqlConnection) -> sqlx::Result<()> {
+        let captured = self.captured.as_ref().ok_or_else(desynced)?;
+        let proof = captured.proof.as_ref().ok_or_else(desynced)?;
+        let schema = captured.session.schema();
+        let nonce = next_nonce();
+        let text = format!(
+            "SELECT CAST({nonce} AS UNSIGNED), EXISTS (SELECT 1 FROM {schema}processed_messages WHERE {proof})"
+        );
+        let result = query(conn, text).await.whole(nonce, 1)?;
+        match result.first(nonce)?.try_get::<i64, _>(1)? {
+            0 => Ok(()),
+            _ => Err(desynced()),
+        }
+    }
+
     /// Runs `statements` behind a query of the session's settings, and then restores those that the body changed.
     async fn run_and_restore(&self, conn: &mut MySqlConnection, statements: &str) -> sqlx::Result<()> {
         let nonce = next_nonce();

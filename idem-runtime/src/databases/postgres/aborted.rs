@@ -52,9 +52,7 @@ async fn abort_again(conn: &mut PgConnection, outer: usize) -> sqlx::Result<()> 
     }
 
     // Close the levels above `outer`, or reopen the one that sqlx has rolled back.
-    while nesting::depth::<Postgres>(conn) > outer {
-        nesting::rollback::<Postgres>(conn).await?;
-    }
+    nesting::rollback_to::<Postgres>(conn, outer).await?;
     if nesting::depth::<Postgres>(conn) < outer {
         nesting::begin::<Postgres>(conn, None).await?;
     }

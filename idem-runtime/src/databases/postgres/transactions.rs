@@ -121,11 +121,11 @@ impl Transactions for Postgres {
         LeakOnDrop::new(Box::pin(nesting::begin::<Self>(conn, None))).await
     }
 
-    async fn release(conn: &mut PgConnection) -> sqlx::Result<()> {
+    async fn release(conn: &mut PgConnection, outer: usize) -> sqlx::Result<()> {
         let mut packet = Packet::new(None);
         let nonce = next_nonce();
         packet.push(format_args!("SELECT {nonce}::pg_catalog.int8"));
-        release(conn, packet, nonce).await
+        release(conn, outer, packet, nonce).await
     }
 
     async fn seal_and_release(conn: &mut PgConnection, tx_state: &mut TxState) -> sqlx::Result<()> {
@@ -142,7 +142,8 @@ impl Transactions for Postgres {
             };
             packet.push(Box::pin(stage(conn, insert)).await?);
         }
-        release(conn, packet, nonce).await
+        let outer = nesting::depth::<Self>(conn).saturating_sub(1);
+        release(conn, outer, packet, nonce).await
     }
 
     /// Rolls a delivery back after its body ran. `outer` is sqlx's transaction depth before the delivery began, which
@@ -154,9 +155,7 @@ impl Transactions for Postgres {
         returns_to_pool: bool,
     ) -> sqlx::Result<()> {
         // First close the nested transactions that the body left open.
-        while nesting::depth::<Self>(conn) > outer + 1 {
-            nesting::rollback::<Self>(conn).await?;
-        }
+        nesting::rollback_to::<Self>(conn, outer + 1).await?;
 
         let is_open = nesting::depth::<Self>(conn) > outer;
         if outer == 0 {
@@ -178,11 +177,13 @@ impl Transactions for Postgres {
 
     /// Rolls back to the savepoint, and selects a unique number (a nonce) to detect a result that was left on the
     /// connection by a COPY which the user's closure dropped.
-    async fn roll_back_savepoint(conn: &mut PgConnection) -> sqlx::Result<()> {
+    async fn roll_back_savepoint(conn: &mut PgConnection, outer: usize) -> sqlx::Result<()> {
+        let mut packet = Packet::new(None);
         let nonce = next_nonce();
-        let level = nesting::depth::<Self>(conn).saturating_sub(1);
-        let text = format!("ROLLBACK TO SAVEPOINT {SQLX_SAVEPOINT}{level}; SELECT {nonce}::pg_catalog.int8");
-        let result = query(conn, text).await.whole(nonce);
+        packet.push(format_args!("ROLLBACK TO SAVEPOINT {SQLX_SAVEPOINT}{outer}"));
+        packet.push(format_args!("SELECT {nonce}::pg_catalog.int8"));
+        set_levels(conn, outer + 1, &mut packet);
+        let result = packet.send(conn).await.whole(nonce);
         match result {
             Err(error) if codes::classify(&error) == ErrorClass::StatementTimeout => {
                 // Report the connection as out of sync: this timeout is not the rollback's error, but the leftover
@@ -191,9 +192,9 @@ impl Transactions for Postgres {
             }
             result => result?,
         };
-        // Queue sqlx's own ROLLBACK TO, only to lower its transaction depth. It undoes nothing more, because the first
-        // ROLLBACK TO kept the savepoint.
-        nesting::start_rollback::<Self>(conn);
+        // Queue sqlx's own rollbacks, only to lower its transaction depth. They undo nothing more, because the first
+        // ROLLBACK TO kept the savepoint, and those inside it are empty.
+        Self::drop_to(conn, outer);
         Ok(())
     }
 
@@ -260,20 +261,26 @@ impl Transactions for Postgres {
     }
 }
 
-/// Releases the innermost savepoint after the packet's statements, the first of which selects the nonce. If any of them
-/// fails, the savepoint is not released.
+/// Releases the savepoint that was set at the depth `outer` after the packet's statements, the first of which selects
+/// the nonce. If any of them fails, the savepoint is not released.
 ///
-/// The packet ends by setting a new, empty savepoint with the same name. sqlx's ROLLBACK TO follows the packet, either
-/// to lower sqlx's depth or because the future was dropped, and the new savepoint makes that rollback do nothing.
-/// Without it, ROLLBACK TO could find an older savepoint with that name, left by any earlier nested rollback, and undo
+/// The packet ends by setting new, empty savepoints with the same names. sqlx's ROLLBACK TO follows the packet, either
+/// to lower sqlx's depth or because the future was dropped, and the new savepoints make that rollback do nothing.
+/// Without them, ROLLBACK TO could find an older savepoint with its name, left by any earlier nested rollback, and undo
 /// other work done since.
-async fn release(conn: &mut PgConnection, mut packet: Packet<'_>, nonce: i64) -> sqlx::Result<()> {
-    let level = nesting::depth::<Postgres>(conn).saturating_sub(1);
-    packet.push(format_args!("RELEASE SAVEPOINT {SQLX_SAVEPOINT}{level}"));
-    packet.push(format_args!("SAVEPOINT {SQLX_SAVEPOINT}{level}"));
+async fn release(conn: &mut PgConnection, outer: usize, mut packet: Packet<'_>, nonce: i64) -> sqlx::Result<()> {
+    packet.push(format_args!("RELEASE SAVEPOINT {SQLX_SAVEPOINT}{outer}"));
+    set_levels(conn, outer, &mut packet);
     packet.send(conn).await.whole(nonce)?;
-    nesting::start_rollback::<Postgres>(conn);
+    Postgres::drop_to(conn, outer);
     Ok(())
+}
+
+/// Adds statements that recreate sqlx's savepoints from the level `first` up, so that sqlx can roll back through them.
+fn set_levels(conn: &PgConnection, first: usize, packet: &mut Packet<'_>) {
+    for level in first..nesting::depth::<Postgres>(conn) {
+        packet.push(format_args!("SAVEPOINT {SQLX_SAVEPOINT}{level}"));
+    }
 }
 
 /// Rolls the delivery's own transaction back, and proves that the connection is in sync: the body may have left a

@@ -68,7 +68,8 @@ impl Transactions for Sqlite {
 
     async fn seal_and_release(conn: &mut SqliteConnection, tx_state: &mut TxState) -> sqlx::Result<()> {
         Self::run(conn, AssertSqlSafe(tx_state.seal())).await?;
-        Self::release(conn).await?;
+        let outer = nesting::depth::<Self>(conn).saturating_sub(1);
+        Self::release(conn, outer).await?;
         tx_state.release_base(conn)?;
         tx_state.open();
         Ok(())
@@ -176,14 +177,14 @@ impl Transactions for Sqlite {
     /// Releases a savepoint, and blocks the thread instead of awaiting. If the call were cancelled, sqlx's worker
     /// thread would ignore the next ROLLBACK, of whichever transaction. RELEASE and ROLLBACK TO do not wait for the
     /// disk, so blocking is harmless, as in [`Transactions::nested`].
-    async fn release(conn: &mut SqliteConnection) -> sqlx::Result<()> {
+    async fn release(conn: &mut SqliteConnection, outer: usize) -> sqlx::Result<()> {
         Self::settle(conn).await?;
-        wait_for(nesting::commit::<Self>(conn))
+        wait_for(nesting::commit_to::<Self>(conn, outer))
     }
 
-    async fn roll_back_savepoint(conn: &mut SqliteConnection) -> sqlx::Result<()> {
+    async fn roll_back_savepoint(conn: &mut SqliteConnection, outer: usize) -> sqlx::Result<()> {
         Self::settle(conn).await?;
-        wait_for(nesting::rollback::<Self>(conn))
+        wait_for(nesting::rollback_to::<Self>(conn, outer))
     }
 
     /// Sets a savepoint, and blocks the thread instead of awaiting, because cancelling [`Transaction::begin`] would
@@ -283,8 +284,5 @@ fn unwind(conn: &mut SqliteConnection, first: usize, outer: usize) -> sqlx::Resu
     for level in first..nesting::depth::<Sqlite>(conn) {
         now(conn, savepoint(level))?;
     }
-    while nesting::depth::<Sqlite>(conn) > outer {
-        wait_for(nesting::rollback::<Sqlite>(conn))?;
-    }
-    Ok(())
+    wait_for(nesting::rollback_to::<Sqlite>(conn, outer))
 }

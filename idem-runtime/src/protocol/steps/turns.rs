@@ -23,7 +23,7 @@ impl<DB: Backend> Steps<'_, DB> {
         if options.nests {
             DB::settle(self.armed.conn).await.map_err(Error::at_seal)?;
             self.expect_depth(2)?;
-            DB::release(self.armed.conn).await.map_err(Error::at_seal)?;
+            DB::release(self.armed.conn, 1).await.map_err(Error::at_seal)?;
         }
         let (conn, tx_state) = self.armed.parts();
         DB::check_turn(conn, tx_state).await.map_err(Error::at_seal)?;
