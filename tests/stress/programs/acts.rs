@@ -33,7 +33,10 @@ pub(super) struct Place {
     pub(super) attempt: usize,
     /// The depth outside the delivery whose body it is.
     pub(super) outer: usize,
+    /// sqlx's depth, from which it names savepoints.
     pub(super) depth: usize,
+    /// Whether an `idem::savepoint` of the same body is around it.
+    pub(super) is_in_savepoint: bool,
     pub(super) careless: bool,
 }
 
@@ -41,6 +44,15 @@ impl Place {
     fn deeper(self) -> Self {
         let depth = self.depth + 1;
         Self { depth, ..self }
+    }
+
+    /// `idem::savepoint` opens two levels.
+    fn in_savepoint(self) -> Self {
+        Self {
+            depth: self.depth + 2,
+            is_in_savepoint: true,
+            ..self
+        }
     }
 }
 
@@ -85,6 +97,11 @@ impl Run<'_> {
             }
             Act::RollBackToCallers => {
                 if place.outer > 0 {
+                    // An `idem::savepoint` around this loses its savepoint, and gives the transaction up. If that ends
+                    // sqlx's own transaction, the session then commits by itself, as after a mishap.
+                    if place.is_in_savepoint && self.model().is_plain && db::GIVES_UP_BY_ROLLBACK {
+                        self.model().misused();
+                    }
                     let back = format!("ROLLBACK TO SAVEPOINT _sqlx_savepoint_{}", place.outer);
                     sqlx::raw_sql(AssertSqlSafe(back)).execute(conn).await?;
                 }
@@ -145,7 +162,7 @@ impl Run<'_> {
     ) -> Result<(), Fail> {
         let scope = self.model().open();
         let part = async |conn: &mut Conn| {
-            self.acts(conn, acts, place.deeper()).await?;
+            self.acts(conn, acts, place.in_savepoint()).await?;
             if !succeeds {
                 return Err(Fail::Refused);
             }

@@ -167,6 +167,7 @@ impl Run<'_> {
             attempt,
             outer: 0,
             depth: 1,
+            is_in_savepoint: false,
             careless: outer.careless,
         };
         for act in &outer.acts {
@@ -385,6 +386,7 @@ impl Call<'_> {
             attempt,
             outer: self.outer,
             depth: self.outer + 1,
+            is_in_savepoint: false,
             careless: self.body.careless,
         }
     }

@@ -29,6 +29,9 @@ pub(crate) const BEGIN_LEAKS_ON_0_9_0: bool = false;
 /// Whether the database may end a transaction by itself.
 pub(crate) const ENDS_TRANSACTIONS: bool = true;
 
+/// Whether idem keeps a transaction from committing by rolling it back, which leaves the connection usable.
+pub(crate) const GIVES_UP_BY_ROLLBACK: bool = false;
+
 pub(crate) const TABLES: &str = "CREATE TABLE effects (run bigint NOT NULL, attempt bigint NOT NULL, part bigint NOT NULL, KEY (run)) ENGINE = InnoDB; \
     CREATE TABLE taken (id bigint PRIMARY KEY) ENGINE = InnoDB; INSERT INTO taken VALUES (1); \
     CREATE TABLE conflicts (id int PRIMARY KEY, n bigint NOT NULL) ENGINE = InnoDB; INSERT INTO conflicts VALUES (1, 0), (2, 0); \

@@ -29,6 +29,9 @@ pub(crate) const BEGIN_LEAKS_ON_0_9_0: bool = true;
 /// Whether the database may end a transaction by itself.
 pub(crate) const ENDS_TRANSACTIONS: bool = false;
 
+/// Whether idem keeps a transaction from committing by rolling it back, which leaves the connection usable.
+pub(crate) const GIVES_UP_BY_ROLLBACK: bool = false;
+
 pub(crate) const TABLES: &str = "CREATE TABLE effects (run bigint NOT NULL, attempt bigint NOT NULL, part bigint NOT NULL); \
     CREATE TABLE taken (id bigint PRIMARY KEY); INSERT INTO taken VALUES (1)";
 

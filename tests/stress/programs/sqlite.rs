@@ -27,6 +27,9 @@ pub(crate) const BEGIN_LEAKS_ON_0_9_0: bool = true;
 /// Whether the database may end a transaction by itself.
 pub(crate) const ENDS_TRANSACTIONS: bool = true;
 
+/// Whether idem keeps a transaction from committing by rolling it back, which leaves the connection usable.
+pub(crate) const GIVES_UP_BY_ROLLBACK: bool = true;
+
 pub(crate) const TABLES: &str = "CREATE TABLE effects (run integer NOT NULL, attempt integer NOT NULL, part integer NOT NULL); \
     CREATE TABLE taken (id integer PRIMARY KEY); INSERT INTO taken VALUES (1); \
     CREATE TABLE ending (id integer PRIMARY KEY ON CONFLICT ROLLBACK); INSERT INTO ending VALUES (1); \
