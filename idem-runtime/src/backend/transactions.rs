@@ -9,7 +9,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use futures_util::future::BoxFuture;
-use sqlx::{SqlSafeStr, SqlStr, Transaction};
+use sqlx::{Connection as _, SqlSafeStr, SqlStr, Transaction};
 
 use crate::backend::claims::{ClaimOptions, Claims};
 #[cfg(feature = "outbox")]
@@ -258,6 +258,15 @@ pub(crate) async fn roll_back_to<DB: Transactions>(conn: &mut DB::Connection, ou
         }
     }
     Ok(())
+}
+
+/// Whether the body of a dropped delivery had ended the delivery's savepoint, and gone on. That happens after a cancelled
+/// `begin()`, and leaves the claim or the body's later writes in the caller's transaction.
+///
+/// A `begin()` that is dropped together with the delivery lowers sqlx's depth just as far, but it undoes the whole
+/// delivery. Its rollback has not been sent yet, which tells the two apart.
+pub(crate) fn has_left_savepoint<DB: Transactions>(conn: &DB::Connection, outer: usize) -> bool {
+    outer > 0 && nesting::depth::<DB>(conn) <= outer && !conn.should_flush()
 }
 
 /// Lowers sqlx's depth to 0 after a COMMIT that sqlx has not seen. A second COMMIT does that, because a ROLLBACK would

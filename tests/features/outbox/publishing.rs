@@ -2,6 +2,7 @@
 
 use idem::{Claimed, Worker};
 use idem_tests::{Wire, cancelled_after};
+use sqlx::Connection;
 
 use super::world::*;
 
@@ -152,6 +153,37 @@ async fn p14_a_cancelled_savepoint_keeps_or_discards_its_writes_and_events_toget
         ends += usize::from(has_ended);
     }
     assert_ne!(world.rows("parts").await, 0);
+}
+
+#[tokio::test]
+async fn p14_a_savepoint_that_fails_after_a_cancelled_begin_discards_its_writes_and_events() {
+    #[idempotent(key = "id", consumer = "shipping")]
+    async fn partly(tx: &mut Tx<'_, Db>, id: &str) -> anyhow::Result<()> {
+        let part = tx.nested(async |tx: &mut Tx<'_, Db>| {
+            tx.publish(event("a1"))?;
+            sqlx::raw_sql("INSERT INTO parts VALUES (1)").execute(&mut **tx).await?;
+            let mut nested = tx.begin().await?;
+            // SQLite may be too fast for a future to be dropped half-way.
+            while let Some(inner) = cancelled_after(1, nested.begin()).await {
+                inner?.commit().await?;
+            }
+            anyhow::Ok(nested.commit().await?)
+        });
+        assert!(part.await.is_err());
+        tx.publish(event("a2"))?;
+        Ok(())
+    }
+
+    let world = World::new().await;
+    world.run("CREATE TABLE parts (number int)").await;
+    let result = partly(&world.pool, "m1").await;
+    assert_eq!(world.rows("parts").await, 0);
+    // With sqlx 0.9.0 on PostgreSQL, the cancelled `begin()` ends one more level, and the delivery fails.
+    let is_on_0_9_0 = std::env::var("IDEM_TEST_SQLX").is_ok_and(|oldest| oldest == "0.9.0");
+    if !is_on_0_9_0 {
+        assert!(result.unwrap().is_processed());
+        assert_eq!(world.flush().await, ["a2"]);
+    }
 }
 
 #[tokio::test]

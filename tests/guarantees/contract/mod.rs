@@ -24,6 +24,7 @@ mod lost;
 mod marks;
 mod nested;
 mod nested_begin;
+mod nested_begin_drop;
 mod one_by_one;
 mod outer_drop;
 mod own_wait;

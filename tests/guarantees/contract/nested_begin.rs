@@ -11,7 +11,7 @@ use super::*;
 
 /// What a body does after its write.
 #[derive(Debug, Clone, Copy)]
-enum Step {
+pub(super) enum Step {
     Writes,
     /// Cancels a `begin()`.
     Cancels,
@@ -41,7 +41,7 @@ const TWO_CANCELS: [&[Step]; 3] = [
 ];
 
 /// Whether each cancelled `begin()` lowers sqlx's depth by two, as it does with sqlx 0.9.0 on PostgreSQL.
-fn loses_two_levels() -> bool {
+pub(super) fn loses_two_levels() -> bool {
     db::ABORTS && std::env::var("IDEM_TEST_SQLX").is_ok_and(|oldest| oldest == "0.9.0")
 }
 
@@ -53,7 +53,7 @@ async fn cancel_begin(conn: &mut Conn) -> Result<(), Fail> {
     Ok(())
 }
 
-async fn take_steps(conn: &mut Conn, message: &str, steps: &[Step]) -> Result<(), Fail> {
+pub(super) async fn take_steps(conn: &mut Conn, message: &str, steps: &[Step]) -> Result<(), Fail> {
     effect(conn, message).await?;
     for step in steps {
         match step {
@@ -189,4 +189,36 @@ async fn p1_the_outer_transaction_commits_if_a_joined_delivery_fails_right_after
     let test = Test::slow(1).await;
     let is_committed = fail_in_outer(&test, "evt-1", &[Cancels]).await;
     assert_eq!(is_committed, !db::ABORTS);
+}
+
+/// The first message of the batch is a duplicate, so its claim says nothing about the batch's rollback.
+#[tokio::test]
+async fn p1_a_joined_batch_that_fails_after_a_cancelled_begin_ends_like_a_single_delivery() {
+    let test = Test::slow(1).await;
+    let mut cases: Vec<(&[Step], bool)> = vec![(&[Cancels], !db::ABORTS)];
+    if !loses_two_levels() {
+        cases.push((&[CancelsAndCommits, RollsBack], db::COMMITS_ARE_REFUSED));
+    }
+    for (steps, commits) in cases {
+        let messages = [1, 2, 3].map(|number| format!("{steps:?} {number}"));
+        let first = on_connection(&test.pool, &messages[0], Body::Succeeds).await;
+        assert!(first.unwrap().is_processed());
+
+        let mut outer = test.pool.begin().await.unwrap();
+        let mut batch = db::batch("billing");
+        for message in &messages {
+            db::push(&mut batch, message);
+        }
+        let mut claim = batch.claim(&mut outer).await.unwrap().claim.unwrap();
+        take_steps(&mut claim, &messages[1], steps).await.unwrap();
+        claim.rollback().await;
+        assert_eq!(idem::commit(outer).await.is_ok(), commits, "{steps:?}");
+
+        test.assert_pool_is_clean(&messages[0]).await;
+        for message in &messages[1..] {
+            let again = on_connection(&test.pool, message, Body::Succeeds).await;
+            assert_eq!(again.unwrap(), Outcome::Processed(7), "{message}");
+            assert_eq!(test.effects_of(message).await, 1, "{message}");
+        }
+    }
 }

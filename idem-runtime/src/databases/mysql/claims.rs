@@ -71,6 +71,9 @@ impl Claims for MySql {
             proof: Some(proof(options, key, None)),
         };
         tx_state.capture(&row, options, claimed)?;
+        if is_fresh {
+            note_fresh(tx_state, options, key, None);
+        }
         Ok(is_fresh)
     }
 
@@ -80,15 +83,13 @@ impl Claims for MySql {
         tx_state: &mut TxState,
         rows: &[Row<'_>],
     ) -> sqlx::Result<InsertOutcome> {
-        if !options.is_batch && rows.len() <= MOST_OF_A_MESSAGE {
-            return insert_few(conn, options, tx_state, rows).await.map(InsertOutcome::New);
-        }
-        let mut fresh = Vec::with_capacity(rows.len());
-        let mut rest = rows;
-        while !rest.is_empty() {
-            let (rows, others) = rest.split_at(rows_of_a_statement(rest));
-            fresh.extend(insert_chunk(conn, options, tx_state, rows).await?);
-            rest = others;
+        let fresh = if !options.is_batch && rows.len() <= MOST_OF_A_MESSAGE {
+            insert_few(conn, options, tx_state, rows).await?
+        } else {
+            insert_chunks(conn, options, tx_state, rows).await?
+        };
+        if let Some((row, _)) = rows.iter().zip(&fresh).find(|(_, is_fresh)| **is_fresh) {
+            note_fresh(tx_state, options, row.place.key, None);
         }
         Ok(InsertOutcome::New(fresh))
     }
@@ -133,6 +134,9 @@ impl Claims for MySql {
             proof: Some(proof(options, key, Some(version))),
         };
         tx_state.capture(&row, options, claimed)?;
+        if is_fresh {
+            note_fresh(tx_state, options, key, Some(version));
+        }
         Ok(is_fresh)
     }
 
@@ -180,6 +184,33 @@ impl Claims for MySql {
         }
         Ok(rows)
     }
+}
+
+/// Remembers the first new claim in a caller's transaction, for [`TxState::prove_undone`]. A rollback undoes all of a
+/// delivery's claims or none, so one is enough.
+fn note_fresh(tx_state: &mut TxState, options: ClaimOptions<'_>, key: &str, version: Option<ClaimedVersion>) {
+    if options.joins
+        && let Some(captured) = &mut tx_state.captured
+    {
+        captured.fresh_claim.get_or_insert_with(|| proof(options, key, version));
+    }
+}
+
+/// Inserts the claims of a batch in as many statements as they need, and returns whether each is new.
+async fn insert_chunks(
+    conn: &mut MySqlConnection,
+    options: ClaimOptions<'_>,
+    tx_state: &mut TxState,
+    rows: &[Row<'_>],
+) -> sqlx::Result<Vec<bool>> {
+    let mut fresh = Vec::with_capacity(rows.len());
+    let mut rest = rows;
+    while !rest.is_empty() {
+        let (rows, others) = rest.split_at(rows_of_a_statement(rest));
+        fresh.extend(insert_chunk(conn, options, tx_state, rows).await?);
+        rest = others;
+    }
+    Ok(fresh)
 }
 
 /// Returns how many of the first rows fit into one statement. Its text must fit into a packet, and the smallest default

@@ -27,6 +27,8 @@ use crate::util::codes::{self, ErrorClass};
 use crate::util::sqlx_internals::detached::start;
 use crate::util::sqlx_internals::{SQLX_SAVEPOINT, nesting, sleep};
 
+const DISCONNECT: &str = "KILL CONNECTION_ID()";
+
 impl Transactions for MySql {
     const CLOSES: bool = true;
     const HAS_LEVELS: bool = true;
@@ -216,11 +218,12 @@ impl Transactions for MySql {
     /// early return, when the connection is idle. If a statement is still running, nothing is sent, and the session
     /// stays read-only.
     fn drop_delivery(conn: &mut MySqlConnection, tx_state: &mut TxState, outer: usize) {
-        // Catch a panic from sqlx, which can happen when it reads the rest of a cancelled statement's result. The panic
-        // must not escape from a drop, and such a connection has to be closed anyway.
-        if cfg!(panic = "unwind") && tx_state.is_manual() && nesting::depth::<Self>(conn) == 1 {
-            let take_down = Self::run(conn, AssertSqlSafe(tx_state.back(&tx_state.rollback())));
-            catch_unwind(AssertUnwindSafe(|| start(take_down))).ok();
+        // A part of the delivery can no longer be rolled back, so the caller must not commit it.
+        if tx_state.captured.is_some() && transactions::has_left_savepoint::<Self>(conn, outer) {
+            return start_giving_up(conn, tx_state);
+        }
+        if tx_state.is_manual() && nesting::depth::<Self>(conn) == 1 {
+            start_if_idle(conn, AssertSqlSafe(tx_state.back(&tx_state.rollback())));
         }
         Self::drop_to(conn, outer);
     }
@@ -243,7 +246,7 @@ impl Transactions for MySql {
         const TRIES: u32 = 100;
         Box::pin(async move {
             for _ in 0..TRIES {
-                let result = Self::run(conn, "KILL CONNECTION_ID()").await;
+                let result = Self::run(conn, DISCONNECT).await;
                 if matches!(result, Err(sqlx::Error::Io(_))) {
                     return;
                 }
@@ -303,6 +306,26 @@ impl Transactions for MySql {
 
     fn run<'a>(conn: &'a mut MySqlConnection, sql: impl SqlSafeStr + Send + 'a) -> BoxFuture<'a, sqlx::Result<()>> {
         Box::pin(async move { sqlx::raw_sql(sql).execute(conn).await.map(drop) })
+    }
+}
+
+/// Keeps the transaction that a dropped delivery has joined from committing, without waiting.
+fn start_giving_up(conn: &mut MySqlConnection, tx_state: &TxState) {
+    if tx_state.has_joined_guarded() {
+        // Rollbacks can be queued even behind a running statement, and idem's own commit notices them.
+        MySql::drop_to(conn, 0);
+    } else {
+        // Close the connection, because sqlx's own commit would return `Ok` after those rollbacks.
+        start_if_idle(conn, DISCONNECT);
+    }
+}
+
+/// Sends statements from a drop, without waiting. Nothing is sent if an earlier statement is still running.
+fn start_if_idle(conn: &mut MySqlConnection, statements: impl SqlSafeStr + Send) {
+    // Catch a panic from sqlx, which can happen when it reads the rest of a cancelled statement's result. The panic must
+    // not escape from a drop, and such a connection has to be closed anyway.
+    if cfg!(panic = "unwind") {
+        catch_unwind(AssertUnwindSafe(|| start(MySql::run(conn, statements)))).ok();
     }
 }
 

@@ -60,6 +60,8 @@ pub(super) struct CapturedState {
     is_manual: bool,
     /// An SQL condition that finds the claim once it is committed. `None` if a single row cannot prove the commit.
     pub(super) proof: Option<String>,
+    /// In a caller's transaction, an SQL condition that finds one of the claims that this delivery has made.
+    pub(super) fresh_claim: Option<String>,
     /// Whether the server is known to be a MariaDB outside any cluster.
     pub(super) is_standalone: bool,
     pub(super) identity: Option<Arc<Session>>,
@@ -133,6 +135,12 @@ impl TxState {
         self.session().is_some_and(|session| session.commits_by_itself)
     }
 
+    /// Whether the claim found the write guard already set, as it is in the transactions that idem begins.
+    pub(crate) fn has_joined_guarded(&self) -> bool {
+        self.session()
+            .is_some_and(|session| session.is_read_only && !session.commits_by_itself)
+    }
+
     /// Restores the session's settings after a claim that failed, and so removes the write guard, which keeps the
     /// session read-only outside the transaction. The delivery's own transaction is rolled back as well.
     pub(crate) async fn lift(&self, conn: &mut MySqlConnection, options: ClaimOptions<'_>) -> sqlx::Result<()> {
@@ -198,6 +206,7 @@ impl TxState {
                     // `autocommit` stays off, unless the delivery's only claim was a duplicate.
                     is_manual: !options.joins && (is_fresh || !claimed.is_one),
                     proof: claimed.proof,
+                    fresh_claim: None,
                     is_standalone: about_server(row).next() == Some("1"),
                     identity: identity(row),
                 });
@@ -220,6 +229,7 @@ impl TxState {
             is_guarded: true,
             is_manual: true,
             proof: None,
+            fresh_claim: None,
             is_standalone: false,
             identity: identity(result.first(nonce)?),
         });
@@ -268,11 +278,11 @@ impl TxState {
     /// Fails unless the claim is known to be gone, after a rollback that may have left it.
     pub(crate) async fn prove_undone(&self, conn: &mut MySqlConnection) -> sqlx::Result<()> {
         let captured = self.captured.as_ref().ok_or_else(desynced)?;
-        let proof = captured.proof.as_ref().ok_or_else(desynced)?;
+        let claim = captured.fresh_claim.as_ref().ok_or_else(desynced)?;
         let schema = captured.session.schema();
         let nonce = next_nonce();
         let text = format!(
-            "SELECT CAST({nonce} AS UNSIGNED), EXISTS (SELECT 1 FROM {schema}processed_messages WHERE {proof})"
+            "SELECT CAST({nonce} AS UNSIGNED), EXISTS (SELECT 1 FROM {schema}processed_messages WHERE {claim})"
         );
         let result = query(conn, text).await.whole(nonce, 1)?;
         match result.first(nonce)?.try_get::<i64, _>(1)? {

@@ -209,6 +209,14 @@ impl Transactions for Postgres {
         }
     }
 
+    /// Ends the session if a part of the delivery can no longer be rolled back, so that the caller cannot commit it.
+    fn drop_delivery(conn: &mut PgConnection, tx_state: &mut TxState, outer: usize) {
+        if tx_state.is_set() && transactions::has_left_savepoint::<Self>(conn, outer) {
+            return aborted::end_session(conn);
+        }
+        Self::drop_to(conn, outer);
+    }
+
     async fn after_failed_savepoint(conn: &mut PgConnection, outer: usize) {
         Box::pin(aborted::restore(conn, outer)).await;
     }
