@@ -15,10 +15,6 @@ pub(crate) const EFFECTS: &str = "CREATE TABLE effects (message text NOT NULL)";
 pub(crate) const HAS_LEVELS: bool = true;
 /// Whether a failed statement aborts the transaction.
 pub(crate) const ABORTS: bool = true;
-/// Sets up a session in which [`conflict`] is possible.
-pub(crate) const SNAPSHOTS: &str = "SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL REPEATABLE READ";
-pub(crate) const CONFLICTS: &str =
-    "CREATE TABLE conflicts (id int PRIMARY KEY, n bigint NOT NULL); INSERT INTO conflicts VALUES (1, 0), (2, 0)";
 /// How long the session waits for locks. [`SET_OWN_WAIT`] sets it to [`SET`].
 pub(crate) const OWN_WAIT: &str = "SELECT setting::bigint FROM pg_settings WHERE name = 'lock_timeout'";
 pub(crate) const SET_OWN_WAIT: &str = "SET lock_timeout = 7000";
@@ -26,8 +22,6 @@ pub(crate) const WAIT_A_DAY: &str = "SET lock_timeout = '1d'";
 pub(crate) const SET: i64 = 7000;
 /// How many statements of this program wait for another transaction.
 pub(crate) const WAITS_FOR_ROWS: &str = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND application_name = current_setting('application_name')";
-/// Records the applied versions, in order.
-pub(crate) const LOG: &str = "CREATE TABLE log (id bigserial PRIMARY KEY, version bigint NOT NULL)";
 
 /// The additional round trips to find out which of several claims existed, if the claiming statement does not say.
 pub(crate) const MET: usize = 0;
@@ -42,11 +36,4 @@ pub(crate) const COMMITS_ARE_REFUSED: bool = false;
 
 pub(crate) async fn level(conn: &mut Conn) -> Result<String, sqlx::Error> {
     sqlx::query_scalar("SHOW transaction_isolation").fetch_one(conn).await
-}
-
-/// Loses a conflict with another transaction: changes a row that the other has changed since this one's snapshot.
-pub(crate) async fn conflict(pool: &sqlx::Pool<Db>, tx: &mut Conn) -> Result<(), sqlx::Error> {
-    const CHANGE: &str = "UPDATE conflicts SET n = n + 1 WHERE id = 1";
-    sqlx::query(CHANGE).execute(pool).await?;
-    sqlx::query(CHANGE).execute(tx).await.map(drop)
 }

@@ -27,6 +27,8 @@ mod index_work;
 mod limits_sent;
 #[path = "../contract/memory.rs"]
 mod memory;
+#[path = "../contract/not_by_day/mod.rs"]
+mod not_by_day;
 #[path = "../contract/patience.rs"]
 mod patience;
 #[path = "../contract/plain.rs"]

@@ -27,6 +27,8 @@ mod index_work;
 mod limits_sent;
 #[path = "../contract/memory.rs"]
 mod memory;
+#[path = "../contract/not_by_day/mod.rs"]
+mod not_by_day;
 #[path = "../contract/on_postgres.rs"]
 mod on_postgres;
 mod one_statement;
@@ -88,6 +90,19 @@ mod db {
     /// The round trips that stage a value, prove the seal and store it, for a message with one key and with two.
     pub(crate) const STORES: usize = 2;
     pub(crate) const STORES_BOTH: usize = 2;
+    /// Sets up a session in which [`conflict`] is possible.
+    pub(crate) const SNAPSHOTS: &str = "SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL REPEATABLE READ";
+    pub(crate) const CONFLICTS: &str =
+        "CREATE TABLE conflicts (id int PRIMARY KEY, n bigint NOT NULL); INSERT INTO conflicts VALUES (1, 0), (2, 0)";
+    /// Records the applied versions, in order.
+    pub(crate) const LOG: &str = "CREATE TABLE log (id bigserial PRIMARY KEY, version bigint NOT NULL)";
+
+    /// Loses a conflict with another transaction: changes a row that the other has changed since this one's snapshot.
+    pub(crate) async fn conflict(pool: &sqlx::Pool<Db>, tx: &mut Conn) -> Result<(), sqlx::Error> {
+        const CHANGE: &str = "UPDATE conflicts SET n = n + 1 WHERE id = 1";
+        sqlx::query(CHANGE).execute(pool).await?;
+        sqlx::query(CHANGE).execute(tx).await.map(drop)
+    }
 }
 
 mod chained;

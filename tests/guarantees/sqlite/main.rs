@@ -18,6 +18,8 @@ mod contract;
 mod hooks;
 #[path = "../contract/memory.rs"]
 mod memory;
+#[path = "../contract/not_by_day/mod.rs"]
+mod not_by_day;
 #[path = "../contract/plain.rs"]
 mod plain;
 #[path = "../contract/upgrade.rs"]

@@ -2,8 +2,8 @@
 
 use idem::message::InvalidVersion;
 
-use super::by_hand::{WAYS, Way};
-use super::*;
+use crate::contract::by_hand::{WAYS, Way};
+use crate::contract::*;
 
 #[idempotent(key = "order", consumer = "orders", allow_shared_consumer, version = "version")]
 pub(crate) async fn latest(#[tx] tx: &mut Conn, order: &str, version: i64, body: Body) -> Result<u64, Fail> {

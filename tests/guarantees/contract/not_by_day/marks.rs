@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use idem::error::Marked;
 
-use super::*;
+use crate::contract::*;
 
 /// Another service's answer, whose sources say nothing.
 #[derive(Debug, thiserror::Error)]

@@ -3,7 +3,7 @@
 
 use std::io::ErrorKind;
 
-use super::*;
+use crate::contract::*;
 
 #[derive(Debug, thiserror::Error)]
 #[error("the export failed")]

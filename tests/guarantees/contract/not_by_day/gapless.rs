@@ -2,8 +2,8 @@
 
 use idem::message::InvalidVersion;
 
-use super::by_hand::{WAYS, Way};
-use super::*;
+use crate::contract::by_hand::{WAYS, Way};
+use crate::contract::*;
 
 #[idempotent(
     key = "order",

@@ -2,8 +2,8 @@
 
 use std::error::Error as StdError;
 
-use super::in_flight::start;
-use super::*;
+use crate::contract::in_flight::start;
+use crate::contract::*;
 
 #[idempotent(
     key = "message",

@@ -2,7 +2,7 @@
 
 use idem::Tx;
 
-use super::*;
+use crate::contract::*;
 
 /// What a part does after its effect.
 #[derive(Debug, Clone, Copy, PartialEq)]

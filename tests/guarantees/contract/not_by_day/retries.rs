@@ -5,7 +5,7 @@ use std::sync::Mutex;
 
 use idem::Tx;
 
-use super::*;
+use crate::contract::*;
 
 /// What the runs of a delivery do: this many lose a conflict with another transaction, and the next one ends as told.
 struct Plan {

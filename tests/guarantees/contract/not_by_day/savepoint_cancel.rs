@@ -3,7 +3,7 @@
 use idem::Tx;
 
 use super::savepoint::Part;
-use super::*;
+use crate::contract::*;
 
 /// The parts, alone and nested in another one.
 const PARTS: [(Part, bool); 4] = [

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use tokio::task::JoinSet;
 
-use super::*;
+use crate::contract::*;
 
 /// Records the applied version. The key's row is locked meanwhile, so the order is right.
 async fn log(conn: &mut Conn, version: i64) -> Result<(), sqlx::Error> {
