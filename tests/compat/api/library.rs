@@ -79,9 +79,12 @@ fn the_broker_crates_re_export_the_clients_whose_types_they_expose() {
 
 #[test]
 fn p17_the_examples_of_earlier_releases_still_compile() {
-    for release in releases() {
-        let output = check(&["examples", &release]);
-        let compiled = succeeded(&output);
-        assert!(compiled.lines().any(|name| name == "quickstart"), "{compiled}");
+    let releases = releases();
+    let mut arguments = vec!["examples"];
+    arguments.extend(releases.iter().map(String::as_str));
+    let output = check(&arguments);
+    let compiled = succeeded(&output);
+    for release in releases {
+        assert!(compiled.contains(&format!("{release} quickstart\n")), "{compiled}");
     }
 }

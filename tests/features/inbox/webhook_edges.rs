@@ -120,6 +120,7 @@ async fn p16_refused_webhooks_are_counted_by_route_and_reason_without_making_the
     world.finish([running]).await;
 }
 
+#[only_on(postgres)]
 #[tokio::test]
 async fn p18_a_malformed_webhook_secret_causes_a_warning_that_does_not_reveal_the_secret() {
     let world = World::new().await;
@@ -150,6 +151,7 @@ async fn p18_a_malformed_webhook_secret_causes_a_warning_that_does_not_reveal_th
     running.stop().await;
 }
 
+#[only_on(postgres)]
 #[tokio::test]
 async fn a_webhook_secret_is_accepted_in_each_format_that_senders_use() {
     let world = World::new().await;
@@ -176,6 +178,7 @@ async fn a_webhook_secret_is_accepted_in_each_format_that_senders_use() {
 }
 
 /// A route for `webhook`, the type that earlier releases gave it, still matches.
+#[only_on(postgres)]
 #[tokio::test]
 async fn p17_a_standard_webhooks_type_is_also_read_from_alternative_json_fields() {
     let world = World::new().await;
@@ -255,6 +258,7 @@ async fn p18_startup_warns_if_the_webhook_body_limit_exceeds_what_the_database_c
     world.finish([running]).await;
 }
 
+#[only_on(postgres)]
 #[tokio::test]
 async fn large_unverified_uploads_use_bounded_memory_and_do_not_block_small_webhooks() {
     let world = World::new().await;

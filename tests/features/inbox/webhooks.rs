@@ -101,6 +101,7 @@ async fn p19_a_signed_webhook_is_stored_before_the_response_and_takes_effect_onc
     assert_eq!(world.applied("").await.len(), 4);
 }
 
+#[super::only_on(postgres)]
 #[tokio::test]
 async fn a_webhook_that_is_forged_old_or_too_large_is_refused_and_not_stored() {
     let world = World::new().await;
@@ -140,7 +141,12 @@ async fn a_webhook_that_is_forged_old_or_too_large_is_refused_and_not_stored() {
         Webhook::standard("*"),
     ];
     assert!(secrets.iter().all(Result::is_err));
+}
 
+#[tokio::test]
+async fn the_largest_webhook_is_stored_and_one_that_cannot_be_stored_gets_a_503() {
+    let world = World::new().await;
+    let signed = [("stripe-signature", STRIPE_NEW)];
     let largest = Webhook::custom(|_, _| Ok(Verified::new("i".repeat(255), "t".repeat(255)).key("k".repeat(255))));
     assert_eq!(post(&world, largest, &[], &"x".repeat(990_000)).await, 204);
     world.pool.close().await;

@@ -11,7 +11,7 @@
 //! | `IDEM_MESSAGES=100000 IDEM_SEED=1` | `under_injected_faults` | Consumers that are killed, stopped, paused and cut off. |
 //! | `IDEM_OUTAGE=300` | `an_outage_dead_letters_no_message` | Five minutes without the database. |
 //! | `IDEM_EVENTS=400000 IDEM_SEED=11` | `soak_on_nats`, and likewise | Relays that are killed, frozen and cut off. |
-//! | `IDEM_MESSAGES=3000 IDEM_PAIRS=4` | `against_a_hand_written_loop` | The speed against `program/by_hand.rs`; add `--release`. |
+//! | `IDEM_MESSAGES=3000 IDEM_PAIRS=4` | `against_a_hand_written_loop --ignored` | The speed against `program/by_hand.rs`; add `--release`. |
 //! | | `measures_the_processor_time_for_each_record --ignored` | The cost of a Kafka record with 4 and 128 partitions. |
 //! | `IDEM_BY_HAND=1` | `promises::on_rabbitmq::`, and likewise | The contract on that hand-written loop. |
 //!
@@ -45,17 +45,18 @@ mod stage;
 
 /// Runs each of these on each broker.
 macro_rules! on_every_broker {
-    ($($module:ident::$test:ident,)*) => {
-        on_every_broker!(on_rabbitmq, Rabbit, $($module::$test)*);
-        on_every_broker!(on_kafka, Kafka, $($module::$test)*);
-        on_every_broker!(on_nats, Nats, $($module::$test)*);
-        on_every_broker!(on_redis, Redis, $($module::$test)*);
-        on_every_broker!(on_sqs, Sqs, $($module::$test)*);
+    ($($(#[$attribute:meta])* $module:ident::$test:ident,)*) => {
+        on_every_broker!(on_rabbitmq, Rabbit, $($(#[$attribute])* $module::$test)*);
+        on_every_broker!(on_kafka, Kafka, $($(#[$attribute])* $module::$test)*);
+        on_every_broker!(on_nats, Nats, $($(#[$attribute])* $module::$test)*);
+        on_every_broker!(on_redis, Redis, $($(#[$attribute])* $module::$test)*);
+        on_every_broker!(on_sqs, Sqs, $($(#[$attribute])* $module::$test)*);
     };
-    ($name:ident, $kind:ident, $($module:ident::$test:ident)*) => {
+    ($name:ident, $kind:ident, $($(#[$attribute:meta])* $module:ident::$test:ident)*) => {
         mod $name {
             $(
                 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+                $(#[$attribute])*
                 async fn $test() {
                     let world = crate::stage::World::new(idem_consume_tests::Kind::$kind).await;
                     crate::$module::$test(world).await;
@@ -65,7 +66,7 @@ macro_rules! on_every_broker {
     };
 }
 
-/// The contract. The gate runs its promises.
+/// The contract.
 mod promises {
     on_every_broker! {
         contract::p2_a_message_is_processed_once_and_its_duplicate_acknowledged,
@@ -89,6 +90,7 @@ mod promises {
 }
 
 on_every_broker! {
+    #[ignore = "a measurement"]
     paired::measures_the_rate_and_processor_time_against_a_hand_written_loop,
     soak::no_message_is_lost_doubled_or_stuck_under_injected_faults,
 }

@@ -1,5 +1,4 @@
-//! The loop against one that is written by hand, in pairs whose order alternates. With `IDEM_MESSAGES`, `IDEM_PAIRS`
-//! and `--nocapture`, this is the benchmark; its figures decide nothing.
+//! The loop against one that is written by hand, in pairs whose order alternates. `main.rs` has the command.
 
 use idem_consume_tests::{Act, Kind};
 

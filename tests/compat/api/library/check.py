@@ -2,7 +2,7 @@
 
 python3 tests/compat/api/library/check.py list                 prints what today's libraries promise
 python3 tests/compat/api/library/check.py compare [FILE]       fails if a promise of a release is not kept; also lists into FILE
-python3 tests/compat/api/library/check.py examples COMMIT      compiles the examples of that commit
+python3 tests/compat/api/library/check.py examples COMMIT...   compiles the examples of those commits
 """
 
 import io
@@ -28,6 +28,9 @@ OWN_PATH = re.compile(rf"\b(?:{'|'.join(LIBRARIES)})(?:::\w+)+")
 
 # A warning of the attribute, which names a hidden function, or one of rustc about an unused handler.
 FALSE_ALARM = re.compile(r"use of deprecated \w+ `[^`]*(\{closure#|::__private::)|function `\w+` is never used")
+
+# The contents of an example's files, by their paths in its package.
+Sources = dict[Path, bytes]
 
 
 def documents() -> dict[str, Json]:
@@ -105,11 +108,23 @@ def compare(crates: dict[str, Json]) -> None:
         sys.exit("\n".join([*faults, advice]))
 
 
-def examples(commit: str) -> None:
-    """Checks each example of the commit against today's libraries, without generating code."""
+def sources_of(dep_info: Path, package: Path) -> Sources:
+    """The package's files that rustc has read. Each has a rule without prerequisites in this Makefile."""
+    files = (Path(name) for name in re.findall(r"^(.*):$", dep_info.read_text(), re.MULTILINE))
+    return {file.relative_to(package): file.read_bytes() for file in files if file.is_relative_to(package)}
+
+
+def has_sources(package: Path, sources: Sources) -> bool:
+    return all((package / file).exists() and (package / file).read_bytes() == text for file, text in sources.items())
+
+
+def examples(commit: str, build: Build, checked: dict[str, list[Sources]]) -> None:
+    """Checks each example of the commit against today's libraries, without generating code.
+
+    Most examples are the same in several releases. `checked` has the versions of each one that have passed already.
+    """
     if not run(["git", "rev-list", "--ignore-missing", "--max-count=1", commit]):
         sys.exit(f"this clone lacks the release {commit}: run `git fetch --unshallow`")
-    build = Build.find()
     with tempfile.TemporaryDirectory() as directory:
         with tarfile.open(fileobj=io.BytesIO(run(["git", "archive", commit, "examples"]))) as archive:
             archive.extraction_filter = getattr(tarfile, "data_filter", None)
@@ -117,16 +132,21 @@ def examples(commit: str) -> None:
         package = Path(directory, "examples")
         manifest = tomllib.loads((package / "Cargo.toml").read_text())
         names = ["idem" if name == "idem-sqlx" else name.replace("-", "_") for name in manifest["dependencies"]]
-        options = ["--edition=2024", "--emit=metadata", f"--out-dir={directory}"]
+        dep_info = Path(directory, "sources.d")
+        options = ["--edition=2024", f"--emit=metadata,dep-info={dep_info}", f"--out-dir={directory}"]
         options += [f"--extern={name}={build.library(name)}" for name in names] + build.search_paths("idem")
         # The macros of sqlx read the queries that the commit has stored. They also ask Cargo about their package.
         variables = {"SQLX_OFFLINE": "true", "SQLX_OFFLINE_DIR": str(package / ".sqlx")}
         variables |= {"CARGO": CARGO, "CARGO_MANIFEST_DIR": str(ROOT / "examples")}
         for example in manifest["example"]:
+            print(commit, example["name"])
+            versions = checked.setdefault(example["path"], [])
+            if any(has_sources(package, sources) for sources in versions):
+                continue
             warnings = complete(["rustc", str(package / example["path"]), *options], **variables).stderr.decode()
             if FALSE_ALARM.search(warnings):
                 sys.exit(f"{warnings}\nthe example {example['name']} of {commit} is sound, and must not get this warning")
-            print(example["name"])
+            versions.append(sources_of(dep_info, package))
 
 
 if __name__ == "__main__":
@@ -138,7 +158,10 @@ if __name__ == "__main__":
             for name in files:
                 Path(name).write_text(listed(documented))
             compare(documented)
-        case ["examples", str(release)]:
-            examples(release)
+        case ["examples", *releases] if releases:
+            libraries = Build.find()
+            passed: dict[str, list[Sources]] = {}
+            for release in releases:
+                examples(release, libraries, passed)
         case _:
             sys.exit(__doc__)

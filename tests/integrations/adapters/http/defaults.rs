@@ -205,26 +205,6 @@ async fn p18_a_retry_with_equivalent_but_reformatted_content_gets_the_stored_res
     deep.send().await.assert_fresh(201);
 }
 
-#[tokio::test]
-async fn p18_a_retried_upload_with_a_new_multipart_boundary_gets_the_stored_response() {
-    let server = Server::start().await;
-    for (key, layer) in [("k1", layer(&server.pool)), ("k2", deprecated_layer(&server.pool))] {
-        let request = server.request_through(layer, key).await;
-        let upload = |parameter: &str, name, content| {
-            let boundary = parameter.trim_matches('"');
-            let head = format!("Content-Disposition: form-data; name=\"file\"; filename=\"{name}\"");
-            let body = format!("--{boundary}\r\n{head}\r\n\r\n{content}\r\n--{boundary}--\r\n");
-            let content_type = format!("multipart/form-data; boundary={parameter}");
-            request.clone().with("content-type", content_type).body(body).send()
-        };
-        let first = upload("One", "a.txt", "x--One").await;
-        first.assert_fresh(201);
-        upload("\"=Two=\"", "a.txt", "x--One").await.assert_replays(&first);
-        upload("Two", "b.txt", "x--One").await.assert_fresh(422);
-        upload("Two", "a.txt", "x--Two").await.assert_fresh(422);
-    }
-}
-
 /// It can be added to an endpoint that already has stored responses.
 #[tokio::test]
 async fn p18_a_custom_fingerprint_decides_whether_a_retry_matches_the_first_request() {

@@ -1,4 +1,4 @@
-//! The layer among other layers, in the shapes that routers have. These cases do not depend on the database.
+//! The shapes that routers and requests have. These cases do not depend on the database.
 
 use std::time::Duration;
 
@@ -208,4 +208,24 @@ async fn p2_requests_sent_to_three_replicas_run_once_per_key() {
         assert_eq!((answer.status, &answer.body), (201, &answers[index % 5].body));
     }
     assert_eq!(server.payments().await, 5);
+}
+
+#[tokio::test]
+async fn p18_a_retried_upload_with_a_new_multipart_boundary_gets_the_stored_response() {
+    let server = Server::start().await;
+    for (key, layer) in [("k1", layer(&server.pool)), ("k2", deprecated_layer(&server.pool))] {
+        let request = server.request_through(layer, key).await;
+        let upload = |parameter: &str, name, content| {
+            let boundary = parameter.trim_matches('"');
+            let head = format!("Content-Disposition: form-data; name=\"file\"; filename=\"{name}\"");
+            let body = format!("--{boundary}\r\n{head}\r\n\r\n{content}\r\n--{boundary}--\r\n");
+            let content_type = format!("multipart/form-data; boundary={parameter}");
+            request.clone().with("content-type", content_type).body(body).send()
+        };
+        let first = upload("One", "a.txt", "x--One").await;
+        first.assert_fresh(201);
+        upload("\"=Two=\"", "a.txt", "x--One").await.assert_replays(&first);
+        upload("Two", "b.txt", "x--One").await.assert_fresh(422);
+        upload("Two", "a.txt", "x--Two").await.assert_fresh(422);
+    }
 }
