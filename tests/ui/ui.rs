@@ -1,6 +1,6 @@
 //! Compile-time messages are a feature: each file in `args`, `effects`, `service`, `signature`, `types` and `warnings` must be
 //! refused with exactly the text beside it. To accept changed messages after reading them:
-//! `TRYBUILD=overwrite cargo test -p idem-ui-tests`.
+//! `TRYBUILD=overwrite cargo test -p idem-ui-tests`. The package in `basics` has ten more cases.
 
 use std::{fs, io};
 

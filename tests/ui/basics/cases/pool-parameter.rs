@@ -1,5 +1,5 @@
 use idem::idempotent;
-use sqlx::{PgConnection, PgPool};
+use sqlx::{SqliteConnection, SqlitePool};
 
 struct OrderPaid {
     id: String,
@@ -9,8 +9,8 @@ struct OrderPaid {
 
 #[idempotent(key = "event.id", consumer = "billing")]
 async fn add_credits(
-    tx: &mut PgConnection,
-    pool: &PgPool,
+    tx: &mut SqliteConnection,
+    pool: &SqlitePool,
     event: &OrderPaid,
 ) -> Result<(), sqlx::Error> {
     sqlx::query("INSERT INTO audit DEFAULT VALUES").execute(pool).await?;

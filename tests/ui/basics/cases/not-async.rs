@@ -1,5 +1,5 @@
 use idem::idempotent;
-use sqlx::PgConnection;
+use sqlx::SqliteConnection;
 
 struct OrderPaid {
     id: String,
@@ -8,9 +8,9 @@ struct OrderPaid {
 }
 
 #[idempotent(key = "event.id", consumer = "billing")]
-async fn add_credits(tx: &mut PgConnection, event: &OrderPaid) -> i64 {
-    let _ = tx;
-    event.amount
+fn add_credits(tx: &mut SqliteConnection, event: &OrderPaid) -> Result<(), sqlx::Error> {
+    let _ = (tx, event.amount);
+    Ok(())
 }
 
 fn main() {}

@@ -1,5 +1,5 @@
 use idem::idempotent;
-use sqlx::PgConnection;
+use sqlx::SqliteConnection;
 
 struct OrderPaid {
     id: String,
@@ -7,10 +7,8 @@ struct OrderPaid {
     amount: i64,
 }
 
-const KEY: &str = "order-paid";
-
-#[idempotent(key = "KEY", consumer = "billing")]
-async fn add_credits(tx: &mut PgConnection, event: &OrderPaid) -> Result<(), sqlx::Error> {
+#[idempotent(key = "event.id")]
+async fn add_credits(tx: &mut SqliteConnection, event: &OrderPaid) -> Result<(), sqlx::Error> {
     sqlx::query("UPDATE accounts SET credits = credits + $1 WHERE id = $2")
         .bind(event.amount)
         .bind(event.account)
