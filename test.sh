@@ -2,48 +2,43 @@
 # Runs the tests on real servers. What is missing is installed (Debian's packages), and started for the time of the run.
 #
 #   ./test.sh                                          the short tier: the promises on three databases
-#   ./test.sh --full                                   every suite, with brokers and clusters
-#   ./test.sh --suites=gate,clusters                   the suites of the gate, or of parts of .ci/release
+#   ./test.sh --full                                   everything, as `.ci/release`
 #   ./test.sh cargo test -p idem-tests --test mysql    one command, with all servers up
-#   ./test.sh --servers=newest [COMMAND...]            on the newest PostgreSQL and on MySQL, from conda-forge
+#   ./test.sh --servers=newest COMMAND...              on the newest PostgreSQL and on MySQL, from conda-forge
 #   ./test.sh --servers=own COMMAND...                 on throw-away databases, even if others answer
 #   ./test.sh --servers=durable COMMAND...             the same, flushing each commit to disk, for measurements
-#   ./test.sh --rabbitmq=newest [COMMAND...]           on a throw-away RabbitMQ 4, from conda-forge
-#   ./test.sh --redis=newest [COMMAND...]              on Redis 8, from conda-forge
-#   ./test.sh --sqlx=oldest [COMMAND...]               with the oldest sqlx that Cargo.toml accepts
+#   ./test.sh --rabbitmq=newest COMMAND...             on a throw-away RabbitMQ 4, from conda-forge
+#   ./test.sh --redis=newest COMMAND...                on Redis 8, from conda-forge
+#   ./test.sh --no-brokers COMMAND...                  with the databases only
 #   ./test.sh --example=consume_kafka                  an example that has a feature of its name, on these servers
 #
-# tests/tiers.toml says which suites are where. They run on throw-away databases, unless IDEM_TEST_POSTGRES or
-# IDEM_TEST_MYSQL names a running server. IDEM_TEST_AMQP says where RabbitMQ is, and IDEM_TEST_AMQP_PATH lists the
-# directories of its programs and Erlang's, for throw-away nodes. IDEM_TEST_TANSU is the program that stands in for
-# Kafka, and IDEM_TEST_MOTO the directory of the Python packages that stand in for SQS.
+# IDEM_TEST_POSTGRES, IDEM_TEST_MYSQL and IDEM_TEST_AMQP name running servers. IDEM_TEST_AMQP_PATH lists the directories
+# of RabbitMQ's programs and Erlang's, for throw-away nodes. IDEM_TEST_TANSU is the program that stands in for Kafka, and
+# IDEM_TEST_MOTO the directory of the Python packages that stand in for SQS.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
 
-tier='' servers='' rabbitmq='' redis='' sqlx='' example=''
+if [[ $# == 0 ]]; then exec python3 tests/run.py short; fi
+
+servers='' rabbitmq='' redis='' example='' brokers=yes
 while [[ ${1-} == --* ]]; do
     case $1 in
-        --full) tier=full ;;
-        --suites=?*) tier=${1#*=} ;;
+        --full) exec .ci/release ;;
         --servers=newest | --servers=own | --servers=durable) servers=${1#*=} ;;
         --rabbitmq=newest) rabbitmq=newest ;;
         --redis=newest) redis=newest ;;
-        --sqlx=oldest) sqlx=oldest ;;
+        --no-brokers) brokers='' ;;
         --example=?*) example=${1#*=} ;;
         --) shift && break ;;
-        *) printf 'test.sh: %s: the options are --full, --suites=NAMES, --servers=newest, --servers=own, --servers=durable, --rabbitmq=newest, --redis=newest, --sqlx=oldest and --example=NAME\n' "$1" >&2 && exit 2 ;;
+        *) echo "test.sh: $1 is no option: the top of this file lists them" >&2 && exit 2 ;;
     esac
     shift
 done
-
 if [[ $# == 0 && ! $example ]]; then
-    tier=${tier:-short}
-    # Servers that are already running flush each commit to disk, and accept too few connections for suites side by side.
-    if [[ ! ${IDEM_TEST_POSTGRES-}${IDEM_TEST_MYSQL-} ]]; then servers=${servers:-own}; fi
-elif [[ $tier ]]; then
-    echo 'test.sh: --full and --suites take neither a command nor --example' >&2 && exit 2
+    echo 'test.sh: give a command after the options' >&2 && exit 2
 fi
-if [[ $tier || $servers == own || $servers == newest ]]; then
+
+if [[ $servers == own || $servers == newest ]]; then
     # The suites make and drop thousands of tables, which takes less of the processor in memory. Some files are programs.
     if [[ $(findmnt --noheadings --output OPTIONS /dev/shm) != *noexec* ]] && (($(df -BG --output=avail /dev/shm | tr -dc 0-9) >= 12)); then
         export TMPDIR=${TMPDIR:-/dev/shm}
@@ -63,7 +58,7 @@ postgres_bin >/dev/null || missing+=(postgresql)
 { command -v mariadbd && command -v mariadb-install-db; } >/dev/null || missing+=(mariadb-server)
 compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' >/dev/null || missing+=(libfaketime)
 command -v pgbouncer >/dev/null || missing+=(pgbouncer)
-if [[ $tier != short ]]; then
+if [[ $brokers ]]; then
     # librdkafka is compiled, too.
     { command -v g++ && command -v make; } >/dev/null || missing+=(g++ make)
     python3 -c 'import importlib.util as u; exit(not u.find_spec("pip"))' 2>/dev/null || missing+=(python3-pip)
@@ -112,7 +107,7 @@ else
         start_mariadb
     fi
 fi
-if [[ $tier != short ]]; then
+if [[ $brokers ]]; then
     if [[ $rabbitmq ]] || ! amqp_answers; then start_amqp; fi
     [[ ${IDEM_TEST_TANSU-} ]] || install_tansu
     [[ ${IDEM_TEST_MOTO-} ]] || install_moto
@@ -123,20 +118,5 @@ pass_turn
 if [[ $example ]]; then
     export DATABASE_URL=$IDEM_TEST_POSTGRES AMQP_URL=$IDEM_TEST_AMQP
     set -- cargo run --locked --example "$example" --features "$example" -- "$@"
-fi
-
-if [[ $sqlx == oldest ]]; then
-    .ci/oldest
-    # For tests of what only that version does.
-    IDEM_TEST_SQLX=$(sed -n 's/^sqlx = { version = "\([^"]*\)".*/\1/p' Cargo.toml)
-    export IDEM_TEST_SQLX
-    export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}/oldest/target
-    cd target/oldest
-fi
-if [[ $tier ]]; then
-    # The compile errors are tested offline, where Cargo asks for what other platforms need, too.
-    if [[ $tier != short ]]; then cargo fetch --locked; fi
-    IFS=, read -ra names <<<"$tier"
-    set -- python3 tests/run.py "${names[@]}"
 fi
 "$@"

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The build settings of `.ci/run` and `.ci/release`. Because they are the same, either reuses the other's build.
+# The build settings of `.ci/release`. Source this file to reuse its builds in your own commands.
 
 # Nothing is built twice here, so incremental state would only cost time.
 export CARGO_INCREMENTAL=0 CARGO_TERM_COLOR=${CARGO_TERM_COLOR:-always}

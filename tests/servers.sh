@@ -189,14 +189,14 @@ postgres_bin() {
 }
 
 # Takes the servers' programs from conda-forge, PostgreSQL's also for the servers that tests start. The packages are
-# kept in target/.
+# kept with the other tools.
 newest_servers() {
     command -v micromamba >/dev/null ||
         fail "--servers=newest needs micromamba, or IDEM_TEST_POSTGRES_BIN and IDEM_TEST_MYSQL_BIN: the directories of any servers' programs"
     say "fetching ${newest[*]}"
-    # Not in target/: servers run as users who may not look into this directory.
+    # Install into the scratch directory, because the servers run as users who may not look into the home directory.
     scratch
-    micromamba create --yes --quiet --root-prefix "$PWD/target/servers" --prefix "$scratch/newest" \
+    micromamba create --yes --quiet --root-prefix "$tools/servers" --prefix "$scratch/newest" \
         --override-channels --channel conda-forge "${newest[@]}" >&2 </dev/null || fail "micromamba could not install ${newest[*]}"
     export IDEM_TEST_POSTGRES_BIN=$scratch/newest/bin IDEM_TEST_MYSQL_BIN=$scratch/newest/bin
 }

@@ -11,18 +11,11 @@ use std::time::{Duration, Instant};
 /// How long a test waits for something that must happen.
 pub const PATIENCE: Duration = Duration::from_mins(1);
 
-/// Builds an example with the features of the suites, so that nothing is compiled twice. `.ci/features` proves that its
-/// own feature is enough.
+/// Builds an example with the features of the suites, so that nothing is compiled twice. `.ci/features --all` proves
+/// that its own feature is enough.
 #[must_use]
 pub fn build(example: &str) -> PathBuf {
     cargo_build(&["--workspace", "--all-features", "--example", example])
-        .join(format!("examples/{example}{EXE_SUFFIX}"))
-}
-
-/// Builds an example that needs no feature, without any. This is where the library runs with SQLite alone.
-#[must_use]
-pub fn build_without_features(example: &str) -> PathBuf {
-    cargo_build(&["--package=idem-examples", "--no-default-features", "--example", example])
         .join(format!("examples/{example}{EXE_SUFFIX}"))
 }
 

@@ -1,4 +1,4 @@
-//! The README's service. `.ci/install` runs it in a crate outside the checkout.
+//! The README's service. `.ci/packages` runs it in a crate outside the checkout.
 #![expect(dead_code, reason = "this program runs until it gets a signal")]
 
 use idem::prelude::*;

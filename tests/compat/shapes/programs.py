@@ -16,7 +16,7 @@ from shape import Shape
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[2]
-BUILD = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve() / "shapes"
+BUILD = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
 
 MANIFEST = """
 [workspace]
@@ -45,7 +45,7 @@ SHAPES_IN_A_PROGRAM = 60
 
 def build(library: Path) -> list[str]:
     """Builds the library in this directory. Returns the options with which rustc finds it and the other crates."""
-    package = BUILD / "package"
+    package = BUILD / "shapes"
     package.mkdir(parents=True, exist_ok=True)
     (package / "Cargo.toml").write_text(MANIFEST.format(library=library))
     (package / "lib.rs").touch()

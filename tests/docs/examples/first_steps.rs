@@ -7,14 +7,14 @@ use std::process::{Command, Output, Stdio};
 use std::sync::LazyLock;
 
 use idem_tests::Fixture;
-use idem_tests::examples::{build, build_without_features, failed, succeeded, text};
+use idem_tests::examples::{build, failed, succeeded, text};
 use serde_json::{Value, json};
 use sqlx::{AssertSqlSafe, Column as _, Executor as _, Postgres, SqlSafeStr as _, Statement as _};
 use tempfile::TempDir;
 
 const SHIPPED: &str = include_str!("../../../examples/deliveries.jsonl");
 
-static QUICKSTART: LazyLock<PathBuf> = LazyLock::new(|| build_without_features("quickstart"));
+static QUICKSTART: LazyLock<PathBuf> = LazyLock::new(|| build("quickstart"));
 static EXISTING_CODE: LazyLock<PathBuf> = LazyLock::new(|| build("existing_code"));
 
 static BY_HAND: LazyLock<PathBuf> = LazyLock::new(|| build("by_hand"));

@@ -7,9 +7,9 @@ use std::path::PathBuf;
 use std::process::{Command, Output};
 use std::sync::LazyLock;
 
-use idem_tests::examples::{build_without_features, failed, succeeded, text};
+use idem_tests::examples::{build, failed, succeeded, text};
 
-static PROJECTION: LazyLock<PathBuf> = LazyLock::new(|| build_without_features("projection"));
+static PROJECTION: LazyLock<PathBuf> = LazyLock::new(|| build("projection"));
 
 /// Account, version, outcome.
 type Row = (String, i64, String);

@@ -35,10 +35,6 @@ macro_rules! suite {
 
 suite! {
     postgres Postgres Some(idem_tests::Wire::Postgres), costs, dropped, reading_by_day;
-}
-
-#[cfg(not(postgres_only))]
-suite! {
     mysql MySql Some(idem_tests::Wire::MySql), costs, gap_locks;
     sqlite Sqlite None;
 }

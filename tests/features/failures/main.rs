@@ -44,10 +44,6 @@ macro_rules! suite {
 
 suite! {
     postgres Postgres Some(idem_tests::Wire::Postgres);
-}
-
-#[cfg(not(postgres_only))]
-suite! {
     mysql MySql Some(idem_tests::Wire::MySql);
     sqlite Sqlite None;
 }

@@ -42,11 +42,7 @@ macro_rules! suite {
 
 suite! {
     postgres Postgres Some(idem_tests::Wire::Postgres), [connections writers];
-}
-
-// SQLite has one writer at a time, and no round trips.
-#[cfg(not(postgres_only))]
-suite! {
     mysql MySql Some(idem_tests::Wire::MySql), [connections writers];
+    // SQLite has one writer at a time, and no round trips.
     sqlite Sqlite None, [];
 }

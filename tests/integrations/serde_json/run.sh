@@ -3,8 +3,7 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
 
-# Beside what the workspace builds, and never in it.
-export CARGO_TARGET_DIR=../../../target/serde_json
+export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-../../../target}
 features=(arbitrary_precision float_roundtrip preserve_order raw_value unbounded_depth)
 for on in "" "${features[@]}" "${features[*]}"; do
     printf '== serde_json with: %s\n' "${on:-no feature}"

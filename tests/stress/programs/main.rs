@@ -57,7 +57,7 @@ fn variable(name: &str) -> Option<u64> {
     Some(value.parse().unwrap_or_else(|_| panic!("{name}: a number")))
 }
 
-/// Whether this is the oldest sqlx that the workspace accepts, selected by `./test.sh --sqlx=oldest`.
+/// Whether this is the oldest sqlx that the workspace accepts, selected by `.ci/oldest`.
 fn is_on_sqlx(version: &str) -> bool {
     std::env::var("IDEM_TEST_SQLX").is_ok_and(|oldest| oldest == version)
 }

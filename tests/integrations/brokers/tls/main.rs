@@ -1,4 +1,5 @@
-//! Builds the program in `user` with the feature `tls` and without it, and runs both against servers that demand TLS.
+//! Runs `program.rs` against servers that demand TLS, built with the feature `tls` and without it. The workspace turns on
+//! every feature, so `.ci/packages` builds both in a crate outside it. `.ci/release packages` does all this.
 //!
 //! The build with TLS has both of rustls's providers, because the client of SQS links the second. The servers' CA takes
 //! the place of the system's roots, through `SSL_CERT_FILE`.
@@ -21,25 +22,11 @@ struct Programs {
     environment: Vec<(&'static str, String)>,
 }
 
-/// Builds the program with these features, and returns a copy of it.
-fn build(features: &str) -> PathBuf {
-    let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).join("tls");
-    std::fs::copy(here.join("../../../Cargo.lock"), here.join("tls/user/Cargo.lock")).unwrap();
-    let mut cargo = Command::new(env!("CARGO"));
-    // rustup's proxy would otherwise obey the toolchain file that one of the dependencies ships.
-    cargo.env("RUSTC", Path::new(env!("CARGO")).with_file_name("rustc"));
-    cargo.args(["build", "--quiet", "--features", features, "--target-dir"]);
-    assert!(
-        cargo
-            .arg(&target)
-            .current_dir(here.join("tls/user"))
-            .status()
-            .unwrap()
-            .success()
-    );
-    let program = target.join(format!("program-{features}"));
-    std::fs::copy(target.join("debug/idem-tls-user"), &program).unwrap();
+/// A program that `.ci/packages` has built.
+fn built(name: &str) -> PathBuf {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
+    let program = root.join("target/user").join(name);
+    assert!(program.exists(), "`{name}` is missing: run `.ci/packages`");
     program
 }
 
@@ -92,13 +79,12 @@ fn copy_for(user: &str, certificates: &Certificates, directory: &Path) -> [Strin
 async fn one_feature_reaches_every_server_over_tls_and_a_build_without_it_says_so() {
     let certificates = Certificates::make();
     let [ca, certificate, key] = certificates.paths();
-    let (with_tls, without_tls) = block_in_place(|| (build("tls"), build("")));
     let rabbit = block_in_place(RabbitMq::start);
     let roots = format!("{ca}.all");
     std::fs::write(&roots, std::fs::read_to_string(&ca).unwrap() + &rabbit.pem("ca.pem")).unwrap();
     let programs = Programs {
-        with_tls,
-        without_tls,
+        with_tls: built("with-tls"),
+        without_tls: built("without-tls"),
         environment: vec![
             ("SSL_CERT_FILE", roots),
             ("CLIENT_CERTIFICATE", rabbit.pem("client.pem")),
