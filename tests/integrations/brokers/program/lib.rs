@@ -28,6 +28,12 @@ pub const DELAY: Duration = Duration::from_millis(700);
 /// Lets the messages go on that wait in this process.
 pub static GO: LazyLock<CancellationToken> = LazyLock::new(CancellationToken::new);
 
+/// Keeps OpenSSL from freeing its state when the process exits, as the guide advises. Call it before creating a Kafka
+/// client. A consumer whose brokers are gone leaves its client's threads running, and those would crash on that state.
+pub fn skip_openssl_cleanup() {
+    openssl_sys::init();
+}
+
 /// The brokers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Kind {

@@ -18,6 +18,7 @@ static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
+    idem_consume_tests::skip_openssl_cleanup();
     let setup: Setup = serde_json::from_str(&std::env::args().nth(1).context("the settings")?)?;
     let pool = PgPoolOptions::new()
         .max_connections(setup.pool)

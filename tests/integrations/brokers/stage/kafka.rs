@@ -32,6 +32,7 @@ pub(crate) struct Kafka {
 impl Kafka {
     /// The server advertises the line, so all clients use that.
     pub(crate) async fn start(name: &str) -> (Self, Line) {
+        idem_consume_tests::skip_openssl_cleanup();
         let program =
             std::env::var("IDEM_TEST_TANSU").expect("Tansu is missing: run `./test.sh --full`, or set IDEM_TEST_TANSU");
         let address = format!("127.0.0.1:{}", idem_tests::own::free_port());

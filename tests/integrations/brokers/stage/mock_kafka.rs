@@ -29,6 +29,7 @@ pub(crate) struct MockKafka {
 
 impl MockKafka {
     pub(crate) async fn new(brokers: i32, partitions: i32) -> Self {
+        idem_consume_tests::skip_openssl_cleanup();
         let (database, pool) = database().await;
         let cluster = MockCluster::new(brokers).unwrap();
         cluster.create_topic("orders", partitions, 1).unwrap();
