@@ -9,6 +9,9 @@ last=$(git rev-list --topo-order --max-count=1 "${releases[@]##*/}" --)
 tree=$target/released/$last
 mkdir -p "$tree"
 git archive "$last" | tar -x -C "$tree"
+# Replace the release's profile with today's, or its dependencies would be compiled again.
+sed -i '/^\[profile\./,$d' "$tree/Cargo.toml"
+sed -n '/^\[profile\./,$p' Cargo.toml >>"$tree/Cargo.toml"
 cd "$tree"
 
 # The build reuses today's compiled dependencies. The release gets another version number, so that its own crates do not
