@@ -16,3 +16,4 @@ pub mod observe;
 pub(crate) mod sqlx_internals;
 #[cfg(feature = "tls")]
 pub(crate) mod tls;
+pub(crate) mod warn;

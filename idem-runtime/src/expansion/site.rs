@@ -2,7 +2,6 @@
 //!
 //! The doctor has the same finding, but a program that only uses the attribute may never run it.
 
-use std::io::Write as _;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Mutex, PoisonError};
 
@@ -59,7 +58,7 @@ impl Site {
             return;
         }
         if let Some(finding) = self.first_call(database) {
-            announce(&finding);
+            finding.announce("handlers share a consumer");
         }
     }
 
@@ -91,16 +90,4 @@ impl Site {
             && handler.file == self.file
             && handler.line == self.line
     }
-}
-
-/// Logs the finding as a warning, or writes it to stderr if no `tracing` subscriber would show it.
-fn announce(finding: &Finding) {
-    #[cfg(feature = "tracing")]
-    if tracing::event_enabled!(target: "idem", tracing::Level::WARN) {
-        let finding = crate::util::finding::one_line(&finding.to_string());
-        tracing::warn!(target: "idem", %finding, "handlers share a consumer");
-        return;
-    }
-    // Use `writeln!` and ignore its error, because `eprintln!` would panic if stderr is closed.
-    writeln!(std::io::stderr(), "idem: {finding}").ok();
 }

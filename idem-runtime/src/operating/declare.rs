@@ -11,7 +11,7 @@ use crate::backend::route::Route;
 use crate::features::declarations::{DeclareError, Program};
 use crate::operating::schema::create_declaration_tables;
 use crate::registry::handlers;
-use crate::util::finding::{Finding, Report};
+use crate::util::finding::Report;
 
 /// Compares this program's handlers with what the database has recorded, and records them. Call it after
 /// [`migrate`](crate::migrate()), and before the first message. A `Service` does this by itself.
@@ -87,7 +87,9 @@ impl<DB: Backend> IntoFuture for Declare<DB> {
         Box::pin(async move {
             create_declaration_tables(&self.pool).await?;
             let started = self.program.start(&self.pool).await?;
-            started.findings.iter().for_each(announce);
+            for finding in &started.findings {
+                finding.announce("the program starts despite a finding");
+            }
             Ok(Report::new(started.findings))
         })
     }
@@ -100,18 +102,4 @@ impl<DB: Backend> fmt::Debug for Declare<DB> {
             .field("accepted", &self.program.accepted)
             .finish_non_exhaustive()
     }
-}
-
-/// Logs a finding as a warning, or writes it to stderr if no `tracing` subscriber would show it.
-fn announce(finding: &Finding) {
-    use std::io::Write as _;
-
-    #[cfg(feature = "tracing")]
-    if tracing::event_enabled!(target: "idem", tracing::Level::WARN) {
-        let finding = crate::util::finding::one_line(&finding.to_string());
-        tracing::warn!(target: "idem", %finding, "the program starts despite a finding");
-        return;
-    }
-    // Use `writeln!` and ignore its error, because `eprintln!` would panic if stderr is closed.
-    writeln!(std::io::stderr(), "idem: {finding}").ok();
 }

@@ -6,6 +6,7 @@ use std::fmt;
 use std::panic::Location;
 
 use crate::util::codes::Unfit;
+use crate::util::warn::warn_or_print;
 
 pub(crate) const MIGRATE: &str = "run `idem::migrate(&pool).await?` or `idem migrate`";
 
@@ -72,6 +73,15 @@ pub struct Finding {
 }
 
 impl Finding {
+    /// Logs the finding as a warning with this message, or writes it to stderr if no `tracing` subscriber would show it.
+    #[cfg_attr(
+        not(feature = "tracing"),
+        allow(unused_variables, reason = "only an event has a message")
+    )]
+    pub(crate) fn announce(&self, message: &str) {
+        warn_or_print!(self; finding = %one_line(&self.to_string()), "{message}");
+    }
+
     /// Marks the finding as being about a view or a foreign table that merely has the claims table's name. `migrate`
     /// then leaves that object alone.
     pub(crate) fn forbidding_upgrade(mut self) -> Self {

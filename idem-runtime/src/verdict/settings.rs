@@ -1,9 +1,10 @@
 //! A handler's own `timeout` and `backoff`, and the warning for a call that cannot honour them.
 
 use std::collections::BTreeSet;
-use std::io::Write as _;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
+
+use crate::util::warn::warn_or_print;
 
 /// What a handler's attribute says about its timeout and its retry delays.
 #[derive(Debug)]
@@ -76,12 +77,6 @@ impl HandlerSettings {
         drop(warned);
 
         let warning = format!("`{handler}` was called directly, so its `{setting}` has no effect; {remedy}");
-        #[cfg(feature = "tracing")]
-        if tracing::event_enabled!(target: "idem", tracing::Level::WARN) {
-            tracing::warn!(target: "idem", consumer, handler, warning, "a setting has no effect");
-            return;
-        }
-        // Use `writeln!` and ignore its error, because `eprintln!` would panic if stderr is closed.
-        writeln!(std::io::stderr(), "idem: {warning}").ok();
+        warn_or_print!(warning; consumer, handler, warning, "a setting has no effect");
     }
 }
