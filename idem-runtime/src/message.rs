@@ -8,6 +8,7 @@ pub(crate) mod form;
 pub(crate) mod invalid_event;
 pub(crate) mod key;
 mod pattern;
+pub(crate) mod placeholder;
 pub(crate) mod replay;
 pub(crate) mod tenant;
 pub(crate) mod time;
@@ -24,6 +25,8 @@ pub use crate::message::key::{InvalidKey, MAX_KEY_BYTES};
 pub use crate::message::key::{KafkaKey, Key, KeyWriter};
 #[doc(hidden)]
 pub use crate::message::pattern::Pattern;
+#[doc(hidden)]
+pub use crate::message::placeholder::is_placeholder;
 pub use crate::message::replay::Replay;
 pub use crate::message::tenant::InvalidTenant;
 pub use crate::message::time::Time;

@@ -14,6 +14,7 @@ pub(crate) mod first_use;
 pub(crate) mod hooks;
 pub(crate) mod letter;
 pub(crate) mod mailbox;
+pub(crate) mod placeholders;
 pub(crate) mod quota;
 pub(crate) mod received;
 pub(crate) mod request;

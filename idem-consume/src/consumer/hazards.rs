@@ -5,20 +5,12 @@ use std::error::Error as StdError;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use idem::decode;
+use idem::message::is_placeholder;
 use sqlx::error::DatabaseError;
 
 use crate::health::finding::Finding;
 use crate::message::id::{Headers, Id, Order};
 use crate::message::reader::{OpenEnvelope, Reader};
-
-/// What producers send when they forget to set an id.
-const PLACEHOLDERS: [&str; 5] = [
-    "null",
-    "None",
-    "undefined",
-    "[object Object]",
-    "00000000-0000-0000-0000-000000000000",
-];
 
 /// Each envelope, and the fields by which it is recognised.
 const ENVELOPES: [(&str, [&str; 2]); 3] = [
@@ -65,7 +57,7 @@ fn id_warning(consumer: &str, id: &Id, fault: &str, remedy: &str) -> Finding {
 
 /// Returns a warning if a message's id is a placeholder such as `null`, which many messages may share.
 pub(crate) fn placeholder(consumer: &str, id: &str) -> Option<Finding> {
-    if !PLACEHOLDERS.contains(&id) {
+    if !is_placeholder(id) {
         return None;
     }
 

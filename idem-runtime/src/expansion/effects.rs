@@ -26,6 +26,7 @@ use crate::message::replay::{Codec, Replay};
 use crate::protocol::decide::{Decision, Earlier, earlier_value};
 use crate::protocol::driver::Begin;
 use crate::protocol::failpoints;
+use crate::protocol::placeholders;
 use crate::protocol::request::{MessageRequest, Request};
 use crate::protocol::slot::ConnectionSlot;
 use crate::protocol::source::Source;
@@ -156,6 +157,7 @@ impl<'c, DB: Backend> Runs<'c, DB> {
             },
             // The message is a duplicate or stale, so the delivery ends here.
             Ok(EffectOutcome::Decided(decision)) => {
+                placeholders::check(request, &decision);
                 if let Some(received) = &self.driver.slot.received {
                     received.note_duplicate(&decision);
                 }

@@ -17,6 +17,7 @@ use crate::backend::route::Route;
 use crate::error::Error;
 use crate::protocol::connection::{Cleanup, ConnectionGuard, OnCommit, TransactionHandle};
 use crate::protocol::decide::{Decision, Earlier};
+use crate::protocol::placeholders;
 use crate::protocol::request::Request;
 use crate::protocol::slot::ConnectionSlot;
 use crate::protocol::source::{Cached, Source};
@@ -139,6 +140,7 @@ impl<'c, DB: Backend> Driver<'c, DB> {
     ) -> Result<Fresh<'l, DB>, EarlyExit> {
         // The source's in-memory cache already knows the message, so no connection is needed.
         if let SourceAnswer::Known(decision) = taken {
+            placeholders::check(request, &decision);
             return Err(EarlyExit::Skipped(decision, trace));
         }
 
@@ -160,6 +162,8 @@ impl<'c, DB: Backend> Driver<'c, DB> {
                 return Err(EarlyExit::Failed { error, may_run_again });
             }
         };
+
+        placeholders::check(request, &decision);
 
         // Run the body if the message is new, or if any message of a batch is. For a batch, `messages` says which.
         let messages = match decision {

@@ -5,6 +5,7 @@
 use std::process::Command;
 
 use idem::idempotent;
+use idem_tests::{Fixture, Server};
 use sqlx::PgConnection;
 
 use crate::{database, increment};
@@ -130,4 +131,76 @@ fn the_log_says_how_to_keep_the_cause_only_of_errors_that_have_none() {
     let failures = log.lines().filter(|line| line.contains("delivery failed"));
     let has_advice: Vec<bool> = failures.map(|line| line.contains("idem sees no cause")).collect();
     assert_eq!(has_advice, [false, true, true], "{log}");
+}
+
+#[idempotent(key = r#"event["id"].to_string()"#, consumer = "untyped")]
+async fn untyped(tx: &mut PgConnection, event: &serde_json::Value) -> sqlx::Result<()> {
+    increment(tx).await
+}
+
+#[idempotent(key = "(tenant, id)", consumer = "batched", each = "id in ids")]
+async fn batched(tx: &mut PgConnection, tenant: &str, ids: Vec<&str>) -> sqlx::Result<usize> {
+    increment(tx).await?;
+    Ok(ids.len())
+}
+
+#[idempotent(key = "id", consumer = "versioned", version = "version")]
+async fn versioned(tx: &mut PgConnection, id: &str, version: i64) -> sqlx::Result<()> {
+    increment(tx).await
+}
+
+async fn deliver_undefined_twice<DB: idem::Backend + Server<Db = DB>>(consumer: &str) {
+    let fixture = Fixture::<DB>::new().await;
+    let pool = fixture.pool(1).await;
+    idem::migrate(&pool).await.unwrap();
+    for _ in 0..2 {
+        if let idem::Claimed::Fresh(claim) = idem::claim(&pool, consumer, "undefined").await.unwrap() {
+            claim.commit().await.unwrap();
+        }
+    }
+}
+
+#[tokio::test]
+async fn scenario_messages_lack_their_ids() {
+    subscribe_if_asked();
+    let (_fixture, pool) = database().await;
+    for amount in 0..5 {
+        let outcome = untyped(&pool, &serde_json::json!({ "amount": amount })).await.unwrap();
+        assert_eq!(outcome.is_processed(), amount == 0);
+    }
+    drop(batched(&pool, "acme", vec!["None", "7", "None"]).await.unwrap());
+    deliver_undefined_twice::<sqlx::MySql>("on-mysql").await;
+    deliver_undefined_twice::<sqlx::Sqlite>("on-sqlite").await;
+}
+
+#[test]
+fn p18_duplicates_with_a_placeholder_for_a_key_get_one_warning_for_each_consumer() {
+    for has_subscriber in [false, true] {
+        let log = stderr_of("scenario_messages_lack_their_ids", has_subscriber);
+        for (consumer, key) in [
+            ("untyped", "null"),
+            ("batched", "acme|None"),
+            ("on-mysql", "undefined"),
+            ("on-sqlite", "undefined"),
+        ] {
+            let warning = format!("`{consumer}` has skipped a message with the key `{key}`");
+            assert_eq!(log.matches(&warning).count(), 1, "{warning}: {log}");
+        }
+        assert_eq!(log.contains("WARN"), has_subscriber, "{log}");
+    }
+}
+
+#[tokio::test]
+async fn scenario_keys_only_resemble_missing_ids() {
+    let (_fixture, pool) = database().await;
+    assert!(untyped(&pool, &serde_json::json!({})).await.unwrap().is_processed());
+    let default_tenant = uuid::Uuid::nil().to_string();
+    drop(batched(&pool, &default_tenant, vec!["7", "7"]).await.unwrap());
+    assert!(versioned(&pool, "None", 1).await.unwrap().is_processed());
+    assert!(versioned(&pool, "None", 1).await.unwrap().is_duplicate());
+}
+
+#[test]
+fn p18_a_first_delivery_a_nil_tenant_and_a_versioned_entity_get_no_warning_about_placeholders() {
+    assert_eq!(stderr_of("scenario_keys_only_resemble_missing_ids", false), "");
 }

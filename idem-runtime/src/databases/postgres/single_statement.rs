@@ -18,6 +18,7 @@ use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::decide::{Decision, Earlier};
 use crate::protocol::driver::{Begin, Driver, SourceAnswer};
 use crate::protocol::failpoints;
+use crate::protocol::placeholders;
 use crate::protocol::request::{MessageRequest, Request};
 use crate::protocol::source::Source;
 use crate::protocol::trace::Trace;
@@ -81,6 +82,7 @@ impl Delivery<'_> {
         // The source's in-memory cache may already know the message, so that no connection is needed.
         let taken = driver.look_up(source, request, Begin::Separate);
         if let SourceAnswer::Known(decision) = taken {
+            placeholders::check(request, &decision);
             return Ok(Outcome::from_decision(&decision, None, trace)?);
         }
 
@@ -99,11 +101,11 @@ impl Delivery<'_> {
                 trace.processed();
                 Ok(Outcome::Processed(rows))
             }
-            Ok((StatementResult::Duplicate, _)) => Ok(Outcome::from_decision(
-                &Decision::Duplicate(Earlier::default()),
-                None,
-                trace,
-            )?),
+            Ok((StatementResult::Duplicate, _)) => {
+                let decision = Decision::Duplicate(Earlier::default());
+                placeholders::check(request, &decision);
+                Ok(Outcome::from_decision(&decision, None, trace)?)
+            }
             // The statement could not be used, or has changed nothing. Run an ordinary transaction instead.
             Ok((StatementResult::Nothing, persistent)) => {
                 let started = Box::pin(start_with(&mut driver, SourceAnswer::Nothing, request, trace)).await?;

@@ -1,0 +1,49 @@
+//! Recognises what producers send when they forget to set an id.
+
+const WORDS: [&str; 4] = ["null", "None", "undefined", "[object Object]"];
+
+const NIL_UUID: &str = "00000000-0000-0000-0000-000000000000";
+
+/// Whether this id stands for a missing one, so that many messages may share it.
+#[must_use]
+pub fn is_placeholder(id: &str) -> bool {
+    WORDS.contains(&id) || id == NIL_UUID
+}
+
+/// Finds a placeholder in a key's stored form: the whole key, a part of a tuple, or an id after its sender's name. The nil
+/// UUID counts only as the whole key, because in a tuple it often names a default tenant.
+pub(crate) fn find(key: &str) -> Option<&str> {
+    if unquoted(key) == NIL_UUID {
+        return Some(key);
+    }
+    let mut ids = key.split('|').filter_map(|part| part.rsplit(':').next());
+    ids.find(|id| WORDS.contains(&unquoted(id)) || *id == "\"\"")
+}
+
+/// Removes the quotes that `to_string` gives a JSON string.
+fn unquoted(text: &str) -> &str {
+    text.trim_matches('"')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{NIL_UUID, find};
+
+    #[test]
+    fn a_placeholder_is_found_as_a_whole_id_but_not_inside_one() {
+        for (key, expected) in [
+            ("null", Some("null")),
+            ("\"undefined\"", Some("\"undefined\"")),
+            ("\"\"", Some("\"\"")),
+            ("acme|None", Some("None")),
+            ("stripe:[object Object]", Some("[object Object]")),
+            (NIL_UUID, Some(NIL_UUID)),
+            (&format!("{NIL_UUID}|7"), None),
+            ("annulled", None),
+            ("null-7", None),
+            ("order:", None),
+        ] {
+            assert_eq!(find(key), expected, "{key}");
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! Warns if a duplicate's key is a placeholder such as `null`. Different messages then share the key, and all but the first
+//! are lost.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use crate::message::placeholder;
+use crate::protocol::decide::Decision;
+use crate::protocol::request::Request;
+use crate::util::observe;
+use crate::util::warn::warn_or_print;
+
+/// The shortest time between two warnings for one consumer.
+const INTERVAL: Duration = Duration::from_mins(1);
+
+/// Checks the keys of the messages that have turned out to be duplicates.
+pub(crate) fn check(request: Request<'_>, decision: &Decision) {
+    match (request, decision) {
+        // With a version, the key names an entity, and messages are meant to share it.
+        (Request::Message(message), Decision::Duplicate(_)) if message.version.is_none() => {
+            for key in message.key.iter().chain(&message.business_key) {
+                check_key(message.consumer, key.unmarked());
+            }
+        }
+        (Request::Batch(batch), Decision::FreshOf(are_fresh)) => {
+            for (message, is_fresh) in batch.messages.iter().zip(are_fresh) {
+                if !is_fresh {
+                    check_key(batch.consumer, message.key.as_str());
+                }
+            }
+        }
+        _ => {}
+    }
+}
+
+fn check_key(consumer: &str, key: &str) {
+    let Some(placeholder) = placeholder::find(key) else {
+        return;
+    };
+    if !may_warn(consumer) {
+        return;
+    }
+
+    // The key's other parts may be personal data.
+    let key = if hides_keys() { placeholder } else { key };
+    let warning = format!(
+        "the consumer `{}` has skipped a message with the key `{}` as a duplicate; if `{placeholder}` stands for a missing \
+         id, all such messages but the first are lost; have the producer give each message its own id, and send these again",
+        consumer.escape_debug(),
+        key.escape_debug()
+    );
+    warn_or_print!(warning; consumer, key, warning, "a duplicate's key is a placeholder");
+}
+
+/// Returns `true` at most once in each [`INTERVAL`] for a consumer.
+fn may_warn(consumer: &str) -> bool {
+    static WARNED: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new());
+    let mut warned = WARNED.lock().unwrap_or_else(PoisonError::into_inner);
+    warned.retain(|_, at| at.elapsed() < INTERVAL);
+    if warned.contains_key(consumer) {
+        return false;
+    }
+    warned.insert(consumer.to_owned(), Instant::now());
+    true
+}
+
+fn hides_keys() -> bool {
+    #[cfg(feature = "tracing")]
+    if !observe::shows_keys() {
+        return true;
+    }
+    observe::hides_data()
+}
