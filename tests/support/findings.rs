@@ -68,6 +68,7 @@ impl Suite {
             ("src/databases/postgres/inspect/by_day.rs", "", Self::Days),
             ("src/databases/postgres/citus.rs", "", Self::Citus),
             ("src/databases/postgres/inspect/sequences.rs", "", Self::Sequences),
+            ("src/databases/postgres/inspect/other_schema.rs", "", Self::Rest),
             ("/inspect/outbox.rs", "", Self::Outbox),
             ("src/databases/postgres/inspect", "", Self::Postgres),
             ("src/databases/postgres/pooler.rs", "", Self::Postgres),

@@ -4,13 +4,20 @@ use sqlx::{AssertSqlSafe, ConnectOptions, Connection, Executor};
 
 use crate::fixture::Server;
 
+/// Creates an empty table of claims that stays. Without it, a test would get the warning `other-schema` whenever exactly
+/// one other test runs.
+const SPARE_CLAIMS: &str = "SET LOCAL client_min_messages = warning; SELECT pg_advisory_xact_lock(4711);
+    CREATE SCHEMA IF NOT EXISTS idem_spare;
+    CREATE TABLE IF NOT EXISTS idem_spare.processed_messages ();
+    CREATE TABLE IF NOT EXISTS idem_spare.processed_messages_by_day ()";
+
 /// Each test has its own schema in one database.
 impl Server for sqlx::Postgres {
     type Db = Self;
 
     async fn create(name: &str) -> String {
         let server = postgres();
-        let sql = format!("CREATE SCHEMA {name}");
+        let sql = format!("{SPARE_CLAIMS}; CREATE SCHEMA {name}");
         administer::<sqlx::PgConnection>(&server, "IDEM_TEST_POSTGRES", sql).await;
         let separator = if server.contains('?') { '&' } else { '?' };
         // TLS is off because the proxy reads the traffic. The build has TLS because of the command line, and the server

@@ -1,5 +1,6 @@
 //! What the doctor needs from a database, and what it passes on to the checks of each feature.
 
+use std::collections::BTreeSet;
 use std::future::ready;
 use std::time::Duration;
 
@@ -37,6 +38,15 @@ pub trait Inspect: Transactions {
         conn: &mut Self::Connection,
         findings: &mut Vec<Finding>,
     ) -> impl Future<Output = sqlx::Result<bool>> + Send;
+
+    /// Warns if a table of claims is empty, while the only other one in the database has claims of these consumers. Without
+    /// consumers, any claim counts. Call it outside a transaction.
+    fn examine_other_schema(
+        _: &mut Self::Connection,
+        _consumers: &BTreeSet<&str>,
+    ) -> impl Future<Output = sqlx::Result<Vec<Finding>>> + Send {
+        ready(Ok(Vec::new()))
+    }
 
     /// Finds claims whose time cannot be read. This may read every claim.
     fn examine_times(_: &mut Self::Connection) -> impl Future<Output = sqlx::Result<Option<Finding>>> + Send {

@@ -55,6 +55,7 @@ pub use crate::util::finding::{Finding, Report, Severity};
 /// | `table` | the tables and their columns exist |
 /// | `format` | no newer release has migrated the tables; [`Report::format`] has what is recorded |
 /// | `search-path` | each table exists only once where statements may look for it, and they find it; each outbox has its own leases |
+/// | `other-schema` | on PostgreSQL, the table of claims is empty, while the only other one in the database has this program's claims; not checked for a [`Tenant`](crate::Tenant) |
 /// | `primary-key` | it is exactly the consumer and the key (and the message's day), without anything that differs between deliveries |
 /// | `columns` | keys compare byte by byte and are never truncated |
 /// | `encoding`, `rollback`, `engines` | keys are not merged, and a failed delivery is rolled back completely |
@@ -182,6 +183,12 @@ async fn examine<DB: Backend>(
     };
     let has_table = guard.run(|conn| DB::examine_all(conn, day_window, &mut findings)).await;
     let has_table = has_table.map_err(failed())?;
+    let is_path_sound = findings.iter().all(|finding| finding.check != "search-path");
+    if is_path_sound && Route::for_pool(pool).tenant.is_none() {
+        let consumers = handlers().map(|handler| handler.consumer).collect();
+        let elsewhere = guard.run(|conn| DB::examine_other_schema(conn, &consumers)).await;
+        findings.extend(elsewhere.map_err(failed())?);
+    }
     findings.extend(search_path::archives(&mut guard).await.map_err(failed())?);
 
     // Check the tables of the other features, such as dead letters and the outbox.

@@ -2,6 +2,7 @@
 
 pub mod sql;
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 
 use crate::backend::Backend;
@@ -55,7 +56,8 @@ use crate::util::sqlx_internals::nesting;
 ///
 /// Pass a pool, or a connection outside a transaction: on MySQL, DDL commits the transaction that it runs in, and on
 /// PostgreSQL a missing table aborts it. The table's name is not qualified, so the table is looked for and created in
-/// the schema given by `search_path` or by the connection's database.
+/// the schema given by `search_path` or by the connection's database. On PostgreSQL, `migrate` warns if that table is
+/// empty, and the only other one in the database has claims of this program's handlers.
 ///
 /// # Errors
 ///
@@ -177,6 +179,8 @@ async fn migrate_tables<DB: Backend>(conn: &mut DB::Connection, route: &Route) -
     // Fail if the table of claims still has a fault, such as a wrong primary key.
     require_none(unfit::<DB>(conn).await.map_err(failed())?)?;
 
+    warn_of_other_schema::<DB>(conn, route).await.map_err(failed())?;
+
     // Create the tables for attempts, dead letters and effects only if a handler uses them.
     if handlers().any(Handler::needs_side_tables) {
         create_with_history::<DB>(conn, SIDE_TABLES, Step::MigrateLetters).await?;
@@ -190,6 +194,19 @@ async fn migrate_tables<DB: Backend>(conn: &mut DB::Connection, route: &Route) -
     // Set up two-phase commits on a cluster that needs them, and record the tables' new format.
     make_commits_atomic::<DB>(conn).await.map_err(failed())?;
     recorded.raise::<DB>(conn).await.map_err(failed())
+}
+
+/// Warns if this program's claims seem to have stayed behind in another schema.
+async fn warn_of_other_schema<DB: Backend>(conn: &mut DB::Connection, route: &Route) -> sqlx::Result<()> {
+    let consumers: BTreeSet<&str> = handlers().map(|handler| handler.consumer).collect();
+    // A tenant is meant to have its own table. In the caller's transaction, a lookup that fails would abort it.
+    if consumers.is_empty() || route.tenant.is_some() || nesting::depth::<DB>(conn) > 0 {
+        return Ok(());
+    }
+    for finding in DB::examine_other_schema(conn, &consumers).await? {
+        finding.announce("another schema has this program's claims");
+    }
+    Ok(())
 }
 
 /// Sets up atomic commits on a cluster that needs it. If the server refuses, this only logs a warning, because

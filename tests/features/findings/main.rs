@@ -8,6 +8,7 @@
 )]
 
 mod engines;
+mod schemas;
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -37,6 +38,7 @@ async fn each_doctor_finding_that_no_other_suite_covers_disappears_after_its_sug
     walked.insert(renamed_consumer().await);
     walked.insert(two_tables("processed_messages").await);
     walked.insert(two_tables("processed_messages_archive").await);
+    walked.insert(schemas::moved().await);
     walked.insert(wrong_engine().await);
     walked.insert(wrong_encoding().await);
     walked.insert(no_journal().await);

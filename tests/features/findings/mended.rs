@@ -23,6 +23,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         return Err("usage: mended URL KEY".into());
     };
     let pool = PgPool::connect(url).await?;
+    idem::migrate(&pool).await?;
     println!("billed: {}", bill(&pool, key).await?.is_processed());
     println!("mailed: {}", mail(&pool, key).await?.is_processed());
     let mut report = idem::doctor(&pool).await?;

@@ -1,11 +1,13 @@
 //! The doctor's checks on PostgreSQL: the session, the search path, web roles and row-level security.
 
 mod by_day;
+mod other_schema;
 #[cfg(feature = "outbox")]
 mod outbox;
 mod sequences;
 mod table;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use sqlx::{PgConnection, PgPool, Postgres};
@@ -140,6 +142,10 @@ impl Inspect for Postgres {
             table(conn, "processed_messages_by_day", &key, findings).await?;
         }
         Ok(has_table)
+    }
+
+    async fn examine_other_schema(conn: &mut PgConnection, consumers: &BTreeSet<&str>) -> sqlx::Result<Vec<Finding>> {
+        other_schema::examine(conn, consumers).await
     }
 
     #[cfg(feature = "outbox")]
