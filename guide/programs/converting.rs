@@ -1,5 +1,6 @@
 //! The application of the chapter on converting, before and after. The tests run the chapter's own SQL.
 
+use idem::prelude::Json;
 use idem::{Outcome, idempotent};
 use idem_tests::Fixture;
 use sqlx::{PgConnection, PgPool};
@@ -166,4 +167,22 @@ async fn an_old_table_named_processed_messages_can_be_renamed_behind_a_view() ->
     sqlx::raw_sql("DROP VIEW processed_messages").execute(pool).await?;
     idem::migrate(pool).await?;
     db.close_with(0).await
+}
+
+#[derive(serde::Deserialize)]
+struct StripeEvent { id: String, user: i64 }
+
+#[idempotent(key = "event.id", consumer = "stripe-credits")]
+async fn credit(tx: &mut PgConnection, Json(event): Json<StripeEvent>) -> sqlx::Result<()> {
+    insert_order(tx, event.user).await.map(drop)
+}
+
+#[tokio::test]
+async fn a_key_from_the_payload_recognises_a_copied_claim() -> anyhow::Result<()> {
+    let fixture = Fixture::<sqlx::Postgres>::new().await;
+    let pool = &fixture.pool(1).await;
+    idem::migrate(pool).await?;
+    sqlx::raw_sql("INSERT INTO processed_messages (consumer, message_id) VALUES ('stripe-credits', 'evt_1')").execute(pool).await?;
+    assert!(credit(pool, Json(StripeEvent { id: "evt_1".into(), user: 7 })).await?.is_duplicate());
+    Ok(())
 }

@@ -10,11 +10,12 @@ mod tokens;
 use proc_macro2::TokenStream;
 use quote::ToTokens as _;
 use syn::ext::IdentExt as _;
-use syn::{Expr, ExprMethodCall, UnOp};
+use syn::{Expr, ExprMethodCall, FnArg, UnOp};
 
 use crate::args::Args;
 use crate::handler::{Effect, Handler};
 use crate::normal_form::scope::{Value, Variables};
+use crate::types::{generic_types, last_segment, vec_item};
 
 /// Methods that give the same key as their receiver.
 const CONVERSIONS: [&str; 9] = [
@@ -56,6 +57,9 @@ pub(crate) fn parts(handler: &Handler, args: &Args) -> Vec<(&'static str, String
     if let Some(message_type) = key.and_then(|key| message_type(key, &scope)) {
         parts.push(("message_type", message_type));
     }
+    if let Some(payload_type) = generic_payload_type(handler) {
+        parts.push(("payload_type", payload_type));
+    }
     parts.push(("body", tokens::hash(code(handler))));
     parts.push(("shape", tokens::hash(tokens::unformatted(code(handler)))));
     parts
@@ -87,6 +91,23 @@ fn message_type(key: &Expr, scope: &Variables<'_>) -> Option<String> {
         Expr::Tuple(tuple) => tuple.elems.iter().find_map(|part| message_type(part, scope)),
         other => value(other, scope).message_type(),
     }
+}
+
+/// Returns the name of the type inside a `Json` parameter if that type has arguments, such as `Event` for a
+/// `Json<Event<Order>>`. The message's type is then `Order`, although the key reads from the `Event`.
+fn generic_payload_type(handler: &Handler) -> Option<String> {
+    handler.parameters().find_map(|input| {
+        let FnArg::Typed(parameter) = input else { return None };
+        let json = last_segment(&parameter.ty).filter(|segment| segment.ident == "Json")?;
+        let payload = generic_types(json).next()?;
+        let payload = last_segment(vec_item(payload).unwrap_or(payload))?;
+        let is_generic = generic_types(payload).next().is_some();
+        if is_generic {
+            Some(payload.ident.unraw().to_string())
+        } else {
+            None
+        }
+    })
 }
 
 /// Returns the body together with the `call` of each effect. Startup uses their hash to detect work that was moved to

@@ -178,3 +178,10 @@ fn p21_each_spelling_of_a_provider_normalizes_to_a_fixed_name() {
         assert_eq!(super::provider(&handler.effects[0]), golden);
     }
 }
+
+#[test]
+fn p21_only_a_generic_payload_has_a_type_apart_from_the_messages() {
+    let payload_type = |parameters| part("payload_type", "key = event.id, consumer = \"c\"", parameters, "");
+    assert_eq!(payload_type("Json(event): Json<Event<Paid>>").as_deref(), Some("Event"));
+    assert_eq!(payload_type("Json(event): Json<Paid>"), None);
+}

@@ -14,7 +14,7 @@ use idem_tests::findings::{Suite, assert_all};
 use sqlx::{Sqlite, SqliteConnection, SqlitePool};
 
 use crate::assert_has;
-use crate::sketch::{days, handler, service, service_in};
+use crate::sketch::{days, handler, plain_program, service, service_in};
 
 #[idempotent(key = "id", consumer = "greet", redelivery = "1d", retain = "9d")]
 async fn greet(tx: &mut SqliteConnection, MessageId(id): MessageId) -> sqlx::Result<()> {
@@ -211,6 +211,21 @@ async fn each_warning_or_error_about_declarations_disappears_after_its_suggested
     actions.apply_adoption(&plan).await.unwrap();
     on_two = service_in("copy", &[book().on("settled"), book().on("settled").inbox("copy")]);
     walk.expect(&start(&on_two).await, "before the adoption");
+
+    execute(
+        &pool,
+        "INSERT INTO processed_messages (consumer, message_id) VALUES ('credit', 'evt_1')",
+    )
+    .await;
+    let credit = || handler("credit").inbox("hooks").on("stripe:paid");
+    let by_id = service(&[credit()]);
+    walk.expect(&start(&by_id).await, "none of them begins");
+    start(&plain_program(&[handler("credit").in_crate("web")])).await;
+    let by_payload = service(&[credit().with("key", "Json.id")]);
+    walk.expect(&start(&by_payload).await, "from another crate");
+    assert_eq!(start(&by_payload).await, []);
+    execute(&pool, "DROP TABLE idem_declarations").await;
+    walk.expect(&start(&by_id).await, "none of them begins");
 
     assert_all(Suite::Declarations, &walk.0);
 }

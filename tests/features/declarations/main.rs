@@ -22,6 +22,7 @@ mod strangers;
 mod postgres {
     type Db = sqlx::Postgres;
     mod acceptances;
+    mod first_routes;
     mod keys;
     mod moves;
     mod owners;
@@ -36,6 +37,7 @@ mod postgres {
 mod mysql {
     type Db = sqlx::MySql;
     mod acceptances;
+    mod first_routes;
     mod keys;
     mod moves;
     mod owners;
@@ -50,6 +52,7 @@ mod mysql {
 mod sqlite {
     type Db = sqlx::Sqlite;
     mod acceptances;
+    mod first_routes;
     mod keys;
     mod moves;
     mod owners;

@@ -11,6 +11,7 @@ use idem::retention::Retain;
 pub(crate) struct Sketch {
     pub(crate) consumer: String,
     pub(crate) function: String,
+    crate_name: &'static str,
     /// The parts of the normal form. A later one replaces an earlier one.
     parts: Vec<(&'static str, String)>,
     effects: Vec<(&'static str, &'static str, bool)>,
@@ -24,6 +25,7 @@ pub(crate) fn handler(consumer: &str) -> Sketch {
     Sketch {
         consumer: consumer.to_owned(),
         function: consumer.to_owned(),
+        crate_name: "shop",
         parts: vec![("key", "MessageId".to_owned()), ("body", consumer.to_owned())],
         effects: Vec::new(),
         windows: Vec::new(),
@@ -49,6 +51,11 @@ impl Sketch {
 
     pub(crate) fn named(mut self, function: &str) -> Self {
         function.clone_into(&mut self.function);
+        self
+    }
+
+    pub(crate) fn in_crate(mut self, name: &'static str) -> Self {
+        self.crate_name = name;
         self
     }
 
@@ -117,7 +124,7 @@ impl Sketch {
         let mut handler = Handler::new(leak(&self.consumer), leak(&self.function), "")
             .normal_form(parts.leak())
             .effect_facts(effects.leak())
-            .at("shop", "", 0);
+            .at(self.crate_name, "", 0);
         for (argument, window) in &self.windows {
             handler = match *argument {
                 "retain" => handler.retain(*window),

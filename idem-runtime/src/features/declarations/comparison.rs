@@ -131,6 +131,11 @@ impl<'a> Comparison<'a> {
             .any(|old| old.declaration.address() == Some(address))
     }
 
+    /// Whether any recorded declaration of this consumer has a route.
+    pub(super) fn was_routed(&self, consumer: &str) -> bool {
+        self.recorded_for(consumer).any(|old| old.is_routed())
+    }
+
     /// Whether the starting program has a `Consumer` with this address.
     pub(super) fn runs(&self, address: &Address) -> bool {
         self.declared
@@ -184,7 +189,7 @@ impl<'a> Comparison<'a> {
     /// Guesses whether two functions without routes receive the same messages: they are in the same crate, and have the
     /// same path, body or message type.
     pub(super) fn look_alike(&self, old: OldDeclaration<'_>, new: &Declaration) -> bool {
-        if self.recorded_for(old.consumer).any(|other| other.is_routed()) {
+        if self.was_routed(old.consumer) {
             return false;
         }
         let old = old.declaration;
@@ -214,7 +219,7 @@ impl<'a> Comparison<'a> {
             // another of its roles (the same binary, started with other routes) routes. Leave the comparison to that
             // role, and compare here only if the program is not a service.
             (Some(_), None) => is_same_function && self.program.routes.is_none(),
-            (None, Some(_)) => is_same_function && !self.recorded_for(old.consumer).any(|other| other.is_routed()),
+            (None, Some(_)) => (is_same_function || self.is_renamed(old, new)) && !self.was_routed(old.consumer),
             (None, None) => is_same_function || self.is_renamed(old, new),
         }
     }
@@ -222,12 +227,17 @@ impl<'a> Comparison<'a> {
     /// Whether `new` looks like `old` under another name: the old function disappeared, and the new one appeared in the
     /// same crate. A function in another crate may belong to another program.
     fn is_renamed(&self, old: OldDeclaration<'_>, new: &Declaration) -> bool {
+        self.appears_in_place_of(old, new) && old.declaration.crate_name() == new.crate_name()
+    }
+
+    /// Whether the program lacks the function of `old`, and `new` is a function that was not recorded for its consumer.
+    pub(super) fn appears_in_place_of(&self, old: OldDeclaration<'_>, new: &Declaration) -> bool {
         let has_disappeared = !self
             .declared_for(old.consumer)
             .any(|other| other.function == old.declaration.function);
         let is_new = !self
             .recorded_for(old.consumer)
             .any(|other| other.is_current() && other.declaration.function == new.function);
-        has_disappeared && is_new && old.declaration.crate_name() == new.crate_name()
+        has_disappeared && is_new
     }
 }

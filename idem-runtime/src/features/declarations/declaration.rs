@@ -99,14 +99,16 @@ pub struct Switch {
     pub from: i64,
 }
 
+/// Looks up a part of the handler in the attribute's normal form, which harmless edits do not change.
+pub(super) fn normal_form_part(handler: &Handler, wanted: &str) -> Option<&'static str> {
+    let found = handler.normal_form.iter().find(|(name, _)| *name == wanted);
+    found.map(|(_, value)| *value)
+}
+
 impl Declaration {
     /// Describes a handler's keys, effects and route in the form that is stored, and compared at later starts.
     pub(super) fn new(handler: &Handler, tenant: Option<&str>, route: Option<Route>) -> Self {
-        // Looks up a part of the handler in the attribute's normal form, which harmless edits do not change.
-        let part = |wanted: &str| {
-            let found = handler.normal_form.iter().find(|(name, _)| *name == wanted);
-            found.map(|(_, value)| (*value).to_owned())
-        };
+        let part = |name| normal_form_part(handler, name).map(str::to_owned);
         let effects = handler.effect_facts.iter().map(|effect| Effect {
             name: effect.name.to_owned(),
             provider: Provider {
@@ -140,6 +142,23 @@ impl Declaration {
         }
     }
 
+    /// Returns the declaration that the function would have if it took its payload as this type, and not as `Json`.
+    pub(super) fn without_json(&self, payload_type: &str) -> Self {
+        let mut plain = self.clone();
+        let keys = &mut plain.keys;
+        let optional = [
+            &mut keys.business_key,
+            &mut keys.version,
+            &mut keys.gapless,
+            &mut keys.time,
+            &mut keys.fingerprint,
+        ];
+        for expression in optional.into_iter().flatten().chain([&mut keys.key]) {
+            *expression = replace_name(expression, "Json", payload_type);
+        }
+        plain
+    }
+
     /// The crate that holds the function.
     pub(super) fn crate_name(&self) -> &str {
         self.function.split("::").next().unwrap_or_default()
@@ -161,6 +180,20 @@ impl Declaration {
     pub(super) fn effect(&self, name: &str) -> Option<&Effect> {
         self.effects.iter().find(|effect| effect.name == name)
     }
+}
+
+/// Replaces a name in an expression, except where it is only a part of a longer one.
+fn replace_name(expression: &str, old: &str, new: &str) -> String {
+    let ends_name = |c: char| !c.is_alphanumeric() && c != '_';
+    let mut replaced = String::new();
+    for piece in expression.split_inclusive(ends_name) {
+        if piece.trim_end_matches(ends_name) == old {
+            replaced.push_str(&piece.replace(old, new));
+        } else {
+            replaced.push_str(piece);
+        }
+    }
+    replaced
 }
 
 impl Provider {

@@ -113,15 +113,8 @@ impl Facts {
         };
         let mut guard = ConnectionGuard::acquire(pool).await?;
 
-        // Look for claims, also in the table that is partitioned by day if it exists.
-        let mut claim_tables = vec!["processed_messages"];
-        if let Some(find) = DB::FIND_CLAIMS_BY_DAY
-            && !autonomous::run(&mut guard, find).await?.rows.is_empty()
-        {
-            claim_tables.push("processed_messages_by_day");
-        }
         facts.with_old_claims_only = displaced(program, stored);
-        for table in claim_tables {
+        for table in claim_tables(&mut guard).await? {
             for consumer in facts.with_old_claims_only.clone() {
                 let query = recent_claim::<DB>(table, &consumer, stored);
                 if !autonomous::run(&mut guard, &query).await?.rows.is_empty() {
@@ -188,6 +181,17 @@ impl Facts {
         let types = self.waiting_types.get(&address.name).into_iter().flatten();
         types.map(|(kind, waiting)| (kind.as_str(), *waiting))
     }
+}
+
+/// Lists the tables of claims, including the one that is partitioned by day if it exists.
+pub(super) async fn claim_tables<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>) -> Result<Vec<&'static str>, Error> {
+    let mut tables = vec!["processed_messages"];
+    if let Some(find) = DB::FIND_CLAIMS_BY_DAY
+        && !autonomous::run(guard, find).await?.rows.is_empty()
+    {
+        tables.push("processed_messages_by_day");
+    }
+    Ok(tables)
 }
 
 /// Returns the consumers that the program does not route, and whose types one of its handlers is about to get.

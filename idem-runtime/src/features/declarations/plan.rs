@@ -10,6 +10,7 @@ use crate::features::declarations::facts::Facts;
 use crate::features::declarations::hazard::{Hazard, HazardKind, Stake};
 use crate::features::declarations::history::{self, Fate};
 use crate::features::declarations::lost_routes;
+use crate::features::declarations::prefixes::NewPrefix;
 use crate::features::declarations::program::{NewDeclaration, Program};
 use crate::features::declarations::record::{Change, EntryStatus, THE_PROGRAM};
 use crate::features::declarations::refusal::{Refusal, how_to_accept};
@@ -54,7 +55,7 @@ struct Decisions {
 
 /// Compares a starting program's handlers with the recorded ones, and decides whether it may start. Returns that
 /// verdict, together with `next`: the records as they are to be written.
-pub(super) fn plan(program: &Program, stored: &Snapshot, facts: &Facts) -> StartPlan {
+pub(super) fn plan(program: &Program, stored: &Snapshot, facts: &Facts, prefixes: &[NewPrefix]) -> StartPlan {
     let mut next = stored.clone();
     let mut decisions = Decisions::default();
 
@@ -83,6 +84,10 @@ pub(super) fn plan(program: &Program, stored: &Snapshot, facts: &Facts) -> Start
     for hazard in &hazards {
         decisions.decide(hazard, &comparison, stored);
     }
+    for prefix in prefixes {
+        decisions.decide_prefix(prefix, &comparison);
+    }
+    decisions.findings.extend(keys::moves_between_crates(&comparison));
     if decisions.is_refused() {
         return decisions.refuse(stored.clone());
     }
@@ -214,6 +219,20 @@ impl Decisions {
                 self.refused.insert(hazard.change.clone(), hazard.description());
                 self.findings.push(error(hazard, stake, comparison.now));
             }
+        }
+    }
+
+    /// Refuses the start unless the change is accepted, or a process without a record already runs the handler.
+    fn decide_prefix(&mut self, prefix: &NewPrefix, comparison: &Comparison<'_>) {
+        let change = prefix.change();
+        if comparison.program.accepted.contains(&change) || comparison.stored.is_accepted(&change) {
+            self.accepted.insert(change, prefix.description());
+        } else if comparison.to_compare().any(|new| new.consumer == prefix.consumer) {
+            self.has_lasting_refusal = true;
+            self.refused.insert(change, prefix.description());
+            self.findings.push(prefix.error());
+        } else {
+            self.findings.push(prefix.warning());
         }
     }
 

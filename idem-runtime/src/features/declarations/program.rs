@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::features::declarations::declaration::{Address, Declaration, Route};
+use crate::features::declarations::declaration::{Address, Declaration, Route, normal_form_part};
 use crate::registry::Handler;
 
 /// A program's handlers, routes and settings. A `Service` and [`declare`](crate::declare()) fill this in.
@@ -40,6 +40,8 @@ pub(super) struct NewDeclaration {
     pub(super) declaration: Declaration,
     /// A hash of the body that formatting does not change.
     pub(super) shape: String,
+    /// The name of the type that `Json` stands for in the keys, if it is known.
+    pub(super) payload_type: Option<&'static str>,
 }
 
 impl Program {
@@ -66,10 +68,11 @@ impl Program {
     pub(super) fn declarations(&self) -> Vec<NewDeclaration> {
         let declare = |handler: &'static Handler, route: Option<Route>| {
             let declaration = Declaration::new(handler, self.tenant.as_deref(), route);
-            let shape = handler.normal_form.iter().find(|(name, _)| *name == "shape");
+            let part = |name| normal_form_part(handler, name);
             NewDeclaration {
                 consumer: handler.consumer,
-                shape: shape.map_or(declaration.body.as_str(), |(_, shape)| shape).to_owned(),
+                shape: part("shape").unwrap_or(&declaration.body).to_owned(),
+                payload_type: part("payload_type").or(part("message_type")),
                 declaration,
             }
         };

@@ -23,7 +23,8 @@ use crate::error::letter::LetterError;
 use crate::features::declarations::declaration::Address;
 use crate::features::declarations::facts::Facts;
 use crate::features::declarations::lost_routes::{self, FormerRoute};
-use crate::features::declarations::plan::{StartPlan, plan};
+use crate::features::declarations::plan::{self, StartPlan};
+use crate::features::declarations::prefixes::{self, NewPrefix};
 use crate::features::declarations::program::Program;
 use crate::features::declarations::refusal::{DeclareError, Refusal};
 use crate::features::declarations::table::Snapshot;
@@ -48,12 +49,24 @@ pub struct Started {
     pub former_routes: Vec<FormerRoute>,
 }
 
+/// What the database holds about a starting program.
+struct Reading {
+    stored: Snapshot,
+    facts: Facts,
+    prefixes: Vec<NewPrefix>,
+}
+
 #[allow(clippy::missing_errors_doc, reason = "the type of the error says why")]
 impl Program {
     /// Compares the program with the records, and writes nothing. Unlike a start, it fails if it cannot read them,
     /// unless the database is new.
     pub async fn check<DB: Backend>(&self, pool: &Pool<DB>) -> Result<Started, DeclareError> {
-        let Some((stored, plan)) = self.plan(pool).await? else {
+        let Some(Reading {
+            stored,
+            facts,
+            prefixes,
+        }) = self.read(pool).await?
+        else {
             if is_new(pool).await? {
                 return Ok(in_new_database());
             }
@@ -65,7 +78,7 @@ impl Program {
             let what = format!("the record of the handler `{consumer}` is damaged, or from a newer release of idem");
             return Err(unchecked(&what));
         }
-        self.started(plan)
+        self.started(plan::plan(self, &stored, &facts, &prefixes))
     }
 
     fn started(&self, plan: StartPlan) -> Result<Started, DeclareError> {
@@ -81,10 +94,17 @@ impl Program {
     pub async fn start<DB: Backend>(&self, pool: &Pool<DB>) -> Result<Started, DeclareError> {
         let began = Instant::now();
         loop {
-            let Some((stored, plan)) = self.plan(pool).await? else {
+            let Some(Reading {
+                stored,
+                facts,
+                prefixes,
+            }) = self.read(pool).await?
+            else {
                 // The tables cannot be read, so start unchecked, with a warning.
-                return Ok(unrecorded(Vec::new()));
+                let prefixes = prefixes::find(pool, self, &Snapshot::default()).await?;
+                return Ok(unrecorded(self.warn_of(&prefixes)));
             };
+            let plan = plan::plan(self, &stored, &facts, &prefixes);
 
             // Only a running process causes the refusal. It may have just been killed, so wait for it to fall silent.
             if plan.may_pass_soon && began.elapsed() < WAIT_FOR_SILENCE {
@@ -105,9 +125,12 @@ impl Program {
             // repeated.
             match stored.replace(pool, &plan.next, &pauses).await {
                 Ok(true) => return self.started(plan),
-                // This user may read the tables but not write them. The verdict still applies.
+                // This user may read the tables but not write them. The verdict still applies, except about new prefixes,
+                // because an earlier start could not have recorded its routes either.
                 Err(Error::Database { source, .. }) if codes::is_denied(&source) => {
-                    return Ok(unrecorded(plan.verdict?));
+                    let mut findings = plan::plan(self, &stored, &facts, &[]).verdict?;
+                    findings.extend(self.warn_of(&prefixes));
+                    return Ok(unrecorded(findings));
                 }
                 Err(error) => return Err(error.into()),
                 // Another process wrote first, so compare again. Each retry means that one start succeeded, so there is
@@ -130,18 +153,29 @@ impl Program {
         Ok(consumers)
     }
 
-    /// Reads the records and the facts, and decides about the start. Returns `None` if the tables cannot be read.
+    /// Reads what the decision about the start needs. Returns `None` if the tables cannot be read.
     ///
     /// The records are read first, because a program records its start before it writes any claim.
-    async fn plan<DB: Backend>(&self, pool: &Pool<DB>) -> Result<Option<(Snapshot, StartPlan)>, Error> {
+    async fn read<DB: Backend>(&self, pool: &Pool<DB>) -> Result<Option<Reading>, Error> {
         let stored = Snapshot::read(&mut ConnectionGuard::acquire(pool).await?).await?;
         let Some(stored) = stored else { return Ok(None) };
         let mut facts = Box::pin(Facts::gather(pool, self, &stored)).await?;
         for inbox in lost_routes::inboxes(self, &stored, &facts.fleet) {
             facts.read_waiting_types(pool, inbox).await?;
         }
-        let plan = plan(self, &stored, &facts);
-        Ok(Some((stored, plan)))
+        let prefixes = prefixes::find(pool, self, &stored).await?;
+        Ok(Some(Reading {
+            stored,
+            facts,
+            prefixes,
+        }))
+    }
+
+    fn warn_of(&self, prefixes: &[NewPrefix]) -> Vec<Finding> {
+        let unaccepted = prefixes
+            .iter()
+            .filter(|prefix| !self.accepted.contains(&prefix.change()));
+        unaccepted.map(NewPrefix::warning).collect()
     }
 }
 

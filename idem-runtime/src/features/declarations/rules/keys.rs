@@ -4,9 +4,14 @@ use crate::features::declarations::comparison::{Comparison, OldDeclaration};
 use crate::features::declarations::declaration::{Declaration, Keys};
 use crate::features::declarations::hazard::{Hazard, HazardKind, change_name};
 use crate::features::declarations::program::NewDeclaration;
+use crate::util::finding::Finding;
 
 const KEEP_THE_KEY: &str = "restore the old declaration; for new messages that need another, give them a new type, and a \
     handler with a new `consumer`";
+
+/// A handler's parameters change when it gets its first route, so the same key may only be spelled differently.
+const COMPARE_THE_KEYS: &str = "keep the `consumer`; accept the change if each message's keys are still stored as the same \
+    text, and otherwise read the old keys from the payload";
 
 const KEEP_THE_EFFECT: &str = "restore the old declaration, for a renamed parameter with `name = \"…\"`; or pause the handler, \
     and accept the change once `idem effects list` shows none of its calls, or with `no_ledger` once its queue is empty";
@@ -31,9 +36,12 @@ pub(crate) fn hazards<'a>(comparison: &Comparison<'a>) -> Vec<Hazard<'a>> {
             .clone()
             .filter(|old| is_same(old.declaration, &new.declaration));
         for old in predecessors.filter(OldDeclaration::is_current) {
-            let Some(difference) = difference(old.declaration, &new.declaration) else {
+            let Some(difference) = difference_from_record(old.declaration, new) else {
                 continue;
             };
+            if identical.clone().next().is_some() && only_loses_json(old.declaration, &new.declaration) {
+                continue;
+            }
             // Two functions of one consumer may receive the same messages with different keys. Report no change if both
             // are already stored and the program still has both.
             if identical.clone().any(|other| other.is_current()) && lives_on(comparison, old) {
@@ -54,6 +62,60 @@ pub(crate) fn hazards<'a>(comparison: &Comparison<'a>) -> Vec<Hazard<'a>> {
         }
     }
     hazards
+}
+
+/// Warns of each handler that gets its first route, and whose consumer was recorded with other keys in another crate. That
+/// is no refusal, because the recorded function may belong to another program.
+pub(crate) fn moves_between_crates(comparison: &Comparison<'_>) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for new in comparison.to_compare() {
+        let gets_first_route = new.declaration.route.is_some() && !comparison.was_routed(new.consumer);
+        if !gets_first_route || !comparison.facts.with_claims.contains(new.consumer) {
+            continue;
+        }
+        for old in comparison.recorded_for(new.consumer).filter(OldDeclaration::is_current) {
+            if old.declaration.crate_name() != new.declaration.crate_name()
+                && comparison.appears_in_place_of(old, &new.declaration)
+                && let Some(difference) = difference_from_record(old.declaration, new)
+            {
+                let what = format!(
+                    "if the handler `{}` has moved here from another crate, it {}\n  recorded: {}\n  this program: {}",
+                    new.consumer, difference.what, old.declaration, new.declaration
+                );
+                let remedy = "if both functions get the same messages, stop this program, and make its keys the same text \
+                    as the recorded ones; otherwise there is nothing to do";
+                findings.push(Finding::warning("declaration", what, remedy));
+            }
+        }
+    }
+    findings
+}
+
+/// Like [`difference`], but allows for a function without a route that moves into a service. Its parameter then changes
+/// from `&Paid` to `Json<Paid>`, so `Paid.id` and `Json.id` are one key.
+fn difference_from_record(old: &Declaration, new: &NewDeclaration) -> Option<Difference> {
+    let mut found = difference(old, &new.declaration)?;
+    if old.route.is_some() {
+        return Some(found);
+    }
+    if old.message_type == new.declaration.message_type
+        && old.keys.key != new.declaration.keys.key
+        && let Some(payload_type) = new.payload_type
+    {
+        found = difference(old, &new.declaration.without_json(payload_type))?;
+    }
+    if new.declaration.route.is_some() && found.remedy == KEEP_THE_KEY {
+        found.remedy = COMPARE_THE_KEYS;
+    }
+    Some(found)
+}
+
+/// Whether `new` is what `old` was before it moved into a service, with the same keys.
+fn only_loses_json(old: &Declaration, new: &Declaration) -> bool {
+    let Some(message_type) = &old.message_type else {
+        return false;
+    };
+    new.route.is_none() && difference(&old.without_json(message_type), new).is_none()
 }
 
 fn is_same(old: &Declaration, new: &Declaration) -> bool {
