@@ -352,6 +352,9 @@ impl<DB: Backend> Runner<DB> {
         let opening = reader.open(&incoming.payload, &incoming.headers);
         let key = reader.lane(&incoming.payload, &incoming.headers, incoming.key.as_deref(), &opening);
         let key = if is_new { key } else { None };
+        if key.is_some() {
+            origin::mark_as_ordered(&mut incoming);
+        }
         let copy_key = copy_key(&reader, &incoming, &opening);
         if is_new && let Ok(opened) = &opening {
             self.inspect(&incoming, opened.as_deref(), key.as_deref(), &work.sample);

@@ -16,7 +16,7 @@ use crate::message::origin::{self, POSITION, PRODUCER_ID};
 
 pub(crate) type Headers = [(String, Vec<u8>)];
 
-const EVENT_KEY: &str = "event-key";
+const EVENT_KEY: &str = decode::EVENT_KEY;
 
 /// The prefixes of CloudEvents attributes in headers: for NATS and HTTP, for Kafka, and two for AMQP.
 pub(crate) const CLOUD_EVENTS_PREFIXES: [&str; 4] = ["ce-", "ce_", "cloudEvents_", "cloudEvents:"];

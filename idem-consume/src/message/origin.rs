@@ -4,7 +4,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use idem::Received;
-use idem::decode::{MISSING_FIELD, TOMBSTONE, exact_header};
+use idem::decode::{EVENT_KEY, MISSING_FIELD, ORDERED, TOMBSTONE, exact_header};
 
 use crate::brokers::Incoming;
 
@@ -63,6 +63,13 @@ pub(crate) fn stamp(message: &mut Incoming) {
         if let Some(value) = value.filter(|value| !value.is_empty()) {
             message.headers.push((name.to_owned(), value.to_vec()));
         }
+    }
+}
+
+/// Marks a message that has an ordering key, so that an operator is warned before replaying its dead letter.
+pub(crate) fn mark_as_ordered(message: &mut Incoming) {
+    if exact_header(&message.headers, EVENT_KEY).is_none_or(<[u8]>::is_empty) {
+        message.headers.push((ORDERED.to_owned(), b"true".to_vec()));
     }
 }
 

@@ -13,7 +13,7 @@ pub(crate) const CAUSATION_ID: &str = "causation-id";
 pub(crate) const CORRELATION_ID: &str = "correlation-id";
 pub(crate) const CONTENT_TYPE: &str = "content-type";
 pub(crate) const EVENT_NAME: &str = "event-name";
-pub(crate) const EVENT_KEY: &str = "event-key";
+pub(crate) const EVENT_KEY: &str = decode::EVENT_KEY;
 /// The header with the trace and the parent span, from <https://www.w3.org/TR/trace-context/>.
 pub(crate) const TRACEPARENT: &str = "traceparent";
 pub(crate) const TRACESTATE: &str = "tracestate";

@@ -12,4 +12,4 @@ pub(crate) mod json;
 pub use crate::util::decode::cause::envelope;
 #[cfg(feature = "json")]
 pub use crate::util::decode::field::field;
-pub use crate::util::decode::headers::{MISSING_FIELD, TOMBSTONE, exact_header, header};
+pub use crate::util::decode::headers::{EVENT_KEY, MISSING_FIELD, ORDERED, TOMBSTONE, exact_header, header};

@@ -6,11 +6,12 @@ use axum::body::Body;
 use axum::http::Request;
 use idem::error::Marked;
 use idem::inbox::State as Waits;
+use idem::operator::{Actions, LetterAction};
 use idem::{Event, Tx, idempotent};
 use idem_consume::inbox::{Waiting, Webhook};
 use idem_consume::service::{Harness, Json, MessageId, State};
 use idem_consume::testing::InMemory;
-use idem_consume::{Consumer, Id, Inbox, Service};
+use idem_consume::{Consumer, Id, Inbox, Order, Service};
 use idem_tests::consuming::until;
 use tower::ServiceExt as _;
 
@@ -299,4 +300,37 @@ async fn p14_a_service_refuses_to_start_its_default_relay_while_another_process_
     assert!(refusal.contains("call `relay_elsewhere()`"), "{refusal}");
     start_and_stop(world.short_form().on("book", book).relay_elsewhere()).await;
     other_role.stop().await;
+}
+
+#[tokio::test]
+async fn p18_a_brokers_dead_letter_gets_the_warning_about_order_only_if_its_consumer_keeps_one() {
+    for (order, warnings) in [(Order::Field("/customer"), 1), (Order::Any, 0)] {
+        let world = World::new().await;
+        let broker = InMemory::new();
+        broker.publish_to("paid", "pro", &[], r#"{"customer": 7}"#);
+        world.script.fail("book", Fault::Permanent);
+        let consumer = Consumer::new("plans", broker, Id::Producer).order(order);
+        let running = Running::start(world.service(consumer.on("paid", book)));
+        until("the dead letter", async || world.letters().await.len() == 1).await;
+        running.stop().await;
+
+        let actions = Actions::new(&world.pool, "a test");
+        let all = idem::failures::Filter::all();
+        let plan = actions.plan_letters(LetterAction::Replay(None), &all, 1).await.unwrap();
+        assert_eq!(plan.warnings().len(), warnings, "{plan:?}");
+    }
+}
+
+#[tokio::test]
+async fn p21_a_first_webhook_route_is_refused_if_its_handler_has_claims_without_the_senders_name() {
+    let world = World::new().await;
+    world
+        .execute("INSERT INTO processed_messages (consumer, message_id) VALUES ('books', 'evt_1')")
+        .await;
+    let service = || world.short_form().serve("127.0.0.1:0", ());
+    for pattern in ["stripe:paid", "#"] {
+        let text = refusal(service().webhook("/stripe", stripe()).on(pattern, book)).await;
+        assert!(text.contains("none of them begins with `stripe:`"), "{text}");
+    }
+    start_and_stop(service().webhook("/stripe", stripe().unnamed()).on("paid", book)).await;
 }

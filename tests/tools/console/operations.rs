@@ -35,6 +35,7 @@ macro_rules! through_both {
 }
 
 through_both! {
+    p18_a_replay_warns_of_later_messages_only_if_its_dead_letter_has_an_ordering_key
     a_drop_skips_dead_letters_that_change_during_its_confirmation
     p13_an_external_call_cannot_be_marked_undone_while_its_dead_letter_awaits_replay
     p13_a_bulk_replay_skips_and_lists_dead_letters_whose_charge_was_refunded
@@ -503,4 +504,30 @@ async fn operator_changes_succeed_unrecorded_when_the_history_table_is_missing(s
     front.make(Change::Drop("dead")).await.done(&["nothing was recorded"]);
     assert_eq!(store.states().await, [""; 0]);
     assert_eq!(Pruner::new(&store.pool).run_once().await.unwrap().records, 0);
+}
+
+async fn p18_a_replay_warns_of_later_messages_only_if_its_dead_letter_has_an_ordering_key(
+    store: &Store<Db>,
+    front: &Front,
+) {
+    for (id, key) in [("pro", "customer-7"), ("team", "customer-8"), ("keyless", "")] {
+        let received = Received::new("{}").header("event-key", key);
+        let put = store
+            .letters
+            .put(Delivery::of("billing", id), &received, "no such plan");
+        assert!(matches!(put.await.unwrap(), Put::Stored(_)));
+    }
+    assert!(store.idem("dead show 1").done().contains("its ordering key"));
+    assert!(!store.idem("dead show 3").done().contains("its ordering key"));
+
+    let warning = "later messages of that key may have been applied";
+    has(
+        &store.idem("dead replay --all --dry-run").done(),
+        &["ordering key: 1, 2.", warning],
+    );
+    front.make(Change::Replay(1)).await.done(&[warning]);
+    front.make(Change::Correct(2, "[]")).await.done(&[warning]);
+    let keyless = front.make(Change::Replay(3)).await;
+    assert!(!keyless.text.contains("ordering"), "{keyless:?}");
+    assert_eq!(store.states().await, ["1 replay", "2 replay", "3 replay"]);
 }

@@ -69,11 +69,15 @@ pub(super) async fn run<DB: Backend>(letters: &Letters<'_, DB>, args: &ReplayArg
 
     // Mention the given ids that match nothing, and describe the selection.
     note_unmatched(&change.filter, document.selected);
-    let summary = format!(
-        "{}\n\n{}",
-        list::summary(&groups),
-        action::sentences(&[], &plan.warnings())
-    );
+    let mut warnings = plan.warnings();
+    if !change.dry_run
+        && let Some(warning) = plan.order_warning()
+    {
+        // Print this warning at once, because the summary only appears after the letters are marked.
+        terminal::note(format!("warning: {warning}"));
+        warnings.retain(|other| *other != warning);
+    }
+    let summary = format!("{}\n\n{}", list::summary(&groups), action::sentences(&[], &warnings));
     let how = match (&payload, args.rate) {
         (Some(_), _) => " with the corrected payload".to_owned(),
         (None, Some(rate)) => format!(" at up to {} per second for each consumer", text::number(rate)),

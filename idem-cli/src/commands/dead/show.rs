@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use idem::Backend;
+use idem::decode::{EVENT_KEY, ORDERED, exact_header};
 use idem::effects::Entry;
 use idem::failures::{Contents, Filter, State};
 use idem::operator::Record;
@@ -124,6 +125,11 @@ fn properties<DB: Backend>(
     }
     if let Some(version) = letter.version {
         line("version", &version.to_string());
+    } else if has_ordering_key(contents) {
+        line(
+            "order",
+            "later messages of its ordering key may have been applied; a replay comes after them",
+        );
     }
 
     let meaning = match letter.state {
@@ -178,4 +184,9 @@ fn properties<DB: Backend>(
 
     line("payload", &size(contents.received.payload()));
     out
+}
+
+fn has_ordering_key(contents: &Contents) -> bool {
+    let has_value = |name| exact_header(contents.received.headers(), name).is_some_and(|value| !value.is_empty());
+    has_value(EVENT_KEY) || has_value(ORDERED)
 }

@@ -8,6 +8,12 @@ pub const TOMBSTONE: &str = "idem-origin-tombstone";
 /// The header in which `idem-consume` names the payload's field, if a Redis entry lacks that field.
 pub const MISSING_FIELD: &str = "idem-origin-missing-field";
 
+/// The header with the ordering key of an event from the outbox or the inbox.
+pub const EVENT_KEY: &str = "event-key";
+
+/// The header with which `idem-consume` marks a message that has an ordering key, but no [`EVENT_KEY`].
+pub const ORDERED: &str = "idem-origin-ordered";
+
 /// Returns the value of the last header with exactly this name.
 #[must_use]
 pub fn exact_header<'h>(headers: &'h Headers, name: &str) -> Option<&'h [u8]> {

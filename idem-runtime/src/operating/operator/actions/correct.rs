@@ -15,7 +15,7 @@ use crate::features::dead_letters::table::DeadLetters;
 use crate::features::history::entry::Action;
 use crate::features::history::recorder::Recorder;
 use crate::operating::operator::actions::Actions;
-use crate::operating::operator::actions::letters::plan::{LetterAction, LetterPlan, repeats_undone};
+use crate::operating::operator::actions::letters::plan::{LetterAction, LetterPlan, out_of_order, repeats_undone};
 use crate::operating::operator::actions::letters::row::{PlannedLetter, lock};
 use crate::operating::operator::actions::outcome::{
     ActionError, Applied, Disposition, Objection, ObjectionKind, changed,
@@ -33,7 +33,7 @@ pub struct CorrectionPlan {
     /// The letter, with the payload that would be replaced.
     pub contents: Contents,
     planned: PlannedLetter,
-    has_undone: bool,
+    warnings: Vec<String>,
 }
 
 impl CorrectionPlan {
@@ -48,11 +48,7 @@ impl CorrectionPlan {
     /// Describes the consequences that may cost money, in whole sentences.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
-        if self.has_undone {
-            vec![repeats_undone(&self.planned.id.to_string())]
-        } else {
-            Vec::new()
-        }
+        self.warnings.clone()
     }
 
     /// Returns a snapshot of the letter's state. A web form can carry it to another process, which plans again and
@@ -102,13 +98,18 @@ impl<DB: Backend> Actions<DB> {
         };
 
         // A correction ends in a replay, so object if the letter's state allows none. Also find out whether the replay
-        // would repeat an effect that was undone, such as a refunded charge.
+        // would repeat an effect that was undone, such as a refunded charge, or come after later messages of its key.
         LetterAction::Replay(None).check(Some(planned.state))?;
-        let has_undone = !self.undone_among(&Filter::all().ids([id])).await?.is_empty();
+        let only = Filter::all().ids([id]);
+        let mut warnings = Vec::new();
+        if !self.undone_among(&only).await?.is_empty() {
+            warnings.push(repeats_undone(&id.to_string()));
+        }
+        warnings.extend(out_of_order(&self.ordered_among(&only).await?));
         Ok(CorrectionPlan {
             contents,
             planned,
-            has_undone,
+            warnings,
         })
     }
 

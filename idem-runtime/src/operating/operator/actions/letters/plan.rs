@@ -16,6 +16,7 @@ use crate::operating::operator::actions::letters::row::{PlannedLetter, count_cop
 use crate::operating::operator::actions::outcome::{ActionError, Objection, ObjectionKind, listed};
 use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
+use crate::util::decode::{EVENT_KEY, ORDERED};
 use crate::util::finding::counted;
 
 /// How many dead letters one query of a plan reads.
@@ -74,6 +75,8 @@ pub struct LetterPlan {
     /// For a drop, the ids of the letters whose producer has [sent another payload](Actions::copies). These are found
     /// among all letters that the filter selects, whatever the plan's limit.
     pub resent: Vec<i64>,
+    /// For a replay, the ids of the letters that have an ordering key.
+    ordered: Vec<i64>,
     /// The error, if `idem_effects` could not be read. That only causes a warning, because dropping dead letters needs
     /// no right to that table.
     unread: Option<String>,
@@ -95,6 +98,7 @@ impl LetterPlan {
             undone: Vec::new(),
             effects: Vec::new(),
             resent: Vec::new(),
+            ordered: Vec::new(),
             unread: None,
             letters,
             spared: Vec::new(),
@@ -155,6 +159,7 @@ impl LetterPlan {
                 ));
             }
         }
+        warnings.extend(self.order_warning());
         if !self.resent.is_empty() {
             warnings.push(format!(
                 "The producer has sent another payload for {}, which may be a correction: {}. That payload never takes \
@@ -176,6 +181,13 @@ impl LetterPlan {
             ));
         }
         warnings
+    }
+
+    /// Returns the one of the [`warnings`](Self::warnings) that is about ordering keys, for the command line.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn order_warning(&self) -> Option<String> {
+        out_of_order(&self.ordered)
     }
 
     /// Returns a snapshot of the selected letters, as a text of up to 50 bytes for each. A web form can carry it to
@@ -214,6 +226,19 @@ impl LetterPlan {
         }
         Ok(())
     }
+}
+
+/// Builds the warning for a replay of these dead letters, which have ordering keys.
+pub(crate) fn out_of_order(ids: &[i64]) -> Option<String> {
+    if ids.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "This replays {} with an ordering key: {}. Later messages of that key may have been applied, and the replay can \
+         overwrite what they wrote.",
+        counted(ids.len() as u64, "dead letter"),
+        listed(ids)
+    ))
 }
 
 /// Builds the warning for a dead letter that is replayed although one of its effects was undone.
@@ -258,6 +283,7 @@ impl<DB: Backend> Actions<DB> {
         if let LetterAction::Replay(_) = action {
             // Find the letters whose replay would repeat an effect that was undone.
             plan.undone = self.undone_among(&planned).await?;
+            plan.ordered = self.ordered_among(&planned).await?;
         } else {
             // Before letters are discarded, find what to warn about: other payloads that their producers sent since
             // (`copies`), and effects that nothing will undo.
@@ -291,6 +317,24 @@ impl<DB: Backend> Actions<DB> {
         };
         let copies = read_all(&result, |row| Ok((row.number(0)?, row.count(1)?)))?;
         Ok(Some(copies.into_iter().collect()))
+    }
+
+    /// Returns the ids of the dead letters that the filter selects, and that have an ordering key. Those with a version are
+    /// left out, because an outdated version is never applied.
+    pub(crate) async fn ordered_among(&self, filter: &Filter) -> Result<Vec<i64>, ActionError> {
+        // Each header's name and value are stored after their lengths, so `0:` is an empty value.
+        let has_header = |name: &str| {
+            let contains =
+                |rest: &str| (DB::SYNTAX.headers.contains)("headers", &format!("'{}:{name}{rest}'", name.len()));
+            format!("({} AND NOT ({}))", contains(""), contains("0:"))
+        };
+        let query = format!(
+            "SELECT id FROM idem_dead_letters WHERE {} AND version IS NULL AND ({} OR {}) ORDER BY id",
+            filter.condition(DB::SYNTAX),
+            has_header(EVENT_KEY),
+            has_header(ORDERED)
+        );
+        Ok(select(&self.pool, &query, |row| row.number(0)).await?)
     }
 
     /// Returns the ids of the dead letters that the filter selects, and that have an undone effect.
