@@ -211,6 +211,12 @@ pub trait Transactions: Claims + Query {
         ready(Ok(()))
     }
 
+    /// Reads the rest of a result whose stream the body has dropped, and returns its error. Only needed where that error
+    /// could be taken for the seal's.
+    fn drain(_conn: &mut Self::Connection) -> impl Future<Output = sqlx::Result<()>> + Send {
+        ready(Ok(()))
+    }
+
     /// Whether the transaction that sqlx believes to be open really is. Some databases end one on their own, and sqlx
     /// does not notice. A server need not be asked, because the error code of a failed rollback says so.
     fn is_alive(_conn: &mut Self::Connection) -> impl Future<Output = bool> + Send {

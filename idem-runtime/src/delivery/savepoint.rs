@@ -165,7 +165,7 @@ impl<'a, DB: Backend, C: Nest<DB>> Savepoint<'a, DB, C> {
             // If this future is dropped during RELEASE, it is unknown whether the writes are kept.
             self.is_kept = None;
             let released = DB::release(self.nest.connection(), self.outer).await;
-            released.map_err(Error::at_seal)
+            released.map_err(Error::at_unread_result)
         } else {
             Err(Error::transaction_lost())
         };

@@ -4,12 +4,18 @@ use std::error::Error;
 use std::sync::Arc;
 
 /// Iterates over the error and its sources, each of which is called a *link*. This includes the error inside an I/O
-/// error, which `source()` skips.
+/// error or an `Arc<dyn Error>`, which `source()` skips.
 pub(crate) fn links<'e>(error: &'e (dyn Error + 'static)) -> impl Iterator<Item = &'e (dyn Error + 'static)> {
     std::iter::successors(Some(error), |&error| {
         #[cfg(feature = "sea-orm")]
         if let Some(within) = within_orm(error) {
             return Some(within);
+        }
+        if let Some(shared) = error.downcast_ref::<Arc<dyn Error + Send + Sync>>() {
+            return Some(&**shared);
+        }
+        if let Some(shared) = error.downcast_ref::<Arc<dyn Error>>() {
+            return Some(&**shared);
         }
         let within = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
         match within {

@@ -181,6 +181,15 @@ impl Error {
         }
     }
 
+    /// Like [`at_seal`](Self::at_seal), for a step that does not divide. A division by zero then comes from the rest of a
+    /// stream that the body has dropped.
+    pub(crate) fn at_unread_result(error: sqlx::Error) -> Error {
+        match codes::classify(&error) {
+            ErrorClass::DivisionByZero => Error::database(Step::Commit)(error),
+            _ => Error::at_seal(error),
+        }
+    }
+
     /// Like [`at_seal`](Self::at_seal), for a round trip that also inserted events into the outbox. An error that the
     /// check before COMMIT cannot cause is attributed to that INSERT.
     #[cfg(feature = "outbox")]

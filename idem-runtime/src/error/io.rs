@@ -3,7 +3,8 @@
 use std::error::Error as StdError;
 use std::io::{self, ErrorKind};
 
-use crate::error::chain::downcast;
+use crate::error::chain::{downcast, links};
+use crate::error::unanswered::is_unanswered;
 
 /// OS error codes that mean that no connection could be made, and that have no [`ErrorKind`]: `ENFILE`, `EMFILE`,
 /// `ENOBUFS` and `EHOSTDOWN`. The list for Windows also has the codes of a failed DNS lookup.
@@ -48,6 +49,9 @@ pub(crate) fn is_transient_io(link: &(dyn StdError + 'static)) -> bool {
 
 /// Whether no connection could be made, so the other side has seen nothing of the message.
 pub(crate) fn is_unreachable(link: &(dyn StdError + 'static)) -> bool {
+    if is_connect_timeout(link) {
+        return true;
+    }
     downcast(link).is_some_and(|error: &io::Error| match error.kind() {
         // `AddrInUse` and `AddrNotAvailable` count because a client gets them when no local port is free.
         ErrorKind::AddrInUse
@@ -61,4 +65,13 @@ pub(crate) fn is_unreachable(link: &(dyn StdError + 'static)) -> bool {
             None => error.to_string().starts_with(FAILED_LOOKUP),
         },
     })
+}
+
+/// Whether hyper's client has run out of time while it was connecting. Its other errors at that step, such as an invalid
+/// certificate, are judged by their sources.
+fn is_connect_timeout(link: &(dyn StdError + 'static)) -> bool {
+    let is_timeout = |source| {
+        is_unanswered(source) || downcast::<io::Error>(source).map(io::Error::kind) == Some(ErrorKind::TimedOut)
+    };
+    link.to_string() == "client error (Connect)" && links(link).any(is_timeout)
 }

@@ -284,7 +284,7 @@ impl<'s, DB: Backend> Steps<'s, DB> {
         };
 
         // Check that the body left no nested transaction open, and that this is still the claim's transaction.
-        self.check_depth().await?;
+        self.check_leftovers().await?;
         let (conn, tx_state) = self.armed.parts();
         DB::prove(conn, tx_state).await.map_err(Error::at_seal)?;
 
@@ -351,7 +351,7 @@ impl<'s, DB: Backend> Steps<'s, DB> {
         // the transaction depth on another thread: the SQLite backend checks the depth together with its own check
         // before COMMIT, which saves a call to that thread.
         if DB::COUNTS_HERE || !is_outermost {
-            self.check_depth().await?;
+            self.check_leftovers().await?;
         }
 
         // Choose how to convert an error of the seal. The INSERT of the events may be sent together with it, so with
@@ -377,10 +377,12 @@ impl<'s, DB: Backend> Steps<'s, DB> {
     }
 
     /// Checks that the body has ended every transaction that it nested. A nested `begin()` that was cancelled has
-    /// rolled everything back, and one that was forgotten would be committed in place of this transaction.
-    async fn check_depth(&mut self) -> Result<(), Error> {
+    /// rolled everything back, and one that was forgotten would be committed in place of this transaction. Also
+    /// fails with an error that the body has left unread.
+    async fn check_leftovers(&mut self) -> Result<(), Error> {
         DB::settle(self.armed.conn).await.map_err(Error::at_seal)?;
-        self.expect_depth(self.level.outer + 1)
+        self.expect_depth(self.level.outer + 1)?;
+        DB::drain(self.armed.conn).await.map_err(Error::at_unread_result)
     }
 
     fn expect_depth(&self, depth: usize) -> Result<(), Error> {

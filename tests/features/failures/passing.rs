@@ -8,7 +8,7 @@ use tokio::net::TcpListener;
 use super::world::*;
 
 /// Starts an HTTP server that reads a request and sends this answer. It then hangs up, or stays silent.
-async fn peer(answer: &'static str, hangs_up: bool) -> String {
+pub(super) async fn peer(answer: &'static str, hangs_up: bool) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}/", listener.local_addr().unwrap());
     tokio::spawn(async move {
@@ -26,13 +26,13 @@ async fn peer(answer: &'static str, hangs_up: bool) -> String {
     url
 }
 
-async fn request(url: &str, timeout: Duration) -> reqwest::Result<u32> {
+pub(super) async fn request(url: &str, timeout: Duration) -> reqwest::Result<u32> {
     let client = reqwest::Client::builder().no_proxy().timeout(timeout).build()?;
     client.post(url).send().await?.error_for_status()?.json().await
 }
 
 const BRIEF: Duration = Duration::from_millis(30);
-const AMPLE: Duration = Duration::from_mins(1);
+pub(super) const AMPLE: Duration = Duration::from_mins(1);
 
 #[idempotent(key = "id", consumer = "notices", attempts = 3)]
 async fn notify(#[tx] tx: &mut Conn, id: &str, url: &str, timeout: Duration) -> anyhow::Result<()> {
@@ -72,6 +72,57 @@ async fn p4_a_requests_timeout_is_transient_and_its_status_a_bad_answer_or_a_mar
         assert!(!idem::is_transient(&error), "{error:?}");
     }
     assert!(!idem::is_transient(&*anyhow::anyhow!("operation timed out")));
+}
+
+#[super::only_on(postgres)]
+#[tokio::test]
+async fn p13_a_call_that_is_rejected_after_a_connect_timeout_waits_like_a_refused_connection() {
+    use idem::effects::{Effect, Failed, Provider};
+
+    struct NeverResolves;
+    impl reqwest::dns::Resolve for NeverResolves {
+        fn resolve(&self, _: reqwest::dns::Name) -> reqwest::dns::Resolving {
+            Box::pin(std::future::pending())
+        }
+    }
+
+    let world = World::new().await;
+    let _ = idem::effects::set_namespace("test");
+    idem::Tenant::new(world.fixture.name()).unwrap().assign(&world.pool).unwrap();
+    let client = reqwest::Client::builder().no_proxy().dns_resolver(NeverResolves).connect_timeout(BRIEF).build().unwrap();
+    let call = async |_| client.post("http://localhost/").send().await.map(drop).map_err(Failed::rejected);
+    let effect = Effect::new("charge", Provider::once(), &1, call);
+    let result = Delivery::of("billing", "a").effect(&world.pool, effect).await.map(drop);
+    assert!(result.as_ref().is_err_and(Error::is_transient), "{result:?}");
+    assert_eq!(world.received("a").verdict(&result).reason(), Reason::Undecided);
+}
+
+#[super::only_on(postgres)]
+#[tokio::test]
+async fn p4_a_division_by_zero_in_the_rest_of_a_dropped_stream_is_the_bodys_permanent_error() {
+    use futures_util::TryStreamExt as _;
+
+    async fn read_first_row(tx: &mut Conn) -> sqlx::Result<()> {
+        let mut rows = sqlx::query("SELECT 1 / (3 - n) FROM generate_series(1, 3) AS n").fetch(tx);
+        rows.try_next().await.map(drop)
+    }
+
+    let world = World::new().await;
+    let mut worker = idem::Worker::new(&world.pool);
+    let mut outer = world.pool.begin().await.unwrap();
+    let in_savepoint = async |tx: &mut Conn| idem::savepoint(tx, read_first_row).await;
+    for result in [
+        idem::once(&world.pool, "streams", "a", read_first_row).await,
+        idem::once(&mut worker, "streams", "b", read_first_row).await,
+        idem::once(&mut outer, "streams", "c", read_first_row).await,
+        idem::once(&world.pool, "streams", "d", in_savepoint).await,
+    ] {
+        let error = result.unwrap_err();
+        assert!(!idem::is_transient(&error), "{error:?}");
+        assert_eq!(error.as_database_error().unwrap().code().unwrap(), "22012");
+    }
+    outer.commit().await.unwrap();
+    assert_eq!(world.rows("processed_messages").await, 0);
 }
 
 const INSERT: &str = "INSERT INTO customers VALUES (1)";

@@ -121,6 +121,10 @@ impl Transactions for Postgres {
         LeakOnDrop::new(Box::pin(nesting::begin::<Self>(conn, None))).await
     }
 
+    async fn drain(conn: &mut PgConnection) -> sqlx::Result<()> {
+        sqlx::Connection::flush(conn).await
+    }
+
     async fn release(conn: &mut PgConnection, outer: usize) -> sqlx::Result<()> {
         let mut packet = Packet::new(None);
         let nonce = next_nonce();
