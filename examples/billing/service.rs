@@ -22,6 +22,7 @@ pub(crate) fn billing(pool: &Pool<Db>, config: &Config) -> anyhow::Result<Servic
         .on("reminder.due", handlers::remind)
         .on("night", handlers::report)
         .schedule("night", "0 3 * * *")
+        .retry_unmarked_errors()
         .serve(&config.listen, app)
         .admin(&config.admin))
 }

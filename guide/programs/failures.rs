@@ -6,7 +6,8 @@ use idem::prelude::*;
 
 #[idempotent(key = "id", consumer = "prices", attempts = 12, backoff = "5s..30m", letter_retain = "30d")]
 async fn reprice(tx: &mut Tx<Postgres>, id: MessageId, State(rates): State<Rates>) -> anyhow::Result<()> {
-    let rate = rates.fetch("EUR").await.map_err(Marked::outage)?;
+    let rate = rates.fetch("EUR").await?;
+    anyhow::ensure!(rate > 0.0, Marked::permanent("the currency is no longer traded"));
     sqlx::query("UPDATE prices SET euros = dollars * $1").bind(rate).execute(tx).await?;
     Ok(())
 }
@@ -21,5 +22,5 @@ impl Rates {
 }
 
 fn routes(pool: &sqlx::PgPool, rates: Rates) -> Service<Postgres, Rates> {
-    Service::new(pool, "shop").state(rates).on("rates.changed", reprice)
+    Service::new(pool, "shop").state(rates).on("rates.changed", reprice).retry_unmarked_errors()
 }

@@ -1,6 +1,7 @@
 //! The handlers of the tutorial's service, for either database.
 
 use axum::{extract::Path, http::StatusCode};
+use idem::error::Marked;
 use idem::prelude::*;
 
 use super::Db;
@@ -17,7 +18,7 @@ pub struct Payment { account: String, amount: i64 }
 pub async fn credit(tx: &mut Tx<Db>, id: MessageId, Json(payment): Json<Payment>) -> anyhow::Result<()> {
     let updated = sqlx::query("UPDATE accounts SET credits = credits + $1 WHERE name = $2")
         .bind(payment.amount).bind(&payment.account).execute(&mut *tx).await?;
-    anyhow::ensure!(updated.rows_affected() == 1, "no such account");
+    anyhow::ensure!(updated.rows_affected() == 1, Marked::permanent("no such account"));
     tx.publish(Event::new("payment.credited", &payment))?;
     Ok(())
 }

@@ -61,15 +61,15 @@ impl Judgement {
     }
 
     pub(crate) fn from_result<T: Handled, E: AsError<Kind>, Kind>(received: &Received, result: &Result<T, E>) -> Self {
-        Self::new(received.verdict(result), result)
+        Self::new(received, received.verdict(result), result)
     }
 
-    pub(crate) fn new<T, E: AsError<Kind>, Kind>(verdict: Verdict, result: &Result<T, E>) -> Self {
+    pub(crate) fn new<T, E: AsError<Kind>, Kind>(received: &Received, verdict: Verdict, result: &Result<T, E>) -> Self {
         let error = result.as_ref().err().map(AsError::as_error);
         Self {
             verdict,
             error: error.map(describe_failure).unwrap_or_default(),
-            culprit: error.map(Culprit::of).unwrap_or_default(),
+            culprit: error.map(|error| received.culprit(error)).unwrap_or_default(),
             asks_for_delay: error.is_some_and(asks_for_delay),
             is_duplicate: false,
         }

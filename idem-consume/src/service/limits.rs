@@ -34,6 +34,15 @@ impl<DB: Backend, S> Service<DB, S> {
         self
     }
 
+    /// Retries every error that is not known to be permanent, until the message's attempts are used up. Return
+    /// [`Marked::permanent`](idem::error::Marked::permanent) to give a message up at once.
+    ///
+    /// This adds [`Policy::retry_unmarked_errors`] to the policy of each of the service's consumers, also if it has its own.
+    pub fn retry_unmarked_errors(mut self) -> Self {
+        self.settings.quotas.retries_unmarked = true;
+        self
+    }
+
     /// Sets how many calls run at once in each process, for all handlers together: see
     /// [`Consumer::limit`](crate::Consumer::limit). Default: the pool's size less its [reserve](Self::reserve).
     ///
@@ -145,6 +154,9 @@ impl<DB: Backend, S> Service<DB, S> {
                 && !consumer.has_own_policy
             {
                 consumer.set_policy(policy);
+            }
+            if quotas.retries_unmarked {
+                consumer.policy = consumer.policy.clone().retry_unmarked_errors();
             }
             routes.timeout = consumer.timeout;
             routes.policy = consumer.policy.clone();

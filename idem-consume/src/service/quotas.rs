@@ -12,6 +12,7 @@ use crate::delivery::pace::Rate;
 pub(super) struct Quotas {
     pub(super) timeout: Option<Duration>,
     pub(super) policy: Option<Policy>,
+    pub(super) retries_unmarked: bool,
     pub(super) limit: Option<Limit>,
     pub(super) of_handlers: Vec<Quota>,
     /// The first setting that cannot work, which the start reports.

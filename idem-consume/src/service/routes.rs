@@ -323,7 +323,7 @@ impl<DB: Backend> Routes<DB> {
                     }
                     Judgement {
                         is_duplicate: result.as_ref().is_ok_and(|run| !run.has_run),
-                        ..Judgement::new(message.verdict_of_handler(&result), &result)
+                        ..Judgement::new(&message, message.verdict_of_handler(&result), &result)
                     }
                 }
             };

@@ -83,18 +83,30 @@ pub(crate) fn is_unanswered(error: &(dyn StdError + 'static)) -> bool {
     matches!(origin(error), Origin::Unanswered)
 }
 
-/// Whether the handler's writes have violated a unique constraint, and no mark says what that means.
-pub(crate) fn is_unique_violation(error: &(dyn StdError + 'static)) -> bool {
+/// Whether the error is permanent only because nothing says otherwise. idem's own errors and a user's marks do say so.
+pub(crate) fn is_permanent_by_default(error: &(dyn StdError + 'static)) -> bool {
+    let is_unmarked = match origin(error) {
+        Origin::Own | Origin::Sqlx(_) | Origin::Database(_) => true,
+        // These steps run the handler's own statements, deferred constraints and triggers.
+        Origin::Delivery(Error::Database {
+            step: Step::Commit | Step::Execute,
+            ..
+        }) => links(error).find_map(mark::verdict) != Some(false),
+        _ => false,
+    };
+    is_unmarked && !is_transient(error)
+}
+
+/// Returns the database's refusal of the handler's writes, unless a mark says what it means.
+pub(crate) fn refusal<'e>(error: &'e (dyn StdError + 'static)) -> Option<&'e dyn DatabaseError> {
     match origin(error) {
         Origin::Delivery(Error::Database {
             step: Step::Commit | Step::Execute,
             source,
         })
-        | Origin::Sqlx(source) => source
-            .as_database_error()
-            .is_some_and(DatabaseError::is_unique_violation),
-        Origin::Database(error) => error.is_unique_violation(),
-        _ => false,
+        | Origin::Sqlx(source) => source.as_database_error(),
+        Origin::Database(error) => Some(error),
+        _ => None,
     }
 }
 

@@ -454,7 +454,7 @@ impl<'l, DB: Backend> Open<'l, DB> {
     ///
     /// The result has the error, if there is one, and says whether the delivery may run again.
     fn close(mut self, body: Body) -> BoxFuture<'l, CloseResult> {
-        self.pass_on_advice(&body);
+        self.pass_on_failure(&body);
         if let Some(Turn { ended, .. }) = self.turn {
             ended.trace = Some(self.trace);
             ended.work = Some(Work {
@@ -469,13 +469,15 @@ impl<'l, DB: Backend> Open<'l, DB> {
 
     /// Like [`close`](Self::close), for a transaction that is not shared. Leaves the result in `closed`.
     fn close_in_place<'a>(&'a mut self, body: Body, closed: &'a mut Option<CloseResult>) -> BoxFuture<'a, ()> {
-        self.pass_on_advice(&body);
+        self.pass_on_failure(&body);
         Box::pin(async move { *closed = Some(self.end_transaction(body).await) })
     }
 
-    fn pass_on_advice(&self, body: &Body) {
+    fn pass_on_failure(&self, body: &Body) {
         if let (Body::Failed(error), Some(received)) = (body, &self.tx.received) {
-            received.trail().advice = error.advice;
+            let mut trail = received.trail();
+            trail.has_failed_body = true;
+            trail.advice = error.advice;
         }
     }
 

@@ -3,13 +3,15 @@
 use std::error::Error as StdError;
 use std::time::Duration;
 
+use sqlx::error::DatabaseError;
+
 use crate::error::Error;
 use crate::error::cause::Cause;
 use crate::error::chain::{downcast, links};
 use crate::error::io::is_unreachable;
 use crate::error::mark::{Mark, Says};
 use crate::error::step::Step;
-use crate::error::transient::{is_conflict, is_transient, is_unanswered, is_unique_violation, stale};
+use crate::error::transient::{is_conflict, is_permanent_by_default, is_transient, is_unanswered, refusal, stale};
 use crate::util::codes::Stale;
 use crate::verdict::circuit::Symptom;
 use crate::verdict::group;
@@ -17,6 +19,7 @@ use crate::verdict::kind::Reason;
 use crate::verdict::policy::{Policy, Rule};
 
 /// The classification of a failure, which can be kept after the error itself is dropped.
+#[allow(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Failure {
     /// `Failed`, `InFlight`, `Early`, `Outage` or `Permanent`. The circuit breaker may change `Failed`.
     pub(crate) reason: Reason,
@@ -30,6 +33,8 @@ pub(crate) struct Failure {
     pub(crate) is_read_only: bool,
     /// Whether the connection to the database broke.
     pub(crate) is_disconnected: bool,
+    /// Whether the policy wants this permanent failure retried, provided that something counts the attempts.
+    may_use_attempts: bool,
 }
 
 impl Failure {
@@ -80,7 +85,7 @@ impl Failure {
             Symptom::Unreachable
         } else if rule.is_none() && is_unanswered(error) {
             Symptom::Unanswered
-        } else if rule.is_none() && is_unique_violation(error) {
+        } else if rule.is_none() && refusal(error).is_some_and(DatabaseError::is_unique_violation) {
             Symptom::UniqueViolation
         } else {
             Symptom::Unclear
@@ -109,6 +114,18 @@ impl Failure {
             is_behind_letter: cause.is_some_and(Cause::is_behind_letter),
             is_read_only: stale(error) == Some(Stale::ReadOnly),
             is_disconnected: stale(error) == Some(Stale::Link) || matches!(library, Some(Error::CommitUnknown(_))),
+            may_use_attempts: policy.retries_unmarked
+                && excuse.is_none()
+                && rule.is_none()
+                && is_permanent_by_default(error),
+        }
+    }
+
+    /// Applies [`Policy::retry_unmarked_errors`]. Call this only if the failure is going to be counted.
+    pub(crate) fn retry_if_unmarked(&mut self) {
+        if self.may_use_attempts {
+            self.reason = Reason::Failed;
+            self.symptom = Symptom::Unmarked;
         }
     }
 }
@@ -133,6 +150,14 @@ pub enum Culprit {
 }
 
 impl Culprit {
+    /// Like [`of`](Self::of), but takes a violated foreign key for a missing row if the policy retries unmarked errors.
+    pub(crate) fn under(policy: &Policy, error: &(dyn StdError + 'static)) -> Self {
+        if policy.retries_unmarked && refusal(error).is_some_and(DatabaseError::is_foreign_key_violation) {
+            return Self::MissingRow;
+        }
+        Self::of(error)
+    }
+
     /// Judges a handler's error.
     #[must_use]
     pub fn of(error: &(dyn StdError + 'static)) -> Self {

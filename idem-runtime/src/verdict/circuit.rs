@@ -42,6 +42,8 @@ pub(crate) enum Symptom {
     Unanswered,
     /// A unique constraint was violated, perhaps only because another delivery inserted the row a moment earlier.
     UniqueViolation,
+    /// Nothing says what the error means, and the policy retries it.
+    Unmarked,
     /// The handler is at fault, whatever the provider does.
     Panicked,
 }

@@ -43,8 +43,10 @@ impl Policy {
                 self.breaker.succeeded(consumer, message, now);
                 charge.attempts = 1;
             }
-            // A panic, an unanswered request or a permanent error costs an attempt, and tells the breaker nothing.
-            (Reason::Failed, Symptom::Panicked | Symptom::Unanswered) | (Reason::Permanent, _) => charge.attempts = 1,
+            // A panic, an unanswered request or an unmarked or permanent error costs an attempt, and tells the breaker nothing.
+            (Reason::Failed, Symptom::Panicked | Symptom::Unanswered | Symptom::Unmarked) | (Reason::Permanent, _) => {
+                charge.attempts = 1;
+            }
             // Either the message or the service may be at fault. The breaker decides, from how other messages fare.
             (Reason::Failed, _) => {
                 let (ruling, breaker_charge) =

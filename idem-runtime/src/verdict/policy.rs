@@ -55,13 +55,15 @@ use crate::verdict::circuit::Limits;
 /// Proof needs new messages. So while the circuit is open, a message that keeps failing now and then gets the reason
 /// `Undecided` instead of `Outage`. Return it to the broker, so that a new message can take its place.
 ///
-/// A failed DNS lookup, a refused connection, an unreachable host and too many open files are *failures to connect*.
-/// One such message pauses nothing. It waits for proof once, and its failures count from then on. While three or more
+/// A failed DNS lookup, a refused connection, reqwest's `connect_timeout`, an unreachable host and too many open files are
+/// *failures to connect*. One such message pauses nothing. It waits for proof once, and its failures count from then on. While three or more
 /// messages cannot connect, none of their failures count, even if other messages succeed. If your messages name their
 /// own hosts, as webhooks do, treat these errors like any others: `policy.on::<std::io::Error>(|_| Some(Rule::Retry))`.
 ///
-/// The breaker never sees a timeout of reqwest, or a peer that closes the connection without an answer. Each of those
-/// counts, because the peer may have acted on the request.
+/// The breaker never sees a request of reqwest that times out, or a peer without TLS that closes the connection before it
+/// answers. Each of those counts, because the peer may have acted on the request. It does see a reset, a response that is cut
+/// short, and a TLS peer that just closes, so those can repeat a request for hours. If that would do harm, make the call an
+/// [effect](crate::effects).
 ///
 /// If the body loses its connection to the database, and the database accepts a new one at the first try, there is no
 /// outage: the body has broken its own connection.
@@ -95,6 +97,7 @@ pub struct Policy {
     jitter: u8,
     rules: Vec<FindRule>,
     is_patient: bool,
+    pub(crate) retries_unmarked: bool,
     pub(crate) on_new_group: Option<Hook>,
     pub(crate) breaker: Arc<Breaker>,
 }
@@ -148,6 +151,7 @@ impl Policy {
             jitter: 50,
             rules: Vec::new(),
             is_patient: false,
+            retries_unmarked: false,
             on_new_group: None,
             breaker: Arc::default(),
         }
@@ -172,6 +176,37 @@ impl Policy {
     /// ([`Received::attempt`](crate::Received::attempt)). Every message gets at least one. Default: 10.
     pub fn attempts(mut self, attempts: u32) -> Self {
         self.attempts = attempts;
+        self
+    }
+
+    /// Retries every error that is not known to be permanent, until the message's attempts are used up. By default, an
+    /// error that idem does not recognise as transient makes a dead letter at once.
+    ///
+    /// ```
+    /// # extern crate idem_runtime as idem;
+    /// use idem::{Policy, Received, Verdict, error::Marked};
+    ///
+    /// let policy = Policy::new().retry_unmarked_errors();
+    /// let received = Received::new("{}").attempt(1).policy(&policy);
+    ///
+    /// let unavailable: Result<(), _> = Err(std::io::Error::other("503 Service Unavailable"));
+    /// assert!(matches!(received.verdict(&unavailable), Verdict::Redeliver { .. }));
+    /// let refused: Result<(), _> = Err(Marked::permanent("no such account"));
+    /// assert!(matches!(received.verdict(&refused), Verdict::DeadLetter { .. }));
+    /// ```
+    ///
+    /// This covers your own errors, those of any client, and the database's refusals of your statements, also at COMMIT.
+    /// Each such failure counts as an attempt, and the circuit breaker never sees it. A bad message holds up its ordering
+    /// key until its last attempt. In an inbox, a violated foreign key waits like a missing row.
+    ///
+    /// These still end a message at once: [`Marked::permanent`](crate::error::Marked::permanent), a type's
+    /// [`Transience`](crate::error::Transience), [`Rule::GiveUp`], a payload that idem cannot decode, and idem's own
+    /// permanent errors. Effects, endpoints, replays, `retries` and [`is_transient`](crate::is_transient) keep their rules.
+    ///
+    /// Something has to count the attempts: a service, the handler's `attempts`, or the broker through
+    /// [`Received::attempt`](crate::Received::attempt). Otherwise this has no effect, because the retries would never end.
+    pub fn retry_unmarked_errors(mut self) -> Self {
+        self.retries_unmarked = true;
         self
     }
 

@@ -1,16 +1,18 @@
 //! `Received`: one delivery from the broker, and the decision what to tell the broker about its handlers' results.
 
 use std::borrow::Cow;
+use std::error::Error as StdError;
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
+use crate::error::Error;
 use crate::error::convert::AsError;
 use crate::message::fingerprint;
 use crate::util::decode;
 use crate::verdict::admission::{Admission, Deadline};
-use crate::verdict::blame::Failure;
+use crate::verdict::blame::{Culprit, Failure};
 use crate::verdict::http_trail::HttpTrail;
 use crate::verdict::judge::Standing;
 use crate::verdict::kind::{Reason, Verdict};
@@ -111,6 +113,8 @@ pub(crate) struct Trail {
     /// The text of the handler's last failure under `attempts`. It is kept here because the caller gets a different
     /// error if that failure dead-lettered the message.
     pub(crate) failure: Option<String>,
+    /// Whether a handler's body has returned an error.
+    pub(crate) has_failed_body: bool,
     /// What the log should say about the error of the handler's body.
     pub(crate) advice: Option<&'static str>,
     /// Whether a service logs the delivery's failure, so that the runtime's own events about it are only details.
@@ -324,14 +328,27 @@ impl Received {
     /// The broker's count includes deliveries during an outage or a wait for an effect. A process leaves out those that
     /// it has excused itself, but only until it restarts. Only `attempts` leaves out all of them.
     pub fn verdict<T: Handled, E: AsError<Kind>, Kind>(&self, result: &Result<T, E>) -> Verdict {
-        self.decide(result, |failure| self.judged(failure))
+        self.decide(result, |_| true, |failure| self.judged(failure))
     }
 
     /// Like [`verdict`](Self::verdict), if only one handler got this delivery and `result` is its unchanged result. A
     /// verdict that the handler already reached is then used without comparing the errors.
     #[doc(hidden)]
     pub fn verdict_of_handler<T: Handled, E: AsError<Kind>, Kind>(&self, result: &Result<T, E>) -> Verdict {
-        self.decide(result, |_| Some(self.notes().last()?.judged.as_ref()?.1))
+        // Unless the body has failed, an error that looks like the handler's own is one of idem's, such as an invalid key,
+        // which `#[error(transparent)]` hides.
+        let may_be_unmarked =
+            |error: &(dyn StdError + 'static)| self.trail().has_failed_body || Error::find(error).is_some();
+        self.decide(result, may_be_unmarked, |_| {
+            Some(self.notes().last()?.judged.as_ref()?.1)
+        })
+    }
+
+    /// For a consumer's loop: the cause of a handler's failure, by this delivery's policy.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn culprit(&self, error: &(dyn StdError + 'static)) -> Culprit {
+        Culprit::under(&self.0.policy, error)
     }
 
     /// Turns a handler's result into a verdict, and reports it to the circuit breaker and the metrics. A handler with
@@ -339,6 +356,7 @@ impl Received {
     fn decide<T: Handled, E: AsError<Kind>, Kind>(
         &self,
         result: &Result<T, E>,
+        may_be_unmarked: impl FnOnce(&(dyn StdError + 'static)) -> bool,
         reached: impl FnOnce(&Failure) -> Option<Verdict>,
     ) -> Verdict {
         let policy = &self.0.policy;
@@ -357,6 +375,9 @@ impl Received {
                 reached(&failure).unwrap_or_else(|| {
                     // Nobody has judged this failure yet. Count the message's failures by the broker's deliveries,
                     // unless the circuit breaker knows that fewer of them were attempts.
+                    if self.0.attempt.is_some() && may_be_unmarked(error.as_error()) {
+                        failure.retry_if_unmarked();
+                    }
                     let charge = policy.charge(&consumer, message, &mut failure, Instant::now());
                     let failures = self.delivery_count().min(charge.counted.unwrap_or(u32::MAX));
                     let standing = Standing {

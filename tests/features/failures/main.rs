@@ -36,6 +36,7 @@ macro_rules! suite {
             mod replays;
             mod settings;
             mod several;
+            mod unmarked;
             mod versions;
             mod world;
         }

@@ -21,7 +21,11 @@ const EACH: usize = 5;
     attempts = 5,
     retain = "forever"
 )]
-async fn book_all(tx: &mut Tx<'_, Db>, ids: Vec<MessageId>, State(script): State<Script>) -> anyhow::Result<()> {
+pub(super) async fn book_all(
+    tx: &mut Tx<'_, Db>,
+    ids: Vec<MessageId>,
+    State(script): State<Script>,
+) -> anyhow::Result<()> {
     if ids.len() > 1 {
         script.note("a shared batch");
     }

@@ -31,6 +31,7 @@ mod postgres {
     mod short_form;
     mod slow_handlers;
     mod trips;
+    mod unmarked;
     mod waits;
     mod webhook_edges;
     mod webhooks;
@@ -59,6 +60,7 @@ mod mysql {
     mod short_form;
     mod slow_handlers;
     mod trips;
+    mod unmarked;
     mod waits;
     mod webhook_edges;
     mod webhooks;
@@ -82,6 +84,7 @@ mod sqlite {
     mod routes;
     mod settings;
     mod short_form;
+    mod unmarked;
     mod waits;
     mod webhook_edges;
     mod webhooks;

@@ -24,6 +24,7 @@
     reason = "a test that cannot go on fails"
 )]
 
+mod client_errors;
 mod contract;
 mod deploys;
 mod examples;

@@ -314,6 +314,11 @@ impl<DB: Backend> Attempt<DB> {
         }
         self.received.trail().failure = Some(failure.text.clone());
 
+        // A failure before the body is not counted, and an HTTP request is never redelivered.
+        if self.has_run_body && self.received.trail().http.is_none() {
+            failure.retry_if_unmarked();
+        }
+
         // Treat a failure that the testing kit injected as `InFlight`, which costs no attempt. It must neither
         // dead-letter the message nor open the circuit breaker.
         if failpoints::is_harmed() {
