@@ -13,7 +13,8 @@ use syn::punctuated::Punctuated;
 use syn::spanned::Spanned as _;
 use syn::visit::{self, Visit};
 use syn::{
-    Attribute, Block, Expr, ExprAwait, ExprMethodCall, FnArg, Item, Local, Macro, Member, Pat, PatIdent, Stmt, Token,
+    Attribute, Block, Expr, ExprAwait, ExprCall, ExprMethodCall, FnArg, Item, Local, Macro, Member, Pat, PatIdent,
+    Stmt, Token,
 };
 
 use crate::handler::{Effect, Handler, Transaction};
@@ -26,7 +27,16 @@ const OF_SQLX: [&str; 4] = ["execute", "fetch_all", "fetch_one", "fetch_optional
 const OF_SEA_ORM: [&str; 5] = ["delete", "exec", "insert", "save", "update"];
 
 /// The methods of a pool that take no connection.
-const GAUGES: [&str; 4] = ["get_database_backend", "is_closed", "num_idle", "size"];
+const GAUGES: [&str; 5] = [
+    "connect_options",
+    "get_database_backend",
+    "is_closed",
+    "num_idle",
+    "size",
+];
+
+/// Common methods of `Option` and `Result`. Their receiver is no pool, and its type may depend on what follows.
+const OF_WRAPPERS: [&str; 5] = ["context", "expect", "map", "ok", "unwrap"];
 
 /// An expression in the body that is, or may be, a pool.
 pub(crate) enum Suspect {
@@ -93,6 +103,8 @@ struct Finder {
     is_under_attribute: bool,
     /// Whether the body may bring a trait into scope, whose methods cannot be called outside it.
     has_own_traits: bool,
+    /// Whether the current expression may get its type from a `let` around it.
+    is_in_typed_let: bool,
     found: Vec<Suspect>,
     consumed: Vec<Expr>,
 }
@@ -102,6 +114,10 @@ impl Finder {
         if !self.is_under_attribute {
             self.found.push(suspect);
         }
+    }
+
+    fn report_getter(&mut self, call: &ExprMethodCall) {
+        self.report(Suspect::Getter(call.to_token_stream(), call.method.span()));
     }
 
     fn consume<'a>(&mut self, values: impl IntoIterator<Item = &'a Expr>) {
@@ -174,6 +190,16 @@ impl Finder {
             }
         }
     }
+}
+
+/// Whether this calls `Inbox::new` or `Queue::new`.
+fn creates_inbox(call: &ExprCall) -> bool {
+    let Expr::Path(function) = &*call.func else {
+        return false;
+    };
+    let mut names = function.path.segments.iter().rev().map(|segment| &segment.ident);
+    names.next().is_some_and(|name| name == "new")
+        && names.next().is_some_and(|name| name == "Inbox" || name == "Queue")
 }
 
 /// Whether a chain of calls starts with one of sqlx's functions or macros that make a query.
@@ -249,17 +275,48 @@ impl Visit<'_> for Finder {
         if call.method == "bind" && call.attrs.is_empty() {
             return self.visit_expr(&call.receiver);
         }
-        if !GAUGES.iter().any(|name| call.method == name) {
-            visit::visit_expr_method_call(self, call);
+        if GAUGES.iter().any(|name| call.method == name) {
+            return;
         }
-        if self.is_getter(call) {
-            self.report(Suspect::Getter(call.to_token_stream(), call.method.span()));
+        let name = call.method.to_string();
+        match &*call.receiver {
+            // A method's receiver has no expected type, so any getter can be repeated there.
+            Expr::MethodCall(getter) if self.is_getter(getter) && call.attrs.is_empty() => {
+                visit::visit_expr_method_call(self, getter);
+                if !OF_WRAPPERS.iter().any(|start| name.starts_with(start)) {
+                    self.report_getter(getter);
+                }
+                for argument in &call.args {
+                    self.visit_expr(argument);
+                }
+            }
+            _ => visit::visit_expr_method_call(self, call),
+        }
+
+        // Elsewhere, a call such as `status.to_db()` may need its expected type, so only the usual names count.
+        let is_usual = name == "db" || name == "pool" || name.ends_with("_pool");
+        if self.is_getter(call) && is_usual && !self.is_in_typed_let {
+            self.report_getter(call);
+        }
+    }
+
+    fn visit_expr_call(&mut self, call: &ExprCall) {
+        // An inbox writes through the transaction that `send` gets, and not through its pool.
+        if !creates_inbox(call) {
+            visit::visit_expr_call(self, call);
         }
     }
 
     fn visit_expr_await(&mut self, awaited: &ExprAwait) {
         let earlier = self.found.len();
-        visit::visit_expr_await(self, awaited);
+        // The type of a `let` is that of the future's output, which says nothing about the call's arguments.
+        let outside = std::mem::take(&mut self.is_in_typed_let);
+        match &*awaited.base {
+            // A getter that is awaited returns a future, and not a pool.
+            Expr::MethodCall(getter) if self.is_getter(getter) => visit::visit_expr_method_call(self, getter),
+            _ => visit::visit_expr_await(self, awaited),
+        }
+        self.is_in_typed_let = outside;
         if let Expr::MethodCall(call) = &*awaited.base
             && call.args.len() == 1
             && self.takes_pool(call, &call.args[0])
@@ -287,7 +344,9 @@ impl Visit<'_> for Finder {
     fn visit_local(&mut self, local: &Local) {
         self.is_under_attribute |= !local.attrs.is_empty();
         if let Some(init) = &local.init {
+            let outside = std::mem::replace(&mut self.is_in_typed_let, matches!(local.pat, Pat::Type(_)));
             self.visit_local_init(init);
+            self.is_in_typed_let = outside;
             if matches!(&local.pat, Pat::Ident(name) if name.by_ref.is_none() && name.subpat.is_none()) {
                 self.consume([&*init.expr]);
             }

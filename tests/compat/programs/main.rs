@@ -7,6 +7,7 @@
 )]
 
 mod connection_limits;
+mod getters;
 #[path = "../../features/inbox/handler_order.rs"]
 mod handler_order;
 mod index_names;
