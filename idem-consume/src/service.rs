@@ -164,6 +164,7 @@ mod duplicates;
 mod envelope;
 mod extract;
 mod handler;
+mod handler_order;
 #[cfg(feature = "testing")]
 mod harness;
 mod health;

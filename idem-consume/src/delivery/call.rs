@@ -190,8 +190,10 @@ impl<DB: Backend> Delivery<'_, DB> {
         Ok((result, Some(place)))
     }
 
+    /// Whether an earlier call may have failed. A copy that has only waited for a place has had none.
     fn has_failed(&self) -> bool {
-        self.message.count.attempt > 1 || self.copy_for.is_some()
+        let count = self.message.count;
+        count.attempt > 1 || self.copy_for.is_some() && count.is_redelivered
     }
 
     /// Waits for a place at this entrance, and until the process knows that no operator has paused the consumer.

@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use idem::inbox::HandlerOrder;
 use idem::inbox::{NewRow, Queue, State};
 use idem::{Backend, Policy};
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -95,6 +96,7 @@ pub(crate) struct Waits<DB: Backend> {
     /// Notified when a copy may be waiting for an earlier handler of its message.
     pub(super) may_have_siblings: Notify,
     workloads: Vec<Arc<Workload>>,
+    handler_orders: Vec<HandlerOrder>,
     outages: Arc<Outages>,
     policy: Policy,
     status: Arc<Status>,
@@ -136,6 +138,7 @@ impl<DB: Backend> Waits<DB> {
             stored: Notify::new(),
             may_have_siblings: Notify::new(),
             workloads: Vec::new(),
+            handler_orders: Vec::new(),
             outages,
             policy,
             status,
@@ -147,6 +150,11 @@ impl<DB: Backend> Waits<DB> {
     /// Adds the handlers' work in this process, which shows whether one of them hangs.
     pub(crate) fn with_workloads(self, workloads: Vec<Arc<Workload>>) -> Self {
         Self { workloads, ..self }
+    }
+
+    /// Adds which handlers wait for which.
+    pub(crate) fn with_handler_orders(self, handler_orders: Vec<HandlerOrder>) -> Self {
+        Self { handler_orders, ..self }
     }
 
     /// Inserts a message's copies in one transaction, and wakes the task that delivers such rows. Fails if the inbox is

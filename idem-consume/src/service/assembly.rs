@@ -273,7 +273,7 @@ fn build<DB: Backend>(
         if let Some(waits) = waits {
             let handlers: BTreeSet<_> = routes.entries.iter().map(|entry| entry.declared.consumer).collect();
             let handlers = handlers.into_iter().collect();
-            let copies = WaitingLoop::beside(&runner, waits, handlers, route(), &peers);
+            let copies = WaitingLoop::beside(&runner, waits, handlers, routes.handler_orders(), route(), &peers);
             statuses.push(Arc::clone(copies.status()));
             waiting.push(copies);
         } else {

@@ -81,7 +81,7 @@ impl<DB: Backend, S> RouteEntry<DB, S> {
     }
 
     /// The number of the handler's first route that matches one of these types.
-    fn first_match(&self, types: &[String]) -> Option<usize> {
+    pub(super) fn first_match(&self, types: &[String]) -> Option<usize> {
         let (number, _) = self
             .routes()
             .find(|(_, pattern)| types.iter().any(|kind| pattern.matches(kind)))?;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use idem::inbox::Queue;
+use idem::inbox::{HandlerOrder, Queue};
 use idem::{Backend, DeadLetters};
 
 use crate::brokers::INBOX;
@@ -54,6 +54,7 @@ impl<DB: Backend> WaitingLoop<DB> {
         first: &Runner<DB>,
         settings: Waiting,
         handlers: Vec<&'static str>,
+        handler_orders: Vec<HandlerOrder>,
         route: Route<DB>,
         peers: &Arc<Peers>,
     ) -> Self {
@@ -70,7 +71,11 @@ impl<DB: Backend> WaitingLoop<DB> {
             Arc::clone(status),
             Arc::clone(peers),
         );
-        let waits = Arc::new(waits.with_workloads(first.workloads.clone()));
+        let waits = Arc::new(
+            waits
+                .with_workloads(first.workloads.clone())
+                .with_handler_orders(handler_orders),
+        );
 
         // From now on, the first loop's deliveries can store messages in the inbox.
         attach(first, peers, Some(Arc::clone(&waits)));

@@ -30,7 +30,7 @@ pub use crate::features::inbox::{
     announcements::listen,
     order::Occupied,
     row::{NewRow, Taken, lane},
-    siblings::Siblings,
+    siblings::{HandlerOrder, Siblings},
     subscription::{Leased, Settled, Subscription},
     ticks::{Expression, Ticks},
     type_search::TypeGroup,

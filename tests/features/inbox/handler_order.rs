@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use idem::{Tx, idempotent};
 use idem_consume::inbox::Waiting;
-use idem_consume::service::{MessageId, State};
+use idem_consume::service::{MessageId, Router, State};
 use idem_consume::testing::InMemory;
 use idem_consume::{Consumer, Id, Order};
 use idem_tests::consuming::until;
@@ -204,4 +204,56 @@ async fn p22_a_lagging_batch_that_runs_long_holds_up_no_later_message_of_its_key
     let applied = world.applied("").await;
     assert_eq!(applied.len(), 11);
     assert_in_order(&applied);
+}
+
+#[tokio::test]
+async fn p17_waiting_copies_go_once_their_slow_first_handler_is_deployed_as_lagging_or_as_the_second() {
+    let deploys: [fn(Consumer) -> Router<Db, Script>; 3] = [
+        |consumer| consumer.on_lagging("paid", book).on("paid", mail),
+        |consumer| consumer.on("paid", mail).on("paid", book),
+        |consumer| {
+            consumer
+                .on("sent", book)
+                .on("sent", mail)
+                .on("paid", mail)
+                .on("paid", book)
+        },
+    ];
+    for routes in deploys {
+        let world = World::with_connections(10).await;
+        world.script.fail("book", Fault::Hang);
+        world.send("paid", numbered("", 20)).await;
+        // With a timeout, a slow call never counts as stuck.
+        let consumer = || {
+            world
+                .consumer(Waiting::new())
+                .timeout(Duration::from_hours(1))
+                .grace(Duration::ZERO)
+        };
+        let before = book_then_mail(&world, consumer());
+        until_copies(&world, "mails", 10).await;
+        before.stop().await;
+        assert_eq!(world.script.count("mail"), 0);
+
+        let after = Running::start(world.service(routes(consumer())));
+        world.until_applied("mail", 20).await;
+        after.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn p22_copies_that_have_only_waited_for_a_place_may_use_all_places_but_the_kept_one() {
+    let world = World::with_connections(10).await;
+    world.script.fail("book first", Fault::Hang);
+    world.script.fail("book second", Fault::Hang);
+    let running = book_then_mail(&world, world.consumer(Waiting::new()).timeout(Duration::from_hours(1)));
+    world.send("paid", numbered("first", 7)).await;
+    world.until_called("book first", 7).await;
+    world.send("paid", numbered("second", 7)).await;
+    until_copies(&world, "books", 7).await;
+
+    world.script.fix_only("book first");
+    world.until_called("book second", 7).await;
+    world.script.fix();
+    world.finish([running]).await;
 }

@@ -48,9 +48,14 @@ impl<DB: Backend> Waits<DB> {
             }
         }
 
+        let orders: Vec<_> = self
+            .handler_orders
+            .iter()
+            .filter(|order| working.contains(&order.earlier))
+            .collect();
         let siblings = Siblings {
             handlers: &self.handlers,
-            working: &working,
+            orders: &orders,
             hung: &hung,
             due_after: LONGEST_PAUSE,
         };

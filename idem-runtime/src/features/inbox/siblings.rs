@@ -1,7 +1,8 @@
 //! Finds the copies that wait for a *sibling*, an earlier handler's copy of the same message, and no longer have to.
 //!
 //! Such a copy is woken when its sibling is settled. That does not happen if the earlier handler is paused or hangs, if
-//! the copy is locked at that moment, or if the process dies first. This check notices all of those by reading alone.
+//! the copy is locked at that moment, if the process dies first, or if the routes change. This check notices all of
+//! those by reading alone.
 
 use std::time::Duration;
 
@@ -12,13 +13,24 @@ use crate::features::inbox::entry::State;
 use crate::features::inbox::queue::Queue;
 use crate::features::inbox::statements::{numbers, on_first_row, run_by_index};
 
+/// Two handlers that share messages, in the order of today's routes. Their copies may have been stored under other routes.
+#[derive(Debug)]
+pub struct HandlerOrder {
+    /// The consumer of the handler that goes first.
+    pub earlier: &'static str,
+    /// The consumer of the handler that waits for it.
+    pub later: &'static str,
+    /// The types of messages for which it does not wait.
+    pub except: Vec<String>,
+}
+
 /// What a process knows about the handlers that copies wait for.
 #[derive(Debug)]
 pub struct Siblings<'a> {
     /// The handlers whose copies are checked.
     pub handlers: &'a [&'a str],
-    /// The handlers that are worth waiting for.
-    pub working: &'a [&'a str],
+    /// Who waits for whom, without the earlier handlers that are not worth waiting for.
+    pub orders: &'a [&'a HandlerOrder],
     /// The ids of the copies whose calls are not worth waiting for.
     pub hung: &'a [i64],
     /// A copy that is due within this time is left to its timer.
@@ -49,14 +61,20 @@ impl<DB: Backend> Queue<DB> {
             State::Behind.name(),
             one_of("h.id", siblings.hung),
         );
+        let mut goes_first = vec!["WHEN 1 = 0 THEN 0".to_owned()];
+        for order in siblings.orders {
+            goes_first.push(format!(
+                "WHEN l.handler = {} AND w.handler = {} AND NOT ({}) THEN 1",
+                sql.text(order.earlier),
+                sql.text(order.later),
+                one_of("w.topic", order.except.iter().map(|kind| sql.text(kind))),
+            ));
+        }
         let sibling = format!(
             "SELECT 1 FROM idem_inbox AS l WHERE l.message_id = w.message_id AND {} AND l.id + 0 < w.id \
-             AND {} AND {} = 1 LIMIT 1",
+             AND CASE {} END = 1 AND {} = 1 LIMIT 1",
             self.is_in_queue(),
-            one_of(
-                "nullif(l.handler, w.handler)",
-                siblings.working.iter().map(|name| sql.text(name))
-            ),
+            goes_first.join(" "),
             on_first_row(&is_moving),
         );
 
