@@ -1,7 +1,8 @@
 // graphile-worker as a contender in the suite `rates`, which starts this script for each turn. See README.md.
 //
 // The arguments are npm's prefix and the schema of the accounts. Each line of input is an id, for which the script
-// sends itself a job. Like an idempotent handler, the job inserts a claim and does its work in one transaction.
+// sends itself a job. Like an idempotent handler, the job inserts a claim and does its work in one transaction. It
+// prints how many milliseconds have passed since the time with which its id begins.
 
 import { createRequire } from 'node:module'
 import { resolve } from 'node:path'
@@ -37,6 +38,7 @@ function credit ({ id }) {
   return inTransaction(async client => {
     const claimed = await client.query({ ...CLAIM, values: [id] })
     if (claimed.rowCount === 1) {
+      process.stdout.write(`${performance.timeOrigin + performance.now() - parseFloat(id)}\n`)
       await client.query(CREDIT)
     }
   })

@@ -36,6 +36,16 @@ pub(crate) async fn serve<DB: idem::Backend, T>(
     router: Router<DB, ()>,
     measure: impl Future<Output = Result<T>>,
 ) -> Result<T> {
+    serve_with(pool, router, Service::relay_elsewhere, measure).await
+}
+
+/// Like [`serve`], where `relay` says what the service does about events.
+pub(crate) async fn serve_with<DB: idem::Backend, T>(
+    pool: &sqlx::Pool<DB>,
+    router: Router<DB, ()>,
+    relay: impl FnOnce(Service<DB>) -> Service<DB>,
+    measure: impl Future<Output = Result<T>>,
+) -> Result<T> {
     let mut measured = None;
     // The doctor sees the whole program, and these checks object to the other suites' handlers and schemas.
     let service = Service::new(pool, "bench")
@@ -45,7 +55,7 @@ pub(crate) async fn serve<DB: idem::Backend, T>(
         .waive("shared-consumer")
         .consume(router);
     let stop = async { measured = Some(measure.await) };
-    Box::pin(service.relay_elsewhere().pruner(None).run_until(stop)).await?;
+    Box::pin(relay(service).pruner(None).run_until(stop)).await?;
     measured.context("the service has ended early")?
 }
 

@@ -73,6 +73,11 @@ fn parts(suite: &str) -> Vec<&'static str> {
 
 #[tokio::main]
 async fn main() -> Result<()> {
+    #[cfg(feature = "service")]
+    if let Ok(url) = std::env::var(rates::SENDER_URL) {
+        return rates::run_sender(&url).await;
+    }
+
     let mut suites: Vec<(&str, Vec<String>)> = Vec::new();
     let mut kinds = Vec::new();
     for word in std::env::args().skip(1) {
