@@ -100,8 +100,14 @@ use crate::message::id::Id;
 ///
 /// # Timing
 ///
-/// A process sees its own messages at once, and other processes' messages within 250 ms, or a second if it has been
-/// idle. A failed message is stored here if its handler meets an outage, or must wait a second or more for its next
+/// A process sees its own messages at once. On PostgreSQL, a process that sends to an inbox without consuming it also
+/// notifies the others, at most every 20 ms, on an idle connection of its pool. A service hears that through its relay,
+/// unless it is behind a pooler. `Relay::without_notifications` turns both sides off for its pool.
+///
+/// Any other message is found within 250 ms, or a second if the process has been idle. After such a message, the process
+/// briefly searches more often.
+///
+/// A failed message is stored here if its handler meets an outage, or must wait a second or more for its next
 /// attempt. After a transient database error, the threshold is ten seconds.
 ///
 /// # Order across handlers

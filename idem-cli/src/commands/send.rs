@@ -33,8 +33,10 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &SendArgs) -
             )?;
         }
     }
-    let sent = Queue::new(&database.pool, &args.inbox).put(&[message]).await;
+    let queue = Queue::new(&database.pool, &args.inbox);
+    let sent = queue.put(&[message]).await;
     sent.map_err(database.explain("INSERT on idem_inbox"))?;
+    queue.until_notified().await;
     let text = format!(
         "sent `{}` to the inbox `{}`",
         text::shown(&args.id),

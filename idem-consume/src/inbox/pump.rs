@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use idem::decode::exact_header;
-use idem::inbox::{Settled, State, Subscription, Taken, Wait, listen};
+use idem::inbox::{Settled, State, Subscription, Taken, Wait};
 use idem::{Backend, Received};
 use tokio::sync::{OwnedMutexGuard, mpsc};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -90,14 +90,14 @@ impl<DB: Backend> Pump<DB> {
         };
 
         let waits = self.waits.clone();
-        let listen = || match &waits {
+        let listen = |subscription: &Subscription<DB>| match &waits {
             Some(waits) => waits.stored.notified().boxed(),
-            None => listen().boxed(),
+            None => subscription.listen(),
         };
         let mut results = Vec::new();
         loop {
-            // Listen for rows that this process inserts. Start before the query, so that none is missed in between.
-            let mut row_inserted = listen();
+            // Listen for new rows. Start before the query, so that none is missed in between.
+            let mut row_inserted = listen(subscription);
 
             self.store_running_calls(subscription).await;
 
@@ -166,7 +166,7 @@ impl<DB: Backend> Pump<DB> {
                         }
                     },
                     () = &mut row_inserted, if has_room => {
-                        row_inserted = listen();
+                        row_inserted = listen(subscription);
                         self.note_insert();
                         next_poll = next_poll.min(self.next_announced(subscription).unwrap_or(next_poll));
                         if waits.is_some() || next_poll <= Instant::now() {
@@ -186,7 +186,7 @@ impl<DB: Backend> Pump<DB> {
         }
     }
 
-    /// When to search for a message that this process has written, and that has not been found yet.
+    /// When to search for a message that is expected, and that has not been found yet.
     fn next_announced(&self, subscription: &Subscription<DB>) -> Option<Instant> {
         match self.waits {
             Some(_) => None,

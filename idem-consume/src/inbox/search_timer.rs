@@ -1,4 +1,4 @@
-//! Decides when the inbox table is searched next, if this process announces no row.
+//! Decides when the inbox table is searched next, if no row is announced.
 
 use std::time::Duration;
 

@@ -64,11 +64,16 @@ pub(crate) struct Schemas {
     pub(crate) shared_leases: &'static str,
 }
 
-/// Notifies the relays of other processes about a commit. Polling makes up for lost notifications.
+/// One notification stands for all writes in this time.
+pub(crate) const NOTIFICATION_SPACING: Duration = Duration::from_millis(20);
+
+/// Notifies the relays and the inboxes of other processes. Polling makes up for lost notifications.
 pub struct Notifications<DB: Database> {
-    /// The statement that sends a notification.
+    /// The statement that notifies the relays.
     pub(crate) notify: &'static str,
-    /// Listens for notifications, and wakes the listeners of the `Event` at each one. The duration is the timeout for
-    /// the database's responses.
+    /// Builds the statement that notifies the inboxes.
+    pub(crate) notify_inbox: fn(payload: &str) -> String,
+    /// Listens for notifications, and wakes the inboxes or the listeners of the `Event`. The duration is the timeout
+    /// for the database's responses.
     pub(crate) listen: for<'a> fn(&'a Pool<DB>, &'a Event, Duration) -> BoxFuture<'a, Infallible>,
 }

@@ -54,6 +54,8 @@ pub(crate) struct PoolState {
 pub(crate) struct PoolSettings {
     pub(crate) tenant: OnceLock<Tenant>,
     pub(crate) turn_limit: Mutex<Option<Duration>>,
+    #[cfg(feature = "outbox")]
+    pub(crate) without_notifications: AtomicBool,
 }
 
 /// The semaphore that limits how many of a pool's connections serve one purpose, and how many tasks wait for a permit.

@@ -7,6 +7,7 @@
 )]
 #![allow(clippy::duplicate_mod, reason = "the cases are compiled once for each database")]
 
+mod notifications;
 mod statement_log;
 
 #[path = "."]
@@ -89,4 +90,17 @@ mod sqlite {
     mod webhook_edges;
     mod webhooks;
     mod world;
+}
+
+/// Runs the current test in a new process, unless this is that process.
+fn has_run_elsewhere() -> bool {
+    if std::env::var_os("IDEM_TEST_ALONE").is_some() {
+        return false;
+    }
+    let mut command = std::process::Command::new(std::env::current_exe().unwrap());
+    command.args(["--exact", std::thread::current().name().unwrap()]);
+    let output = command.env("IDEM_TEST_ALONE", "1").output().unwrap();
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert!(printed.contains(" 1 passed"), "{printed}");
+    true
 }

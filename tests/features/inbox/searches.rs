@@ -1,7 +1,6 @@
 //! The inbox is searched when there is a reason to. Other tests' writes would be such reasons, so each of these runs in
 //! a process of its own.
 
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use idem::Event;
@@ -12,19 +11,7 @@ use idem_tests::{Proxy, Wire};
 use tokio::time::sleep;
 
 use super::world::{Running, World, book};
-
-/// Runs the current test in a new process, unless this is that process.
-fn has_run_elsewhere() -> bool {
-    if std::env::var_os("IDEM_TEST_ALONE").is_some() {
-        return false;
-    }
-    let mut command = Command::new(std::env::current_exe().unwrap());
-    command.args(["--exact", std::thread::current().name().unwrap()]);
-    let output = command.env("IDEM_TEST_ALONE", "1").output().unwrap();
-    let printed = String::from_utf8_lossy(&output.stdout);
-    assert!(printed.contains(" 1 passed"), "{printed}");
-    true
-}
+use crate::has_run_elsewhere;
 
 #[tokio::test]
 async fn p23_a_job_that_arrives_alone_costs_one_search_one_lease_and_one_deletion_beside_the_polls() {
@@ -105,4 +92,24 @@ async fn p19_a_message_whose_transaction_commits_30_ms_later_is_awaited_until_it
     assert!(pause.unwrap() <= began.elapsed());
     tx.commit().await.unwrap();
     assert_eq!(search().await, (1, None));
+}
+
+#[tokio::test]
+async fn p17_a_message_that_nobody_announced_starts_short_pauses_when_it_is_leased_and_when_it_is_settled() {
+    if has_run_elsewhere() {
+        return;
+    }
+    let world = World::new().await;
+    // To this process, a row that has changed its queue looks like another process's.
+    world.send("book", ["foreign"]).await;
+    world.execute("UPDATE idem_inbox SET queue = 'jobs'").await;
+    let mut subscription = Subscription::new(Queue::new(&world.pool, "jobs"), Duration::from_mins(5));
+    let leased = subscription.take_by_type(&[], 8, true, usize::MAX).await.unwrap();
+    assert!(subscription.until_announced().is_some());
+
+    sleep(Duration::from_millis(250)).await;
+    subscription.take_by_type(&[], 8, true, usize::MAX).await.unwrap();
+    assert_eq!(subscription.until_announced(), None);
+    subscription.settle(&[(leased.rows[0].position, None)]).await.unwrap();
+    assert!(subscription.until_announced().is_some());
 }

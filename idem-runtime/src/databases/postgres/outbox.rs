@@ -11,7 +11,9 @@ use crate::backend::outbox::{Notifications, OutboxQueries, OutboxSql, Schemas, W
 use crate::backend::query::Query as _;
 use crate::databases::postgres::inbox::BY_INDEX;
 use crate::databases::postgres::pooler;
+use crate::databases::postgres::query::quote;
 use crate::databases::postgres::syntax::BOUND;
+use crate::features::inbox::readers;
 use crate::util::backoff::Backoff;
 use crate::util::sqlx_internals::{sleep, timeout};
 
@@ -45,6 +47,7 @@ impl OutboxQueries for Postgres {
     const NOTIFICATIONS: Option<Notifications<Self>> = Some(Notifications {
         // NOTIFY is not sent in the delivery's transaction, because its lock would serialise all commits of the server.
         notify: "NOTIFY idem_outbox",
+        notify_inbox: |payload| format!("NOTIFY idem_inbox, {}", quote(payload)),
         listen: |pool, wakeup, deadline| {
             Box::pin(async move {
                 // Back off while listening keeps failing, as it does on a server that has no connection to spare.
@@ -94,8 +97,8 @@ fn without_relay(schemas: &[String], due_for: u32) -> String {
     format!("{BOUND}; {}", selects.collect::<Vec<_>>().join("; "))
 }
 
-/// Listens for published events on a connection outside the user's pool, and notifies `wakeup` of each. It only ever
-/// returns `None`, when that connection fails or does not answer within `deadline`. Resets `failures` once it listens.
+/// Listens on a connection outside the user's pool, and passes each notification on to `wakeup` or to the inboxes. It only
+/// ever returns `None`, when that connection fails or does not answer within `deadline`. Resets `failures` once it listens.
 async fn listen(pool: &PgPool, wakeup: &Event, deadline: Duration, failures: &mut u32) -> Option<Infallible> {
     let options = (*pool.connect_options()).clone();
     // Never listen behind a pooler, where notifications would go to whichever client has the session. If the test for a
@@ -106,26 +109,28 @@ async fn listen(pool: &PgPool, wakeup: &Event, deadline: Duration, failures: &mu
     let listener_pool = PgPoolOptions::new().max_lifetime(None).idle_timeout(None);
     let listener_pool = listener_pool.acquire_timeout(deadline).connect_lazy_with(options);
     let mut listener = PgListener::connect_with(&listener_pool).await.ok()?;
-    subscribe(&mut listener, deadline).await?;
+    subscribe(&mut listener, "idem_inbox", deadline).await?;
+    subscribe(&mut listener, "idem_outbox", deadline).await?;
     *failures = 0;
+    // Wake all relays, because events may have been published while nobody listened.
+    wakeup.notify(usize::MAX);
     loop {
-        // Wake all relays: at first because events may have been published while nobody listened, and then for each
-        // notification.
-        wakeup.notify(usize::MAX);
-
-        // While the channel is quiet, repeat LISTEN as a heartbeat. The server ignores the repetition, but its answer
-        // shows that the connection is alive.
-        loop {
-            if let Ok(received) = timeout(3 * deadline, listener.try_recv()).await {
-                received.ok()??;
-                break;
-            }
-            subscribe(&mut listener, deadline).await?;
+        let Ok(received) = timeout(3 * deadline, listener.try_recv()).await else {
+            // While the channels are quiet, repeat LISTEN as a heartbeat. The server ignores the repetition, but its
+            // answer shows that the connection is alive.
+            subscribe(&mut listener, "idem_outbox", deadline).await?;
+            continue;
+        };
+        let notification = received.ok()??;
+        if notification.channel() == "idem_inbox" {
+            readers::note_notification(notification.payload());
+        } else {
+            wakeup.notify(usize::MAX);
         }
     }
 }
 
-async fn subscribe(listener: &mut PgListener, deadline: Duration) -> Option<()> {
-    let listen = listener.execute(AssertSqlSafe("LISTEN idem_outbox"));
+async fn subscribe(listener: &mut PgListener, channel: &str, deadline: Duration) -> Option<()> {
+    let listen = listener.execute(AssertSqlSafe(format!("LISTEN {channel}")));
     timeout(deadline, listen).await.ok()?.ok().map(drop)
 }

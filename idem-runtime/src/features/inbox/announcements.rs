@@ -13,6 +13,7 @@ use std::time::{Duration, Instant, SystemTime};
 use event_listener::{Event, EventListener};
 
 use crate::backend::pool::lock;
+use crate::features::inbox::row::Taken;
 
 /// A message that is delayed for longer than this is left to the polls.
 const LONGEST_DELAY: Duration = Duration::from_secs(1);
@@ -69,15 +70,26 @@ pub(super) fn await_commit(queue: &str, id: &str, not_before: Option<SystemTime>
     WAKEUP.notify(usize::MAX);
 }
 
-/// Stops awaiting the messages with these ids, and those that are too old.
-pub(super) fn note_leased<'a>(queue: &str, ids: impl Iterator<Item = &'a str>) {
+/// Stops awaiting these leased messages, and those that are too old. Returns the rows that this process cannot have written
+/// since the search before, which began at `searched`.
+pub(super) fn note_leased(queue: &str, rows: &[Taken], searched: Instant) -> Vec<i64> {
     let queue = hash(queue);
-    let ids: HashSet<u64> = ids.map(hash).collect();
+    let ids: HashSet<u64> = rows.iter().map(|row| hash(&row.id)).collect();
+    let mut own = HashSet::new();
     let now = Instant::now();
-    lock(&WRITES).awaited.retain(|message| {
+    let mut writes = lock(&WRITES);
+    writes.awaited.retain(|message| {
         let is_leased = message.queue == queue && ids.contains(&message.id);
+        if is_leased {
+            own.insert(message.id);
+        }
         !is_leased && now - message.sent < LONGEST_WAIT
     });
+    if writes.last_commit >= Some(searched) {
+        return Vec::new();
+    }
+    let others = rows.iter().filter(|row| !own.contains(&hash(&row.id)));
+    others.map(|row| row.position).collect()
 }
 
 /// Returns when a queue whose last search began at `searched` should be searched for an announced row.

@@ -63,6 +63,9 @@ impl<DB: Backend> Queue<DB> {
 
             // Wake this process's inbox, because the message may now be due sooner.
             await_commit(self.name(), id, Some(time));
+            if !positions.is_empty() {
+                self.notify_others(Some(time));
+            }
             Ok(!positions.is_empty())
         };
         moved.await.map_err(Error::at_inbox)

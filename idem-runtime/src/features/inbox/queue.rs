@@ -97,7 +97,11 @@ impl<DB: Backend> Queue<DB> {
         let written = Box::pin(DB::write_if_open(transaction, insert)).await;
         await_commit(&self.name, id, not_before);
         let is_written = written.map_err(Error::at_inbox)?;
-        if is_written { Ok(()) } else { Err(Error::outer_transaction()) }
+        if !is_written {
+            return Err(Error::outer_transaction());
+        }
+        self.notify_others(not_before);
+        Ok(())
     }
 
     pub(super) fn insert(&self, rows: &[NewRow]) -> Result<String, Error> {

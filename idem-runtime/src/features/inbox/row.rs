@@ -133,6 +133,11 @@ impl NewRow {
         }
     }
 
+    /// Whether this is a message, and not a copy, that is due at once.
+    pub(super) fn is_due_message(&self) -> bool {
+        self.handler.is_empty() && self.not_before().is_none_or(|time| time <= SystemTime::now())
+    }
+
     pub(super) fn not_before(&self) -> Option<SystemTime> {
         match self.timing {
             Timing::At(time) => Some(time_of(time)),

@@ -19,6 +19,9 @@ impl<DB: Backend> Queue<DB> {
     pub async fn put(&self, rows: &[NewRow]) -> Result<(), Error> {
         autonomous::run_on_or(&self.pool, &self.insert(rows)?, Error::at_inbox).await?;
         wake();
+        if rows.iter().any(NewRow::is_due_message) {
+            self.notify_others(None);
+        }
         Ok(())
     }
 
@@ -31,6 +34,7 @@ impl<DB: Backend> Queue<DB> {
 
         let queue = label("inbox", self.name().to_owned())?;
         let mut tx = Transaction::begin(&self.pool).await?;
+        let has_due_message = rows.iter().any(NewRow::is_due_message);
         let mut stored = Ok(());
         while stored.is_ok() && !rows.is_empty() {
             stored = match rows.iter().position(is_large).unwrap_or(rows.len()) {
@@ -41,7 +45,12 @@ impl<DB: Backend> Queue<DB> {
                 }
             };
         }
-        tx.end(stored, Error::at_inbox).await.inspect(|()| wake())
+        tx.end(stored, Error::at_inbox).await?;
+        wake();
+        if has_due_message {
+            self.notify_others(None);
+        }
+        Ok(())
     }
 
     /// Inserts a row and rolls it back, to find out whether messages can be stored.

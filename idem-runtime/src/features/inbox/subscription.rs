@@ -13,13 +13,18 @@ mod put;
 mod rest;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, select};
 
 use crate::backend::Backend;
 use crate::backend::transactions::random_number;
 use crate::error::Error;
 use crate::features::inbox::announcements;
 use crate::features::inbox::queue::Queue;
+use crate::features::inbox::readers::Reader;
 use crate::features::inbox::row::Taken;
 use crate::features::inbox::search::{DueRow, Obstacle, Search};
 use crate::features::inbox::sleepers::Sleepers;
@@ -43,6 +48,7 @@ fn is_large(row: &DueRow) -> bool {
 #[derive(Debug)]
 pub struct Subscription<DB: Backend> {
     queue: Queue<DB>,
+    reader: Arc<Reader>,
     owner: i64,
     lease: Duration,
     /// By id, the rows that this subscription leased, including those whose lease statement got no response.
@@ -99,6 +105,7 @@ impl<DB: Backend> Subscription<DB> {
     #[must_use]
     pub fn new(queue: Queue<DB>, lease: Duration) -> Self {
         Self {
+            reader: Reader::new(queue.name_with_tenant()),
             queue,
             owner: random_number(),
             lease,
@@ -135,10 +142,17 @@ impl<DB: Backend> Subscription<DB> {
         unsettled.fold(unleased.max(self.sleepers.locked_for()), Duration::max)
     }
 
-    /// In how much time to search for a message that this process has written, and that has not been found yet.
+    /// Completes when this process next writes into an inbox, or another process notifies it of a message for this one.
+    #[must_use]
+    pub fn listen(&self) -> BoxFuture<'static, ()> {
+        select(announcements::listen(), self.reader.listen()).map(drop).boxed()
+    }
+
+    /// In how much time to search for a message that is expected, and that has not been found yet.
     #[must_use]
     pub fn until_announced(&self) -> Option<Duration> {
-        let next = announcements::next_search(self.queue.name(), self.searched)?;
+        let own = announcements::next_search(self.queue.name(), self.searched);
+        let next = own.into_iter().chain(self.reader.next_search(self.searched)).min()?;
         Some(next.saturating_duration_since(Instant::now()))
     }
 
@@ -192,13 +206,17 @@ impl<DB: Backend> Subscription<DB> {
         is_ordered: bool,
         bytes: usize,
     ) -> Result<Leased, Error> {
-        self.searched = Instant::now();
-        self.has_made_due = false;
+        let searched_before = std::mem::replace(&mut self.searched, Instant::now());
+        let has_made_due = std::mem::take(&mut self.has_made_due);
         let leased = match groups {
             [] => self.take(&[("", room)], is_ordered, bytes).await?,
             _ => self.take_apart(groups, room, is_ordered, bytes).await?,
         };
-        announcements::note_leased(self.queue.name(), leased.rows.iter().map(|row| row.id.as_str()));
+        let mut unexpected = announcements::note_leased(self.queue.name(), &leased.rows, searched_before);
+        if has_made_due {
+            unexpected.clear();
+        }
+        self.reader.note_search(self.searched, unexpected);
         Ok(leased)
     }
 
@@ -389,6 +407,7 @@ impl<DB: Backend> Subscription<DB> {
     pub async fn settle(&mut self, settled: &[Settled]) -> Result<Vec<i64>, Error> {
         // Add these outcomes to those that earlier calls could not store. A row without a `wait` is done.
         for (id, wait) in settled {
+            self.reader.note_settled(*id);
             let Some(row) = self.held.get(id) else { continue };
             let settlement = Settlement {
                 row: *row,

@@ -32,9 +32,11 @@ mod watermark;
 
 use std::error::Error as StdError;
 use std::fmt;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::backend::Backend;
+use crate::backend::pool::PoolState;
 use crate::error::Error;
 use crate::features::health::Monitor;
 use crate::features::outbox::publisher::Publisher;
@@ -304,8 +306,10 @@ impl<DB: Backend, P: Publisher> Relay<DB, P> {
     }
 
     /// Turns off LISTEN and NOTIFY on PostgreSQL, which take one connection beside the pool. Behind a pooler in
-    /// transaction mode they do not work.
+    /// transaction mode they do not work. The inboxes of this pool then send no notifications either.
     pub fn without_notifications(mut self) -> Self {
+        let pool = PoolState::for_pool(&self.outbox.pool);
+        pool.settings.without_notifications.store(true, Ordering::SeqCst);
         self.settings.notifications = false;
         self
     }

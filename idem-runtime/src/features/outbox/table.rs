@@ -3,12 +3,11 @@
 use std::convert::Infallible;
 use std::fmt;
 use std::future::pending;
-use std::time::Duration;
 
 use sqlx::Pool;
 
 use crate::backend::Backend;
-use crate::backend::outbox::Notifications;
+use crate::backend::outbox::{NOTIFICATION_SPACING, Notifications};
 use crate::backend::query::Row;
 use crate::backend::syntax::one_of;
 use crate::error::Error;
@@ -176,8 +175,6 @@ impl<DB: Backend> Outbox<DB> {
 
     /// Notifies the relays of other processes each time this process commits events, if the database has notifications.
     pub(super) async fn notify_others(&self) -> Infallible {
-        /// One notification stands for all commits in this time.
-        const SPACING: Duration = Duration::from_millis(20);
         let Some(Notifications { notify, .. }) = DB::NOTIFICATIONS else {
             return pending().await;
         };
@@ -189,7 +186,7 @@ impl<DB: Backend> Outbox<DB> {
                 .execute("notify", notify)
                 .await
                 .ok();
-            sleep(SPACING).await;
+            sleep(NOTIFICATION_SPACING).await;
         }
     }
 
