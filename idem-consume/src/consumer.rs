@@ -41,8 +41,8 @@ use crate::stop::{StopSignal, with_signal};
 
 /// Receives messages from a broker, calls your code for each, and then acknowledges, retries or dead-letters it.
 ///
-/// Create a consumer with [`new`](Self::new), and start it with [`run`](Self::run). To route messages to several
-/// handlers, give it to a `Service` instead.
+/// Create a consumer with [`new`](Self::new), and start it with [`run`](Self::run). You only need that in a
+/// program without a `Service`, which otherwise creates and runs its consumers, and routes their messages.
 ///
 /// # Examples
 ///

@@ -196,6 +196,8 @@ impl<DB: Backend, S> Service<DB, S> {
     /// Adds a consumer that has its own routes, and none of the defaults of [`on`](Self::on). Consumers without a
     /// [`limit`](crate::Consumer::limit) share one: the pool's size less its [reserve](Self::reserve).
     ///
+    /// Prefer [`broker`](Self::broker), unless the queue needs routes of its own or has an envelope.
+    ///
     /// ```
     /// use idem::consumer::{Broker, Consumer};
     /// use idem::prelude::*;

@@ -127,7 +127,8 @@ impl<DB: Backend, S> Service<DB, S> {
         self.broker_with(Consumer::new(name, broker, id))
     }
 
-    /// Like [`broker`](Self::broker), for a consumer with your own name and settings.
+    /// Like [`broker`](Self::broker), for a consumer with your own name and settings. You need this to set an
+    /// [`Order`](crate::Order), or to read a second queue on the same kind of broker.
     pub fn broker_with(mut self, mut consumer: Consumer) -> Self {
         if consumer.waiting.is_none() {
             consumer = consumer.wait_in_inbox(Waiting::new());

@@ -25,6 +25,8 @@ use crate::protocol::trace::Trace;
 /// The claim is the row that records that `consumer` has processed `key`. If the message is new, you get the open
 /// transaction. Write on it and commit it, so that the claim and your writes take effect together.
 ///
+/// Prefer the attribute or [`once`](crate::once()), unless your code has to hold the transaction and commit it itself.
+///
 /// ```no_run
 /// # extern crate idem_runtime as idem;
 /// use idem::Claimed;

@@ -12,6 +12,8 @@ use crate::protocol::source::Source;
 /// Claims the message, runs the closure on the transaction's connection if the message is new, and commits both
 /// together.
 ///
+/// Prefer the attribute, which also checks your code. Use this if the consumer's name is only known at run time.
+///
 /// ```no_run
 /// # extern crate idem_runtime as idem;
 /// # #[cfg(feature = "sqlite")]

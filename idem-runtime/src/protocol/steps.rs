@@ -379,6 +379,10 @@ impl<'s, DB: Backend> Steps<'s, DB> {
     /// Checks that the body has ended every transaction that it nested. A nested `begin()` that was cancelled has
     /// rolled everything back, and one that was forgotten would be committed in place of this transaction. Also
     /// fails with an error that the body has left unread.
+    ///
+    /// On PostgreSQL, the body's writes after such a `begin()` are already committed, and nothing cheap prevents that. A
+    /// spare level for sqlx to roll back would cost a round trip for each message. A session that refuses writes outside
+    /// the delivery would cost two more transactions, and behind a pooler, a crash would leave it to other clients.
     async fn check_leftovers(&mut self) -> Result<(), Error> {
         DB::settle(self.armed.conn).await.map_err(Error::at_seal)?;
         self.expect_depth(self.level.outer + 1)?;

@@ -33,7 +33,7 @@ impl Delivery<'_> {
     /// how many rows the effect changed.
     ///
     /// The effect is an INSERT, UPDATE or DELETE without RETURNING. Its WHERE clause contains `{fresh}`, which is true
-    /// only for the delivery that claims the message.
+    /// only for the delivery that claims the message. Use this instead of the attribute if round trips limit your rate.
     ///
     /// ```no_run
     /// # extern crate idem_runtime as idem;

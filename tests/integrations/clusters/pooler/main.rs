@@ -1,5 +1,5 @@
 //! pgbouncer in transaction mode, with more clients than server connections: each transaction may run in another
-//! session. The page `src/clusters.md` refers to these tests.
+//! session. The guide's chapter `databases.md` relies on these tests.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
