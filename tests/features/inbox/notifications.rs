@@ -184,6 +184,10 @@ async fn p19_a_relay_passes_a_notification_on_to_the_subscription_of_its_inbox()
             .await;
         subscription.until_announced().is_some()
     });
-    outbox.relay(Inbox::new(pool, "events")).run(heard).await.unwrap();
+    let relay = outbox.relay(Inbox::new(pool, "events"));
+    tokio::select! {
+        ended = relay.run(std::future::pending::<()>()) => panic!("the relay has ended: {ended:?}"),
+        () = heard => {}
+    }
     assert!(futures_util::FutureExt::now_or_never(woken).is_some());
 }
