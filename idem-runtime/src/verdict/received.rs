@@ -113,6 +113,8 @@ pub(crate) struct Trail {
     /// The text of the handler's last failure under `attempts`. It is kept here because the caller gets a different
     /// error if that failure dead-lettered the message.
     pub(crate) failure: Option<String>,
+    /// Whether a call has recorded the timeout or the panic of the one before it.
+    pub(crate) has_recorded_abort: bool,
     /// Whether a handler's body has returned an error.
     pub(crate) has_failed_body: bool,
     /// What the log should say about the error of the handler's body.
@@ -348,6 +350,10 @@ impl Received {
     #[doc(hidden)]
     #[must_use]
     pub fn culprit(&self, error: &(dyn StdError + 'static)) -> Culprit {
+        // Such a call returns one of idem's transient errors, although the database has just answered.
+        if self.trail().has_recorded_abort {
+            return Culprit::Other;
+        }
         Culprit::under(&self.0.policy, error)
     }
 

@@ -48,6 +48,28 @@ async fn p19_a_call_within_the_services_timeout_is_waited_for_and_warned_of_whil
     world.finish([running]).await;
 }
 
+#[tokio::test]
+async fn p22_timeouts_that_count_as_an_outage_wait_in_the_inbox_and_pause_only_their_handler() {
+    let world = World::with_connections(10).await;
+    world.script.fail("book", Fault::Hang);
+    world.send("book", numbered("", 12)).await;
+    let service = world.short_form().on("book", book).on("mail", mail).limit_of(book, 2);
+    let running = Running::start(service.timeout(Duration::from_millis(500)));
+    // Only the handler's own outage moves a message to the inbox without calling it.
+    until("a message that waits for the outage without a call", async || {
+        let mut entries = world.entries().await;
+        entries.retain(|entry| entry.state == idem::inbox::State::Outage);
+        entries
+            .iter()
+            .any(|entry| world.script.count(&format!("book {}", entry.id)) == 0)
+    })
+    .await;
+    world.send("mail", ["a"]).await;
+    world.until_applied("mail", 1).await;
+    world.script.fix();
+    running.stop().await;
+}
+
 /// Starts a service whose first handler hangs, and waits until 13 messages have moved to the inbox as copies.
 async fn with_waiting_copies() -> (World, Running) {
     let world = World::with_connections(10).await;

@@ -326,7 +326,10 @@ impl<DB: Backend> Attempt<DB> {
         }
 
         let error = match self.record_failure(guard, message, &mut failure).await {
-            Ok(verdict) => return (verdict, None),
+            Ok(verdict) => {
+                self.received.trail().has_recorded_abort = self.abort.is_some();
+                return (verdict, None);
+            }
             Err(error) => error,
         };
         if let Error::GivenUp { .. } = error {
