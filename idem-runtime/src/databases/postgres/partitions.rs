@@ -241,7 +241,7 @@ impl Days {
     /// [`Error::Database`]
     pub async fn list(&self) -> Result<Vec<DayTable>, Error> {
         let mut guard = self.connect().await?;
-        let days = table::list(guard.connection()).await;
+        let days = table::list_with_sizes(guard.connection()).await;
         let days = days.map_err(Error::database(Step::Days))?;
         Ok(days.into_iter().map(|day| day.public).collect())
     }

@@ -175,6 +175,21 @@ async fn p12_eight_concurrent_pruners_drop_and_archive_each_daily_partition_once
     assert_eq!(clocked.names().await[0], "2126-11-26");
 }
 
+/// Waiting for that lock could deadlock with the pruner that holds it, which waits for older snapshots.
+#[tokio::test]
+async fn p12_a_pruner_lists_the_days_without_waiting_for_a_locked_partition() {
+    let clocked = Clocked::with_days("2126-11-30", 3, 1, 1).await;
+    let other = clocked.test.fixture.pool(1).await;
+    let mut locking = other.begin().await.unwrap();
+    run(&mut locking, "LOCK TABLE processed_messages_2126_11_29")
+        .await
+        .unwrap();
+    clocked.run("SET lock_timeout = '1s'").await;
+    assert_eq!(clocked.days(30).drop_expired().await.unwrap(), 0);
+    locking.rollback().await.unwrap();
+    assert!(clocked.list().await.iter().all(|day| day.bytes > 0));
+}
+
 /// The session's own limit on waiting is restored.
 #[tokio::test]
 async fn p9_dropping_daily_partitions_restores_the_sessions_lock_timeout() {

@@ -6,7 +6,9 @@ use sqlx::{AssertSqlSafe, PgConnection, Postgres, Row as _, SqlStr};
 use crate::backend::prune::report::Pruned;
 use crate::backend::prune::{RemovedClaim, Sink, Takes};
 use crate::databases::postgres::found::is_found;
-use crate::databases::postgres::partitions::table::{DayTable, MARK, MARK_ARCHIVE, TABLE, Table, list};
+use crate::databases::postgres::partitions::table::{
+    DayTable, MARK, MARK_ARCHIVE, TABLE, Table, list, list_with_sizes,
+};
 use crate::databases::postgres::pooler;
 use crate::databases::postgres::query::{run, scalar, scalars, text};
 use crate::registry::retain::Retain;
@@ -61,7 +63,7 @@ async fn is_over(conn: &mut PgConnection, table: &Table, windows: &Windows, prun
 
 /// Returns the partitions that [`drop_past`] would drop.
 pub(crate) async fn past(conn: &mut PgConnection, windows: &Windows) -> sqlx::Result<Vec<DayTable>> {
-    let tables = list(conn).await?;
+    let tables = list_with_sizes(conn).await?;
     let last = tables.iter().rposition(|table| table.public.is_attached);
     let mut past = Vec::new();
     for (position, table) in tables.into_iter().enumerate() {

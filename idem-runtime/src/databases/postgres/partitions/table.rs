@@ -19,9 +19,10 @@ pub(crate) const MARK: &str = "idem: past its window, to be dropped";
 pub(crate) const MARK_ARCHIVE: &str = "idem: past its window, to be archived and dropped";
 
 /// The tables of all days, including detached ones that are marked with $1 or $2, from the oldest on, and how many
-/// seconds ago each day ended.
+/// seconds ago each day ended. Their sizes are only read if $4 is true.
 const LIST: &str = "SELECT partition.relname::text, to_date(right(partition.relname, 10), 'YYYY_MM_DD') - date '1970-01-01', \
-       partition.reltuples::bigint, coalesce(pg_total_relation_size(partition.oid), 0), inhrelid IS NOT NULL AND NOT inhdetachpending, coalesce(inhdetachpending, false), \
+       partition.reltuples::bigint, CASE WHEN $4 THEN coalesce(pg_total_relation_size(partition.oid), 0) ELSE 0 END, \
+       inhrelid IS NOT NULL AND NOT inhdetachpending, coalesce(inhdetachpending, false), \
        extract(epoch FROM (now() AT TIME ZONE 'UTC') - (to_date(right(partition.relname, 10), 'YYYY_MM_DD') + 1)::timestamp)::float8, \
        quote_ident(nspname) || '.' || partition.relname, obj_description(partition.oid, 'pg_class') \
      FROM pg_class AS parent JOIN pg_namespace ON pg_namespace.oid = parent.relnamespace JOIN pg_class AS partition ON partition.relnamespace = parent.relnamespace AND partition.relkind = 'r' \
@@ -63,8 +64,20 @@ pub(crate) struct Table {
 
 /// Lists the daily partitions from the oldest on, including those that a pruner has detached but not yet dropped. The
 /// pruner marks these with a table comment (`mark`).
+///
+/// Each size is 0. Reading it would lock the partition, which can deadlock with another pruner that is detaching it.
 pub(crate) async fn list(conn: &mut PgConnection) -> sqlx::Result<Vec<Table>> {
-    let rows = fetch(conn, LIST, &[MARK, MARK_ARCHIVE, NAMES].map(text)).await?;
+    read(conn, "false").await
+}
+
+/// Like [`list`], with the sizes on disk.
+pub(crate) async fn list_with_sizes(conn: &mut PgConnection) -> sqlx::Result<Vec<Table>> {
+    read(conn, "true").await
+}
+
+async fn read(conn: &mut PgConnection, with_sizes: &str) -> sqlx::Result<Vec<Table>> {
+    let constants = [text(MARK), text(MARK_ARCHIVE), text(NAMES), with_sizes.to_owned()];
+    let rows = fetch(conn, LIST, &constants).await?;
     rows.into_iter()
         .map(|row| {
             let rows: i64 = row.try_get(2)?;
