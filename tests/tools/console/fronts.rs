@@ -123,7 +123,16 @@ async fn ask_console<'f>(site: &'f Site, change: Change<'_>) -> Question<'f> {
         Change::Inbox(verb) => (format!("/inbox/{verb}"), "state=delayed".to_owned(), String::new()),
     };
     let page = site.get(&format!("{path}?{query}")).await;
-    Question::Page(site, path, page.form() + &fields, page)
+    let form = page.form() + &fields;
+
+    // An operator reviews a correction before replaying it, unless the editor refuses the payload.
+    if fields.contains("step=replay") && page.status == 200 {
+        let review = site.post(&path, &form.replace("step=replay", "step=review")).await;
+        if review.body.contains("Your change") {
+            return Question::Page(site, path, form, review);
+        }
+    }
+    Question::Page(site, path, form, page)
 }
 
 async fn ask_terminal(url: &str, change: Change<'_>) -> Question<'static> {
