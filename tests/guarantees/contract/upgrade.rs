@@ -219,3 +219,22 @@ async fn p17_a_fingerprint_stored_in_an_older_format_is_still_compared_correctly
     assert!(matches!(deliver(999).await, Err(Fail::Delivery(Error::Mismatch))));
     assert_eq!(test.effects_of("evt-1").await, 1);
 }
+
+#[db::only_on(postgres)]
+#[tokio::test]
+async fn migrate_does_not_wait_for_a_lock_on_an_unrelated_table() {
+    let test = older().await;
+    let other = test.fixture.pool(1).await;
+    let mut locking = other.acquire().await.unwrap();
+    run(&mut locking, "CREATE TABLE unrelated (at timestamptz DEFAULT now())")
+        .await
+        .unwrap();
+    run(&mut locking, "BEGIN; LOCK TABLE unrelated").await.unwrap();
+
+    // With a hash join, the server scans all defaults, as it may choose to in any database.
+    let mut conn = test.pool.acquire().await.unwrap();
+    let settings = "SET lock_timeout = '30s'; SET enable_nestloop = off; SET enable_mergejoin = off";
+    run(&mut conn, settings).await.unwrap();
+    idem::migrate(&mut conn).await.unwrap();
+    run(&mut locking, "ROLLBACK").await.unwrap();
+}

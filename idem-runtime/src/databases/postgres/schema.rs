@@ -74,11 +74,12 @@ impl Schema for Postgres {
     /// Replaces the default `now()` of `processed_at` in older tables, which is the start of the transaction. Tables of
     /// other owners are skipped: only the owner may change the default, and this release does not depend on it.
     async fn upgrade_defaults(conn: &mut PgConnection) -> sqlx::Result<()> {
+        // `pg_get_expr` locks its table. With `adrelid` as its argument, it could run before the join, on every table.
         const OLD: &str = "SELECT relname = 'processed_messages_by_day' FROM pg_class \
         JOIN pg_attribute ON attrelid = pg_class.oid AND attname = 'processed_at' \
         JOIN pg_attrdef ON adrelid = pg_class.oid AND adnum = attnum \
         WHERE pg_class.oid IN (to_regclass('processed_messages'), to_regclass('processed_messages_by_day')) AND pg_has_role(relowner, 'USAGE') \
-          AND pg_get_expr(adbin, adrelid) IN ('now()', 'CURRENT_TIMESTAMP', 'transaction_timestamp()') ORDER BY 1";
+          AND pg_get_expr(adbin, pg_class.oid) IN ('now()', 'CURRENT_TIMESTAMP', 'transaction_timestamp()') ORDER BY 1";
         let old: Vec<bool> = scalars(conn, OLD, &[]).await?;
         for is_by_day in old {
             let statement = if is_by_day {

@@ -15,8 +15,9 @@ use crate::util::finding::table::each;
 
 const CREATE: &str = "let an `idem::Pruner` run, which creates days ahead, or call `idem::retention::Days::new(&pool).create()`, or `idem days create`";
 
+// `pg_get_expr` gets no table, because it would lock each one that the scan passes, also in other schemas.
 const OTHER_PARTITIONS: &str = "SELECT string_agg(quote_ident(relname), ', ') FROM pg_inherits JOIN pg_class ON pg_class.oid = inhrelid \
-    WHERE inhparent = 'processed_messages_by_day'::regclass AND (relname !~ $1 OR pg_get_expr(relpartbound, pg_class.oid) = 'DEFAULT')";
+    WHERE inhparent = 'processed_messages_by_day'::regclass AND (relname !~ $1 OR pg_get_expr(relpartbound, 0) = 'DEFAULT')";
 
 /// Checks the table of claims that is partitioned by day: that it exists if a handler needs it, that this user can
 /// maintain it, and that it has the right partitions. `window` is how long they are kept, unless that is forever.
