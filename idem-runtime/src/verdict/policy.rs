@@ -63,7 +63,7 @@ use crate::verdict::circuit::Limits;
 /// The breaker never sees a request of reqwest that times out, or a peer without TLS that closes the connection before it
 /// answers. Each of those counts, because the peer may have acted on the request. It does see a reset, a response that is cut
 /// short, and a TLS peer that just closes, so those can repeat a request for hours. If that would do harm, make the call an
-/// [effect](crate::effects).
+/// effect.
 ///
 /// If the body loses its connection to the database, and the database accepts a new one at the first try, there is no
 /// outage: the body has broken its own connection.
