@@ -1,81 +1,110 @@
-"""What one more handler costs to compile in a debug build, under each of several attributes."""
+"""What the README's programs cost to compile in a release build on PostgreSQL, with and without idem."""
 
+import argparse
 import os
-import resource
+import re
 import shutil
-import statistics
 import subprocess
+from dataclasses import dataclass
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-CRATE = ROOT / "target/benches/compile-time"
-HANDLERS = 40
-ROUNDS = int(os.environ.get("IDEM_BENCH_ROUNDS", "7"))
+FILES = ROOT / "benches/compile_time"
+SCRATCH = ROOT / "target/benches/programs"
 
-MANIFEST = f"""
-[workspace]
-[package]
-name = "compile-time"
-edition = "2024"
-[dependencies]
-async-trait = "0.1"
-idem-sqlx = {{ path = "{ROOT}", default-features = false, features = ["postgres"] }}
-sqlx = {{ version = "0.9", default-features = false }}
-tracing = "0.1"
+ATTRIBUTE = """
+sqlx = { version = "0.9", features = ["postgres", "runtime-tokio"] }
+tokio = { version = "1", features = ["macros", "rt-multi-thread"] }
 """
-SIGNATURE = "async fn handle(tx: &mut sqlx::PgConnection, id: i64) -> sqlx::Result<()>"
-HANDLER = SIGNATURE + '{ sqlx::query("DELETE FROM t WHERE id = $1").bind(id).execute(tx).await?; Ok(()) }'
-BY_HAND = SIGNATURE + """{
-    let mut tx = sqlx::Connection::begin(tx).await?;
-    let claim = sqlx::query("INSERT INTO claims VALUES ($1) ON CONFLICT DO NOTHING").bind(id);
-    if claim.execute(&mut *tx).await?.rows_affected() == 1 {
-        sqlx::query("DELETE FROM t WHERE id = $1").bind(id).execute(&mut *tx).await?;
+SERVICE = f"""{ATTRIBUTE}
+anyhow = "1"
+serde = {{ version = "1", features = ["derive"] }}
+tracing-subscriber = "0.3"
+"""
+PEER = """
+axum = "0.8"
+graphile_worker = { version = "=0.14.1", default-features = false, features = ["driver-sqlx", "runtime-tokio"] }
+"""
+# The packages that count as the library: idem's, or the peer's.
+LIBRARY = ("idem", "graphile_worker")
+
+
+@dataclass
+class Figures:
+    """One program's build. The times are in processor seconds."""
+
+    program: float
+    with_library: float
+    crates: int
+    megabytes: float
+
+
+def programs(checkout: Path) -> dict[str, tuple[str, str]]:
+    """Each program's source and dependencies."""
+    blocks = re.findall(r"```rust.*?\n(.*?)```", (checkout / "README.md").read_text(), re.DOTALL)
+    attribute, service = (block for block in blocks if "async fn main" in block)
+    on_postgres = attribute.replace("sqlite::memory:", "postgres://")
+    on_postgres = on_postgres.replace("sqlite::", "postgres::").replace("Sqlite", "Pg")
+    idem = f'idem-sqlx = {{ path = "{checkout}", default-features = false, features = [FEATURES] }}'
+    return {
+        "attribute-by-hand": ((FILES / "attribute_by_hand.rs").read_text(), ATTRIBUTE),
+        "attribute": (on_postgres, ATTRIBUTE + idem.replace("FEATURES", '"postgres"')),
+        "service-by-hand": ((FILES / "service_by_hand.rs").read_text(), SERVICE + PEER),
+        "service": (service, SERVICE + idem.replace("FEATURES", '"postgres", "webhooks"')),
     }
-    tx.commit().await
-}"""
-TRAIT = "#[async_trait::async_trait]"
-# Like the source of a handler, this parameter takes a pool or a connection.
-GENERIC = HANDLER.replace("&mut sqlx::PgConnection", "impl sqlx::PgExecutor<'_>")
-WITH_POOL = HANDLER.replace("id: i64", "pool: &sqlx::PgPool, id: i64")
-VARIANTS = {
-    "instrument": (f"#[tracing::instrument(skip(tx))] {HANDLER}", "handle"),
-    "idempotent": (f'#[idem::idempotent(key = id, consumer = "c")] {HANDLER}', "handle"),
-    "instrument, on any executor": (f"#[tracing::instrument(skip(tx))] {GENERIC}", "handle"),
-    "idempotent, with `pool`": (f'#[idem::idempotent(key = id, consumer = "c", pool = pool)] {WITH_POOL}', "handle"),
-    "by hand": (BY_HAND, "handle"),
-    "async_trait": (f"{TRAIT} trait T {{ {SIGNATURE}; }} {TRAIT} impl T for () {{ {HANDLER} }}", "<()>::handle"),
-    "no attribute": (HANDLER, "handle"),
-}
 
 
-def build(variant, handlers):
-    """The processor time in milliseconds. Each handler has a caller that must be `Send`, as in a spawned task."""
-    item, name = VARIANTS[variant]
-    source = "&sqlx::PgPool" if WITH_POOL in item else "&mut sqlx::PgConnection"
-    caller = (
-        f"pub fn call(tx: {source}) -> Box<dyn Future<Output = bool> + Send + '_>"
-        f"{{ Box::new(async {{ {name}(tx, 1).await.is_ok() }}) }}"
-    )
-    (CRATE / "src/lib.rs").write_text("".join(f"pub mod m{n} {{ {item} {caller} }}\n" for n in range(handlers)))
-    before = sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
-    subprocess.run(["cargo", "build", "--quiet"], cwd=CRATE, env=os.environ | {"CARGO_INCREMENTAL": "0"}, check=True)
-    return (sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2]) - before) * 1000
+def build(name: str, source: str, dependencies: str) -> Figures:
+    """Builds the library and the program from nothing. Other dependencies are kept between runs, and not timed."""
+    crate = SCRATCH / name
+    (crate / "src").mkdir(parents=True, exist_ok=True)
+    (crate / "src/main.rs").write_text(source)
+    manifest = f'[workspace]\n[package]\nname = "{name}"\nedition = "2024"\n[dependencies]{dependencies}'
+    (crate / "Cargo.toml").write_text(manifest)
+    shutil.copy(ROOT / "Cargo.lock", crate)
+    times = crate / "times"
+    environment = os.environ | {
+        "CARGO_TARGET_DIR": str(SCRATCH / "target"),
+        "RUSTC_WRAPPER": str(FILES / "timed_rustc.sh"),
+        "IDEM_BENCH_TIMES": str(times),
+    }
+
+    def cargo(*arguments: str) -> str:
+        return subprocess.check_output(["cargo", "--quiet", *arguments], cwd=crate, env=environment, text=True)
+
+    tree = cargo("tree", "--prefix=none", "--edges=normal,build")
+    packages = {tuple(line.split()[:2]) for line in tree.splitlines()}
+    library = [package for package, _ in packages if package.startswith(LIBRARY)]
+    cargo("clean", "--release", *(f"--package={package}" for package in [name, *library]))
+    times.write_text("")
+    cargo("build", "--release")
+
+    seconds = dict.fromkeys([name, *library], 0.0)
+    for package, user, system in map(str.split, times.read_text().splitlines()):
+        if package in seconds:
+            seconds[package] += float(user) + float(system)
+    stripped = crate / "stripped"
+    subprocess.run(["strip", "-o", stripped, SCRATCH / "target/release" / name], check=True)
+    # A release build is not incremental, so each edit compiles the program's crate whole.
+    return Figures(seconds[name], sum(seconds.values()), len(packages), stripped.stat().st_size / 1e6)
 
 
-(CRATE / "src").mkdir(parents=True, exist_ok=True)
-(CRATE / "Cargo.toml").write_text(MANIFEST)
-shutil.copy(ROOT / "Cargo.lock", CRATE)
-build("no attribute", 1)
-first, further = ({variant: [] for variant in VARIANTS} for _ in range(2))
-for _ in range(ROUNDS):
-    for variant in VARIANTS:
-        first[variant].append(build(variant, 1))
-        further[variant].append((build(variant, 1 + HANDLERS) - first[variant][-1]) / HANDLERS)
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("names", nargs="*", help=f"some of {', '.join(programs(ROOT))}")
+    parser.add_argument("--checkout", type=Path, default=ROOT, help="another version of idem to measure")
+    arguments = parser.parse_args()
+    known = programs(arguments.checkout.resolve())
+    if unknown := set(arguments.names) - set(known):
+        parser.error(f"there is no program named {', '.join(unknown)}")
 
-print("| | ratio (range) | each further handler, ms | a crate with one, ms |\n|---|---|---|---|")
-for variant, times in further.items():
-    ratios = [own / other for own, other in zip(times, further["instrument"])]
-    print(
-        f"| {variant} | {statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f}) "
-        f"| {statistics.median(times):.1f} | {statistics.median(first[variant]):.0f} |"
-    )
+    print("| Program | Seconds after an edit | With the library, from nothing | Crates | Stripped MB |")
+    print("|---|---|---|---|---|")
+    for name in arguments.names or known:
+        figures = build(name, *known[name])
+        times = f"{figures.program:.0f} | {figures.with_library:.0f}"
+        print(f"| {name} | {times} | {figures.crates} | {figures.megabytes:.1f} |", flush=True)
+
+
+if __name__ == "__main__":
+    main()
