@@ -4,6 +4,8 @@ use std::error::Error as StdError;
 
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::Response;
+use futures_util::future::BoxFuture;
+use idem::compiled::entry;
 use idem::delivery::{Conclusion, Ending, Exchange};
 use idem::failures::describe;
 use idem::{Backend, Error, Outcome};
@@ -98,7 +100,7 @@ impl Draft {
     /// Tells the runtime how the request ended, and returns the response to send. The runtime may replace this draft,
     /// for example with a refusal that it stored earlier, or with a 409 if the stored response is another client's.
     pub(crate) async fn conclude<DB: Backend>(self, exchange: &Exchange<DB>) -> Result<Response, Problem> {
-        match exchange.conclude(self.ending).await {
+        match conclude(exchange, self.ending).await {
             Ok(Conclusion::Unchanged) => Ok(self.response),
             Ok(Conclusion::Declined(stored)) => {
                 let refusal = Refusal::decode(&stored).ok_or(Problem::NoStoredResponse)?;
@@ -115,6 +117,15 @@ impl Draft {
             Ok(Conclusion::Repeat) => Ok(Problem::NotRun.respond(None)),
             Err(error) => Err(failed(&error)),
         }
+    }
+}
+
+entry! {
+    fn conclude<'a, DB: Backend>(
+        exchange: &'a Exchange<DB>,
+        ending: Ending,
+    ) -> BoxFuture<'a, Result<Conclusion, Error>> {
+        Box::pin(exchange.conclude(ending))
     }
 }
 

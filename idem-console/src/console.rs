@@ -8,6 +8,7 @@ use axum::Router;
 use axum::extract::Request;
 use axum::routing::any;
 use idem::Backend;
+use idem::compiled::entry;
 use sqlx::Pool;
 use tokio::net::TcpListener;
 
@@ -121,10 +122,7 @@ impl<DB: Backend> Console<DB> {
     ///
     /// The [example on `Console`](Console#example) shows how to build a console and its [`Access`].
     pub fn router(self, access: Access) -> Router {
-        let app = Arc::new(self.0);
-        let access = Arc::new(access);
-        let handler = any(move |request: Request| routes::respond(Arc::clone(&app), Arc::clone(&access), request));
-        Router::new().route("/", handler.clone()).route("/{*path}", handler)
+        router(self.0, access)
     }
 
     /// Listens on this address. Port 0 lets the system choose.
@@ -142,6 +140,15 @@ impl<DB: Backend> Console<DB> {
         let link = access.link(listener.local_addr().map_err(failed)?, "")?;
         let router = self.router(access);
         Ok(Server { listener, router, link })
+    }
+}
+
+entry! {
+    fn router<DB: Backend>(app: App<DB>, access: Access) -> Router {
+        let app = Arc::new(app);
+        let access = Arc::new(access);
+        let handler = any(move |request: Request| routes::respond(Arc::clone(&app), Arc::clone(&access), request));
+        Router::new().route("/", handler.clone()).route("/{*path}", handler)
     }
 }
 

@@ -57,8 +57,6 @@ extern crate idem_runtime as idem;
 mod access;
 mod app;
 mod cache;
-#[cfg(debug_assertions)]
-mod compiled;
 mod console;
 mod error;
 mod guard;
@@ -77,9 +75,6 @@ mod visit;
 #[doc(hidden)]
 pub use crate::text::MOST_COUNTED;
 pub use access::Access;
-#[cfg(debug_assertions)]
-#[doc(hidden)]
-pub use compiled::compiled;
 pub use console::{Console, Server};
 pub use error::Error;
 pub use log::Change;

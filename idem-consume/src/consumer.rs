@@ -10,6 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use idem::compiled::entry;
 use idem::delivery::Workers;
 use idem::error::{AsError, LetterError};
 use idem::failures::Handled;
@@ -360,7 +362,7 @@ impl Consumer {
         {
             limit = limit.with_groups();
         }
-        with_signal(stop.map(drop), |stop| self.serve(pool, stop, handler, limit).boxed()).await
+        with_signal(stop.map(drop), |stop| serve(self, pool, stop, handler, limit)).await
     }
 
     /// Like [`run`](Self::run), for a handler with `each`. The closure gets up to `size` messages that are ready, and
@@ -394,7 +396,7 @@ impl Consumer {
         // Admit enough messages for every running batch, plus one batch that fills up meanwhile.
         let messages = Limit::new(size.saturating_mul(limit.size + 1));
         let handler = handler::batched(handler, size, limit.share(&self.status.consumer), self.timeout);
-        with_signal(stop.map(drop), |stop| self.serve(pool, stop, handler, messages).boxed()).await
+        with_signal(stop.map(drop), |stop| serve(self, pool, stop, handler, messages)).await
     }
 
     /// Checks the settings and the database, and then consumes messages until `stop` completes.
@@ -495,6 +497,18 @@ impl Consumer {
         self.limit
             .clone()
             .unwrap_or_else(|| Limit::for_connections(share(pool, None)))
+    }
+}
+
+entry! {
+    fn serve<'a, DB: Backend>(
+        consumer: Consumer,
+        pool: &'a Pool<DB>,
+        stop: StopSignal<()>,
+        handler: HandlerFn<DB>,
+        limit: Limit,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(consumer.serve(pool, stop, handler, limit))
     }
 }
 

@@ -45,6 +45,7 @@ use std::fmt;
 use std::ops::Deref;
 
 use idem::Backend;
+use idem::compiled::entry;
 use idem::inbox::{NewRow, Queue};
 use idem::message::Pattern;
 use idem::outbox::{Outgoing, PublishError, Publisher};
@@ -151,7 +152,7 @@ impl<DB: Backend> Inbox<DB> {
     pub fn new(pool: &Pool<DB>, name: impl Into<String>) -> Self {
         let queue = Queue::new(pool, name);
         Self {
-            inserts: SharedStatement::inserting(queue.clone()),
+            inserts: inserts(queue.clone()),
             pool: address(pool),
             queue,
         }
@@ -160,7 +161,7 @@ impl<DB: Backend> Inbox<DB> {
     /// The consumer of this inbox, for a service on the same pool. It has the inbox's name, reads the producers' ids, and
     /// lets messages [wait in the inbox](Consumer::wait_in_inbox).
     pub fn consumer(&self) -> Consumer {
-        let mut consumer = Consumer::new(self.name(), self.broker(), Id::Event);
+        let mut consumer = consumer_of(self);
         consumer.inbox_pool = Some(self.pool);
         consumer.wait_in_inbox(Waiting::new())
     }
@@ -180,6 +181,18 @@ impl<DB: Backend> Inbox<DB> {
             patterns: patterns.iter().map(|text| Pattern::new(text)).collect(),
             broker,
         }
+    }
+}
+
+entry! {
+    fn inserts<DB: Backend>(queue: Queue<DB>) -> SharedStatement<Vec<NewRow>, ()> {
+        SharedStatement::inserting(queue)
+    }
+}
+
+entry! {
+    fn consumer_of<DB: Backend>(inbox: &Inbox<DB>) -> Consumer {
+        Consumer::new(inbox.name(), inbox.broker(), Id::Event)
     }
 }
 

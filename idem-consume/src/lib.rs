@@ -17,8 +17,6 @@
 extern crate idem_runtime as idem;
 
 mod brokers;
-#[cfg(debug_assertions)]
-mod compiled;
 mod consumer;
 mod delivery;
 mod error;
@@ -58,9 +56,6 @@ pub use brokers::redis;
 #[cfg(feature = "sqs")]
 pub use brokers::sqs;
 pub use brokers::{Broker, custom};
-#[cfg(debug_assertions)]
-#[doc(hidden)]
-pub use compiled::compiled;
 pub use consumer::Consumer;
 pub use consumer::control::Control;
 pub use delivery::entrance::Limit;

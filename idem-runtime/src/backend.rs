@@ -2,6 +2,7 @@
 //! folder, with the same file names as this one.
 
 pub(crate) mod claims;
+pub mod compiled;
 pub(crate) mod data;
 #[cfg(feature = "outbox")]
 pub(crate) mod events;
@@ -28,6 +29,7 @@ pub(crate) mod syntax;
 pub(crate) mod tables;
 pub(crate) mod transactions;
 
+pub use crate::backend::compiled::Entry;
 use crate::backend::inbox::InboxQueries;
 #[cfg(feature = "testing")]
 use crate::backend::inject::Inject;
@@ -64,6 +66,9 @@ pub trait Backend:
     + InboxQueries
     + Operations
 {
+    /// Returns this database's instance of an entry.
+    #[doc(hidden)]
+    fn compiled_instance<E: Entry>() -> E::Function<Self>;
 }
 
 /// An empty stand-in for the trait, while its feature is off.

@@ -9,3 +9,30 @@ pub(crate) mod mysql;
 pub(crate) mod postgres;
 #[cfg(feature = "sqlite")]
 pub(crate) mod sqlite;
+
+use crate::protocol::connection::ConnectionGuard;
+use crate::protocol::source::{Connecting, EffectSource, Source, ready};
+
+macro_rules! connections {
+    ($($feature:literal $database:ident $connection:ident)*) => {$(
+        #[cfg(feature = $feature)]
+        #[diagnostic::do_not_recommend]
+        impl<'c> Source<'c> for &'c mut sqlx::$connection {
+            type Database = sqlx::$database;
+
+            fn connect(self) -> Connecting<'c, sqlx::$database> {
+                ready(ConnectionGuard::held(self))
+            }
+        }
+
+        #[cfg(feature = $feature)]
+        #[diagnostic::do_not_recommend]
+        impl<'c> EffectSource<'c> for &'c mut sqlx::$connection {}
+    )*};
+}
+
+connections! {
+    "postgres" Postgres PgConnection
+    "mysql" MySql MySqlConnection
+    "sqlite" Sqlite SqliteConnection
+}

@@ -22,11 +22,9 @@ pub mod ending;
 pub mod fallbacks;
 mod kept;
 pub mod pools;
-#[cfg(debug_assertions)]
-mod precompile;
 mod probe;
 mod run;
-#[cfg(debug_assertions)]
+#[cfg(test)]
 mod sequence;
 mod site;
 mod spawn_hint;
@@ -41,8 +39,6 @@ pub use inventory::submit;
 pub use crate::__register as register;
 pub use crate::__site as site;
 
-#[cfg(debug_assertions)]
-use futures_util::future::LocalBoxFuture;
 use sqlx::Pool;
 
 use crate::backend::Backend;
@@ -72,8 +68,6 @@ pub use crate::expansion::attempts::view;
 pub use crate::expansion::coalesce::lane;
 pub use crate::expansion::ended::{Ended, Failed, Retries, Unit, clone_for_run, reusable};
 pub use crate::expansion::kept::cloner;
-#[cfg(debug_assertions)]
-pub use crate::expansion::precompile::Precompile;
 pub use crate::expansion::probe::{Opaque, opaque, probe};
 pub use crate::expansion::run::{DatabaseOf, Runs, TransactionParameter};
 pub use crate::expansion::site::{Site, leave_shared_consumers_to_service};
@@ -99,15 +93,6 @@ macro_rules! databases {
                 }
             }
         )*
-
-        /// Makes the calling crate compile `P` for each database that is enabled. See [`Precompile`].
-        #[cfg(debug_assertions)]
-        pub fn precompile<P: Precompile>() {
-            $(
-                #[cfg(feature = $feature)]
-                std::hint::black_box(P::uses::<$database> as fn(&Pool<$database>) -> LocalBoxFuture<'_, ()>);
-            )*
-        }
     };
 }
 
@@ -115,12 +100,6 @@ databases! {
     "postgres" Postgres PgConnection
     "mysql" MySql MySqlConnection
     "sqlite" Sqlite SqliteConnection
-}
-
-/// Compiles a delivery and its effects in this crate. Nothing calls this function.
-#[cfg(debug_assertions)]
-pub fn compiled() {
-    precompile::<sequence::Deliveries>();
 }
 
 // The code that `#[idempotent]` generates names each database through these re-exports. If a database's feature is off,

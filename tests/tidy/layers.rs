@@ -80,7 +80,6 @@ const LAYERS: [(&str, &[&str]); 9] = [
         "brokers/ack_deadline",
         "brokers/custom brokers/kafka brokers/nats brokers/rabbitmq brokers/redis brokers/sqs inbox testing",
         "brokers/contract service testing/simulation/contract",
-        "compiled",
     ]),
     ("idem-outbox", &[
         "headers reconnecting throttle",
@@ -110,7 +109,6 @@ const LAYERS: [(&str, &[&str]); 9] = [
         "pages",
         "routes",
         "console",
-        "compiled",
     ]),
     ("idem-cli", &[
         "failure",

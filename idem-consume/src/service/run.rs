@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use idem::Backend;
+use idem::compiled::entry;
 use idem::doctor::one_line;
 use idem::duration::write;
 
@@ -78,22 +79,27 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
             routers: routers.collect(),
             settings: self.settings,
         };
-        with_signal(stop, |stop| service.run_and_report(stop)).await
+        with_signal(stop, |stop| run_and_report(service, stop)).await
     }
 }
 
-impl<DB: Backend> Service<DB> {
-    fn run_and_report(self, stop: StopSignal<StopCause>) -> BoxFuture<'static, Result<(), Error>> {
+entry! {
+    fn run_and_report<DB: Backend>(
+        service: Service<DB>,
+        stop: StopSignal<StopCause>,
+    ) -> BoxFuture<'static, Result<(), Error>> {
         Box::pin(async move {
-            let monitor = self.monitor();
-            self.run_with_admin(stop).await.inspect_err(|error| {
+            let monitor = service.monitor();
+            service.run_with_admin(stop).await.inspect_err(|error| {
                 let service = monitor.health().name;
                 let error = one_line(&describe(error));
                 announce!(ERROR, "the service cannot run", service, error);
             })
         })
     }
+}
 
+impl<DB: Backend> Service<DB> {
     /// Runs the service until `stop` completes, with its admin server and console if it has them. Those start first, so
     /// that they answer while the service is still starting.
     async fn run_with_admin(self, stop: StopSignal<StopCause>) -> Result<(), Error> {

@@ -21,4 +21,8 @@ pub(crate) mod syntax;
 pub(crate) mod transactions;
 pub(crate) mod tx_state;
 
-impl crate::backend::Backend for sqlx::MySql {}
+impl crate::backend::Backend for sqlx::MySql {
+    fn compiled_instance<E: crate::backend::Entry>() -> E::Function<Self> {
+        E::mysql()
+    }
+}

@@ -36,4 +36,8 @@ pub(crate) mod tx_state;
 pub(crate) mod wait;
 mod web_roles;
 
-impl crate::backend::Backend for sqlx::Postgres {}
+impl crate::backend::Backend for sqlx::Postgres {
+    fn compiled_instance<E: crate::backend::Entry>() -> E::Function<Self> {
+        E::postgres()
+    }
+}

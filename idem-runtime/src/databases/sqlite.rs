@@ -20,4 +20,8 @@ pub(crate) mod tx_state;
 
 impl crate::backend::probe::Probe for sqlx::Sqlite {}
 
-impl crate::backend::Backend for sqlx::Sqlite {}
+impl crate::backend::Backend for sqlx::Sqlite {
+    fn compiled_instance<E: crate::backend::Entry>() -> E::Function<Self> {
+        E::sqlite()
+    }
+}

@@ -2,9 +2,11 @@
 
 use std::ops::{Deref, DerefMut};
 
+use futures_util::future::BoxFuture;
 use sqlx::Transaction;
 
 use crate::backend::Backend;
+use crate::backend::compiled::entry;
 use crate::backend::options::Isolation;
 use crate::backend::transactions::CommitFailure;
 use crate::error::Error;
@@ -81,9 +83,27 @@ async fn begin_on<'c, DB: Backend>(
     isolation: Option<Isolation>,
 ) -> Result<Outer<'c, DB>, Error> {
     let mut guard = source.connect().await.inspect_err(Trace::failed_outside)?;
-    let level = begin_outer(&mut guard, isolation).await;
+    let level = begin_guarded(&mut guard, isolation).await;
     let level = level.inspect_err(Trace::failed_outside)?;
     Ok(Outer { guard, level })
+}
+
+entry! {
+    fn begin_guarded<'a, DB: Backend>(
+        guard: &'a mut ConnectionGuard<'_, DB>,
+        isolation: Option<Isolation>,
+    ) -> BoxFuture<'a, Result<Nesting, Error>> {
+        Box::pin(begin_outer(guard, isolation))
+    }
+}
+
+entry! {
+    fn commit_guarded<'a, DB: Backend>(
+        guard: &'a mut ConnectionGuard<'_, DB>,
+        level: Nesting,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move { Steps::on(guard, level).commit().await })
+    }
 }
 
 /// A transaction that deliveries join as `&mut outer`: see [`begin`](begin()). It derefs to the connection, so queries
@@ -103,7 +123,7 @@ impl<DB: Backend> Outer<'_, DB> {
     /// [`Error::OuterTransaction`] when the transaction is dead, [`Error::CommitUnknown`] when the connection fails,
     /// [`Error::Database`] when the database refuses. Let all messages that were delivered into it be redelivered.
     pub async fn commit(mut self) -> Result<(), Error> {
-        let committed = Steps::on(&mut self.guard, self.level).commit().await;
+        let committed = commit_guarded(&mut self.guard, self.level).await;
         committed
             .map_err(Error::for_outer_transaction)
             .inspect_err(Trace::failed_outside)

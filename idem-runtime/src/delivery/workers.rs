@@ -1,6 +1,7 @@
 //! `Workers`: passes a connection from one delivery straight to the next, without returning it to the pool, for callers
 //! that have a task per message.
 
+use std::marker::PhantomData;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -9,6 +10,7 @@ use sqlx::Pool;
 use sqlx::pool::PoolConnection;
 
 use crate::backend::Backend;
+use crate::backend::compiled::entry;
 use crate::backend::pool::Purpose;
 use crate::backend::transactions::kept_sessions::NextClaim;
 use crate::error::Error;
@@ -340,18 +342,30 @@ impl<'c, DB: Backend> Source<'c> for Workers<DB> {
     }
 
     fn connect(self) -> Connecting<'c, DB> {
-        self.0.lend(false)
+        lend(self.0, false, None, PhantomData)
     }
 
     fn connect_pipelined(self) -> Connecting<'c, DB> {
-        self.0.lend(true)
+        lend(self.0, true, None, PhantomData)
     }
 
     fn connect_chained(self, request: Request<'_>) -> Connecting<'c, DB> {
-        match request.next_claim() {
-            // The testing kit injects faults on the connection after COMMIT, so it must not find a claim there.
-            Some(claim) if !failpoints::is_watched() => Box::pin(self.0.lend_chained(claim)),
-            _ => self.0.lend(true),
+        // The testing kit injects faults on the connection after COMMIT, so it must not find a claim there.
+        let claim = request.next_claim().filter(|_| !failpoints::is_watched());
+        lend(self.0, true, claim, PhantomData)
+    }
+}
+
+entry! {
+    fn lend<'c, DB: Backend>(
+        workers: Arc<WorkersState<DB>>,
+        pipelines: bool,
+        claim: Option<NextClaim>,
+        _lifetime: PhantomData<&'c ()>,
+    ) -> Connecting<'c, DB> {
+        match claim {
+            Some(claim) => Box::pin(workers.lend_chained(claim)),
+            None => workers.lend(pipelines),
         }
     }
 }

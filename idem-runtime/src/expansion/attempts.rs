@@ -3,6 +3,7 @@
 use std::error::Error as StdError;
 
 use crate::backend::Backend;
+use crate::backend::compiled::entry;
 use crate::delivery::batch::Batch;
 use crate::delivery::builder::Delivery;
 use crate::delivery::once::AsyncFunc;
@@ -148,37 +149,40 @@ impl<'c, DB: Backend> Runs<'c, DB> {
     }
 }
 
-/// Counts a failed attempt, or deletes the count after a success. Returns what to tell the broker if the delivery ends
-/// in an error, and an error to return in place of the delivery's own. The future is boxed, so that its size is not
-/// added to each handler's.
-fn record<'a, DB: Backend>(
-    attempt: &'a mut Attempt<DB>,
-    guard: Option<ConnectionGuard<'a, DB>>,
-    message: &'a MessageRequest<'_>,
-    failure: Option<Failure>,
-) -> BoxFuture<'a, (Verdict, Option<Error>)> {
-    const SETTLED: Verdict = Verdict::Acknowledge {
-        reason: Reason::GivenUp,
-    };
-    if let Some(failure) = failure {
-        return Box::pin(attempt.failed(guard, message, failure));
+entry! {
+    /// Counts a failed attempt, or deletes the count after a success. Returns what to tell the broker if the delivery
+    /// ends in an error, and an error to return in place of the delivery's own.
+    fn record<'a, DB: Backend>(
+        attempt: &'a mut Attempt<DB>,
+        guard: Option<ConnectionGuard<'a, DB>>,
+        message: &'a MessageRequest<'_>,
+        failure: Option<Failure>,
+    ) -> BoxFuture<'a, (Verdict, Option<Error>)> {
+        const SETTLED: Verdict = Verdict::Acknowledge {
+            reason: Reason::GivenUp,
+        };
+        if let Some(failure) = failure {
+            return Box::pin(attempt.failed(guard, message, failure));
+        }
+        // A first delivery has no row to delete, so spare it the large future that would delete one.
+        if !attempt.is_recorded() {
+            return Box::pin(std::future::ready((SETTLED, None)));
+        }
+        Box::pin(async move {
+            attempt.settled(guard, message).await;
+            (SETTLED, None)
+        })
     }
-    // A first delivery has no row to delete, so spare it the large future that would delete one.
-    if !attempt.is_recorded() {
-        return Box::pin(std::future::ready((SETTLED, None)));
-    }
-    Box::pin(async move {
-        attempt.settled(guard, message).await;
-        (SETTLED, None)
-    })
 }
 
-fn end_batch<'a, DB: Backend>(
-    attempt: &'a mut Attempt<DB>,
-    guard: Option<ConnectionGuard<'a, DB>>,
-    has_succeeded: bool,
-) -> BoxFuture<'a, ()> {
-    Box::pin(attempt.batch.end(guard, has_succeeded))
+entry! {
+    fn end_batch<'a, DB: Backend>(
+        attempt: &'a mut Attempt<DB>,
+        guard: Option<ConnectionGuard<'a, DB>>,
+        has_succeeded: bool,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(attempt.batch.end(guard, has_succeeded))
+    }
 }
 
 impl Delivery<'_> {

@@ -1,6 +1,7 @@
 //! Runs a delivery's effects, its calls to other systems, before its transaction begins.
 
 pub use core::assert;
+use std::marker::PhantomData;
 use std::time::Duration;
 
 pub use crate::features::effects::effect::Effect;
@@ -8,6 +9,7 @@ pub use crate::features::effects::provider::Provider;
 pub use crate::protocol::source::EffectSource;
 
 use crate::backend::Backend;
+use crate::backend::compiled::entry;
 use crate::backend::tables::EFFECTS;
 use crate::delivery::builder::Delivery;
 use crate::delivery::outcome::Outcome;
@@ -24,7 +26,7 @@ use crate::features::effects::resolve::{Resolution, resolve, try_claim};
 use crate::message::consumer;
 use crate::message::replay::{Codec, Replay};
 use crate::protocol::decide::{Decision, Earlier, earlier_value};
-use crate::protocol::driver::Begin;
+use crate::protocol::driver::{Begin, SourceAnswer};
 use crate::protocol::failpoints;
 use crate::protocol::placeholders;
 use crate::protocol::request::{MessageRequest, Request};
@@ -128,15 +130,10 @@ impl<'c, DB: Backend> Runs<'c, DB> {
             self.driver.slot.pool = source.shared_pool().cloned();
         }
 
-        // Connect, and with `attempts` record that the delivery starts. The source's cache may already know the
-        // message.
+        // The source's cache may already know the message.
         let taken = self.take(source, request, Begin::Pipelined);
-        let taken = Attempt::counted(self.attempt.as_deref_mut(), taken, request);
-        let result = match self.driver.connect(taken).await {
-            Ok(None) => result(&mut self.driver.slot, message, calls, read.as_deref(), is_first).await,
-            Ok(Some(decision)) => Ok(EffectOutcome::Decided(decision)),
-            Err(error) => Err(error),
-        };
+        let read = read.as_deref();
+        let result = connect_and_resolve(self, taken, message, calls, read, is_first, PhantomData).await;
 
         // A fence is a check that the handler's transaction runs later, to confirm that a skip or a result still holds.
         let error = match result {
@@ -182,69 +179,88 @@ enum EffectOutcome {
     Decided(Decision),
 }
 
+entry! {
+    /// Connects, and resolves one effect. With `attempts`, connecting records that the delivery starts.
+    fn connect_and_resolve<'a, 'c, 'e, DB: Backend>(
+        runs: &'a mut Runs<'c, DB>,
+        taken: SourceAnswer<'c, 'c, DB>,
+        message: &'a MessageRequest<'a>,
+        calls: Calls<'e>,
+        read: Option<&'a (dyn Reads<DB> + 'a)>,
+        is_first: bool,
+        _outlives: PhantomData<&'a &'e ()>,
+    ) -> BoxFuture<'a, Result<EffectOutcome, Error>> {
+        Box::pin(async move {
+            let taken = Attempt::counted(runs.attempt.as_deref_mut(), taken, Request::Message(message));
+            match runs.driver.connect(taken).await? {
+                Some(decision) => Ok(EffectOutcome::Decided(decision)),
+                None => result(&mut runs.driver.slot, message, calls, read, is_first).await,
+            }
+        })
+    }
+}
+
 /// Resolves one effect: returns its result, the fact that it was skipped, or the decision that the handler must not
 /// run. `is_first` says whether this is the delivery's first effect.
-fn result<'a, 'e: 'a, DB: Backend>(
-    slot: &'a mut ConnectionSlot<'_, DB>,
-    message: &'a MessageRequest<'a>,
-    calls: Calls<'e>,
-    read: Option<&'a (dyn Reads<DB> + 'a)>,
+async fn result<DB: Backend>(
+    slot: &mut ConnectionSlot<'_, DB>,
+    message: &MessageRequest<'_>,
+    calls: Calls<'_>,
+    read: Option<&(dyn Reads<DB> + '_)>,
     is_first: bool,
-) -> BoxFuture<'a, Result<EffectOutcome, Error>> {
-    Box::pin(async move {
-        // Reject settings that cannot work together, and tell the testing kit which table is used.
-        check(message, &calls).map_err(Error::Combination)?;
-        failpoints::uses(EFFECTS.name, Request::Message(message));
-        let http = if calls.has_ledger {
-            HttpRequest::find(slot, message)
-        } else {
-            None
-        };
-        let is_request = http.is_some();
-        let name = calls.name;
+) -> Result<EffectOutcome, Error> {
+    // Reject settings that cannot work together, and tell the testing kit which table is used.
+    check(message, &calls).map_err(Error::Combination)?;
+    failpoints::uses(EFFECTS.name, Request::Message(message));
+    let http = if calls.has_ledger {
+        HttpRequest::find(slot, message)
+    } else {
+        None
+    };
+    let is_request = http.is_some();
+    let name = calls.name;
 
-        // Before the first external call, insert the message's claim and roll it back, to check that the handler would
-        // run. Only a real claim reveals that the partition for the message's day has expired, or that another worker
-        // took over the dead letter being replayed.
-        if is_first && (message.day.is_some() || slot.is_replay()) {
-            let decision = failpoints::spared(try_claim(slot.outside_transaction().await?, message)).await?;
-            if !decision.is_fresh() {
-                return Ok(EffectOutcome::Decided(decision));
-            }
+    // Before the first external call, insert the message's claim and roll it back, to check that the handler would
+    // run. Only a real claim reveals that the partition for the message's day has expired, or that another worker
+    // took over the dead letter being replayed.
+    if is_first && (message.day.is_some() || slot.is_replay()) {
+        let decision = failpoints::spared(try_claim(slot.outside_transaction().await?, message)).await?;
+        if !decision.is_fresh() {
+            return Ok(EffectOutcome::Decided(decision));
         }
+    }
 
-        // Get the result. Only `Claimed` needs more work: the message already has claims, so nothing was called.
-        let claims = match resolve(slot, message, calls, read, http).await? {
-            Resolution::Done(key, json, fence) => return Ok(EffectOutcome::Done(key, json, fence)),
-            Resolution::Skipped(fence) => return Ok(EffectOutcome::Skipped(fence)),
-            Resolution::Decided(decision) => return Ok(EffectOutcome::Decided(decision)),
-            Resolution::Claimed(claims) => claims,
-        };
+    // Get the result. Only `Claimed` needs more work: the message already has claims, so nothing was called.
+    let claims = match resolve(slot, message, calls, read, http).await? {
+        Resolution::Done(key, json, fence) => return Ok(EffectOutcome::Done(key, json, fence)),
+        Resolution::Skipped(fence) => return Ok(EffectOutcome::Skipped(fence)),
+        Resolution::Decided(decision) => return Ok(EffectOutcome::Decided(decision)),
+        Resolution::Claimed(claims) => claims,
+    };
 
-        // If the message's own key is among them, it is an ordinary duplicate, and gets the stored value.
-        let has_own = message
-            .key
-            .as_ref()
-            .is_none_or(|own| claims.iter().any(|claim| claim.key == own.as_str()));
-        if has_own && !slot.is_replay() {
-            let value = earlier_value(message, claims)?;
-            return Ok(EffectOutcome::Decided(Decision::Duplicate(Earlier {
-                value,
-                ..Earlier::default()
-            })));
-        }
+    // If the message's own key is among them, it is an ordinary duplicate, and gets the stored value.
+    let has_own = message
+        .key
+        .as_ref()
+        .is_none_or(|own| claims.iter().any(|claim| claim.key == own.as_str()));
+    if has_own && !slot.is_replay() {
+        let value = earlier_value(message, claims)?;
+        return Ok(EffectOutcome::Decided(Decision::Duplicate(Earlier {
+            value,
+            ..Earlier::default()
+        })));
+    }
 
-        // The message is a duplicate, but run the claim anyway, because there is something to commit: this message's
-        // own key, if another message with the same business key did the work, or the progress of a dead letter's
-        // replay.
-        match try_claim(slot.guard().await?, message).await? {
-            // The claim that was just seen is gone again: an earlier HTTP request was refused, and freed the business
-            // key. Make the client retry.
-            Decision::Fresh if is_request => Err(Error::effect_in_flight(name, Duration::ZERO)),
-            Decision::Fresh => Err(Error::transaction_lost()),
-            decision => Ok(EffectOutcome::Decided(decision)),
-        }
-    })
+    // The message is a duplicate, but run the claim anyway, because there is something to commit: this message's
+    // own key, if another message with the same business key did the work, or the progress of a dead letter's
+    // replay.
+    match try_claim(slot.guard().await?, message).await? {
+        // The claim that was just seen is gone again: an earlier HTTP request was refused, and freed the business
+        // key. Make the client retry.
+        Decision::Fresh if is_request => Err(Error::effect_in_flight(name, Duration::ZERO)),
+        Decision::Fresh => Err(Error::transaction_lost()),
+        decision => Ok(EffectOutcome::Decided(decision)),
+    }
 }
 
 fn check(message: &MessageRequest<'_>, calls: &Calls<'_>) -> Result<(), &'static str> {

@@ -2,7 +2,7 @@
 //! transaction to the body and finishes. `sequence.rs` shows the order of the steps.
 //!
 //! The compiler checks and compiles an `async fn` again for each handler that awaits it, down to the last future that
-//! it contains. So the steps return boxed futures, and what they do is generic over the database alone.
+//! it contains. So the steps return boxed futures, and do their work in entries, which the library compiles.
 
 use std::any::TypeId;
 use std::future::{self, Ready, poll_fn};
@@ -14,6 +14,7 @@ use futures_util::future::{BoxFuture, Either};
 use sqlx::Transaction;
 
 use crate::backend::Backend;
+use crate::backend::compiled::entry;
 use crate::delivery::outcome::Outcome;
 use crate::delivery::tx::Tx;
 use crate::error::Error;
@@ -109,7 +110,7 @@ impl<'c, DB: Backend> Runs<'c, DB> {
     pub async fn confirm<T, E>(&mut self, ended: Ended<T, E>) -> Option<Ended<T, E>> {
         let has_succeeded = ended.result.is_ok();
         let member = self.member.as_mut();
-        let Some(confirming) = member.and_then(|member| member.confirm(&mut self.driver, has_succeeded)) else {
+        let Some(confirming) = member.and_then(|member| confirm(member, &mut self.driver, has_succeeded)) else {
             return Some(ended);
         };
         match confirming.await {
@@ -150,18 +151,7 @@ impl<'c, DB: Backend> Runs<'c, DB> {
                 Begin::Pipelined
             };
             let taken = self.take(source, request, begin);
-            #[cfg(feature = "effects")]
-            let fences = self.fences.clone();
-            let started = self.start(taken, request).await;
-
-            // Run the fences: checks that what the effects decided before the transaction, such as a skip, still holds.
-            #[cfg(feature = "effects")]
-            let started = match started {
-                Ok(open) if !fences.is_empty() => open.pass(fences).await,
-                started => started,
-            };
-
-            let (result, may_run_again) = match started {
+            let (result, may_run_again) = match start(self, taken, request).await {
                 Ok(open) => {
                     return Ok(Running {
                         open,
@@ -184,9 +174,26 @@ impl<'c, DB: Backend> Runs<'c, DB> {
         })
     }
 
+    /// Claims the message, and runs the fences: checks that what the effects decided before the transaction, such as a
+    /// skip, still holds.
+    async fn start<'l>(
+        &'l mut self,
+        taken: SourceAnswer<'c, 'c, DB>,
+        request: Request<'l>,
+    ) -> Result<Open<'l, DB>, EarlyExit> {
+        #[cfg(feature = "effects")]
+        let fences = self.fences.clone();
+        let open = self.claim(taken, request).await?;
+        #[cfg(feature = "effects")]
+        if !fences.is_empty() {
+            return open.pass(fences).await;
+        }
+        Ok(open)
+    }
+
     /// Connects, begins a transaction and inserts the claim. With `coalesce`, it may instead join a transaction that
     /// several deliveries share, which does not count as a try in `number`.
-    async fn start<'l>(
+    async fn claim<'l>(
         &'l mut self,
         taken: SourceAnswer<'c, 'c, DB>,
         request: Request<'l>,
@@ -282,15 +289,7 @@ impl<'c, DB: Backend> Runs<'c, DB> {
 
     /// Ends the delivery, after its last run.
     pub fn end(&mut self) -> BoxFuture<'_, ()> {
-        if let Some(ending) = self.member.take().and_then(|member| member.end(&mut self.driver)) {
-            return ending;
-        }
-        match &mut self.driver.slot.guard {
-            Some(guard) => Box::pin(guard.after_transaction()),
-            // Boxing a zero-sized future does not allocate, which matters for each duplicate that is answered from
-            // memory.
-            None => Box::pin(poll_fn(|_| Poll::Ready(()))),
-        }
+        end(self)
     }
 }
 
@@ -453,7 +452,7 @@ impl<'l, DB: Backend> Open<'l, DB> {
     /// and events, and the group ends it later.
     ///
     /// The result has the error, if there is one, and says whether the delivery may run again.
-    fn close(mut self, body: Body) -> BoxFuture<'l, CloseResult> {
+    fn close(self, body: Body) -> BoxFuture<'l, CloseResult> {
         self.pass_on_failure(&body);
         if let Some(Turn { ended, .. }) = self.turn {
             ended.trace = Some(self.trace);
@@ -464,13 +463,13 @@ impl<'l, DB: Backend> Open<'l, DB> {
             });
             return Box::pin(poll_fn(|_| Poll::Ready(CloseResult::default())));
         }
-        Box::pin(async move { self.end_transaction(body).await })
+        close(self, body)
     }
 
     /// Like [`close`](Self::close), for a transaction that is not shared. Leaves the result in `closed`.
     fn close_in_place<'a>(&'a mut self, body: Body, closed: &'a mut Option<CloseResult>) -> BoxFuture<'a, ()> {
         self.pass_on_failure(&body);
-        Box::pin(async move { *closed = Some(self.end_transaction(body).await) })
+        close_in_place(self, body, closed)
     }
 
     fn pass_on_failure(&self, body: &Body) {
@@ -504,6 +503,57 @@ impl<'l, DB: Backend> Open<'l, DB> {
         CloseResult {
             error: finished.err(),
             may_run_again: self.level.may_run_again(self.cleanup),
+        }
+    }
+}
+
+entry! {
+    fn start<'l, 'c, DB: Backend>(
+        runs: &'l mut Runs<'c, DB>,
+        taken: SourceAnswer<'c, 'c, DB>,
+        request: Request<'l>,
+    ) -> BoxFuture<'l, Result<Open<'l, DB>, EarlyExit>> {
+        Box::pin(runs.start(taken, request))
+    }
+}
+
+entry! {
+    fn close<'l, DB: Backend>(open: Open<'l, DB>, body: Body) -> BoxFuture<'l, CloseResult> {
+        let mut open = open;
+        Box::pin(async move { open.end_transaction(body).await })
+    }
+}
+
+entry! {
+    fn close_in_place<'a, DB: Backend>(
+        open: &'a mut Open<'_, DB>,
+        body: Body,
+        closed: &'a mut Option<CloseResult>,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move { *closed = Some(open.end_transaction(body).await) })
+    }
+}
+
+entry! {
+    fn confirm<'a, 'c, DB: Backend>(
+        member: &'a mut Member<'c, DB>,
+        driver: &'a mut Driver<'c, DB>,
+        has_succeeded: bool,
+    ) -> Option<BoxFuture<'a, GroupResult>> {
+        member.confirm(driver, has_succeeded)
+    }
+}
+
+entry! {
+    fn end<'a, DB: Backend>(runs: &'a mut Runs<'_, DB>) -> BoxFuture<'a, ()> {
+        if let Some(ending) = runs.member.take().and_then(|member| member.end(&mut runs.driver)) {
+            return ending;
+        }
+        match &mut runs.driver.slot.guard {
+            Some(guard) => Box::pin(guard.after_transaction()),
+            // Boxing a zero-sized future does not allocate, which matters for each duplicate that is answered from
+            // memory.
+            None => Box::pin(poll_fn(|_| Poll::Ready(()))),
         }
     }
 }

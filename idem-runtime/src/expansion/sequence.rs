@@ -4,7 +4,7 @@
 //! `idem-macros` compares the two. The attribute cannot call this function instead, because rustc cannot prove that a
 //! body which is passed as a closure is `Send`, and would report the body's errors far from where they are.
 
-use futures_util::future::{BoxFuture, LocalBoxFuture};
+use futures_util::future::BoxFuture;
 use sqlx::Pool;
 
 use crate::backend::Backend;
@@ -15,30 +15,11 @@ use crate::error::Error;
 use crate::error::body::BodyError;
 use crate::error::transient::is_conflict;
 use crate::expansion::ended::Retries;
-use crate::expansion::precompile::Precompile;
 use crate::expansion::run::Runs;
 use crate::protocol::request::Request;
 
-/// What each crate with handlers would otherwise compile.
-pub(super) struct Deliveries;
-
-impl Precompile for Deliveries {
-    fn uses<DB: Backend>(pool: &Pool<DB>) -> LocalBoxFuture<'_, ()> {
-        Box::pin(async move {
-            let delivery = Delivery::of("", "");
-            #[cfg(feature = "effects")]
-            {
-                use crate::features::effects::{Effect, Failed, Provider};
-
-                let effect = Effect::new("", Provider::once(), &(), async |_| Ok::<(), Failed>(()));
-                delivery.effect(pool, effect).await.ok();
-            }
-            deliver(pool, &delivery, |_| Box::pin(async { Ok(()) })).await.ok();
-        })
-    }
-}
-
 /// One delivery. A handler's effects come before it, each through `Runs::effect`.
+#[expect(dead_code, reason = "it is only read, and checked by the compiler")]
 async fn deliver<DB: Backend>(
     pool: &Pool<DB>,
     delivery: &Delivery<'_>,

@@ -5,7 +5,10 @@ pub mod sql;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 
+use futures_util::future::BoxFuture;
+
 use crate::backend::Backend;
+use crate::backend::compiled::entry;
 use crate::backend::route::Route;
 use crate::backend::schema::Record;
 use crate::backend::tables::optional::{ERRORS_TABLE, JOB_TABLES};
@@ -75,7 +78,16 @@ where
     DB: Backend,
     S: Source<'c, Database = DB>,
 {
-    let mut guard = source.connect().await?;
+    start_migration(source.connect().await?).await
+}
+
+entry! {
+    fn start_migration<'c, DB: Backend>(guard: ConnectionGuard<'c, DB>) -> BoxFuture<'c, Result<(), Error>> {
+        Box::pin(migrate_guarded(guard))
+    }
+}
+
+async fn migrate_guarded<DB: Backend>(mut guard: ConnectionGuard<'_, DB>) -> Result<(), Error> {
     let outer = nesting::depth::<DB>(guard.connection());
     let route = guard.route.clone();
     // Wrap the result in `Ok`, so that the guard closes the connection only if the migration is cancelled, and not if

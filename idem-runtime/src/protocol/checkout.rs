@@ -6,11 +6,12 @@
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::future::select;
+use futures_util::future::{BoxFuture, select};
 use sqlx::Pool;
 use sqlx::pool::PoolConnection;
 
 use crate::backend::Backend;
+use crate::backend::compiled::entry;
 use crate::backend::transactions::commit_nothing;
 use crate::error::Error;
 use crate::error::step::Step;
@@ -23,18 +24,24 @@ pub(crate) const SILENCE: Duration = Duration::from_secs(5);
 /// the idle connections, and races a second `acquire` against the first. The reason is that sqlx tests an idle
 /// connection before it hands it out, and would wait for the pool's whole timeout on one that no longer answers.
 pub(crate) async fn acquire<DB: Backend>(pool: &Pool<DB>) -> Result<PoolConnection<DB>, Error> {
-    let mut first = Box::pin(pool.acquire());
+    let mut first = ask(pool);
     let acquired = loop {
         match timeout(SILENCE, &mut first).await {
             Ok(acquired) => break acquired,
             Err(_) if DB::CLOSES && has_room(pool) => {
                 close_idle(pool);
-                break select(first, Box::pin(pool.acquire())).await.factor_first().0;
+                break select(first, ask(pool)).await.factor_first().0;
             }
             Err(_) => {}
         }
     };
     acquired.map_err(Error::database(Step::Acquire))
+}
+
+entry! {
+    fn ask<DB: Backend>(pool: &Pool<DB>) -> BoxFuture<'static, sqlx::Result<PoolConnection<DB>>> {
+        Box::pin(pool.acquire())
+    }
 }
 
 /// Returns a connection to its pool, with a timeout. sqlx tests a returned connection without one, so a silent

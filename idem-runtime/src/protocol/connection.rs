@@ -18,6 +18,7 @@ use sqlx::pool::PoolConnection;
 use sqlx::{Pool, Transaction};
 
 use crate::backend::Backend;
+use crate::backend::compiled::entry;
 use crate::backend::pool::address;
 use crate::backend::probe::Interruption;
 use crate::backend::route::Route;
@@ -94,6 +95,19 @@ enum Connection<'c, DB: Backend> {
 
 impl<DB: Backend> Drop for ConnectionGuard<'_, DB> {
     fn drop(&mut self) {
+        release(self);
+    }
+}
+
+entry! {
+    fn release<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>) {
+        guard.release();
+    }
+}
+
+impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
+    /// Passes the connection on, gives it back, or cleans up.
+    fn release(&mut self) {
         if self.pass_to_successor() {
             return;
         }
@@ -108,9 +122,7 @@ impl<DB: Backend> Drop for ConnectionGuard<'_, DB> {
             _ => {}
         }
     }
-}
 
-impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
     /// Cleans up when the guard is dropped in the middle of a delivery, or after an error. It cannot wait, so it either
     /// marks the connection to be closed, or queues statements that sqlx sends with the connection's next use.
     fn clean_up(&mut self) {

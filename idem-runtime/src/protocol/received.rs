@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 use sqlx::Pool;
 
 use crate::backend::Backend;
+use crate::backend::compiled::entry;
 use crate::backend::letters::mark_went_on;
 use crate::error::Error;
 use crate::error::letter::LetterError;
@@ -326,22 +327,24 @@ impl<'c, S: Source<'c>> Source<'c> for On<S> {
 #[diagnostic::do_not_recommend]
 impl<'c, S: EffectSource<'c>> EffectSource<'c> for On<S> {}
 
-/// Attaches `received` to the connection. If earlier handlers stored dead letters for the message, it first notes on
-/// those dead letters that another handler was called.
-fn carrying<DB: Backend>(connecting: Connecting<'_, DB>, received: Received) -> Connecting<'_, DB> {
-    Box::pin(async move {
-        let mut guard = connecting.await?;
-        let given_up = received.trail().given_up.clone();
-        for (consumer, key) in given_up {
-            let mark = mark_went_on(DB::SYNTAX, &consumer, &key);
-            match Box::pin(autonomous::run(&mut guard, &mark)).await {
-                // Ignore a missing table of dead letters: this handler may use another database than the handler that
-                // stored the dead letter.
-                Ok(_) | Err(Error::Letter(LetterError::NoTables(_))) => {}
-                Err(error) => return Err(error),
+entry! {
+    /// Attaches `received` to the connection. If earlier handlers stored dead letters for the message, it first notes on
+    /// those dead letters that another handler was called.
+    fn carrying<'c, DB: Backend>(connecting: Connecting<'c, DB>, received: Received) -> Connecting<'c, DB> {
+        Box::pin(async move {
+            let mut guard = connecting.await?;
+            let given_up = received.trail().given_up.clone();
+            for (consumer, key) in given_up {
+                let mark = mark_went_on(DB::SYNTAX, &consumer, &key);
+                match Box::pin(autonomous::run(&mut guard, &mark)).await {
+                    // Ignore a missing table of dead letters: this handler may use another database than the handler that
+                    // stored the dead letter.
+                    Ok(_) | Err(Error::Letter(LetterError::NoTables(_))) => {}
+                    Err(error) => return Err(error),
+                }
             }
-        }
-        guard.received = Some(received);
-        Ok(guard)
-    })
+            guard.received = Some(received);
+            Ok(guard)
+        })
+    }
 }

@@ -1,9 +1,12 @@
-//! Where a delivery gets its connection: the trait [`Source`], and its implementations for sqlx's types.
+//! Where a delivery gets its connection: the trait [`Source`], and its implementations for sqlx's generic types.
+
+use std::marker::PhantomData;
 
 use sqlx::pool::PoolConnection;
 use sqlx::{Pool, Transaction};
 
 use crate::backend::Backend;
+use crate::backend::compiled::entry;
 use crate::backend::route::Route;
 use crate::error::Error;
 use crate::protocol::connection::{ConnectionGuard, OnCommit};
@@ -177,7 +180,13 @@ impl<'c, DB: Backend> Source<'c> for &Pool<DB> {
     }
 
     fn connect(self) -> Connecting<'c, DB> {
-        let connecting = ConnectionGuard::acquire(self);
+        connect(self, PhantomData)
+    }
+}
+
+entry! {
+    fn connect<'c, DB: Backend>(pool: &Pool<DB>, _lifetime: PhantomData<&'c ()>) -> Connecting<'c, DB> {
+        let connecting = ConnectionGuard::acquire(pool);
         Box::pin(async move {
             let mut guard = connecting.await?;
             if DB::HAS_ENGINES
@@ -206,30 +215,6 @@ impl<'c, DB: Backend> Source<'c> for &'c mut Transaction<'_, DB> {
     fn connect(self) -> Connecting<'c, DB> {
         ready(ConnectionGuard::joining(&mut **self, Route::default()))
     }
-}
-
-macro_rules! connections {
-    ($($feature:literal $database:ident $connection:ident)*) => {$(
-        #[cfg(feature = $feature)]
-        #[diagnostic::do_not_recommend]
-        impl<'c> Source<'c> for &'c mut sqlx::$connection {
-            type Database = sqlx::$database;
-
-            fn connect(self) -> Connecting<'c, sqlx::$database> {
-                ready(ConnectionGuard::held(self))
-            }
-        }
-
-        #[cfg(feature = $feature)]
-        #[diagnostic::do_not_recommend]
-        impl<'c> EffectSource<'c> for &'c mut sqlx::$connection {}
-    )*};
-}
-
-connections! {
-    "postgres" Postgres PgConnection
-    "mysql" MySql MySqlConnection
-    "sqlite" Sqlite SqliteConnection
 }
 
 pub(crate) fn ready<DB: Backend>(guard: ConnectionGuard<'_, DB>) -> Connecting<'_, DB> {

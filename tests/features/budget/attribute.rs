@@ -42,9 +42,9 @@ macro_rules! subject {
     };
 }
 
-subject!(Postgres, sqlx::PgConnection, [78, 38]);
-subject!(MySql, sqlx::MySqlConnection, [164, 110]);
-subject!(Sqlite, sqlx::SqliteConnection, [51, 33]);
+subject!(Postgres, sqlx::PgConnection, [79, 39]);
+subject!(MySql, sqlx::MySqlConnection, [165, 111]);
+subject!(Sqlite, sqlx::SqliteConnection, [52, 34]);
 
 /// Delivers a message, waits until the pool has its only connection back, and returns whether the message was new.
 async fn deliver<DB: Subject>(pool: &Pool<DB>, key: &str) -> bool {

@@ -11,7 +11,9 @@ use axum::http::header::{CONTENT_LENGTH, RETRY_AFTER};
 use axum::http::request::Parts;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{MethodRouter, post};
+use futures_util::future::BoxFuture;
 use idem::Backend;
+use idem::compiled::entry;
 use idem::inbox::NewRow;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
@@ -60,7 +62,13 @@ impl<DB: Backend> Inbox<DB> {
         if !paths.is_empty() {
             route.traffic.note_path(&paths.join(" "));
         }
-        post(move |request: Request| async move { (Extension(Routed), route.respond(request).await) })
+        post(move |request: Request| async move { (Extension(Routed), respond(&route, request).await) })
+    }
+}
+
+entry! {
+    fn respond<'a, DB: Backend>(endpoint: &'a Endpoint<DB>, request: Request) -> BoxFuture<'a, Response> {
+        Box::pin(endpoint.respond(request))
     }
 }
 

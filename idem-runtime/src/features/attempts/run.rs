@@ -7,6 +7,7 @@ use std::time::Duration;
 use sqlx::Pool;
 
 use crate::backend::Backend;
+use crate::backend::compiled::entry;
 use crate::protocol::autonomous;
 use crate::util::sqlx_internals::{sleep, spawn};
 
@@ -47,9 +48,15 @@ pub(crate) fn ours() -> BTreeSet<i64> {
 impl<DB: Backend> Drop for Run<DB> {
     fn drop(&mut self) {
         match self.pending.take() {
-            Some((pool, clear)) if !std::thread::panicking() => drop(spawn(record_later(self.run_id, pool, clear))),
+            Some((pool, clear)) if !std::thread::panicking() => spawn_recording(self.run_id, pool, clear),
             Some(_) | None => drop(unrecorded().remove(&self.run_id)),
         }
+    }
+}
+
+entry! {
+    fn spawn_recording<DB: Backend>(run_id: i64, pool: Pool<DB>, clear: String) {
+        drop(spawn(record_later(run_id, pool, clear)));
     }
 }
 

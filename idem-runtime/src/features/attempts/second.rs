@@ -6,6 +6,7 @@ use futures_util::future::BoxFuture;
 use sqlx::Pool;
 
 use crate::backend::Backend;
+use crate::backend::compiled::entry;
 use crate::error::Error;
 use crate::error::cause::Cause;
 use crate::error::letter::LetterError;
@@ -24,35 +25,44 @@ pub(crate) fn may_be(message: &MessageRequest<'_>, error: &Error) -> bool {
     }
 }
 
-/// Stores the message as a dead letter, unless it already is one. Returns the error for the delivery, which is
-/// [`Error::GivenUp`] only if the message has a letter now.
-pub(crate) fn keep<'a, DB: Backend>(
-    guard: &'a mut Option<ConnectionGuard<'_, DB>>,
-    pool: &'a Pool<DB>,
-    message: &'a MessageRequest<'_>,
-    received: &'a Received,
-) -> BoxFuture<'a, Error> {
-    Box::pin(async move {
-        // Use the delivery's connection, or take one if it has none. If it is broken, return a transient error
-        // (`overtaken`), so that the message is delivered again.
-        let guard = match guard {
-            Some(guard) if guard.is_usable() => guard,
-            Some(_) => return overtaken(),
-            None => match ConnectionGuard::acquire(pool).await {
-                Ok(new) => guard.insert(new),
-                Err(error) => return error,
-            },
-        };
+entry! {
+    /// Stores the message as a dead letter, unless it already is one. Returns the error for the delivery, which is
+    /// [`Error::GivenUp`] only if the message has a letter now.
+    pub(crate) fn keep<'a, DB: Backend>(
+        guard: &'a mut Option<ConnectionGuard<'_, DB>>,
+        pool: &'a Pool<DB>,
+        message: &'a MessageRequest<'_>,
+        received: &'a Received,
+    ) -> BoxFuture<'a, Error> {
+        Box::pin(store(guard, pool, message, received))
+    }
+}
 
-        let error = "another message with its business key or its version was given up, so this one has not run";
-        match GiveUp::new(message, received, Why::Follows, error).run(guard).await {
-            // A tombstone is the mark that a dead letter leaves on the message's claim.
-            Ok((_, Some(tombstone))) => Error::given_up(tombstone),
-            // The other message's dead letter has gone meanwhile, so deliver this one again.
-            Ok((_, None)) => overtaken(),
-            Err(error) => error,
-        }
-    })
+async fn store<DB: Backend>(
+    guard: &mut Option<ConnectionGuard<'_, DB>>,
+    pool: &Pool<DB>,
+    message: &MessageRequest<'_>,
+    received: &Received,
+) -> Error {
+    // Use the delivery's connection, or take one if it has none. If it is broken, return a transient error
+    // (`overtaken`), so that the message is delivered again.
+    let guard = match guard {
+        Some(guard) if guard.is_usable() => guard,
+        Some(_) => return overtaken(),
+        None => match ConnectionGuard::acquire(pool).await {
+            Ok(new) => guard.insert(new),
+            Err(error) => return error,
+        },
+    };
+
+    let error = "another message with its business key or its version was given up, so this one has not run";
+    match GiveUp::new(message, received, Why::Follows, error).run(guard).await {
+        // A tombstone is the mark that a dead letter leaves on the message's claim.
+        Ok((_, Some(tombstone))) => Error::given_up(tombstone),
+        // The other message's dead letter has gone meanwhile, so deliver this one again.
+        Ok((_, None)) => overtaken(),
+        Err(error) => error,
+    }
 }
 
 fn overtaken() -> Error {

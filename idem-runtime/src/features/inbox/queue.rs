@@ -1,8 +1,10 @@
 //! Writes into one queue of the inbox.
 
+use futures_util::future::BoxFuture;
 use sqlx::Pool;
 
 use crate::backend::Backend;
+use crate::backend::compiled::entry;
 use crate::error::Error;
 use crate::event::draft::{Event, label};
 use crate::features::inbox::announcements::await_commit;
@@ -91,10 +93,14 @@ impl<DB: Backend> Queue<DB> {
         id: &str,
         event: Event,
     ) -> Result<(), Error> {
+        send(self, transaction, id, event).await
+    }
+
+    async fn write(&self, transaction: &mut DB::Connection, id: &str, event: Event) -> Result<(), Error> {
         let row = NewRow::message(&self.name, id, event)?;
         let not_before = row.not_before();
         let insert = self.insert(&[row])?;
-        let written = Box::pin(DB::write_if_open(transaction, insert)).await;
+        let written = DB::write_if_open(transaction, insert).await;
         await_commit(&self.name, id, not_before);
         let is_written = written.map_err(Error::at_inbox)?;
         if !is_written {
@@ -126,6 +132,17 @@ impl<DB: Backend> Queue<DB> {
         let queue = DB::SYNTAX.text(&self.name);
         let handler = DB::SYNTAX.text(handler);
         format!("queue = {queue} AND handler = {handler}")
+    }
+}
+
+entry! {
+    fn send<'a, DB: Backend>(
+        queue: &'a Queue<DB>,
+        transaction: &'a mut DB::Connection,
+        id: &'a str,
+        event: Event,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(queue.write(transaction, id, event))
     }
 }
 
