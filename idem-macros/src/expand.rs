@@ -33,6 +33,7 @@ pub(crate) fn idempotent(args: TokenStream, item: &TokenStream) -> TokenStream {
 
     let mut handler = Handler::new(function, &mut errors);
     let batch = check(&args, &handler, &mut errors);
+    handler.refuse_static_transaction(&mut errors);
 
     let mut allow_unused = TokenStream::new();
     if !errors.is_empty() {

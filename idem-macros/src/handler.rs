@@ -1,11 +1,11 @@
 //! Parses the function under the attribute.
 
-use proc_macro2::TokenStream;
-use quote::ToTokens;
-use syn::{Attribute, FnArg, Ident, ItemFn, ReturnType, Signature, Token, TraitItemFn, Type};
+use proc_macro2::{Delimiter, TokenStream, TokenTree};
+use quote::{ToTokens, quote};
+use syn::{Attribute, Expr, FnArg, Ident, ItemFn, Pat, ReturnType, Signature, Stmt, Token, TraitItemFn, Type};
 
 use crate::errors::Errors;
-use crate::types::{find_impl_trait, future_output, is_not_a_result, returns_boxed_future, text};
+use crate::types::{find_impl_trait, future_output, is_not_a_result, returns_boxed_future, static_lifetime, text};
 
 mod effects;
 pub(crate) mod misplaced;
@@ -27,7 +27,7 @@ pub(crate) struct Handler {
 
 /// Parses the item under the attribute. Reports an error and returns `None` if it is not a function with a body.
 pub(crate) fn parse(item: &TokenStream, errors: &mut Errors) -> Option<ItemFn> {
-    if let Ok(function) = syn::parse2(item.clone()) {
+    if let Some(function) = syn::parse2(item.clone()).ok().or_else(|| with_unparsed_body(item)) {
         return Some(function);
     }
     if let Ok(declaration) = syn::parse2::<TraitItemFn>(item.clone()) {
@@ -42,6 +42,20 @@ pub(crate) fn parse(item: &TokenStream, errors: &mut Errors) -> Option<ItemFn> {
         "`#[idempotent]` goes on a function or method, whose body it runs in a transaction; write it above `async fn add_credits(tx: &mut PgConnection, event: &OrderPaid) -> Result<(), sqlx::Error> { .. }`",
     );
     None
+}
+
+/// Parses a function whose body has a syntax error, as while someone is typing, and keeps that body as it is. rustc then
+/// reports only that error, and the function's callers still compile.
+fn with_unparsed_body(item: &TokenStream) -> Option<ItemFn> {
+    let mut head: Vec<TokenTree> = item.clone().into_iter().collect();
+    let body = match head.pop()? {
+        TokenTree::Group(group) if group.delimiter() == Delimiter::Brace => group,
+        _ => return None,
+    };
+    let mut function: ItemFn = syn::parse2(quote!(#(#head)* {})).ok()?;
+    function.block.brace_token.span = body.delim_span();
+    function.block.stmts = vec![Stmt::Expr(Expr::Verbatim(body.into_token_stream()), None)];
+    Some(function)
 }
 
 impl Handler {
@@ -78,17 +92,36 @@ impl Handler {
         }
     }
 
+    /// Whether the body could not be parsed, so that no check can see what it does.
+    pub(crate) fn has_unparsed_body(&self) -> bool {
+        matches!(self.item.block.stmts.as_slice(), [Stmt::Expr(Expr::Verbatim(_), None)])
+    }
+
+    /// Refuses a transaction whose lifetime is `'static`, and goes on as if it were `'_`. The body gets a variable of the
+    /// declared type, so that it can still pass that to its helpers without further errors.
+    pub(crate) fn refuse_static_transaction(&mut self, errors: &mut Errors) {
+        let Some(transaction) = &mut self.transaction else {
+            return;
+        };
+        let declared = transaction.ty.clone();
+        let Some(lifetime) = static_lifetime(&mut transaction.ty) else {
+            return;
+        };
+        errors.at(
+            &*lifetime,
+            "a handler borrows its transaction for one delivery, so that cannot be `'static`; write `'_`, here and in the functions to which the body passes it",
+        );
+        lifetime.ident = Ident::new("_", lifetime.ident.span());
+        let variable = stub(&transaction.pattern, &quote!(&mut #declared));
+        self.item.block.stmts.insert(0, variable);
+    }
+
     /// After an error, turns the effects into variables, so that the body still finds them.
     pub(crate) fn stub_effects(&mut self) {
         for Effect { parameter, .. } in self.effects.drain(..) {
-            let pattern = parameter.pat;
             let ty = parameter.ty;
-            let ty = find_impl_trait(&ty).map_or_else(|| ty.to_token_stream(), |_| quote::quote!(()));
-            let stub = quote::quote!(let #pattern: #ty = ::core::option::Option::None.unwrap(););
-            self.item
-                .block
-                .stmts
-                .insert(0, syn::Stmt::Expr(syn::Expr::Verbatim(stub), None));
+            let ty = find_impl_trait(&ty).map_or_else(|| ty.to_token_stream(), |_| quote!(()));
+            self.item.block.stmts.insert(0, stub(&parameter.pat, &ty));
         }
     }
 
@@ -140,6 +173,12 @@ impl Handler {
             }
         }
     }
+}
+
+/// Declares a variable of this type. It is only for a function that has an error, and so never runs.
+fn stub(pattern: &Pat, ty: &TokenStream) -> Stmt {
+    let declaration = quote!(let #pattern: #ty = ::core::option::Option::None.unwrap(););
+    Stmt::Expr(Expr::Verbatim(declaration), None)
 }
 
 /// Checks that the handler is an `async fn` that returns a `Result`.

@@ -3,7 +3,9 @@
 use quote::{ToTokens, quote};
 use syn::punctuated::Punctuated;
 use syn::visit::{self, Visit};
-use syn::{GenericArgument, Pat, PatIdent, PathArguments, PathSegment, Token, Type, TypeImplTrait, TypeParamBound};
+use syn::{
+    GenericArgument, Lifetime, Pat, PatIdent, PathArguments, PathSegment, Token, Type, TypeImplTrait, TypeParamBound,
+};
 
 /// Whether the type is written like a connection or a transaction, including those that [`unsupported`] refuses.
 pub(crate) fn is_transaction(ty: &Type) -> bool {
@@ -41,6 +43,20 @@ pub(crate) fn lacks_lifetime(ty: &Type) -> bool {
         is_one_of(segment, &["Tx", "Transaction"])
             && arguments(segment).is_some_and(|all| all.len() == 1 && generic_types(segment).count() == 1)
     })
+}
+
+/// Returns the `'static` of a type such as `Transaction<'static, DB>`. An alias may use its lifetime for something else,
+/// so it does not count.
+pub(crate) fn static_lifetime(ty: &mut Type) -> Option<&mut Lifetime> {
+    let is_transaction = is_transaction(ty);
+    let Type::Path(path) = ty else { return None };
+    let PathArguments::AngleBracketed(list) = &mut path.path.segments.last_mut()?.arguments else {
+        return None;
+    };
+    match list.args.first_mut()? {
+        GenericArgument::Lifetime(lifetime) if is_transaction && lifetime.ident == "static" => Some(lifetime),
+        _ => None,
+    }
 }
 
 /// Whether a type named like a transaction has a lifetime or a database among its arguments. That tells it from a

@@ -14,8 +14,8 @@ pub(crate) use crate::check::warnings::warning::Warning;
 
 pub(crate) fn find(handler: &Handler, args: &Args) -> Vec<Warning> {
     let mut warnings = Vec::new();
-    // `key` is only missing after an error. The handler then gets no warnings.
-    if args.key.is_some() {
+    // `key` is only missing after an error. The handler then gets no warnings, nor after a syntax error.
+    if args.key.is_some() && !handler.has_unparsed_body() {
         keys::check(args, &mut warnings);
         transaction::check(handler, &mut warnings);
         locks::check(handler, &mut warnings);
