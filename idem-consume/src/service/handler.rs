@@ -53,7 +53,8 @@ pub trait Function<DB: Backend, P> {
 #[diagnostic::on_unimplemented(
     message = "a router cannot use this handler's result, a `{Self}`",
     label = "its error has to be `Send`, and to expose its text and its sources",
-    note = "return `anyhow::Result`, `sqlx::Result`, or a `Result` with `Box<dyn Error + Send + Sync>` or with your own type that implements `std::error::Error`"
+    note = "return `anyhow::Result`, `sqlx::Result`, or a `Result` with `Box<dyn Error + Send + Sync>` or with your own type that implements `std::error::Error`",
+    note = "if your type wraps `anyhow::Error`, implement `AsRef<dyn std::error::Error + Send + Sync>` for it instead"
 )]
 pub trait Returned<Kind> {
     fn erase(self) -> Result<HandlerRun, HandlerError>;

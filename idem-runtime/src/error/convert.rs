@@ -42,7 +42,8 @@ impl From<Error> for sea_orm::DbErr {
 #[diagnostic::on_unimplemented(
     message = "`{Self}` does not say whether it comes from a deadlock or a serialization failure",
     label = "to retry after these, the error must expose its sources",
-    note = "implement `std::error::Error` for it (with thiserror: `#[derive(thiserror::Error)]`, and `#[from]` on the database's error); `anyhow::Error` and `Box<dyn Error + Send + Sync>` work as they are"
+    note = "implement `std::error::Error` for it (with thiserror: `#[derive(thiserror::Error)]`, and `#[from]` on the database's error); `anyhow::Error` and `Box<dyn Error + Send + Sync>` work as they are",
+    note = "if the type wraps `anyhow::Error`, implement `AsRef<dyn std::error::Error + Send + Sync>` for it instead"
 )]
 pub trait AsError<Kind> {
     /// Borrows the value as a standard error.

@@ -33,7 +33,8 @@ pub(super) type View<E> = fn(&E) -> &(dyn StdError + 'static);
 #[diagnostic::on_unimplemented(
     message = "`attempts` cannot tell whether a `{Self}` is worth another attempt, or describe it in a dead letter",
     label = "the error must expose its text and its sources",
-    note = "implement `std::error::Error` for it (with thiserror: `#[derive(thiserror::Error)]`); `anyhow::Error` and `Box<dyn Error + Send + Sync>` work as they are"
+    note = "implement `std::error::Error` for it (with thiserror: `#[derive(thiserror::Error)]`); `anyhow::Error` and `Box<dyn Error + Send + Sync>` work as they are",
+    note = "if the type wraps `anyhow::Error`, implement `AsRef<dyn std::error::Error + Send + Sync>` for it instead"
 )]
 pub trait Viewed<Kind> {
     const VIEW: View<Self>;

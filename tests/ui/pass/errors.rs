@@ -64,6 +64,31 @@ async fn never(tx: &mut PgConnection, event: &Event) -> Result<(), idem::Error> 
     unimplemented!("a body may also diverge")
 }
 
+/// The error type of axum's example. It cannot implement `Error`, which would conflict with its `From`.
+struct AppError(anyhow::Error);
+
+impl<E: Into<anyhow::Error>> From<E> for AppError {
+    fn from(error: E) -> Self {
+        Self(error.into())
+    }
+}
+
+impl AsRef<dyn Error + Send + Sync> for AppError {
+    fn as_ref(&self) -> &(dyn Error + Send + Sync + 'static) {
+        self.0.as_ref()
+    }
+}
+
+#[idempotent(key = "id", consumer = "wrapped", retries = 3, attempts = 5)]
+async fn wrapped(tx: &mut PgConnection, id: idem_consume::service::MessageId) -> Result<(), AppError> {
+    sqlx::query("SELECT 1").execute(tx).await?;
+    Ok(())
+}
+
+fn service(pool: &sqlx::PgPool) -> idem_consume::Service<sqlx::Postgres> {
+    idem_consume::Service::new(pool, "shop").on("paid", wrapped)
+}
+
 fn main() {
     assert!(!idem::is_transient(&BillingError::Nothing));
 }
