@@ -40,6 +40,9 @@ struct State {
     stale_answer_before: Mutex<Option<&'static str>>,
     /// A text in requests, and one of the same length that the server gets instead.
     replace: Mutex<Option<(&'static str, &'static str)>>,
+    /// Ends a PostgreSQL client's connection with a FATAL error of this code at each request with this text.
+    end_at: Mutex<Option<(&'static str, &'static str)>>,
+    ended: AtomicUsize,
     /// How long each answer is delayed, so that the client always has to wait for it.
     delay: Duration,
 }
@@ -60,6 +63,8 @@ impl Proxy {
             cut: AtomicBool::new(false),
             stale_answer_before: Mutex::default(),
             replace: Mutex::default(),
+            end_at: Mutex::default(),
+            ended: AtomicUsize::new(0),
             delay,
         });
         let shared = Arc::clone(&state);
@@ -120,6 +125,18 @@ impl Proxy {
         *self.state.replace.lock().unwrap() = Some((from, to));
     }
 
+    /// From now on, a request with `text` does not reach PostgreSQL. It gets a FATAL error with this SQLSTATE, and its
+    /// connection is closed.
+    pub fn end_connections_at(&self, text: &'static str, code: &'static str) {
+        *self.state.end_at.lock().unwrap() = Some((text, code));
+    }
+
+    /// How many connections were ended that way.
+    #[must_use]
+    pub fn ended_connections(&self) -> usize {
+        self.state.ended.load(Ordering::SeqCst)
+    }
+
     /// Whether the connection has been cut.
     #[must_use]
     pub fn has_cut(&self) -> bool {
@@ -150,6 +167,8 @@ async fn serve(client: TcpStream, server: TcpStream, state: Arc<State>) {
 struct Fault {
     cut: AtomicBool,
     stale_answer: AtomicBool,
+    /// The SQLSTATE to send once the server has closed its side.
+    fatal: Mutex<Option<&'static str>>,
 }
 
 /// An OK with no rows and no id, within a transaction.
@@ -168,6 +187,17 @@ async fn answers(mut server: OwnedReadHalf, mut client: OwnedWriteHalf, fault: A
             return;
         }
     }
+    let fatal = *fault.fatal.lock().unwrap();
+    if let Some(code) = fatal {
+        client.write_all(&fatal_error(code)).await.ok();
+    }
+}
+
+/// PostgreSQL's `ErrorResponse`, with the severity FATAL.
+fn fatal_error(code: &str) -> Vec<u8> {
+    let fields = format!("SFATAL\0VFATAL\0C{code}\0Mthe proxy has ended the connection\0\0");
+    let length = u32::try_from(4 + fields.len()).unwrap();
+    [b"E".as_slice(), &length.to_be_bytes(), fields.as_bytes()].concat()
 }
 
 async fn requests(mut client: OwnedReadHalf, mut server: OwnedWriteHalf, state: &State, fault: &Fault) {
@@ -187,6 +217,12 @@ async fn requests(mut client: OwnedReadHalf, mut server: OwnedWriteHalf, state: 
             }
             started = true;
             let text = String::from_utf8_lossy(&message);
+            let end_at = *state.end_at.lock().unwrap();
+            if let Some((_, code)) = end_at.filter(|(wanted, _)| text.contains(wanted)) {
+                *fault.fatal.lock().unwrap() = Some(code);
+                state.ended.fetch_add(1, Ordering::SeqCst);
+                return;
+            }
             let mut before = state.stale_answer_before.lock().unwrap();
             if before.is_some_and(|wanted| text.contains(wanted)) {
                 *before = None;

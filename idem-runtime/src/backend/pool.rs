@@ -45,6 +45,8 @@ pub(crate) struct PoolState {
     pub(crate) is_fit: AtomicBool,
     /// When the server last refused the *shortcut*, the cheaper form of a delivery's transaction checks.
     pub(crate) shortcut_refused: Mutex<Option<Instant>>,
+    /// Whether workers may use SQL's PREPARE. `None` until the first one has asked.
+    pub(crate) may_prepare: Mutex<Option<bool>>,
     /// The pairs of search path and tenant whose store (the schema or database with the claims) was already identified.
     pub(crate) known_stores: Mutex<BTreeSet<(String, Option<Tenant>)>>,
 }
@@ -134,6 +136,7 @@ impl PoolState {
         self.generation.fetch_add(1, Relaxed);
         self.is_fit.store(false, Relaxed);
         *lock(&self.shortcut_refused) = None;
+        *lock(&self.may_prepare) = None;
         lock(&self.known_stores).clear();
     }
 }

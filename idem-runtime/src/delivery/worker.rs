@@ -58,7 +58,9 @@ use crate::util::sqlx_internals::{nesting, timeout};
 /// - Except on SQLite, it is closed at the end instead of being returned. So keep workers: do not make one per message.
 ///
 /// On PostgreSQL, a worker uses SQL's PREPARE. Behind a pooler in transaction mode, that logs one error on the server,
-/// after which the connection does without it. [`Unprepared`](crate::Unprepared) does without it from the start.
+/// after which the connection does without it. If the pooler ends the connection instead, as Supavisor can, that delivery
+/// fails with a transient error, and all of the pool's workers do without. [`Unprepared`](crate::Unprepared), and a pool
+/// with `statement-cache-capacity=0`, do without it from the start.
 ///
 /// # Alternatives
 ///
@@ -99,7 +101,7 @@ impl<DB: Backend> Worker<DB> {
             pool: pool.clone(),
             home: None,
             acquired: Instant::now(),
-            session: DB::keep_session(true),
+            session: DB::keep_session(None),
             look_up: None,
         }
     }
@@ -129,7 +131,7 @@ impl<DB: Backend> Worker<DB> {
             }
         }
         self.acquired = Instant::now();
-        self.session = DB::keep_session(true);
+        self.session = DB::keep_session(Some(&self.pool));
         if DB::HAS_ENGINES {
             let pool = PoolState::for_pool(&self.pool);
             first_use::check(&mut ConnectionGuard::held_of_pool(&mut conn), &pool).await?;

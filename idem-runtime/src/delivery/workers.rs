@@ -210,7 +210,7 @@ impl<DB: Backend> WorkersState<DB> {
             let lifetime = self.pool.options().get_max_lifetime().unwrap_or(TENURE);
             guard.borrow_from(self.give_back(Tenure {
                 end: Instant::now() + lifetime.min(TENURE),
-                session: DB::keep_session(self.may_prepare.load(Relaxed)),
+                session: DB::keep_session(self.may_prepare.load(Relaxed).then_some(&self.pool)),
                 streak: 0,
                 _place: place,
             }));

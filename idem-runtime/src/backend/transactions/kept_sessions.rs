@@ -2,7 +2,7 @@
 
 use std::future::ready;
 
-use sqlx::SqlStr;
+use sqlx::{Pool, SqlStr};
 
 use crate::backend::options::Isolation;
 use crate::backend::transactions::{CommitFailure, CommitOptions, Transactions};
@@ -20,9 +20,9 @@ pub trait KeptSessions: Transactions {
     /// What a worker remembers about its connection between deliveries. Clones share it.
     type KeptSession: Clone + Send + Sync + Unpin + 'static;
 
-    /// Creates the `KeptSession` for a connection that a worker has just taken. `may_prepare` says whether deliveries
-    /// may prepare statements and change settings in the connection's session.
-    fn keep_session(may_prepare: bool) -> Self::KeptSession;
+    /// Creates the `KeptSession` for a connection that a worker has just taken from this pool. Without a pool,
+    /// deliveries neither prepare statements nor change settings in the connection's session.
+    fn keep_session(pool: Option<&Pool<Self>>) -> Self::KeptSession;
 
     /// Undoes what a worker's deliveries have left in the connection's session, such as prepared statements. Returns
     /// `false` if the server's session is not the one that they used, as happens behind a pooler.

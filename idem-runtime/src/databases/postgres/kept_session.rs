@@ -2,8 +2,9 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use sqlx::PgConnection;
+use sqlx::{ConnectOptions as _, PgConnection, PgPool};
 
+use crate::backend::pool::{PoolState, lock};
 use crate::databases::postgres::query::{Template, is_disagreement, query};
 use crate::databases::postgres::seal::Settings;
 use crate::databases::postgres::wait::Keepalives;
@@ -13,7 +14,7 @@ use crate::databases::postgres::wait::Keepalives;
 /// Behind a pooler in transaction mode, the next transaction may run in another session. That shows when the server's
 /// prepared statements or its process id differ from those recorded here. The state is then [abandoned](Self::abandon),
 /// and the worker neither prepares nor remembers anything more.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub struct KeptSession(Arc<Mutex<SessionState>>);
 
 #[derive(Debug, Default)]
@@ -22,6 +23,7 @@ struct SessionState {
     prepared: Vec<String>,
     known: Option<Arc<KnownSession>>,
     is_abandoned: bool,
+    pool: Option<Arc<PoolState>>,
 }
 
 /// What a worker knows about its session once a delivery with the simplest kind of claim has committed there. Later
@@ -44,6 +46,27 @@ pub(crate) struct KnownSession {
 }
 
 impl KeptSession {
+    /// Creates the state of a session of this pool. It begins abandoned without a pool, or if that allows no PREPARE.
+    pub(crate) fn new(pool: Option<&PgPool>) -> Self {
+        let pool = pool.and_then(|pool| {
+            let state = PoolState::for_pool(pool);
+            let may_prepare = *lock(&state.may_prepare).get_or_insert_with(|| has_statement_cache(pool));
+            may_prepare.then_some(state)
+        });
+        Self(Arc::new(Mutex::new(SessionState {
+            is_abandoned: pool.is_none(),
+            pool,
+            ..SessionState::default()
+        })))
+    }
+
+    /// Keeps all of the pool's workers from using PREPARE, after it has ended this connection.
+    pub(crate) fn refuse_prepare_in_pool(&self) {
+        if let Some(pool) = &self.state().pool {
+            *lock(&pool.may_prepare) = Some(false);
+        }
+    }
+
     pub(crate) fn abandon(&self) {
         self.state().is_abandoned = true;
     }
@@ -54,7 +77,12 @@ impl KeptSession {
 
     /// Whether the statement with this name is prepared. Returns `None` if the state was abandoned.
     pub(crate) fn has_prepared(&self, name: &str) -> Option<bool> {
-        let state = self.state();
+        let mut state = self.state();
+        // Before the first PREPARE, check whether one has ended another connection since this one was taken.
+        if state.prepared.is_empty() {
+            let is_refused = |pool: &PoolState| *lock(&pool.may_prepare) == Some(false);
+            state.is_abandoned |= state.pool.as_deref().is_some_and(is_refused);
+        }
         if state.is_abandoned {
             return None;
         }
@@ -99,4 +127,13 @@ impl KeptSession {
     fn state(&self) -> MutexGuard<'_, SessionState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Whether the pool's connections keep prepared statements. sqlx shows that setting only in a URL, and panics on a host or
+/// a user that does not fit into one, so those are replaced.
+fn has_statement_cache(pool: &PgPool) -> bool {
+    let options = (*pool.connect_options()).clone();
+    let url = options.host("localhost").username("user").to_url_lossy();
+    let mut settings = url.query_pairs();
+    !settings.any(|(name, value)| name == "statement-cache-capacity" && value == "0")
 }

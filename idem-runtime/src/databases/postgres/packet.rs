@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use sqlx::PgConnection;
+use sqlx::postgres::{PgDatabaseError, PgSeverity};
 
 use crate::databases::postgres::kept_session::KeptSession;
 use crate::databases::postgres::query::{QueryResult, Template, disagrees, query};
@@ -78,6 +79,10 @@ impl<'s> Packet<'s> {
         if disagrees(&result) {
             session.abandon();
         }
+        let has_pending_prepare = self.new.iter().any(|(position, _)| *position >= result.done.len());
+        if has_pending_prepare && result.error.as_ref().is_some_and(is_fatal_refusal) {
+            session.refuse_prepare_in_pool();
+        }
         // Record each PREPARE that ran, even if a later statement failed: a rollback does not undo PREPARE.
         for (position, name) in self.new {
             if position < result.done.len() {
@@ -86,4 +91,13 @@ impl<'s> Packet<'s> {
         }
         result
     }
+}
+
+/// Whether a pooler has ended the connection in answer to a statement, as Supavisor does for PREPARE with
+/// `named_prepared_statements`. A shutdown or an operator's intervention (class 57) says nothing about the statement.
+fn is_fatal_refusal(error: &sqlx::Error) -> bool {
+    let error = error
+        .as_database_error()
+        .and_then(|error| error.try_downcast_ref::<PgDatabaseError>());
+    error.is_some_and(|error| error.severity() == PgSeverity::Fatal && !error.code().starts_with("57"))
 }

@@ -11,7 +11,7 @@ use sqlx::postgres::PgConnectOptions;
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection, PgPool};
 
 use crate::backend::transactions::random_number;
-use crate::databases::postgres::query::{code, quote, run, scalar};
+use crate::databases::postgres::query::{code, quote, run, scalar, scalars};
 use crate::protocol::connection::ConnectionGuard;
 use crate::util::codes::{self, ErrorClass};
 use crate::util::finding::Finding;
@@ -32,15 +32,17 @@ const IS_ROLE_AT_ITS_LIMIT: &str = "SELECT rolconnlimit BETWEEN 0 AND \
 struct Observations {
     /// The pairs of client index and backend process id that occurred.
     sessions: BTreeSet<(usize, i32)>,
+    /// Whether the question for the process id got no row, because a pooler answered it itself, as `PgDog` does.
+    is_intercepted: bool,
     /// Whether a statement has failed, or has returned another's result.
     has_failed: bool,
 }
 
 impl Observations {
-    /// Whether a client had several sessions, or a session had several clients.
+    /// Whether a pooler has answered, a client had several sessions, or a session had several clients.
     fn is_pooled(&self) -> bool {
         let (clients, sessions): (BTreeSet<_>, BTreeSet<_>) = self.sessions.iter().copied().unzip();
-        self.sessions.len() > clients.len().min(sessions.len())
+        self.is_intercepted || self.sessions.len() > clients.len().min(sessions.len())
     }
 }
 
@@ -154,8 +156,9 @@ async fn take_turns(mut clients: [PgConnection; 2], prepares: bool, seen: &mut O
     let numbers = [random_number(), random_number()];
     for client in TURNS {
         let conn = &mut clients[client];
-        let session = scalar(conn, "BEGIN; SELECT pg_backend_pid()", &[]).await?;
-        seen.sessions.insert((client, session));
+        let session = scalars(conn, "BEGIN; SELECT pg_backend_pid()", &[]).await?.pop();
+        seen.is_intercepted |= session.is_none();
+        seen.sessions.extend(session.map(|session| (client, session)));
         if prepares && !seen.has_failed {
             seen.has_failed = finds_statement(conn, numbers[1 - client]).await?
                 || !returns_its_own_result(conn, numbers[client]).await?;

@@ -25,7 +25,7 @@ impl<DB: Backend> ConnectionGuard<'_, DB> {
         let session = if self.persistent { self.pipelined.clone() } else { None };
         self.cleanup.tx_state = DB::pipelined(PipelinedBegin {
             begin: DB::begin_outer(isolation),
-            session: session.unwrap_or_else(|| DB::keep_session(false)),
+            session: session.unwrap_or_else(|| DB::keep_session(None)),
         });
     }
 

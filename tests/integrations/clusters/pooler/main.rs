@@ -11,6 +11,7 @@ mod coalescing;
 mod data;
 mod faults;
 mod handlers;
+mod imitations;
 mod load;
 mod prepared;
 mod setup;

@@ -13,7 +13,7 @@ impl KeptSessions for MySql {
 
     type KeptSession = ();
 
-    fn keep_session(_: bool) {}
+    fn keep_session(_: Option<&sqlx::Pool<Self>>) {}
 
     fn pipelined(pipelined: PipelinedBegin) -> TxState {
         TxState::pipelined(pipelined)

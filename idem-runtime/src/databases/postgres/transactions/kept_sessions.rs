@@ -1,6 +1,6 @@
 //! Pipelines and chains the deliveries of a worker on PostgreSQL.
 
-use sqlx::{PgConnection, Postgres};
+use sqlx::{PgConnection, PgPool, Postgres};
 
 use crate::backend::transactions::CommitFailure;
 use crate::backend::transactions::kept_sessions::{KeptSessions, NextClaim, PipelinedBegin};
@@ -16,12 +16,8 @@ impl KeptSessions for Postgres {
 
     type KeptSession = KeptSession;
 
-    fn keep_session(may_prepare: bool) -> KeptSession {
-        let session = KeptSession::default();
-        if !may_prepare {
-            session.abandon();
-        }
-        session
+    fn keep_session(pool: Option<&PgPool>) -> KeptSession {
+        KeptSession::new(pool)
     }
 
     async fn restore_session(conn: &mut PgConnection, session: &KeptSession) -> sqlx::Result<bool> {

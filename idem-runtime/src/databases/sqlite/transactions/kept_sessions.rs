@@ -10,7 +10,7 @@ impl KeptSessions for Sqlite {
 
     type KeptSession = ();
 
-    fn keep_session(_: bool) {}
+    fn keep_session(_: Option<&sqlx::Pool<Self>>) {}
 
     fn pipelined(_: PipelinedBegin) -> TxState {
         TxState::default()
