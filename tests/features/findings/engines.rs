@@ -57,7 +57,11 @@ pub(crate) async fn like_postgres() -> Place {
 
 pub(crate) async fn like_mysql() -> Place {
     let mut found = Vec::new();
-    for (name, version) in [("TiDB", "8.0.11-TiDB-v8.5.3"), ("Vitess", "8.0.30-Vitess")] {
+    for (name, version) in [
+        ("TiDB", "8.0.11-TiDB-v8.5.3"),
+        ("Vitess", "8.0.30-Vitess"),
+        ("Vitess", "8.0.34-PlanetScale"),
+    ] {
         let server = own::MariaDb::start(own::Settings::default().set("version", version));
         let administrator = MySqlPool::connect(&server.url("")).await.unwrap();
         let create = sqlx::raw_sql("CREATE DATABASE shop").execute(&administrator);

@@ -29,6 +29,13 @@ const SESSION: &str = "SELECT CAST(@@autocommit AS SIGNED), CAST(@@innodb_flush_
     CAST(@@global.read_only AS SIGNED), CAST(VERSION() AS CHAR), CAST(@@global.binlog_format AS CHAR), CAST(@@global.log_bin AS SIGNED), \
     CAST(ABS(UNIX_TIMESTAMP(SYSDATE()) - UNIX_TIMESTAMP()) AS SIGNED), CAST(SUBSTRING_INDEX(USER(), '@', -1) AS CHAR)";
 
+// <https://vitess.io/docs/22.0/reference/features/distributed-transaction>
+const VITESS: OtherEngine = OtherEngine {
+    name: "Vitess",
+    sign: "-Vitess",
+    obstacle: "by default it does not commit several shards atomically, so a message whose claim and writes are on different shards can be lost or applied twice",
+};
+
 const OTHER_ENGINES: OtherEngines = OtherEngines {
     identity: "SELECT VERSION()",
     known: &[
@@ -37,11 +44,10 @@ const OTHER_ENGINES: OtherEngines = OtherEngines {
             sign: "-TiDB",
             obstacle: "it lacks the read-only sessions that stop a handler's writes once its transaction is lost, so claims fail",
         },
-        // <https://vitess.io/docs/22.0/reference/features/distributed-transaction>
+        VITESS,
         OtherEngine {
-            name: "Vitess",
-            sign: "-Vitess",
-            obstacle: "by default it does not commit several shards atomically, so a message whose claim and writes are on different shards can be lost or applied twice",
+            sign: "-PlanetScale",
+            ..VITESS
         },
     ],
     instead: "MySQL or MariaDB; for several nodes that take writes, use MariaDB Galera",
