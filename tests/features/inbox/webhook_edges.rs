@@ -155,7 +155,7 @@ async fn p18_a_malformed_webhook_secret_causes_a_warning_that_does_not_reveal_th
 #[tokio::test]
 async fn a_webhook_secret_is_accepted_in_each_format_that_senders_use() {
     let world = World::new().await;
-    let forms: [(&str, &[u8]); 8] = [
+    let forms: [(&str, &[u8]); 9] = [
         ("whsec_a2V5MQ==", b"key1"),
         ("a2V5MQ", b"key1"),
         // The last digit has bits that no byte uses.
@@ -165,6 +165,8 @@ async fn a_webhook_secret_is_accepted_in_each_format_that_senders_use() {
         ("whsec_a2V5-_8=", b"key\xfb\xff"),
         ("whsec_a2V5-_MQ", b"key1"),
         ("polar_whs_key1", b"polar_whs_key1"),
+        // Polar's older secrets.
+        ("whsec_a2V5MQ", b"whsec_a2V5MQ"),
     ];
     for (secret, key) in forms {
         let app = app(&world, Webhook::standard(secret).unwrap().tolerance(Duration::MAX));

@@ -45,8 +45,8 @@ fn standard_keys(secret: &str) -> Result<Vec<Vec<u8>>, &'static str> {
         keys.extend(decode(&digits).filter(|key| !key.is_empty()));
     }
     // Also try the secret's own bytes as a key, because the sender Polar signs with those, and does not decode the
-    // secret.
-    if secret.starts_with("polar_whs_") {
+    // secret. Its older secrets have the standard prefix, and are valid Base64.
+    if secret.starts_with("polar_whs_") || secret.starts_with("whsec_") && !keys.is_empty() {
         keys.push(secret.into());
     }
     if keys.is_empty() {
