@@ -45,6 +45,11 @@ pub trait Schema: Transactions {
         ready(Ok(()))
     }
 
+    /// Inserts the rows that belong to the outbox's schema, if a dump without data has left them out.
+    fn restore_outbox_rows(_: &mut Self::Connection) -> impl Future<Output = sqlx::Result<()>> + Send {
+        ready(Ok(()))
+    }
+
     /// Makes claims and events commit atomically with writes on other nodes, if the server is part of a cluster that
     /// does not do so by itself.
     fn make_commits_atomic(_: &mut Self::Connection) -> impl Future<Output = sqlx::Result<()>> + Send {

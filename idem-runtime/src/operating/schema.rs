@@ -129,6 +129,8 @@ impl<DB: Backend> crate::features::outbox::table::Outbox<DB> {
         crate::features::format::check_on(&mut guard, Step::Outbox).await?;
         let run = guard.run(|conn| async move {
             create_with_history::<DB>(conn, sql::OUTBOX_TABLES, Step::Outbox).await?;
+            let restored = DB::restore_outbox_rows(conn).await;
+            restored.map_err(Error::database(Step::Outbox))?;
             let atomic = make_commits_atomic::<DB>(conn).await;
             atomic.map_err(Error::database(Step::Outbox))?;
             let noted = stores::prepared::<DB>(conn, &Route::for_pool(&self.pool)).await;

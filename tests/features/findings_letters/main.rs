@@ -32,6 +32,7 @@ mod postgres {
 mod mysql {
     use sqlx::{MySql as Db, MySqlConnection as Conn};
     pub(crate) mod effects;
+    mod gates;
     pub(crate) mod letters;
     pub(crate) mod outbox;
 }

@@ -6,6 +6,7 @@ use sqlx::{AssertSqlSafe, MySqlConnection};
 use crate::backend::schema::{DdlRetry, Record, Schema};
 use crate::features::format::FORMAT;
 use crate::operating::schema::sql;
+use crate::util::codes::{self, ErrorClass};
 
 /// Fails unless the table has every column that the library uses, and the pruner's index.
 const PROBE: &str = "SELECT consumer, message_id, processed_at, version, fingerprint, result, repeats \
@@ -25,6 +26,14 @@ impl Schema for sqlx::MySql {
 
     async fn probe_claims(conn: &mut MySqlConnection) -> sqlx::Result<()> {
         sqlx::raw_sql(PROBE).execute(conn).await.map(drop)
+    }
+
+    async fn restore_outbox_rows(conn: &mut MySqlConnection) -> sqlx::Result<()> {
+        match insert_missing_gates(conn).await {
+            // Leave a refusal, such as a missing right, to the doctor, which says what to run.
+            Err(error) if codes::classify(&error) != ErrorClass::Disconnected => Ok(()),
+            inserted => inserted,
+        }
     }
 
     async fn upgrade_claims(conn: &mut MySqlConnection) -> sqlx::Result<()> {
@@ -78,4 +87,19 @@ fn is_there(error: &sqlx::Error) -> bool {
         .as_database_error()
         .and_then(|error| error.try_downcast_ref::<MySqlDatabaseError>())
         .is_some_and(|error| matches!(error.number(), 1060 | 1061))
+}
+
+/// Inserts each gate of the outbox that is missing. It looks first, because an INSERT needs a right that most users lack,
+/// and would wait for the relay's lock on an existing gate.
+async fn insert_missing_gates(conn: &mut MySqlConnection) -> sqlx::Result<()> {
+    for gate in [0, 1] {
+        let select = format!("SELECT 1 FROM idem_outbox_gates WHERE gate = {gate}");
+        let found = sqlx::raw_sql(AssertSqlSafe(select)).fetch_all(&mut *conn).await?;
+        if found.is_empty() {
+            let insert =
+                format!("INSERT IGNORE INTO idem_outbox_gates VALUES ({gate}); COMMIT AND NO CHAIN NO RELEASE");
+            sqlx::raw_sql(AssertSqlSafe(insert)).execute(&mut *conn).await?;
+        }
+    }
+    Ok(())
 }

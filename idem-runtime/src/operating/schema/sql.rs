@@ -46,8 +46,8 @@
 //! # Dumps and replication
 //!
 //! On PostgreSQL, leave the sequence of `outbox.position` at `CACHE 1`, or the events of one key leave out of order. On
-//! MySQL, keep the two rows of `idem_outbox_gates` in a dump that otherwise has no data. [`doctor`](crate::doctor())
-//! checks both. If PostgreSQL's logical replication publishes all of your tables, create `idem_format` on the
+//! MySQL, a dump without data lacks the two rows of `idem_outbox_gates`, which the outbox's `migrate` inserts if it may.
+//! [`doctor`](crate::doctor()) checks both. If PostgreSQL's logical replication publishes all of your tables, create `idem_format` on the
 //! subscribers first, without its row.
 
 pub use crate::backend::tables::declarations::DECLARATION_TABLES;
