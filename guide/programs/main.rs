@@ -11,6 +11,8 @@ mod attribute;
 #[rustfmt::skip]
 mod brokers;
 #[rustfmt::skip]
+mod console;
+#[rustfmt::skip]
 mod converting;
 #[rustfmt::skip]
 mod databases;

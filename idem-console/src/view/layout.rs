@@ -160,7 +160,10 @@ pub(crate) fn sign_in(action: &str, was_wrong: bool, may_be_one_of_many: bool) -
     html! {
         form.card.message.narrow method="post" action=(action) {
             h1 { "Sign in" }
-            p { "Open the link that the console printed when it started, or enter its token." }
+            p {
+                "Enter the token, or open the link that contains it. " code { "idem console" }
+                " prints that link. A program with its own console gets it from " code { "Access::link" } "."
+            }
             @if was_wrong { p.banner.bad role="alert" { "That token is wrong. A random token changes with each start." } }
             @if may_be_one_of_many {
                 (banner(Tone::Warn, "This process has a random token, which no other replica knows. Behind a load \

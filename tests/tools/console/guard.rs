@@ -171,7 +171,7 @@ async fn console_links_include_the_reverse_proxys_path_prefix() {
     random
         .send("GET", "/", &[prefix], "")
         .await
-        .has(401, &["no other replica knows"]);
+        .has(401, &["no other replica knows", "idem console", "Access::link"]);
 }
 
 #[test]
