@@ -32,7 +32,7 @@ const IS_ROLE_AT_ITS_LIMIT: &str = "SELECT rolconnlimit BETWEEN 0 AND \
 struct Observations {
     /// The pairs of client index and backend process id that occurred.
     sessions: BTreeSet<(usize, i32)>,
-    /// Whether the question for the process id got no row, because a pooler answered it itself, as `PgDog` does.
+    /// Whether the question for the process id got no row, because a pooler answered it itself, as PgDog does.
     is_intercepted: bool,
     /// Whether a statement has failed, or has returned another's result.
     has_failed: bool,

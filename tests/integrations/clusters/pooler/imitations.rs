@@ -103,7 +103,7 @@ async fn a_shutdown_during_a_prepare_does_not_stop_workers_from_preparing() {
     }
 }
 
-/// `PgDog` sees the BEGIN, and answers the whole text itself.
+/// PgDog sees the BEGIN, and answers the whole text itself.
 #[tokio::test]
 async fn a_probe_that_is_answered_without_a_row_counts_as_a_pooler() {
     let pgdog = Imitation::start(100).await;
