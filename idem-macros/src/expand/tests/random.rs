@@ -146,7 +146,8 @@ fn edit_at(tokens: TokenStream, left: &mut usize, edit: &Edit) -> TokenStream {
     result.into_iter().collect()
 }
 
-/// If the item is a function, as rustc guarantees, the output is valid Rust; any other item is returned with an error.
+/// If the item is a valid function, the output is valid Rust. Any other item gets an error of ours, or keeps the syntax
+/// error of its body, which rustc reports.
 fn holds(args: TokenStream, item: &TokenStream) -> Result<(), TestCaseError> {
     let said = args.to_string();
     let expanded = idempotent(args, item);
@@ -162,7 +163,12 @@ fn holds(args: TokenStream, item: &TokenStream) -> Result<(), TestCaseError> {
             });
             prop_assert!(is_there, "#[idempotent({})] {}", said, item);
         }
-        Err(_) => prop_assert!(is_error, "#[idempotent({})] {}", said, item),
+        Err(_) => {
+            let body = item.clone().into_iter().last().map(|body| body.to_string());
+            let has_body = body.is_some_and(|body| expanded.to_string().contains(&body));
+            let keeps_error = has_body && syn::parse2::<File>(expanded).is_err();
+            prop_assert!(is_error || keeps_error, "#[idempotent({})] {}", said, item);
+        }
     }
     Ok(())
 }
