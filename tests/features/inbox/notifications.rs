@@ -5,8 +5,8 @@ use std::time::{Duration, Instant, SystemTime};
 use idem::inbox::{NewRow, Queue, Subscription};
 use idem::{Event, Outbox, Tenant};
 use idem_consume::Inbox;
-use idem_tests::Fixture;
 use idem_tests::consuming::until;
+use idem_tests::{Fixture, Proxy, Wire};
 use serde_json::{Value, json};
 use sqlx::postgres::PgListener;
 use sqlx::{PgPool, Postgres};
@@ -122,6 +122,24 @@ async fn p10_without_an_idle_connection_the_notification_is_given_up_and_none_is
     assert!(sender.notifications().await.is_empty());
     assert_eq!(pool.size(), 1);
     tx.commit().await.unwrap();
+}
+
+#[tokio::test]
+async fn p10_a_connection_that_does_not_answer_the_notification_leaves_the_pool() {
+    let mut sender = Sender::with_connections(1).await;
+    let url = &sender.fixture.url;
+    let proxy = Proxy::start(Wire::Postgres, url, Duration::ZERO).await;
+    proxy.replace("NOTIFY idem_inbox, ", "SELECT pg_sleep(9),");
+    let pool = sender.fixture.options(1).connect(&proxy.url(url)).await.unwrap();
+    sender.queue = Queue::new(&pool, sender.queue.name());
+
+    // A notification is given up if the sender's connection is not back in time, so send until one has gone out.
+    while !proxy.take().1.iter().any(|statement| statement.starts_with("NOTIFY")) {
+        sender.send("a", job()).await;
+        sender.queue.until_notified().await;
+    }
+    assert_eq!(pool.size(), 0);
+    sender.send("b", job()).await;
 }
 
 #[tokio::test]
