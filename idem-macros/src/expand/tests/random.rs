@@ -152,23 +152,20 @@ fn holds(args: TokenStream, item: &TokenStream) -> Result<(), TestCaseError> {
     let said = args.to_string();
     let expanded = idempotent(args, item);
     let is_error = expanded.to_string().contains("compile_error");
-    match syn::parse2::<ItemFn>(item.clone()) {
-        Ok(function) => {
-            let file = syn::parse2::<File>(expanded);
-            prop_assert!(file.is_ok(), "#[idempotent({})] {}", said, item);
-            let is_there = file.is_ok_and(|file| {
-                file.items
-                    .iter()
-                    .any(|item| matches!(item, Item::Fn(item) if item.sig.ident == function.sig.ident))
-            });
-            prop_assert!(is_there, "#[idempotent({})] {}", said, item);
-        }
-        Err(_) => {
-            let body = item.clone().into_iter().last().map(|body| body.to_string());
-            let has_body = body.is_some_and(|body| expanded.to_string().contains(&body));
-            let keeps_error = has_body && syn::parse2::<File>(expanded).is_err();
-            prop_assert!(is_error || keeps_error, "#[idempotent({})] {}", said, item);
-        }
+    if let Ok(function) = syn::parse2::<ItemFn>(item.clone()) {
+        let file = syn::parse2::<File>(expanded);
+        prop_assert!(file.is_ok(), "#[idempotent({})] {}", said, item);
+        let is_there = file.is_ok_and(|file| {
+            file.items
+                .iter()
+                .any(|item| matches!(item, Item::Fn(item) if item.sig.ident == function.sig.ident))
+        });
+        prop_assert!(is_there, "#[idempotent({})] {}", said, item);
+    } else {
+        let body = item.clone().into_iter().last().map(|body| body.to_string());
+        let has_body = body.is_some_and(|body| expanded.to_string().contains(&body));
+        let keeps_error = has_body && syn::parse2::<File>(expanded).is_err();
+        prop_assert!(is_error || keeps_error, "#[idempotent({})] {}", said, item);
     }
     Ok(())
 }
