@@ -47,8 +47,8 @@
 //!
 //! On PostgreSQL, leave the sequence of `outbox.position` at `CACHE 1`, or the events of one key leave out of order. On
 //! MySQL, a dump without data lacks the two rows of `idem_outbox_gates`, which the outbox's `migrate` inserts if it may.
-//! [`doctor`](crate::doctor()) checks both. If PostgreSQL's logical replication publishes all of your tables, create `idem_format` on the
-//! subscribers first, without its row.
+//! [`doctor`](crate::doctor()) checks both. If PostgreSQL's logical replication publishes all of your tables, create
+//! `idem_format` on the subscribers first, without its row.
 
 pub use crate::backend::tables::declarations::DECLARATION_TABLES;
 pub use crate::backend::tables::optional::{ERRORS_TABLE, JOB_TABLES};
