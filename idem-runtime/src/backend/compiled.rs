@@ -74,6 +74,7 @@ macro_rules! __entry {
     ) => {
         $(#[$attribute])*
         $visibility fn $name<$($lifetime,)* $DB: $Backend>($($argument: $type),*) $(-> $result)? {
+            #[allow(dead_code, reason = "a build without a database has no instances")]
             fn generic<$($lifetime,)* $DB: $Backend>($($argument: $type),*) $(-> $result)? $body
 
             // A program would compile the instances itself if it could inline the functions that name them.
