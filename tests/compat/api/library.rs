@@ -1,11 +1,13 @@
 //! The libraries' public items, and the examples that use them. The scripts in `library` do the work.
 
+use std::collections::BTreeSet;
 use std::process::{Command, Output};
 use std::sync::LazyLock;
 
 use idem_tests::examples::succeeded;
+use idem_tests::release::to_record;
 
-use crate::releases::{record, releases, root};
+use crate::releases::{releases, root};
 
 /// Today's libraries. One run of the script gives both fields, because rustdoc takes a minute.
 struct Today {
@@ -31,11 +33,24 @@ fn check(arguments: &[&str]) -> Output {
     output.expect("python3, 3.11 or later")
 }
 
+/// Adds today's lines to `library.txt`, which has those of all releases, if `IDEM_RECORD` names a release.
+fn record() {
+    let Some(commit) = to_record() else {
+        return;
+    };
+    let file = root().join("tests/compat/api/library.txt");
+    let earlier = std::fs::read_to_string(&file).unwrap();
+    let heading = format!("# release {commit}");
+    let mut lines: BTreeSet<&str> = earlier.lines().chain(TODAY.listing.lines()).collect();
+    assert!(lines.insert(&heading), "{commit} is already recorded");
+    std::fs::write(file, Vec::from_iter(lines).join("\n") + "\n").unwrap();
+}
+
 #[test]
 fn p17_the_crates_still_export_every_public_item_of_earlier_releases() {
-    record("library.txt", || TODAY.listing.lines().map(str::to_owned).collect());
+    record();
     let compared = succeeded(&TODAY.comparison);
-    // A listing that is being recorded did not exist yet during the comparison.
+    // A release that is being recorded was not in the listing yet during the comparison.
     let is_recording = std::env::var_os("IDEM_RECORD").is_some();
     for release in releases() {
         assert!(

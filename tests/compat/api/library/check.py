@@ -1,7 +1,7 @@
 """Compares the libraries with their releases. The suite `api` runs it; it needs that suite's build.
 
 python3 tests/compat/api/library/check.py list                 prints what today's libraries promise
-python3 tests/compat/api/library/check.py compare [FILE]       fails if a promise of a release is not kept; also lists into FILE
+python3 tests/compat/api/library/check.py compare [FILE]       fails on a broken promise or a new hidden name; also lists into FILE
 python3 tests/compat/api/library/check.py examples COMMIT...   compiles the examples of those commits
 """
 
@@ -86,6 +86,13 @@ def listed(crates: dict[str, Json]) -> str:
     return "\n".join(sorted(promises(Listing(crates, with_hidden=False)))) + "\n"
 
 
+def hidden_names(crates: dict[str, Json]) -> set[str]:
+    """The names that `use idem::*` or `use idem::prelude::*` imports, although the documentation does not show them."""
+    every = {path for path, _ in Listing(crates, with_hidden=True).paths}
+    visible = {path for path, _ in Listing(crates, with_hidden=False).paths}
+    return {path for path in every - visible if path.rpartition("::")[0] in ("idem", "idem::prelude")}
+
+
 def compare(crates: dict[str, Json]) -> None:
     listing = Listing(crates, with_hidden=True)
     canonical = listing.canonical()
@@ -93,19 +100,23 @@ def compare(crates: dict[str, Json]) -> None:
     # A path that was the second name of an item may be its first name now.
     today |= {f"use {name} = {name}" for name in canonical.values()}
     differences, unused, faults = accepted(), set(accepted()), []
-    for file in sorted(API.glob("releases/*/library.txt")):
-        print(file.parent.name)
-        for line in file.read_text().splitlines():
-            if in_todays_names(line, canonical) in today:
-                continue
+    for line in (API / "library.txt").read_text().splitlines():
+        if line.startswith("# "):
+            print(line)
+        elif in_todays_names(line, canonical) not in today:
             unused.discard(line)
             replacement = differences.get(line, line)
             if replacement is not None and in_todays_names(replacement, canonical) not in today:
-                faults.append(f"{file.parent.name} has, and today lacks: {replacement}")
+                faults.append(f"a release has, and today lacks: {replacement}")
     faults += [f"accepted.txt has a line that is no difference: {line}" for line in sorted(unused)]
     if faults:
         advice = "Bring it back, deprecated if need be. If no program can notice, say why in tests/compat/api/accepted.txt."
         sys.exit("\n".join([*faults, advice]))
+
+    added = sorted(hidden_names(crates) - set((API / "hidden.txt").read_text().splitlines()))
+    if added:
+        advice = "Under a glob import, such a name can collide with a user's. Put the item in `expansion` instead."
+        sys.exit("\n".join([*(f"a new hidden name: {name}" for name in added), advice]))
 
 
 def sources_of(dep_info: Path, package: Path) -> Sources:
