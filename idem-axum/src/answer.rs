@@ -5,8 +5,8 @@ use std::error::Error as StdError;
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::Response;
 use futures_util::future::BoxFuture;
-use idem::compiled::entry;
 use idem::delivery::{Conclusion, Ending, Exchange};
+use idem::expansion::compiled::entry;
 use idem::failures::describe;
 use idem::{Backend, Error, Outcome};
 

@@ -8,7 +8,7 @@ use axum::Router;
 use axum::extract::Request;
 use axum::routing::any;
 use idem::Backend;
-use idem::compiled::entry;
+use idem::expansion::compiled::entry;
 use sqlx::Pool;
 use tokio::net::TcpListener;
 

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use idem::compiled::entry;
 use idem::delivery::Workers;
 use idem::error::{AsError, LetterError};
+use idem::expansion::compiled::entry;
 use idem::failures::Handled;
 use idem::retention::handlers;
 use idem::{Backend, BatchOutcome, DeadLetters, Policy};

@@ -84,10 +84,6 @@ pub mod outbox {}
 pub mod replicas {}
 
 pub use backend::Backend;
-#[doc(hidden)]
-pub use backend::Entry;
-#[doc(hidden)]
-pub use backend::compiled;
 pub use backend::options::InFlight;
 pub use backend::options::Isolation;
 pub use delivery::batch::Batch;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use idem::Backend;
-use idem::compiled::entry;
 use idem::doctor::one_line;
 use idem::duration::write;
+use idem::expansion::compiled::entry;
 
 use crate::error::{Error, describe};
 use crate::log::announce;

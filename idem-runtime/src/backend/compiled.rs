@@ -79,24 +79,24 @@ macro_rules! __entry {
 
             // A program would compile the instances itself if it could inline the functions that name them.
             struct Instances;
-            impl $crate::Entry for Instances {
+            impl $crate::expansion::compiled::Entry for Instances {
                 type Function<$DB: $Backend> = for<$($lifetime),*> fn($($type),*) $(-> $result)?;
 
-                $crate::compiled::if_postgres! {
+                $crate::expansion::compiled::if_postgres! {
                     #[inline(never)]
-                    fn postgres() -> Self::Function<$crate::compiled::Postgres> {
+                    fn postgres() -> Self::Function<$crate::expansion::compiled::Postgres> {
                         generic
                     }
                 }
-                $crate::compiled::if_mysql! {
+                $crate::expansion::compiled::if_mysql! {
                     #[inline(never)]
-                    fn mysql() -> Self::Function<$crate::compiled::MySql> {
+                    fn mysql() -> Self::Function<$crate::expansion::compiled::MySql> {
                         generic
                     }
                 }
-                $crate::compiled::if_sqlite! {
+                $crate::expansion::compiled::if_sqlite! {
                     #[inline(never)]
-                    fn sqlite() -> Self::Function<$crate::compiled::Sqlite> {
+                    fn sqlite() -> Self::Function<$crate::expansion::compiled::Sqlite> {
                         generic
                     }
                 }

@@ -13,7 +13,7 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::{MethodRouter, post};
 use futures_util::future::BoxFuture;
 use idem::Backend;
-use idem::compiled::entry;
+use idem::expansion::compiled::entry;
 use idem::inbox::NewRow;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
