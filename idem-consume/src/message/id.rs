@@ -94,6 +94,9 @@ impl Id {
     /// The closure must depend on nothing but the message, and must not block. If it fails, panics or returns an empty
     /// id, the message becomes a dead letter.
     ///
+    /// If you hash the message's headers, leave out those whose names begin with `idem-`. idem adds them itself, and they can
+    /// differ between deliveries and between releases, so a redelivery would get another id and take effect twice.
+    ///
     /// ```
     /// let id = idem::consumer::Id::with(|message| {
     ///     let guid = message.header("id").ok_or("the header `id` is missing")?;

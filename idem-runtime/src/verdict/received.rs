@@ -297,6 +297,9 @@ impl Received {
     }
 
     /// The headers, in the order in which they were added.
+    ///
+    /// A consumer adds headers whose names begin with `idem-`. Leave those out of any hash that identifies the message,
+    /// because they can differ between deliveries and between releases.
     #[must_use]
     pub fn headers(&self) -> &[(String, Vec<u8>)] {
         &self.0.headers

@@ -1,7 +1,8 @@
 //! P17: a program that was written against a release keeps working.
 //!
-//! `api/releases` has a directory for each release, named by its commit, with what that release promises. Today's code
-//! may promise more, but nothing less. `RELEASING.md` says how to add a release.
+//! `api/releases` has a directory for each release, named by its commit, with what that release promises. The
+//! libraries' items of all releases are in one listing, `library.txt`. Today's code may promise more, but nothing less.
+//! `RELEASING.md` says how to add a release.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -12,6 +13,7 @@
 mod admin;
 mod command_line;
 mod deprecated;
+mod headers;
 mod help;
 mod json;
 mod library;
