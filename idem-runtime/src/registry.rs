@@ -1,6 +1,7 @@
 //! The list of the program's handlers, with their retention windows. The `#[idempotent]` attribute registers each
 //! handler here.
 
+pub(crate) mod calls;
 pub(crate) mod recorded;
 pub(crate) mod retain;
 pub(crate) mod windows;

@@ -53,6 +53,7 @@ pub struct Runs<'c, DB: Backend> {
     /// only possible if the handler needs none.
     pipelines: bool,
     is_logged_by_service: bool,
+    site: Option<&'static Site>,
     /// Set for a handler with `timeout` or `backoff`.
     settings: Option<&'static HandlerSettings>,
     /// The conditions to check inside the transaction: one for each effect that was skipped, or whose result another
@@ -71,6 +72,7 @@ impl<'c, DB: Backend> Runs<'c, DB> {
             number: 0,
             pipelines: TypeId::of::<P>() != TypeId::of::<Transaction<'static, DB>>(),
             is_logged_by_service: false,
+            site: None,
             settings: None,
             #[cfg(feature = "effects")]
             fences: Vec::new(),
@@ -78,9 +80,9 @@ impl<'c, DB: Backend> Runs<'c, DB> {
     }
 
     /// Notes that this handler is called.
-    #[allow(clippy::unused_self, reason = "the receiver names the database")]
-    pub fn called_at(&self, site: &Site) {
+    pub fn called_at(&mut self, site: &'static Site) {
         site.note_call(DB::NAME);
+        self.site = Some(site);
     }
 
     /// Lets the delivery share its transaction. Those with the same lane do so one group at a time.
@@ -281,6 +283,11 @@ impl<'c, DB: Backend> Runs<'c, DB> {
             } else {
                 Caller::Loop
             };
+        }
+        if let Some(site) = self.site
+            && !self.is_logged_by_service
+        {
+            site.note_call_without_service();
         }
         if let Some(settings) = self.settings {
             settings.warn_if_ignored(caller);

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Mutex, PoisonError};
 
 use crate::operating::doctor::program::handlers_that_share;
-use crate::registry::{Handler, handlers};
+use crate::registry::{Handler, calls, handlers};
 use crate::util::finding::Finding;
 
 /// The handlers that have been called, each with its database's name.
@@ -22,6 +22,7 @@ pub struct Site {
     file: &'static str,
     line: u32,
     is_called: AtomicBool,
+    is_called_without_service: AtomicBool,
 }
 
 /// Declares a handler's [`Site`]. A macro is needed so that the file and line are those of the user's attribute.
@@ -48,6 +49,7 @@ impl Site {
             file,
             line,
             is_called: AtomicBool::new(false),
+            is_called_without_service: AtomicBool::new(false),
         }
     }
 
@@ -59,6 +61,14 @@ impl Site {
         }
         if let Some(finding) = self.first_call(database) {
             finding.announce("handlers share a consumer");
+        }
+    }
+
+    /// Notes that the program has called this handler by itself. Only the first such call does any work.
+    pub(super) fn note_call_without_service(&self) {
+        if !self.is_called_without_service.load(Relaxed) {
+            calls::note(self.consumer);
+            self.is_called_without_service.store(true, Relaxed);
         }
     }
 

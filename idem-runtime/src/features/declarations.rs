@@ -21,8 +21,8 @@
 //! | Let a route get its messages from a further source | It starts, with a warning. |
 //! | Rename a `Consumer`, an `Inbox` or a queue | Refused while it has a pause, or messages in the inbox. |
 //! | Give a webhook's sender a name, or change it | Refused. `Webhook::name` describes a safe way. |
-//! | Move a handler into a service, and take `Json<Paid>` in place of `&Paid` | It starts if the keys read the same fields. Another key is refused, or gets a warning if the function moves to another crate. |
-//! | Give a handler its first route, from a named sender and with the message's id as its key | Refused if it has claims, and none begins with the sender's name. Take the key from the payload. |
+//! | Move a handler into a service, and take `Json<Paid>` in place of `&Paid` | It starts if the keys read the same fields. Another key is refused, or gets a warning if the function moves to another crate. With `allow_shared_consumer`, only a function of the same name is compared. |
+//! | Give a handler its first route, from a named sender and with the message's id as its key | Refused if it has claims, and none begins with the sender's name. Take the key from the payload. If the process has called the handler before it starts the service, this is only a warning. |
 //! | Start a second service with the same handler, or a second relay | Refused. |
 //!
 //! A change is only refused while there is something to lose: the old declaration has claims, unsettled effects,

@@ -8,14 +8,17 @@
 
 mod connection_limits;
 mod getters;
+mod globs;
 #[path = "../../features/inbox/handler_order.rs"]
 mod handler_order;
+mod headers;
 mod index_names;
 mod limits;
 mod mutable_results;
 mod operating;
 mod order;
 mod own_names;
+mod seeding;
 mod shared_outbox;
 #[allow(dead_code, reason = "the suite `inbox` uses the rest")]
 #[path = "../../features/inbox/world.rs"]

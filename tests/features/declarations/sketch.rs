@@ -12,6 +12,7 @@ pub(crate) struct Sketch {
     pub(crate) consumer: String,
     pub(crate) function: String,
     crate_name: &'static str,
+    allows_shared_consumer: bool,
     /// The parts of the normal form. A later one replaces an earlier one.
     parts: Vec<(&'static str, String)>,
     effects: Vec<(&'static str, &'static str, bool)>,
@@ -26,6 +27,7 @@ pub(crate) fn handler(consumer: &str) -> Sketch {
         consumer: consumer.to_owned(),
         function: consumer.to_owned(),
         crate_name: "shop",
+        allows_shared_consumer: false,
         parts: vec![("key", "MessageId".to_owned()), ("body", consumer.to_owned())],
         effects: Vec::new(),
         windows: Vec::new(),
@@ -56,6 +58,11 @@ impl Sketch {
 
     pub(crate) fn in_crate(mut self, name: &'static str) -> Self {
         self.crate_name = name;
+        self
+    }
+
+    pub(crate) fn allow_shared_consumer(mut self) -> Self {
+        self.allows_shared_consumer = true;
         self
     }
 
@@ -125,6 +132,9 @@ impl Sketch {
             .normal_form(parts.leak())
             .effect_facts(effects.leak())
             .at(self.crate_name, "", 0);
+        if self.allows_shared_consumer {
+            handler = handler.allow_shared_consumer();
+        }
         for (argument, window) in &self.windows {
             handler = match *argument {
                 "retain" => handler.retain(*window),

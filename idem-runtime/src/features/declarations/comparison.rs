@@ -148,6 +148,13 @@ impl<'a> Comparison<'a> {
         self.declared_for(consumer).next().is_some()
     }
 
+    /// Whether the starting program says that this consumer has several functions. One that it lacks may then be in another
+    /// build.
+    pub(super) fn shares(&self, consumer: &str) -> bool {
+        let mut handlers = self.program.handlers.iter();
+        handlers.any(|handler| handler.consumer == consumer && handler.allows_shared_consumer)
+    }
+
     /// Finds the entry of exactly this declaration, which exists if a program started with it before.
     pub(super) fn entry_for(&self, consumer: &str, declaration: &Declaration) -> Option<OldDeclaration<'a>> {
         self.recorded_for(consumer).find(|old| old.declaration == declaration)
@@ -219,7 +226,10 @@ impl<'a> Comparison<'a> {
             // another of its roles (the same binary, started with other routes) routes. Leave the comparison to that
             // role, and compare here only if the program is not a service.
             (Some(_), None) => is_same_function && self.program.routes.is_none(),
-            (None, Some(_)) => (is_same_function || self.is_renamed(old, new)) && !self.was_routed(old.consumer),
+            (None, Some(_)) => {
+                let is_renamed = self.is_renamed(old, new) && !self.shares(old.consumer);
+                (is_same_function || is_renamed) && !self.was_routed(old.consumer)
+            }
             (None, None) => is_same_function || self.is_renamed(old, new),
         }
     }

@@ -17,6 +17,7 @@ use crate::features::declarations::refusal::{Refusal, how_to_accept};
 use crate::features::declarations::rules::{addresses, arrivals, ids, keys, owners, routes, transfers, windows};
 use crate::features::declarations::table::Snapshot;
 use crate::message::tombstone::time_of;
+use crate::registry::calls;
 use crate::util::duration;
 use crate::util::finding::{Finding, Report, Severity};
 
@@ -222,12 +223,14 @@ impl Decisions {
         }
     }
 
-    /// Refuses the start unless the change is accepted, or a process without a record already runs the handler.
+    /// Refuses the start unless the change is accepted. It only warns if a process without a record already runs the handler,
+    /// or if this process has called it, as a program does that seeds its data: the claims may then come from that call.
     fn decide_prefix(&mut self, prefix: &NewPrefix, comparison: &Comparison<'_>) {
         let change = prefix.change();
+        let is_new = comparison.to_compare().any(|new| new.consumer == prefix.consumer);
         if comparison.program.accepted.contains(&change) || comparison.stored.is_accepted(&change) {
             self.accepted.insert(change, prefix.description());
-        } else if comparison.to_compare().any(|new| new.consumer == prefix.consumer) {
+        } else if is_new && !calls::has_called(prefix.consumer) {
             self.has_lasting_refusal = true;
             self.refused.insert(change, prefix.description());
             self.findings.push(prefix.error());

@@ -58,7 +58,7 @@ impl NewPrefix {
         Finding::error("declaration", self.description(), REMEDY)
     }
 
-    /// The warning for a program that cannot record its routes, and so may have started with them before.
+    /// The warning for a program whose claims may have a harmless cause, such as an earlier start that could not be recorded.
     pub(super) fn warning(&self) -> Finding {
         let remedy = format!("{REMEDY}, with `.accept(\"{}\")`", self.change());
         Finding::warning("declaration", self.description(), remedy)

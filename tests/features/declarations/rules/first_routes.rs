@@ -131,3 +131,20 @@ async fn p17_a_recorded_route_still_starts_over_claims_without_the_senders_name_
     store.execute("DROP TABLE idem_declarations").await;
     assert_has(&store.start(&program).await, &["none of them begins with `stripe:`"]);
 }
+
+#[tokio::test]
+async fn p17_a_worker_starts_beside_a_web_build_that_shares_its_consumer_and_spells_the_key_differently() {
+    let store = Store::new().await;
+    let shared = |key, function| credit(key).named(function).allow_shared_consumer();
+    for crate_name in ["shop", "worker"] {
+        let web = declare_and_claim(&store, shared("Paid.id", "from_form")).await;
+        let worker = service(&[shared("Json.payment", "on_paid").in_crate(crate_name)]);
+        for program in [&worker, &web, &worker] {
+            assert_eq!(store.start(program).await, "");
+        }
+    }
+
+    declare_and_claim(&store, shared("Paid.id", "from_form")).await;
+    let same_function = service(&[shared("Json.payment", "from_form")]);
+    assert_has(&store.refusal(&same_function).await.to_string(), &["another `key`"]);
+}

@@ -74,7 +74,9 @@ pub(crate) fn moves_between_crates(comparison: &Comparison<'_>) -> Vec<Finding> 
             continue;
         }
         for old in comparison.recorded_for(new.consumer).filter(OldDeclaration::is_current) {
+            let is_other_function = comparison.shares(new.consumer) && old.declaration.name() != new.declaration.name();
             if old.declaration.crate_name() != new.declaration.crate_name()
+                && !is_other_function
                 && comparison.appears_in_place_of(old, &new.declaration)
                 && let Some(difference) = difference_from_record(old.declaration, new)
             {
