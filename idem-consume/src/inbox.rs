@@ -45,7 +45,7 @@ use std::fmt;
 use std::ops::Deref;
 
 use idem::Backend;
-use idem::compiled::entry;
+use idem::expansion::compiled::entry;
 use idem::inbox::{NewRow, Queue};
 use idem::message::Pattern;
 use idem::outbox::{Outgoing, PublishError, Publisher};
@@ -103,7 +103,9 @@ use crate::message::id::Id;
 ///
 /// A process sees its own messages at once. On PostgreSQL, a process that sends to an inbox without consuming it also
 /// notifies the others, at most every 20 ms, on an idle connection of its pool. A service hears that through its relay,
-/// unless it is behind a pooler. `Relay::without_notifications` turns both sides off for its pool.
+/// unless it is behind a pooler. If the server refuses a notification or does not answer it, the pool sends none for a
+/// minute. [`without_notifications`](Self::without_notifications) turns the sending off, and `Relay::without_notifications`
+/// both sides.
 ///
 /// Any other message is found within 250 ms, or a second if the process has been idle. After such a message, the process
 /// briefly searches more often.
@@ -156,6 +158,17 @@ impl<DB: Backend> Inbox<DB> {
             pool: address(pool),
             queue,
         }
+    }
+
+    /// Sends no notifications from this inbox's pool, for any of its inboxes. Other processes then find a message when they
+    /// next [poll](Self#timing).
+    ///
+    /// On PostgreSQL, a notification runs the pool's `after_release` without its `before_acquire`, so call this if those
+    /// hooks have to come in pairs.
+    #[must_use]
+    pub fn without_notifications(mut self) -> Self {
+        self.queue = self.queue.without_notifications();
+        self
     }
 
     /// The consumer of this inbox, for a service on the same pool. It has the inbox's name, reads the producers' ids, and

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use event_listener::Event;
 use futures_util::future::BoxFuture;
 use sqlx::{Database, Pool};
 
+use crate::backend::pool::{PoolState, lock};
 use crate::backend::query::Row;
 use crate::backend::transactions::Transactions;
 
@@ -67,6 +68,19 @@ pub(crate) struct Schemas {
 /// One notification stands for all writes in this time.
 pub(crate) const NOTIFICATION_SPACING: Duration = Duration::from_millis(20);
 
+/// How long a pool sends no notifications after one has failed. Each further try could cost it a connection.
+const NOTIFICATION_PAUSE: Duration = Duration::from_mins(1);
+
+impl PoolState {
+    pub(crate) fn pause_notifications(&self) {
+        *lock(&self.notification_failed) = Some(Instant::now());
+    }
+
+    pub(crate) fn are_notifications_paused(&self) -> bool {
+        lock(&self.notification_failed).is_some_and(|failed| failed.elapsed() < NOTIFICATION_PAUSE)
+    }
+}
+
 /// Notifies the relays and the inboxes of other processes. Polling makes up for lost notifications.
 pub struct Notifications<DB: Database> {
     /// The statement that notifies the relays.
@@ -76,4 +90,18 @@ pub struct Notifications<DB: Database> {
     /// Listens for notifications, and wakes the inboxes or the listeners of the `Event`. The duration is the timeout
     /// for the database's responses.
     pub(crate) listen: for<'a> fn(&'a Pool<DB>, &'a Event, Duration) -> BoxFuture<'a, Infallible>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pool_notifies_again_a_minute_after_a_failure() {
+        let pool = PoolState::default();
+        pool.pause_notifications();
+        assert!(pool.are_notifications_paused());
+        *lock(&pool.notification_failed) = Instant::now().checked_sub(Duration::from_mins(1));
+        assert!(!pool.are_notifications_paused());
+    }
 }

@@ -45,6 +45,9 @@ pub(crate) struct PoolState {
     pub(crate) is_fit: AtomicBool,
     /// When the server last refused the *shortcut*, the cheaper form of a delivery's transaction checks.
     pub(crate) shortcut_refused: Mutex<Option<Instant>>,
+    /// When the server last refused a notification, or did not answer it in time.
+    #[cfg(feature = "outbox")]
+    pub(crate) notification_failed: Mutex<Option<Instant>>,
     /// Whether workers may use SQL's PREPARE. `None` until the first one has asked.
     pub(crate) may_prepare: Mutex<Option<bool>>,
     /// The pairs of search path and tenant whose store (the schema or database with the claims) was already identified.
@@ -136,6 +139,8 @@ impl PoolState {
         self.generation.fetch_add(1, Relaxed);
         self.is_fit.store(false, Relaxed);
         *lock(&self.shortcut_refused) = None;
+        #[cfg(feature = "outbox")]
+        lock(&self.notification_failed).take();
         *lock(&self.may_prepare) = None;
         lock(&self.known_stores).clear();
     }

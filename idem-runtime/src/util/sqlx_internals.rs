@@ -1,14 +1,12 @@
 //! Everything that idem uses of sqlx beyond its stable API. A new version of sqlx can break only this module.
 
 pub(crate) mod features;
+mod runtime;
 
 pub(crate) use sqlx_core::rt::{sleep, spawn, timeout, yield_now};
 pub(crate) use sqlx_core::sync::AsyncSemaphore;
 
-/// Whether this thread has a runtime on which sqlx can spawn a task. sqlx only tells by panicking.
-pub(crate) fn can_spawn() -> bool {
-    std::panic::catch_unwind(|| drop(spawn(async {}))).is_ok()
-}
+pub(crate) use crate::util::sqlx_internals::runtime::can_spawn;
 
 /// Returns the future that sqlx would spawn when the connection is dropped: it tests the connection, and returns it to
 /// the pool. Dropping the future closes the connection.

@@ -1,14 +1,17 @@
 //! On PostgreSQL, a process that only sends to an inbox notifies those that consume it.
 
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::{Duration, Instant, SystemTime};
 
+use futures_util::FutureExt as _;
 use idem::inbox::{NewRow, Queue, Subscription};
 use idem::{Event, Outbox, Tenant};
 use idem_consume::Inbox;
 use idem_tests::consuming::until;
+use idem_tests::own::{self, Settings};
 use idem_tests::{Fixture, Proxy, Wire};
 use serde_json::{Value, json};
-use sqlx::postgres::PgListener;
+use sqlx::postgres::{PgListener, PgPoolOptions};
 use sqlx::{PgPool, Postgres};
 
 const HOUR: Duration = Duration::from_hours(1);
@@ -44,9 +47,16 @@ impl Sender {
     }
 
     async fn send(&self, id: &str, event: Event) {
-        let mut tx = self.queue.pool().begin().await.unwrap();
-        self.queue.send(&mut tx, id, event).await.unwrap();
-        tx.commit().await.unwrap();
+        send(&self.queue, id, event).await;
+    }
+
+    /// Sends from now on through a proxy, on a pool with this many connections.
+    async fn behind_proxy(&mut self, connections: u32) -> Proxy {
+        let url = &self.fixture.url;
+        let proxy = Proxy::start(Wire::Postgres, url, Duration::ZERO).await;
+        let pool = self.fixture.options(connections).connect(&proxy.url(url)).await;
+        self.queue = Queue::new(&pool.unwrap(), self.queue.name());
+        proxy
     }
 
     async fn notify(&self, payload: &str) {
@@ -68,6 +78,26 @@ impl Sender {
             }
         }
     }
+}
+
+async fn send(queue: &Queue<Postgres>, id: &str, event: Event) {
+    let mut tx = queue.pool().begin().await.unwrap();
+    queue.send(&mut tx, id, event).await.unwrap();
+    tx.commit().await.unwrap();
+}
+
+/// Sends until a notification has gone out. One is given up if no connection is idle in time.
+async fn send_until_notified(queue: &Queue<Postgres>, proxy: &Proxy) {
+    while proxy.ended_connections() + notifications_through(proxy) == 0 {
+        send(queue, "a", job()).await;
+        queue.until_notified().await;
+    }
+}
+
+/// Counts the notifications since the last call.
+fn notifications_through(proxy: &Proxy) -> usize {
+    let (_, statements) = proxy.take();
+    statements.iter().filter(|text| text.contains("NOTIFY")).count()
 }
 
 fn job() -> Event {
@@ -143,6 +173,136 @@ async fn p10_a_connection_that_does_not_answer_the_notification_leaves_the_pool(
 }
 
 #[tokio::test]
+async fn p23_the_server_gives_a_notification_up_whose_lock_is_held_and_the_pool_keeps_its_connection() {
+    let settings = Settings::default()
+        .set("synchronous_standby_names", "absent")
+        .set("synchronous_commit", "local");
+    let server = own::Postgres::start(settings);
+    let url = server.url("postgres");
+    let other_pool = PgPool::connect(&url).await.unwrap();
+    let waiting_for = async |event: &str| -> i64 {
+        let count = sqlx::query_scalar("SELECT count(*) FROM pg_stat_activity WHERE wait_event = $1");
+        count.bind(event).fetch_one(&other_pool).await.unwrap()
+    };
+    let proxy = Proxy::start(Wire::Postgres, &url, Duration::ZERO).await;
+    let pool = PgPoolOptions::new().max_connections(1).connect(&proxy.url(&url)).await;
+    let queue = Queue::new(&pool.unwrap(), "jobs");
+    queue.migrate().await.unwrap();
+
+    // This commit holds the lock while it waits for a standby that does not exist.
+    let holding = "SET synchronous_commit = on; CREATE TABLE held (); NOTIFY other";
+    let holder_pool = other_pool.clone();
+    tokio::spawn(async move { sqlx::raw_sql(holding).execute(&holder_pool).await });
+    until("the lock", async || waiting_for("SyncRep").await == 1).await;
+
+    send_until_notified(&queue, &proxy).await;
+    assert_eq!(waiting_for("object").await, 0);
+    assert_eq!(queue.pool().size(), 1);
+
+    send(&queue, "b", job()).await;
+    queue.until_notified().await;
+    assert_eq!(notifications_through(&proxy), 0);
+}
+
+#[tokio::test]
+async fn p23_a_pooler_that_ends_a_connection_at_each_notification_gets_only_one() {
+    let mut sender = Sender::with_connections(1).await;
+    let proxy = sender.behind_proxy(3).await;
+    proxy.end_connections_at("NOTIFY", "58000");
+    send_until_notified(&sender.queue, &proxy).await;
+    for number in 0..10 {
+        sender.send(&number.to_string(), job()).await;
+        sender.queue.until_notified().await;
+    }
+    assert_eq!(proxy.ended_connections(), 1);
+}
+
+#[tokio::test]
+async fn p23_such_a_pooler_also_gets_only_one_notification_about_events() {
+    let mut sender = Sender::with_connections(1).await;
+    let proxy = sender.behind_proxy(3).await;
+    proxy.end_connections_at("NOTIFY", "58000");
+    let outbox = Outbox::new(sender.queue.pool());
+    let publishing = async {
+        let mut after_refusal = 0;
+        while after_refusal < 10 {
+            idem::outbox::wake();
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            after_refusal += proxy.ended_connections().min(1);
+        }
+    };
+    tokio::select! {
+        () = outbox.announce() => panic!("the pool was closed"),
+        () = publishing => {}
+    }
+    assert_eq!(proxy.ended_connections(), 1);
+}
+
+#[tokio::test]
+async fn p17_a_thread_that_computes_for_over_a_second_after_a_send_keeps_its_connection() {
+    let mut sender = Sender::with_connections(1).await;
+    let proxy = sender.behind_proxy(1).await;
+    let pool = sender.queue.pool();
+    let session = || sqlx::query_scalar::<_, i32>("SELECT pg_backend_pid()").fetch_one(pool);
+    let before = session().await.unwrap();
+
+    // The proxy runs on this thread too, so the answer cannot arrive while the thread is blocked.
+    let mut is_on_its_way = false;
+    while !is_on_its_way {
+        sender.send("a", job()).await;
+        while !is_on_its_way && sender.queue.until_notified().now_or_never().is_none() {
+            tokio::task::yield_now().await;
+            is_on_its_way = notifications_through(&proxy) > 0;
+        }
+    }
+    std::thread::sleep(Duration::from_millis(1200));
+    sender.queue.until_notified().await;
+    assert_eq!(session().await.unwrap(), before);
+}
+
+/// With `panic = "abort"`, even a panic that is caught would end the process.
+#[tokio::test(flavor = "multi_thread")]
+async fn p17_a_send_on_a_thread_without_tokio_does_not_panic() {
+    static PANICS: AtomicUsize = AtomicUsize::new(0);
+    if crate::has_run_elsewhere() {
+        return;
+    }
+    let sender = Sender::with_connections(1).await;
+    let queue = sender.queue.clone();
+    let mut tx = queue.pool().begin().await.unwrap();
+
+    let default_hook = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        PANICS.fetch_add(1, SeqCst);
+        default_hook(panic);
+    }));
+    let sending = std::thread::spawn(move || {
+        let mut sent = Box::pin(queue.send(&mut tx, "a", job()));
+        while (&mut sent).now_or_never().map(Result::unwrap).is_none() {
+            std::thread::yield_now();
+        }
+        drop(sent);
+        tx
+    });
+    sending.join().unwrap().commit().await.unwrap();
+    assert_eq!(PANICS.load(SeqCst), 0);
+}
+
+#[tokio::test]
+async fn p23_a_queue_or_an_inbox_without_notifications_sends_none() {
+    let mut sender = Sender::with_connections(4).await;
+    sender.queue = sender.queue.without_notifications();
+    sender.send("a", job()).await;
+    assert!(sender.notifications().await.is_empty());
+
+    let mut sender = Sender::with_connections(4).await;
+    let inbox = Inbox::new(sender.queue.pool(), sender.queue.name()).without_notifications();
+    sender.queue = Queue::clone(&inbox);
+    sender.send("a", job()).await;
+    assert!(sender.notifications().await.is_empty());
+}
+
+#[tokio::test]
 async fn p23_nothing_is_sent_by_a_process_that_consumes_the_inbox_or_on_a_pool_without_notifications() {
     let mut sender = Sender::with_connections(4).await;
     let mut subscription = Subscription::new(sender.queue.clone(), HOUR);
@@ -207,5 +367,5 @@ async fn p19_a_relay_passes_a_notification_on_to_the_subscription_of_its_inbox()
         ended = relay.run(std::future::pending::<()>()) => panic!("the relay has ended: {ended:?}"),
         () = heard => {}
     }
-    assert!(futures_util::FutureExt::now_or_never(woken).is_some());
+    assert!(woken.now_or_never().is_some());
 }

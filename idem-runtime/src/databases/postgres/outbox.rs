@@ -46,8 +46,10 @@ impl OutboxQueries for Postgres {
 
     const NOTIFICATIONS: Option<Notifications<Self>> = Some(Notifications {
         // NOTIFY is not sent in the delivery's transaction, because its lock would serialise all commits of the server.
-        notify: "NOTIFY idem_outbox",
-        notify_inbox: |payload| format!("NOTIFY idem_inbox, {}", quote(payload)),
+        // The commit waits for that lock. The server has to give up before the client does, because a session that waits does
+        // not notice that its client has gone.
+        notify: "NOTIFY idem_outbox; SET LOCAL lock_timeout = 500",
+        notify_inbox: |payload| format!("NOTIFY idem_inbox, {}; SET LOCAL lock_timeout = 500", quote(payload)),
         listen: |pool, wakeup, deadline| {
             Box::pin(async move {
                 // Back off while listening keeps failing, as it does on a server that has no connection to spare.

@@ -23,8 +23,8 @@ use crate::util::sqlx_internals::{can_spawn, nesting, return_to_pool, sleep, spa
 const PAUSE: Duration = Duration::from_millis(1);
 /// For how long the task tries to get an idle connection.
 const PATIENCE: Duration = Duration::from_millis(250);
-/// A connection that takes longer than this to answer is closed.
-const DEADLINE: Duration = Duration::from_secs(1);
+/// A connection that takes longer than this to answer is closed. This time also passes while the program blocks the thread.
+const DEADLINE: Duration = Duration::from_secs(5);
 
 /// A pool's running tasks, by their inboxes. Each flag says whether a message was sent since the task's last notification.
 /// The task owns it, so that it disappears if the task's runtime ends.
@@ -32,6 +32,19 @@ const DEADLINE: Duration = Duration::from_secs(1);
 struct Tasks(Mutex<BTreeMap<String, Weak<AtomicBool>>>);
 
 impl<DB: Backend> Queue<DB> {
+    /// Sends no notifications from this queue's pool, for any of its inboxes. Other processes then find a message when they
+    /// next poll: within 250 milliseconds, or a second if they have been idle.
+    ///
+    /// On PostgreSQL, a process that sends to an inbox without consuming it otherwise runs `NOTIFY` on an idle connection of
+    /// the pool. That runs the pool's `after_release` without its `before_acquire`, so call this if those hooks have to come
+    /// in pairs. The other databases have no notifications.
+    #[must_use]
+    pub fn without_notifications(self) -> Self {
+        let state = PoolState::for_pool(&self.pool);
+        state.settings.without_notifications.store(true, SeqCst);
+        self
+    }
+
     pub(super) fn name_with_tenant(&self) -> InboxName {
         InboxName {
             inbox: self.name().to_owned(),
@@ -47,7 +60,7 @@ impl<DB: Backend> Queue<DB> {
         let state = PoolState::for_pool(&self.pool);
         let name = self.name_with_tenant();
         let is_delayed = not_before.is_some_and(|time| time > SystemTime::now());
-        if is_delayed || state.settings.without_notifications.load(SeqCst) || is_read_here(&name) {
+        if is_delayed || state.settings.without_notifications.load(SeqCst) || is_read_here(&name) || !can_spawn() {
             return;
         }
 
@@ -58,15 +71,14 @@ impl<DB: Backend> Queue<DB> {
         let Ok(payload) = serde_json::to_string(&name) else {
             return;
         };
-        if !can_spawn() {
-            return;
-        }
         let statement = (notifications.notify_inbox)(&payload);
         let pool = self.pool.clone();
         drop(spawn(async move {
             let notifying = async {
                 while tasks.has_request(&name.inbox, &is_due) {
-                    notify(&pool, &statement, &is_due).await;
+                    if !state.are_notifications_paused() {
+                        notify(&pool, &statement, &is_due).await;
+                    }
                     sleep(NOTIFICATION_SPACING).await;
                 }
             };
@@ -111,7 +123,7 @@ impl Tasks {
     }
 }
 
-/// Sends the statement, if one of the pool's connections is idle soon.
+/// Sends the statement, if one of the pool's connections is idle soon. If it fails, the pool's notifications pause.
 async fn notify<DB: Backend>(pool: &Pool<DB>, statement: &str, is_due: &AtomicBool) {
     let idle = async {
         loop {
@@ -126,26 +138,31 @@ async fn notify<DB: Backend>(pool: &Pool<DB>, statement: &str, is_due: &AtomicBo
     };
     // This notification also covers the messages that were sent during the wait.
     is_due.store(false, SeqCst);
-    timeout(DEADLINE, Borrowed(Some(connection)).send(statement)).await.ok();
+    let sent = timeout(DEADLINE, Borrowed(Some(connection)).send(statement)).await;
+    if !matches!(sent, Ok(Ok(()))) {
+        PoolState::for_pool(pool).pause_notifications();
+    }
 }
 
 /// A pool's connection, which is closed if this is dropped before the server has answered.
 struct Borrowed<DB: Backend>(Option<PoolConnection<DB>>);
 
 impl<DB: Backend> Borrowed<DB> {
-    async fn send(mut self, statement: &str) {
-        let Some(connection) = &mut self.0 else { return };
+    async fn send(mut self, statement: &str) -> sqlx::Result<()> {
+        let Some(connection) = &mut self.0 else { return Ok(()) };
+        let mut sent = Ok(());
         // Leave a transaction alone that an earlier borrower has left open.
         if nesting::depth::<DB>(connection) == 0 {
-            let sent = DB::run(connection, AssertSqlSafe(statement)).await;
-            if sent.is_err_and(|error| error.as_database_error().is_none()) {
-                return;
-            }
+            sent = DB::run(connection, AssertSqlSafe(statement)).await.map(drop);
+        }
+        if sent.as_ref().is_err_and(|error| error.as_database_error().is_none()) {
+            return sent;
         }
         // Run the pool's ping here, so that the deadline covers it too.
         let returning = return_to_pool(connection);
         self.0 = None;
         returning.await;
+        sent
     }
 }
 

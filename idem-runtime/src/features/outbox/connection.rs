@@ -87,6 +87,13 @@ impl<'p, DB: Backend> RelayConnection<'p, DB> {
         self.select(purpose, statements, |_| Ok(())).await.map(drop)
     }
 
+    /// Gets a connection now, so that a failure of the next statement is that statement's own.
+    pub(super) async fn hold(&self) -> Result<(), Error> {
+        let held = self.connect().await?;
+        self.state().held = Some(held);
+        Ok(())
+    }
+
     /// Returns the connection to the pool between rounds. If getting it took long, the relay keeps it for a while,
     /// since the relay would otherwise spend most of its time in the pool's queue.
     pub(super) fn rest(&self) {

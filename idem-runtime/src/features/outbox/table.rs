@@ -8,6 +8,7 @@ use sqlx::Pool;
 
 use crate::backend::Backend;
 use crate::backend::outbox::{NOTIFICATION_SPACING, Notifications};
+use crate::backend::pool::PoolState;
 use crate::backend::query::Row;
 use crate::backend::syntax::one_of;
 use crate::error::Error;
@@ -182,10 +183,15 @@ impl<DB: Backend> Outbox<DB> {
         loop {
             published.await;
             published = wakeup::listen();
-            RelayConnection::new(&self.pool, DEADLINE)
-                .execute("notify", notify)
-                .await
-                .ok();
+            let state = PoolState::for_pool(&self.pool);
+            let connection = RelayConnection::new(&self.pool, DEADLINE);
+            if !state.are_notifications_paused()
+                && connection.hold().await.is_ok()
+                && connection.execute("notify", notify).await.is_err()
+            {
+                state.pause_notifications();
+            }
+            connection.release();
             sleep(NOTIFICATION_SPACING).await;
         }
     }
