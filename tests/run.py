@@ -99,13 +99,22 @@ class Step:
 
     def has_passed(self) -> bool:
         has_succeeded = self.process is not None and self.process.returncode == 0
-        # A filter that no longer matches would otherwise go unnoticed.
         return has_succeeded and (self.kind != "suites" or self.tests() > 0)
 
 
 def cargo(command: str, part: str, arguments: list[str]) -> str:
     packages = PARTS[part].get("packages", ["--workspace", "--all-features"])
     return shlex.join(["cargo", command, "--locked", *packages, *arguments])
+
+
+def filter_checks(part: str, suite: dict[str, Any]) -> Iterator[str]:
+    """Yields the commands that fail if one of a suite's filters matches no test, as it would after a rename."""
+    filters = [*suite["only"], *suite["skip"]]
+    if filters:
+        yield f"names=$({cargo('test', part, [*suite['targets'], '--', '--list'])})"
+    for text in filters:
+        complaint = shlex.quote(f"the filter `{text}` matches no test")
+        yield f"{{ [[ $names == *{shlex.quote(text)}* ]] || ! echo {complaint}; }}"
 
 
 def steps_of(part: str) -> Iterator[Step]:
@@ -116,7 +125,8 @@ def steps_of(part: str) -> Iterator[Step]:
         suite = {"targets": [f"--test={name}"], "threads": 4, "only": [], "skip": [], "alone": False, **settings}
         filters = [*suite["only"], *(f"--skip={text}" for text in suite["skip"])]
         arguments = ["--no-fail-fast", *suite["targets"], "--", f"--test-threads={suite['threads']}", *filters]
-        yield Step(part, name, "suites", cargo("test", part, arguments), suite)
+        commands = [*filter_checks(part, suite), cargo("test", part, arguments)]
+        yield Step(part, name, "suites", " && ".join(commands), suite)
 
 
 def has_changed(files: str) -> bool:
