@@ -29,7 +29,7 @@ pub(crate) mod syntax;
 pub(crate) mod tables;
 pub(crate) mod transactions;
 
-pub use crate::backend::compiled::Entry;
+pub(crate) use crate::backend::compiled::Entry;
 use crate::backend::inbox::InboxQueries;
 #[cfg(feature = "testing")]
 use crate::backend::inject::Inject;

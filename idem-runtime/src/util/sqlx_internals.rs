@@ -1,12 +1,11 @@
 //! Everything that idem uses of sqlx beyond its stable API. A new version of sqlx can break only this module.
 
 pub(crate) mod features;
-mod runtime;
 
 pub(crate) use sqlx_core::rt::{sleep, spawn, timeout, yield_now};
 pub(crate) use sqlx_core::sync::AsyncSemaphore;
 
-pub(crate) use crate::util::sqlx_internals::runtime::can_spawn;
+pub(crate) use self::runtime::can_spawn;
 
 /// Returns the future that sqlx would spawn when the connection is dropped: it tests the connection, and returns it to
 /// the pool. Dropping the future closes the connection.
@@ -35,6 +34,39 @@ pub(crate) const SQLX_SAVEPOINT: &str = "_sqlx_savepoint_";
 
 /// sqlx names a prepared statement on PostgreSQL with this prefix and a number.
 pub(crate) const SQLX_STATEMENT: &str = "sqlx_s_";
+
+/// Finds out whether sqlx can spawn a task. Trying it would panic, which aborts some programs.
+///
+/// sqlx has a module for tokio, and one for all other runtimes, each only if the user has enabled such a runtime. `cfg` cannot
+/// see another crate's features. So this module has a stand-in for each, which a glob import shadows if the real one exists.
+#[allow(
+    dead_code,
+    unused_imports,
+    clippy::wildcard_imports,
+    reason = "the names exist to be shadowed, and sqlx's features decide which are used"
+)]
+mod runtime {
+    use std::any::Any as _;
+
+    mod rt_tokio {
+        pub(super) fn available() -> bool {
+            false
+        }
+    }
+
+    mod rt_async_io {
+        pub(super) fn sleep() {}
+    }
+
+    /// Whether this thread has a runtime on which sqlx can spawn a task.
+    pub(crate) fn can_spawn() -> bool {
+        use sqlx_core::rt::*;
+
+        // The other runtimes are global, so they work on every thread.
+        let has_other_runtime = rt_async_io::sleep.type_id() != self::rt_async_io::sleep.type_id();
+        has_other_runtime || rt_tokio::available()
+    }
+}
 
 /// sqlx's transaction depth, and the operations that change it.
 pub(crate) mod nesting {

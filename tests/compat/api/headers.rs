@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 
 use idem_tests::release::git;
 
-/// All constants whose text begins with `idem-`. Those with a dash at the end are prefixes, and `idem-consume-returned` is a
-/// consumer's name on Redis.
+/// All constants whose text begins with `idem-`. Those with a dash at the end are prefixes. `idem-consume-returned` is a
+/// consumer's name on Redis, and `idem-initial-partitions=` is in the metadata of Kafka's offsets.
 const NAMES: &str = "idem-attempt idem-consume- idem-consume-returned idem-first-seen idem-group idem-headers idem-id \
+    idem-initial-partitions= \
     idem-origin- idem-origin-handed-over idem-origin-handler idem-origin-id idem-origin-key idem-origin-loop \
     idem-origin-missing-field idem-origin-offered-to idem-origin-ordered idem-origin-position idem-origin-time \
     idem-origin-tombstone idem-origin-topic idem-raw- idem-reason idem-routing-key idem-subject";
