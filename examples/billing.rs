@@ -7,7 +7,10 @@
 //! DATABASE_URL=postgres://… API_TOKEN=… WEBHOOK_SECRET=… cargo run --example billing -F billing_postgres
 //! ```
 //!
-//! On PostgreSQL, you can run any number of replicas. Without a `DATABASE_URL`, the token is `demo`, and the secret
+//! On PostgreSQL, you can run any number of replicas. Each serves the API and handles messages, unless you set `ROLE=web` or
+//! `ROLE=worker`.
+//!
+//! Without a `DATABASE_URL`, the token is `demo`, and the secret
 //! `whsec_demo`. Send each of these requests twice:
 //!
 //! ```text
@@ -66,6 +69,14 @@ struct Config {
     admin: String,
     api_token: String,
     webhook_secret: String,
+    role: Role,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Role {
+    Web,
+    Worker,
+    Both,
 }
 
 #[tokio::main]
@@ -82,6 +93,12 @@ async fn main() -> anyhow::Result<()> {
         admin: env::var("ADMIN").unwrap_or_else(|_| "127.0.0.1:9090".to_owned()),
         api_token: secret("API_TOKEN", "demo")?,
         webhook_secret: secret("WEBHOOK_SECRET", "whsec_demo")?,
+        role: match env::var("ROLE").unwrap_or_default().as_str() {
+            "web" => Role::Web,
+            "worker" => Role::Worker,
+            "" => Role::Both,
+            other => anyhow::bail!("ROLE is `{other}`; set it to `web` or `worker`, or unset it to run both"),
+        },
     };
     match url {
         #[cfg(feature = "billing_postgres")]

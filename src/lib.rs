@@ -227,6 +227,7 @@ pub mod guide {
     chapter!(testing_handlers);
     chapter!(upgrading);
     chapter!(webhooks);
+    chapter!(workers);
 
     merged!(existing_code migrations => attribute);
     merged!(legacy_inbox => converting);

@@ -5,7 +5,7 @@ use idem::prelude::*;
 use sqlx::Pool;
 
 use super::{Db, api, handlers, world::Providers};
-use crate::Config;
+use crate::{Config, Role};
 
 pub(crate) fn billing(pool: &Pool<Db>, config: &Config) -> anyhow::Result<Service<Db, Providers>> {
     let providers = Providers::new(pool);
@@ -14,15 +14,22 @@ pub(crate) fn billing(pool: &Pool<Db>, config: &Config) -> anyhow::Result<Servic
         .route("/invoices/{id}/payments", post(endpoint(pool, api::pay)))
         .route_layer(map_request_with_state(config.api_token.clone(), api::authenticate))
         .with_state(providers.clone());
-    Ok(Service::new(pool, "billing-example")
+    let service = Service::new(pool, "billing-example")
         .state(providers)
-        .webhook("/webhooks", Webhook::stripe(&config.webhook_secret)?)
         .on("stripe:transfer.received", handlers::book)
         .on("stripe:charge.succeeded", handlers::charged)
         .on("reminder.due", handlers::remind)
         .on("night", handlers::report)
         .schedule("night", "0 3 * * *")
         .retry_unmarked_errors()
-        .serve(&config.listen, app)
-        .admin(&config.admin))
+        .admin(&config.admin);
+    if config.role == Role::Worker {
+        return Ok(service);
+    }
+    let stripe = Webhook::stripe(&config.webhook_secret)?;
+    let service = service.webhook("/webhooks", stripe).serve(&config.listen, app);
+    if config.role == Role::Web {
+        return Ok(service.consume_elsewhere());
+    }
+    Ok(service)
 }

@@ -21,6 +21,7 @@ const DAY: Duration = Duration::from_hours(24);
 async fn start(pool: &Pool<Db>) -> anyhow::Result<Harness<Db, Providers>> {
     create_tables(pool).await?;
     let config = Config {
+        role: crate::Role::Both,
         listen: String::new(),
         admin: String::new(),
         api_token: "token,globex:other".to_owned(),

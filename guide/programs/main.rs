@@ -46,3 +46,5 @@ mod sandbox;
 mod service;
 #[rustfmt::skip]
 mod webhooks;
+#[rustfmt::skip]
+mod workers;

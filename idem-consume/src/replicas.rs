@@ -7,7 +7,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use idem::Received;
 use idem::message::Pattern;
-use idem::replicas::{Address, Consumer, Handler, Knowledge, LEASE};
+use idem::replicas::{Address, Consumer, Handler, Knowledge, LEASE, Process};
 use tokio::sync::watch;
 
 use crate::delivery::replicas::{Need, Recipient, Replicas};
@@ -147,13 +147,20 @@ impl Peers {
     /// Whether a live process with other routes runs this consumer. Such a process may still act on a view that lacks
     /// this process's routes.
     pub(crate) fn has_live_replica(&self, knowledge: &Knowledge) -> bool {
-        let mut live = knowledge.others.iter().filter(|process| process.presence.is_live());
-        live.any(|process| {
-            process
-                .consumers
-                .iter()
-                .any(|consumer| process.address(consumer) == self.address)
-        })
+        knowledge.others.iter().any(|process| self.is_live_replica(process))
+    }
+
+    /// The ids of the live processes that run this consumer with other routes, as far as this process knows.
+    pub(crate) fn live_replicas(&self) -> Vec<i64> {
+        let view = self.view();
+        let others = view.knowledge.iter().flat_map(|knowledge| &knowledge.others);
+        let replicas = others.filter(|process| self.is_live_replica(process));
+        replicas.map(|process| process.id).collect()
+    }
+
+    fn is_live_replica(&self, process: &Process) -> bool {
+        let mut consumers = process.consumers.iter();
+        process.presence.is_live() && consumers.any(|consumer| process.address(consumer) == self.address)
     }
 
     /// Builds this consumer's view from the status rows of all processes.

@@ -190,6 +190,7 @@ mod start;
 mod transparent;
 mod twins;
 mod waiting;
+mod web_process;
 #[cfg(feature = "webhooks")]
 mod webhooks;
 

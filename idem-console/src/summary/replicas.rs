@@ -175,9 +175,12 @@ fn long_calls(replicas: &Replicas) -> Vec<Concern> {
     by_handler.into_iter().filter_map(concern).collect()
 }
 
-/// Reports each warning that a running process has about its routes, once.
+/// Reports each warning about the running processes' routes, once.
 fn route_warnings(replicas: &Replicas) -> Vec<Concern> {
-    let warnings = replicas.live().flat_map(|process| &process.report.route_warnings);
+    let shared_sources = replicas.shared_sources();
+    let certain = shared_sources.iter().filter(|shared| shared.is_certain);
+    let reported = replicas.live().flat_map(|process| &process.report.route_warnings);
+    let warnings = reported.chain(certain.map(|shared| &shared.warning));
     let distinct: BTreeMap<&str, &str> = warnings.map(|warning| (&*warning.what, &*warning.remedy)).collect();
     let concern = |(what, remedy)| Concern::new("route", capitalized(what), &format!("{}.", capitalized(remedy)));
     distinct.into_iter().map(concern).collect()

@@ -168,6 +168,11 @@ impl Waiting {
                 }
                 Concern::new("inbox_outage", what, &next_step)
             }
+            State::Ready if !is_read && is_left_to_workers(group, replicas) => Concern::new(
+                "inbox_lag",
+                format!("No worker reads the inbox `{whose}`, which has {messages} pending"),
+                "Start a worker. If one is running, give it and the web process the same namespace and inbox.",
+            ),
             // Do not report a lag that the same handler's outage already explains.
             State::Ready if group.overdue > late && !self.groups.iter().any(has_outage) => Concern::new(
                 "inbox_lag",
@@ -222,6 +227,12 @@ impl Waiting {
         };
         is_meant || self.groups.iter().any(is_cause)
     }
+}
+
+/// Whether a running web process counts on workers to take these messages.
+fn is_left_to_workers(group: &Group, replicas: &Replicas) -> bool {
+    let mut inboxes = replicas.live().flat_map(|process| &process.report.inboxes_for_workers);
+    inboxes.any(|inbox| *inbox == group.queue)
 }
 
 /// Whether the group waits for its rate, a pause or a missing handler. The last two have concerns of their own.

@@ -119,6 +119,9 @@ impl<DB: Backend> Delivery<'_, DB> {
         if is_theirs && service.replicas.has_no_route(&self.message.received) {
             return Ok(HandOver::DoneForOthersOnly);
         }
+        if self.calls.is_empty() && self.unroutable.is_none() {
+            (service.count_ignored)(&self.message.received);
+        }
         Ok(HandOver::Done)
     }
 

@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use idem::delivery::Workers;
-use idem::{Backend, Policy};
+use idem::{Backend, Policy, Received};
 
 use crate::delivery::entrance::Entrance;
 use crate::delivery::outages::Outages;
@@ -31,9 +31,13 @@ pub(crate) struct ConsumerParts<DB: Backend> {
 pub(crate) struct ServiceParts {
     pub(crate) replicas: Arc<dyn Replicas>,
     pub(crate) store: Arc<dyn Store>,
+    pub(crate) count_ignored: CountIgnored,
     /// Set if the consumer's messages may wait in the inbox.
     pub(crate) inbox: Option<InboxParts>,
 }
+
+/// Counts a message that is ignored, and that no other version of the service has a route for.
+pub(crate) type CountIgnored = Arc<dyn Fn(&Received) + Send + Sync>;
 
 /// What a consumer needs if its messages may wait in the inbox.
 #[derive(Clone)]

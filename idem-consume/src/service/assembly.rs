@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use idem::Backend;
 use idem::declarations::Program;
 use idem::delivery::Workers;
+use idem::{Backend, Outbox};
 use tokio::time::timeout;
 
 use crate::consumer::hazards;
@@ -32,7 +32,7 @@ use crate::service::routes::{RouteEntry, Routes};
 #[cfg(feature = "schedule")]
 use crate::service::schedule::Schedule;
 use crate::service::start::{CheckedLoop, Judge, prepare_database};
-use crate::service::waiting::{WaitingLoop, attach};
+use crate::service::waiting::{ServiceLink, WaitingLoop, attach};
 
 /// How long the start waits for all brokers to pass their checks, before the other parts run without a slow one.
 const BROKERS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -56,7 +56,11 @@ pub(super) struct Assembly<DB: Backend> {
 impl<DB: Backend> Assembly<DB> {
     /// Builds all parts of a service from its routers and settings, without starting any: the consumers' loops, the
     /// schedules, and the reporter that tells other replicas about this process.
-    pub(super) fn new(routers: Vec<Router<DB>>, settings: &Settings<DB>, context: Arc<Context>) -> Result<Self, Error> {
+    pub(super) fn new(
+        mut routers: Vec<Router<DB>>,
+        settings: &Settings<DB>,
+        context: Arc<Context>,
+    ) -> Result<Self, Error> {
         if let Events::Relay(relay) = &settings.events {
             let checked = relay.check_settings();
             checked.map_err(|error| Error::Settings(error.to_string()))?;
@@ -65,6 +69,11 @@ impl<DB: Backend> Assembly<DB> {
         // Describe the handlers and routes, for startup to compare with those that the database has recorded.
         let mut program = declarations::program(&routers, settings)?;
         settings.routes.senders.get_or_init(|| program.senders.clone());
+
+        // A web process only declares its routes. It builds no loop for them, and reports none to the other processes.
+        if !settings.consumes {
+            routers.clear();
+        }
 
         // Let deliveries use the pool's connections except for a reserve, which is left to the rest of the program.
         let connections = share(&settings.pool, settings.reserve);
@@ -82,7 +91,7 @@ impl<DB: Backend> Assembly<DB> {
         let reporter = Reporter::new(settings, consumers);
         program.process = Some(reporter.process_id());
         #[cfg(feature = "schedule")]
-        let schedules = Schedule::all(&settings.pool, &all, &settings.schedules)?;
+        let schedules = Schedule::all(&all, settings)?;
         #[cfg(feature = "schedule")]
         let reporter = reporter.with_schedules(schedules.iter().map(Schedule::subscribe));
         Ok(Self {
@@ -160,14 +169,20 @@ impl<DB: Backend> Assembly<DB> {
         if let Some(pruner) = settings.pruner.take() {
             running.start(pruner, &settings.monitor);
         }
-        let replays = Replays::new(
-            settings,
-            self.routes,
-            self.peers,
-            self.context,
-            self.workers.watchdog().clone(),
-        );
-        running.start(replays, &settings.monitor);
+        if settings.consumes {
+            let replays = Replays::new(
+                settings,
+                self.routes,
+                self.peers,
+                self.context,
+                self.workers.watchdog().clone(),
+            );
+            running.start(replays, &settings.monitor);
+        } else if matches!(settings.events, Events::Elsewhere) {
+            // Wake the workers' relays when an endpoint publishes an event.
+            let outbox = Outbox::new(&settings.pool);
+            running.start_unwatched(async move { outbox.announce().await });
+        }
         running.start(self.reporter, &settings.monitor);
         #[cfg(feature = "metrics")]
         running.start_unwatched(super::loops::measure(settings.pool.clone(), settings.monitor.clone()));
@@ -249,7 +264,10 @@ fn build<DB: Backend>(
         };
         let routes = Arc::new(routes);
         let waits = consumer.waiting.clone();
-        let peers = Arc::new(routes.peers(&settings.monitor.health().name, &consumer));
+        let link = ServiceLink {
+            peers: Arc::new(routes.peers(&settings.monitor.health().name, &consumer)),
+            count_ignored: routes.counter_of_ignored(context),
+        };
         let timeout = consumer.timeout;
         let mut statuses = vec![Arc::clone(&consumer.status)];
         let workloads: Vec<_> = routes.entries.iter().map(|entry| Arc::clone(&entry.workload)).collect();
@@ -273,16 +291,16 @@ fn build<DB: Backend>(
         if let Some(waits) = waits {
             let handlers: BTreeSet<_> = routes.entries.iter().map(|entry| entry.declared.consumer).collect();
             let handlers = handlers.into_iter().collect();
-            let copies = WaitingLoop::beside(&runner, waits, handlers, routes.handler_orders(), route(), &peers);
+            let copies = WaitingLoop::beside(&runner, waits, handlers, routes.handler_orders(), route(), &link);
             statuses.push(Arc::clone(copies.status()));
             waiting.push(copies);
         } else {
-            attach(&runner, &peers, None);
+            attach(&runner, &link, None);
             Judge::new(settings).warn(&advice::without_inbox(&routes.name));
         }
 
         reported.push(ReportedConsumer {
-            peers,
+            peers: link.peers,
             statuses,
             workloads,
             timeout,

@@ -59,6 +59,7 @@ use crate::service::server::{Listen, Served};
 /// | bound all handlers, or one | [`timeout`](Self::timeout), [`limit`](Self::limit), [`limit_of`](Self::limit_of), [`rate_of`](Self::rate_of) |
 /// | send published events to a broker | [`publish_to`](Self::publish_to) |
 /// | serve your API, and health checks | `serve` and `admin` |
+/// | run a web process beside workers | [`consume_elsewhere`](Self::consume_elsewhere) |
 /// | give each queue its own routes and settings | [`consume`](Self::consume) |
 ///
 /// # Failures
@@ -75,6 +76,7 @@ pub struct Service<DB: Backend, S = ()> {
 }
 
 /// The settings of a service that do not depend on the type of its state.
+#[allow(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct Settings<DB: Backend> {
     pub(super) pool: Pool<DB>,
     pub(super) namespace: String,
@@ -96,6 +98,10 @@ pub(super) struct Settings<DB: Backend> {
     pub(super) workers: Option<u32>,
     pub(super) reserve: Option<u32>,
     pub(super) migrates: bool,
+    /// Whether the process takes messages. A web process does not.
+    pub(super) consumes: bool,
+    /// The inboxes that a web process leaves to its workers. This is set when the service is about to run.
+    pub(super) inboxes_for_workers: Vec<String>,
     /// Whether a test runs the service, and stops it once no work is due.
     pub(super) settles: bool,
     pub(super) waived: Vec<String>,
@@ -158,6 +164,8 @@ impl<DB: Backend> Service<DB> {
             workers: None,
             reserve: None,
             migrates: true,
+            consumes: true,
+            inboxes_for_workers: Vec::new(),
             settles: false,
             waived: Vec::new(),
             declares: true,

@@ -76,7 +76,9 @@ pub(super) fn program<DB: Backend, S>(routers: &[Router<DB, S>], settings: &Sett
     for router in routers {
         router.check()?;
         let senders = sender_names(router, settings);
-        all.extend(routes_of(router, &service, &senders));
+        // A web process records the routes as a worker without webhooks has them, so that such a worker sees no change.
+        let routed_senders = if settings.consumes { &senders } else { &BTreeSet::new() };
+        all.extend(routes_of(router, &service, routed_senders));
         program.senders.insert(router.routes.name.clone(), senders);
         let ignored = router.routes.ignored.iter().map(|pattern| pattern.text.clone());
         program.ignored.extend(ignored);
@@ -84,10 +86,11 @@ pub(super) fn program<DB: Backend, S>(routers: &[Router<DB, S>], settings: &Sett
     program.version.clone_from(&settings.version);
     program.tenant = settings.tenant.as_ref().map(|tenant| tenant.name().to_owned());
     program.routes = Some(all);
+    program.consumes = settings.consumes;
     program.overlap = overlap;
     program.relays = match settings.events {
         Events::Relay(_) => true,
-        Events::Nobody => settings.own_inbox.is_some(),
+        Events::Nobody => settings.own_inbox.is_some() && settings.consumes,
         Events::Elsewhere => false,
     };
     program.accepted.clone_from(&settings.accepted);

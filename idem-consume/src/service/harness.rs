@@ -160,7 +160,7 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
         let consumers: Vec<_> = consumers.collect();
 
         let routes: Vec<_> = routers.iter().map(|router| &router.routes).collect();
-        let schedules = Schedule::all(&pool, &routes, &settings.schedules);
+        let schedules = Schedule::all(&routes, &settings);
         let schedules = schedules.map_err(|error| refusal_or(&routers, error));
         let mut harness = Self {
             make: Box::new(service),
@@ -172,6 +172,7 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
                 queues: consumers.iter().map(|(name, _)| name.clone()).collect(),
                 brokers: consumers.iter().filter_map(|(_, broker)| broker.clone()).collect(),
                 relays: true,
+                consumes: settings.consumes,
             },
             consumers,
             schedules: require("start", schedules),

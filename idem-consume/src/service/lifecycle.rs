@@ -135,7 +135,6 @@ impl Loops {
     }
 
     /// Spawns work that does not appear in the health, and is simply dropped when the service stops.
-    #[cfg(feature = "metrics")]
     pub(super) fn start_unwatched(&mut self, work: impl Future<Output = ()> + Send + 'static) {
         let until_stopped = self.intake.stop.token.clone().run_until_cancelled_owned(work);
         self.intake.running.spawn(until_stopped.map(|_| Ok(())));

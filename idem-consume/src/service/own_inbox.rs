@@ -213,33 +213,28 @@ impl<DB: Backend, S> Service<DB, S> {
     /// Connects the service's own inbox to its relay and its server. This waits until the service is about to run, so that
     /// the order of the builder's calls does not matter. A second call changes nothing.
     pub(super) fn connect_own_inbox(mut self) -> Result<Self, Error> {
+        if !self.settings.consumes {
+            self.settings.monitor.set_ready_once_started();
+            // A web process without routes still sends to the service's inbox.
+            if self.routers.is_empty() {
+                self = self.with_own_routes(|router| router);
+            }
+            self.settings.inboxes_for_workers = self.inboxes_for_workers();
+        }
         let Some(inbox) = self.settings.own_inbox.clone() else {
             if self.routers.iter().any(|router| router.takes_inbox) {
                 return Err(Error::Settings(format!("a handler takes an `Inbox`, but {NO_INBOX}")));
             }
             return Ok(self);
         };
-        if self
-            .routers
-            .iter()
-            .any(|router| router.is_own && router.routes.entries.is_empty())
-        {
-            let no_route = Error::Settings(format!(
-                "the service has the inbox `{}`, but no route for its messages; add one with `.on(\"TYPE\", handler)`",
-                inbox.name()
-            ));
-            return Err(refusal_or(&self.routers, no_route));
+        if self.settings.consumes {
+            let checked = self.require_routes(&inbox);
+            checked.map_err(|no_route| refusal_or(&self.routers, no_route))?;
         }
 
         // Let `/readyz` succeed from the start until the stop, whatever the health is.
         self.settings.monitor.set_ready_once_started();
 
-        // Check that each named webhook has a route for its messages, and add the webhooks to the server.
-        #[cfg(feature = "webhooks")]
-        if let Some(router) = self.routers.iter().find(|router| router.is_own) {
-            let checked = super::webhooks::require_routes(&self.settings, &router.routes);
-            checked.map_err(|no_route| refusal_or(&self.routers, no_route))?;
-        }
         #[cfg(feature = "webhooks")]
         super::webhooks::mount(&mut self.settings, &inbox)?;
 
@@ -249,12 +244,33 @@ impl<DB: Backend, S> Service<DB, S> {
             *router = std::mem::take(router).layer(axum::Extension(inbox.clone()));
         }
 
-        // Without another publisher, the service's events go to its own inbox.
+        // Without another publisher, the service's events go to its own inbox. A web process leaves that to the workers,
+        // which refuse to start beside a relay that does not read their inbox.
         if matches!(self.settings.events, Events::Nobody) {
+            if !self.settings.consumes {
+                return Ok(self.relay_elsewhere());
+            }
             self.settings.default_publisher = Some(inbox.name().to_owned());
             self = self.publish_to(inbox);
         }
         Ok(self)
+    }
+
+    /// Fails if the service's own inbox, or one of its named webhooks, has no route for its messages.
+    fn require_routes(&self, inbox: &Inbox<DB>) -> Result<(), Error> {
+        let Some(router) = self.routers.iter().find(|router| router.is_own) else {
+            return Ok(());
+        };
+        if router.routes.entries.is_empty() {
+            return Err(Error::Settings(format!(
+                "the service has the inbox `{}`, but no route for its messages; add one with `.on(\"TYPE\", handler)`, or call \
+                 `consume_elsewhere()` if this is a web process, whose messages are for workers",
+                inbox.name()
+            )));
+        }
+        #[cfg(feature = "webhooks")]
+        super::webhooks::require_routes(&self.settings, &router.routes)?;
+        Ok(())
     }
 }
 

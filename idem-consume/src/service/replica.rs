@@ -15,6 +15,7 @@
 pub(super) mod activity;
 mod hazards;
 mod report;
+mod shared_sources;
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
@@ -82,7 +83,6 @@ pub(super) struct ReportedConsumer {
 /// The loop that writes this process's row in `idem_processes`, and reads the other processes' routes and the pauses.
 pub(super) struct Reporter<DB: Backend> {
     member: Member<DB>,
-    #[cfg(feature = "webhooks")]
     pool: sqlx::Pool<DB>,
     consumers: Vec<ReportedConsumer>,
     monitor: Monitor,
@@ -120,6 +120,8 @@ impl<DB: Backend> Reporter<DB> {
         identity.pid = std::process::id();
         let hash = || format!("routes {:06x}", member.routes_hash() & 0xff_ffff);
         identity.version = clipped(&settings.version.clone().unwrap_or_else(hash));
+        identity.inboxes_for_workers.clone_from(&settings.inboxes_for_workers);
+        identity.waives_shared_source = settings.waived.iter().any(|check| check == shared_sources::CHECK);
 
         // `contact` has the time of the last successful report, and the last error. Count from now until there is one.
         let contact = Contact {
@@ -129,7 +131,6 @@ impl<DB: Backend> Reporter<DB> {
         };
         Self {
             member,
-            #[cfg(feature = "webhooks")]
             pool: settings.pool.clone(),
             consumers,
             monitor: settings.monitor.clone(),
@@ -175,6 +176,7 @@ impl<DB: Backend> Reporter<DB> {
             // clocks of two machines run at slightly different rates.
             sleep(LEASE + LEASE / 20).await;
         }
+        self.check_sources().await;
         timeout(LEASE, self.member.remove_predecessors()).await.ok();
         self.report_until_answered(Presence::Running).await;
     }
@@ -208,6 +210,53 @@ impl<DB: Backend> Reporter<DB> {
         };
         self.learn(&answer);
         answer
+    }
+
+    /// Updates the status row and reads the others at each tick, without waiting for the previous update. Deliveries
+    /// wait while that knowledge is stale, so otherwise each dead connection in the pool would stop them for a whole
+    /// timeout.
+    async fn report_until(&self, stop: &Stop) {
+        let mut reports = FuturesUnordered::new();
+        let mut ticks = interval(EVERY);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // Delay the first update of the status row a little, so that it shows the service's other loops as running.
+        ticks.reset_after(EVERY / 4);
+        let mut last_gist = Report::default();
+        let mut changed_at = Instant::now();
+        loop {
+            let (report, answer) = tokio::select! {
+                biased;
+                () = stop.token.cancelled() => break,
+                _ = ticks.tick() => {
+                    reports.push(async {
+                        let report = self.compose(Presence::Running);
+                        let answer = self.send(Presence::Running, &report).await;
+                        (report, answer)
+                    });
+                    continue;
+                }
+                Some(sent) = reports.next() => sent,
+            };
+
+            // A busy process has something new for each report. Any other process rests until it has.
+            let is_quiet = changed_at.elapsed() > EVERY + EVERY / 2;
+            let gist = without_ages(&report);
+            if gist != last_gist {
+                last_gist = gist;
+                changed_at = Instant::now();
+            }
+            if let Ok(Some(knowledge)) = answer
+                && is_quiet
+                && reports.is_empty()
+            {
+                stop.token
+                    .run_until_cancelled(self.rest(&report, changed_at, knowledge))
+                    .await;
+                ticks.reset_immediately();
+            }
+        }
+        timeout(FAREWELL, reports.count()).await.ok();
+        timeout(FAREWELL, self.report(Presence::Stopped)).await.ok();
     }
 
     /// Keeps renewing what the process knows, without writing a report, until there is something new to write or read.
@@ -320,53 +369,12 @@ impl<DB: Backend> Loop for Reporter<DB> {
         Stage::Outflow
     }
 
-    /// Updates the status row and reads the others at each tick, without waiting for the previous update. Deliveries
-    /// wait while that knowledge is stale, so otherwise each dead connection in the pool would stop them for a whole
-    /// timeout.
     fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), LoopError>> {
         Box::pin(async move {
-            let mut reports = FuturesUnordered::new();
-            let mut ticks = interval(EVERY);
-            ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-            // Delay the first update of the status row a little, so that it shows the service's other loops as running.
-            ticks.reset_after(EVERY / 4);
-            let mut last_gist = Report::default();
-            let mut changed_at = Instant::now();
-            loop {
-                let (report, answer) = tokio::select! {
-                    biased;
-                    () = stop.token.cancelled() => break,
-                    _ = ticks.tick() => {
-                        reports.push(async {
-                            let report = self.compose(Presence::Running);
-                            let answer = self.send(Presence::Running, &report).await;
-                            (report, answer)
-                        });
-                        continue;
-                    }
-                    Some(sent) = reports.next() => sent,
-                };
-
-                // A busy process has something new for each report. Any other process rests until it has.
-                let is_quiet = changed_at.elapsed() > EVERY + EVERY / 2;
-                let gist = without_ages(&report);
-                if gist != last_gist {
-                    last_gist = gist;
-                    changed_at = Instant::now();
-                }
-                if let Ok(Some(knowledge)) = answer
-                    && is_quiet
-                    && reports.is_empty()
-                {
-                    stop.token
-                        .run_until_cancelled(self.rest(&report, changed_at, knowledge))
-                        .await;
-                    ticks.reset_immediately();
-                }
+            tokio::select! {
+                () = self.report_until(stop) => Ok(()),
+                never = self.watch_sources() => match never {},
             }
-            timeout(FAREWELL, reports.count()).await.ok();
-            timeout(FAREWELL, self.report(Presence::Stopped)).await.ok();
-            Ok(())
         })
     }
 }

@@ -20,6 +20,7 @@ use crate::consumer::hazards::{self, Sample};
 use crate::delivery::entrance::HandlerEntrance;
 use crate::delivery::handler::{Judgement, single};
 use crate::delivery::routing::{Route, Target, in_order_of_routes};
+use crate::delivery::shared::CountIgnored;
 use crate::delivery::workload::Workload;
 use crate::error::Error;
 use crate::health::blocking;
@@ -356,35 +357,58 @@ impl<DB: Backend> Routes<DB> {
             }
             let found = routes.find(received, opened)?;
             if found.is_empty() {
-                routes.ignore(received, opened, &context)?;
+                routes.check_former_routes(received, opened, &context)?;
             }
             Ok(found.iter().filter_map(|index| targets.get(*index)).cloned().collect())
         })
     }
 
-    /// Counts an ignored message, and warns if it seems meant for a handler. Fails if it has waited for a route that has gone.
-    fn ignore(&self, received: &Received, opened: Option<&OpenEnvelope>, context: &Context) -> Result<(), String> {
-        let message = IgnoredMessage {
-            consumer: &self.name,
-            types: &self.by.types(received, opened)?,
-            ignores: &self.ignored,
-        };
+    /// Fails if a message that would be ignored has waited for a route that has gone.
+    fn check_former_routes(
+        &self,
+        received: &Received,
+        opened: Option<&OpenEnvelope>,
+        context: &Context,
+    ) -> Result<(), String> {
+        let types = self.by.types(received, opened)?;
         let sent = SystemTime::now().checked_sub(received.age_at_delivery());
         let row = origin::text(received, origin::POSITION).and_then(|position| position.parse().ok());
         context
             .routes
-            .check_former_routes(&message, sent.unwrap_or(UNIX_EPOCH), row)?;
+            .check_former_routes(&self.ignored_message(&types), sent.unwrap_or(UNIX_EPOCH), row)
+    }
 
-        // Only the messages of an inbox have senders.
-        if context.routes.count(&message) && self.reader.system == INBOX {
-            for entry in &self.entries {
-                let near_miss = |route| context.routes.near_miss(&message, route, entry.declared.name);
-                if let Some(finding) = entry.patterns.iter().find_map(near_miss) {
-                    context.routes.warn(&context.monitor, finding);
+    /// Returns the function that counts an ignored message, and warns if it seems meant for a handler.
+    pub(super) fn counter_of_ignored(self: &Arc<Self>, context: &Arc<Context>) -> CountIgnored {
+        let routes = Arc::clone(self);
+        let context = Arc::clone(context);
+        Arc::new(move |received| {
+            let Some(types) = routes.types(received) else { return };
+            let message = routes.ignored_message(&types);
+            // Only the messages of an inbox have senders.
+            if context.routes.count(&message) && routes.reader.system == INBOX {
+                for entry in &routes.entries {
+                    let near_miss = |route| context.routes.near_miss(&message, route, entry.declared.name);
+                    if let Some(finding) = entry.patterns.iter().find_map(near_miss) {
+                        context.routes.warn(&context.monitor, finding);
+                    }
                 }
             }
+        })
+    }
+
+    fn ignored_message<'a>(&'a self, types: &'a [String]) -> IgnoredMessage<'a> {
+        IgnoredMessage {
+            consumer: &self.name,
+            types,
+            ignores: &self.ignored,
         }
-        Ok(())
+    }
+
+    /// Opens a message's envelope, and returns its types. Returns `None` if it cannot be read.
+    fn types(&self, message: &Received) -> Option<Vec<String>> {
+        let opened = self.reader.open(message.payload(), message.headers()).ok()?;
+        self.by.types(message, opened.as_deref()).ok()
     }
 
     /// Returns the function that tells which topics lead to the same handlers, or `None` if there is only one handler.
@@ -425,11 +449,7 @@ impl<DB: Backend> Routes<DB> {
         own.reading = self.reading();
         own.handlers = self.entries.iter().map(handler).collect();
         let routes = Arc::clone(self);
-        let types = move |message: &Received| {
-            let opened = routes.reader.open(message.payload(), message.headers()).ok()?;
-            routes.by.types(message, opened.as_deref()).ok()
-        };
-        Peers::new(service, own, Box::new(types))
+        Peers::new(service, own, Box::new(move |message| routes.types(message)))
     }
 }
 

@@ -20,7 +20,7 @@ use crate::brokers::INBOX;
 use crate::delivery::settlement::DEADLINE;
 use crate::error::{BoxedError, Error, describe};
 use crate::log::announce;
-use crate::service::builder::{ScheduleSettings, Service};
+use crate::service::builder::{ScheduleSettings, Service, Settings};
 use crate::service::health::Probe;
 use crate::service::lifecycle::{Loop, LoopError, Stop};
 use crate::service::replica::activity::milliseconds;
@@ -114,12 +114,18 @@ pub(super) struct Schedule<DB: Backend> {
 }
 
 impl<DB: Backend> Schedule<DB> {
+    /// Creates the schedules that this process runs. A web process runs none.
     pub(super) fn all<S>(
-        pool: &Pool<DB>,
         routes: &[impl Deref<Target = Routes<DB, S>>],
-        all: &[ScheduleSettings],
+        settings: &Settings<DB>,
     ) -> Result<Vec<Self>, Error> {
-        all.iter().map(|own| Self::new(pool, routes, own, all)).collect()
+        if !settings.consumes {
+            return Ok(Vec::new());
+        }
+        let all = &settings.schedules;
+        all.iter()
+            .map(|own| Self::new(&settings.pool, routes, own, all))
+            .collect()
     }
 
     /// Creates the schedule that `own` describes. `all` has every schedule of the service. Fails if the cron expression

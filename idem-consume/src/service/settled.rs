@@ -38,6 +38,7 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
             queues: with_inbox.map(|router| router.routes.name.clone()).collect(),
             brokers: vec![broker.clone()],
             relays: matches!(service.settings.events, Events::Relay(_)),
+            consumes: service.settings.consumes,
         };
         let settled = async {
             let is_done = |agenda: Agenda| !agenda.is_busy && agenda.next_retry.is_none();
@@ -76,12 +77,17 @@ pub(super) struct Workload<DB: Backend> {
     pub(super) queues: Vec<String>,
     pub(super) brokers: Vec<InMemory>,
     pub(super) relays: bool,
+    /// `false` for a web process, which leaves all messages waiting.
+    pub(super) consumes: bool,
 }
 
 impl<DB: Backend> Workload<DB> {
     /// Finds out whether the service has work now, and when it has more. Work moves between the brokers and the tables,
     /// so the service counts as idle only if the brokers were empty and got nothing while the tables were read.
     pub(super) async fn agenda(&self) -> Result<Agenda, idem::Error> {
+        if !self.consumes {
+            return test_support::agenda(&self.pool, &[], self.relays).await;
+        }
         let counts = || -> Option<Vec<u64>> { self.brokers.iter().map(InMemory::settled_count).collect() };
         let before = counts();
         let mut agenda = match before {

@@ -244,13 +244,14 @@ async fn try_database<DB: Backend>(settings: &Settings<DB>) -> Result<Option<Str
     }
 }
 
-/// Creates the inbox's table or checks that it exists, if any consumer needs it.
+/// Creates the inbox's table or checks that it exists, if any consumer needs it, or a web process sends there.
 async fn prepare_inbox<DB: Backend>(settings: &Settings<DB>, loops: &[CheckedLoop<DB>]) -> Result<(), Error> {
-    for shared in loops.iter().map(|checked| &checked.runner.shared) {
-        if shared.inbox().is_none() {
-            continue;
-        }
-        let queue = idem::inbox::Queue::new(shared.workers.pool(), &shared.settlement.status.consumer);
+    let consumers = loops.iter().map(|checked| &checked.runner.shared);
+    let with_inbox = consumers.filter(|shared| shared.inbox().is_some());
+    let mut names: Vec<&String> = with_inbox.map(|shared| &shared.settlement.status.consumer).collect();
+    names.extend(&settings.inboxes_for_workers);
+    for name in names {
+        let queue = idem::inbox::Queue::new(&settings.pool, name);
         if settings.migrates {
             queue.migrate().await.map_err(Error::Database)?;
         }

@@ -13,7 +13,7 @@ use crate::consumer::control::Control;
 use crate::consumer::run::Runner;
 use crate::delivery::routing::Route;
 use crate::delivery::settlement::Settlement;
-use crate::delivery::shared::{ConsumerParts, InboxParts, ServiceParts};
+use crate::delivery::shared::{ConsumerParts, CountIgnored, InboxParts, ServiceParts};
 use crate::health::status::Status;
 use crate::inbox::session::Source;
 use crate::inbox::store::DatabaseStore;
@@ -22,9 +22,15 @@ use crate::replicas::Peers;
 use crate::service::health::Probe;
 use crate::service::lifecycle::{Loop, LoopError, Stop};
 
+/// What a service gives each of its consumers.
+pub(super) struct ServiceLink {
+    pub(super) peers: Arc<Peers>,
+    pub(super) count_ignored: CountIgnored,
+}
+
 /// Connects a consumer to its service. Its deliveries then know the consumer's replicas, and can store a message in the
 /// database for a handler that cannot run it now. `waits` is `None` for a consumer without an inbox.
-pub(super) fn attach<DB: Backend>(runner: &Runner<DB>, peers: &Arc<Peers>, waits: Option<Arc<Waits<DB>>>) {
+pub(super) fn attach<DB: Backend>(runner: &Runner<DB>, link: &ServiceLink, waits: Option<Arc<Waits<DB>>>) {
     let shared = &runner.shared;
     let inbox = waits.as_ref().map(|waits| InboxParts {
         overtakes_missing_rows: waits.settings.overtakes_missing_rows,
@@ -36,8 +42,9 @@ pub(super) fn attach<DB: Backend>(runner: &Runner<DB>, peers: &Arc<Peers>, waits
         waits,
     };
     shared.service.get_or_init(|| ServiceParts {
-        replicas: Arc::<Peers>::clone(peers),
+        replicas: Arc::<Peers>::clone(&link.peers),
         store: Arc::new(store),
+        count_ignored: Arc::clone(&link.count_ignored),
         inbox,
     });
 }
@@ -56,7 +63,7 @@ impl<DB: Backend> WaitingLoop<DB> {
         handlers: Vec<&'static str>,
         handler_orders: Vec<HandlerOrder>,
         route: Route<DB>,
-        peers: &Arc<Peers>,
+        link: &ServiceLink,
     ) -> Self {
         let shared = &first.shared;
         let pool = shared.workers.pool();
@@ -69,7 +76,7 @@ impl<DB: Backend> WaitingLoop<DB> {
             shared.policy.clone(),
             Arc::clone(shared.outages()),
             Arc::clone(status),
-            Arc::clone(peers),
+            Arc::clone(&link.peers),
         );
         let waits = Arc::new(
             waits
@@ -78,7 +85,7 @@ impl<DB: Backend> WaitingLoop<DB> {
         );
 
         // From now on, the first loop's deliveries can store messages in the inbox.
-        attach(first, peers, Some(Arc::clone(&waits)));
+        attach(first, link, Some(Arc::clone(&waits)));
 
         // The second loop reads the inbox as its broker. It shares the first loop's connections and concurrency limit,
         // but has its own memory budget and health.

@@ -55,7 +55,8 @@ pub(super) fn require_routes<DB: Backend, S>(settings: &Settings<DB>, routes: &R
         if !has_route && !is_ignored {
             return Err(Error::Settings(format!(
                 "no route gets the messages of the webhook `{name}`, whose types begin with `{prefix}`; write its routes as \
-                 in `.on(\"{prefix}invoice.paid\", handler)`, or call `unnamed()` on a webhook that was deployed without a name"
+                 in `.on(\"{prefix}invoice.paid\", handler)`, or call `unnamed()` on a webhook that was deployed without a name; \
+                 if this is a web process, whose messages are for workers, call `consume_elsewhere()`"
             )));
         }
     }
@@ -104,8 +105,8 @@ pub(super) fn mount<DB: Backend>(settings: &mut Settings<DB>, inbox: &Inbox<DB>)
 pub(super) struct Watcher<DB: Backend> {
     pool: Pool<DB>,
     judge: Judge,
-    /// The inboxes that this service reads.
-    consumed: BTreeSet<String>,
+    /// The inboxes that this process reads. `None` in a web process, which stays healthy while its workers are away.
+    consumed: Option<BTreeSet<String>>,
     /// The inboxes that this service's relay or schedules write to.
     written: BTreeSet<String>,
     unread: watch::Sender<Option<Condition>>,
@@ -136,11 +137,14 @@ impl<DB: Backend> Watcher<DB> {
         }
         if let Events::Relay(relay) = &settings.events {
             written.extend(relay.inbox().map(str::to_owned));
+        } else if !settings.consumes {
+            // The workers relay events to the service's own inbox by default.
+            written.extend(settings.own_inbox.as_ref().map(|inbox| inbox.name().to_owned()));
         }
         Some(Self {
             pool: settings.pool.clone(),
             judge: Judge::new(settings),
-            consumed,
+            consumed: settings.consumes.then_some(consumed),
             written,
             unread: watch::Sender::new(None),
             unstored: watch::Sender::new(None),
@@ -212,8 +216,11 @@ impl<DB: Backend> Watcher<DB> {
 
     /// Returns the first of these routes' inboxes that has due messages, although no process reads it.
     async fn find_unread(&self, routes: &[Arc<Traffic>]) -> Result<Option<String>, idem::Error> {
+        let Some(consumed) = &self.consumed else {
+            return Ok(None);
+        };
         let inboxes: BTreeSet<&String> = routes.iter().map(|route| &route.inbox).collect();
-        for inbox in inboxes.into_iter().filter(|inbox| !self.consumed.contains(*inbox)) {
+        for inbox in inboxes.into_iter().filter(|inbox| !consumed.contains(*inbox)) {
             let due = Filter::all().queue(inbox).state(State::Ready).reading_at_most(1);
             let groups = due.groups(&self.pool).await?;
             let Some(overdue) = groups.iter().map(|group| group.overdue).max() else {

@@ -379,6 +379,7 @@ fn process(world: &World, statuses: &[Arc<Status>], pool: &PgPool, safeguards: S
     let service = world.state().service.as_ref().map(|ledger| ServiceParts {
         replicas: Arc::new(world.clone()),
         store: Arc::new(inbox.clone()),
+        count_ignored: Arc::new(|_| {}),
         inbox: if ledger.has_inbox {
             Some(InboxParts {
                 overtakes_missing_rows: ledger.overtakes_missing_rows,

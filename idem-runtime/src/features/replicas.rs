@@ -7,6 +7,7 @@ mod handler_status;
 mod member;
 pub(crate) mod pause;
 mod report;
+mod shared_sources;
 pub(crate) mod statements;
 mod survey;
 
@@ -19,4 +20,6 @@ pub use crate::features::replicas::report::{
     Consumer, Handler, IgnoredType, Load, Note, Part, Presence, Process, Report, Requests, RunningCall, Warning,
     WebhookRoute,
 };
+#[doc(hidden)]
+pub use crate::features::replicas::shared_sources::SharedSource;
 pub use crate::features::replicas::survey::{Replicas, Summary, Unhandled};

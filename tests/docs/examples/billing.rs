@@ -25,7 +25,7 @@ fn start(program: &Path, url: Option<&str>, name: &str) -> (Process, SocketAddr)
 fn start_with_admin(program: &Path, url: Option<&str>, name: &str, admin: &str) -> (Process, SocketAddr) {
     let mut command = Command::new(program);
     command.env("LISTEN", "127.0.0.1:0").env("ADMIN", admin);
-    for name in ["DATABASE_URL", "API_TOKEN", "WEBHOOK_SECRET", "WAIVE"] {
+    for name in ["DATABASE_URL", "API_TOKEN", "WEBHOOK_SECRET", "WAIVE", "ROLE"] {
         command.env_remove(name);
     }
     if let Some(url) = url {
@@ -335,4 +335,37 @@ async fn p13_each_charge_is_recorded_once_when_replicas_are_killed_and_clients_d
         charges.len(),
         open.len()
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p19_the_billing_examples_worker_books_what_its_web_process_has_accepted() {
+    let program = build("billing");
+    let fixture = Fixture::<Postgres>::new().await;
+    let pool = fixture.pool(1).await;
+    let start_as = |role| {
+        let mut command = Command::new(&program);
+        command
+            .env("ROLE", role)
+            .env("LISTEN", "127.0.0.1:0")
+            .env("ADMIN", "127.0.0.1:0");
+        command.env("DATABASE_URL", &fixture.url).env("WAIVE", "durability");
+        command.env("API_TOKEN", "demo").env("WEBHOOK_SECRET", "whsec_demo");
+        Process::start(&mut command, role)
+    };
+    let mut web = start_as("web");
+    let line = web.wait_for("the address", |line| line.contains("the service listens"));
+    let address = line.split_once("address=").unwrap().1.parse().unwrap();
+    web.wait_for("the start", |line| line.contains("the service has started"));
+    assert_eq!(send(address, &issue("a")), Some(201));
+    assert_eq!(send(address, &transfer("t", "a")), Some(204));
+    let booked = || column(&pool, "SELECT invoice FROM payments");
+    assert_eq!(booked().await, [""; 0]);
+
+    let mut worker = start_as("worker");
+    until("the booking", async || booked().await == ["a"]).await;
+    for process in [&mut web, &mut worker] {
+        process.signal("INT");
+        let lines = process.wait();
+        assert!(!lines.iter().any(|line| line.contains("WARN")), "{lines:?}");
+    }
 }

@@ -9,31 +9,43 @@
 
 #[path = "."]
 mod postgres {
+    use idem_tests_macros::postgres as only_on;
+
     type Db = sqlx::Postgres;
     const SERIAL: &str = "bigserial PRIMARY KEY";
     mod deploys;
     mod pauses;
     mod reports;
+    mod roles;
+    mod shared_sources;
     mod slow_commits;
     mod world;
 }
 
 #[path = "."]
 mod mysql {
+    use idem_tests_macros::mysql as only_on;
+
     type Db = sqlx::MySql;
     const SERIAL: &str = "bigint AUTO_INCREMENT PRIMARY KEY";
     mod deploys;
     mod pauses;
     mod reports;
+    mod roles;
+    mod shared_sources;
     mod world;
 }
 
 #[path = "."]
 mod sqlite {
+    use idem_tests_macros::sqlite as only_on;
+
     type Db = sqlx::Sqlite;
     const SERIAL: &str = "integer PRIMARY KEY";
     mod deploys;
     mod pauses;
     mod reports;
+    mod roles;
+    mod shared_sources;
     mod world;
 }

@@ -19,17 +19,17 @@ async fn log(tx: &mut Tx<'_, Db>, handler: &str, id: &str) -> anyhow::Result<()>
 }
 
 #[idempotent(key = "id", consumer = "first", attempts = 5, retain = "forever")]
-async fn first(tx: &mut Tx<'_, Db>, MessageId(id): MessageId) -> anyhow::Result<()> {
+pub(super) async fn first(tx: &mut Tx<'_, Db>, MessageId(id): MessageId) -> anyhow::Result<()> {
     log(tx, "first", &id).await
 }
 
 #[idempotent(key = "id", consumer = "second", attempts = 5, redelivery = "1d", retain = "3d")]
-async fn second(tx: &mut Tx<'_, Db>, MessageId(id): MessageId) -> anyhow::Result<()> {
+pub(super) async fn second(tx: &mut Tx<'_, Db>, MessageId(id): MessageId) -> anyhow::Result<()> {
     log(tx, "second", &id).await
 }
 
 #[idempotent(key = "id", consumer = "mail", attempts = 5, retain = "forever")]
-async fn mail(tx: &mut Tx<'_, Db>, MessageId(id): MessageId) -> anyhow::Result<()> {
+pub(super) async fn mail(tx: &mut Tx<'_, Db>, MessageId(id): MessageId) -> anyhow::Result<()> {
     Err(Marked::outage("the mail provider is down"))?;
     log(tx, "mail", &id).await
 }

@@ -1,7 +1,9 @@
 //! A database, and the replicas that run on it.
 
 use std::ops::Range;
+use std::path::PathBuf;
 use std::process::Command;
+use std::sync::LazyLock;
 
 use idem::failures::{Filter, Letter};
 use idem::inbox::Queue;
@@ -10,7 +12,7 @@ use idem::replicas::{Address, Replicas, Unhandled};
 use idem::{DeadLetters, Event};
 use idem_tests::Fixture;
 use idem_tests::consuming::until;
-use idem_tests::examples::Process;
+use idem_tests::examples::{Process, cargo_build};
 use sqlx::{AssertSqlSafe, Pool, Row as _};
 use tokio::task::block_in_place;
 
@@ -42,9 +44,39 @@ impl World {
         };
         DeadLetters::new(&world.pool).migrate().await.unwrap();
         Queue::new(&world.pool, "orders").migrate().await.unwrap();
-        let effects = format!("CREATE TABLE effects (number {SERIAL}, handler varchar(20), id varchar(20))");
+        let effects = format!("CREATE TABLE effects (number {SERIAL}, handler varchar(20), id varchar(50))");
         world.execute(&effects).await;
         world
+    }
+
+    /// A world whose processes have the service's own inbox: see `short_form.rs`.
+    pub(super) async fn in_short_form() -> Self {
+        let mut world = Self::new(true).await;
+        world.settings.push(("FORM", "short".to_owned()));
+        world.settings.push(("NAMESPACE", "test".to_owned()));
+        world.settings.push(("LISTEN", "127.0.0.1:0".to_owned()));
+        world
+    }
+
+    /// What needs attention according to `idem status`: each concern's kind, its text and its next step.
+    pub(super) fn attention(&self) -> Vec<String> {
+        static PROGRAMS: LazyLock<PathBuf> =
+            LazyLock::new(|| cargo_build(&["--workspace", "--all-features", "--example=quickstart", "--bin=idem"]));
+        let output = block_in_place(|| {
+            let mut idem = Command::new(PROGRAMS.join("idem"));
+            idem.args(["status", "--json"])
+                .env("DATABASE_URL", &self.fixture.url)
+                .output()
+        });
+        let status: serde_json::Value = serde_json::from_slice(&output.unwrap().stdout).unwrap();
+        let concerns = status["attention"].as_array().unwrap().iter();
+        // The tests' servers do not flush to disk, which the doctor reports.
+        let concerns = concerns.filter(|concern| concern["kind"] != "doctor");
+        let describe = |concern: &serde_json::Value| {
+            let parts = ["kind", "what", "next_step"].map(|field| concern[field].as_str().unwrap());
+            parts.join(": ")
+        };
+        concerns.map(describe).collect()
     }
 
     /// Starts a process, and returns it with its findings once it is ready.

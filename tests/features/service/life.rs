@@ -270,6 +270,7 @@ async fn p16_an_admin_port_that_tenants_share_reports_a_tenant_that_is_refused_f
 
     let refusal = refusal(service(&second).inbox("jobs")).await;
     assert!(refusal.contains("no route for its messages"), "{refusal}");
+    assert!(refusal.contains("`consume_elsewhere()`"), "{refusal}");
     let answer = get(&running.monitor, "/healthz").await;
     assert!(
         answer.contains(" 503 ") && answer.contains("the service is not running"),

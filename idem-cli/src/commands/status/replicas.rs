@@ -150,6 +150,7 @@ fn processes_table(processes: &[&Process]) -> text::Table {
             .filter_map(|part| Some((&part.name, part.stall.as_ref()?)));
         let state = match stalls.next() {
             Some((part, stall)) if process.presence.is_live() => format!("stalled: {part}: {}", stall.reason),
+            _ if process.consumers.is_empty() => format!("{}, takes no messages", process.presence.name()),
             _ => process.presence.name().to_owned(),
         };
         table.row([

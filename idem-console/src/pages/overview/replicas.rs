@@ -152,6 +152,7 @@ fn process(visit: &Visit, process: &Process) -> Markup {
                 strong.title { (name(&report.host)) " " (badge(tone, label)) }
                 p.faint.small {
                     (name(&process.service)) " · " (name(&report.version)) " · pid " (report.pid)
+                    @if process.consumers.is_empty() { " · takes no messages" }
                     @if !process.presence.is_live() { " · last seen " (duration(process.silence)) " ago" }
                 }
                 // "Needs attention" already gives the cause of a stall, so these are collapsed. They may quote a

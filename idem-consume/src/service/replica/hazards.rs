@@ -1,6 +1,7 @@
 //! Warnings about guarantees that a process cannot keep, because it lacks tables or because of how its replicas differ.
 
 use idem::replicas::Knowledge;
+use idem::retention::handlers;
 
 use crate::health::finding::Finding;
 use crate::replicas::{Peers, Table, View};
@@ -46,6 +47,7 @@ pub(super) fn check_replicas(peers: &Peers, view: &View, knowledge: &Knowledge) 
 /// guess from the routes alone.
 pub(super) fn renames(peers: &Peers, other: &Table) -> Vec<Finding> {
     let own = &peers.own;
+    let shares_a_handler = own.consumer.handlers.iter().any(|mine| other.has(&mine.consumer));
     let mut findings = Vec::new();
     for mine in own
         .consumer
@@ -59,7 +61,8 @@ pub(super) fn renames(peers: &Peers, other: &Table) -> Vec<Finding> {
             .iter()
             .filter(|handler| !own.has(&handler.consumer))
         {
-            let result = if peers.is_renamed(mine, other, theirs) {
+            let is_renamed = peers.is_renamed(mine, other, theirs);
+            let result = if is_renamed {
                 "a message that is delivered to both versions takes effect twice"
             } else if mine.patterns.iter().any(|pattern| theirs.patterns.contains(pattern)) {
                 "while both versions run, EACH MESSAGE GOES TO BOTH"
@@ -70,7 +73,14 @@ pub(super) fn renames(peers: &Peers, other: &Table) -> Vec<Finding> {
                 "this process has the handler `{}` where a replica has `{}`; {result}",
                 mine.consumer, theirs.consumer
             );
-            let remedy = "if one replaces the other, give it the `consumer` and the key of the one that it replaces";
+            // Two kinds of worker that shared a `consumer` would each skip the messages that the other has processed.
+            let is_contained = handlers().any(|handler| handler.consumer == theirs.consumer);
+            let remedy = if is_renamed || (shares_a_handler && !is_contained) {
+                "if one replaces the other, give it the `consumer` and the key of the one that it replaces"
+            } else {
+                "if one replaces the other, do not run both at once; if both are meant to run, give each process an inbox or \
+                 a queue of its own"
+            };
             findings.push(Finding::warning(CHECK, what, remedy));
         }
     }

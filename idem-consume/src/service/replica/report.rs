@@ -44,6 +44,7 @@ impl<DB: Backend> Reporter<DB> {
         report.parts = parts.collect();
         report.loads = self.consumers.iter().map(ReportedConsumer::load).collect();
         report.schedules = self.schedules.iter().map(|ticks| ticks.borrow().clone()).collect();
+        report.unrouted_handlers = self.unrouted_handlers();
         self.add_handlers(&mut report);
         if self.monitor.hides_data_from_operators() {
             hide_messages(&mut report);

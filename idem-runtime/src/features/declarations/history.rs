@@ -142,8 +142,8 @@ pub(super) fn record_start(
             senders.extend(program.senders_at(address));
         }
         // Add this process to the entry only if the heartbeat table can be used. Without heartbeats, nobody could tell
-        // later that the process has ended.
-        if facts.fleet.is_known {
+        // later that the process has ended. A web process runs its endpoints, but not its routes.
+        if facts.fleet.is_known && (program.consumes || new.declaration.route.is_none()) {
             entry.processes.extend(program.process);
         }
         record.entries.push(entry);

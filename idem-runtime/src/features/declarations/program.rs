@@ -16,6 +16,8 @@ pub struct Program {
     pub handlers: Vec<&'static Handler>,
     /// The handlers that are routed, once for each `Consumer`. `None` for a program that is not a service.
     pub routes: Option<Vec<(&'static Handler, Route)>>,
+    /// Whether the process runs its routes. A web process only declares them.
+    pub consumes: bool,
     /// Tells whether some message type matches both of two patterns.
     pub overlap: fn(&str, &str) -> bool,
     /// Whether the program sends the outbox's events.
@@ -53,6 +55,7 @@ impl Program {
             tenant: None,
             handlers,
             routes: None,
+            consumes: true,
             overlap: |one, other| one == other,
             relays: false,
             accepted: Vec::new(),

@@ -52,6 +52,9 @@ const OWN_ROW: i64 = 3;
 /// The same, for the query whether another process runs.
 const COMPANY: i64 = 4;
 
+/// The stored routes of a process that takes no messages.
+const NO_ROUTES: &str = "[]";
+
 /// Writes this process's row in `idem_processes`, and reads what it has to know about the other replicas.
 pub struct Member<DB: Backend> {
     pool: Pool<DB>,
@@ -84,7 +87,7 @@ pub struct Knowledge {
     pub others: Vec<Process>,
     /// The service's pauses.
     pub pauses: Vec<Pause>,
-    /// Whether another process of the service was running, with any routes. An idle process does not update this.
+    /// Whether another process of the service was running, with the same routes or with others. An idle process does not update this.
     pub has_company: bool,
 }
 
@@ -186,8 +189,9 @@ impl<DB: Backend> Member<DB> {
             format!("{} WHERE service = {service}", Pause::SELECT),
             format!(
                 "SELECT {COMPANY} FROM idem_processes WHERE service = {service} AND id <> {} AND state = 'running' \
-                 AND seen_at > {} - {} LIMIT 1",
+                 AND routes_hash <> {} AND seen_at > {} - {} LIMIT 1",
                 self.id,
+                key_hash(NO_ROUTES),
                 sql.now,
                 SILENT_AFTER.as_millis()
             ),
@@ -224,10 +228,10 @@ impl<DB: Backend> Member<DB> {
         let sql = DB::SYNTAX;
         let service = sql.text(&self.service);
         let recent = format!(
-            "idem_processes WHERE service = {service} AND version <= {VERSION} AND (id = {} OR routes_hash <> {}) \
+            "idem_processes WHERE service = {service} AND version <= {VERSION} AND (id = {} OR {}) \
              AND state <> 'stopped' AND seen_at > {} - {}",
             self.id,
-            self.routes_hash(),
+            self.has_other_routes(),
             sql.soon,
             OLDEST_ROW.as_millis()
         );
@@ -284,17 +288,25 @@ impl<DB: Backend> Member<DB> {
         )
     }
 
+    /// Returns the SQL condition for a process whose routes matter to this one. A web process has none, and needs none.
+    fn has_other_routes(&self) -> String {
+        if self.consumers.is_empty() {
+            return "1 = 0".to_owned();
+        }
+        format!("routes_hash NOT IN ({}, {})", self.routes_hash(), key_hash(NO_ROUTES))
+    }
+
     /// Returns the SQL condition for [`Knowledge::others`]. A process that disappeared still counts for [`LINGER`],
     /// since it may be restarting. It does not if it never became ready, or if it shut down gracefully and this process
     /// started later, and so replaced it.
     fn others(&self) -> String {
         let sql = DB::SYNTAX;
         format!(
-            "service = {} AND routes_hash <> {} \
+            "service = {} AND {} \
              AND seen_at > {} - CASE WHEN state = 'starting' THEN {} ELSE {} END \
              AND (state <> 'stopped' OR started_at > (SELECT own.started_at FROM idem_processes AS own WHERE own.id = {}))",
             sql.text(&self.service),
-            self.routes_hash(),
+            self.has_other_routes(),
             sql.now,
             SILENT_AFTER.as_millis(),
             LINGER.as_millis(),

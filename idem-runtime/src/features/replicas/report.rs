@@ -37,6 +37,8 @@ pub struct Process {
     pub started: SystemTime,
     /// The time since the process last reported.
     pub silence: Duration,
+    /// The time since the process first reported.
+    pub(super) uptime: Duration,
     /// Its consumers, with their routes.
     pub consumers: Vec<Consumer>,
     /// The process's host, version, health and figures.
@@ -157,6 +159,15 @@ pub struct Report {
     /// Its schedules.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub schedules: Vec<Schedule>,
+    /// If it is a web process, the inboxes that it leaves to its workers.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub inboxes_for_workers: Vec<String>,
+    /// The handlers that its binary contains, and that only other processes route on one of its sources.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unrouted_handlers: Vec<String>,
+    /// Whether its program waives the check `shared-source`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub waives_shared_source: bool,
 }
 
 /// The messages of one type that a consumer of one process has ignored.
@@ -314,7 +325,7 @@ impl Process {
     /// `report`: its name, or `NULL` to leave the reports out.
     pub(super) fn select(sql: &Syntax, report: &str, condition: &str) -> String {
         format!(
-            "SELECT {}, id, service, state, started_at, {} - seen_at, routes, {report} FROM idem_processes \
+            "SELECT {}, id, service, state, started_at, {} - seen_at, routes, {report}, seen_at FROM idem_processes \
              WHERE version <= {VERSION} AND {condition} ORDER BY seen_at DESC LIMIT 2000",
             Self::TAG,
             sql.now
@@ -330,6 +341,7 @@ impl Process {
             presence: Presence::from_state(&row.text(3)?, silence),
             started: time_of(row.number(4)?),
             silence,
+            uptime: span(row.number(8)?.saturating_sub(row.number(4)?)).saturating_add(silence),
             consumers: serde_json::from_str(&row.text(6)?).unwrap_or_default(),
             report: serde_json::from_str(&row.text(7)?).unwrap_or_default(),
         })

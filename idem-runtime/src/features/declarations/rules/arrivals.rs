@@ -17,7 +17,8 @@ use crate::registry::retain::Retain;
 use crate::util::finding::Finding;
 
 const KEEP_THE_CONSUMER: &str = "if the new handler replaces the old one, give it the old `consumer` and key; if the two are \
-    unrelated, accept the change";
+    unrelated, accept the change; if two programs are meant to run side by side, give each an inbox or a queue of its own, \
+    because on a shared one, each loses its messages while the other runs alone";
 
 const SAFE_SPLIT: &str = "to move work out of a handler, let that handler publish an event, and do the work in a handler for \
     that event";

@@ -55,7 +55,16 @@ pub(super) fn is_renamed(comparison: &Comparison<'_>, old: OldDeclaration<'_>, a
     let overlap = comparison.program.overlap;
     let old_names = names(before);
     let new_names = names(after);
+    // A route such as `#` is also recorded as `stripe:#`, but only by a process that has that webhook. So a worker without
+    // webhooks has not lost this sender.
+    let is_implied = |old: &ScopedPattern<'_>| {
+        let is_also_unnamed = before.patterns.iter().any(|pattern| pattern == old.types);
+        !old.sender.is_empty() && old.types.starts_with(['*', '#', '>']) && is_also_unnamed
+    };
     for old in patterns(before) {
+        if senders.is_empty() && is_implied(&old) {
+            continue;
+        }
         let is_gone = !new_names.contains(old.sender);
         for new in patterns(after).filter(|new| overlap(old.types, new.types)) {
             let is_new = !old_names.contains(new.sender);

@@ -1,0 +1,53 @@
+//! Makes a service a web process, which takes no messages.
+
+use idem::Backend;
+
+use crate::service::builder::Service;
+
+impl<DB: Backend, S> Service<DB, S> {
+    /// Says that this process takes no messages, because other processes of the service do. Use it for a web process that
+    /// runs beside workers: see [web processes and workers](https://docs.rs/idem-sqlx/latest/idem/guide/workers/index.html).
+    ///
+    /// ```
+    /// use idem::prelude::*;
+    ///
+    /// async fn run_web(pool: sqlx::PgPool, secret: &str, app: axum::Router) -> anyhow::Result<()> {
+    ///     let service = Service::new(&pool, "shop")
+    ///         .webhook("/stripe", Webhook::stripe(secret)?)
+    ///         .serve("0.0.0.0:8080", app)
+    ///         .consume_elsewhere();
+    ///     Ok(service.run().await?)
+    /// }
+    /// ```
+    ///
+    /// The process serves your routes and endpoints, stores webhooks, sends jobs, prunes, and has its health checks and its
+    /// console. It reads no inbox and no broker, and runs no schedule and no replay. Give it the namespace and the
+    /// [inbox](Self::inbox) of its workers.
+    ///
+    /// It may have all of the workers' routes, which startup then checks and records as theirs does, or none. Startup can only
+    /// compare a sender's name with the routes that begin with it, so before a rename, look for routes such as `#` yourself.
+    ///
+    /// It relays events only if you call [`publish_to`](Self::publish_to) or [`relay`](Self::relay), and then the workers need
+    /// the same publisher, or [`relay_elsewhere`](Self::relay_elsewhere). On PostgreSQL, its jobs and events wake the workers.
+    ///
+    /// # Failures
+    ///
+    /// While no worker runs, messages and events wait. That needs attention in `idem status` and the console, but leaves this
+    /// process healthy.
+    pub fn consume_elsewhere(mut self) -> Self {
+        self.settings.consumes = false;
+        self
+    }
+
+    /// The names of the inboxes that a web process leaves to its workers. Any other process leaves none.
+    pub(super) fn inboxes_for_workers(&self) -> Vec<String> {
+        if self.settings.consumes {
+            return Vec::new();
+        }
+        let inboxes = self
+            .routers
+            .iter()
+            .filter(|router| router.consumer.inbox_pool.is_some());
+        inboxes.map(|router| router.routes.name.clone()).collect()
+    }
+}

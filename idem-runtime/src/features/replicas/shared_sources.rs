@@ -1,0 +1,163 @@
+//! Finds live processes that read one source with different handlers, and do not seem to be versions of one program.
+//!
+//! A process stores messages for the handlers of other versions, but only until those have gone. It cannot tell a removed
+//! handler from one whose process is away. So processes that split a source's handlers between them lose messages.
+
+use std::collections::BTreeSet;
+
+use crate::features::replicas::report::{Consumer, LINGER, Process, Warning};
+use crate::features::replicas::survey::Replicas;
+
+const REMEDY: &str = "give all processes on a source the same routes, and call `consume_elsewhere()` in one that is to take no \
+    messages; or give each kind of worker an inbox or a queue of its own; `waive(\"shared-source\")` silences this";
+
+/// Two processes that may lose each other's messages.
+#[derive(Debug)]
+pub struct SharedSource {
+    /// The ids of both.
+    pub processes: [i64; 2],
+    /// What will be lost, and what to do.
+    pub warning: Warning,
+    /// `false` if they only name the same queue of a broker, which may be on two servers.
+    pub is_certain: bool,
+}
+
+/// One consumer of one process.
+#[derive(Clone, Copy)]
+struct Reader<'r> {
+    process: &'r Process,
+    consumer: &'r Consumer,
+}
+
+impl Replicas {
+    /// Finds the pairs of live processes that may lose each other's messages, unless one of them waives that check.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn shared_sources(&self) -> Vec<SharedSource> {
+        let mut readers = Vec::new();
+        for process in self.live().filter(|process| !process.report.waives_shared_source) {
+            readers.extend(process.consumers.iter().map(|consumer| Reader { process, consumer }));
+        }
+        // Sort them, so that each pair of replicas gets the same text.
+        readers.sort_by_cached_key(|reader| (&reader.process.service, reader.handlers()));
+
+        let mut found = Vec::new();
+        for (index, one) in readers.iter().enumerate() {
+            for other in &readers[index + 1..] {
+                if one.process.id != other.process.id && one.consumer.queue == other.consumer.queue {
+                    found.extend(compare(*one, *other));
+                }
+            }
+        }
+        found
+    }
+}
+
+/// Compares two processes' consumers of queues with the same name.
+fn compare(one: Reader<'_>, other: Reader<'_>) -> Option<SharedSource> {
+    if one.handlers() == other.handlers() {
+        return None;
+    }
+    let address = one.process.address(one.consumer);
+    let are_replicas = address == other.process.address(other.consumer);
+    let is_certain = are_replicas || address.is_inbox();
+    let what = if are_replicas {
+        between_replicas(one, other)?
+    } else {
+        between_strangers(one, other, is_certain)?
+    };
+    let remedy = REMEDY.to_owned();
+    Some(SharedSource {
+        processes: [one.process.id, other.process.id],
+        warning: Warning { what, remedy },
+        is_certain,
+    })
+}
+
+/// Describes the danger for two processes that store messages for each other while both run.
+fn between_replicas(one: Reader<'_>, other: Reader<'_>) -> Option<String> {
+    const LOSS: &str = "their messages are lost or become dead letters as soon as their process stops after the other has \
+        started, or is away for ten minutes";
+    let source = format!("two processes of `{}` read {}", one.process.service, one.source());
+    if !share_a_handler(one.process, other.process) {
+        return Some(format!(
+            "{source}, and share no handler: one has {}, and the other {}; {LOSS}",
+            list(one.handlers()),
+            list(other.handlers())
+        ));
+    }
+
+    // A deploy also has two sets of routes, but not for long.
+    let mut split = one.lacks_routes_of(other);
+    split.extend(other.lacks_routes_of(one));
+    if split.is_empty() || one.process.uptime.min(other.process.uptime) < LINGER {
+        return None;
+    }
+    Some(format!(
+        "{source}, and for ten minutes, only one of them has run handlers that both contain ({}); {LOSS}",
+        list(split)
+    ))
+}
+
+/// Describes the loss for two processes that know nothing of each other.
+fn between_strangers(one: Reader<'_>, other: Reader<'_>, is_certain: bool) -> Option<String> {
+    // A custom broker, like the one in memory, does not name its queue.
+    let names_its_queue = one.consumer.queue.contains(' ');
+    let is_renamed = one.process.service == other.process.service && share_a_handler(one.process, other.process);
+    if !names_its_queue || is_renamed {
+        return None;
+    }
+    let condition = if is_certain { "" } else { "if that is on one server, " };
+    Some(format!(
+        "both {} and {} read {}; {condition}each message reaches only one of them, so the other's calls are being lost now",
+        one.describe(),
+        other.describe(),
+        one.source()
+    ))
+}
+
+/// Whether two processes have a `consumer` or a function in common, as versions of one program nearly always do.
+fn share_a_handler(one: &Process, other: &Process) -> bool {
+    let mut own = one.consumers.iter().flat_map(|consumer| &consumer.handlers);
+    own.any(|own| {
+        let mut theirs = other.consumers.iter().flat_map(|consumer| &consumer.handlers);
+        theirs.any(|theirs| own.consumer == theirs.consumer || own.function == theirs.function)
+    })
+}
+
+impl<'r> Reader<'r> {
+    fn handlers(self) -> BTreeSet<&'r str> {
+        let handlers = self.consumer.handlers.iter();
+        handlers.map(|handler| handler.consumer.as_str()).collect()
+    }
+
+    /// The handlers of `other` that this process contains, and does not route here.
+    fn lacks_routes_of(self, other: Self) -> BTreeSet<&'r str> {
+        let contained = &self.process.report.unrouted_handlers;
+        let mut lacking = &other.handlers() - &self.handlers();
+        lacking.retain(|handler| contained.iter().any(|own| own == handler));
+        lacking
+    }
+
+    fn source(self) -> String {
+        match self.consumer.queue.strip_prefix("idem_inbox ") {
+            Some(inbox) => format!("the inbox `{inbox}`"),
+            None => format!("`{}`", self.consumer.queue),
+        }
+    }
+
+    fn describe(self) -> String {
+        format!("`{}` (with {})", self.process.service, list(self.handlers()))
+    }
+}
+
+/// Names the first few handlers.
+fn list(handlers: BTreeSet<&str>) -> String {
+    const MOST_NAMED: usize = 5;
+    let more = handlers.len().saturating_sub(MOST_NAMED);
+    let named: Vec<&str> = handlers.into_iter().take(MOST_NAMED).collect();
+    match more {
+        0 => format!("`{}`", named.join("`, `")),
+        _ => format!("`{}` and {more} more", named.join("`, `")),
+    }
+}

@@ -1,0 +1,87 @@
+//! A process with the service's own inbox, which may be a web process. It prints each finding as it comes up.
+
+use std::time::Duration;
+
+use axum::extract::Path;
+use axum::routing::post;
+use idem::{Claimed, Event};
+use idem_consume::inbox::Webhook;
+use idem_consume::{Inbox, Service};
+
+use super::Db;
+use super::service::{first, mail, second};
+use crate::setting;
+
+/// `ROUTES` has words such as `paid=first`, and `ignore`, `serve`, `web` or `waive`.
+pub(crate) async fn run() -> anyhow::Result<()> {
+    let options = sqlx::pool::PoolOptions::<Db>::new().max_connections(3);
+    let pool = options.connect(&setting("DATABASE_URL")).await?;
+    let service = Service::new(&pool, setting("NAMESPACE")).inbox(setting("QUEUE"));
+    let mut service = service
+        .admin("127.0.0.1:0")
+        .waive("durability")
+        .waive("shared-consumer");
+    for word in setting("ROUTES").split(' ') {
+        service = match word.split_once('=') {
+            Some((kind, "first")) => service.on(kind, first),
+            Some((kind, "second")) => service.on(kind, second),
+            Some((kind, _)) => service.on(kind, mail),
+            None if word == "ignore" => service.ignore("#"),
+            None if word == "serve" => serve(service, &pool).await?,
+            None if word == "web" => service.schedule("tick", "* * * * *").consume_elsewhere(),
+            None if word == "waive" => service.waive("shared-source"),
+            None => service,
+        };
+    }
+
+    let monitor = service.monitor();
+    tokio::spawn(async move {
+        while monitor.health().parts[0].stall.is_some() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        if let Some(address) = monitor.admin_address() {
+            println!("ready {address}");
+        }
+        let mut printed = Vec::new();
+        loop {
+            for finding in monitor.health().findings {
+                if !printed.contains(&finding) {
+                    println!("finding {finding:?}");
+                    printed.push(finding);
+                }
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    });
+    Ok(service.run().await?)
+}
+
+/// Receives GitHub's webhooks, and sends a job or publishes an event with the id in a request's path.
+async fn serve(service: Service<Db>, pool: &sqlx::Pool<Db>) -> anyhow::Result<Service<Db>> {
+    let jobs_pool = pool.clone();
+    let send = async move |inbox: Inbox<Db>, Path(id): Path<String>| {
+        let sent = async {
+            let mut tx = idem::begin(&jobs_pool).await?;
+            inbox.send(&mut tx, &id, Event::new("job", &())).await?;
+            anyhow::Ok(tx.commit().await?)
+        };
+        sent.await.map_err(|error| error.to_string())
+    };
+    let events_pool = pool.clone();
+    let publish = async move |Path(id): Path<String>| {
+        let published = async {
+            if let Claimed::Fresh(mut claim) = idem::claim(&events_pool, "publish", &id).await? {
+                claim.publish(Event::new("event", &id))?;
+                claim.commit().await?;
+            }
+            anyhow::Ok(())
+        };
+        published.await.map_err(|error| error.to_string())
+    };
+    let app = axum::Router::new()
+        .route("/jobs/{id}", post(send))
+        .route("/events/{id}", post(publish));
+    let listener = tokio::net::TcpListener::bind(setting("LISTEN")).await?;
+    let webhook = Webhook::github("secret")?;
+    Ok(service.webhook("/github", webhook).serve_on(listener, app))
+}
