@@ -5,6 +5,7 @@ mod postgres;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use idem::delivery::Workers;
 use idem::{Event, Memory, Tx, Worker, idempotent};
 use sqlx::Connection as _;
 
@@ -13,13 +14,31 @@ use crate::statements::{CLAIM, EFFECT, MYSQL_CLAIM, MYSQL_EFFECT};
 use crate::task::Task;
 use crate::way::Way;
 
+/// A pool, and the workers that all tasks of a turn share.
+#[derive(Clone)]
+pub(crate) enum Sources {
+    Postgres(Workers<sqlx::Postgres>),
+    MySql(Workers<sqlx::MySql>),
+    Sqlite(Workers<sqlx::Sqlite>),
+}
+
+impl Sources {
+    pub(crate) fn new(pool: &Pool, tasks: u32) -> Self {
+        match pool {
+            Pool::Postgres(pool) => Self::Postgres(Workers::new(pool, tasks)),
+            Pool::MySql(pool) => Self::MySql(Workers::new(pool, tasks)),
+            Pool::Sqlite(pool) => Self::Sqlite(Workers::new(pool, tasks)),
+        }
+    }
+}
+
 /// Delivers messages for as long as the task has any.
-pub(crate) async fn run(way: Way, pool: Pool, mut task: Task) -> Result<Task> {
-    match &pool {
-        Pool::Postgres(pool) if postgres::run(way, pool, &mut task).await? => {}
-        Pool::Postgres(pool) => on_postgres(way, pool, &mut task).await?,
-        Pool::MySql(pool) => on_mysql(way, pool, &mut task).await?,
-        Pool::Sqlite(pool) => on_sqlite(way, pool, &mut task).await?,
+pub(crate) async fn run(way: Way, sources: Sources, mut task: Task) -> Result<Task> {
+    match &sources {
+        Sources::Postgres(workers) if postgres::run(way, workers.pool(), &mut task).await? => {}
+        Sources::Postgres(workers) => on_postgres(way, workers, &mut task).await?,
+        Sources::MySql(workers) => on_mysql(way, workers, &mut task).await?,
+        Sources::Sqlite(workers) => on_sqlite(way, workers, &mut task).await?,
     }
     Ok(task)
 }
@@ -27,7 +46,7 @@ pub(crate) async fn run(way: Way, pool: Pool, mut task: Task) -> Result<Task> {
 /// The ways that every database has.
 macro_rules! ways {
     ($name:ident, $database:ty, $connection:ty, $begin:literal, $claim:expr, $effect:expr, $event:expr) => {
-        async fn $name(way: Way, pool: &sqlx::Pool<$database>, task: &mut Task) -> Result<()> {
+        async fn $name(way: Way, workers: &Workers<$database>, task: &mut Task) -> Result<()> {
             #[idempotent(key = id, consumer = "bench")]
             async fn handler(#[tx] tx: &mut $connection, id: &str, account: i32) -> sqlx::Result<()> {
                 sqlx::query($effect).bind(account).execute(tx).await.map(drop)
@@ -69,6 +88,7 @@ macro_rules! ways {
                 tx.commit().await
             }
 
+            let pool = workers.pool();
             let mut worker = Worker::new(pool);
             let memory = Memory::new(pool, 10_000, Duration::from_secs(30));
             let mut held = match way {
@@ -84,6 +104,12 @@ macro_rules! ways {
                     (Way::Publishing, _) => _ = publishing(pool, id, account).await?,
                     (Way::PublishingByHand, _) => _ = inserting(pool, id, account).await?,
                     (Way::Worker, _) => _ = handler(&mut worker, id, account).await?,
+                    (Way::Workers, _) => _ = handler(workers.clone(), id, account).await?,
+                    (Way::WorkersInTasks, _) => {
+                        let workers = workers.clone();
+                        let id = id.to_owned();
+                        _ = tokio::spawn(async move { handler(workers, &id, account).await }).await??;
+                    }
                     (Way::Memory, _) => _ = handler(&memory, id, account).await?,
                     (Way::ClaimOnly, _) => _ = sqlx::query($claim).bind(id).execute(pool).await?,
                     _ => bail!("`{}` is measured on PostgreSQL only", way.name()),

@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 
 use crate::cpu::Threads;
 use crate::database::{Pool, on};
-use crate::deliver;
+use crate::deliver::{self, Sources};
 use crate::task::{Clock, Ids, Task, WARM_UP};
 use crate::way::Way;
 
@@ -51,10 +51,11 @@ impl Contender {
             barrier: Barrier::new(self.tasks as usize + 1),
             end: OnceLock::new(),
         });
+        let sources = Sources::new(&self.pool, self.tasks);
         let mut running = JoinSet::new();
         for number in 0..self.tasks {
             let task = Task::new(Arc::clone(&clock), self.ids, i32::try_from(number)? * 100);
-            running.spawn(deliver::run(self.way, self.pool.clone(), task));
+            running.spawn(deliver::run(self.way, sources.clone(), task));
         }
         let ([server, client], tasks) = tokio::try_join!(self.time(&clock, length), async {
             let mut tasks = Vec::new();
@@ -146,7 +147,13 @@ mod tests {
             let scratch = Scratch::new(kind).await?;
             let mut ways = crate::suites::singles(kind);
             on!(&scratch.pool, |pool| idem::Outbox::new(pool).migrate().await?);
-            ways.extend([Way::Memory, Way::Publishing, Way::PublishingByHand]);
+            ways.extend([
+                Way::Workers,
+                Way::WorkersInTasks,
+                Way::Memory,
+                Way::Publishing,
+                Way::PublishingByHand,
+            ]);
             if kind == Kind::Postgres {
                 ways.extend(Way::BATCHES);
             }

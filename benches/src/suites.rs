@@ -112,7 +112,7 @@ async fn pair(report: &mut Report, scratch: &Scratch) -> Result<()> {
             delay: Duration::from_micros(delay.into()),
             ..Setup::of(tasks)
         };
-        let ways = [Way::ByHand, Way::Pool, Way::Held];
+        let ways = [Way::ByHand, Way::Pool, Way::Held, Way::Workers, Way::WorkersInTasks];
         report
             .compare(delay, &contenders(scratch, setup, &ways, Ids::Ordered)?)
             .await?;

@@ -10,6 +10,9 @@ pub(crate) enum Way {
     Pool,
     Held,
     Worker,
+    Workers,
+    /// Each message has a task of its own.
+    WorkersInTasks,
     Memory,
     Publishing,
     /// The handler inserts an event's row itself, with a prepared statement.
@@ -34,6 +37,8 @@ impl Way {
             Self::Pool => "idem on a pool",
             Self::Held => "idem on a held connection",
             Self::Worker => "idem on a worker",
+            Self::Workers => "idem on workers",
+            Self::WorkersInTasks => "idem on workers, with a task for each message",
             Self::Memory => "idem from memory",
             Self::Publishing => "idem on a pool with one event",
             Self::PublishingByHand => "idem on a pool with a prepared INSERT",

@@ -9,6 +9,7 @@
 mod fits;
 mod logs;
 mod parameters;
+mod workers;
 
 use idem_tests::Fixture;
 use sqlx::{PgConnection, PgPool, Postgres};

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use idem::delivery::Workers;
 use idem::{Unprepared, Worker};
 use idem_tests::consuming::until;
 use idem_tests::{Proxy, Wire};
@@ -105,6 +106,11 @@ async fn p5_a_call_dropped_in_a_slow_query_or_a_lock_wait_ends_it_from_every_sou
     }
     test.assert_statement_ends(LOCK_OTHER_ROW, async |id, blocker| {
         assert_processed(plain(Unprepared(pool), id, blocker).await);
+    })
+    .await;
+    let workers = Workers::new(pool, 1);
+    test.assert_statement_ends(LOCK_OTHER_ROW, async |id, blocker| {
+        assert_processed(plain(workers.clone(), id, blocker).await);
     })
     .await;
     let mut worker = Worker::new(pool);

@@ -30,6 +30,7 @@ mod schema;
 mod tx;
 mod unfit_value;
 mod worker;
+mod workers;
 
 pub(crate) use idem::{Claimed, Delivery, Error, Outcome};
 pub(crate) use idem_tests::Fixture;
