@@ -1,6 +1,6 @@
 //! Runs the three steps of the attribute: parse, check, and print the expansion.
 
-use proc_macro2::TokenStream;
+use proc_macro2::{TokenStream, TokenTree};
 use quote::quote;
 use syn::spanned::Spanned as _;
 use syn::{ItemFn, ReturnType, Type};
@@ -19,7 +19,12 @@ pub(crate) fn idempotent(args: TokenStream, item: &TokenStream) -> TokenStream {
     let args_as_written = args.clone();
     let mut args = args::parse(args, &mut errors);
     let Some(function) = handler::parse(item, &mut errors) else {
-        // The item is not a function, so print it unchanged after the errors.
+        // The item cannot be rewritten, so print it after the errors.
+        let item = if errors.is_empty() {
+            with_syntax_error(item)
+        } else {
+            item.clone()
+        };
         let errors = errors.into_compile_error();
         return quote!(#errors #item);
     };
@@ -68,6 +73,23 @@ pub(crate) fn effect(item: &TokenStream) -> TokenStream {
     errors.at_attribute(item.span(), handler::misplaced::EFFECT);
     let errors = errors.into_compile_error();
     quote!(#errors #item)
+}
+
+/// Prints a function whose signature has a syntax error, as while someone is typing, so that only this error is shown.
+///
+/// A later rustc may accept a signature that syn cannot parse. The function must not then run without its claim, so its
+/// body gets a constant that fails the build, but only once there is no other error.
+fn with_syntax_error(item: &TokenStream) -> TokenStream {
+    let mut head: Vec<TokenTree> = item.clone().into_iter().collect();
+    let body = head.pop();
+    quote! {
+        #(#head)* {
+            const {
+                ::core::panic!("`#[idempotent]` cannot parse this signature; write it without new syntax, or upgrade idem")
+            };
+            #body
+        }
+    }
 }
 
 /// Prints a function that cannot be expanded, so that editors still see it. Adds a missing `async` or lifetime, so that

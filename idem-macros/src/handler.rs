@@ -25,7 +25,8 @@ pub(crate) struct Handler {
     pub(crate) effects: Vec<Effect>,
 }
 
-/// Parses the item under the attribute. Reports an error and returns `None` if it is not a function with a body.
+/// Parses the item under the attribute. Reports an error and returns `None` if it is not a function with a body. A
+/// syntax error in a function's signature gives `None` too, but is left to the compiler to report.
 pub(crate) fn parse(item: &TokenStream, errors: &mut Errors) -> Option<ItemFn> {
     if let Some(function) = syn::parse2(item.clone()).ok().or_else(|| with_unparsed_body(item)) {
         return Some(function);
@@ -37,11 +38,23 @@ pub(crate) fn parse(item: &TokenStream, errors: &mut Errors) -> Option<ItemFn> {
         );
         return None;
     }
+    if looks_like_function(item) {
+        return None;
+    }
     errors.at(
         item.clone().into_iter().next().map_or_else(TokenStream::new, ToTokens::into_token_stream),
         "`#[idempotent]` goes on a function or method, whose body it runs in a transaction; write it above `async fn add_credits(tx: &mut PgConnection, event: &OrderPaid) -> Result<(), sqlx::Error> { .. }`",
     );
     None
+}
+
+/// Whether the tokens have the outline of a function: `fn`, a name, and a body at the end.
+fn looks_like_function(item: &TokenStream) -> bool {
+    let tokens: Vec<TokenTree> = item.clone().into_iter().collect();
+    let is_name =
+        |pair: &[TokenTree]| matches!(pair, [TokenTree::Ident(keyword), TokenTree::Ident(_)] if keyword == "fn");
+    let has_body = matches!(tokens.last(), Some(TokenTree::Group(body)) if body.delimiter() == Delimiter::Brace);
+    has_body && tokens.windows(2).any(is_name)
 }
 
 /// Parses a function whose body has a syntax error, as while someone is typing, and keeps that body as it is. rustc then

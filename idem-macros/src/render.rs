@@ -362,10 +362,20 @@ impl DeliveryPrinter<'_> {
         quote_spanned!(spans.start=> loop #run_again)
     }
 
-    /// Returns the name of the variable that holds the encoded message or batch. The runtime's function that turns it
-    /// into a request has the same name.
+    /// Returns the name of the variable that holds the encoded message or batch.
     fn message(&self) -> Ident {
         own(if self.args.has("each") { "messages" } else { "message" })
+    }
+
+    /// Generates the call that turns the encoded message or batch into a request.
+    fn request(&self) -> TokenStream {
+        let private = self.runtime.path();
+        let message = self.message();
+        if self.args.has("each") {
+            quote!(#private::messages(&#message))
+        } else {
+            quote!(#private::message(&#message))
+        }
     }
 
     /// Generates the codec for the handler's value: the variable `codec` with `replay`, and otherwise `None`.
@@ -442,7 +452,7 @@ impl DeliveryPrinter<'_> {
         let failed = own("failed");
         let ended = own("ended");
         let delivery = own("delivery");
-        let message = self.message();
+        let request = self.request();
         let codec = self.codec();
 
         // In a batch, rebind the parameter to the messages that are not duplicates.
@@ -473,7 +483,7 @@ impl DeliveryPrinter<'_> {
         // `begin` takes a connection, begins a transaction, and claims the message. It returns `Err` with the final result
         // if the body must not run, and otherwise a `delivery` that holds the open transaction.
         quote! {
-            match #runs.begin(#source, #private::#message(&#message), #failed, #codec).await {
+            match #runs.begin(#source, #request, #failed, #codec).await {
                 #private::Err(#ended) => #ended,
                 #private::Ok(mut #delivery) => {
                     #fresh

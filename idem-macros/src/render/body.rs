@@ -64,7 +64,7 @@ pub(super) fn about_error(function: &str, others: &TokenStream, result: &Type, r
 pub(super) fn spawn_hint(result: &Type, runtime: &RuntimePath) -> TokenStream {
     let private = runtime.path();
     let failed = own("failed");
-    let hint = own_at("_spawn_hint", types::error_of_result(result).unwrap_or(result).span());
+    let hint = own_at("spawn_hint", types::error_of_result(result).unwrap_or(result).span());
     quote!(let #hint = #private::spawn_hint(#failed);)
 }
 

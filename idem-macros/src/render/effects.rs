@@ -316,5 +316,5 @@ pub(super) fn proof(effect: &Effect, args: &Args, runtime: &RuntimePath) -> Toke
 
 /// Returns the name of the constant that holds the effect's provider.
 pub(super) fn constant(effect: &Effect) -> Ident {
-    own(&format!("__IDEM_PROVIDER_{}", effect.place))
+    own(&format!("IDEM_PROVIDER_{}", effect.place))
 }

@@ -105,7 +105,7 @@ pub(super) fn located(batch: &Batch) -> Ident {
 fn fingerprint(args: &Args, runtime: &RuntimePath) -> Option<TokenStream> {
     let fingerprint = args.fingerprint.as_ref()?;
     let content = encoded("fingerprint", "content", fingerprint, runtime);
-    Some(quote_spanned!(fingerprint.span()=> .fingerprint(#content)))
+    Some(quote!(.fingerprint(#content)))
 }
 
 fn time(args: &Args, runtime: &RuntimePath) -> Option<TokenStream> {
@@ -159,9 +159,8 @@ fn call(function: &str, argument: &Expr, runtime: &RuntimePath) -> TokenStream {
 }
 
 fn call_with(function: &str, argument: &TokenStream, span: Span, runtime: &RuntimePath) -> TokenStream {
-    let private = runtime.at(span);
-    let function = Ident::new(function, span);
-    quote_spanned!(span=> #private::#function(#argument))
+    let function = runtime.function_at(function, span);
+    quote_spanned!(span=> #function(#argument))
 }
 
 /// The expression without its parentheses.

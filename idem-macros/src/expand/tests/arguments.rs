@@ -3,15 +3,17 @@
 
 use super::*;
 
-/// An expansion without whitespace, in which `P` stands for the path of the runtime.
+/// An expansion without whitespace, in which `P` stands for the path of the runtime. What is only there for editors
+/// is left out: the underscores before variables, and the empty `::<>`.
 pub(super) fn expansion(attribute: &str, handler: &str) -> String {
     let expanded = idempotent(args(attribute), &handler.parse().unwrap());
     assert_eq!(messages(expanded.clone()), [""; 0], "{attribute}");
-    without_blanks(&expanded).replace("::idem::__private", "P")
+    without_blanks(&expanded).replace("::idem::private", "P")
 }
 
 fn without_blanks(tokens: &TokenStream) -> String {
-    tokens.to_string().split_whitespace().collect()
+    let text: String = tokens.to_string().split_whitespace().collect();
+    text.replace("__", "").replace("::<>", "")
 }
 
 pub(super) fn contains(expanded: &str, parts: &[TokenStream]) {
