@@ -109,10 +109,12 @@ pub enum Error {
     Combination(&'static str),
 
     /// The message was already processed with different content: its `fingerprint` differs from that of an earlier
-    /// delivery with the same key or the same business key. The producer has used a key twice. Permanent. Over HTTP,
+    /// delivery with the same key or the same business key. The producer has used a key twice, or the fingerprint has a
+    /// `HashSet` or another collection without a fixed order. Permanent. Over HTTP,
     /// the response is 422 (<https://datatracker.ietf.org/doc/draft-ietf-httpapi-idempotency-key-header/>).
     #[error(
-        "a message with the same key (or business key) but different content was already processed, so this one is not a redelivery of it; the producer has used a key twice: send the message to the dead letters"
+        "a message with the same key (or business key) but different content was already processed, so this one is not a redelivery of it; the producer has used a key twice: send the message to the dead letters; {}",
+        advice::UNORDERED
     )]
     Mismatch,
 

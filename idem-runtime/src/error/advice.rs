@@ -1,10 +1,11 @@
-//! Advice on a handler's error that made its message fail for good, although the handler is probably at fault.
+//! Advice on a handler's error for which the handler, and not the message, is probably at fault.
 //!
 //! Advice only changes what logs and dead letters say. It never decides whether an error is transient.
 
 use std::error::Error as StdError;
 
 use crate::error::chain::{downcast, links};
+use crate::error::pool;
 use crate::error::transient::has_no_known_cause;
 
 pub(crate) const NO_CAUSE: &str = "idem sees no cause behind this error, so it is permanent unless the service or the policy \
@@ -14,7 +15,15 @@ pub(crate) const NO_CAUSE: &str = "idem sees no cause behind this error, so it i
 const LEVEL: &str = "the handler already runs in a transaction, whose first statement is the claim; to choose its level, \
     add `isolation = \"serializable\"` or another level to `#[idempotent(..)]`";
 
-pub(crate) const ALL: [&str; 2] = [NO_CAUSE, LEVEL];
+const POOL: &str = "if this is the handler's own pool, the handler waited for a second connection while it held one, and \
+    so may every call that runs beside it; read and write through the handler's transaction, or keep the number of calls \
+    at a time below the size of the pool";
+
+pub(crate) const UNORDERED: &str = "but if the `fingerprint` has a `HashSet` or another set without a fixed order, true \
+    redeliveries fail like this too: use a `BTreeSet`, or sort it";
+
+/// The advice that a dead letter can have.
+pub(crate) const ALL: [&str; 3] = [NO_CAUSE, LEVEL, UNORDERED];
 
 /// How sqlx's errors of the database and of the connection begin, in `Display` and in `Debug`.
 const SQLX_TEXTS: [&str; 7] = [
@@ -29,6 +38,14 @@ const SQLX_TEXTS: [&str; 7] = [
 
 /// Returns the advice for the log.
 pub(crate) fn for_log(error: &(dyn StdError + 'static)) -> Option<&'static str> {
+    if matches!(pool::source(error), Some(sqlx::Error::PoolTimedOut)) {
+        return Some(POOL);
+    }
+    for_permanent(error)
+}
+
+/// Returns the advice for an error that makes its message fail for good.
+fn for_permanent(error: &(dyn StdError + 'static)) -> Option<&'static str> {
     if sets_level(error) {
         Some(LEVEL)
     } else if has_no_known_cause(error) {
@@ -41,7 +58,7 @@ pub(crate) fn for_log(error: &(dyn StdError + 'static)) -> Option<&'static str> 
 /// Returns the advice to store with the error's `text`, if there is evidence that it applies. A handler's own verdict,
 /// such as "no such account", has no cause either, and its dead letter keeps exactly that text.
 pub(crate) fn for_letter(error: &(dyn StdError + 'static), text: &str) -> Option<&'static str> {
-    let advice = for_log(error)?;
+    let advice = for_permanent(error)?;
     let is_evident = advice == LEVEL || SQLX_TEXTS.iter().any(|words| text.contains(words));
     if is_evident { Some(advice) } else { None }
 }

@@ -19,12 +19,14 @@ pub struct BodyError {
 }
 
 impl BodyError {
-    /// An error that has no source, and whose own type says nothing.
-    pub(crate) const WITHOUT_CAUSE: Self = Self {
-        is_transient: Some(false),
-        stale: None,
-        advice: Some(advice::NO_CAUSE),
-    };
+    /// Classifies an error that may borrow, and so cannot be downcast, by its source. Without a source, as behind
+    /// `#[error(transparent)]`, its text is all that `is_transient` can go by too.
+    pub(crate) fn from_borrowing(error: &dyn StdError) -> Self {
+        match error.source() {
+            Some(source) => Self::from_error(source),
+            None => Self::from_error(&*Box::<dyn StdError>::from(error.to_string())),
+        }
+    }
 
     pub(crate) fn from_error(error: &(dyn StdError + 'static)) -> Self {
         Self {

@@ -63,7 +63,7 @@ macro_rules! step {
 step! { Whole, Shared, Decisive, |error| BodyError::from_error(error) }
 step! { Shared, Boxed, AsRef<dyn StdError + Send + Sync>, |error| BodyError::from_error(error.as_ref()) }
 step! { Boxed, Sources, AsRef<dyn StdError>, |error| BodyError::from_error(error.as_ref()) }
-// This step classifies only the error's source, because downcasting the error itself would need a `'static` bound.
+// This step classifies only the error's source or text, because downcasting the error itself would need a `'static` bound.
 // Method resolution ignores lifetimes, so it would pick such a step even for a generic handler without that bound,
 // which would then fail to compile.
-step! { Sources, Opaque, StdError, |error| error.source().map_or(BodyError::WITHOUT_CAUSE, BodyError::from_error) }
+step! { Sources, Opaque, StdError, |error| BodyError::from_borrowing(error) }

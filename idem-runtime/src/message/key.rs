@@ -74,9 +74,13 @@ use std::sync::Arc;
 ///     }
 /// }
 /// ```
+#[cfg_attr(
+    not(feature = "uuid"),
+    diagnostic::on_unimplemented(note = "for a `Uuid`, add `\"uuid\"` to idem's features in Cargo.toml")
+)]
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot be the key of a message",
-    label = "this key is a `{Self}`; a key is a string, an integer, a `Uuid` (feature `uuid`), bytes, or a tuple of these",
+    label = "this key is a `{Self}`; a key is a string, an integer, a `Uuid`, bytes, or a tuple of these",
     note = "for a struct, name the field that identifies the message, as in `key = \"event.id\"`, or implement `idem::Key` for a newtype around an id",
     note = "for an `Option`, all messages without an id would count as one; decide what identifies them, refuse them before the handler, or add a `business_key`",
     note = "floats, `bool` and `()` do not identify a message: many messages share a value, or equal values differ in their bits"
@@ -347,10 +351,14 @@ fn part_of(part: usize) -> String {
 
 /// A [`Key`], or an `Option` of one for producers that may omit the id. Accepted only together with a business key,
 /// which then identifies the message.
+#[cfg_attr(
+    not(feature = "uuid"),
+    diagnostic::on_unimplemented(note = "for a `Uuid`, add `\"uuid\"` to idem's features in Cargo.toml")
+)]
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot be the key of a message",
     label = "this key is a `{Self}`; with a business key, it must be a `Key` or an `Option` of one",
-    note = "a key is a string, an integer, a `Uuid` (feature `uuid`), bytes, or a tuple of these; name the field that identifies the message, as in `key = \"event.id\"`"
+    note = "a key is a string, an integer, a `Uuid`, bytes, or a tuple of these; name the field that identifies the message, as in `key = \"event.id\"`"
 )]
 pub trait OptionalKey {
     /// Encodes the key into its stored form. Returns `None` if the message has no key.

@@ -157,6 +157,15 @@ mod tests {
     }
 
     #[test]
+    fn a_mismatch_names_unordered_sets_and_stays_in_the_group_of_its_stored_letters() {
+        let stored = "a message with the same key (or business key) but different content was already processed, so this \
+            one is not a redelivery of it; the producer has used a key twice: send the message to the dead letters";
+        let text = crate::Error::Mismatch.to_string();
+        assert!(text.contains("`HashSet`"), "{text}");
+        assert_eq!(id(&text), id(stored));
+    }
+
+    #[test]
     fn the_pattern_of_an_error_hides_its_values_but_keeps_names_and_http_statuses() {
         for (error, expected) in [
             ("no account 17 for ann@example.org", "no account ? for ?"),

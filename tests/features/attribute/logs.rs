@@ -2,7 +2,9 @@
 //!
 //! Subscribers, stderr and warnings that are given once belong to a whole process, so each scenario runs in its own.
 
+use std::io::Write as _;
 use std::process::Command;
+use std::time::Duration;
 
 use idem::idempotent;
 use idem_tests::{Fixture, Server};
@@ -203,4 +205,68 @@ async fn scenario_keys_only_resemble_missing_ids() {
 #[test]
 fn p18_a_first_delivery_a_nil_tenant_and_a_versioned_entity_get_no_warning_about_placeholders() {
     assert_eq!(stderr_of("scenario_keys_only_resemble_missing_ids", false), "");
+}
+
+#[derive(Debug, thiserror::Error)]
+enum Transparent {
+    #[error(transparent)]
+    Database(#[from] sqlx::Error),
+    #[error(transparent)]
+    Elapsed(#[from] tokio::time::error::Elapsed),
+}
+
+impl From<idem::Error> for Transparent {
+    fn from(error: idem::Error) -> Self {
+        sqlx::Error::from(error).into()
+    }
+}
+
+#[idempotent(key = "id", consumer = "second-connection", allow_pool)]
+async fn read_through_pool(_tx: &mut PgConnection, id: u32, pool: &sqlx::PgPool) -> sqlx::Result<()> {
+    pool.acquire().await.map(drop)
+}
+
+#[idempotent(key = "id", consumer = "transparent")]
+async fn fail_with(_tx: &mut PgConnection, id: u32, error: Transparent) -> Result<(), Transparent> {
+    Err(error)
+}
+
+#[tokio::test]
+async fn scenario_a_body_waits_for_the_only_connection_and_others_fail_behind_a_transparent_error() {
+    subscribe_if_asked();
+    let (fixture, pool) = database().await;
+    let options = fixture.options(1).acquire_timeout(Duration::from_secs(3));
+    let small = options.connect(&fixture.url).await.unwrap();
+    read_through_pool(&small, 1, &small).await.unwrap_err();
+
+    let elapsed = tokio::time::timeout(Duration::ZERO, std::future::pending::<()>()).await;
+    let errors = [
+        sqlx::Error::PoolTimedOut.into(),
+        sqlx::Error::PoolClosed.into(),
+        elapsed.unwrap_err().into(),
+        sqlx::Error::RowNotFound.into(),
+    ];
+    for error in errors {
+        let error = fail_with(&pool, 1, error).await.unwrap_err();
+        // The test's own `eprintln!` would be captured.
+        writeln!(std::io::stderr(), "is {}", idem::is_transient(&error)).unwrap();
+    }
+}
+
+#[test]
+fn the_log_explains_a_bodys_pool_timeout_and_agrees_with_is_transient_behind_a_transparent_error() {
+    let log = stderr_of(
+        "scenario_a_body_waits_for_the_only_connection_and_others_fail_behind_a_transparent_error",
+        true,
+    );
+    let failures: Vec<&str> = log.lines().filter(|line| line.contains("delivery failed")).collect();
+    let has_advice = failures.iter().map(|line| line.contains("a second connection"));
+    assert_eq!(Vec::from_iter(has_advice), [true, true, false, false, false], "{log}");
+
+    let verdicts: Vec<&str> = log.lines().filter_map(|line| line.strip_prefix("is ")).collect();
+    assert_eq!(verdicts[..2], ["true", "true"]);
+    for (line, verdict) in failures[1..].iter().zip(verdicts) {
+        assert!(line.contains(&format!("transient={verdict}")), "{line}");
+        assert_eq!(line.contains("WARN"), verdict == "true", "{line}");
+    }
 }

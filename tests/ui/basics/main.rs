@@ -7,3 +7,10 @@
 fn common_mistakes_fail_to_compile_with_the_expected_errors() {
     trybuild::TestCases::new().compile_fail("cases/*.rs");
 }
+
+/// The suite `ui` cannot have these, because its other cases turn the features on.
+#[cfg(feature = "pinned-rust")]
+#[test]
+fn a_type_whose_feature_is_off_gets_that_feature_as_its_first_remedy() {
+    trybuild::TestCases::new().compile_fail("without_features/*.rs");
+}
