@@ -7,7 +7,7 @@
 //! | To | Use | Or, if |
 //! |---|---|---|
 //! | handle a message once | [`#[idempotent]`](macro@idempotent) on `&pool` | the consumer's name is only known at run time: [`once`](once()); you need options with that: [`Delivery`]; you must commit yourself: [`claim`](claim()) |
-//! | save round trips in your own loop | a [`Worker`] in place of `&pool` | the work is one statement on PostgreSQL: `Delivery::execute`; the same duplicates keep arriving: `Memory` |
+//! | save round trips in your own loop | a [`Worker`] in place of `&pool` | each message has its own task: [`Workers`](delivery::Workers); the work is one statement on PostgreSQL: `Delivery::execute`; the same duplicates keep arriving: `Memory` |
 //! | let messages share a transaction | the argument `coalesce` | one statement can do the work for many: the argument `each`, called through [`batch`](batch()); you cannot use the attribute: [`Batch`]; your own writes must commit with them: [`begin`](begin()) |
 //! | consume from a broker | `Service::broker` | you need an order or other settings: `Service::broker_with`; the queue has its own routes: `Service::consume`; you run no service: `Consumer::run` |
 #![cfg_attr(docsrs, feature(doc_cfg))]

@@ -44,10 +44,13 @@ async fn credit(tx: &mut PgConnection, id: &str) -> sqlx::Result<()> {
 }
 
 #[tokio::test]
-async fn a_worker_a_single_statement_and_the_cache_each_credit_once() -> anyhow::Result<()> {
+async fn workers_a_worker_a_single_statement_and_the_cache_each_credit_once() -> anyhow::Result<()> {
     let db = crate::sandbox::open().await?;
     let pool = db.pool.clone();
     idem::migrate(&pool).await?;
+
+    let workers = idem::delivery::Workers::new(&pool, 8); // once, beside the pool; holds at most 8 connections
+    credit(workers.clone(), "evt-0").await?;
 
     let mut worker = idem::Worker::new(&pool);
     for id in ["evt-1", "evt-2", "evt-1"] {
@@ -65,5 +68,5 @@ async fn a_worker_a_single_statement_and_the_cache_each_credit_once() -> anyhow:
     let memory = idem::Memory::new(&pool, 100_000, Duration::from_secs(30));
     assert!(credit(&memory, "evt-4").await?.is_processed());
     assert!(credit(&memory, "evt-4").await?.is_duplicate());
-    db.close_with(40).await
+    db.close_with(50).await
 }

@@ -67,6 +67,7 @@ use crate::util::sqlx_internals::{nesting, timeout};
 /// | If | Use | Round trips for one UPDATE on PostgreSQL |
 /// |---|---|---|
 /// | requests arrive on any task | `&pool` | 4, and the pool's 2 pings |
+/// | each message has a task, and several run at once | a clone of [`Workers`](crate::delivery::Workers) | 3 |
 /// | a task loops over messages | a worker | 3 |
 /// | many calls wait at once | `coalesce` | 2, and a share of the group's |
 /// | many messages have already arrived | a batch on a worker | 3 for the whole batch |
