@@ -44,11 +44,26 @@ pub(crate) fn stored(error: &str) -> String {
 /// The text with `?` for what usually differs between messages: quoted values, and words with a digit or an `@`.
 /// An HTTP status stays, since 402 and 503 call for different remedies.
 pub(crate) fn pattern(error: &str) -> String {
-    pattern_keeping(error, is_status)
+    pattern_without_route(error).unwrap_or_else(|| pattern_keeping(error, is_status))
+}
+
+/// Returns the pattern of the error of a message that has no route. It keeps the message's type, because each type needs a
+/// route of its own, but hides the parts of the type that may be ids.
+fn pattern_without_route(error: &str) -> Option<String> {
+    const SEPARATORS: [char; 5] = ['.', ':', '/', '`', ' '];
+    let (_, rest) = error.strip_prefix("no route of `")?.split_once("` matches the type ")?;
+    let mut pattern = "no route of ? matches the type ".to_owned();
+    for part in rest.split_inclusive(SEPARATORS) {
+        let word = part.trim_end_matches(SEPARATORS);
+        let is_value = word.contains(|c: char| c.is_numeric() || c == '@');
+        pattern.push_str(if is_value { "?" } else { word });
+        pattern.push_str(&part[word.len()..]);
+    }
+    Some(shortened(&pattern, MAX_PATTERN_BYTES))
 }
 
 /// Returns the pattern (the error's text with `?` for its variable parts) of a stored error group, given one of its
-/// errors. Earlier releases replaced HTTP statuses with `?` too, so their groups may mix statuses.
+/// errors. Earlier releases replaced HTTP statuses and types without a route with `?` too, so their groups may mix those.
 pub(crate) fn pattern_of(group: &str, error: &str) -> String {
     let earlier = pattern_keeping(error, |_, _| false);
     if hash(&earlier) == group {
