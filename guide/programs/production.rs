@@ -1,5 +1,5 @@
 //! The settings that the production checklist shows. They are only compiled.
-#![expect(dead_code, reason = "this function only builds a service")]
+#![expect(dead_code, reason = "nothing calls these functions")]
 
 use idem::prelude::*;
 use sqlx::postgres::PgPoolOptions;
@@ -10,4 +10,8 @@ async fn service(url: &str) -> sqlx::Result<Service<Postgres>> {
         .version(env!("CARGO_PKG_VERSION"))
         .reserve(8) // deliveries use at most 12 connections
         .admin("0.0.0.0:9090"))
+}
+
+fn log_only_warnings() {
+    tracing_subscriber::fmt().with_env_filter("info,idem=warn").init();
 }

@@ -151,12 +151,12 @@ pub(crate) enum Command {
         handler: Option<String>,
     },
 
-    /// Pause a consumer, or one of its handlers, on every replica
+    /// Pause a consumer or a handler on every replica
     ///
     /// Within five seconds, the replicas stop starting deliveries and replays. The pause lasts until `idem resume`, even
     /// across restarts. It only stops the processes that `idem status` lists. Without an inbox, a paused handler's messages
     /// wait as dead letters that are marked for replay; if the messages are ordered, they block the whole consumer instead.
-    #[command(after_help = "Example:\n  idem pause orders --handler mail --why 'wrong template, see the incident'")]
+    #[command(after_help = "Example:\n  idem pause --handler mail --why 'wrong template, see the incident'")]
     Pause {
         #[command(flatten)]
         target: PauseArgs,

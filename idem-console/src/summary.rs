@@ -3,6 +3,7 @@
 pub(crate) mod behind;
 mod concern;
 mod declarations;
+mod pauses;
 pub(crate) mod replicas;
 pub(crate) mod waiting;
 pub(crate) mod webhooks;

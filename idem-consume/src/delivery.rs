@@ -56,6 +56,7 @@ pub(crate) mod history;
 mod lagging;
 pub(crate) mod lanes;
 mod message;
+mod obstacle;
 mod order;
 #[cfg(feature = "opentelemetry")]
 pub(crate) mod otel;

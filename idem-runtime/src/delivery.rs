@@ -26,6 +26,8 @@ pub(crate) mod workers;
 
 #[doc(hidden)]
 pub use crate::backend::pool::shared_by_pool;
+#[doc(hidden)]
+pub use crate::backend::probe::Blocker;
 pub use crate::delivery::batch::{BatchMessage, ClaimedBatch};
 pub use crate::delivery::claim::{Claim, StoredValue};
 pub use crate::delivery::once::AsyncFunc;
@@ -33,6 +35,8 @@ pub use crate::delivery::outer::{Outer, begin_with};
 #[cfg(feature = "outbox")]
 pub use crate::delivery::publish::OpenTransaction;
 pub use crate::delivery::workers::Workers;
+#[doc(hidden)]
+pub use crate::features::attempts::alone::running_alone;
 #[doc(hidden)]
 pub use crate::features::http::{
     exchange::{Conclusion, Ending, Exchange},
@@ -43,4 +47,4 @@ pub use crate::features::http::{
 pub use crate::message::fingerprint::CompareStored;
 pub use crate::protocol::tenant::OfTenant;
 #[doc(hidden)]
-pub use crate::protocol::watchdog::{Abandoned, Watchdog};
+pub use crate::protocol::watchdog::{Abandoned, LockWaits, Watchdog};

@@ -1,5 +1,8 @@
 //! `idem inbox` shows the messages that wait in the database, runs them early, and drops them.
 
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+
 use idem::Backend;
 use idem::inbox::{Entry, Filter, Group, State};
 use idem::operator::{Disposition, InboxAction as Change};
@@ -7,7 +10,7 @@ use idem::replicas::Replicas;
 use serde_json::{Value, json};
 
 use super::action::{self, Outcome, actions, explain};
-use super::shared::confirm;
+use super::shared::{Bytes, beginning_with, confirm};
 use crate::args::{InboxAction, MessageChangeArgs};
 use crate::database::Database;
 use crate::failure::Failure;
@@ -32,12 +35,23 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, action: InboxActio
             let groups = Filter::all().groups(&database.pool).await.map_err(explain)?;
             status(&groups, &replicas(database).await)
         }
-        InboxAction::List { limit, filter } => {
+        InboxAction::List {
+            limit,
+            payloads: shows_payloads,
+            filter,
+        } => {
             let limit = limit as usize;
             let mut entries = filter.filter().list(&database.pool, limit + 1).await.map_err(explain)?;
             let has_more = entries.len() > limit;
             entries.truncate(limit);
-            list(&entries, has_more, &replicas(database).await)
+            let mut payloads = BTreeMap::new();
+            if shows_payloads {
+                for entry in &entries {
+                    let payload = entry.payload(&database.pool).await.map_err(explain)?;
+                    payloads.extend(payload.map(|payload| (entry.position, payload)));
+                }
+            }
+            list(&entries, &payloads, has_more, &replicas(database).await)
         }
         InboxAction::Run(args) => change(database, Change::Run, &args).await,
         InboxAction::Drop(args) => change(database, Change::Drop, &args).await,
@@ -117,8 +131,13 @@ fn status(groups: &[Group], replicas: &Replicas) -> Result<Report, Failure> {
 }
 
 /// Builds the output of `idem inbox list`, with a row for each waiting message. `replicas` has what the running
-/// processes report about themselves.
-fn list(entries: &[Entry], has_more: bool, replicas: &Replicas) -> Result<Report, Failure> {
+/// processes report about themselves. `payloads` has those that are to be shown, by position.
+fn list(
+    entries: &[Entry],
+    payloads: &BTreeMap<i64, Vec<u8>>,
+    has_more: bool,
+    replicas: &Replicas,
+) -> Result<Report, Failure> {
     let mut table = text::Table::new(&[
         ("position", Align::Right),
         ("id", Align::Left),
@@ -149,7 +168,7 @@ fn list(entries: &[Entry], has_more: bool, replicas: &Replicas) -> Result<Report
             due.as_deref().map(text::time).unwrap_or_default(),
             reason,
         ]);
-        document.push(json!({
+        let mut message = json!({
             "position": entry.position,
             "inbox": entry.queue,
             "id": entry.id,
@@ -161,10 +180,19 @@ fn list(entries: &[Entry], has_more: bool, replicas: &Replicas) -> Result<Report
             "error": entry.error,
             "held_up_by": entry.held_up_by,
             "obstacle": obstacle,
-        }));
+        });
+        if let Some(payload) = payloads.get(&entry.position) {
+            message["payload"] = json!(Bytes::new(payload));
+        }
+        document.push(message);
     }
 
     table.clip_last_column();
+    let mut table = table.to_string();
+    for (position, payload) in payloads {
+        let payload = beginning_with("`--json` has all of it", payload);
+        writeln!(table, "\nposition {position}:\n{}", payload.trim_end()).ok();
+    }
     let text = match entries.len() as u64 {
         0 => "no waiting message matches".to_owned(),
         shown if has_more => format!("{table}showing the first {}; raise `--limit` for more", count(shown)),

@@ -1,5 +1,7 @@
 //! `idem pause` and `idem resume` act on all replicas, and `idem dismiss` forgets those that are gone.
 
+mod handler;
+
 use std::collections::BTreeSet;
 
 use idem::Backend;
@@ -15,24 +17,36 @@ use crate::report::Report;
 use crate::text;
 
 const RIGHTS: &str = "SELECT, INSERT, UPDATE and DELETE on idem_pauses, and SELECT and DELETE on idem_processes";
+const DELAY: &str = "this takes effect on every replica within five seconds";
+const NOT_PAUSED: &str = "was not paused; `idem status` lists the pauses";
+const START_FIRST: &str = "start the service first; a service only reports its consumers if it has the tables that \
+    `idem migrate --letters` creates";
 
 pub(super) async fn pause<DB: Backend>(
     database: &Database<DB>,
     args: &PauseArgs,
     why: &str,
 ) -> Result<Report, Failure> {
-    let address = find(database, args).await?;
+    let Some(consumer) = &args.consumer else {
+        return handler::pause(database, args, why).await;
+    };
+    let replicas = Replicas::read(&database.pool).await.map_err(database.explain(RIGHTS))?;
+    let address = find(&replicas, consumer, args)?;
     let applied = actions(database).pause(&address, args.handler.as_deref(), why).await;
     let applied = applied.map_err(explain(database.explain(RIGHTS), &[]))?;
-    report(
-        args,
-        "paused; this takes effect on every replica within five seconds",
-        &applied,
-    )
+    let rest = args
+        .handler
+        .as_ref()
+        .and_then(|name| handler::still_runs(&replicas, &address, name));
+    report(args, &format!("paused; {DELAY}{}", rest.unwrap_or_default()), &applied)
 }
 
 pub(super) async fn resume<DB: Backend>(database: &Database<DB>, args: &PauseArgs) -> Result<Report, Failure> {
-    let address = find(database, args).await?;
+    let Some(consumer) = &args.consumer else {
+        return handler::resume(database, args).await;
+    };
+    let replicas = Replicas::read(&database.pool).await.map_err(database.explain(RIGHTS))?;
+    let address = find(&replicas, consumer, args)?;
     let applied = actions(database).resume(&address, args.handler.as_deref()).await;
     let applied = applied.map_err(explain(database.explain(RIGHTS), &[]))?;
     if applied.count(Disposition::Done) > 0 {
@@ -48,7 +62,7 @@ pub(super) async fn resume<DB: Backend>(database: &Database<DB>, args: &PauseArg
             &applied,
         );
     }
-    Ok(report(args, "was not paused; `idem status` lists the pauses", &applied)?.yes_if(false))
+    Ok(report(args, NOT_PAUSED, &applied)?.yes_if(false))
 }
 
 pub(super) async fn dismiss<DB: Backend>(database: &Database<DB>, service: Option<&str>) -> Result<Report, Failure> {
@@ -67,7 +81,7 @@ pub(super) async fn dismiss<DB: Backend>(database: &Database<DB>, service: Optio
 }
 
 fn report(args: &PauseArgs, result: &str, applied: &Applied) -> Result<Report, Failure> {
-    let name = text::shown(args.handler.as_ref().unwrap_or(&args.consumer));
+    let name = text::shown(args.handler.as_deref().or(args.consumer.as_deref()).unwrap_or_default());
     let document = json!({
         "consumer": args.consumer,
         "handler": args.handler,
@@ -78,19 +92,18 @@ fn report(args: &PauseArgs, result: &str, applied: &Applied) -> Result<Report, F
 }
 
 /// Finds the consumer that the arguments name. Fails with a list of choices if none or several match.
-async fn find<DB: Backend>(database: &Database<DB>, args: &PauseArgs) -> Result<Address, Failure> {
+fn find(replicas: &Replicas, consumer: &str, args: &PauseArgs) -> Result<Address, Failure> {
     // A consumer is identified by its address: its service, name and queue. Take those that processes report, and those
     // that are paused, so that a pause can be lifted although its process is gone.
-    let replicas = Replicas::read(&database.pool).await.map_err(database.explain(RIGHTS))?;
     let reported = replicas.consumers(&[]).into_iter().map(|summary| summary.address);
     let known: BTreeSet<Address> = reported
-        .chain(replicas.pauses.into_iter().map(|pause| pause.address))
+        .chain(replicas.pauses.iter().map(|pause| pause.address.clone()))
         .collect();
 
     // `--service` and `--queue` only have to match if they are given.
     let fits = |wanted: &Option<String>, actual: &String| wanted.as_ref().is_none_or(|wanted| wanted == actual);
     let is_meant = |address: &&Address| {
-        address.consumer == args.consumer && fits(&args.service, &address.service) && fits(&args.queue, &address.queue)
+        address.consumer == consumer && fits(&args.service, &address.service) && fits(&args.queue, &address.queue)
     };
 
     let meant: Vec<&Address> = known.iter().filter(is_meant).collect();
@@ -108,9 +121,7 @@ async fn find<DB: Backend>(database: &Database<DB>, args: &PauseArgs) -> Result<
     };
 
     let remedy = match &choices.iter().map(choice).collect::<Vec<_>>()[..] {
-        [] => "start the service first; a service only reports its consumers if it has the tables that \
-             `idem migrate --letters` creates"
-            .to_owned(),
+        [] => START_FIRST.to_owned(),
         choices => format!("choose from {}", text::list(choices)),
     };
 

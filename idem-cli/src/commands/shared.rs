@@ -161,6 +161,11 @@ impl<'b> Bytes<'b> {
 /// Returns the payload's first lines, indented so that they cannot be mistaken for the properties above them. `show` is
 /// the command that prints the whole payload with `--payload`.
 pub(super) fn beginning(show: &str, payload: &[u8]) -> String {
+    beginning_with(&format!("`{show} --payload` writes all of it"), payload)
+}
+
+/// Like [`beginning`], with a `hint` that says how to see the rest.
+pub(super) fn beginning_with(hint: &str, payload: &[u8]) -> String {
     let inflated = idem_console::inflated(payload);
     let mut out = if inflated.is_some() {
         "compressed with gzip, it holds:\n"
@@ -174,7 +179,7 @@ pub(super) fn beginning(show: &str, payload: &[u8]) -> String {
         writeln!(out, "  {line}").ok();
     }
     if payload.len() > BYTES || shown.lines().count() > LINES {
-        write!(out, "… `{show} --payload` writes all of it").ok();
+        write!(out, "… {hint}").ok();
     }
     out
 }

@@ -6,12 +6,12 @@ use maud::{Markup, html};
 
 use crate::app::App;
 use crate::pages::inbox::state_badge;
-use crate::pages::overview::pause::switch;
-use crate::pages::overview::schedules;
+use crate::pages::overview::pause::handler_switch;
+use crate::pages::overview::{concern, schedules};
 use crate::params::Params;
 use crate::problem::Problem;
 use crate::reply::{Answer, Reply};
-use crate::summary::behind;
+use crate::summary::{Concern, behind};
 use crate::text::{at_least, count, duration, microseconds, number, visible};
 use crate::view::chart;
 use crate::view::parts::{Tone, badge, data, fact, heading, message_link, name};
@@ -28,6 +28,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
         ));
     }
 
+    let concerns = Concern::of_handler(&replicas, handler);
     let title = html! {
         (name(handler))
         @if status.processes == 0 { " " (badge(Tone::Bad, "no process")) }
@@ -37,6 +38,12 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     let body = html! {
         div id="live" data-refresh="5" {
             (heading(Some((visit.url("/"), "Overview")), &title, &html! { a.button href=(letters) { "Dead letters" } }))
+            @if !concerns.is_empty() {
+                section.card id="attention" {
+                    h2 { "Needs attention" }
+                    ul.rows { @for one in &concerns { (concern(visit, one, &html! {})) } }
+                }
+            }
             (figures(&status))
             div.columns {
                 div { (running(visit, &status)) (waiting(visit, &replicas, handler, &status)) (errors(visit, &status)) }
@@ -136,7 +143,8 @@ fn call(visit: &Visit, call: &HandlerCall, after_age: &str) -> Markup {
     }
 }
 
-/// Renders the routes from each consumer, with the button that pauses the handler there, and the pauses that hold it.
+/// Renders the routes from each consumer, with the pauses that hold them, and for each service the button that pauses the
+/// handler.
 fn routes(visit: &Visit, replicas: &Replicas, handler: &str, status: &HandlerStatus) -> Markup {
     html! {
         section.card id="routes" {
@@ -154,7 +162,12 @@ fn routes(visit: &Visit, replicas: &Replicas, handler: &str, status: &HandlerSta
                                 }
                             }
                         }
-                        (switch(visit, replicas, address, Some(handler)))
+                    }
+                }
+                @for (service, sources) in replicas.sources_of(handler) {
+                    li {
+                        div.main { p.faint.small { "All sources of " (name(service)) } }
+                        (handler_switch(visit, service, handler, &sources))
                     }
                 }
             }

@@ -24,6 +24,11 @@ use crate::visit::Visit;
 const NOTHING: &str = "The message may not have arrived yet, its claim may have been pruned, or its handler may use \
     another key. Write the key as it is stored: the parts of a composite key are joined with `|`.";
 
+/// Has each place in which an erasure finds data, and a search for a text does not.
+const UNSEARCHED: &str = "It does not search within effects' requests and answers, stored results, errors, events' \
+    headers, archived dead letters or the audit log, so the text may still be stored there. To see or erase those, search \
+    for the key of their message.";
+
 /// Renders the result of a search for a message's id: a timeline of what is stored under that id, and the other rows
 /// that mention it.
 pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
@@ -58,7 +63,12 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
         div.columns {
             div {
                 @if !story.is_empty() { section.card { h2 { "Timeline" } (timeline::render(visit, &story, &replicas)) } }
-                @else if found.is_empty() { section.card { (empty(Tone::Info, "Nothing is stored under this id", NOTHING)) } }
+                @else if found.is_empty() {
+                    section.card {
+                        (empty(Tone::Info, "Nothing is stored under this id", NOTHING))
+                        p.pad { strong { "This search is not complete. " } (UNSEARCHED) }
+                    }
+                }
                 (found.card(visit, &replicas))
             }
             (not_kept(visit, &story))
@@ -103,6 +113,7 @@ fn not_kept(visit: &Visit, story: &Story) -> Markup {
     let bounds = mentions::bounds(visit);
     let mut notes = vec![
         bounds.as_str(),
+        UNSEARCHED,
         "A payload is only kept while the message waits in the inbox or is a dead letter, or if it was corrected.",
         "Duplicates are not recorded. After a dead letter is replayed, only the record of who marked it remains.",
         "Failures are only counted for handlers with `attempts`.",

@@ -145,7 +145,7 @@ fn attention(visit: &Visit, mut all: Vec<Concern>, report: Option<&Reading<Repor
         section.card id="attention" {
             @if !all.is_empty() {
                 div.head { h2 { "Needs attention" } (badge(Tone::Bad, &all.len().to_string())) }
-                ul.rows { @for concern in &all { (self::concern(visit, concern)) } }
+                ul.rows { @for concern in &all { (self::concern(visit, concern, &links(visit, concern))) } }
             } @else if is_complete && processes == Processes::Healthy {
                 (empty(Tone::Good, "Nothing needs attention", "Every process that reports is healthy, and nothing is stuck."))
             } @else if is_complete && processes == Processes::Stalled {
@@ -185,9 +185,9 @@ fn stalls_concern<'a>(loops: impl Iterator<Item = &'a Loop>) -> Option<Concern> 
     Some(Concern::new("stalled", what, "The list of loops below says why."))
 }
 
-/// Renders one problem in the card "Needs attention", with its cause, the next step, and a link to the page that shows
-/// more. Mild problems get a warning icon, and all others an error icon.
-fn concern(visit: &Visit, concern: &Concern) -> Markup {
+/// Renders one problem in the card "Needs attention", with its cause, the next step, and these links. Mild problems get
+/// a warning icon, and all others an error icon.
+pub(super) fn concern(visit: &Visit, concern: &Concern, links: &Markup) -> Markup {
     let is_mild = [
         "refused_events",
         "outbox_lag",
@@ -210,8 +210,18 @@ fn concern(visit: &Visit, concern: &Concern) -> Markup {
                 @if let Some(cause) = &concern.cause { p.reason { @if visit.shows_data() { (prose(&clipped(cause, 500))) } @else { (hidden()) } } }
                 p.faint { (prose(&concern.next_step)) }
             }
-            @if let Some((page, label)) = concern.page { a.button href=(visit.url(page)) { (label) } }
+            (links)
         }
+    }
+}
+
+/// Renders the links to the pages that show more about a problem.
+fn links(visit: &Visit, concern: &Concern) -> Markup {
+    html! {
+        @if let Some(handler) = &concern.handler {
+            a.button href=(visit.url_with("/handler", &Params::single("name", handler))) { "See the handler" }
+        }
+        @if let Some((page, label)) = concern.page { a.button href=(visit.url(page)) { (label) } }
     }
 }
 

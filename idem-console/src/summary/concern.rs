@@ -1,8 +1,12 @@
 //! One thing that needs attention.
 
 use idem::doctor::{Report, Severity};
+use idem::health::timeouts;
+use idem::replicas::Replicas;
 
-use crate::problem::Problem;
+use crate::problem::{Problem, capitalized};
+use crate::summary::replicas;
+use crate::summary::waiting::Waiting;
 
 /// Something that needs attention. Backticks in its texts mark code.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,6 +27,8 @@ pub struct Concern {
     pub next_step: String,
     /// The error behind it, if that is known. It may quote a message.
     pub cause: Option<String>,
+    /// The `consumer` of the handler that it is about, which `idem status --handler` takes.
+    pub handler: Option<String>,
     /// The command that shows more.
     pub command: &'static str,
     /// The console's page that shows more, and the label of its link.
@@ -42,6 +48,15 @@ impl Concern {
             .collect()
     }
 
+    /// Returns what the processes report about the handler with this `consumer`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_handler(replicas: &Replicas, handler: &str) -> Vec<Self> {
+        let mut concerns = replicas::concerns(replicas, &Waiting::default());
+        concerns.retain(|concern| concern.handler.as_deref() == Some(handler));
+        concerns
+    }
+
     pub(crate) fn from_problem(problem: &Problem) -> Self {
         let cause = problem.cause.as_ref().map(|cause| format!(" ({cause})"));
         let next_step = format!("{}{}", problem.remedy, cause.unwrap_or_default());
@@ -56,6 +71,7 @@ impl Concern {
             what,
             next_step: next_step.to_owned(),
             cause: None,
+            handler: None,
             command: "idem doctor",
             page: None,
         }
@@ -72,6 +88,19 @@ impl Concern {
 
     pub(super) fn because(self, cause: Option<String>) -> Self {
         Self { cause, ..self }
+    }
+
+    /// Like [`because`](Self::because), for the error of what looks like an outage.
+    pub(super) fn because_of_outage(mut self, error: Option<String>) -> Self {
+        if let Some(remedy) = error.as_deref().and_then(timeouts::remedy) {
+            self.next_step = format!("{}. {}", capitalized(remedy), self.next_step);
+        }
+        self.because(error)
+    }
+
+    pub(super) fn about(self, handler: Option<&String>) -> Self {
+        let handler = handler.cloned();
+        Self { handler, ..self }
     }
 
     pub(super) fn shown_by(self, command: &'static str, page: &'static str, label: &'static str) -> Self {

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use idem::health::thresholds::LAG;
-use idem::replicas::{Note, Pause, Process, Replicas, Unhandled};
+use idem::replicas::{Note, Process, Replicas, Unhandled};
 
 use crate::problem::capitalized;
 use crate::summary::concern::Concern;
 use crate::summary::waiting::Waiting;
-use crate::summary::webhooks;
+use crate::summary::{pauses, webhooks};
 use crate::text::{count, duration};
 
 /// Returns what needs an operator's attention in the status rows that the processes write: services that nobody runs,
@@ -38,7 +38,7 @@ pub(super) fn concerns(replicas: &Replicas, inbox: &Waiting) -> Vec<Concern> {
         all.push(Concern::new("silent_process", what, next_step).counting(silent, false));
     }
 
-    all.extend(replicas.pauses.iter().map(pause_concern));
+    all.extend(pauses::concerns(replicas));
 
     // `idem status` is the command that shows more about each of these.
     let shown = |concern| Concern {
@@ -91,23 +91,22 @@ fn stalls(replicas: &Replicas, inbox: &Waiting) -> Vec<Concern> {
         let oldest = notes.iter().max_by_key(|note| note.seconds)?;
         let time = duration(Duration::from_secs(oldest.seconds));
         let processes = processes(notes.len() as u64);
-        let concern = match stuck_handler(oldest) {
-            Some(handler) => Concern::new(
-                "stalled",
-                format!("The handler `{handler}` of `{service}` has been stuck for {time} in {processes}"),
-                "Its calls do not end. Give it a `timeout`, or a timeout to the client that it waits for. A restart \
-                 frees its places.",
-            ),
-            None => Concern::new(
-                "stalled",
-                format!("`{part}` of `{service}` has been stalled for {time} in {processes}"),
-                "It resumes automatically once the cause is fixed. A restart rarely helps.",
-            ),
+        let reason = Some(oldest.reason.clone());
+        let concern = if let Some(handler) = stuck_handler(oldest) {
+            let what = format!("The handler `{handler}` of `{service}` has been stuck for {time} in {processes}");
+            let next_step = "Its calls do not end. They may be waiting for a lock in the database, or for a client without \
+                a timeout. End the transaction that holds the lock, or give the handler or its client a `timeout`. A restart \
+                frees its places.";
+            with_obstacle(Concern::new("stalled", what, next_step), replicas, handler).because(reason)
+        } else {
+            let what = format!("`{part}` of `{service}` has been stalled for {time} in {processes}");
+            let next_step = "It resumes automatically once the cause is fixed. A restart rarely helps.";
+            Concern::new("stalled", what, next_step).because_of_outage(reason)
         };
         Some(
             concern
                 .counting(notes.len() as u64, false)
-                .because(Some(oldest.reason.clone())),
+                .about(oldest.consumer.as_ref()),
         )
     };
     let mut concerns: Vec<Concern> = stalls.into_iter().filter_map(concern).collect();
@@ -125,7 +124,10 @@ fn named_handlers(replicas: &Replicas) -> Vec<Concern> {
             let Some(attention) = &note.attention else { continue };
             let what = format!("In `{}`, {}", process.service, attention.what);
             let concern = Concern::new("handler", what.clone(), &attention.remedy);
-            concerns.insert(what, concern.because(Some(note.reason.clone())));
+            concerns.insert(
+                what,
+                concern.because(Some(note.reason.clone())).about(note.consumer.as_ref()),
+            );
         }
     }
     concerns.into_values().collect()
@@ -140,12 +142,24 @@ pub(crate) fn awaits_replay(replicas: &Replicas) -> bool {
     })
 }
 
+/// Returns the `consumer` of the handler that is stuck. Releases before 0.1.6 only report its function's name.
 fn stuck_handler(stall: &Note) -> Option<&str> {
     if stall.is_outage {
         None
     } else {
-        stall.handler.as_deref()
+        stall.consumer.as_deref().or(stall.handler.as_deref())
     }
+}
+
+/// Replaces the guesses in a concern about a handler's calls, if a process knows what they wait for.
+fn with_obstacle(mut concern: Concern, replicas: &Replicas, handler: &str) -> Concern {
+    let activities = replicas.live().flat_map(|process| &process.report.handlers);
+    let mut own = activities.filter(|activity| activity.handler == handler);
+    if let Some(obstacle) = own.find_map(|activity| activity.obstacle.as_ref()) {
+        concern.what = format!("{}: {}", concern.what, obstacle.what);
+        concern.next_step.clone_from(&obstacle.remedy);
+    }
+    concern
 }
 
 /// Returns one concern for each handler that has long calls, unless it is already reported as stuck.
@@ -157,7 +171,7 @@ fn long_calls(replicas: &Replicas) -> Vec<Concern> {
         for call in &process.report.long_calls {
             let age = process.silence.saturating_add(Duration::from_secs(call.seconds));
             by_handler
-                .entry(&call.handler)
+                .entry(call.consumer.as_ref().unwrap_or(&call.handler))
                 .or_default()
                 .push((age, &call.message_id));
         }
@@ -167,9 +181,10 @@ fn long_calls(replicas: &Replicas) -> Vec<Concern> {
     let concern = |(handler, calls): (&str, Vec<(Duration, &str)>)| {
         let (age, message_id) = calls.iter().max()?;
         let what = format!("A call of `{handler}` has been running for {}", duration(*age));
-        let next_step = "Later messages of its key wait for it. Give the handler a `timeout`: a short one if it hangs, \
-            or a long one if it is meant to take this long.";
+        let next_step = "Later messages of its key wait for it. It may be waiting for a lock in the database. Otherwise \
+            give the handler a `timeout`: a short one if it hangs, or a long one if it is meant to take this long.";
         let concern = Concern::new("long_call", what, next_step).counting(calls.len() as u64, false);
+        let concern = with_obstacle(concern, replicas, handler).about(replicas.handlers().take(&handler.to_owned()));
         Some(concern.because(Some(format!("the message is {message_id}"))))
     };
     by_handler.into_iter().filter_map(concern).collect()
@@ -211,26 +226,6 @@ fn losses(replicas: &Replicas) -> Vec<Concern> {
 
 pub(crate) const PUBLISH_AGAIN: &str =
     "No handler has seen them. Publish them again, and raise the broker's retention.";
-
-fn pause_concern(pause: &Pause) -> Concern {
-    let consumer = &pause.address.consumer;
-    let what = match &pause.handler {
-        Some(handler) => format!("The handler `{handler}` of `{consumer}` was paused by {}", pause.who),
-        None => format!("The consumer `{consumer}` was paused by {}", pause.who),
-    };
-
-    let reason = if pause.why.is_empty() {
-        String::new()
-    } else {
-        format!("Reason: {}. ", pause.why.trim_end_matches('.'))
-    };
-
-    Concern::new(
-        "paused",
-        what,
-        &format!("{reason}Its messages and replays wait until you resume it."),
-    )
-}
 
 pub(super) fn unhandled_concern(unhandled: &Unhandled) -> Concern {
     let what = format!(

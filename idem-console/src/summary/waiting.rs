@@ -119,7 +119,7 @@ impl Waiting {
         let groups = self.groups.iter().zip(&self.errors);
         groups
             .filter(|(group, _)| !is_explained(group, replicas))
-            .filter_map(|(group, error)| Some(self.concern(group, replicas)?.because(error.clone())))
+            .filter_map(|(group, error)| Some(self.concern(group, replicas)?.because_of_outage(error.clone())))
             .collect()
     }
 
@@ -199,6 +199,7 @@ impl Waiting {
         };
 
         let concern = concern.counting(total.messages, total.may_be_more);
+        let concern = concern.about(group.handler.as_ref());
         Some(concern.shown_by("idem inbox status", "/inbox", "See the inbox"))
     }
 

@@ -13,7 +13,12 @@ pub(crate) fn bars(claims: &[u64], given_up: &[u64]) -> Markup {
         let applied = format!("{} applied", number(claims.saturating_sub(failed)));
         [applied, count(failed, "dead letter")]
     };
-    draw(claims, given_up, "failed", &rate_label(claims), describe)
+    html! {
+        div.scaled {
+            (draw(claims, given_up, "failed", &rate_label(claims), describe))
+            small.faint { "up to " (number(highest(claims))) " a minute" }
+        }
+    }
 }
 
 /// `failed` has the number of failures among each minute's `calls`.

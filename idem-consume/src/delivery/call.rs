@@ -139,7 +139,7 @@ impl<DB: Backend> Delivery<'_, DB> {
         let entrance = target.entrance.as_ref().unwrap_or(&self.shared.entrance.own);
         let is_follower = before.is_some();
         if let Some(workload) = &entrance.workload {
-            self.tracked.is_with(workload.declared.name, workload.wait_for_rate());
+            self.tracked.is_with(workload.declared, workload.wait_for_rate());
         }
 
         let pass = if start.may_make_way {
@@ -153,7 +153,7 @@ impl<DB: Backend> Delivery<'_, DB> {
         start.started_at.get_or_init(Instant::now);
 
         if let Some(declared) = target.declared {
-            self.tracked.is_with(declared.name, target.timeout);
+            self.tracked.is_with(declared, target.timeout);
         }
         // A follower still counts as waiting behind the previous message in the health check.
         if !is_follower {

@@ -4,8 +4,10 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
+use idem::Backend;
 use idem::backoff::Backoff;
 use idem::coalescing::MAX_GROUP_SIZE;
+use idem::delivery::{Watchdog, Workers};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
@@ -194,6 +196,12 @@ impl HandlerEntrance {
         entrance.counts_transactions = has_queue && !has_effects;
         entrance.workload = Some(Arc::clone(workload));
         Arc::new(entrance)
+    }
+
+    /// Returns the watchdog for this handler's calls, which tells its workload about the locks that they wait for.
+    pub(crate) fn watchdog<DB: Backend>(&self, workers: &Workers<DB>) -> Watchdog {
+        let lock_waits = self.workload.as_ref().map(|workload| workload.lock_waits.clone());
+        workers.watchdog().reporting_to(lock_waits)
     }
 
     /// Keeps this handler from holding all places beside others.

@@ -147,7 +147,7 @@ where
                 place.come_back().await;
             }
             let received = message.received.clone();
-            let watchdog = message.workers.watchdog().clone();
+            let watchdog = place.entrance.watchdog(&message.workers);
             let call = Box::pin(async { handler(message).await });
 
             // A call that only records a timeout or a panic is the database's work, which may take longer than a body may.

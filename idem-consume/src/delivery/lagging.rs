@@ -81,7 +81,7 @@ impl<DB: Backend> Delivery<'_, DB> {
             return;
         };
         let timeout = self.calls.iter().filter_map(|call| call.target.timeout).max();
-        self.tracked.is_with(declared.name, timeout);
+        self.tracked.is_with(declared, timeout);
         self.tracked.enter(Why::Call);
 
         // A call that was interrupted goes back to the inbox, because an earlier copy of its key may be waiting there.

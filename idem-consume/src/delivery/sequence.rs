@@ -227,7 +227,7 @@ impl<DB: Backend> Sequence<'_, '_, DB> {
                     .first()
                     .and_then(|first| self.calls[*first].target.declared)
                 {
-                    self.delivery.tracked.is_with(declared.name, None);
+                    self.delivery.tracked.is_with(declared, None);
                 }
             }
         }

@@ -15,6 +15,7 @@ use crate::delivery::result::CallResult;
 use crate::delivery::routing::Target;
 use crate::delivery::running::Place;
 use crate::delivery::state::Blocker;
+use crate::delivery::workload::Workload;
 use crate::error::describe;
 use crate::message::{Message, origin};
 
@@ -130,7 +131,7 @@ impl<DB: Backend> MessageContext<DB> {
             Ok(judgement) => judgement,
             Err(AbortCause::Panicked(panic)) => Box::pin(self.judge_panicked(handler, message, place, panic)).await,
             Err(AbortCause::TimedOut(time)) => {
-                let error = format!("the handler was cancelled after its timeout of {time:?}");
+                let error = idem::health::timeouts::error(time);
                 // Box the future, because otherwise this rare path would enlarge the task of every message.
                 Box::pin(self.judge_cancelled(handler, message, place, error)).await
             }
@@ -174,12 +175,14 @@ impl<DB: Backend> MessageContext<DB> {
         if message.time_out(&error) {
             // The cancelled handler has `attempts`, so it counts its own failures in the database. Call it once more:
             // it then records this failure, and does not run its body.
-            let unrecorded = Marked::outage(format!("{error}, and the database has not recorded that in time"));
-            let recorded = self.call_handler(handler, message, place).await;
-            return match recorded {
-                Ok(recorded) => recorded.of_aborted_call(message),
-                Err(_) => Judgement::failed(message, unrecorded),
+            if let Ok(recorded) = self.call_handler(handler, message, place).await {
+                return recorded.of_aborted_call(message);
+            }
+            let unrecorded = match place.entrance.workload.as_deref().and_then(Workload::obstacle) {
+                Some(obstacle) => format!("{error}; {}", obstacle.what),
+                None => format!("{error}, and the database has not recorded that in time"),
             };
+            return Judgement::failed(message, Marked::outage(unrecorded));
         }
         let error = match self.shared.settlement.probe_database().await {
             Ok(()) => Marked::transient(error),

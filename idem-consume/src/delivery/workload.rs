@@ -5,6 +5,8 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use idem::delivery::LockWaits;
+use idem::health::Attention;
 use idem::health::thresholds::MOMENT;
 use idem::retention::Handler as Declared;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -14,6 +16,7 @@ use tokio::time::Instant;
 use crate::delivery::decide::LONG_WAIT;
 use crate::delivery::decide::{Pressure, QUICK_CALL};
 use crate::delivery::history::History;
+use crate::delivery::obstacle;
 use crate::delivery::pace::{Pace, PaceTurn};
 use crate::health::finding::Finding;
 use crate::health::status::Status;
@@ -26,6 +29,7 @@ pub(crate) struct Workload {
     pub(crate) most_calls: Option<usize>,
     limit: Option<Arc<Semaphore>>,
     pub(crate) pace: Option<Pace>,
+    pub(crate) lock_waits: LockWaits,
     state: Mutex<State>,
 }
 
@@ -84,6 +88,7 @@ impl Workload {
             most_calls: limit,
             limit: limit.map(|calls| Arc::new(Semaphore::new(calls.min(Semaphore::MAX_PERMITS)))),
             pace: spacing.map(Pace::new),
+            lock_waits: LockWaits::default(),
             state: Mutex::new(state),
         })
     }
@@ -236,7 +241,7 @@ impl Workload {
         if state.waiting == 0 {
             return None;
         }
-        let mut wait = Wait::new(Some(self.declared.name), Why::Place, state.waiting_since);
+        let mut wait = Wait::of(self.declared, Why::Place, state.waiting_since);
         wait.until += self.pace.as_ref().map_or(Duration::ZERO, |pace| pace.spacing);
         if !state.running.is_empty() {
             wait.why = Why::OwnCalls;
@@ -248,6 +253,12 @@ impl Workload {
     /// The longest timeout among the running calls.
     pub(super) fn timeout(&self) -> Option<Duration> {
         self.state().running.iter().filter_map(|call| call.timeout).max()
+    }
+
+    /// What keeps the running calls from ending, if that is known.
+    pub(crate) fn obstacle(&self) -> Option<Attention> {
+        let newest = self.state().running.back()?.started;
+        obstacle::of_lock(&self.lock_waits).or_else(|| obstacle::of_last_attempt(self.declared, newest))
     }
 
     /// Logs each of the handler's calls once it has run for `stall_after`. On SQLite, also warns if a call has kept
@@ -264,14 +275,27 @@ impl Workload {
         for call in new_calls {
             let id = shown(&call.message_id);
             let seconds = call.started.elapsed().as_secs();
-            announce!(
-                WARN,
-                "a call is taking long, and has no timeout",
-                consumer,
-                handler,
-                id,
-                seconds
-            );
+            if let Some(obstacle) = self.obstacle() {
+                let cause = obstacle.what.as_str();
+                announce!(
+                    WARN,
+                    "a call is taking long, and has no timeout",
+                    consumer,
+                    handler,
+                    id,
+                    seconds,
+                    cause
+                );
+            } else {
+                announce!(
+                    WARN,
+                    "a call is taking long, and has no timeout",
+                    consumer,
+                    handler,
+                    id,
+                    seconds
+                );
+            }
         }
 
         if self.longest_write() >= MOMENT {
@@ -300,9 +324,11 @@ impl Workload {
 
 impl Source for Workload {
     fn waits(&self) -> Vec<Wait> {
+        let obstacle = self.obstacle().map(|obstacle| obstacle.what);
         let describe = |call: &Call| Wait {
+            obstacle: obstacle.clone(),
             until: later(call.started, call.timeout.unwrap_or_default()),
-            ..Wait::new(Some(self.declared.name), Why::Call, call.started)
+            ..Wait::of(self.declared, Why::Call, call.started)
         };
         self.state().running.iter().map(describe).collect()
     }

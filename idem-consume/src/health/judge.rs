@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use idem::duration::write;
 use idem::health::thresholds::OUTAGE;
-use idem::health::{Attention, Condition};
+use idem::health::{Attention, Condition, timeouts};
 use tokio::time::Instant;
 
 use crate::health::wait::{Wait, Why, system_time};
@@ -52,7 +52,7 @@ pub(super) fn judge(facts: &Snapshot) -> Verdict {
     for failures in facts.all(Why::Failures).filter_map(|wait| facts.failures(wait)) {
         if found
             .iter()
-            .all(|other| other.handler.is_some() && other.handler != failures.handler)
+            .all(|other| other.handler.is_some() && other.consumer != failures.consumer)
         {
             found.push(failures);
         }
@@ -69,9 +69,9 @@ impl Snapshot {
         if self.now < wait.until || self.now - wait.since < OUTAGE.min(self.stall_after) {
             return None;
         }
-        let mut stall = condition(&wait.error, wait.since, wait.handler);
+        let mut stall = condition(&wait.error, wait.since, Some(wait));
         if let Some(handler) = wait.handler {
-            stall.reason = format!("`{handler}` waits for an outage to end: {}", wait.error);
+            stall.reason = format!("`{handler}` waits for an outage to end: {}", with_remedy(&wait.error));
             stall.is_outage = true;
         }
         Some(stall)
@@ -85,7 +85,7 @@ impl Snapshot {
         }
         if wait.why == Why::Doubt {
             return Some(condition(
-                &format!("no delivery succeeds: {}", wait.error),
+                &format!("no delivery succeeds: {}", with_remedy(&wait.error)),
                 wait.since,
                 None,
             ));
@@ -93,7 +93,7 @@ impl Snapshot {
         let what = format!("`{}` gets nothing done", wait.handler?);
         let remedy =
             "Its failures look like an outage, so they use up no attempts. Fix their cause, or raise its `timeout`.";
-        Some(named(wait, what, &wait.error, remedy))
+        Some(named(wait, &what, &wait.error, remedy))
     }
 
     fn stuck_handler(&self, wait: &Wait) -> Option<Condition> {
@@ -101,12 +101,13 @@ impl Snapshot {
             return None;
         }
         let reason = format!(
-            "`{}` is stuck: its messages wait, and none of its calls ends ({} running, the oldest for {})",
+            "`{}` is stuck: its messages wait, and none of its calls ends ({} running, the oldest for {}){}",
             wait.handler?,
             self.calls_of(wait).count(),
             rounded(self.now - self.calls_of(wait).next()?.since),
+            self.obstacle(wait),
         );
-        Some(condition(&reason, wait.since, wait.handler))
+        Some(condition(&reason, wait.since, Some(wait)))
     }
 
     /// Judges a handler that gets no place. That is a stall, unless the timeout of a long call is going to free one.
@@ -115,7 +116,7 @@ impl Snapshot {
             return None;
         }
         let name = wait.handler?;
-        let is_holder = |call: &&Wait| call.handler != wait.handler && self.lasts(call) && self.is_in_time(call);
+        let is_holder = |call: &&Wait| call.consumer != wait.consumer && self.lasts(call) && self.is_in_time(call);
         let holders = self.all(Why::Call).filter(is_holder);
         let Some(call) = holders.max_by_key(|call| self.calls_of(call).count()) else {
             let reason = format!("no progress: the messages of `{name}` are waiting for a free slot");
@@ -127,7 +128,7 @@ impl Snapshot {
             self.calls_of(call).count()
         );
         let remedy = format!("Leave places to the other handlers with `limit_of({holder}, …)`.");
-        Some(named(wait, format!("`{name}` gets no place"), &cause, &remedy))
+        Some(named(wait, &format!("`{name}` gets no place"), &cause, &remedy))
     }
 
     /// Finds a message that is overdue, while no other has been settled.
@@ -179,7 +180,7 @@ impl Snapshot {
             shown(&key)
         );
         let remedy = "Give long jobs keys of their own, route the handler with `on_lagging`, or raise the prefetch.";
-        Some(named(wait, what, &cause, remedy))
+        Some(named(wait, &what, &cause, remedy))
     }
 
     /// Describes the oldest long wait, which needs nobody.
@@ -217,7 +218,13 @@ impl Snapshot {
     }
 
     fn calls_of(&self, wait: &Wait) -> impl Iterator<Item = &Wait> {
-        self.all(Why::Call).filter(|call| call.handler == wait.handler)
+        self.all(Why::Call).filter(|call| call.consumer == wait.consumer)
+    }
+
+    /// Continues a sentence about a handler with what keeps its calls from ending, if that is known.
+    fn obstacle(&self, wait: &Wait) -> String {
+        let obstacle = self.calls_of(wait).find_map(|call| call.obstacle.as_ref());
+        obstacle.map(|obstacle| format!("; {obstacle}")).unwrap_or_default()
     }
 
     fn is_long_ago(&self, time: Instant) -> bool {
@@ -239,7 +246,7 @@ impl Snapshot {
         let left = wait.until - self.now;
         let handler = if wait.why == Why::Call { wait.handler } else { None };
         let doing = match (wait.why, handler) {
-            (_, Some(handler)) => &format!("is still in its handler, `{handler}`"),
+            (_, Some(handler)) => &format!("is still in its handler, `{handler}`{}", self.obstacle(wait)),
             (Why::Call, _) => "is still in its handler",
             (Why::Retry, _) if left.as_secs() > 0 => &format!("will be retried in {}", rounded(left)),
             (Why::Retry, _) => "is being retried repeatedly",
@@ -247,21 +254,39 @@ impl Snapshot {
             _ => "is waiting for a free slot",
         };
         let label = if wait.error.is_empty() { "" } else { "; last error: " };
-        condition(&format!("{subject} {doing}{label}{}", wait.error), since, handler)
+        let reason = format!("{subject} {doing}{label}{}", wait.error);
+        condition(&reason, since, handler.and(Some(wait)))
     }
 }
 
-fn condition(reason: &str, since: Instant, handler: Option<&str>) -> Condition {
-    let mut condition = Condition::new(reason, system_time(since));
-    condition.handler = handler.map(str::to_owned);
+/// `wait` is given if the condition only concerns its handler.
+fn condition(reason: &str, since: Instant, wait: Option<&Wait>) -> Condition {
+    let Some(wait) = wait else {
+        return Condition::new(reason, system_time(since));
+    };
+    let mut condition = Condition::new(with_consumer(reason, wait), system_time(since));
+    condition.handler = wait.handler.map(str::to_owned);
+    condition.consumer = wait.consumer.map(str::to_owned);
     condition
 }
 
 /// Describes a wait that needs a person, and leaves the consumer healthy. Only `cause` may quote a message.
-fn named(wait: &Wait, what: String, cause: &str, remedy: &str) -> Condition {
-    let mut condition = condition(&format!("{what}: {cause}"), wait.since, wait.handler);
-    condition.attention = Some(Attention::new(what, remedy));
+fn named(wait: &Wait, what: &str, cause: &str, remedy: &str) -> Condition {
+    let mut condition = condition(&format!("{what}: {cause}"), wait.since, Some(wait));
+    condition.attention = Some(Attention::new(with_consumer(what, wait), remedy));
     condition
+}
+
+/// Adds the handler's `consumer` to a text that has its function's name, if the two differ.
+fn with_consumer(text: &str, wait: &Wait) -> String {
+    match wait.consumer {
+        Some(consumer) if wait.consumer != wait.handler => format!("{text}; commands call this handler `{consumer}`"),
+        _ => text.to_owned(),
+    }
+}
+
+fn with_remedy(error: &str) -> String {
+    timeouts::remedy(error).map_or_else(|| error.to_owned(), |remedy| format!("{error}; {remedy}"))
 }
 
 fn rounded(time: Duration) -> String {

@@ -194,9 +194,10 @@ impl ProgressHandle {
     }
 
     /// Notes the routed handler that the message waits for or is in, and how long its rate or timeout lets that take.
-    pub(crate) fn is_with(&self, handler: &'static str, time: Option<Duration>) {
+    pub(crate) fn is_with(&self, declared: &idem::retention::Handler, time: Option<Duration>) {
         self.change(|entry| {
-            entry.wait.handler = Some(handler);
+            entry.wait.handler = Some(declared.name);
+            entry.wait.consumer = Some(declared.consumer);
             if !entry.is_repeating {
                 entry.wait.prolong(time.unwrap_or_default());
             }

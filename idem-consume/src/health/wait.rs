@@ -3,18 +3,23 @@
 use std::sync::LazyLock;
 use std::time::{Duration, SystemTime};
 
+use idem::retention::Handler as Declared;
 use tokio::time::Instant;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Wait {
     /// The routed handler that the work is for.
     pub(crate) handler: Option<&'static str>,
+    /// That handler's `consumer`. Unlike its function's name, no other handler has it by accident.
+    pub(crate) consumer: Option<&'static str>,
     pub(crate) why: Why,
     pub(crate) since: Instant,
     /// Until when a delay, a timeout or a rate explains the wait.
     pub(crate) until: Instant,
     /// The last error, or empty.
     pub(crate) error: String,
+    /// What keeps a call from ending, if that is known.
+    pub(crate) obstacle: Option<String>,
     /// A message's ordering key.
     pub(crate) key: Option<Vec<u8>>,
 }
@@ -60,11 +65,21 @@ impl Wait {
     pub(crate) fn new(handler: Option<&'static str>, why: Why, since: Instant) -> Self {
         Self {
             handler,
+            consumer: handler,
             why,
             since,
             until: since,
             error: String::new(),
+            obstacle: None,
             key: None,
+        }
+    }
+
+    /// Like [`new`](Self::new), for a handler that is known by its function's name.
+    pub(crate) fn of(declared: &Declared, why: Why, since: Instant) -> Self {
+        Self {
+            consumer: Some(declared.consumer),
+            ..Self::new(Some(declared.name), why, since)
         }
     }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use idem::coalescing::batches::{Batches, Gathered, Joined};
-use idem::delivery::Workers;
+use idem::delivery::{Watchdog, Workers};
 use idem::error::AsError as _;
 use idem::{Backend, Received};
 use tokio::time::{sleep, timeout};
@@ -37,6 +37,7 @@ type Member = Arc<BatchMessage>;
 pub(super) struct Batcher<DB: Backend> {
     queue: Batches<DB, Member>,
     workers: Workers<DB>,
+    watchdog: Watchdog,
     deliver: Box<Deliver>,
     timeout: Option<Duration>,
 }
@@ -45,12 +46,14 @@ impl<DB: Backend> Batcher<DB> {
     pub(super) fn new(
         queue: Batches<DB, Member>,
         workers: &Workers<DB>,
+        watchdog: Watchdog,
         timeout: Option<Duration>,
         deliver: Box<Deliver>,
     ) -> Arc<Self> {
         Arc::new(Self {
             queue,
             workers: workers.clone(),
+            watchdog,
             deliver,
             timeout,
         })
@@ -104,7 +107,7 @@ impl<DB: Backend> Batcher<DB> {
 
             // Run the handler, and check regularly whether all messages were cancelled, in which case the batch is
             // dropped.
-            let mut guarded = Box::pin(guarded(self.workers.watchdog(), self.timeout, sleep, delivering));
+            let mut guarded = Box::pin(guarded(&self.watchdog, self.timeout, sleep, delivering));
             let result = loop {
                 match timeout(INTERVAL, &mut guarded).await {
                     Ok(result) => break result,

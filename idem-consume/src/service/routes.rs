@@ -278,7 +278,7 @@ impl<DB: Backend> Routes<DB> {
         let timeout = |entry: &RouteEntry<DB>| entry.declared.timeout.or(self.timeout);
 
         // Builds the queue that collects a batch handler's messages, with the function that delivers one batch.
-        let batcher = |entry: &RouteEntry<DB>| {
+        let batcher = |entry: &RouteEntry<DB>, entrance: &HandlerEntrance| {
             let context = Arc::clone(context);
             let call = Arc::clone(&entry.call);
             let source = workers.clone();
@@ -290,7 +290,13 @@ impl<DB: Backend> Routes<DB> {
                 Ok(blocking::watch(name, delivering).boxed())
             };
             let queue = Batches::new(entry.declared.consumer, workers.pool(), transactions);
-            Batcher::new(queue, workers, timeout(entry), Box::new(deliver))
+            Batcher::new(
+                queue,
+                workers,
+                entrance.watchdog(workers),
+                timeout(entry),
+                Box::new(deliver),
+            )
         };
 
         // Builds what the consumer calls for one handler: a function that runs it within the service's hooks, warns if
@@ -298,7 +304,7 @@ impl<DB: Backend> Routes<DB> {
         let target = |(entry, entrance): (&RouteEntry<DB>, &Arc<HandlerEntrance>)| {
             let call = Arc::clone(&entry.call);
             let batcher = if entry.takes_batches {
-                Some(batcher(entry))
+                Some(batcher(entry, entrance))
             } else {
                 None
             };

@@ -81,6 +81,21 @@ pub struct ProbeResult {
     /// Identifies the server. The value changes at a failover.
     pub(crate) server: String,
     pub(crate) fate: Fate,
+    /// Set if the transaction waits for a lock, and the database can tell whose.
+    pub(crate) blocker: Option<Blocker>,
+}
+
+/// A session that holds a lock which others wait for. Its statement is left out, because that may have anybody's data.
+#[derive(Debug, Clone)]
+pub struct Blocker {
+    /// The id of its server process.
+    pub pid: i32,
+    /// Its `application_name`, or empty.
+    pub application: String,
+    /// What it is doing, such as `idle in transaction`. `None` without the right to see that.
+    pub state: Option<String>,
+    /// For how many whole seconds its transaction has been open. `None` without the right to see that.
+    pub age: Option<Duration>,
 }
 
 /// What has become of a transaction. After a failover, another transaction may have the same number.

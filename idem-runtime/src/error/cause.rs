@@ -15,6 +15,8 @@ enum Why {
     Database(#[source] sqlx::Error),
     #[error("{0}")]
     Said(&'static str),
+    #[error("a message of `{0}` is running alone")]
+    BehindSuspect(String),
     #[error("messages overtake each other")]
     Order,
     #[error("an earlier version is in the dead letters")]
@@ -55,6 +57,10 @@ impl Cause {
 
     pub(crate) fn suspended() -> Self {
         Self(Why::Said("other deliveries did not end in time"))
+    }
+
+    pub(crate) fn behind_suspect(consumer: String) -> Self {
+        Self(Why::BehindSuspect(consumer))
     }
 
     pub(crate) fn too_late() -> Self {

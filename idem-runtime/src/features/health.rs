@@ -2,6 +2,8 @@
 
 #[doc(hidden)]
 pub mod thresholds;
+#[doc(hidden)]
+pub mod timeouts;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -24,6 +26,8 @@ pub struct Condition {
     pub since: SystemTime,
     /// The handler whose trouble this is, if it concerns only one.
     pub handler: Option<String>,
+    /// That handler's `consumer`, which commands take.
+    pub consumer: Option<String>,
     /// Whether that handler waits for an outage to end.
     pub is_outage: bool,
     /// Set for a wait that needs a person, although it is no stall.
@@ -55,6 +59,7 @@ impl Condition {
             reason: reason.into(),
             since,
             handler: None,
+            consumer: None,
             is_outage: false,
             attention: None,
         }

@@ -15,6 +15,8 @@ pub use crate::features::replicas::activity::{Activity, Call, Minute, Schedule};
 pub use crate::features::replicas::handler_status::{HandlerCall, HandlerStatus};
 #[doc(hidden)]
 pub use crate::features::replicas::member::{Knowledge, LEASE, Member};
+#[doc(hidden)]
+pub use crate::features::replicas::pause::HandlerSources;
 pub use crate::features::replicas::pause::{Address, Pause};
 pub use crate::features::replicas::report::{
     Consumer, Handler, IgnoredType, Load, Note, Part, Presence, Process, Report, Requests, RunningCall, Warning,

@@ -16,7 +16,7 @@ use sqlx::{Connection as _, Pool};
 
 use crate::backend::Backend;
 use crate::backend::pool::address;
-use crate::backend::probe::{Fate, ProbeResult, TransactionId};
+use crate::backend::probe::{Blocker, Fate, ProbeResult, TransactionId};
 use crate::backend::transactions::Wait;
 use crate::error::Error;
 use crate::error::step::Step;
@@ -33,7 +33,33 @@ const DEADLINE: Duration = Duration::from_secs(15);
 /// Watches the deliveries of a loop on one pool. Clones share what it knows about the server.
 #[doc(hidden)]
 #[derive(Clone)]
-pub struct Watchdog(Arc<WatchdogState>);
+pub struct Watchdog {
+    state: Arc<WatchdogState>,
+    lock_waits: Option<LockWaits>,
+}
+
+/// The transactions of one handler that were waiting for a lock when they were last probed.
+#[doc(hidden)]
+#[derive(Clone, Default)]
+pub struct LockWaits(Arc<Mutex<Vec<LockWait>>>);
+
+type LockWait = (Weak<Waiting>, Blocker);
+
+impl LockWaits {
+    /// The session that one of those transactions waits for, unless they have all ended.
+    #[must_use]
+    pub fn blocker(&self) -> Option<Blocker> {
+        let waits = lock(&self.0);
+        let latest = waits.iter().rfind(|(wait, _)| wait.strong_count() > 0);
+        latest.map(|(_, blocker)| blocker.clone())
+    }
+
+    fn note(&self, wait: &Weak<Waiting>, blocker: Option<Blocker>) {
+        let mut waits = lock(&self.0);
+        waits.retain(|(other, _)| other.strong_count() > 0 && !other.ptr_eq(wait));
+        waits.extend(blocker.map(|blocker| (wait.clone(), blocker)));
+    }
+}
 
 /// A transaction to look for, and its age.
 type ProbeTarget = Option<(TransactionId, Duration)>;
@@ -96,11 +122,22 @@ impl Watchdog {
                 probed
             })
         };
-        Self(Arc::new(WatchdogState {
+        let state = Arc::new(WatchdogState {
             pool: address(pool),
             probe: Box::new(probe),
             server: Mutex::default(),
-        }))
+        });
+        Self {
+            state,
+            lock_waits: None,
+        }
+    }
+
+    /// Returns a clone that notes there which locks its work waits for.
+    #[must_use]
+    pub fn reporting_to(&self, lock_waits: Option<LockWaits>) -> Self {
+        let state = Arc::clone(&self.state);
+        Self { state, lock_waits }
     }
 
     /// Returns the watchdog of the future that this thread is polling, so that a spawned task can be watched too.
@@ -168,8 +205,13 @@ impl Watchdog {
                         continue;
                     }
 
+                    if let Some(lock_waits) = &self.lock_waits {
+                        let blocker = probed.as_ref().and_then(|(result, _)| result.blocker.clone());
+                        lock_waits.note(&wait, blocker);
+                    }
+
                     // Give up if the transaction has ended, or its server was replaced. A failed probe proves nothing.
-                    probed.and_then(|(fate, server_first_seen)| judge(fate, server_first_seen > since))
+                    probed.and_then(|(result, server_first_seen)| judge(result.fate, server_first_seen > since))
                 }
             };
             if abandoned.is_some() {
@@ -181,11 +223,12 @@ impl Watchdog {
 
     /// Asks the server about a transaction. Returns its state, and when this server first answered a probe. Returns
     /// `None` if the probe fails, which proves nothing: the server may only have run out of connections.
-    async fn probe(&self, transaction: ProbeTarget) -> Option<(Fate, Instant)> {
-        let ProbeResult { server, fate } = timeout(INTERVAL, (self.0.probe)(transaction)).await.ok()?.ok()??;
-        let mut known = lock(&self.0.server);
-        known.take_if(|(known, _)| *known != server);
-        Some((fate, known.get_or_insert_with(|| (server, Instant::now())).1))
+    async fn probe(&self, transaction: ProbeTarget) -> Option<(ProbeResult, Instant)> {
+        let result = timeout(INTERVAL, (self.state.probe)(transaction)).await.ok()?.ok()??;
+        let mut known = lock(&self.state.server);
+        known.take_if(|(known, _)| *known != result.server);
+        let first_seen = known.get_or_insert_with(|| (result.server.clone(), Instant::now())).1;
+        Some((result, first_seen))
     }
 }
 
@@ -257,7 +300,7 @@ impl Watch {
 
     fn new(pool: Option<usize>, awaited: impl FnOnce() -> Option<WaitTarget>) -> Self {
         let waiting = CURRENT.with_borrow(|watched| {
-            let watched = watched.as_ref().filter(|work| Some(work.watchdog.0.pool) == pool)?;
+            let watched = watched.as_ref().filter(|work| Some(work.watchdog.state.pool) == pool)?;
             let waiting = Arc::new(Waiting {
                 since: Instant::now(),
                 awaited: awaited()?,

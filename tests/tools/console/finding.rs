@@ -268,3 +268,73 @@ async fn a_read_only_console_needs_only_select_privileges() {
     pool.close().await;
     store.execute(&revoke).await;
 }
+
+#[tokio::test]
+async fn a_search_that_finds_nothing_says_which_erasable_data_it_has_not_looked_at() {
+    let (store, site) = open().await;
+    store
+        .charge("receipt", "order-1", Some("sent to ann@example.org"))
+        .await;
+    let page = site.get("/message?id=ann@example.org").await;
+    let result = page.body.split("What a search cannot find").next().unwrap();
+    let places = [
+        "not search",
+        "effects",
+        "stored results",
+        "errors",
+        "archived dead letters",
+        "audit log",
+    ];
+    has(result, &places);
+}
+
+#[tokio::test]
+async fn dead_letters_without_a_route_have_a_group_for_each_type_and_stored_ones_keep_theirs() {
+    let (store, _) = open().await;
+    let error = |kind| {
+        format!("no route of `shop` matches the type `{kind}`; add one and replay this letter, or `ignore` the type")
+    };
+    store.give_up("earlier", b"{}", &error("orders.paid")).await;
+    // This is the id that 0.1.5 gives the group.
+    store
+        .execute("UPDATE idem_dead_letters SET error_group = 'cad155432f'")
+        .await;
+    for kind in [
+        "orders.paid",
+        "stripe:invoice.paid",
+        "users.17.left",
+        "users.0193b6a2-beef.left",
+    ] {
+        store.give_up(kind, b"{}", &error(kind)).await;
+    }
+    let groups = store.letters.groups(&idem::failures::Filter::all()).await.unwrap();
+    let mut groups: Vec<_> = groups
+        .iter()
+        .map(|group| (group.error.split(';').next().unwrap(), group.letters))
+        .collect();
+    groups.sort_unstable();
+    let expected = [
+        ("no route of ? matches the type ?", 1),
+        ("no route of ? matches the type `orders.paid`", 1),
+        ("no route of ? matches the type `stripe:invoice.paid`", 1),
+        ("no route of ? matches the type `users.?.left`", 2),
+    ];
+    assert_eq!(groups, expected);
+}
+
+#[tokio::test]
+async fn the_list_of_the_inbox_shows_payloads_only_on_request() {
+    let (store, _) = open().await;
+    let queue = idem::inbox::Queue::new(&store.pool, "shop");
+    queue.migrate().await.unwrap();
+    let mut tx = idem::begin(&store.pool).await.unwrap();
+    let event = idem::Event::bytes("paid", "text/plain", "ann@example.org\u{1b}[2J");
+    queue.send(&mut tx, "order-1", event).await.unwrap();
+    tx.commit().await.unwrap();
+
+    assert!(!store.idem("inbox list --json").done().contains("ann@"));
+    let text = store.idem("inbox list --payloads").done();
+    assert!(text.contains("ann@example.org") && !text.contains('\u{1b}'), "{text}");
+    let document = store.idem("inbox list --payloads --json").json();
+    assert_eq!(document["messages"][0]["payload"]["text"], "ann@example.org\u{1b}[2J");
+}

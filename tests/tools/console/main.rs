@@ -13,7 +13,10 @@ mod fronts;
 mod guard;
 mod handlers;
 mod http;
+mod layout;
 mod outage;
+mod pauses;
+mod pictures;
 mod replicas;
 #[path = "../cli/run.rs"]
 #[allow(dead_code, reason = "the suite `cli` uses the rest")]

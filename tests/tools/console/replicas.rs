@@ -167,6 +167,12 @@ async fn p21_the_overview_shows_handler_declarations_and_changes_with_html_escap
     ] {
         site.wait_for("/", words).await;
     }
+
+    let lengthen = "UPDATE idem_declarations SET record = replace(record, 'Json.id', repeat('Json.id ', 50))";
+    sqlx::raw_sql(lengthen).execute(&pool).await.unwrap();
+    let status = Answer::from(command(&["status", "--url", &fixture.url]).output().unwrap()).done();
+    let declaration = status.lines().find(|line| line.contains("shop::bill")).unwrap();
+    assert!(declaration.chars().count() <= 120, "{status}");
 }
 
 #[tokio::test]
@@ -208,4 +214,34 @@ async fn p16_the_overview_flags_rejected_webhooks_until_their_route_accepts_a_we
     );
     let status = command(&["status", "--url", &fixture.url]).output().unwrap();
     has(&Answer::from(status).done(), &["has refused 100 requests"]);
+}
+
+#[tokio::test]
+async fn p20_the_alert_about_a_stuck_handler_leads_to_its_page_and_command_which_both_repeat_it() {
+    let fixture = Fixture::<Postgres>::new().await;
+    let pool = fixture.pool(3).await;
+    DeadLetters::new(&pool).migrate().await.unwrap();
+    let site = Site::of(Console::new(&pool)).await;
+    let member = member(&pool);
+    let stuck = report(|part, _| {
+        let note = serde_json::json!({ "seconds": 70, "handler": "send_mail", "consumer": "handler-3" });
+        part.stall = Some(serde_json::from_value(note).unwrap());
+    });
+    member.report(Presence::Running, &stuck).await.unwrap();
+    let update = "UPDATE idem_processes SET seen_at = seen_at + 3600000";
+    sqlx::raw_sql(update).execute(&pool).await.unwrap();
+
+    let page = site.wait_for("/", "has been stuck").await;
+    let alert = page.body.split("id=\"consumers\"").next().unwrap();
+    has(alert, &["/handler?name=handler-3", "lock"]);
+    site.get("/handler?name=handler-3").await.has(200, &["has been stuck"]);
+    assert!(!site.get("/handler?name=handler-4").await.body.contains("stuck"));
+
+    let idem =
+        |arguments: &[&str]| Answer::from(command(arguments).args(["--url", &fixture.url]).output().unwrap()).done();
+    has(
+        &idem(&["status"]),
+        &["The handler `handler-3`", "`idem status --handler handler-3`"],
+    );
+    has(&idem(&["status", "--handler", "handler-3"]), &["has been stuck"]);
 }

@@ -24,6 +24,7 @@ struct ConcernJson {
     what: String,
     next_step: String,
     cause: Option<String>,
+    handler: Option<String>,
     command: &'static str,
 }
 
@@ -46,6 +47,7 @@ impl Attention {
             what: concern.what,
             next_step: concern.next_step,
             cause: concern.cause,
+            handler: concern.handler,
             command: concern.command,
         });
 
@@ -74,7 +76,13 @@ impl Attention {
         for concern in &self.attention {
             let what = text::shown(&concern.what);
             let next_step = text::shown(&concern.next_step);
-            writeln!(out, "  {what}: `{}`", concern.command)?;
+            match (concern.command, &concern.handler) {
+                ("idem status", Some(handler)) => {
+                    writeln!(out, "  {what}: `idem status --handler {}`", text::shown(handler))?
+                }
+                ("idem status", None) => writeln!(out, "  {what}")?,
+                (command, _) => writeln!(out, "  {what}: `{command}`")?,
+            }
             if let Some(cause) = &concern.cause {
                 writeln!(out, "    {}", text::shown(cause))?;
             }

@@ -9,10 +9,14 @@ use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
 use crate::database::Database;
+use crate::terminal;
 use crate::text::{self, Align};
 
 /// How many changes the text lists. The JSON has all.
 const NEWEST_CHANGES: usize = 5;
+
+/// How much of a declaration the text shows, which is usually its function and its key. The JSON has all of it.
+const DECLARATION_WIDTH: usize = 60;
 
 pub(super) struct DeclarationSection(Records);
 
@@ -60,7 +64,7 @@ fn handlers_table(handlers: &[Summary]) -> text::Table {
             text::shown(&handler.consumer),
             handler.owner.as_ref().map(owner_text).unwrap_or_default(),
             handler.retain.map(|retain| retain.to_string()).unwrap_or_default(),
-            text::shown(&handler.declarations.join("; ")),
+            terminal::clip(&text::shown(&handler.declarations.join("; ")), DECLARATION_WIDTH),
         ]);
     }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use idem::Backend;
 use idem::replicas::{HandlerCall, HandlerStatus, Minute, Replicas};
+use idem_console::Concern;
 use serde_json::{Value, json};
 
 use crate::commands::status::{replicas, schedules};
@@ -33,6 +34,10 @@ pub(crate) async fn run<DB: Backend>(database: &Database<DB>, name: &str) -> Res
 
     let mut out = String::new();
     write(&mut out, name, &status).ok();
+    for concern in Concern::of_handler(&replicas, name) {
+        let what = terminal::paint(terminal::YELLOW, &text::shown(&concern.what));
+        writeln!(out, "\n{what}\n  -> {}", text::shown(&concern.next_step)).ok();
+    }
     Report::new(out, &to_json(name, &status))
 }
 

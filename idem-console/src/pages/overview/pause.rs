@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use idem::Backend;
 use idem::operator::Applied;
-use idem::replicas::{Address, Replicas};
+use idem::replicas::{Address, HandlerSources, Replicas};
 use maud::{Markup, html};
 
 use crate::app::App;
@@ -15,45 +15,74 @@ use crate::reply::{Answer, Reply};
 use crate::view::parts::{Tone, badge, heading, hidden_fields, name, post_button};
 use crate::visit::Visit;
 
-fn fields(address: &Address, handler: Option<&str>) -> Params {
-    let fields = Params::single("service", &address.service).with("consumer", &address.consumer);
-    fields
-        .with("queue", &address.queue)
-        .with("handler", handler.unwrap_or_default())
+/// What a form pauses or resumes.
+enum Target<'a> {
+    /// A consumer, or one of its handlers.
+    Consumer(Address, Option<&'a str>),
+    /// A handler, on every source of its service.
+    Handler { service: &'a str, handler: &'a str },
 }
 
-/// Reads which consumer a form means, and which of its handlers, if it means only one.
-fn target(visit: &Visit) -> Result<(Address, Option<&str>), Problem> {
-    let field = |name| visit.params.get(name).unwrap_or_default();
-    let consumer: String = visit.params.required("consumer")?;
-    let address = Address::new(field("service"), &consumer, field("queue"));
-    Ok((address, visit.params.get("handler")))
+impl<'a> Target<'a> {
+    fn read(visit: &'a Visit) -> Result<Self, Problem> {
+        let field = |name| visit.params.get(name).unwrap_or_default();
+        let service = field("service");
+        let handler = visit.params.get("handler");
+        if let (None, Some(handler)) = (visit.params.get("consumer"), handler) {
+            return Ok(Self::Handler { service, handler });
+        }
+        let consumer: String = visit.params.required("consumer")?;
+        Ok(Self::Consumer(
+            Address::new(service, &consumer, field("queue")),
+            handler,
+        ))
+    }
+
+    fn fields(&self) -> Params {
+        match self {
+            Self::Consumer(address, handler) => Params::single("service", &address.service)
+                .with("consumer", &address.consumer)
+                .with("queue", &address.queue)
+                .with("handler", handler.unwrap_or_default()),
+            Self::Handler { service, handler } => Params::single("service", *service).with("handler", *handler),
+        }
+    }
+
+    fn name(&self) -> &str {
+        match self {
+            Self::Consumer(address, handler) => handler.unwrap_or(&address.consumer),
+            Self::Handler { handler, .. } => handler,
+        }
+    }
 }
 
 /// Shows the page that asks for confirmation and a reason, before a consumer or one of its handlers is paused on all
 /// replicas.
 pub(crate) fn ask(visit: &Visit) -> Answer {
     visit.require_changes()?;
-    let (address, handler) = target(visit)?;
-    let title = html! { "Pause " (name(handler.unwrap_or(&address.consumer))) "?" };
+    let target = Target::read(visit)?;
+    let title = html! { "Pause " (name(target.name())) "?" };
 
     let body = html! {
         div.focus {
             (heading(Some((visit.url("/"), "Overview")), &title, &html! {}))
             form.card method="post" action=(visit.url("/pause")) {
-                (hidden_fields(&fields(&address, handler)))
+                (hidden_fields(&target.fields()))
                 div.pad.text {
                     p { strong { "Within five seconds, all replicas stop starting deliveries and replays for it. \
                         Those already running will finish." } }
                     p { "The pause persists across restarts and deploys. Processes that do not report here are not \
                         paused." }
-                    @if handler.is_some() {
+                    @if let Target::Consumer(address, Some(_)) = &target {
+                        p { "This only pauses it on " (name(&address.consumer)) ", and not on its other sources." }
+                    }
+                    @if let Target::Consumer(_, None) = target {
+                        p { "Messages stay at the broker, which drops them if the pause outlasts its retention." }
+                    } @else {
                         p {
-                            "The consumer's other handlers keep running. Without an inbox, this handler's messages "
+                            "The other handlers keep running. Without an inbox, this handler's messages "
                             "wait as marked dead letters; if they are ordered, they block the consumer instead."
                         }
-                    } @else {
-                        p { "Messages stay at the broker, which drops them if the pause outlasts its retention." }
                     }
                     label.field { "Why?" input type="text" name="why" maxlength="120" required autofocus; }
                 }
@@ -65,28 +94,24 @@ pub(crate) fn ask(visit: &Visit) -> Answer {
 }
 
 pub(crate) async fn submit<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
-    let (address, handler) = target(visit)?;
+    let target = Target::read(visit)?;
     let why = visit.params.get("why").unwrap_or_default();
-    let applied = app.actions(visit).pause(&address, handler, why).await?;
-    Ok(done(
-        app,
-        visit,
-        "paused",
-        handler.unwrap_or(&address.consumer),
-        &applied,
-    ))
+    let actions = app.actions(visit);
+    let applied = match &target {
+        Target::Consumer(address, handler) => actions.pause(address, *handler, why).await?,
+        Target::Handler { service, handler } => actions.pause_handler(service, handler, why).await?,
+    };
+    Ok(done(app, visit, "paused", target.name(), &applied))
 }
 
 pub(crate) async fn resume<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
-    let (address, handler) = target(visit)?;
-    let applied = app.actions(visit).resume(&address, handler).await?;
-    Ok(done(
-        app,
-        visit,
-        "resumed",
-        handler.unwrap_or(&address.consumer),
-        &applied,
-    ))
+    let target = Target::read(visit)?;
+    let actions = app.actions(visit);
+    let applied = match &target {
+        Target::Consumer(address, handler) => actions.resume(address, *handler).await?,
+        Target::Handler { service, handler } => actions.resume_handler(service, handler).await?,
+    };
+    Ok(done(app, visit, "resumed", target.name(), &applied))
 }
 
 /// Pauses or resumes a loop of this process. If the loop is listed in the process's status row, the change is stored in
@@ -161,16 +186,34 @@ fn done<DB: Backend>(app: &App<DB>, visit: &Visit, verb: &str, object: &str, app
     Reply::Redirect(visit.url_with("/", &Params::after(&format!("all-{verb}"), applied)))
 }
 
-/// Renders the button that pauses or resumes a consumer or one of its handlers.
-pub(crate) fn switch(visit: &Visit, replicas: &Replicas, address: &Address, handler: Option<&str>) -> Markup {
+/// Renders the button that pauses or resumes a consumer.
+pub(super) fn consumer_switch(visit: &Visit, replicas: &Replicas, address: &Address) -> Markup {
     let mut pauses = replicas.pauses.iter();
-    let is_paused = pauses.any(|pause| pause.address == *address && pause.handler.as_deref() == handler);
-    let fields = fields(address, handler);
+    let is_paused = pauses.any(|pause| pause.address == *address && pause.handler.is_none());
+    let target = Target::Consumer(address.clone(), None);
+    switch(visit, &target, usize::from(is_paused), 1)
+}
+
+/// Renders the button that pauses or resumes a handler on all its sources.
+pub(crate) fn handler_switch(visit: &Visit, service: &str, handler: &str, sources: &HandlerSources) -> Markup {
+    let paused = sources.paused.len();
+    switch(
+        visit,
+        &Target::Handler { service, handler },
+        paused,
+        paused + sources.unpaused.len(),
+    )
+}
+
+/// A target that is paused on only some of its sources gets both buttons.
+fn switch(visit: &Visit, target: &Target<'_>, paused: usize, sources: usize) -> Markup {
+    let fields = target.fields();
     html! {
-        @if is_paused { (badge(Tone::Warn, "paused")) }
+        @if paused == sources { (badge(Tone::Warn, "paused")) }
+        @else if paused > 0 { (badge(Tone::Warn, &format!("paused on {paused} of {sources} sources"))) }
         @if visit.may_change() {
-            @if is_paused { (post_button(&visit.url("/resume"), &fields, "small", "Resume")) }
-            @else { a.button.small href=(visit.url_with("/pause", &fields)) { "Pause" } }
+            @if paused < sources { a.button.small href=(visit.url_with("/pause", &fields)) { "Pause" } }
+            @if paused > 0 { (post_button(&visit.url("/resume"), &fields, "small", "Resume")) }
         }
     }
 }

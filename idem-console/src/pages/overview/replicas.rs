@@ -1,10 +1,12 @@
 //! The overview's cards of consumers and processes, from the status that each process writes to the database.
 
+use std::collections::BTreeSet;
+
 use idem::inbox::{Group, State};
 use idem::replicas::{Presence, Process, Replicas, Summary};
 use maud::{Markup, html};
 
-use crate::pages::overview::pause::switch;
+use crate::pages::overview::pause::{consumer_switch, handler_switch};
 use crate::params::Params;
 use crate::summary::waiting::Total;
 use crate::text::{at_least, count, duration, number, visible};
@@ -14,31 +16,33 @@ use crate::visit::Visit;
 /// How many healthy processes are listed before the rest are collapsed.
 const UNFOLDED: usize = 8;
 
-/// Renders the card that lists the consumers of all replicas, each with its buttons to pause and resume. `inbox` counts
-/// the waiting messages, and is `None` if they could not be counted.
+/// Renders the card that lists each service's consumers and then its handlers, with their buttons to pause and resume.
+/// `inbox` counts the waiting messages, and is `None` if they could not be counted.
 pub(super) fn consumers(visit: &Visit, replicas: &Replicas, inbox: Option<&[Group]>) -> Markup {
     let summaries = replicas.consumers(inbox.unwrap_or_default());
     // Also list the pauses whose consumer or handler no longer runs, so that they can still be lifted.
-    let orphans = replicas.pauses.iter().filter(|pause| {
-        let summary = summaries.iter().find(|summary| summary.address == pause.address);
-        summary.is_none_or(|summary| {
-            pause
-                .handler
-                .as_ref()
-                .is_some_and(|name| !summary.handlers.contains_key(name))
-        })
-    });
+    let orphans = replicas
+        .pauses
+        .iter()
+        .filter(|pause| pause.handler.is_none() && summaries.iter().all(|summary| summary.address != pause.address));
+    let paused = replicas.pauses.iter().map(|pause| &pause.address);
+    let addresses = summaries.iter().map(|summary| &summary.address).chain(paused);
+    let services: BTreeSet<&String> = addresses.map(|address| &address.service).collect();
 
     html! {
         @if !summaries.is_empty() || !replicas.pauses.is_empty() {
             section.card id="consumers" {
                 div.head { h2 { "Consumers" } span.faint { "on all replicas; a backlog may be larger than its broker reports" } }
                 ul.rows {
-                    @for summary in &summaries { (consumer(visit, replicas, summary, inbox)) }
+                    @for service in services {
+                        @let own: Vec<&Summary> = summaries.iter().filter(|summary| summary.address.service == *service).collect();
+                        @for summary in &own { (consumer(visit, replicas, summary, inbox)) }
+                        (handlers(visit, replicas, service, &own))
+                    }
                     @for pause in orphans {
                         li {
-                            div.main { strong.title { (name(pause.handler.as_ref().unwrap_or(&pause.address.consumer))) } }
-                            (switch(visit, replicas, &pause.address, pause.handler.as_deref()))
+                            div.main { strong.title { (name(&pause.address.consumer)) } }
+                            (consumer_switch(visit, replicas, &pause.address))
                         }
                     }
                 }
@@ -47,8 +51,7 @@ pub(super) fn consumers(visit: &Visit, replicas: &Replicas, inbox: Option<&[Grou
     }
 }
 
-/// Renders two rows for a consumer: its processes, backlog and calls, and then its handlers. `switch` renders the
-/// button that pauses or resumes each. `inbox` is `None` if the waiting messages could not be counted.
+/// Renders a consumer's processes, backlog and calls. `inbox` is `None` if the waiting messages could not be counted.
 fn consumer(visit: &Visit, replicas: &Replicas, summary: &Summary, inbox: Option<&[Group]>) -> Markup {
     let address = &summary.address;
 
@@ -76,15 +79,34 @@ fn consumer(visit: &Visit, replicas: &Replicas, summary: &Summary, inbox: Option
                     " · " (number(summary.succeeded)) " calls succeeded and " (number(summary.failed)) " failed"
                 }
             }
-            (switch(visit, replicas, address, None))
+            (consumer_switch(visit, replicas, address))
         }
+    }
+}
+
+/// Renders each handler that runs or is paused in a service, whose consumers have these `summaries`.
+fn handlers(visit: &Visit, replicas: &Replicas, service: &str, summaries: &[&Summary]) -> Markup {
+    let running: BTreeSet<&String> = summaries.iter().flat_map(|summary| summary.handlers.keys()).collect();
+    let pauses = replicas.pauses.iter().filter(|pause| pause.address.service == service);
+    let mut all: BTreeSet<&String> = pauses.filter_map(|pause| pause.handler.as_ref()).collect();
+    all.extend(&running);
+
+    // Marks a handler that only some processes have, as during a deploy.
+    let share = |handler: &String| {
+        let mut counts = summaries
+            .iter()
+            .filter_map(|summary| Some((*summary.handlers.get(handler)?, summary.processes)));
+        let (some, all) = counts.find(|(some, all)| some < all)?;
+        Some(badge(Tone::Info, &format!("on {some} of {all}")))
+    };
+
+    html! {
         li.handlers {
-            @for (handler, processes) in &summary.handlers {
+            @for handler in all {
                 div.handler {
-                    (handler_link(visit, handler))
-                    // Mark a handler that only some processes have, as during a deploy.
-                    @if *processes < summary.processes { (badge(Tone::Info, &format!("on {processes} of {}", summary.processes))) }
-                    (switch(visit, replicas, address, Some(handler)))
+                    @if running.contains(handler) { (handler_link(visit, handler)) } @else { (name(handler)) }
+                    @if let Some(share) = share(handler) { (share) }
+                    @if let Some(sources) = replicas.sources_of(handler).get(service) { (handler_switch(visit, service, handler, sources)) }
                 }
             }
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use idem::duration::write;
-use idem::replicas::{Activity, Call, Minute, RunningCall};
+use idem::replicas::{Activity, Call, Minute, RunningCall, Warning};
 
 use crate::delivery::history::{Failure, Tally};
 use crate::delivery::workload::Workload;
@@ -20,6 +20,11 @@ pub(super) fn activity(workload: &Workload, timeout: Option<Duration>) -> Activi
     activity.settings = settings(workload, timeout);
     activity.waiting = workload.pressure().waiting.into();
     activity.is_at_rate = workload.is_at_rate();
+    if let Some(obstacle) = workload.obstacle() {
+        let warning = activity.obstacle.insert(Warning::default());
+        warning.what = obstacle.what;
+        warning.remedy = obstacle.remedy;
+    }
 
     let running = workload.running();
     activity.running = running.len() as u64;
@@ -41,6 +46,7 @@ pub(super) fn long_calls(workload: &Workload, time: Duration) -> impl Iterator<I
     calls.take(MOST_CALLS).map(|long| {
         let mut call = RunningCall::default();
         workload.declared.name.clone_into(&mut call.handler);
+        call.consumer = Some(workload.declared.consumer.to_owned());
         call.message_id = clipped(&long.message_id);
         call.seconds = long.started.elapsed().as_secs();
         call

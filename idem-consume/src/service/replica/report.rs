@@ -20,6 +20,7 @@ impl<DB: Backend> Reporter<DB> {
             note.reason = clipped(&condition.reason);
             note.seconds = condition.since.elapsed().unwrap_or_default().as_secs();
             note.handler = condition.handler;
+            note.consumer = condition.consumer;
             note.is_outage = condition.is_outage;
             if let Some(attention) = condition.attention {
                 let warning = note.attention.insert(Warning::default());

@@ -102,6 +102,10 @@ impl Probe for MySql {
         } else {
             name
         };
-        Ok(Some(ProbeResult { server, fate }))
+        Ok(Some(ProbeResult {
+            server,
+            fate,
+            blocker: None,
+        }))
     }
 }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use sqlx::{PgConnection, Postgres};
 
-use crate::backend::probe::{Fate, Interruption, Probe, ProbeResult, TransactionId};
-use crate::databases::postgres::query::{code, scalar};
+use crate::backend::probe::{Blocker, Fate, Interruption, Probe, ProbeResult, TransactionId};
+use crate::databases::postgres::query::{code, rows, scalar};
 use crate::databases::postgres::tx_state::TxState;
 
 /// Identifies the server by its start time. It selects null on a standby, which does not know the primary's open
@@ -54,8 +54,34 @@ impl Probe for Postgres {
             Some((id, _)) => fate(conn, id).await?,
             None => Fate::Unknown,
         };
-        Ok(Some(ProbeResult { server, fate }))
+        // The blocker only explains a wait, so a failure to find it must not hide the transaction's fate.
+        let blocker = match transaction {
+            Some((id, _)) if fate == Fate::Open => blocker(conn, id).await.unwrap_or_default(),
+            _ => None,
+        };
+        Ok(Some(ProbeResult { server, fate, blocker }))
     }
+}
+
+/// Finds the session at the head of the queue in which this transaction waits for a lock. Several calls that want one row
+/// wait for one another, so the session that blocks this one directly may only be waiting too.
+async fn blocker(conn: &mut PgConnection, id: &TransactionId) -> sqlx::Result<Option<Blocker>> {
+    let select = "WITH RECURSIVE blockers(pid) AS (\
+          SELECT unnest(pg_blocking_pids(pid)) FROM pg_catalog.pg_stat_activity \
+          WHERE backend_xid::text = $1 AND wait_event_type = 'Lock' \
+          UNION SELECT unnest(pg_blocking_pids(pid)) FROM blockers) \
+        SELECT pid, coalesce(application_name, ''), state, date_part('epoch', now() - xact_start)::int8 \
+        FROM blockers JOIN pg_catalog.pg_stat_activity USING (pid) \
+        WHERE pg_blocking_pids(pid) = '{}' ORDER BY xact_start LIMIT 1";
+    // `backend_xid` has only the lower 32 bits of the id.
+    let xid = id.number & u64::from(u32::MAX);
+    let mut found = rows::<(i32, String, Option<String>, Option<i64>)>(conn, select, &[xid.to_string()]).await?;
+    Ok(found.pop().map(|(pid, application, state, seconds)| Blocker {
+        pid,
+        application,
+        state,
+        age: seconds.map(|seconds| Duration::from_secs(seconds.unsigned_abs())),
+    }))
 }
 
 async fn fate(conn: &mut PgConnection, id: &TransactionId) -> sqlx::Result<Fate> {

@@ -1,7 +1,7 @@
 //! Lets a delivery run alone in its process, so that a crash can be blamed on it.
 
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
-use std::time::Duration;
+use std::sync::{Arc, LazyLock, Mutex, PoisonError, Weak};
+use std::time::{Duration, Instant};
 
 use crate::error::Error;
 use crate::error::cause::Cause;
@@ -15,6 +15,9 @@ static ENTRY: LazyLock<AsyncSemaphore> = LazyLock::new(|| AsyncSemaphore::new(tr
 /// A delivery that has to run alone holds this for its whole run, so two suspects never meet. They queue here and not for
 /// `ENTRY`, so that other deliveries start between them.
 static TURN: LazyLock<AsyncSemaphore> = LazyLock::new(|| AsyncSemaphore::new(true, 1));
+
+/// The delivery that keeps all others from starting until it ends: its `consumer`, and since when.
+static ALONE: Mutex<Weak<(String, Instant)>> = Mutex::new(Weak::new());
 
 /// The longest wait for a permit, so that a body that hangs does not block the other deliveries forever.
 const LONGEST_WAIT: Duration = Duration::from_mins(2);
@@ -39,6 +42,13 @@ pub(crate) enum Solitude {
     Brief,
 }
 
+/// Returns the `consumer` of the delivery that keeps all others from starting until it ends, and since when it has.
+#[must_use]
+pub fn running_alone() -> Option<(String, Instant)> {
+    let alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner).upgrade()?;
+    Some((*alone).clone())
+}
+
 /// Takes one permit, and so waits until no delivery runs alone.
 pub(crate) async fn in_company() -> Result<Permit, Error> {
     if let Some(_entry) = ENTRY.try_acquire(1)
@@ -55,10 +65,14 @@ pub(crate) async fn in_company() -> Result<Permit, Error> {
 ///
 /// The function first sleeps, for longer the more `crashes` the message has. Messages with fewer crashes thus finish
 /// first, and a process that is repeatedly killed from outside is not always running the same message.
-pub(crate) async fn alone(crashes: u32, solitude: Solitude) -> Result<Permit, Error> {
+pub(crate) async fn alone(consumer: &str, crashes: u32, solitude: Solitude) -> Result<Permit, Error> {
     sleep(Duration::from_millis(200) * crashes.min(10)).await;
     let turn = wait_for(&TURN, 1).await?;
     let entry = wait_for(&ENTRY, PERMITS).await?;
+    let name = Arc::new((consumer.to_owned(), Instant::now()));
+    if !matches!(solitude, Solitude::Brief) {
+        *ALONE.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(&name);
+    }
     match solitude {
         Solitude::Complete => drop(wait_for(&RUNNING, PERMITS).await?),
         Solitude::BesideLongCalls => drop(timeout(LONG_CALL, RUNNING.acquire(PERMITS)).await),
@@ -77,10 +91,11 @@ pub(crate) async fn alone(crashes: u32, solitude: Solitude) -> Result<Permit, Er
         }));
     }
     // `entry` is released before `turn`, so the deliveries that have waited for it go before the next suspect.
-    Ok(Box::new((running, exclusion, turn)))
+    Ok(Box::new((name, running, exclusion, turn)))
 }
 
 async fn wait_for(semaphore: &'static AsyncSemaphore, permits: u32) -> Result<Permit, Error> {
     let permit = timeout(LONGEST_WAIT, semaphore.acquire(permits)).await;
-    Ok(Box::new(permit.map_err(|_| Error::Suspended(Cause::suspended()))?))
+    let cause = || running_alone().map_or_else(Cause::suspended, |(consumer, _)| Cause::behind_suspect(consumer));
+    Ok(Box::new(permit.map_err(|_| Error::Suspended(cause()))?))
 }

@@ -223,7 +223,7 @@ impl<DB: Backend> Attempt<DB> {
             Some(_) => {
                 drop(entry);
                 step_aside();
-                guard = self.wait_until_alone(guard, count.crashes).await?;
+                guard = self.wait_until_alone(guard, message.consumer, count.crashes).await?;
             }
         }
 
@@ -242,6 +242,7 @@ impl<DB: Backend> Attempt<DB> {
     async fn wait_until_alone<'c>(
         &mut self,
         guard: ConnectionGuard<'c, DB>,
+        consumer: &str,
         crashes: u32,
     ) -> Result<ConnectionGuard<'c, DB>, Error> {
         // Save the connection's settings before giving it up. A connection that the caller lent has to be kept.
@@ -264,7 +265,7 @@ impl<DB: Backend> Attempt<DB> {
         } else {
             Solitude::BesideLongCalls
         };
-        self.permit = Some(alone::alone(crashes, solitude).await?);
+        self.permit = Some(alone::alone(consumer, crashes, solitude).await?);
         self.is_alone = true;
 
         // Get a connection from the same source as before (`lender` is set for `Workers`), and restore the settings.

@@ -126,6 +126,17 @@ pub struct Entry {
 }
 
 impl Entry {
+    /// Reads the message's payload. Returns `None` if the message has left the inbox.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Database`]
+    pub async fn payload<DB: Backend>(&self, pool: &Pool<DB>) -> Result<Option<Vec<u8>>, Error> {
+        let query = format!("SELECT payload FROM idem_inbox WHERE id = {}", self.position);
+        let mut payloads = select(pool, query, |row| row.optional_bytes(0)).await?;
+        Ok(payloads.pop().map(Option::unwrap_or_default))
+    }
+
     pub(crate) fn select(sql: &Syntax, filter: &Filter, limit: usize) -> String {
         format!(
             "SELECT id, queue, handler, message_id, topic, {}, attempt, due_at, error FROM idem_inbox WHERE {} \

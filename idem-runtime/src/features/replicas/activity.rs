@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::features::replicas::report::Warning;
+
 /// What one handler has been doing in one process. Its times are by that process's clock.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -23,6 +25,9 @@ pub struct Activity {
     /// The oldest of those.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub oldest_calls: Vec<Call>,
+    /// What keeps those calls from ending, if the process knows.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub obstacle: Option<Warning>,
     /// How many calls wait for a place, or for the handler's limit or rate.
     #[serde(skip_serializing_if = "is_zero")]
     pub waiting: u64,

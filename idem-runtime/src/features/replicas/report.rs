@@ -248,6 +248,9 @@ pub struct Note {
     /// The handler whose trouble this is, if it concerns only one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub handler: Option<String>,
+    /// That handler's `consumer`, which commands take. Releases before 0.1.6 do not report it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub consumer: Option<String>,
     /// Whether that handler waits for an outage to end.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_outage: bool,
@@ -263,6 +266,9 @@ pub struct Note {
 pub struct RunningCall {
     /// The name of the handler's function.
     pub handler: String,
+    /// The handler's `consumer`, which commands take. Releases before 0.1.6 do not report it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub consumer: Option<String>,
     /// The id of its message.
     pub message_id: String,
     /// How many seconds before the report the call began.

@@ -4,6 +4,7 @@
 #![allow(clippy::duplicate_mod, reason = "one file is compiled once for each database")]
 
 mod behind;
+mod causes;
 mod expected;
 mod named;
 mod quiet;

@@ -15,6 +15,8 @@ use crate::protocol::autonomous::Transaction;
 /// The maximum length of the reason for a pause.
 const MOST_BYTES: usize = 500;
 
+const HANDLER_NAMES: &str = "a handler's name is the `consumer` of its attribute; `idem status` lists them";
+
 /// These actions have no planning step, because they change no message and can be reversed.
 #[allow(clippy::missing_errors_doc, reason = "the type describes the errors of all methods")]
 impl<DB: Backend> Actions<DB> {
@@ -24,19 +26,15 @@ impl<DB: Backend> Actions<DB> {
     ///
     /// It objects if no process has reported such a consumer or handler, or if the reason has more than 500 bytes.
     pub async fn pause(&self, address: &Address, handler: Option<&str>, why: &str) -> Result<Applied, ActionError> {
-        if why.len() > MOST_BYTES {
-            let what = format!("the reason is longer than {MOST_BYTES} bytes");
-            return Err(ObjectionKind::Invalid.because(what, "shorten it").into());
-        }
+        check_reason(why)?;
         if !is_reported(&Replicas::read(&self.pool).await?, address, handler) {
             let handler = handler
                 .map(|name| format!(" with the handler `{name}`"))
                 .unwrap_or_default();
             let what = format!("no process has reported a consumer `{}`{handler}", address.consumer);
-            let remedy = "a handler's name is the `consumer` of its attribute; `idem status` lists them";
-            return Err(ObjectionKind::Missing.because(what, remedy).into());
+            return Err(ObjectionKind::Missing.because(what, HANDLER_NAMES).into());
         }
-        let upsert = insert_pause::<DB>(address, handler, &self.who, why);
+        let upsert = insert_pause::<DB>([address], handler, &self.who, why);
         self.change_replicas(upsert, Action::Pause, handler.or(Some(&address.consumer)), why)
             .await
     }
@@ -51,6 +49,29 @@ impl<DB: Backend> Actions<DB> {
         );
         self.change_replicas(delete, Action::Resume, handler.or(Some(&address.consumer)), "")
             .await
+    }
+
+    /// [Pauses](Self::pause) a handler on every source that any process of this service has reported with it, whether or
+    /// not that process still runs. A source that is reported later is not paused.
+    pub async fn pause_handler(&self, service: &str, handler: &str, why: &str) -> Result<Applied, ActionError> {
+        check_reason(why)?;
+        let replicas = Replicas::read(&self.pool).await?;
+        let Some(sources) = replicas.sources_of(handler).remove(service) else {
+            let what = format!("no process of `{service}` has reported a handler `{handler}`");
+            return Err(ObjectionKind::Missing.because(what, HANDLER_NAMES).into());
+        };
+
+        // Write a row for each source, because processes of earlier releases obey only such rows.
+        let addresses = sources.paused.iter().chain(&sources.unpaused);
+        let upsert = insert_pause::<DB>(addresses, Some(handler), &self.who, why);
+        self.change_replicas(upsert, Action::Pause, Some(handler), why).await
+    }
+
+    /// Ends a handler's pauses on all sources of this service. The pauses of whole sources stay.
+    pub async fn resume_handler(&self, service: &str, handler: &str) -> Result<Applied, ActionError> {
+        let [service, own] = [service, handler].map(|text| DB::SYNTAX.text(&name(text)));
+        let delete = format!("DELETE FROM idem_pauses WHERE service = {service} AND handler = {own} AND handler <> ''");
+        self.change_replicas(delete, Action::Resume, Some(handler), "").await
     }
 
     /// Forgets the processes that stopped or are silent, of one service or of all services. The other replicas then
@@ -103,16 +124,33 @@ impl<DB: Backend> Actions<DB> {
     }
 }
 
-/// Builds the statement that adds a pause, or replaces the reason of an existing pause.
-pub(super) fn insert_pause<DB: Backend>(address: &Address, handler: Option<&str>, who: &str, why: &str) -> String {
+fn check_reason(why: &str) -> Result<(), ActionError> {
+    if why.len() > MOST_BYTES {
+        let what = format!("the reason is longer than {MOST_BYTES} bytes");
+        return Err(ObjectionKind::Invalid.because(what, "shorten it").into());
+    }
+    Ok(())
+}
+
+/// Builds the statement that adds a pause for each address, or replaces the reason of an existing pause.
+pub(super) fn insert_pause<'a, DB: Backend>(
+    addresses: impl IntoIterator<Item = &'a Address>,
+    handler: Option<&str>,
+    who: &str,
+    why: &str,
+) -> String {
     let sql = DB::SYNTAX;
     let who = sql.text(who);
     let reason = sql.text(why);
+    let row = |address| {
+        let key = key::<DB>(address, handler).join(", ");
+        format!("({key}, {VERSION}, {}, {who}, {reason})", sql.now)
+    };
+    let rows: Vec<String> = addresses.into_iter().map(row).collect();
     format!(
         "INSERT INTO idem_pauses (service, consumer, queue, handler, version, paused_at, actor, reason) \
-         VALUES ({}, {VERSION}, {}, {who}, {reason}) {} actor = {who}, reason = {reason}",
-        key::<DB>(address, handler).join(", "),
-        sql.now,
+         VALUES {} {} actor = {who}, reason = {reason}",
+        rows.join(", "),
         (sql.or_update)("service, consumer, queue, handler"),
     )
 }

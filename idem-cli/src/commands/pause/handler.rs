@@ -1,0 +1,103 @@
+//! `idem pause --handler` and `idem resume --handler` without a consumer, which act on all the handler's sources.
+
+use std::collections::BTreeSet;
+
+use idem::Backend;
+use idem::operator::{Applied, Disposition};
+use idem::replicas::{Address, HandlerSources, Replicas};
+use serde_json::{Value, json};
+
+use super::{DELAY, NOT_PAUSED, RIGHTS, START_FIRST};
+use crate::args::PauseArgs;
+use crate::commands::action::{actions, explain, unrecorded};
+use crate::database::Database;
+use crate::failure::{Code, Failure};
+use crate::report::Report;
+use crate::text;
+
+pub(super) async fn pause<DB: Backend>(
+    database: &Database<DB>,
+    args: &PauseArgs,
+    why: &str,
+) -> Result<Report, Failure> {
+    let handler = args.handler.as_deref().unwrap_or_default();
+    let (service, sources) = find(database, handler, args.service.as_deref()).await?;
+    let applied = actions(database).pause_handler(&service, handler, why).await;
+    let applied = applied.map_err(explain(database.explain(RIGHTS), &[]))?;
+    let all = &sources.paused | &sources.unpaused;
+    report(handler, &format!("paused on {}; {DELAY}", names(&all)), &all, &applied)
+}
+
+pub(super) async fn resume<DB: Backend>(database: &Database<DB>, args: &PauseArgs) -> Result<Report, Failure> {
+    let handler = args.handler.as_deref().unwrap_or_default();
+    let (service, HandlerSources { paused, .. }) = find(database, handler, args.service.as_deref()).await?;
+    let applied = actions(database).resume_handler(&service, handler).await;
+    let applied = applied.map_err(explain(database.explain(RIGHTS), &[]))?;
+    if applied.count(Disposition::Done) == 0 {
+        return Ok(report(handler, NOT_PAUSED, &paused, &applied)?.yes_if(false));
+    }
+    report(handler, &format!("resumed on {}", names(&paused)), &paused, &applied)
+}
+
+/// Returns a line that names the other sources of a handler that was paused at one address, if it still runs on any.
+pub(super) fn still_runs(replicas: &Replicas, paused: &Address, handler: &str) -> Option<String> {
+    let mut others = replicas.sources_of(handler).remove(paused.service.as_str())?.unpaused;
+    others.remove(paused);
+    if others.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "\nit still runs on {}; to pause it on every source, run `idem pause --handler {}`",
+        names(&others),
+        text::shown(handler)
+    ))
+}
+
+fn names(sources: &BTreeSet<Address>) -> String {
+    let name = |source: &Address| format!("`{}`", text::shown(&source.consumer));
+    sources.iter().map(name).collect::<Vec<_>>().join(", ")
+}
+
+fn report(handler: &str, result: &str, sources: &BTreeSet<Address>, applied: &Applied) -> Result<Report, Failure> {
+    let source =
+        |source: &Address| json!({ "service": source.service, "consumer": source.consumer, "queue": source.queue });
+    let document = json!({
+        "consumer": null,
+        "handler": handler,
+        "sources": sources.iter().map(source).collect::<Value>(),
+        "changed": applied.count(Disposition::Done) > 0,
+        "recorded": applied.is_recorded,
+    });
+    let text = format!("`{}`: {result}{}", text::shown(handler), unrecorded(applied));
+    Report::new(text, &document)
+}
+
+/// Finds the service that has the handler, with its sources. Fails with a list of choices if none or several have it.
+async fn find<DB: Backend>(
+    database: &Database<DB>,
+    handler: &str,
+    wanted: Option<&str>,
+) -> Result<(String, HandlerSources), Failure> {
+    let replicas = Replicas::read(&database.pool).await.map_err(database.explain(RIGHTS))?;
+    let mut services = replicas.sources_of(handler);
+    let option = |service| text::shown(&format!("`--service '{service}'`"));
+    let mut choices: Vec<String> = services.keys().map(option).collect();
+    services.retain(|service, _| wanted.is_none_or(|wanted| wanted == *service));
+
+    let what = match (services.pop_first(), services.is_empty()) {
+        (Some((service, sources)), true) => return Ok((service.to_owned(), sources)),
+        (Some(_), false) => "several services have this handler",
+        (None, _) => "no process has reported such a handler",
+    };
+    if choices.is_empty() {
+        let consumers = replicas.processes.iter().flat_map(|process| &process.consumers);
+        let handlers = consumers.flat_map(|consumer| &consumer.handlers);
+        let known: BTreeSet<&String> = handlers.map(|handler| &handler.consumer).collect();
+        choices.extend(known.iter().map(|name| format!("`{}`", text::shown(name))));
+    }
+    let remedy = match &choices[..] {
+        [] => START_FIRST.to_owned(),
+        choices => format!("choose from {}", text::list(choices)),
+    };
+    Err(Failure::new(Code::No, format!("{what}; nothing was changed")).remedy(remedy))
+}

@@ -1,0 +1,44 @@
+//! Describes what keeps a handler's calls from ending, where the cause is not in the handler.
+
+use idem::delivery::{LockWaits, running_alone};
+use idem::duration::write;
+use idem::health::Attention;
+use idem::retention::Handler as Declared;
+use tokio::time::Instant;
+
+/// Describes the session whose lock a call waits for.
+pub(super) fn of_lock(waits: &LockWaits) -> Option<Attention> {
+    let blocker = waits.blocker()?;
+    let pid = blocker.pid;
+    let mut facts = Vec::new();
+    if !blocker.application.is_empty() {
+        facts.push(format!("application `{}`", blocker.application));
+    }
+    facts.extend(blocker.state);
+    facts.extend(blocker.age.map(|age| format!("open for {}", write(age))));
+    let facts = if facts.is_empty() {
+        String::new()
+    } else {
+        format!(" ({})", facts.join(", "))
+    };
+    Some(Attention::new(
+        format!("it waits for a lock that the database's process {pid} holds{facts}"),
+        format!(
+            "Have that transaction ended, if need be with `SELECT pg_terminate_backend({pid})`. A restart does not help."
+        ),
+    ))
+}
+
+/// Describes the message that has its last attempt alone, if a call that started at this time has to wait for it.
+pub(super) fn of_last_attempt(declared: &Declared, started: Instant) -> Option<Attention> {
+    let (job, since) = running_alone()?;
+    let counts_attempts = declared.attempts.is_some() || declared.can_count_attempts();
+    if !counts_attempts || started.into_std() <= since {
+        return None;
+    }
+    Some(Attention::new(
+        format!("it waits for `{job}`, whose message may have crashed the process, and so has its last attempt alone"),
+        "It goes on when that call ends. If deploys have killed the job, keep `grace` below the time that your platform \
+         allows for a stop.",
+    ))
+}
