@@ -50,7 +50,8 @@ async fn workers_a_worker_a_single_statement_and_the_cache_each_credit_once() ->
     idem::migrate(&pool).await?;
 
     let workers = idem::delivery::Workers::new(&pool, 8); // once, beside the pool; holds at most 8 connections
-    credit(workers.clone(), "evt-0").await?;
+    let outcome = credit(workers.clone(), "evt-0").await?;
+    assert!(outcome.is_processed());
 
     let mut worker = idem::Worker::new(&pool);
     for id in ["evt-1", "evt-2", "evt-1"] {

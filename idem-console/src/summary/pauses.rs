@@ -11,15 +11,17 @@ pub(super) fn concerns(replicas: &Replicas) -> Vec<Concern> {
     let mut seen = BTreeSet::new();
     let concern = |pause: &Pause| match &pause.handler {
         Some(handler) => handler_concern(replicas, pause, handler),
-        None => {
-            let what = format!("The consumer `{}` was paused by {}", pause.address.consumer, pause.who);
-            Concern::new("paused", what, &next_step(pause))
-        }
+        None => consumer_concern(pause),
     };
     let pauses = replicas.pauses.iter();
     let distinct =
         pauses.filter(|pause| pause.handler.is_none() || seen.insert((&pause.address.service, &pause.handler)));
     distinct.map(concern).collect()
+}
+
+fn consumer_concern(pause: &Pause) -> Concern {
+    let what = format!("The consumer `{}` was paused by {}", pause.address.consumer, pause.who);
+    Concern::new("paused", what, &next_step(pause))
 }
 
 fn handler_concern(replicas: &Replicas, pause: &Pause, handler: &String) -> Concern {

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use idem::health::thresholds::MOMENT;
+use idem::retention::Handler as Declared;
 use tokio::time::Instant;
 
 use crate::health::judge::Snapshot;
@@ -194,7 +195,7 @@ impl ProgressHandle {
     }
 
     /// Notes the routed handler that the message waits for or is in, and how long its rate or timeout lets that take.
-    pub(crate) fn is_with(&self, declared: &idem::retention::Handler, time: Option<Duration>) {
+    pub(crate) fn is_with(&self, declared: &Declared, time: Option<Duration>) {
         self.change(|entry| {
             entry.wait.handler = Some(declared.name);
             entry.wait.consumer = Some(declared.consumer);

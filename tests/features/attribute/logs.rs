@@ -222,12 +222,12 @@ impl From<idem::Error> for Transparent {
 }
 
 #[idempotent(key = "id", consumer = "second-connection", allow_pool)]
-async fn read_through_pool(_tx: &mut PgConnection, id: u32, pool: &sqlx::PgPool) -> sqlx::Result<()> {
+async fn read_through_pool(_: &mut PgConnection, id: u32, pool: &sqlx::PgPool) -> sqlx::Result<()> {
     pool.acquire().await.map(drop)
 }
 
 #[idempotent(key = "id", consumer = "transparent")]
-async fn fail_with(_tx: &mut PgConnection, id: u32, error: Transparent) -> Result<(), Transparent> {
+async fn fail_with(_: &mut PgConnection, id: u32, error: Transparent) -> Result<(), Transparent> {
     Err(error)
 }
 
@@ -261,7 +261,11 @@ fn the_log_explains_a_bodys_pool_timeout_and_agrees_with_is_transient_behind_a_t
     );
     let failures: Vec<&str> = log.lines().filter(|line| line.contains("delivery failed")).collect();
     let has_advice = failures.iter().map(|line| line.contains("a second connection"));
-    assert_eq!(Vec::from_iter(has_advice), [true, true, false, false, false], "{log}");
+    assert_eq!(
+        has_advice.collect::<Vec<_>>(),
+        [true, true, false, false, false],
+        "{log}"
+    );
 
     let verdicts: Vec<&str> = log.lines().filter_map(|line| line.strip_prefix("is ")).collect();
     assert_eq!(verdicts[..2], ["true", "true"]);

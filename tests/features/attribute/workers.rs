@@ -88,7 +88,7 @@ async fn p1_a_conflict_on_workers_is_retried_and_takes_effect_once() {
 #[idempotent(key = "id", consumer = "workers-attempts", attempts = 2)]
 async fn fail_if_odd(tx: &mut PgConnection, id: u32) -> anyhow::Result<()> {
     add(tx).await?;
-    anyhow::ensure!(id % 2 == 0, Marked::transient("odd"));
+    anyhow::ensure!(id.is_multiple_of(2), Marked::transient("odd"));
     Ok(())
 }
 

@@ -41,39 +41,42 @@ async fn paused(store: &Store<Postgres>) -> Vec<String> {
     names
 }
 
-#[idempotent(key = "id", consumer = "postcards", attempts = 5, retain = "forever")]
-async fn send_postcard(tx: &mut Tx<Postgres>, id: MessageId) -> anyhow::Result<()> {
-    sqlx::query("INSERT INTO postcards VALUES (1)").execute(tx).await?;
+#[idempotent(key = "id", consumer = "paused-receipts", attempts = 5, retain = "forever")]
+async fn send_receipt(tx: &mut Tx<Postgres>, id: MessageId) -> anyhow::Result<()> {
+    sqlx::query("INSERT INTO receipts_sent VALUES (1)").execute(tx).await?;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn p20_a_handler_that_is_paused_by_its_name_alone_applies_none_of_a_brokers_messages_until_it_is_resumed() {
     let store = Store::<Postgres>::new().await;
-    store.execute("CREATE TABLE postcards (n int)").await;
+    store.execute("CREATE TABLE receipts_sent (n int)").await;
     let broker = InMemory::new();
     let service = Service::new(&store.pool, "test").waive("durability").waive("in-memory");
     let service = service
-        .on("paid", send_postcard)
+        .on("paid", send_receipt)
         .broker_with(Consumer::new("door", broker.clone(), Id::Producer));
     let sent = async || -> i64 {
-        let count = sqlx::query_scalar("SELECT count(*) FROM postcards");
+        let count = sqlx::query_scalar("SELECT count(*) FROM receipts_sent");
         count.fetch_one(&store.pool).await.unwrap()
     };
     let monitor = service.monitor();
-    let story = async {
+    let operator = async {
         until("the start", async || monitor.health().is_healthy()).await;
-        has(&store.idem("pause --handler postcards").done(), &["`door`", "`test`"]);
+        has(
+            &store.idem("pause --handler paused-receipts").done(),
+            &["`door`", "`test`"],
+        );
         tokio::time::sleep(LEASE).await;
         for number in 0..5 {
             broker.publish_to("paid", &number.to_string(), &[], "{}");
         }
         broker.settled().await;
         assert_eq!(sent().await, 0);
-        store.idem("resume --handler postcards").done();
-        until("the postcards", async || sent().await == 5).await;
+        store.idem("resume --handler paused-receipts").done();
+        until("the receipts", async || sent().await == 5).await;
     };
-    Box::pin(service.run_until(story)).await.unwrap();
+    Box::pin(service.run_until(operator)).await.unwrap();
 }
 
 #[tokio::test]

@@ -17,8 +17,8 @@ async fn takes_the_guides_pictures() {
         .env("HOSTNAME", "shop-1")
         .env_remove("BROKER_URL");
     let mut shop = Process::start(&mut command, "shop");
-    let line = block_in_place(|| shop.wait_for("its link", |line| line.contains("/console")).to_owned());
-    let link = line.split(' ').find(|word| word.starts_with("http")).unwrap();
+    let greeting = block_in_place(|| shop.wait_for("its link", |line| line.contains("/console")).to_owned());
+    let link = greeting.split(' ').find(|word| word.starts_with("http")).unwrap();
     let browser = Browser::open(link).await;
 
     // Let the charts get a few bars.

@@ -78,7 +78,7 @@ impl Attention {
             let next_step = text::shown(&concern.next_step);
             match (concern.command, &concern.handler) {
                 ("idem status", Some(handler)) => {
-                    writeln!(out, "  {what}: `idem status --handler {}`", text::shown(handler))?
+                    writeln!(out, "  {what}: `idem status --handler {}`", text::shown(handler))?;
                 }
                 ("idem status", None) => writeln!(out, "  {what}")?,
                 (command, _) => writeln!(out, "  {what}: `{command}`")?,

@@ -5,6 +5,8 @@ use tokio::time::advance;
 use super::*;
 use crate::health::judge::judge;
 
+const REPORT: Declared = Declared::new("report", "report", "id");
+
 const MINUTE: Duration = Duration::from_mins(1);
 
 fn arrive(progress: &Progress, id: &str) -> ProgressHandle {
@@ -15,7 +17,7 @@ fn arrive(progress: &Progress, id: &str) -> ProgressHandle {
 
 fn long_call(progress: &Progress, timeout: Option<Duration>) -> ProgressHandle {
     let message = arrive(progress, "long");
-    message.is_with("report", timeout);
+    message.is_with(&REPORT, timeout);
     message.enter(Why::Call);
     message
 }
@@ -59,7 +61,7 @@ async fn a_wait_for_another_process_is_a_stall_after_one_timeout_however_often_i
     for minute in 1..=6 {
         message.failed("in flight", timeout);
         message.enter(Why::Retry);
-        message.is_with("report", timeout);
+        message.is_with(&REPORT, timeout);
         message.enter(Why::Call);
         assert_eq!(is_stalled_after(&progress, MINUTE).await, minute == 6);
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use sqlx::{PgConnection, Postgres};
 
 use crate::backend::probe::{Blocker, Fate, Interruption, Probe, ProbeResult, TransactionId};
-use crate::databases::postgres::query::{code, rows, scalar};
+use crate::databases::postgres::query::{code, quote, rows, scalar};
 use crate::databases::postgres::tx_state::TxState;
 
 /// Identifies the server by its start time. It selects null on a standby, which does not know the primary's open
@@ -75,7 +75,8 @@ async fn blocker(conn: &mut PgConnection, id: &TransactionId) -> sqlx::Result<Op
         WHERE pg_blocking_pids(pid) = '{}' ORDER BY xact_start LIMIT 1";
     // `backend_xid` has only the lower 32 bits of the id.
     let xid = id.number & u64::from(u32::MAX);
-    let mut found = rows::<(i32, String, Option<String>, Option<i64>)>(conn, select, &[xid.to_string()]).await?;
+    let mut found =
+        rows::<(i32, String, Option<String>, Option<i64>)>(conn, select, &[quote(&xid.to_string())]).await?;
     Ok(found.pop().map(|(pid, application, state, seconds)| Blocker {
         pid,
         application,

@@ -110,8 +110,8 @@ async fn p16_an_outage_in_which_every_call_exceeds_its_timeout_has_that_timeout_
         stage.publish("report", 30);
         until("the outage", async || monitor.health().to_string().contains("outage")).await;
         assert!(monitor.health().to_string().contains("raise its `timeout`"));
-        let concern = until_advised(&stage, "raise its `timeout`").await;
-        assert_eq!(concern.kind, "inbox_outage", "{concern:?}");
+        let concern = until_advised(&stage, "need longer, raise its `timeout`").await;
+        assert_eq!(concern.handler.as_deref(), Some("slow-reports"), "{concern:?}");
     })
     .await;
 }
@@ -134,7 +134,7 @@ async fn scenario_a_job_has_its_last_attempt_alone() {
     let service = service.grace(std::time::Duration::from_secs(1));
     run(service.waive("durability").waive("in-memory"), async |_| {
         let crashes = "INSERT INTO idem_attempts (consumer, message_id, version, failures, crashes, run, first_at, last_at) \
-            VALUES ('backups', 'backup-0', '-', 0, 2, 1, 0, 0)";
+            SELECT 'backups', 'backup-0', '-', 0, 2, 1, now, now FROM (SELECT date_part('epoch', now()) * 1000 AS now) AS clock";
         let mut tx = idem::begin(&stage.pool).await.unwrap();
         sqlx::raw_sql(crashes).execute(&mut *tx).await.unwrap();
         let queue = idem::inbox::Queue::new(&stage.pool, "test");
