@@ -21,6 +21,8 @@ pub struct QueryResult {
     pub(crate) rows: Vec<Box<dyn Row>>,
     /// How many rows were written. Meaningless if any were returned.
     pub(crate) changed: u64,
+    /// Whether a pooler has answered the text's BEGIN itself, and dropped the statements behind it.
+    pub(crate) is_cut_short: bool,
 }
 
 /// A row of any database. Types are not checked, because the databases give the same expression different types.

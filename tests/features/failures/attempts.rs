@@ -184,3 +184,28 @@ async fn counting_attempts_adds_no_statement_to_a_successful_first_delivery() {
         "nothing is lost without the tables"
     );
 }
+
+/// MariaDB 11.6 and later have this setting by default. MySQL lacks it.
+#[super::only_on(mysql)]
+#[tokio::test(flavor = "multi_thread")]
+async fn p2_under_snapshot_isolation_redeliveries_that_arrive_twice_at_once_all_succeed() {
+    let world = World::by_itself().await;
+    let options = world.fixture.options(8).after_connect(|conn, _| {
+        let set = sqlx::Executor::execute(conn, "SET @unused = 0 /*M!100618 , innodb_snapshot_isolation = ON */");
+        Box::pin(async { set.await.map(drop) })
+    });
+    let pool = options.connect(&world.fixture.url).await.unwrap();
+    let deliver = async |id: &str| {
+        let received = world.received(id).redelivered(true);
+        Box::pin(bill(received.on(&pool), id, "succeed")).await.map(drop)
+    };
+    let in_pairs = async |task: u32| {
+        for number in 0..200 {
+            let id = format!("{task}-{number}");
+            let (first, second) = tokio::join!(deliver(&id), deliver(&id));
+            first.and(second).unwrap();
+        }
+    };
+    tokio::join!(in_pairs(0), in_pairs(1), in_pairs(2), in_pairs(3));
+    assert_eq!(world.effects().await.len(), 800);
+}

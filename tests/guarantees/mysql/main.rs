@@ -174,6 +174,7 @@ mod particular;
 mod particular_arguments;
 mod particular_ends;
 mod particular_session;
+mod read_only;
 mod shortcut;
 
 #[path = "../contract/blame.rs"]

@@ -26,7 +26,7 @@ use crate::util::finding::table::columns;
 const ALL_COLUMNS: &str = "SELECT consumer, message_id, processed_at, version, fingerprint, result, repeats FROM processed_messages WHERE 1 = 0";
 
 const SESSION: &str = "SELECT CAST(@@autocommit AS SIGNED), CAST(@@innodb_flush_log_at_trx_commit AS SIGNED), \
-    CAST(@@global.read_only AS SIGNED), CAST(VERSION() AS CHAR), CAST(@@global.binlog_format AS CHAR), CAST(@@global.log_bin AS SIGNED), \
+    CAST(@@global.read_only AS CHAR), CAST(VERSION() AS CHAR), CAST(@@global.binlog_format AS CHAR), CAST(@@global.log_bin AS SIGNED), \
     CAST(ABS(UNIX_TIMESTAMP(SYSDATE()) - UNIX_TIMESTAMP()) AS SIGNED), CAST(SUBSTRING_INDEX(USER(), '@', -1) AS CHAR)";
 
 // <https://vitess.io/docs/22.0/reference/features/distributed-transaction>
@@ -194,7 +194,7 @@ async fn session(conn: &mut MySqlConnection, findings: &mut Vec<Finding>) -> sql
 
     let autocommit: i64 = row.try_get(0)?;
     let flush: i64 = row.try_get(1)?;
-    let read_only: i64 = row.try_get(2)?;
+    let read_only: String = row.try_get(2)?;
     if autocommit != 1 {
         findings.push(Finding::error(
             "isolation",
@@ -208,7 +208,8 @@ async fn session(conn: &mut MySqlConnection, findings: &mut Vec<Finding>) -> sql
             "`SET GLOBAL innodb_flush_log_at_trx_commit = 1`, and the same in the server's configuration",
         ));
     }
-    if read_only != 0 {
+    // MariaDB 12 has words such as `OFF` and `NO_LOCK` in place of the numbers.
+    if !matches!(read_only.as_str(), "0" | "OFF") {
         findings.push(Finding::error(
             "rights",
             "the server accepts no writes: it is a replica, or `read_only` is on",

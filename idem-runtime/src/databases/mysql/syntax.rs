@@ -15,6 +15,13 @@ use crate::databases::mysql::query::{self, TRANSACTION_IN_PROGRESS, constant, ha
 /// someone has left on the connection, without a ROLLBACK that would count as a failure in the server's statistics.
 const REFUSE_OPEN: &str = "SET TRANSACTION";
 
+const BEGIN: &str = "ISOLATION LEVEL READ COMMITTED; START TRANSACTION";
+const COMMIT: &str = "COMMIT AND NO CHAIN NO RELEASE";
+const ROLLBACK: &str = "ROLLBACK AND NO CHAIN NO RELEASE";
+
+/// MariaDB's `ER_CHECKREAD`: a row has changed since the statement's snapshot.
+const RECORD_CHANGED: u16 = 1020;
+
 impl Query for MySql {
     const SYNTAX: &Syntax = &Syntax {
         quote: |text| constant(text.as_bytes()),
@@ -28,12 +35,8 @@ impl Query for MySql {
         no_table: "FROM DUAL",
         or_update: |_| "ON DUPLICATE KEY UPDATE".to_owned(),
         returning: |columns, table, row| format!("; SELECT {columns} FROM {table} WHERE {row} AND ROW_COUNT() > 0"),
-        reading: |queries| format!("{REFUSE_OPEN} READ WRITE; {queries}; COMMIT AND NO CHAIN NO RELEASE"),
-        committed: |statement| {
-            format!(
-                "{REFUSE_OPEN} ISOLATION LEVEL READ COMMITTED; START TRANSACTION; {statement}; COMMIT AND NO CHAIN NO RELEASE"
-            )
-        },
+        reading: |queries| format!("{REFUSE_OPEN} READ WRITE; {queries}; {COMMIT}"),
+        committed: |statement| format!("{REFUSE_OPEN} {BEGIN}; {statement}; {COMMIT}"),
         poll: |writes, select| match writes {
             "" => Self::SYNTAX.read(select),
             _ => (Self::SYNTAX.committed)(&format!("{writes}{select}")),
@@ -68,8 +71,8 @@ impl Query for MySql {
                 return Err(error);
             }
             let mut all = QueryResult {
-                rows: Vec::new(),
                 changed: result.done.iter().map(MySqlQueryResult::rows_affected).sum(),
+                ..QueryResult::default()
             };
             for row in result.rows {
                 all.add_row(row);
@@ -80,19 +83,31 @@ impl Query for MySql {
 }
 
 /// Sends the statements. If their first one refuses an open transaction, rolls that back and sends them again.
+///
+/// With `innodb_snapshot_isolation`, MariaDB fails a statement that has a subquery and then meets a row that another
+/// transaction has just committed, even at READ COMMITTED. Other databases read that row again, so a whole transaction is
+/// sent again here. Each such failure means that another transaction has succeeded.
 async fn send(conn: &mut MySqlConnection, statements: String) -> query::QueryResult {
     if !statements.starts_with(REFUSE_OPEN) {
         return data::query(conn, statements).await;
     }
-    let result = data::query(conn, statements.clone()).await;
-    let is_open = result
-        .error
-        .as_ref()
-        .is_some_and(|error| has_number(error, TRANSACTION_IN_PROGRESS));
-    if is_open && result.done.is_empty() {
-        return data::query(conn, format!("ROLLBACK AND NO CHAIN NO RELEASE; {statements}")).await;
+    let has_failed_with =
+        |result: &query::QueryResult, number| result.error.as_ref().is_some_and(|error| has_number(error, number));
+    let mut result = data::query(conn, statements.clone()).await;
+    if has_failed_with(&result, TRANSACTION_IN_PROGRESS) && result.done.is_empty() {
+        result = data::query(conn, format!("{ROLLBACK}; {statements}")).await;
+    }
+    while has_failed_with(&result, RECORD_CHANGED) && is_one_transaction(&statements) {
+        result = data::query(conn, format!("{ROLLBACK}; {statements}")).await;
     }
     result
+}
+
+/// Whether the statements are one transaction at READ COMMITTED, of which a failure therefore leaves nothing.
+fn is_one_transaction(statements: &str) -> bool {
+    let body = statements.strip_prefix(&format!("{REFUSE_OPEN} {BEGIN}"));
+    let body = body.and_then(|body| body.strip_suffix(COMMIT));
+    body.is_some_and(|body| !body.contains("COMMIT"))
 }
 
 impl Row for MySqlRow {
