@@ -24,6 +24,9 @@ pub struct Proxy {
     state: Arc<State>,
 }
 
+/// Returns the text that PostgreSQL gets in place of a simple query, if any.
+type Rewrite = fn(&str) -> Option<&'static str>;
+
 struct State {
     wire: Wire,
     round_trips: AtomicUsize,
@@ -40,6 +43,7 @@ struct State {
     stale_answer_before: Mutex<Option<&'static str>>,
     /// A text in requests, and one of the same length that the server gets instead.
     replace: Mutex<Option<(&'static str, &'static str)>>,
+    rewrite: Mutex<Option<Rewrite>>,
     /// Ends a PostgreSQL client's connection with a FATAL error of this code at each request with this text.
     end_at: Mutex<Option<(&'static str, &'static str)>>,
     ended: AtomicUsize,
@@ -63,6 +67,7 @@ impl Proxy {
             cut: AtomicBool::new(false),
             stale_answer_before: Mutex::default(),
             replace: Mutex::default(),
+            rewrite: Mutex::default(),
             end_at: Mutex::default(),
             ended: AtomicUsize::new(0),
             delay,
@@ -123,6 +128,11 @@ impl Proxy {
     /// From now on, the server gets `to` wherever a request has `from`. They must have the same length.
     pub fn replace(&self, from: &'static str, to: &'static str) {
         *self.state.replace.lock().unwrap() = Some((from, to));
+    }
+
+    /// From now on, PostgreSQL gets what this function returns in place of a simple query. Call it while no request is under way.
+    pub fn rewrite(&self, rewrite: Rewrite) {
+        *self.state.rewrite.lock().unwrap() = Some(rewrite);
     }
 
     /// From now on, a request with `text` does not reach PostgreSQL. It gets a FATAL error with this SQLSTATE, and its
@@ -207,8 +217,15 @@ async fn requests(mut client: OwnedReadHalf, mut server: OwnedWriteHalf, state: 
     while let Ok(read @ 1..) = client.read(&mut buffer).await {
         state.bytes.fetch_add(read, Ordering::SeqCst);
         pending.extend_from_slice(&buffer[..read]);
+        let rewrite = *state.rewrite.lock().unwrap();
+        let mut rewritten = Vec::new();
         while let Some(length) = frame(state.wire, started, &pending) {
             let message: Vec<u8> = pending.drain(..length).collect();
+            rewritten.extend(
+                rewrite
+                    .map(|rewrite| rewrite_query(&message, rewrite))
+                    .unwrap_or_default(),
+            );
             if started {
                 count(state, &message);
                 if let Some(recording) = &mut *state.recording.lock().unwrap() {
@@ -244,10 +261,23 @@ async fn requests(mut client: OwnedReadHalf, mut server: OwnedWriteHalf, state: 
                 buffer[at..at + to.len()].copy_from_slice(to.as_bytes());
             }
         }
-        if server.write_all(&buffer[..read]).await.is_err() {
+        let bytes = if rewrite.is_some() { &rewritten } else { &buffer[..read] };
+        if server.write_all(bytes).await.is_err() {
             return;
         }
     }
+}
+
+/// Applies the function to a message, if that is a simple query of PostgreSQL.
+fn rewrite_query(message: &[u8], rewrite: Rewrite) -> Vec<u8> {
+    let text = message
+        .strip_prefix(b"Q")
+        .map(|query| String::from_utf8_lossy(&query[4..]));
+    let Some(text) = text.as_deref().and_then(rewrite) else {
+        return message.to_vec();
+    };
+    let length = u32::try_from(4 + text.len() + 1).unwrap();
+    [b"Q".as_slice(), &length.to_be_bytes(), text.as_bytes(), b"\0"].concat()
 }
 
 /// The length of the first message, if it is complete.

@@ -147,10 +147,19 @@ async fn report<DB: Backend>(
     // Warn if the server only imitates a supported database, and then run the checks that query it.
     let mut guard = ConnectionGuard::acquire(pool).await?;
     let engine = guard.run(|conn| engines::find::<DB>(conn)).await;
-    let engine = engine.map_err(Error::database(Step::Doctor))?;
+    let mut engine = engine.map_err(Error::database(Step::Doctor))?;
     findings.extend(engine.clone());
     let examined = examine(guard, pool, windows, outbox, findings).await;
-    // If the checks failed because the server is an unsupported engine, return that as a finding instead of an error.
+
+    // A pooler that reads statements may have refused one of the checks.
+    if let Err(Error::Database { source, .. }) = &examined
+        && engine.is_none()
+        && engines::is_of_the_statement(source)
+    {
+        let pooler = DB::find_pooler(pool).await;
+        engine = pooler.filter(|pooler| pooler.what == Finding::intercepting_pooler().what);
+    }
+    // If the checks failed because of an unsupported engine or pooler, return that as a finding instead of an error.
     examined.or_else(|error| match engines::explain(engine, error) {
         Error::Unfit { report, .. } => Ok(report),
         error => Err(error),

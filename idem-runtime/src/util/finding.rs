@@ -241,6 +241,16 @@ impl Finding {
         Self::new(Severity::Warning, check, what, remedy)
     }
 
+    /// The finding about a pooler that answers statements itself. It is only a note, because a plain delivery works.
+    pub(crate) fn intercepting_pooler() -> Self {
+        Self::note(
+            "pooler",
+            "a pooler such as PgDog answers a text that starts with BEGIN itself, so only the plain attribute on a pool \
+             works: attempts are not counted, and workers and services fail",
+            "connect to the server directly, or through pgbouncer",
+        )
+    }
+
     #[track_caller]
     pub(crate) fn note(check: &'static str, what: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self::new(Severity::Note, check, what, remedy)

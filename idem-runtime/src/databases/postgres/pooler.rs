@@ -76,6 +76,7 @@ pub(super) async fn examine(pool: &PgPool) -> Option<Finding> {
              failed a test through it: handlers may run each other's statements, which loses and duplicates messages",
             "set pgbouncer's `max_prepared_statements` (1.21 or later); or run unprepared, with `statement-cache-capacity=0` in the URL (sqlx 0.9.1 or later); or connect to the server directly",
         )),
+        Ok(seen) if seen.is_intercepted => Some(Finding::intercepting_pooler()),
         Ok(_) => Some(Finding::note(
             "pooler",
             "each transaction may get another session from a pooler; this pool's statements work through it",

@@ -94,10 +94,13 @@ async fn send(conn: &mut PgConnection, statements: &str) -> sqlx::Result<QueryRe
         } else {
             packet.to_owned()
         };
+        let follows_begin = packet.starts_with("BEGIN") && packet.contains(';');
         let result = query(conn, packet).await;
         if let Some(error) = result.error {
             return Err(error);
         }
+        // The server ends the answer to each statement, whether or not it has rows.
+        all.is_cut_short |= follows_begin && result.done.len() == 1;
         all.changed += result.done.iter().sum::<u64>();
         for row in result.rows {
             all.add_row(row);

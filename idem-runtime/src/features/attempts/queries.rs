@@ -1,6 +1,7 @@
 //! The statements on a message's row in `idem_attempts`. Each is committed by itself, so it outlives a crash.
 
 use std::collections::BTreeMap;
+use std::sync::Once;
 use std::time::Duration;
 
 use crate::backend::letters::span;
@@ -9,6 +10,7 @@ use crate::backend::syntax::{Syntax, one_of};
 use crate::error::Error;
 use crate::features::dead_letters::queries::{attempts_row, read_all};
 use crate::message::key::Identity;
+use crate::util::warn::warn_or_print;
 
 const INSERT: &str =
     "INSERT INTO idem_attempts (consumer, message_id, version, failures, crashes, run, first_at, last_at)";
@@ -31,6 +33,9 @@ impl Count {
 
     /// Reads the row that a statement returned. Returns `None` if the message has a claim, so nothing was counted.
     pub(crate) fn from_result(result: &QueryResult) -> Result<Option<Self>, Error> {
+        if result.is_cut_short {
+            warn_of_uncounted_attempts();
+        }
         Ok(read_all(result, Self::read)?.into_iter().next())
     }
 
@@ -43,6 +48,16 @@ impl Count {
             age: span(row.number(4)?),
         })
     }
+}
+
+/// Warns once in a process that the statement which counts an attempt never reached the server.
+fn warn_of_uncounted_attempts() {
+    static WARNED: Once = Once::new();
+    WARNED.call_once(|| {
+        let remedy = "a pooler such as PgDog has dropped the statements that follow BEGIN in one text, so a failing message \
+            never becomes a dead letter; connect this pool to the server, or through pgbouncer";
+        warn_or_print!(format!("attempts are not counted: {remedy}"); remedy, "attempts are not counted");
+    });
 }
 
 /// Builds the SQL statements for one message's row in `idem_attempts`.

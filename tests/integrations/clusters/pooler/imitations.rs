@@ -23,7 +23,7 @@ impl Imitation {
         let options: PgConnectOptions = proxy.url(&fixture.url).parse().unwrap();
         let options = options.statement_cache_capacity(statement_cache);
         let pool = fixture.options(4).connect_with(options).await.unwrap();
-        idem::migrate(&pool).await.unwrap();
+        idem::DeadLetters::new(&pool).migrate().await.unwrap();
         let create = sqlx::raw_sql("CREATE TABLE effects (message bigint NOT NULL)");
         create.execute(&pool).await.unwrap();
         Self {
@@ -37,6 +37,22 @@ impl Imitation {
     async fn supavisor(statement_cache: usize) -> Self {
         let imitation = Self::start(statement_cache).await;
         imitation.proxy.end_connections_at("PREPARE ", "XX000");
+        imitation
+    }
+
+    /// PgDog answers any text that starts with BEGIN itself, and refuses SET beside other statements.
+    async fn pgdog() -> Self {
+        let imitation = Self::start(100).await;
+        imitation.proxy.rewrite(|text| {
+            if text.starts_with("BEGIN") {
+                return Some("BEGIN");
+            }
+            let has_set = text
+                .split(';')
+                .any(|statement| statement.trim_start().starts_with("SET "));
+            let refusal = "DO 'BEGIN RAISE ''multi-statement queries cannot mix SET with other commands''; END'";
+            (has_set && text.contains(';')).then_some(refusal)
+        });
         imitation
     }
 
@@ -114,4 +130,48 @@ async fn a_probe_that_is_answered_without_a_row_counts_as_a_pooler() {
     let checks = findings.iter().map(|finding| finding.check);
     let checks: Vec<_> = checks.filter(|check| check.starts_with("pooler")).collect();
     assert_eq!(checks, ["pooler"]);
+}
+
+#[tokio::test]
+async fn behind_pgdog_the_plain_attribute_delivers_and_the_doctor_names_the_pooler() {
+    let pgdog = Imitation::pgdog().await;
+    assert_eq!(pgdog.deliver(async |message| bill(&pgdog.pool, message).await).await, 0);
+    let findings = idem::doctor(&pgdog.pool).await.unwrap().findings;
+    let pooler = findings.iter().find(|finding| finding.check == "pooler");
+    assert!(
+        pooler.is_some_and(|pooler| pooler.what.contains("PgDog")),
+        "{findings:?}"
+    );
+}
+
+#[idem::idempotent(key = "message", consumer = "counted", attempts = 3)]
+async fn fail_if_odd(tx: &mut sqlx::PgConnection, message: i64) -> Result<(), Failed> {
+    let divide = sqlx::query("SELECT 1 / (1 - $1 % 2)").bind(message);
+    Ok(divide.execute(tx).await.map(drop)?)
+}
+
+/// The next test runs this in processes of their own, to read their logs.
+#[tokio::test]
+async fn scenario_messages_with_attempts_are_redelivered() {
+    let imitation = match std::env::var_os("IDEM_TEST_PGDOG") {
+        Some(_) => Imitation::pgdog().await,
+        None => Imitation::start(100).await,
+    };
+    for message in [0, 0, 1, 1, 2, 3] {
+        let received = idem::Received::new("{}").redelivered(true);
+        let result = fail_if_odd(received.on(&imitation.pool), message).await;
+        assert_eq!(result.is_ok(), message % 2 == 0, "{message}: {result:?}");
+    }
+}
+
+#[test]
+fn behind_pgdog_and_only_there_a_handler_with_attempts_warns_once_that_they_are_not_counted() {
+    for (variable, expected) in [("IDEM_TEST_PGDOG", 1), ("IDEM_TEST_DIRECT", 0)] {
+        let mut command = std::process::Command::new(std::env::current_exe().unwrap());
+        command.args(["--exact", "imitations::scenario_messages_with_attempts_are_redelivered"]);
+        let output = command.env(variable, "yes").output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        let log = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(log.matches("attempts are not counted").count(), expected, "{log}");
+    }
 }
