@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use rdkafka::Offset;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _, ConsumerContext};
+use rdkafka::error::KafkaResult;
 
 use super::connection::REQUEST_TIMEOUT;
 use super::faults::{Operation, TOLERANCE};
@@ -17,6 +18,12 @@ use crate::error::{Error, describe};
 const EVERY: Duration = Duration::from_secs(1);
 /// How long early commits are suspended after a commit failed.
 const AFTER_FAILURE: Duration = Duration::from_millis(500);
+/// How often the offsets of idle partitions are committed again. The first time is soon after the start, because a process
+/// may never run for that long.
+const RENEW_EVERY: Duration = Duration::from_hours(1);
+const FIRST_RENEWAL: Duration = Duration::from_secs(10);
+/// A renewal holds up the regular commits, so it is skipped unless the coordinator answers at once.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
 const ACTION: &str = "commit an offset";
 
 /// Commits offsets once a second, until the consumer stops. Commits sooner if a partition has finished half of the
@@ -25,6 +32,7 @@ pub(super) fn run(client: &BaseConsumer<impl ConsumerContext>, state: &MemberSta
     let faults = &state.faults;
     let mut last_commit = Instant::now();
     let mut next_early_commit = Instant::now();
+    let mut next_renewal = Instant::now() + FIRST_RENEWAL;
     while !state.stop.is_cancelled() {
         let is_urgent =
             next_early_commit <= Instant::now() && state.partitions().values().any(Partition::is_worth_a_commit);
@@ -40,7 +48,14 @@ pub(super) fn run(client: &BaseConsumer<impl ConsumerContext>, state: &MemberSta
         let silence = "cannot commit an offset: the group's coordinator is not responding";
         faults.set_deadline(Operation::Commit, TOLERANCE, silence);
         match commit(client, state, |_| true) {
-            Ok(()) => faults.clear(Operation::Commit),
+            Ok(()) => {
+                faults.clear(Operation::Commit);
+                if next_renewal <= Instant::now() && !state.partitions().is_empty() {
+                    // Ignore a failure. Kafka keeps an offset for days, so a later renewal will do.
+                    renew(client, state).ok();
+                    next_renewal = Instant::now() + RENEW_EVERY;
+                }
+            }
             Err(error) => {
                 state.common.status.report(&error);
                 faults.explain(Operation::Commit, describe(&error));
@@ -52,6 +67,28 @@ pub(super) fn run(client: &BaseConsumer<impl ConsumerContext>, state: &MemberSta
         // Wake the polling thread, because committed records make room for more to start.
         state.common.announce_room();
     }
+}
+
+/// Commits the stored offset of each idle partition again, with its metadata. Kafka may otherwise delete it, seven days after
+/// its last commit, as soon as the group has no subscriber. The caller must hold `lock_commits`.
+fn renew(client: &BaseConsumer<impl ConsumerContext>, state: &MemberState) -> KafkaResult<()> {
+    let mut idle = Vec::new();
+    for (&number, partition) in &mut *state.partitions() {
+        if partition.committable().is_none() {
+            idle.push((number, Offset::Invalid));
+        }
+    }
+    if idle.is_empty() || state.faults.is_down() {
+        return Ok(());
+    }
+
+    // Commit only what the broker has returned. This member's own position may be past records that have not finished.
+    let stored = client.committed_offsets(state.list(idle)?, RENEWAL_TIMEOUT)?;
+    if client.assignment_lost() {
+        return Ok(());
+    }
+    // The client leaves out the partitions that have no offset.
+    client.commit(&stored, CommitMode::Sync)
 }
 
 /// Commits the finished records of the partitions for which `is_chosen` returns `true`. The caller must hold

@@ -48,6 +48,8 @@ impl Settings {
             // Start a new consumer group at the oldest record. Starting at the end would skip whatever was sent before
             // the group existed.
             ("auto.offset.reset", "earliest"),
+            // librdkafka has announced another default, which would refuse our `session.timeout.ms`.
+            ("group.protocol", "classic"),
             ("queued.max.messages.kbytes", queue.as_str()),
             // Resume fetching soon after the client's queue was full. The default is to wait a second, but we empty the
             // queue at once.
@@ -204,4 +206,20 @@ pub(super) fn client_queue_bytes(limit: usize) -> usize {
 
 pub(super) fn cannot_create(error: KafkaError) -> Error {
     Error::cannot("create a client for Kafka")(error)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::brokers::kafka::Topic;
+
+    #[test]
+    fn the_client_is_told_the_classic_protocol_unless_the_user_has_chosen() {
+        let topic = || Topic::new("127.0.0.1:1", "orders", "billing");
+        for (topic, expected) in [
+            (topic(), "classic"),
+            (topic().set("group.protocol", "consumer"), "consumer"),
+        ] {
+            assert_eq!(topic.settings.consumer(1 << 20).get("group.protocol"), Some(expected));
+        }
+    }
 }

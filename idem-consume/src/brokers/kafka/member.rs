@@ -352,7 +352,7 @@ impl Member {
             return Ok(());
         }
         if let Some(start) = &state.start {
-            start.commit(client)?;
+            start.commit(client, &state.common.status)?;
         }
         state.growth.note_assignment();
         for assigned in assigned.elements() {
@@ -502,7 +502,9 @@ fn note_error(state: &MemberState, context: &Context, error: KafkaError) {
 /// Reports lost records. The client only logs a warning when the broker no longer has the offset that was to be read
 /// next. A gap between offsets would prove nothing, since compaction and the markers of transactions leave gaps too.
 fn note_warning(state: &MemberState, facility: &str, message: &str) {
-    if facility == "OFFSET" && message.contains("offset reset") {
+    // The client also logs a reset when it has to ask again where a partition begins, which skips nothing.
+    let is_asking_again = message.contains("failed to query logical offset");
+    if facility == "OFFSET" && message.contains("offset reset") && !is_asking_again {
         state.common.status.report_loss(format!(
             "records were deleted before they were read, by retention or with their topic ({message}); have the \
              producers send them again, and keep records for longer than this consumer may lag"

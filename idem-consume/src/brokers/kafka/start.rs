@@ -6,7 +6,7 @@
 //!
 //! Each commit's metadata also records how many partitions the topic had at that time. A partition without an offset is
 //! then one of two kinds. If it was added later, it is read from its beginning. If an earlier release or another client
-//! just never committed it, it starts at its end.
+//! just never committed it, it starts at its end. It also does if its offset has expired, which is reported as a loss.
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
@@ -16,6 +16,7 @@ use rdkafka::{Offset, TopicPartitionList};
 
 use super::connection::REQUEST_TIMEOUT;
 use crate::error::Error;
+use crate::health::status::Status;
 
 /// The prefix of the metadata that we commit with each offset. It is followed by the number of partitions that the
 /// topic had when the group started.
@@ -39,6 +40,8 @@ struct Offsets {
     initial_partitions: i32,
     /// The initial partitions that have no offset.
     missing: Vec<i32>,
+    /// Whether a member has committed the group's starting offsets, so that those partitions have had one.
+    has_started: bool,
 }
 
 impl Start {
@@ -62,12 +65,12 @@ impl Start {
 
     /// Commits the end offset for each initial partition that has no offset yet. The member must not read records
     /// before this succeeds.
-    pub(super) fn commit(&self, client: &BaseConsumer<impl ConsumerContext>) -> Result<(), Error> {
+    pub(super) fn commit(&self, client: &BaseConsumer<impl ConsumerContext>, status: &Status) -> Result<(), Error> {
         const ACTION: &str = "commit the offsets at which the group starts";
         if self.initial_partitions.get().is_some() {
             return Ok(());
         }
-        let offsets = self.commit_missing(client).map_err(Error::cannot(ACTION))?;
+        let offsets = self.commit_missing(client, status).map_err(Error::cannot(ACTION))?;
         if let Some(number) = offsets.missing.first() {
             let why = format!("the broker has not stored the offset of partition {number}");
             return Err(Error::cannot(ACTION)(why));
@@ -87,7 +90,7 @@ impl Start {
 
     /// For a group that starts at the topic's end, commits the end offset of each partition that has no offset yet.
     /// Returns which partitions still have none afterwards, and how many the topic had when the group started.
-    fn commit_missing(&self, client: &BaseConsumer<impl ConsumerContext>) -> KafkaResult<Offsets> {
+    fn commit_missing(&self, client: &BaseConsumer<impl ConsumerContext>, status: &Status) -> KafkaResult<Offsets> {
         let offsets = self.read_offsets(client, self.count_partitions(client)?)?;
         if offsets.missing.is_empty() {
             return Ok(offsets);
@@ -101,6 +104,10 @@ impl Start {
         let offsets = self.read_offsets(client, partitions)?;
         if offsets.missing.is_empty() {
             return Ok(offsets);
+        }
+
+        if offsets.has_started {
+            self.report_expiry(&offsets.missing, status);
         }
 
         let mut list = TopicPartitionList::new();
@@ -118,22 +125,35 @@ impl Start {
         self.read_offsets(client, partitions)
     }
 
+    fn report_expiry(&self, partitions: &[i32], status: &Status) {
+        let partitions: Vec<String> = partitions.iter().map(|number| format!("partition {number}")).collect();
+        status.report_loss(format!(
+            "Kafka no longer has the group's offset for {} of the topic `{}`, and `auto.offset.reset = latest` skips any \
+             records that were not read; have the producers send those again, or move the group's offset back",
+            partitions.join(", "),
+            self.topic
+        ));
+    }
+
     fn read_offsets(&self, client: &BaseConsumer<impl ConsumerContext>, partitions: i32) -> KafkaResult<Offsets> {
         let committed = client.committed_offsets(self.list(partitions), REQUEST_TIMEOUT)?;
         let mut initial_partitions = partitions;
         let mut missing = Vec::new();
+        let mut has_started = false;
         for entry in committed.elements() {
             entry.error()?;
             if !matches!(entry.offset(), Offset::Offset(_)) {
                 missing.push(entry.partition());
             } else if let Some(Ok(labelled)) = entry.metadata().strip_prefix(LABEL).map(str::parse::<i32>) {
                 initial_partitions = initial_partitions.min(labelled);
+                has_started = true;
             }
         }
         missing.retain(|number| *number < initial_partitions);
         Ok(Offsets {
             initial_partitions,
             missing,
+            has_started,
         })
     }
 

@@ -6,10 +6,10 @@ use idem_consume::Health;
 use idem_consume_tests::Kind;
 use rdkafka::consumer::{CommitMode, Consumer as _};
 use rdkafka::producer::{FutureProducer, Producer as _};
-use rdkafka::types::RDKafkaApiKey::Fetch;
+use rdkafka::types::RDKafkaApiKey::{Fetch, ListOffsets};
 use rdkafka::types::RDKafkaRespErr::{
     RD_KAFKA_RESP_ERR_NO_ERROR as NO_ERROR, RD_KAFKA_RESP_ERR_OFFSET_OUT_OF_RANGE as OUT_OF_RANGE,
-    RD_KAFKA_RESP_ERR_UNKNOWN_TOPIC_OR_PART as UNKNOWN_TOPIC,
+    RD_KAFKA_RESP_ERR_UNKNOWN as UNKNOWN_SERVER_ERROR, RD_KAFKA_RESP_ERR_UNKNOWN_TOPIC_OR_PART as UNKNOWN_TOPIC,
 };
 use rdkafka::{Offset, TopicPartitionList};
 use tokio::task::block_in_place;
@@ -114,4 +114,13 @@ async fn an_offset_reset_while_a_record_is_processing_is_reported_as_a_loss() {
     running.go.cancel();
     kafka.until_committed(&[3]).await;
     running.finish("later").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_group_whose_question_for_the_first_offset_is_refused_for_a_moment_reports_no_loss() {
+    let kafka = MockKafka::new(1, 1).await;
+    kafka.send(0, "first", 1).await;
+    kafka.cluster.request_errors(ListOffsets, &[UNKNOWN_SERVER_ERROR; 6]);
+    let running = kafka.run(MockKafka::consumer(kafka.topic())).await;
+    assert_eq!(running.finish("first").await.last_loss, None);
 }

@@ -3,6 +3,7 @@
 use idem_consume::Health;
 use idem_consume::kafka::Topic;
 use rdkafka::consumer::{CommitMode, Consumer as _};
+use rdkafka::topic_partition_list::TopicPartitionListElem;
 use rdkafka::types::RDKafkaApiKey::{Fetch, OffsetCommit};
 use rdkafka::types::RDKafkaRespErr::RD_KAFKA_RESP_ERR_OFFSET_METADATA_TOO_LARGE as TOO_LARGE;
 use rdkafka::{Offset, TopicPartitionList};
@@ -119,4 +120,70 @@ async fn p16_with_offset_reset_latest_a_partition_added_during_a_restart_is_read
 
     kafka.send(1, "added", 1).await;
     finish_with(run_from_the_end(&kafka, kafka.topic()).await, &["added"]).await;
+}
+
+/// Commits offset 1 of the first partition, with this metadata.
+fn commit_first_record(kafka: &MockKafka, metadata: &str) {
+    let mut list = TopicPartitionList::new();
+    let mut entry = list.add_partition("orders", 0);
+    entry.set_offset(Offset::Offset(1)).unwrap();
+    entry.set_metadata(metadata);
+    block_in_place(|| kafka.observer().commit(&list, CommitMode::Sync)).unwrap();
+}
+
+/// The first partition's second record is in its handler, and the other partition has never had an offset.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p16_an_idle_partitions_stored_offset_is_committed_again_unchanged_and_a_refusal_is_no_error() {
+    let commit_again = async |is_refused: bool| {
+        let kafka = MockKafka::new(1, 2).await;
+        kafka.send(0, "done", 1).await;
+        kafka.send(0, "slow", 1).await;
+        commit_first_record(&kafka, "another client's");
+        if is_refused {
+            kafka.refuse(OffsetCommit, TOO_LARGE);
+        }
+        let proxy = KafkaProxy::before(&kafka.cluster.bootstrap_servers()).await;
+        let running = kafka
+            .run(MockKafka::consumer(MockKafka::topic_at(&proxy.address)))
+            .await;
+        running.until_seen("slow").await;
+        until("a commit", async || proxy.count(OffsetCommit) > 0).await;
+        let fetches = proxy.count(Fetch);
+        until("its answer", async || proxy.count(Fetch) > fetches + 2).await;
+
+        let mut list = TopicPartitionList::new();
+        list.add_partition_range("orders", 0, 1);
+        let patience = std::time::Duration::from_mins(1);
+        let stored = block_in_place(|| kafka.observer().committed_offsets(list, patience)).unwrap();
+        let offsets: Vec<_> = stored.elements().iter().map(TopicPartitionListElem::offset).collect();
+        assert_eq!(offsets, [Offset::Offset(1), Offset::Invalid]);
+        assert_eq!(stored.elements()[0].metadata(), "another client's");
+        assert_eq!(proxy.count(OffsetCommit), 1);
+        let is_quiet = |health: &Health| health.is_healthy() && health.last_error.is_none();
+        running.until("health without an error", is_quiet).await;
+
+        kafka.cluster.clear_request_errors(OffsetCommit);
+        running.go.cancel();
+        running.stop().await;
+    };
+    tokio::join!(commit_again(false), commit_again(true));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p16_with_offset_reset_latest_an_initial_partition_whose_offset_has_expired_is_reported_as_a_possible_loss() {
+    for (metadata, is_lost) in [
+        ("idem-initial-partitions=2", true),
+        ("idem-initial-partitions=1", false),
+        ("", false),
+    ] {
+        let kafka = MockKafka::new(1, 2).await;
+        kafka.send(0, "done", 1).await;
+        kafka.send(0, "a", 1).await;
+        commit_first_record(&kafka, metadata);
+        let running = run_from_the_end(&kafka, kafka.topic()).await;
+        running.until_seen("a").await;
+        let loss = running.stop().await.last_loss;
+        let names_it = loss.as_ref().map(|loss| loss.reason.contains("partition 1"));
+        assert_eq!(names_it, is_lost.then_some(true), "{metadata}: {loss:?}");
+    }
 }
