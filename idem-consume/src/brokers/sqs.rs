@@ -169,7 +169,10 @@ impl Queue {
         self
     }
 
-    /// Also sends each dead letter to the queue that the redrive policy names, once the table has it.
+    /// Also sends each dead letter to the queue that the redrive policy names, once the table has it. A copy that is too
+    /// large for that queue is left out.
+    ///
+    /// Replay dead letters with idem. SQS's own redrive does not run such a message, because idem has recorded it as given up.
     pub fn copy_dead_letters(mut self) -> Self {
         self.topology.copies_letters = true;
         self

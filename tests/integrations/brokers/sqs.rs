@@ -39,6 +39,26 @@ async fn a_fifo_group_keeps_its_order_through_failures_and_a_shutdown() {
     assert_eq!(world.copies().await.len(), 1);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p16_a_copy_that_is_too_large_for_the_dead_letter_queue_is_left_out_and_its_fifo_group_goes_on() {
+    let mut world = World::new(Kind::Sqs).await;
+    let dead = format!("{}-dead.fifo", world.setup.name);
+    world.setup.name.push_str(".fifo");
+    world.broker = Broker::Sqs(Sqs::new(&world.setup.name));
+    world.setup.copies_letters = true;
+    world.declare().await;
+    let request = sqs(&world).client.set_queue_attributes().queue_url(dead);
+    Box::pin(request.attributes(Attribute::MaximumMessageSize, "1024").send())
+        .await
+        .unwrap();
+
+    let mut messages = [sent("large", Act::Refuse), sent("next", Act::Pay)];
+    messages[0].payload.resize(2000, b' ');
+    world.publish(&messages).await;
+    world.finish(&mut world.worker().await, &messages[1..], 1).await;
+    assert_eq!(world.copies().await.len(), 0);
+}
+
 /// A shutdown that runs out of time leaves its messages to their visibility timeout, as a kill does.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fifo_group_keeps_its_order_when_messages_return_by_visibility_timeout() {

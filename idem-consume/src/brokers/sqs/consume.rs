@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use aws_sdk_sqs::error::ProvideErrorMetadata as _;
 use aws_sdk_sqs::types::{
     BatchResultErrorEntry, ChangeMessageVisibilityBatchRequestEntry, DeleteMessageBatchRequestEntry, Message,
     MessageAttributeValue, MessageSystemAttributeName as System,
@@ -260,9 +261,22 @@ impl Acker for QueueClient {
         // Send the dead letter with its reason as an attribute and, if that fails, without. The reason may give the
         // message too many attributes, too many bytes, or characters that SQS refuses.
         let explained = copy.clone().message_attributes(Letter::REASON, reason);
-        if Box::pin(explained.send()).await.is_err() {
-            Box::pin(copy.send()).await.map_err(Error::cannot(ACTION))?;
+        if Box::pin(explained.send()).await.is_ok() {
+            return Ok(());
         }
+        let Err(refusal) = Box::pin(copy.send()).await else {
+            return Ok(());
+        };
+        // SQS has no code of its own for this.
+        let is_too_large = refusal
+            .message()
+            .is_some_and(|text| text.contains("must be shorter than"));
+        let error = Error::cannot(ACTION)(refusal);
+        if !(is_too_large && letter.is_stored) {
+            return Err(error);
+        }
+        // The table has the dead letter. Report the error and succeed, because retrying would block a FIFO group forever.
+        self.status.report(&error);
         Ok(())
     }
 }
