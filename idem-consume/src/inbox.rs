@@ -43,12 +43,13 @@ mod window;
 
 use std::fmt;
 use std::ops::Deref;
+use std::sync::Arc;
 
-use idem::Backend;
 use idem::expansion::compiled::entry;
 use idem::inbox::{NewRow, Queue};
 use idem::message::Pattern;
 use idem::outbox::{Outgoing, PublishError, Publisher};
+use idem::{Backend, Event};
 use sqlx::Pool;
 
 use crate::consumer::{Consumer, address};
@@ -59,6 +60,7 @@ pub use crate::inbox::waits::Waiting;
 #[cfg(feature = "webhooks")]
 pub use crate::inbox::webhook::{Acceptance, Rejection, Verified, Webhook};
 use crate::message::id::Id;
+use crate::service::resends::Job;
 
 /// A named queue in the table `idem_inbox`. Any number of processes share it, and each key's messages keep their order.
 ///
@@ -123,7 +125,7 @@ use crate::message::id::Id;
 /// | that message was routed to both handlers | A handler that fails lets the next one go. A failed mail about one payment does not hold up the booking of the next. |
 /// | the other handler was added with `on_lagging` | You have said that nothing depends on it. The lagging handler itself still waits for the others. |
 /// | the other handler is paused, or no running process has it | It might never get to its message. |
-/// | the other handler's first message has failed with `sqlx::Error::RowNotFound` | The later message may be the one that writes the row. |
+/// | the other handler's first message has failed with `sqlx::Error::RowNotFound`, or has violated a foreign key under `retry_unmarked_errors` | The later message may be the one that writes the row. |
 ///
 /// A message that waits holds up the ones after it. Its first warning and its dead letter name the handler that it
 /// holds up. After you pause its handler or drop it, the key goes on within 30 seconds.
@@ -145,6 +147,8 @@ pub struct Inbox<DB: Backend> {
     /// The address of the pool, to check that the inbox and its service use the same one.
     pool: usize,
     inserts: SharedStatement<Vec<NewRow>, ()>,
+    /// The message of the handler whose parameter this is.
+    pub(crate) job: Option<Arc<Job>>,
 }
 
 impl<DB: Backend> Inbox<DB> {
@@ -157,7 +161,30 @@ impl<DB: Backend> Inbox<DB> {
             inserts: inserts(queue.clone()),
             pool: address(pool),
             queue,
+            job: None,
         }
+    }
+
+    /// Adds a message in your open transaction, as [`Queue::send`] describes.
+    ///
+    /// A job that sends its own id and type again is a duplicate, and never runs. If it does that through its handler's
+    /// `Inbox` parameter, the service warns.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Queue::send`].
+    // rustc quotes the next line to whoever passes a pool.
+    #[rustfmt::skip]
+    pub async fn send( // With a pool, write `let mut tx = idem::begin(&pool).await?;`, pass `&mut tx`, and commit.
+        &self,
+        transaction: &mut DB::Connection,
+        id: &str,
+        event: Event,
+    ) -> Result<(), idem::Error> {
+        if let Some(job) = &self.job {
+            job.note_sending(id, &event);
+        }
+        self.queue.send(transaction, id, event).await
     }
 
     /// Sends no notifications from this inbox's pool, for any of its inboxes. Other processes then find a message when they
@@ -215,6 +242,7 @@ impl<DB: Backend> Clone for Inbox<DB> {
             queue: self.queue.clone(),
             pool: self.pool,
             inserts: self.inserts.clone(),
+            job: self.job.clone(),
         }
     }
 }

@@ -137,7 +137,9 @@
 //! A service warns of this with the finding `duplicates`, in its log and its health, when a handler has skipped more
 //! than half of the messages that the broker delivered for the first time.
 //!
-//! The check needs 32 such messages in one process, and ignores exact copies of recent ones, so a producer's occasional
+//! It also warns once three CloudEvents with one id and different payloads have been skipped.
+//!
+//! Otherwise, the check needs 32 such messages in one process, and ignores exact copies of recent ones, so a producer's occasional
 //! resend does not cause it. It cannot notice a key that only a few messages share; a fingerprint can. If a handler is
 //! meant to skip most messages, such as one that rewards a user's first login, call `waive("duplicates")` on the
 //! service.
@@ -177,6 +179,7 @@ mod loops;
 mod own_inbox;
 mod quotas;
 mod replica;
+pub(crate) mod resends;
 mod route_watch;
 mod router;
 mod routes;

@@ -289,6 +289,13 @@ impl Handler {
         self
     }
 
+    /// Whether the key is a service's `MessageId`, and nothing else.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_keyed_by_message_id(&self) -> bool {
+        self.normal_form.contains(&("key", "MessageId"))
+    }
+
     #[must_use]
     pub const fn effect_facts(mut self, effects: &'static [EffectFacts]) -> Self {
         self.effect_facts = effects;

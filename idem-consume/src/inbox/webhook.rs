@@ -115,8 +115,13 @@ impl Webhook {
     /// constant time, and the request's age. It returns the request's messages, and may choose the response. If it takes
     /// over 30 seconds, the sender gets a 503. The examples have recipes for Shopify, Slack and Twilio.
     ///
+    /// A request is stored whole or not at all, so one message without an id or a type would lose the rest of its batch. The
+    /// example gives such an event a type that has no route, which makes it one dead letter. **An `ignore` with a wildcard
+    /// would drop it instead.**
+    ///
     /// ```
     /// use idem::webhook::{Acceptance, Rejection, Verified, Webhook};
+    /// use sha2::{Digest, Sha256};
     /// # async fn is_authentic(_: &axum::http::Request<axum::body::Bytes>) -> bool { false }
     ///
     /// // This sender posts an array of events, and expects a 200.
@@ -126,8 +131,17 @@ impl Webhook {
     ///     }
     ///     let events: Vec<serde_json::Value> = serde_json::from_slice(request.body()).map_err(Rejection::malformed)?;
     ///     let messages = events.iter().map(|event| {
-    ///         let text = |field: &str| event[field].as_str().unwrap_or_default();
-    ///         Verified::new(text("id"), text("event")).payload("application/json", event.to_string())
+    ///         let payload = event.to_string();
+    ///         let text = |field: &str| {
+    ///             let is_usable = |text: &&str| (1..=100).contains(&text.len()) && !text.contains(char::is_control);
+    ///             event[field].as_str().filter(is_usable)
+    ///         };
+    ///         let message = match (text("id"), text("event")) {
+    ///             (Some(id), Some(kind)) => Verified::new(id, kind),
+    ///             // The hash gives the event the same id each time that the batch is sent.
+    ///             _ => Verified::new(hex::encode(Sha256::digest(&payload)), "unreadable"),
+    ///         };
+    ///         message.payload("application/json", payload)
     ///     });
     ///     Ok(Acceptance::new(messages).response("accepted"))
     /// });

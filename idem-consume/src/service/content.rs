@@ -11,6 +11,7 @@ use idem::decode::exact_header;
 use crate::error::Error;
 use crate::message::id::{Arrival, Id, IdFn, check_pointer};
 use crate::message::reader::OpenEnvelope;
+use crate::service::resends::ResendWatch;
 
 /// The headers that have the type of a CloudEvent in the bindings for NATS and HTTP, Kafka, and AMQP.
 const CLOUD_EVENTS_TYPES: [&str; 4] = ["ce-type", "ce_type", "cloudEvents_type", "cloudEvents:type"];
@@ -22,6 +23,7 @@ pub struct Content {
     pub(super) id: Arc<str>,
     pub(super) inner: Arrival,
     pub(super) own_inbox: Option<AnyInbox>,
+    pub(super) resends: Option<ResendWatch>,
 }
 
 /// An `Inbox` without the type of its database.
@@ -39,6 +41,7 @@ impl Content {
             id: Arc::clone(&self.id),
             inner: Arrival(self.inner.0.clone()),
             own_inbox: self.own_inbox.clone(),
+            resends: self.resends.clone(),
         }
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use idem::Backend;
 use idem::error::{AsError as _, Marked};
+use idem::retention::Handler as Declared;
 
 use crate::consumer::hazards;
 use crate::health::blocking;
@@ -17,6 +18,7 @@ use crate::service::duplicates::DuplicateWatch;
 use crate::service::handler::{ErasedHandler, HandlerError, HandlerRun};
 use crate::service::health::Monitor;
 use crate::service::hook::{self, Hook};
+use crate::service::resends::ResendWatch;
 use crate::service::route_watch::RouteWatch;
 
 /// What all handlers of a service are called with.
@@ -40,7 +42,7 @@ impl Context {
     /// next batch.
     pub(super) async fn call<DB: Backend>(
         &self,
-        name: &'static str,
+        declared: &'static Declared,
         call: &ErasedHandler<DB>,
         batcher: Option<&Arc<Batcher<DB>>>,
         reader: &Reader,
@@ -58,7 +60,13 @@ impl Context {
         let inner = inner(message, opened.as_deref());
         let id = Arc::clone(&message.id);
         let own_inbox = self.own_inbox.clone();
-        let content = Content { id, inner, own_inbox };
+        let resends = ResendWatch::new(declared, &self.monitor);
+        let content = Content {
+            id,
+            inner,
+            own_inbox,
+            resends,
+        };
 
         // Build the future that runs the handler. If an extractor refuses the message, the future returns that error,
         // so that the hooks see it too.
@@ -79,6 +87,7 @@ impl Context {
         } else {
             &self.hooks[..]
         };
+        let name = declared.name;
         let result = blocking::watch(name, pin!(hook::run(hooks, name, content, message, delivery))).await;
 
         // Make the service unhealthy if the handler has published an event that nothing will send.

@@ -1,7 +1,7 @@
 //! Warns if a handler skips most new messages as duplicates, which happens if different messages have the same key.
 
-use std::collections::HashSet;
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::collections::{HashMap, HashSet};
+use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::sync::{Mutex, PoisonError};
 
 use idem::Backend;
@@ -9,6 +9,7 @@ use idem::retention::Handler as Declared;
 
 use crate::health::finding::Finding;
 use crate::message::Message;
+use crate::service::envelope::is_cloud_event;
 
 /// The name of the check, for `waive`.
 pub(super) const CHECK: &str = "duplicates";
@@ -18,6 +19,9 @@ const FEWEST: u32 = 32;
 
 /// After this many messages, the hashes are cleared and both counts are halved, so that older messages weigh less.
 const PERIOD: usize = 1024;
+
+/// How many different payloads with one CloudEvent's id must have been skipped for a warning.
+const SKIPPED_PAYLOADS: usize = 3;
 
 /// Watches the first deliveries of one handler.
 pub(super) struct DuplicateWatch {
@@ -31,6 +35,8 @@ struct Tally {
     recent: HashSet<u64>,
     messages: u32,
     duplicates: u32,
+    /// The hashes of the payloads of the CloudEvents that were skipped recently, by the hash of their id.
+    skipped_events: HashMap<u64, HashSet<u64>>,
     has_warned: bool,
 }
 
@@ -43,20 +49,40 @@ impl DuplicateWatch {
     }
 
     /// Counts a successful call. `has_run` is `false` if the message was skipped as a duplicate. Returns the warning
-    /// the first time that duplicates are the majority.
+    /// the first time that duplicates are the majority, or that different CloudEvents turn out to have one id.
     pub(super) fn note<DB: Backend>(&self, message: &Message<DB>, has_run: bool) -> Option<Finding> {
         if message.is_redelivered() {
             return None;
         }
-        let mut hasher = DefaultHasher::new();
-        (message.id(), message.payload()).hash(&mut hasher);
+        let whole = hash((message.id(), message.payload()));
+        let event = if has_run { None } else { hash_cloud_event(message) };
         let mut tally = self.tally.lock().unwrap_or_else(PoisonError::into_inner);
-        tally.count(hasher.finish(), has_run);
-        if tally.has_warned || !tally.is_mostly_duplicates() {
+        tally.count(whole, has_run);
+        if tally.has_warned {
             return None;
         }
+        let finding = if event.is_some_and(|event| tally.count_skipped(event) >= SKIPPED_PAYLOADS) {
+            self.finding_of_events()
+        } else if tally.is_mostly_duplicates() {
+            self.finding()
+        } else {
+            return None;
+        };
         tally.has_warned = true;
-        Some(self.finding())
+        Some(finding)
+    }
+
+    fn finding_of_events(&self) -> Finding {
+        let what = format!(
+            "`{}` has skipped CloudEvents as duplicates that have one id but different payloads, so all but the first may \
+             be lost; Debezium gives one id to all rows of a snapshot or a COPY",
+            self.handler.name
+        );
+        let remedy = format!(
+            "add the row's own key to the handler's `key`, and send the skipped events again; if they really are \
+             duplicates, call `waive(\"{CHECK}\")`"
+        );
+        Finding::warning(CHECK, what, &remedy)
     }
 
     fn finding(&self) -> Finding {
@@ -73,10 +99,30 @@ impl DuplicateWatch {
     }
 }
 
+fn hash(value: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}
+
+/// Returns the hashes of a CloudEvent's id and data. Its other attributes, such as its time, may differ in a resend.
+fn hash_cloud_event<DB: Backend>(message: &Message<DB>) -> Option<(u64, u64)> {
+    let event = message.opened.as_deref().filter(|opened| is_cloud_event(opened))?;
+    Some((hash(event.id.as_ref().ok()?), hash(event.payload(message.payload()))))
+}
+
 impl Tally {
+    /// Notes a skipped CloudEvent, and returns how many different payloads with its id have been skipped.
+    fn count_skipped(&mut self, (id, payload): (u64, u64)) -> usize {
+        let payloads = self.skipped_events.entry(id).or_default();
+        payloads.insert(payload);
+        payloads.len()
+    }
+
     fn count(&mut self, message: u64, has_run: bool) {
         if self.recent.len() == PERIOD {
             self.recent.clear();
+            self.skipped_events.clear();
             self.messages /= 2;
             self.duplicates /= 2;
         }

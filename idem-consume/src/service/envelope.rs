@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use serde_json::value::RawValue;
 
 use crate::message::reader::{OpenEnvelope, Opener};
+pub(super) use crate::service::envelope::cloud_events::is_cloud_event;
 use crate::service::envelope::json::{Object, entries, identifier, member, parse, seconds};
 
 /// A wrapper around the message that handlers want. A message that is not in it becomes a dead letter.
@@ -36,7 +37,8 @@ pub enum Envelope {
     /// again, so prefer an id in the inner message.
     Sns,
     /// A CloudEvent, in binary mode or in the JSON format of structured mode. In both, its attributes are available as
-    /// `ce-` headers. Batches and other formats become dead letters.
+    /// `ce-` headers. Batches and other formats become dead letters. Version 0.3's `datacontentencoding` is not decoded, so the
+    /// handler gets such data as Base64.
     ///
     /// An event is in binary mode if its `type` is a header, unless its content type starts with
     /// `application/cloudevents`. Headers are named as in the bindings for Kafka, AMQP, NATS, HTTP and MQTT. On NATS, and

@@ -283,7 +283,10 @@ impl<S, DB: Backend> FromMessage<S> for Inbox<DB> {
             .own_inbox
             .as_deref()
             .and_then(<dyn Any + Send + Sync>::downcast_ref::<Self>);
-        Ok(inbox.ok_or(NO_INBOX)?.clone())
+        let mut inbox = inbox.ok_or(NO_INBOX)?.clone();
+        let watched = message.resends.as_ref().zip(message.topic());
+        inbox.job = watched.map(|(watch, topic)| watch.of_job(&message.id, topic));
+        Ok(inbox)
     }
 }
 

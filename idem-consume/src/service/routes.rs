@@ -316,12 +316,12 @@ impl<DB: Backend> Routes<DB> {
                 None
             };
             let shared = Arc::new((Arc::clone(context), call, batcher, self.reader.clone(), watch, twins));
-            let name = entry.declared.name;
+            let declared = entry.declared;
             let handler = move |message: Message<DB>| {
                 let shared = Arc::clone(&shared);
                 async move {
                     let (context, call, batcher, reader, watch, twins) = &*shared;
-                    let result = context.call(name, call, batcher.as_ref(), reader, &message).await;
+                    let result = context.call(declared, call, batcher.as_ref(), reader, &message).await;
                     context.watch_duplicates(watch, &message, &result);
                     if let Some(twins) = twins
                         && result.as_ref().is_ok_and(|run| run.has_run)

@@ -157,6 +157,15 @@ impl Event {
         self.not_before(SystemTime::now() + time.min(Duration::from_hours(24 * 365 * 100)))
     }
 
+    /// Whether the event is valid, and would be sent to this topic.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_topic(&self, topic: &str) -> bool {
+        self.0
+            .as_ref()
+            .is_ok_and(|draft| draft.topic.as_ref().unwrap_or(&draft.name) == topic)
+    }
+
     /// Derives the event's id from this key, its name and the [`Tenant`](crate::Tenant), and from nothing else. Use it
     /// outside a delivery, where the id is otherwise a fresh UUID of version 7: if a request is repeated, receivers
     /// then recognise its event.

@@ -26,6 +26,7 @@ mod postgres {
     mod order;
     mod outages;
     mod queue;
+    mod resends;
     mod routes;
     mod searches;
     mod settings;
@@ -55,6 +56,7 @@ mod mysql {
     mod order;
     mod outages;
     mod queue;
+    mod resends;
     mod routes;
     mod searches;
     mod settings;
@@ -82,6 +84,7 @@ mod sqlite {
     mod order;
     mod outages;
     mod queue;
+    mod resends;
     mod routes;
     mod settings;
     mod short_form;

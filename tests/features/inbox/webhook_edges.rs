@@ -429,7 +429,11 @@ async fn p19_a_custom_webhook_verifier_can_store_several_messages_from_one_reque
     };
     assert_eq!(post("", "[1]").await, "401 no tenant");
     assert_eq!(post("?down", "[1]").await, "503 try again later");
-    assert!(post("?ann", "[9, 0]").await.starts_with("400 "));
+    let refusal = post("?ann", "[9, 0]").await;
+    assert!(
+        refusal.starts_with("400 ") && refusal.contains("message 2 of 2"),
+        "{refusal}"
+    );
     assert_eq!(post("?ann", "[]").await, "202 [accepted]");
     assert_eq!(world.entries().await, []);
     for (query, body) in [("?ann", "[1, 2]"), ("?ann", "[2, 3]"), ("?b:ob", "[1]")] {

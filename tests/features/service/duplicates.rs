@@ -1,7 +1,8 @@
 //! The warning about a handler that takes most new messages for duplicates.
 
-use idem_consume::service::Json;
+use idem_consume::service::{Envelope, Json};
 
+use super::envelopes::wrap_at;
 use super::hazards::assert_has;
 use super::*;
 
@@ -92,4 +93,35 @@ async fn a_program_that_expects_duplicates_can_waive_the_warning() {
     service.run_until_settled(&test.broker).await.unwrap();
     assert_eq!(test.effects().await, ["a0"]);
     assert!(!monitor.health().findings.concat().contains(WARNING));
+}
+
+/// Returns the findings after four events with one id, whose payloads are these rows.
+async fn findings_about_one_id(envelope: Envelope, rows: [u32; 4]) -> String {
+    let test = Test::new().await;
+    for (second, row) in rows.into_iter().enumerate() {
+        let time = format!("2020-01-01T00:00:0{second}Z");
+        test.send(
+            "queue",
+            "",
+            &wrap_at(envelope, "snapshot", &time, &serde_json::json!({ "row": row })),
+        );
+    }
+    test.settle(test.consumer_by(Id::Envelope).on("#", bill).envelope(envelope))
+        .await
+}
+
+#[tokio::test]
+async fn p18_three_skipped_cloud_events_with_one_id_and_different_payloads_cause_a_warning_and_nothing_else_does() {
+    let findings = findings_about_one_id(Envelope::CloudEvents, [1, 2, 3, 4]).await;
+    assert_has(&findings, WARNING);
+    assert_has(&findings, "Debezium");
+
+    for (envelope, rows) in [
+        (Envelope::CloudEvents, [1, 1, 1, 1]),
+        (Envelope::CloudEvents, [1, 2, 2, 2]),
+        (Envelope::Sns, [1, 2, 3, 4]),
+    ] {
+        let findings = findings_about_one_id(envelope, rows).await;
+        assert!(!findings.contains(WARNING), "{findings}");
+    }
 }

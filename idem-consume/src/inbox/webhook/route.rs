@@ -154,11 +154,20 @@ impl<DB: Backend> Endpoint<DB> {
 
         // `upload` keeps its share of the budget until the rows are stored.
         let body = RequestBody::new(&head.headers, std::mem::take(&mut upload.bytes));
-        let bodies = std::iter::repeat_n(body, acceptance.messages.len());
+        let count = acceptance.messages.len();
+        let bodies = std::iter::repeat_n(body, count);
         let mut rows = Vec::new();
         for (verified, body) in acceptance.messages.into_iter().zip(bodies) {
             let row = message::row(&self.webhook, self.inbox.name(), verified, body);
-            rows.push(row.map_err(|why| Refusal::new(Outcome::Malformed, why))?);
+            let locate = |why| match count {
+                1 => why,
+                _ => format!(
+                    "{why}; this is message {} of {count}, and none was stored",
+                    rows.len() + 1
+                ),
+            };
+            let row = row.map_err(|why| Refusal::new(Outcome::Malformed, locate(why)))?;
+            rows.push(row);
         }
         self.check_size(&rows).await?;
         let stored = self.store(rows).await;

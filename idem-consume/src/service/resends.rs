@@ -1,0 +1,65 @@
+//! Warns if a job sends its own id and type again, because its handler will skip that message as a duplicate.
+
+use std::fmt;
+use std::sync::Arc;
+
+use idem::Event;
+use idem::retention::Handler as Declared;
+
+use crate::health::finding::Finding;
+use crate::service::health::Monitor;
+
+/// Watches what one call of a handler sends through its `Inbox` parameter.
+#[derive(Clone)]
+pub(crate) struct ResendWatch {
+    handler: &'static str,
+    monitor: Monitor,
+}
+
+/// A [`ResendWatch`], with the id and the type of the call's message.
+pub(crate) struct Job {
+    watch: ResendWatch,
+    id: Arc<str>,
+    topic: String,
+}
+
+impl ResendWatch {
+    /// Returns `None` unless a message with the same id is certain to be a duplicate for this handler.
+    pub(super) fn new(handler: &'static Declared, monitor: &Monitor) -> Option<Self> {
+        if !handler.is_keyed_by_message_id() || handler.has_version || handler.is_batch {
+            return None;
+        }
+        Some(Self {
+            handler: handler.name,
+            monitor: monitor.clone(),
+        })
+    }
+
+    pub(super) fn of_job(&self, id: &Arc<str>, topic: &str) -> Arc<Job> {
+        Arc::new(Job {
+            watch: self.clone(),
+            id: Arc::clone(id),
+            topic: topic.to_owned(),
+        })
+    }
+}
+
+impl fmt::Debug for ResendWatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("ResendWatch").field(&self.handler).finish()
+    }
+}
+
+impl Job {
+    pub(crate) fn note_sending(&self, id: &str, event: &Event) {
+        if *id != *self.id || !event.has_topic(&self.topic) {
+            return;
+        }
+        let what = format!(
+            "`{}` has sent a message with the id and the type of its own, which it will skip as a duplicate",
+            self.watch.handler
+        );
+        let remedy = "to try the job again later, return an error with `retry_after`; to run it anew, give it a new id";
+        self.watch.monitor.warn(&Finding::warning("resend", what, remedy));
+    }
+}
