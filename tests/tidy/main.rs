@@ -12,4 +12,5 @@ mod layers;
 mod manual;
 mod markdown;
 mod repository;
+mod siblings;
 mod source;

@@ -39,14 +39,3 @@ pub(super) fn read(reader: &mut Reader<'_, '_>) -> Option<LitStr> {
     };
     reader.refuse(name, fault)
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_macro_and_the_runtime_allow_the_same_length_for_a_consumer_name() {
-        let runtime = include_str!("../../../idem-runtime/src/message/consumer.rs");
-        assert!(runtime.contains(&format!("pub const MAX_CONSUMER_BYTES: usize = {MAX_CONSUMER_BYTES};")));
-    }
-}

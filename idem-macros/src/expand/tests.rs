@@ -22,25 +22,18 @@ mod windows;
 
 const SNAPSHOT: &str = include_str!("../../expansion.md");
 
-/// The runtime's `sequence.rs` spells out a delivery's steps for readers. This keeps it in step with the expansion.
+/// The runtime's `sequence.rs` spells out these steps for readers, and the suite `tidy` checks it against the same list.
 #[test]
-fn the_expansion_takes_the_same_steps_as_the_runtime() {
-    let steps = |code: &str| {
-        let names = [
-            "begin", "span", "within", "finish", "confirm", "over", "count", "end", "outcome",
-        ];
-        let mut found: Vec<_> = names
-            .map(|name| (code.rfind(&format!(".{name}(")).expect(name), name))
-            .into();
-        found.sort_unstable();
-        found.into_iter().map(|(_, name)| name).collect::<Vec<_>>()
-    };
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../idem-runtime/src/expansion/sequence.rs");
+fn the_expansion_takes_the_steps_of_a_delivery_in_their_order() {
     let handler = r#"#[idempotent(key = "id", consumer = "a", attempts = 3, retries = 3, coalesce)]
         async fn handle(tx: &mut PgConnection, id: &str) -> Result<(), Error> { Ok(()) }"#;
-    assert_eq!(
-        steps(&pretty(&expand(handler))),
-        steps(&std::fs::read_to_string(path).unwrap())
+    let code = pretty(&expand(handler));
+    let steps = "begin span within finish confirm over count end outcome".split(' ');
+    assert!(
+        steps
+            .map(|step| code.rfind(&format!(".{step}(")).expect(step))
+            .is_sorted(),
+        "{code}"
     );
 }
 

@@ -1,7 +1,7 @@
 //! The main sequence of a delivery: begin, body, finish, confirm, retry, count and end.
 //!
-//! The attribute generates these steps, in this order, and leaves out those whose argument the handler lacks. A test of
-//! `idem-macros` compares the two. The attribute cannot call this function instead, because rustc cannot prove that a
+//! The attribute generates these steps, in this order, and leaves out those whose argument the handler lacks. The suite
+//! `tidy` compares the two. The attribute cannot call this function instead, because rustc cannot prove that a
 //! body which is passed as a closure is `Send`, and would report the body's errors far from where they are.
 
 use futures_util::future::BoxFuture;

@@ -51,7 +51,7 @@ pub(crate) fn explain(engine: Option<Finding>, error: Error) -> Error {
 
 /// Whether the engine may have rejected the statement itself. A broken connection, a timeout or a lost conflict does
 /// not count, since those happen on any engine, and a retry helps.
-fn is_of_the_statement(error: &sqlx::Error) -> bool {
+pub(crate) fn is_of_the_statement(error: &sqlx::Error) -> bool {
     !matches!(
         codes::classify(error),
         ErrorClass::Disconnected | ErrorClass::LockTimeout | ErrorClass::StatementTimeout | ErrorClass::Conflict
