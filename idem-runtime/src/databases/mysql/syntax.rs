@@ -22,6 +22,9 @@ const ROLLBACK: &str = "ROLLBACK AND NO CHAIN NO RELEASE";
 /// MariaDB's `ER_CHECKREAD`: a row has changed since the statement's snapshot.
 const RECORD_CHANGED: u16 = 1020;
 
+/// After this many repeats, that error goes to the caller, for whom it is a transient conflict.
+const MOST_REPEATS: usize = 32;
+
 impl Query for MySql {
     const SYNTAX: &Syntax = &Syntax {
         quote: |text| constant(text.as_bytes()),
@@ -97,7 +100,10 @@ async fn send(conn: &mut MySqlConnection, statements: String) -> query::QueryRes
     if has_failed_with(&result, TRANSACTION_IN_PROGRESS) && result.done.is_empty() {
         result = data::query(conn, format!("{ROLLBACK}; {statements}")).await;
     }
-    while has_failed_with(&result, RECORD_CHANGED) && is_one_transaction(&statements) {
+    for _ in 0..MOST_REPEATS {
+        if !has_failed_with(&result, RECORD_CHANGED) || !is_one_transaction(&statements) {
+            break;
+        }
         result = data::query(conn, format!("{ROLLBACK}; {statements}")).await;
     }
     result
