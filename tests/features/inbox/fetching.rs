@@ -242,6 +242,36 @@ async fn cancel_removes_a_message_even_if_another_transaction_has_just_replaced_
     assert_eq!(world.entries().await, []);
 }
 
+/// On MariaDB, the caller has to run its transaction again, which then removes the message. MySQL lacks the setting.
+#[super::only_on(mysql)]
+#[tokio::test]
+async fn under_snapshot_isolation_cancel_never_misses_a_message_that_another_transaction_has_just_replaced() {
+    let world = World::new().await;
+    world.send_reminders(&["remind".to_owned()]).await;
+    let pool = world.fixture.pool(1).await;
+    let set = sqlx::raw_sql("SET @unused = 0 /*M!100618 , innodb_snapshot_isolation = ON */");
+    set.execute(&pool).await.unwrap();
+    let mut slow = pool.begin().await.unwrap();
+    let read = sqlx::raw_sql("SELECT count(*) FROM applied");
+    read.execute(&mut *slow).await.unwrap();
+    let mut quick = world.pool.begin().await.unwrap();
+    assert!(world.inbox.cancel(&mut quick, "remind").await.unwrap());
+    world.inbox.send(&mut quick, "remind", reminder()).await.unwrap();
+    quick.commit().await.unwrap();
+
+    if let Err(error) = world.inbox.cancel(&mut slow, "remind").await {
+        assert!(
+            error.is_transient() && format!("{error:?}").contains("1020"),
+            "{error:?}"
+        );
+        slow.rollback().await.unwrap();
+        slow = pool.begin().await.unwrap();
+        assert!(world.inbox.cancel(&mut slow, "remind").await.unwrap());
+    }
+    slow.commit().await.unwrap();
+    assert_eq!(world.entries().await, []);
+}
+
 #[tokio::test]
 async fn p19_a_replica_fetches_no_more_slow_messages_than_its_concurrency_limit() {
     let world = World::new().await;

@@ -91,13 +91,43 @@ async fn p2_a_batch_finds_the_claims_of_earlier_batches_in_the_same_transaction(
     }
 }
 
+/// Begins a transaction that has read something, with this `innodb_snapshot_isolation` on MariaDB. MySQL lacks the setting.
+async fn begin_with_snapshot(test: &Test, setting: &str) -> sqlx::Transaction<'static, sqlx::MySql> {
+    let mut conn = test.pool.acquire().await.unwrap();
+    let set = format!("SET @unused = 0 /*M!100618 , innodb_snapshot_isolation = {setting} */");
+    sqlx::raw_sql(sqlx::AssertSqlSafe(set))
+        .execute(&mut *conn)
+        .await
+        .unwrap();
+    let mut outer = sqlx::Transaction::begin(conn, None).await.unwrap();
+    assert_eq!(number(&mut outer, "SELECT count(*) FROM effects").await.unwrap(), 0);
+    outer
+}
+
+#[tokio::test]
+async fn p2_under_snapshot_isolation_a_duplicate_that_committed_after_the_callers_snapshot_ends_its_transaction() {
+    let test = Test::new(2).await;
+    let is_mariadb = test
+        .number("SELECT CAST(VERSION() LIKE '%MariaDB%' AS SIGNED)".to_owned())
+        .await
+        == 1;
+    let mut outer = begin_with_snapshot(&test, "ON").await;
+    let _ = on_connection(&mut outer, "earlier", Body::Succeeds).await.unwrap();
+    let _ = on_connection(&test.pool, "a", Body::Succeeds).await.unwrap();
+
+    let outcome = on_connection(&mut outer, "a", Body::Panics).await;
+    let expected = if is_mariadb { Err(true) } else { Ok(Outcome::Duplicate) };
+    assert_eq!(outcome.map_err(|error| idem::is_transient(&error)), expected);
+    assert_eq!(idem::commit(outer).await.is_err(), is_mariadb);
+    assert_eq!(test.effects_of("earlier").await, i64::from(!is_mariadb));
+    assert_eq!(test.effects_of("a").await, 1);
+}
+
 /// A claim is found even if the snapshot does not show it.
 #[tokio::test]
 async fn p2_a_batch_finds_claims_that_were_committed_after_its_snapshot() {
     let test = Test::new(2).await;
-    let mut outer = test.pool.begin().await.unwrap();
-    let found = number(&mut outer, "SELECT count(*) FROM effects").await;
-    assert_eq!(found.unwrap(), 0);
+    let mut outer = begin_with_snapshot(&test, "OFF").await;
     for message in ["a", "b"] {
         let _ = on_connection(&test.pool, message, Body::Succeeds).await.unwrap();
     }
