@@ -32,6 +32,7 @@ mod backlogs;
 mod commands;
 pub(crate) mod order;
 mod pump;
+pub(crate) mod resends;
 mod search_timer;
 pub(crate) mod session;
 pub(crate) mod statement;
@@ -53,6 +54,7 @@ use idem::{Backend, Event};
 use sqlx::Pool;
 
 use crate::consumer::{Consumer, address};
+use crate::inbox::resends::Job;
 #[doc(hidden)]
 pub use crate::inbox::session::Source;
 use crate::inbox::statement::SharedStatement;
@@ -60,7 +62,6 @@ pub use crate::inbox::waits::Waiting;
 #[cfg(feature = "webhooks")]
 pub use crate::inbox::webhook::{Acceptance, Rejection, Verified, Webhook};
 use crate::message::id::Id;
-use crate::service::resends::Job;
 
 /// A named queue in the table `idem_inbox`. Any number of processes share it, and each key's messages keep their order.
 ///

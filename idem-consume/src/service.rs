@@ -179,7 +179,6 @@ mod loops;
 mod own_inbox;
 mod quotas;
 mod replica;
-pub(crate) mod resends;
 mod route_watch;
 mod router;
 mod routes;

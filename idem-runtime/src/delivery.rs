@@ -36,8 +36,6 @@ pub use crate::delivery::outer::{Outer, begin_with};
 pub use crate::delivery::publish::OpenTransaction;
 pub use crate::delivery::workers::Workers;
 #[doc(hidden)]
-pub use crate::features::attempts::alone::running_alone;
-#[doc(hidden)]
 pub use crate::features::http::{
     exchange::{Conclusion, Ending, Exchange},
     gate::Gate,

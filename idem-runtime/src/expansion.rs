@@ -75,6 +75,7 @@ pub use crate::expansion::run::{DatabaseOf, Runs, TransactionParameter};
 pub use crate::expansion::site::{Site, leave_shared_consumers_to_service};
 pub use crate::expansion::spawn_hint::{ToSpawnAddSendAndSyncToThisError, spawn_hint};
 pub use crate::expansion::viewer::viewer;
+pub use crate::features::attempts::alone::running_alone;
 pub use crate::protocol::received::ReceivedSource;
 pub use crate::protocol::source::Source;
 pub use crate::registry::retain::Retain;

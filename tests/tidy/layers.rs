@@ -61,7 +61,7 @@ const LAYERS: [(&str, &[&str]); 9] = [
     ("idem-consume", &[
         "error log stop brokers/budget delivery/state",
         "health",
-        "delivery/decide delivery/history delivery/pace delivery/places delivery/result",
+        "delivery/decide delivery/history delivery/obstacle delivery/pace delivery/places delivery/result",
         "delivery/outages delivery/workload",
         "delivery/entrance delivery/lanes",
         "gather",

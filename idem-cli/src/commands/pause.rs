@@ -1,6 +1,7 @@
 //! `idem pause` and `idem resume` act on all replicas, and `idem dismiss` forgets those that are gone.
 
 mod handler;
+mod texts;
 
 use std::collections::BTreeSet;
 
@@ -16,11 +17,7 @@ use crate::failure::{Code, Failure};
 use crate::report::Report;
 use crate::text;
 
-const RIGHTS: &str = "SELECT, INSERT, UPDATE and DELETE on idem_pauses, and SELECT and DELETE on idem_processes";
-const DELAY: &str = "this takes effect on every replica within five seconds";
-const NOT_PAUSED: &str = "was not paused; `idem status` lists the pauses";
-const START_FIRST: &str = "start the service first; a service only reports its consumers if it has the tables that \
-    `idem migrate --letters` creates";
+use texts::{DELAY, NOT_PAUSED, RIGHTS, START_FIRST};
 
 pub(super) async fn pause<DB: Backend>(
     database: &Database<DB>,
@@ -115,7 +112,7 @@ fn find(replicas: &Replicas, consumer: &str, args: &PauseArgs) -> Result<Address
 
     let choice = |address: &&Address| {
         text::shown(&format!(
-            "`{} --service '{}' --queue '{}'`",
+            "{} --service '{}' --queue '{}'",
             address.consumer, address.service, address.queue
         ))
     };

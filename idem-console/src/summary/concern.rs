@@ -2,11 +2,8 @@
 
 use idem::doctor::{Report, Severity};
 use idem::health::timeouts;
-use idem::replicas::Replicas;
 
 use crate::problem::{Problem, capitalized};
-use crate::summary::replicas;
-use crate::summary::waiting::Waiting;
 
 /// Something that needs attention. Backticks in its texts mark code.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,15 +43,6 @@ impl Concern {
         errors
             .map(|finding| Self::new("doctor", finding.what.clone(), &finding.remedy))
             .collect()
-    }
-
-    /// Returns what the processes report about the handler with this `consumer`.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn of_handler(replicas: &Replicas, handler: &str) -> Vec<Self> {
-        let mut concerns = replicas::concerns(replicas, &Waiting::default());
-        concerns.retain(|concern| concern.handler.as_deref() == Some(handler));
-        concerns
     }
 
     pub(crate) fn from_problem(problem: &Problem) -> Self {

@@ -9,9 +9,9 @@ use idem::Received;
 use idem::decode::exact_header;
 
 use crate::error::Error;
+use crate::inbox::resends::ResendWatch;
 use crate::message::id::{Arrival, Id, IdFn, check_pointer};
 use crate::message::reader::OpenEnvelope;
-use crate::service::resends::ResendWatch;
 
 /// The headers that have the type of a CloudEvent in the bindings for NATS and HTTP, Kafka, and AMQP.
 const CLOUD_EVENTS_TYPES: [&str; 4] = ["ce-type", "ce_type", "cloudEvents_type", "cloudEvents:type"];

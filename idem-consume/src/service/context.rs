@@ -10,6 +10,7 @@ use idem::retention::Handler as Declared;
 
 use crate::consumer::hazards;
 use crate::health::blocking;
+use crate::inbox::resends::{ResendWatch, Warn};
 use crate::message::Message;
 use crate::message::reader::Reader;
 use crate::service::batches::{BatchMessage, Batcher};
@@ -18,12 +19,13 @@ use crate::service::duplicates::DuplicateWatch;
 use crate::service::handler::{ErasedHandler, HandlerError, HandlerRun};
 use crate::service::health::Monitor;
 use crate::service::hook::{self, Hook};
-use crate::service::resends::ResendWatch;
 use crate::service::route_watch::RouteWatch;
 
 /// What all handlers of a service are called with.
 pub(super) struct Context {
     pub(super) monitor: Monitor,
+    /// Passes a finding to that monitor, for code that does not know of the service.
+    pub(super) warn: Warn,
     /// Whether anything sends the events that handlers publish.
     pub(super) has_relay: bool,
     /// The service's default timeout. Unlike a consumer's, it also applies to replays.
@@ -60,7 +62,7 @@ impl Context {
         let inner = inner(message, opened.as_deref());
         let id = Arc::clone(&message.id);
         let own_inbox = self.own_inbox.clone();
-        let resends = ResendWatch::new(declared, &self.monitor);
+        let resends = ResendWatch::new(declared, &self.warn);
         let content = Content {
             id,
             inner,

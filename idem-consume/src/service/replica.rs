@@ -45,6 +45,9 @@ use crate::service::route_watch::RouteWatch;
 /// one such report to fail.
 const EVERY: Duration = Duration::from_secs(2);
 
+/// The name of the check in `shared_sources`, for `waive`.
+const SHARED_SOURCE: &str = "shared-source";
+
 /// How long one report (writing this process's status row, and reading the others) may take.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -121,7 +124,7 @@ impl<DB: Backend> Reporter<DB> {
         let hash = || format!("routes {:06x}", member.routes_hash() & 0xff_ffff);
         identity.version = clipped(&settings.version.clone().unwrap_or_else(hash));
         identity.inboxes_for_workers.clone_from(&settings.inboxes_for_workers);
-        identity.waives_shared_source = settings.waived.iter().any(|check| check == shared_sources::CHECK);
+        identity.waives_shared_source = settings.waived.iter().any(|check| check == SHARED_SOURCE);
 
         // `contact` has the time of the last successful report, and the last error. Count from now until there is one.
         let contact = Contact {

@@ -137,8 +137,10 @@ impl<DB: Backend> Service<DB> {
 
         // Set the namespace and the tenant, which go into the keys of effects and the ids of events.
         name_the_store(&settings)?;
+        let warned = settings.monitor.clone();
         let context = Arc::new(Context {
             monitor: settings.monitor.clone(),
+            warn: Arc::new(move |finding| warned.warn(finding)),
             has_relay: !matches!(settings.events, Events::Nobody),
             timeout: settings.quotas.timeout,
             routes: Arc::clone(&settings.routes),

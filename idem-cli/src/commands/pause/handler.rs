@@ -7,7 +7,7 @@ use idem::operator::{Applied, Disposition};
 use idem::replicas::{Address, HandlerSources, Replicas};
 use serde_json::{Value, json};
 
-use super::{DELAY, NOT_PAUSED, RIGHTS, START_FIRST};
+use super::texts::{DELAY, NOT_PAUSED, RIGHTS, START_FIRST};
 use crate::args::PauseArgs;
 use crate::commands::action::{actions, explain, unrecorded};
 use crate::database::Database;
@@ -80,7 +80,7 @@ async fn find<DB: Backend>(
 ) -> Result<(String, HandlerSources), Failure> {
     let replicas = Replicas::read(&database.pool).await.map_err(database.explain(RIGHTS))?;
     let mut services = replicas.sources_of(handler);
-    let option = |service| text::shown(&format!("`--service '{service}'`"));
+    let option = |service| format!("--service '{service}'");
     let mut choices: Vec<String> = services.keys().map(option).collect();
     services.retain(|service, _| wanted.is_none_or(|wanted| wanted == *service));
 
@@ -93,7 +93,7 @@ async fn find<DB: Backend>(
         let consumers = replicas.processes.iter().flat_map(|process| &process.consumers);
         let handlers = consumers.flat_map(|consumer| &consumer.handlers);
         let known: BTreeSet<&String> = handlers.map(|handler| &handler.consumer).collect();
-        choices.extend(known.iter().map(|name| format!("`{}`", text::shown(name))));
+        choices.extend(known.into_iter().cloned());
     }
     let remedy = match &choices[..] {
         [] => START_FIRST.to_owned(),

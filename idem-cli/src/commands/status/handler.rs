@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use idem::Backend;
 use idem::replicas::{HandlerCall, HandlerStatus, Minute, Replicas};
-use idem_console::Concern;
 use serde_json::{Value, json};
 
 use crate::commands::status::{replicas, schedules};
@@ -34,7 +33,7 @@ pub(crate) async fn run<DB: Backend>(database: &Database<DB>, name: &str) -> Res
 
     let mut out = String::new();
     write(&mut out, name, &status).ok();
-    for concern in Concern::of_handler(&replicas, name) {
+    for concern in idem_console::handler_concerns(&replicas, name) {
         let what = terminal::paint(terminal::YELLOW, &text::shown(&concern.what));
         writeln!(out, "\n{what}\n  -> {}", text::shown(&concern.next_step)).ok();
     }

@@ -11,9 +11,7 @@ use idem::retention::handlers;
 use tokio::time::{sleep, timeout};
 
 use crate::health::finding::Finding;
-use crate::service::replica::{EVERY, Reporter};
-
-pub(super) const CHECK: &str = "shared-source";
+use crate::service::replica::{EVERY, Reporter, SHARED_SOURCE};
 
 /// One of the warnings is only due after two processes have run side by side for this long.
 const RECHECK_AFTER: Duration = Duration::from_mins(10);
@@ -30,7 +28,7 @@ impl<DB: Backend> Reporter<DB> {
         };
         for shared in replicas.shared_sources() {
             if shared.processes.contains(&self.member.id()) {
-                let finding = Finding::warning(CHECK, shared.warning.what, &shared.warning.remedy);
+                let finding = Finding::warning(SHARED_SOURCE, shared.warning.what, &shared.warning.remedy);
                 self.monitor.warn(&finding);
             }
         }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::features::replicas::report::Warning;
+use crate::features::replicas::warning::Warning;
 
 /// What one handler has been doing in one process. Its times are by that process's clock.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,12 +1,9 @@
 //! A pause that an operator sets for all processes of a service, and the address that identifies the paused consumer.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
 use crate::backend::query::Row;
-use crate::features::replicas::report::Consumer;
 use crate::features::replicas::statements::name;
-use crate::features::replicas::survey::Replicas;
 use crate::message::tombstone::time_of;
 
 /// Identifies a consumer. Processes are replicas of each other for each address that they share.
@@ -69,40 +66,5 @@ impl Pause {
             who: row.text(6)?,
             why: row.text(7)?,
         })
-    }
-}
-
-/// Where one service's handler can get messages from, and where it is paused.
-#[doc(hidden)]
-#[derive(Debug, Default)]
-pub struct HandlerSources {
-    /// The sources on which the handler itself is paused. A pause of a whole source does not count, since it may end first.
-    pub paused: BTreeSet<Address>,
-    /// The other sources that any process has reported with the handler, whether or not it still runs.
-    pub unpaused: BTreeSet<Address>,
-}
-
-impl Replicas {
-    /// Returns the sources of the handler with this `consumer`, for each service that has reported or paused it.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn sources_of(&self, handler: &str) -> BTreeMap<&str, HandlerSources> {
-        let mut services: BTreeMap<&str, HandlerSources> = BTreeMap::new();
-        let name = name(handler);
-        for pause in self.pauses.iter().filter(|pause| pause.handler.as_ref() == Some(&name)) {
-            let sources = services.entry(&pause.address.service).or_default();
-            sources.paused.insert(pause.address.clone());
-        }
-        for process in &self.processes {
-            let has_handler = |consumer: &&Consumer| consumer.handlers.iter().any(|own| own.consumer == handler);
-            for consumer in process.consumers.iter().filter(has_handler) {
-                let sources = services.entry(&process.service).or_default();
-                let address = process.address(consumer);
-                if !sources.paused.contains(&address) {
-                    sources.unpaused.insert(address);
-                }
-            }
-        }
-        services
     }
 }

@@ -11,6 +11,7 @@ use crate::backend::syntax::Syntax;
 use crate::features::replicas::activity::{Activity, Schedule};
 use crate::features::replicas::pause::Address;
 use crate::features::replicas::statements::VERSION;
+use crate::features::replicas::warning::Warning;
 use crate::message::tombstone::time_of;
 
 /// A process that has written no heartbeat for this long counts as silent.
@@ -181,17 +182,6 @@ pub struct IgnoredType {
     pub kind: Option<String>,
     /// How many messages there were.
     pub count: u64,
-}
-
-/// A warning of a process.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-#[non_exhaustive]
-pub struct Warning {
-    /// What is wrong.
-    pub what: String,
-    /// What to do about it.
-    pub remedy: String,
 }
 
 /// What one webhook route of a process has seen.

@@ -5,8 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::features::replicas::report::{Consumer, LINGER, Process, Warning};
+use crate::features::replicas::report::{Consumer, LINGER, Process};
 use crate::features::replicas::survey::Replicas;
+use crate::features::replicas::warning::Warning;
 
 const REMEDY: &str = "give all processes on a source the same routes, and call `consume_elsewhere()` in one that is to take no \
     messages; or give each kind of worker an inbox or a queue of its own; `waive(\"shared-source\")` silences this";

@@ -31,6 +31,9 @@ pub(super) async fn walk(operator: &mut Operator) {
     let member = Member::new(&pool, "post", vec![consumer]);
     member.report(Presence::Running, &Report::default()).await.unwrap();
     assert!(operator.succeeds("status --handler mail").contains("in 1 process"));
+    operator.fails("pause --handler mails", 1, "such a handler", "choose from `mail`");
+    operator.succeeds("pause --handler mail");
+    operator.succeeds("resume --handler mail");
     operator.succeeds("pause orders --service crm --why testing");
     assert!(operator.succeeds("status").contains("Reason: testing"));
     assert!(operator.succeeds("dismiss").contains("2 processes"));

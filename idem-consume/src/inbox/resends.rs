@@ -7,13 +7,15 @@ use idem::Event;
 use idem::retention::Handler as Declared;
 
 use crate::health::finding::Finding;
-use crate::service::health::Monitor;
+
+/// Shows a finding in the service's health and log.
+pub(crate) type Warn = Arc<dyn Fn(&Finding) + Send + Sync>;
 
 /// Watches what one call of a handler sends through its `Inbox` parameter.
 #[derive(Clone)]
 pub(crate) struct ResendWatch {
     handler: &'static str,
-    monitor: Monitor,
+    warn: Warn,
 }
 
 /// A [`ResendWatch`], with the id and the type of the call's message.
@@ -25,17 +27,17 @@ pub(crate) struct Job {
 
 impl ResendWatch {
     /// Returns `None` unless a message with the same id is certain to be a duplicate for this handler.
-    pub(super) fn new(handler: &'static Declared, monitor: &Monitor) -> Option<Self> {
+    pub(crate) fn new(handler: &'static Declared, warn: &Warn) -> Option<Self> {
         if !handler.is_keyed_by_message_id() || handler.has_version || handler.is_batch {
             return None;
         }
         Some(Self {
             handler: handler.name,
-            monitor: monitor.clone(),
+            warn: Arc::clone(warn),
         })
     }
 
-    pub(super) fn of_job(&self, id: &Arc<str>, topic: &str) -> Arc<Job> {
+    pub(crate) fn of_job(&self, id: &Arc<str>, topic: &str) -> Arc<Job> {
         Arc::new(Job {
             watch: self.clone(),
             id: Arc::clone(id),
@@ -60,6 +62,6 @@ impl Job {
             self.watch.handler
         );
         let remedy = "to try the job again later, return an error with `retry_after`; to run it anew, give it a new id";
-        self.watch.monitor.warn(&Finding::warning("resend", what, remedy));
+        (self.watch.warn)(&Finding::warning("resend", what, remedy));
     }
 }
