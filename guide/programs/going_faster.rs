@@ -49,7 +49,7 @@ async fn workers_a_worker_a_single_statement_and_the_cache_each_credit_once() ->
     let pool = db.pool.clone();
     idem::migrate(&pool).await?;
 
-    let workers = idem::delivery::Workers::new(&pool, 8); // once, beside the pool; holds at most 8 connections
+    let workers = idem::delivery::Workers::new(&pool, 8); // holds at most 8 connections
     let outcome = credit(workers.clone(), "evt-0").await?;
     assert!(outcome.is_processed());
 
