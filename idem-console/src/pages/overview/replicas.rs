@@ -102,6 +102,7 @@ fn handlers(visit: &Visit, replicas: &Replicas, service: &str, summaries: &[&Sum
 
     html! {
         li.handlers {
+            span.faint.small { "Handlers of " (name(service)) }
             @for handler in all {
                 div.handler {
                     @if running.contains(handler) { (handler_link(visit, handler)) } @else { (name(handler)) }
