@@ -25,7 +25,8 @@ pub(super) fn of_lock(waits: &LockWaits) -> Option<Attention> {
     Some(Attention::new(
         format!("it waits for a lock that the database's process {pid} holds{facts}"),
         format!(
-            "Have that transaction ended, if need be with `SELECT pg_terminate_backend({pid})`. A restart does not help."
+            "Have that transaction ended, if need be with `SELECT pg_terminate_backend({pid})`. A restart only \
+             helps if it is this service's own."
         ),
     ))
 }
