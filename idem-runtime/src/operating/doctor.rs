@@ -25,10 +25,10 @@ use crate::protocol::stores::{self, StoreCollision};
 use crate::registry::handlers;
 use crate::registry::retain::Retain;
 use crate::registry::windows::Windows;
-use crate::util::finding::counted;
 #[doc(hidden)]
 pub use crate::util::finding::one_line;
 pub use crate::util::finding::{Finding, Report, Severity};
+use crate::util::finding::{INTERCEPTING_POOLER, counted};
 
 /// Looks for anything that would lose or repeat messages, or fill the disk: in the tables, the session's settings, the
 /// claims past their window, and this program's handlers. It only reads. For a check at start-up:
@@ -157,7 +157,7 @@ async fn report<DB: Backend>(
         && engines::is_of_the_statement(source)
     {
         let pooler = DB::find_pooler(pool).await;
-        engine = pooler.filter(|pooler| pooler.what == Finding::intercepting_pooler().what);
+        engine = pooler.filter(|pooler| pooler.what == INTERCEPTING_POOLER);
     }
     // If the checks failed because of an unsupported engine or pooler, return that as a finding instead of an error.
     examined.or_else(|error| match engines::explain(engine, error) {

@@ -8,6 +8,10 @@ use std::panic::Location;
 use crate::util::codes::Unfit;
 use crate::util::warn::warn_or_print;
 
+/// What the check `pooler` says about one that answers statements itself, and so may refuse those of other checks.
+pub(crate) const INTERCEPTING_POOLER: &str = "a pooler such as PgDog answers a text that starts with BEGIN itself, so only \
+    the plain attribute on a pool works: attempts are not counted, and workers and services fail";
+
 pub(crate) const MIGRATE: &str = "run `idem::migrate(&pool).await?` or `idem migrate`";
 
 /// What [`doctor`](crate::doctor()) found, the worst first.
@@ -239,16 +243,6 @@ impl Finding {
     #[track_caller]
     pub(crate) fn warning(check: &'static str, what: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self::new(Severity::Warning, check, what, remedy)
-    }
-
-    /// The finding about a pooler that answers statements itself. It is only a note, because a plain delivery works.
-    pub(crate) fn intercepting_pooler() -> Self {
-        Self::note(
-            "pooler",
-            "a pooler such as PgDog answers a text that starts with BEGIN itself, so only the plain attribute on a pool \
-             works: attempts are not counted, and workers and services fail",
-            "connect to the server directly, or through pgbouncer",
-        )
     }
 
     #[track_caller]

@@ -6,6 +6,7 @@ use idem::doctor::Finding;
 use idem_tests::consuming::until;
 use idem_tests::findings::{Place, steps};
 use idem_tests::own::{MariaDb, PgBouncer, Postgres, Settings};
+use idem_tests::{Proxy, Wire};
 use sqlx::postgres::PgPoolOptions;
 use sqlx::{AssertSqlSafe, MySqlPool, PgPool, Pool};
 use tokio::net::{TcpListener, TcpSocket};
@@ -24,6 +25,7 @@ pub(crate) async fn walk_postgres() -> Walked {
     let pool = PgPool::connect(&url).await.unwrap();
     let mut walked = Walked::from(walk_pooler(&server, &pool).await);
     walked.insert(walk_unchecked_pooler(&server).await);
+    walked.insert(walk_intercepting_pooler(&url, &pool).await);
     walked.extend([walk_encoding(&server, &pool).await, walk_web_roles(&pool).await]);
     // Neon's servers have this setting, and their storage makes commits durable.
     let neon = PgPool::connect(&format!("{url}&options[neon.timeline_id]=0f3a")).await;
@@ -39,6 +41,16 @@ pub(crate) async fn walk_postgres() -> Walked {
     assert_eq!(find(&PgPool::connect(&url).await.unwrap(), FSYNC).await, None);
     walked.insert(finding.place());
     walked
+}
+
+async fn walk_intercepting_pooler(url: &str, direct: &PgPool) -> Place {
+    let proxy = Proxy::start(Wire::Postgres, url, std::time::Duration::ZERO).await;
+    proxy.replace("BEGIN; SELECT pg_backend_pid()", "BEGIN                         ");
+    let pooled = PgPool::connect(&proxy.url(url)).await.unwrap();
+    let finding = find(&pooled, "PgDog").await.unwrap();
+    pooled.close().await;
+    assert_eq!(find(direct, "PgDog").await, None);
+    finding.place()
 }
 
 async fn walk_encoding(server: &Postgres, pool: &PgPool) -> Place {

@@ -14,7 +14,7 @@ use crate::backend::transactions::random_number;
 use crate::databases::postgres::query::{code, quote, run, scalar, scalars};
 use crate::protocol::connection::ConnectionGuard;
 use crate::util::codes::{self, ErrorClass};
-use crate::util::finding::Finding;
+use crate::util::finding::{Finding, INTERCEPTING_POOLER};
 use crate::util::sqlx_internals::{SQLX_STATEMENT, sleep, timeout};
 
 /// The timeout for the whole test. It is generous, because a busy pooler queues each of the test's transactions.
@@ -76,7 +76,12 @@ pub(super) async fn examine(pool: &PgPool) -> Option<Finding> {
              failed a test through it: handlers may run each other's statements, which loses and duplicates messages",
             "set pgbouncer's `max_prepared_statements` (1.21 or later); or run unprepared, with `statement-cache-capacity=0` in the URL (sqlx 0.9.1 or later); or connect to the server directly",
         )),
-        Ok(seen) if seen.is_intercepted => Some(Finding::intercepting_pooler()),
+        // This is only a note, because a plain delivery works.
+        Ok(seen) if seen.is_intercepted => Some(Finding::note(
+            "pooler",
+            INTERCEPTING_POOLER,
+            "connect to the server directly, or through pgbouncer",
+        )),
         Ok(_) => Some(Finding::note(
             "pooler",
             "each transaction may get another session from a pooler; this pool's statements work through it",
