@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use idem::health::thresholds::LAG;
-use idem::replicas::{Note, Process, Replicas, Unhandled};
+use idem::replicas::{Note, Process, Replicas, RunningCall, Unhandled};
 
 use crate::problem::capitalized;
 use crate::summary::concern::Concern;
@@ -93,7 +93,8 @@ fn stalls(replicas: &Replicas, inbox: &Waiting) -> Vec<Concern> {
         let processes = processes(notes.len() as u64);
         let reason = Some(oldest.reason.clone());
         let concern = if let Some(handler) = stuck_handler(oldest) {
-            let what = format!("The handler `{handler}` of `{service}` has been stuck for {time} in {processes}");
+            let name = both_names(oldest.handler.as_deref().unwrap_or(handler), handler);
+            let what = format!("The handler {name} of `{service}` has been stuck for {time} in {processes}");
             let next_step = "Its calls do not end. They may be waiting for a lock in the database, or for a client without \
                 a timeout. End the transaction that holds the lock, or give the handler or its client a `timeout`. A restart \
                 frees its places.";
@@ -151,6 +152,15 @@ fn stuck_handler(stall: &Note) -> Option<&str> {
     }
 }
 
+/// Names a handler by its function, and by the `consumer` that commands take if that differs.
+fn both_names(function: &str, consumer: &str) -> String {
+    if function == consumer {
+        format!("`{function}`")
+    } else {
+        format!("`{function}` (`{consumer}` in commands)")
+    }
+}
+
 /// Replaces the guesses in a concern about a handler's calls, if a process knows what they wait for.
 fn with_obstacle(mut concern: Concern, replicas: &Replicas, handler: &str) -> Concern {
     let activities = replicas.live().flat_map(|process| &process.report.handlers);
@@ -166,26 +176,27 @@ fn with_obstacle(mut concern: Concern, replicas: &Replicas, handler: &str) -> Co
 fn long_calls(replicas: &Replicas) -> Vec<Concern> {
     let parts = replicas.live().flat_map(|process| &process.report.parts);
     let stuck: Vec<&str> = parts.filter_map(|part| stuck_handler(part.stall.as_ref()?)).collect();
-    let mut by_handler: BTreeMap<&str, Vec<(Duration, &str)>> = BTreeMap::new();
+    let mut by_handler: BTreeMap<&str, Vec<(Duration, &RunningCall)>> = BTreeMap::new();
     for process in replicas.live() {
         for call in &process.report.long_calls {
             let age = process.silence.saturating_add(Duration::from_secs(call.seconds));
             by_handler
                 .entry(call.consumer.as_ref().unwrap_or(&call.handler))
                 .or_default()
-                .push((age, &call.message_id));
+                .push((age, call));
         }
     }
     by_handler.retain(|handler, _| !stuck.contains(handler));
 
-    let concern = |(handler, calls): (&str, Vec<(Duration, &str)>)| {
-        let (age, message_id) = calls.iter().max()?;
-        let what = format!("A call of `{handler}` has been running for {}", duration(*age));
+    let concern = |(handler, calls): (&str, Vec<(Duration, &RunningCall)>)| {
+        let (age, oldest) = calls.iter().max_by_key(|(age, call)| (age, &call.message_id))?;
+        let name = both_names(&oldest.handler, handler);
+        let what = format!("A call of {name} has been running for {}", duration(*age));
         let next_step = "Later messages of its key wait for it. It may be waiting for a lock in the database. Otherwise \
             give the handler a `timeout`: a short one if it hangs, or a long one if it is meant to take this long.";
         let concern = Concern::new("long_call", what, next_step).counting(calls.len() as u64, false);
         let concern = with_obstacle(concern, replicas, handler).about(replicas.handlers().take(&handler.to_owned()));
-        Some(concern.because(Some(format!("the message is {message_id}"))))
+        Some(concern.because(Some(format!("the message is {}", oldest.message_id))))
     };
     by_handler.into_iter().filter_map(concern).collect()
 }

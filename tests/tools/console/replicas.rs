@@ -241,7 +241,10 @@ async fn p20_the_alert_about_a_stuck_handler_leads_to_its_page_and_command_which
         |arguments: &[&str]| Answer::from(command(arguments).args(["--url", &fixture.url]).output().unwrap()).done();
     has(
         &idem(&["status"]),
-        &["The handler `handler-3`", "`idem status --handler handler-3`"],
+        &[
+            "`send_mail` (`handler-3` in commands)",
+            "`idem status --handler handler-3`",
+        ],
     );
     has(&idem(&["status", "--handler", "handler-3"]), &["has been stuck"]);
 }

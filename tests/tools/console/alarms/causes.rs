@@ -82,10 +82,16 @@ async fn p16_the_alerts_about_a_hung_handler_give_its_consumer_and_name_locks_as
     run(stage.service(stage.consumer().on("#", import)), async |monitor| {
         stage.publish("first", 1);
         let concern = until_advised(&stage, "lock").await;
-        assert!(concern.what.starts_with("A call of `imports`"), "{concern:?}");
+        assert!(
+            concern.what.starts_with("A call of `import` (`imports` in"),
+            "{concern:?}"
+        );
         stage.publish("more", 10);
         let concern = until_advised(&stage, "Its calls do not end").await;
-        assert!(concern.what.starts_with("The handler `imports`"), "{concern:?}");
+        assert!(
+            concern.what.starts_with("The handler `import` (`imports` in"),
+            "{concern:?}"
+        );
         assert!(monitor.health().to_string().contains("`imports`"));
     })
     .await;
