@@ -25,6 +25,7 @@ const FIRST_RENEWAL: Duration = Duration::from_secs(10);
 /// A renewal holds up the regular commits, so it is skipped unless the coordinator answers at once.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
 const ACTION: &str = "commit an offset";
+const SILENCE: &str = "cannot commit an offset: the group's coordinator is not responding";
 
 /// Commits offsets once a second, until the consumer stops. Commits sooner if a partition has finished half of the
 /// records that it may leave uncommitted.
@@ -45,8 +46,7 @@ pub(super) fn run(client: &BaseConsumer<impl ConsumerContext>, state: &MemberSta
 
         // Set the deadline before the commit, so that one which hangs also makes the consumer unhealthy. A success
         // clears it, and a failure only replaces its reason.
-        let silence = "cannot commit an offset: the group's coordinator is not responding";
-        faults.set_deadline(Operation::Commit, TOLERANCE, silence);
+        faults.set_deadline(Operation::Commit, TOLERANCE, SILENCE);
         match commit(client, state, |_| true) {
             Ok(()) => {
                 faults.clear(Operation::Commit);
@@ -66,6 +66,15 @@ pub(super) fn run(client: &BaseConsumer<impl ConsumerContext>, state: &MemberSta
 
         // Wake the polling thread, because committed records make room for more to start.
         state.common.announce_room();
+    }
+}
+
+/// Sets the deadline of the next commit if a finished record waits for it. Another thread has to call this, because a
+/// renewal that hangs keeps that commit from starting, and is no fault while nothing waits.
+pub(super) fn set_deadline_if_due(state: &MemberState) {
+    let is_due = |partition: &mut Partition| partition.committable().is_some();
+    if state.partitions().values_mut().any(is_due) {
+        state.faults.set_deadline(Operation::Commit, TOLERANCE, SILENCE);
     }
 }
 

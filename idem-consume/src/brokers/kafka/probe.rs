@@ -10,6 +10,7 @@ use rdkafka::Offset;
 use rdkafka::consumer::{BaseConsumer, Consumer as _, ConsumerContext};
 use rdkafka::error::KafkaResult;
 
+use super::commits;
 use super::connection::{REQUEST_TIMEOUT, Settings};
 use super::faults::{Operation, TOLERANCE};
 use super::state::MemberState;
@@ -70,6 +71,8 @@ pub(super) fn run(
                 faults.explain(Operation::Probe, describe(&error));
             }
         }
+
+        commits::set_deadline_if_due(state);
 
         // Show in the health any fault that has lasted too long.
         faults.review();

@@ -22,9 +22,16 @@ use crate::health::status::Status;
 /// topic had when the group started.
 const LABEL: &str = "idem-initial-partitions=";
 
-/// The end offset of each partition when the consumer first connected. It is kept across failed sessions, until the
-/// group's starting offsets are committed.
-pub(super) type Ends = Arc<Mutex<Option<Vec<i64>>>>;
+/// Where the partitions ended when the consumer first connected. It is kept across failed sessions, until the group's
+/// starting offsets are committed.
+pub(super) type Ends = Arc<Mutex<Option<EndOffsets>>>;
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct EndOffsets {
+    by_partition: Vec<i64>,
+    /// Whether the consumer has tried to commit them.
+    were_sent: bool,
+}
 
 /// Commits the starting offsets of a group that begins at the end of its topic.
 pub(super) struct Start {
@@ -58,7 +65,10 @@ impl Start {
     pub(super) fn note_ends(&self, client: &BaseConsumer<impl ConsumerContext>) -> KafkaResult<()> {
         let mut ends = self.ends();
         if ends.is_none() && self.initial_partitions.get().is_none() {
-            *ends = Some(self.ask_for_ends(client)?);
+            *ends = Some(EndOffsets {
+                by_partition: self.ask_for_ends(client)?,
+                were_sent: false,
+            });
         }
         Ok(())
     }
@@ -100,18 +110,22 @@ impl Start {
         // overwriting it skips no record.
         self.note_ends(client)?;
         let ends = self.ends().clone().unwrap_or_default();
-        let partitions = i32::try_from(ends.len()).unwrap_or(i32::MAX);
+        let partitions = i32::try_from(ends.by_partition.len()).unwrap_or(i32::MAX);
         let offsets = self.read_offsets(client, partitions)?;
         if offsets.missing.is_empty() {
             return Ok(offsets);
         }
 
-        if offsets.has_started {
+        // Report missing offsets only before the first attempt. After it, they are those that the broker did not store.
+        if offsets.has_started && !ends.were_sent {
             self.report_expiry(&offsets.missing, status);
+        }
+        if let Some(ends) = &mut *self.ends() {
+            ends.were_sent = true;
         }
 
         let mut list = TopicPartitionList::new();
-        for (number, end) in (0..).zip(ends) {
+        for (number, end) in (0..).zip(ends.by_partition) {
             if offsets.missing.contains(&number) {
                 list.add_partition_offset(&self.topic, number, Offset::Offset(end))?;
             }
@@ -190,7 +204,7 @@ impl Start {
         list
     }
 
-    fn ends(&self) -> MutexGuard<'_, Option<Vec<i64>>> {
+    fn ends(&self) -> MutexGuard<'_, Option<EndOffsets>> {
         self.ends.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,5 +1,7 @@
 //! Where a group starts to read a partition: at its first start, after a restart, and when partitions are added.
 
+use std::time::Duration;
+
 use idem_consume::Health;
 use idem_consume::kafka::Topic;
 use rdkafka::consumer::{CommitMode, Consumer as _};
@@ -153,7 +155,7 @@ async fn p16_an_idle_partitions_stored_offset_is_committed_again_unchanged_and_a
 
         let mut list = TopicPartitionList::new();
         list.add_partition_range("orders", 0, 1);
-        let patience = std::time::Duration::from_mins(1);
+        let patience = Duration::from_mins(1);
         let stored = block_in_place(|| kafka.observer().committed_offsets(list, patience)).unwrap();
         let offsets: Vec<_> = stored.elements().iter().map(TopicPartitionListElem::offset).collect();
         assert_eq!(offsets, [Offset::Offset(1), Offset::Invalid]);
@@ -167,6 +169,41 @@ async fn p16_an_idle_partitions_stored_offset_is_committed_again_unchanged_and_a
         running.stop().await;
     };
     tokio::join!(commit_again(false), commit_again(true));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p16_an_unanswered_renewal_makes_the_consumer_unhealthy_only_once_a_record_waits_for_its_commit() {
+    let kafka = MockKafka::new(1, 1).await;
+    kafka.send(0, "done", 1).await;
+    commit_first_record(&kafka, "");
+    let proxy = KafkaProxy::before(&kafka.cluster.bootstrap_servers()).await;
+    let hold = proxy.hold_commits();
+    let topic = MockKafka::topic_at(&proxy.address).set("session.timeout.ms", "300000");
+    let topic = topic.set("socket.timeout.ms", "300000");
+    let running = kafka.run(MockKafka::consumer(topic)).await;
+    until("the renewal", async || proxy.count(OffsetCommit) > 0).await;
+    tokio::time::sleep(Duration::from_secs(14)).await;
+    assert_eq!(running.health().stall, None);
+
+    kafka.send(0, "later", 1).await;
+    running.until_stalled("cannot commit an offset").await;
+    hold.cancel();
+    kafka.until_committed(&[2]).await;
+    running.finish("later").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn with_offset_reset_latest_a_first_commit_that_is_stored_in_part_is_completed_and_is_no_loss() {
+    let kafka = MockKafka::new(1, 2).await;
+    kafka.send(1, "before the group", 1).await;
+    let proxy = KafkaProxy::before(&kafka.cluster.bootstrap_servers()).await;
+    proxy.refuse_offset_once(1, 1);
+    let running = run_from_the_end(&kafka, MockKafka::topic_at(&proxy.address)).await;
+    kafka.until_committed(&[0, 1]).await;
+    kafka.send(1, "a", 1).await;
+    let health = running.finish("a").await;
+    assert!(health.last_error.is_some(), "the first commit was stored whole");
+    assert_eq!(health.last_loss, None);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,4 +1,4 @@
-//! A proxy before a mock Kafka broker, which notes the clients' requests and can hide partitions.
+//! A proxy before a mock Kafka broker, which notes the clients' requests, and can hide partitions or disturb commits.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use rdkafka::types::RDKafkaApiKey;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream};
+use tokio_util::sync::CancellationToken;
 
 use super::line::{frame, session_timeout_at};
 
@@ -19,6 +20,10 @@ struct Notes {
     requests: HashMap<i16, usize>,
     session_timeouts: Vec<u32>,
     hidden_partitions: u8,
+    /// Commits wait until this is cancelled.
+    hold: Option<CancellationToken>,
+    /// A partition and an offset, as a commit has them.
+    refused_offset: Option<Vec<u8>>,
 }
 
 impl KafkaProxy {
@@ -43,6 +48,17 @@ impl KafkaProxy {
         self.notes.lock().unwrap().hidden_partitions = count;
     }
 
+    /// Keeps commits from the broker until the returned token is cancelled.
+    pub(crate) fn hold_commits(&self) -> CancellationToken {
+        self.notes.lock().unwrap().hold.insert(CancellationToken::new()).clone()
+    }
+
+    /// Has the broker store the next commit of this offset for the other partitions only, as if this one were unknown.
+    pub(crate) fn refuse_offset_once(&self, partition: i32, offset: i64) {
+        let entry = [&partition.to_be_bytes()[..], &offset.to_be_bytes()].concat();
+        self.notes.lock().unwrap().refused_offset = Some(entry);
+    }
+
     pub(crate) fn count(&self, request: RDKafkaApiKey) -> usize {
         let notes = self.notes.lock().unwrap();
         notes.requests.get(&(request as i16)).copied().unwrap_or(0)
@@ -63,8 +79,11 @@ async fn carry(mut client: TcpStream, broker: String, notes: Arc<Mutex<Notes>>) 
     let (mut from_client, mut to_client) = client.split();
     let (mut from_broker, mut to_broker) = broker.split();
     let requests = async {
-        while let Ok(request) = frame(&mut from_client).await {
+        while let Ok(mut request) = frame(&mut from_client).await {
             notes.lock().unwrap().add(&request[4..]);
+            if request[4..6] == (RDKafkaApiKey::OffsetCommit as i16).to_be_bytes() {
+                disturb_commit(&mut request, &notes).await;
+            }
             to_broker.write_all(&request).await?;
         }
         Ok(())
@@ -83,6 +102,18 @@ async fn carry(mut client: TcpStream, broker: String, notes: Arc<Mutex<Notes>>) 
     tokio::select! {
         ended = requests => ended,
         ended = answers => ended,
+    }
+}
+
+async fn disturb_commit(request: &mut [u8], notes: &Mutex<Notes>) {
+    let refused = notes.lock().unwrap().refused_offset.take();
+    if let Some(entry) = refused {
+        let at = find(request, &entry).unwrap();
+        request[at..at + 4].copy_from_slice(&i32::MAX.to_be_bytes());
+    }
+    let hold = notes.lock().unwrap().hold.clone();
+    if let Some(hold) = hold {
+        hold.cancelled().await;
     }
 }
 
