@@ -15,7 +15,7 @@ use idem::{Backend, Received};
 use sqlx::Pool;
 
 use crate::message::id::Id;
-use crate::message::reader::OpenEnvelope;
+use crate::message::reader::{OpenEnvelope, Opening, Reader};
 
 /// One delivery of a message. It derefs to its [`Received`], which has the payload, `json()`, the headers, the number
 /// of the attempt, and whether this is a redelivery.
@@ -97,6 +97,14 @@ impl<DB: Backend> Message<DB> {
             received: received.clone(),
             workers: Workers::new(pool, 0),
             opened: None,
+        }
+    }
+
+    /// Opens the message's envelope, unless its content was kept.
+    pub(crate) fn open(&self, reader: &Reader) -> Opening {
+        match self.opened.clone() {
+            None => reader.open(self.payload(), self.headers()),
+            kept => Ok(kept),
         }
     }
 

@@ -53,11 +53,8 @@ impl Context {
         // The service logs failures itself, so keep the runtime from warning of them too.
         message.mark_as_logged();
 
-        // Open the envelope, unless that was done already. Extractors see the message inside it.
-        let opening = match message.opened.clone() {
-            None => reader.open(message.payload(), message.headers()),
-            kept => Ok(kept),
-        };
+        // Extractors see the message inside the envelope.
+        let opening = message.open(reader);
         let opened = opening.map_err(|fault| HandlerError::new(Marked::permanent(fault)))?;
         let inner = inner(message, opened.as_deref());
         let id = Arc::clone(&message.id);
@@ -106,12 +103,13 @@ impl Context {
     pub(super) fn watch_duplicates<DB: Backend>(
         &self,
         watch: &DuplicateWatch,
+        reader: &Reader,
         message: &Message<DB>,
         result: &Result<HandlerRun, HandlerError>,
     ) {
         if !self.expects_duplicates
             && let Ok(ran) = result
-            && let Some(finding) = watch.note(message, ran.has_run)
+            && let Some(finding) = watch.note(reader, message, ran.has_run)
         {
             self.monitor.warn(&finding);
         }

@@ -9,6 +9,7 @@ use idem::retention::Handler as Declared;
 
 use crate::health::finding::Finding;
 use crate::message::Message;
+use crate::message::reader::Reader;
 use crate::service::envelope::is_cloud_event;
 
 /// The name of the check, for `waive`.
@@ -50,12 +51,16 @@ impl DuplicateWatch {
 
     /// Counts a successful call. `has_run` is `false` if the message was skipped as a duplicate. Returns the warning
     /// the first time that duplicates are the majority, or that different CloudEvents turn out to have one id.
-    pub(super) fn note<DB: Backend>(&self, message: &Message<DB>, has_run: bool) -> Option<Finding> {
+    pub(super) fn note<DB: Backend>(&self, reader: &Reader, message: &Message<DB>, has_run: bool) -> Option<Finding> {
         if message.is_redelivered() {
             return None;
         }
         let whole = hash((message.id(), message.payload()));
-        let event = if has_run { None } else { hash_cloud_event(message) };
+        let event = if has_run {
+            None
+        } else {
+            hash_cloud_event(reader, message)
+        };
         let mut tally = self.tally.lock().unwrap_or_else(PoisonError::into_inner);
         tally.count(whole, has_run);
         if tally.has_warned {
@@ -106,8 +111,8 @@ fn hash(value: impl Hash) -> u64 {
 }
 
 /// Returns the hashes of a CloudEvent's id and data. Its other attributes, such as its time, may differ in a resend.
-fn hash_cloud_event<DB: Backend>(message: &Message<DB>) -> Option<(u64, u64)> {
-    let event = message.opened.as_deref().filter(|opened| is_cloud_event(opened))?;
+fn hash_cloud_event<DB: Backend>(reader: &Reader, message: &Message<DB>) -> Option<(u64, u64)> {
+    let event = message.open(reader).ok()?.filter(|opened| is_cloud_event(opened))?;
     Some((hash(event.id.as_ref().ok()?), hash(event.payload(message.payload()))))
 }
 

@@ -322,7 +322,7 @@ impl<DB: Backend> Routes<DB> {
                 async move {
                     let (context, call, batcher, reader, watch, twins) = &*shared;
                     let result = context.call(declared, call, batcher.as_ref(), reader, &message).await;
-                    context.watch_duplicates(watch, &message, &result);
+                    context.watch_duplicates(watch, reader, &message, &result);
                     if let Some(twins) = twins
                         && result.as_ref().is_ok_and(|run| run.has_run)
                     {

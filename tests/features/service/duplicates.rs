@@ -2,7 +2,7 @@
 
 use idem_consume::service::{Envelope, Json};
 
-use super::envelopes::wrap_at;
+use super::envelopes::{gzip, wrap, wrap_at};
 use super::hazards::assert_has;
 use super::*;
 
@@ -124,4 +124,16 @@ async fn p18_three_skipped_cloud_events_with_one_id_and_different_payloads_cause
         let findings = findings_about_one_id(envelope, rows).await;
         assert!(!findings.contains(WARNING), "{findings}");
     }
+}
+
+#[tokio::test]
+async fn p18_compressed_cloud_events_with_one_id_and_different_payloads_cause_the_warning_too() {
+    let test = Test::new().await;
+    for row in 0..4 {
+        let data = serde_json::json!({ "row": row, "text": "x".repeat(1000) });
+        let event = wrap(Envelope::CloudEvents, "snapshot", &data);
+        test.broker.publish("", gzip(&event));
+    }
+    let consumer = test.consumer_by(Id::Envelope).on("#", bill);
+    assert_has(&test.settle(consumer.envelope(Envelope::CloudEvents)).await, "Debezium");
 }

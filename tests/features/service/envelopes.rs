@@ -31,6 +31,12 @@ pub(super) fn wrap(envelope: Envelope, id: &str, message: &Value) -> String {
     wrap_at(envelope, id, "2020-01-01T00:00:00Z", message)
 }
 
+pub(super) fn gzip(text: &str) -> Vec<u8> {
+    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
+    std::io::Write::write_all(&mut encoder, text.as_bytes()).unwrap();
+    encoder.finish().unwrap()
+}
+
 #[tokio::test]
 async fn p18_the_message_id_can_be_read_from_the_message_inside_an_envelope() {
     let with = Id::with(|message| Ok(message.json::<Value>()?["tag"].as_str().ok_or("no tag")?.to_owned()));
@@ -94,9 +100,7 @@ async fn p18_after_the_id_setting_is_fixed_a_replayed_dead_letter_and_its_redeli
 async fn a_gzip_compressed_envelope_is_unwrapped_for_the_handler() {
     let test = Test::new().await;
     let message = json!({"id": "a", "text": "x".repeat(1000)});
-    let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
-    std::io::Write::write_all(&mut gzip, wrap(Envelope::Sns, "1", &message).as_bytes()).unwrap();
-    test.broker.publish("", gzip.finish().unwrap());
+    test.broker.publish("", gzip(&wrap(Envelope::Sns, "1", &message)));
     test.settle(
         test.consumer_by(Id::Field("/id"))
             .on("Paid", echo)
