@@ -13,6 +13,6 @@ pub fn error(timeout: Duration) -> String {
 /// Returns what to do if a run of failures that looks like an outage has such an error.
 #[must_use]
 pub fn remedy(error: &str) -> Option<&'static str> {
-    let remedy = "if the handler's calls simply need longer, raise its `timeout`";
+    let remedy = "check whether the handler's calls wait for a lock; if they simply need longer, raise its `timeout`";
     error.contains(CANCELLED).then_some(remedy)
 }

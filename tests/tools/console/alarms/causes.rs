@@ -118,6 +118,7 @@ async fn p16_an_outage_in_which_every_call_exceeds_its_timeout_has_that_timeout_
         assert!(monitor.health().to_string().contains("raise its `timeout`"));
         let concern = until_advised(&stage, "need longer, raise its `timeout`").await;
         assert_eq!(concern.handler.as_deref(), Some("slow-reports"), "{concern:?}");
+        assert!(concern.next_step.contains("wait for a lock"), "{concern:?}");
     })
     .await;
 }
