@@ -35,6 +35,31 @@ async fn p18_transactions_are_not_shared_under_repeatable_read() {
     world.assert_refused(&page, "isolation", "snapshot").await;
 }
 
+/// With this setting, MariaDB refuses a row that has changed since the transaction began, which for a later member is
+/// before its own turn. MySQL lacks the setting.
+#[tokio::test]
+async fn p18_under_snapshot_isolation_a_row_that_changed_during_an_earlier_members_turn_fails_no_call() {
+    const SESSION: &str = "SET SESSION TRANSACTION ISOLATION LEVEL SERIALIZABLE; \
+        SET @unused = 0 /*M!100618 , innodb_snapshot_isolation = ON */";
+    let mut world = World::with(ACCOUNTS).await;
+    world.reconnect(options(&world.fixture, 1, SESSION));
+    let mut rival = world.observer.begin().await.unwrap();
+    let change = "SELECT n FROM accounts WHERE id = 1 FOR UPDATE; UPDATE accounts SET n = 5 WHERE id = 2";
+    run(&mut rival, change).await.unwrap();
+    let commit = async {
+        world.until_blocked().await;
+        rival.commit().await.unwrap();
+    };
+    let scripts = [
+        "INSERT /* waits */ INTO effects SELECT n FROM accounts WHERE id = 1",
+        "INSERT INTO effects SELECT n FROM accounts WHERE id = 2",
+    ];
+    let ((results, page), ()) = tokio::join!(world.scripts(&scripts), commit);
+    assert_eq!(results, [true, true]);
+    assert_eq!(world.effects().await, ["0", "5"]);
+    assert_eq!(total(&page, "idem_group_size_sum"), 2, "{page}");
+}
+
 #[tokio::test]
 async fn p18_a_shared_transaction_does_not_deadlock_with_a_transfer_that_locks_rows_in_order() {
     let world = World::with(ACCOUNTS).await;

@@ -17,6 +17,7 @@ impl Groups for MySql {
     }
 
     /// Only REPEATABLE READ keeps a snapshot. Under SERIALIZABLE every read takes a lock, and so sees the latest rows.
+    /// With `innodb_snapshot_isolation`, it fails on a row that is newer than the group, whose members then run alone.
     fn keeps_snapshot(level: &str) -> bool {
         level.to_lowercase().starts_with("repeatable")
     }
