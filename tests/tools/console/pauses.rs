@@ -1,11 +1,13 @@
 //! Pausing a handler that has several sources.
 
+use idem::Backend;
 use idem::prelude::*;
 use idem::replicas::{self, LEASE, Member, Presence, Replicas, Report};
 use idem_console::Console;
 use idem_consume::testing::InMemory;
 use idem_consume::{Consumer, Id};
-use sqlx::Postgres;
+use idem_tests::Server;
+use sqlx::{Executor, MySql, Pool, Postgres, Sqlite};
 
 use crate::fronts::has;
 use crate::http::Site;
@@ -13,7 +15,10 @@ use crate::store::Store;
 use crate::until;
 
 /// Reports a process whose sources all have the handlers `mail` and `billing`. It stays as it is for an hour.
-async fn report(store: &Store<Postgres>, service: &str, sources: &[&str], presence: Presence) {
+async fn report<DB: Backend + Server<Db = DB>>(store: &Store<DB>, service: &str, sources: &[&str], presence: Presence)
+where
+    for<'c> &'c Pool<DB>: Executor<'c, Database = DB>,
+{
     let handler = |name: &str| {
         let mut handler = replicas::Handler::default();
         handler.consumer = name.into();
@@ -32,7 +37,7 @@ async fn report(store: &Store<Postgres>, service: &str, sources: &[&str], presen
     store.execute(&update).await;
 }
 
-async fn paused(store: &Store<Postgres>) -> Vec<String> {
+async fn paused<DB: Backend + Server<Db = DB>>(store: &Store<DB>) -> Vec<String> {
     let pauses = Replicas::read(&store.pool).await.unwrap().pauses.into_iter();
     let mut names: Vec<String> = pauses
         .map(|pause| format!("{} {}", pause.address.consumer, pause.handler.unwrap_or_default()))
@@ -81,7 +86,16 @@ async fn p20_a_handler_that_is_paused_by_its_name_alone_applies_none_of_a_broker
 
 #[tokio::test]
 async fn p20_a_handlers_pause_covers_the_sources_of_stopped_processes_and_needs_the_service_if_several_have_it() {
-    let store = Store::<Postgres>::new().await;
+    pause_a_handler_of_two_services::<Postgres>().await;
+    pause_a_handler_of_two_services::<MySql>().await;
+    pause_a_handler_of_two_services::<Sqlite>().await;
+}
+
+async fn pause_a_handler_of_two_services<DB: Backend + Server<Db = DB>>()
+where
+    for<'c> &'c Pool<DB>: Executor<'c, Database = DB>,
+{
+    let store = Store::<DB>::new().await;
     report(&store, "shop", &["shop"], Presence::Running).await;
     report(&store, "shop", &["shop", "shop-nats"], Presence::Stopped).await;
     store.idem("pause --handler mails").fails(1, &["mail", "billing"]);
@@ -144,4 +158,14 @@ async fn p20_a_handler_that_is_paused_on_one_source_is_shown_as_running_on_the_o
         .await
         .has(303, &[]);
     assert_eq!(paused(&store).await, ["shop-nats mail"]);
+}
+
+#[tokio::test]
+async fn a_stopped_service_whose_source_is_paused_has_no_empty_list_of_handlers() {
+    let store = Store::<Postgres>::new().await;
+    report(&store, "shop", &["shop-nats"], Presence::Stopped).await;
+    store.idem("pause shop-nats").done();
+    let site = Site::of(Console::new(&store.pool)).await;
+    let page = site.wait_for("/", "Resume").await;
+    assert!(!page.body.contains("Handlers of"), "{page:?}");
 }

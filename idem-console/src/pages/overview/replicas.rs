@@ -90,6 +90,9 @@ fn handlers(visit: &Visit, replicas: &Replicas, service: &str, summaries: &[&Sum
     let pauses = replicas.pauses.iter().filter(|pause| pause.address.service == service);
     let mut all: BTreeSet<&String> = pauses.filter_map(|pause| pause.handler.as_ref()).collect();
     all.extend(&running);
+    if all.is_empty() {
+        return Markup::default();
+    }
 
     // Marks a handler that only some processes have, as during a deploy.
     let share = |handler: &String| {
