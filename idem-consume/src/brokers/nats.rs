@@ -237,7 +237,7 @@ impl Stream {
     }
 
     /// Also publishes each dead letter to this subject, once the table has it. Another stream has to store the subject;
-    /// [`declare`](Self::declare) creates `NAME-dead` for it.
+    /// [`declare`](Self::declare) creates `NAME-dead` for it. A copy that is too large for that stream is left out.
     pub fn copy_dead_letters(mut self, subject: impl Into<String>) -> Self {
         self.topology.dead_letters = Some(subject.into());
         self

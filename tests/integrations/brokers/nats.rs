@@ -76,6 +76,27 @@ async fn a_dead_letter_is_republished_whatever_its_headers_and_size() {
     timeout(Duration::from_mins(1), terminated.next()).await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p16_a_copy_that_is_too_large_for_the_dead_letter_stream_is_left_out_and_its_key_goes_on() {
+    let mut world = World::new(Kind::Nats).await;
+    world.setup.copies_letters = true;
+    world.setup.is_ordered = true;
+    world.declare().await;
+    let context = &nats(&world).context;
+    let dead = context.get_stream(format!("{}-dead", world.setup.name)).await.unwrap();
+    let config = stream::Config {
+        max_message_size: 1024,
+        ..dead.cached_info().config.clone()
+    };
+    context.update_stream(config).await.unwrap();
+
+    let mut messages = [sent("large", Act::Refuse), sent("next", Act::Pay)];
+    messages[0].payload.resize(2000, b' ');
+    world.publish(&messages).await;
+    world.finish(&mut world.worker().await, &messages[1..], 1).await;
+    assert_eq!(world.copies().await.len(), 0);
+}
+
 /// With `Id::Producer`, the id is the producer's own.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ids_derived_from_the_stream_sequence_stay_unique_after_the_stream_is_recreated() {

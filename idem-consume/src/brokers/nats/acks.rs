@@ -1,11 +1,13 @@
 //! Acknowledges, extends and returns deliveries, and copies dead letters.
 
+use std::error::Error as _;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use async_nats::jetstream::AckKind;
 use async_nats::jetstream::consumer::Info;
+use async_nats::jetstream::context::PublishError;
+use async_nats::jetstream::{self, AckKind, ErrorCode};
 use async_nats::{HeaderMap, HeaderName, HeaderValue, Subject};
 use tokio::time::Instant;
 
@@ -202,10 +204,26 @@ impl Acks {
 
         // The message is sent. Now wait for the stream to confirm that it has stored it.
         let stored = sent.map_err(Error::cannot(&action))?.await;
-        stored.map(drop).map_err(Error::cannot(action))
+        match stored {
+            // The table has the dead letter. Report the error and succeed, because retrying would block its key forever.
+            Err(refusal) if letter.is_stored && is_too_large(&refusal) => {
+                self.watch.status.report(&Error::cannot(action)(refusal));
+                Ok(())
+            }
+            stored => stored.map(drop).map_err(Error::cannot(action)),
+        }
     }
 }
 
 fn sequences(receipts: &[Arc<Receipt>]) -> impl Iterator<Item = u64> {
     receipts.iter().map(|receipt| receipt.sequence)
+}
+
+/// Whether a stream has refused a message for its size.
+fn is_too_large(error: &PublishError) -> bool {
+    let answer = error.source().and_then(|source| source.downcast_ref());
+    matches!(
+        answer.map(jetstream::Error::error_code),
+        Some(ErrorCode::STREAM_MESSAGE_EXCEEDS_MAXIMUM | ErrorCode::STREAM_HEADER_EXCEEDS_MAXIMUM)
+    )
 }
