@@ -25,16 +25,15 @@ pub(crate) struct Job {
     topic: String,
 }
 
+/// Whether a message with the id of an earlier one is certain to be a duplicate for this handler.
+pub(crate) fn are_duplicates_for(handler: &Declared) -> bool {
+    handler.is_keyed_by_message_id() && !handler.has_version && !handler.is_batch
+}
+
 impl ResendWatch {
-    /// Returns `None` unless a message with the same id is certain to be a duplicate for this handler.
-    pub(crate) fn new(handler: &'static Declared, warn: &Warn) -> Option<Self> {
-        if !handler.is_keyed_by_message_id() || handler.has_version || handler.is_batch {
-            return None;
-        }
-        Some(Self {
-            handler: handler.name,
-            warn: Arc::clone(warn),
-        })
+    pub(crate) fn new(handler: &'static str, warn: &Warn) -> Self {
+        let warn = Arc::clone(warn);
+        Self { handler, warn }
     }
 
     pub(crate) fn of_job(&self, id: &Arc<str>, topic: &str) -> Arc<Job> {

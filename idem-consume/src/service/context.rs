@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use idem::Backend;
 use idem::error::{AsError as _, Marked};
-use idem::retention::Handler as Declared;
 
 use crate::consumer::hazards;
 use crate::health::blocking;
@@ -44,7 +43,8 @@ impl Context {
     /// next batch.
     pub(super) async fn call<DB: Backend>(
         &self,
-        declared: &'static Declared,
+        name: &'static str,
+        resends: Option<ResendWatch>,
         call: &ErasedHandler<DB>,
         batcher: Option<&Arc<Batcher<DB>>>,
         reader: &Reader,
@@ -59,7 +59,6 @@ impl Context {
         let inner = inner(message, opened.as_deref());
         let id = Arc::clone(&message.id);
         let own_inbox = self.own_inbox.clone();
-        let resends = ResendWatch::new(declared, &self.warn);
         let content = Content {
             id,
             inner,
@@ -86,7 +85,6 @@ impl Context {
         } else {
             &self.hooks[..]
         };
-        let name = declared.name;
         let result = blocking::watch(name, pin!(hook::run(hooks, name, content, message, delivery))).await;
 
         // Make the service unhealthy if the handler has published an event that nothing will send.

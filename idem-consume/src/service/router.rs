@@ -9,6 +9,7 @@ use idem::message::Pattern;
 use crate::consumer::Consumer;
 use crate::delivery::workload::Workload;
 use crate::error::Error;
+use crate::inbox::resends;
 use crate::message::id::Id;
 use crate::message::reader::Switch;
 use crate::service::content::RouteBy;
@@ -183,6 +184,7 @@ impl<DB: Backend, S> Router<DB, S> {
             declared,
             takes_batches,
             is_lagging: false,
+            skips_resends: self.is_own && resends::are_duplicates_for(declared),
             workload: Workload::new(declared, None, None),
             call: erase(handler, counts_attempts),
         });

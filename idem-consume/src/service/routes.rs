@@ -24,6 +24,7 @@ use crate::delivery::shared::CountIgnored;
 use crate::delivery::workload::Workload;
 use crate::error::Error;
 use crate::health::blocking;
+use crate::inbox::resends::ResendWatch;
 use crate::message::Message;
 use crate::message::origin;
 use crate::message::reader::{OpenEnvelope, Reader};
@@ -60,6 +61,9 @@ pub(super) struct RouteEntry<DB: Backend, S = ()> {
     pub(super) declared: &'static Declared,
     pub(super) takes_batches: bool,
     pub(super) is_lagging: bool,
+    /// Whether a message that the handler sends to the service's own inbox, with its own id and type, comes back to it as a
+    /// duplicate.
+    pub(super) skips_resends: bool,
     pub(super) workload: Arc<Workload>,
     pub(super) call: ErasedHandler<DB, S>,
 }
@@ -87,6 +91,12 @@ impl<DB: Backend, S> RouteEntry<DB, S> {
             .routes()
             .find(|(_, pattern)| types.iter().any(|kind| pattern.matches(kind)))?;
         Some(number)
+    }
+
+    /// Returns the watch over what the handler sends through its `Inbox` parameter, if it needs one.
+    pub(super) fn resend_watch(&self, context: &Context) -> Option<ResendWatch> {
+        self.skips_resends
+            .then(|| ResendWatch::new(self.declared.name, &context.warn))
     }
 
     /// Whether the handler's calls wait in a queue, to share transactions.
@@ -125,6 +135,7 @@ impl<DB: Backend, S> Routes<DB, S> {
             declared: entry.declared,
             takes_batches: entry.takes_batches,
             is_lagging: entry.is_lagging,
+            skips_resends: entry.skips_resends,
             workload: entry.workload,
             call: wrap(entry.call),
         });
@@ -316,12 +327,16 @@ impl<DB: Backend> Routes<DB> {
                 None
             };
             let shared = Arc::new((Arc::clone(context), call, batcher, self.reader.clone(), watch, twins));
-            let declared = entry.declared;
+            let name = entry.declared.name;
+            let resends = entry.resend_watch(context);
             let handler = move |message: Message<DB>| {
                 let shared = Arc::clone(&shared);
+                let resends = resends.clone();
                 async move {
                     let (context, call, batcher, reader, watch, twins) = &*shared;
-                    let result = context.call(declared, call, batcher.as_ref(), reader, &message).await;
+                    let result = context
+                        .call(name, resends, call, batcher.as_ref(), reader, &message)
+                        .await;
                     context.watch_duplicates(watch, reader, &message, &result);
                     if let Some(twins) = twins
                         && result.as_ref().is_ok_and(|run| run.has_run)

@@ -80,3 +80,25 @@ async fn p18_a_job_that_sends_its_own_id_and_type_again_gets_a_warning_and_no_ot
     assert!(warning.contains("`poll`") && warning.contains("a new id"), "{warning}");
     running.stop().await;
 }
+
+#[idempotent(key = "id", consumer = "forwards")]
+async fn forward(tx: &mut Tx<'_, Db>, id: MessageId, inbox: Inbox<Db>) -> anyhow::Result<()> {
+    Ok(inbox.send(tx, &id.0, Event::new("poll", &())).await?)
+}
+
+#[tokio::test]
+async fn a_handler_that_forwards_another_inboxs_message_with_its_id_and_type_gets_no_warning() {
+    let world = World::new().await;
+    let other = Inbox::new(&world.pool, "other");
+    let service = world.short_form().on("poll", poll);
+    let running = Running::start(service.consume(other.consumer().on("poll", forward)));
+    until("the start", async || running.monitor.health().is_healthy()).await;
+
+    let mut tx = idem::begin(&world.pool).await.unwrap();
+    other.send(&mut tx, "new id", Event::new("poll", &())).await.unwrap();
+    tx.commit().await.unwrap();
+    world.until_applied("poll", 1).await;
+    let findings = running.monitor.health().findings.concat();
+    assert!(!findings.contains("retry_after"), "{findings}");
+    running.stop().await;
+}

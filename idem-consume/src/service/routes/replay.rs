@@ -74,7 +74,8 @@ impl<DB: Backend> Routes<DB> {
             if entry.takes_batches {
                 message.mark_as_whole_batch();
             }
-            let called = context.call(entry.declared, &entry.call, None, &self.reader, &message);
+            let resends = entry.resend_watch(context);
+            let called = context.call(entry.declared.name, resends, &entry.call, None, &self.reader, &message);
             #[cfg(feature = "opentelemetry")]
             let called = {
                 let span = crate::delivery::otel::span(self.reader.system, &self.name, None, &message);
