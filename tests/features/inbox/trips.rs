@@ -22,7 +22,8 @@ async fn p19_adding_a_message_to_the_inbox_takes_the_expected_number_of_round_tr
     let proxy = Proxy::start(wire, url, Duration::ZERO).await;
     let options = world.fixture.options(1).test_before_acquire(false);
     let pool = options.connect(&proxy.url(url)).await.unwrap();
-    let queue = Queue::new(&pool, "billing");
+    // Leave out the notification, which would be counted unless another test happens to read an inbox of this name.
+    let queue = Queue::new(&pool, "billing").without_notifications();
     let is_idle = async || pool.num_idle() == 1;
     let cost = async || {
         let mut tx = pool.begin().await.unwrap();
