@@ -24,3 +24,12 @@ impl Rates {
 fn routes(pool: &sqlx::PgPool, rates: Rates) -> Service<Postgres, Rates> {
     Service::new(pool, "shop").state(rates).on("rates.changed", reprice).retry_unmarked_errors()
 }
+
+fn with_a_pager(service: Service<Postgres>) -> Service<Postgres> {
+    let policy = idem::Policy::patient().on_new_group(|letter| page(letter.consumer, letter.error));
+    service.policy(&policy)
+}
+
+fn page(handler: &str, error: &str) {
+    eprintln!("{handler}: {error}");
+}

@@ -1,7 +1,7 @@
 //! The chapter on webhooks. It is only compiled; the recipe for Stripe runs such a service.
 #![expect(dead_code, reason = "nothing runs this service")]
 
-use crate::inbox::{mail as mirror, mail as thank};
+use crate::inbox::mail as thank;
 use idem::service::Waiting;
 
 use idem::prelude::*;
@@ -14,10 +14,16 @@ fn service(pool: &sqlx::PgPool, secret: &str) -> anyhow::Result<Service<Postgres
         .serve("0.0.0.0:8080", ()))
 }
 
+#[idempotent(key = "id", consumer = "stripe-mirror", attempts = 10)]
+async fn mirror(tx: &mut Tx<Postgres>, id: MessageId, Json(event): Json<serde_json::Value>) -> anyhow::Result<()> {
+    sqlx::query("SELECT store_stripe_object($1::jsonb)").bind(event.to_string()).execute(tx).await?;
+    Ok(())
+}
+
 fn with_one_handler(pool: &sqlx::PgPool, secret: &str) -> anyhow::Result<Service<Postgres>> {
     let inbox = Inbox::new(pool, "shop");
     let stripe = Webhook::stripe(secret)?.name("stripe")?.key("/data/object/customer")?;
     let routes = inbox.consumer().wait_in_inbox(Waiting::new().overtake_missing_rows()).on("stripe:#", mirror);
     let app = axum::Router::new().route("/stripe", inbox.webhook(stripe));
-    Ok(Service::new(pool, "shop").consume(routes).retry_unmarked_errors().serve("0.0.0.0:8080", app))
+    Ok(Service::new(pool, "shop").consume(routes).publish_to(inbox).retry_unmarked_errors().serve("0.0.0.0:8080", app))
 }

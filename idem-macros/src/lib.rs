@@ -55,8 +55,9 @@ mod types;
 /// not: the broker redelivers it.
 ///
 /// An expression may be quoted or bare. A tuple has at most 8 parts per level as a key, and 16 as a fingerprint. A
-/// parameter lives until the commit, unless the body moves it. Put `#[instrument]` below the attribute,
-/// because above it, it moves them all.
+/// parameter lives until the commit, unless the body moves it. Put `#[instrument]` below the attribute. Above
+/// it, `#[instrument]` wraps only the body: it drops the parameters before the commit, and its `err` does not see a
+/// commit that fails.
 ///
 /// # When it does not compile
 ///
@@ -106,7 +107,8 @@ mod types;
 ///
 /// # Expansion
 ///
-/// The expansion is a thin call into the runtime; your body stays as you wrote it.
+/// The attribute keeps your body in its function, and surrounds it with calls that begin the transaction, claim the
+/// message, and commit or roll back. The SQL and the logic of those steps are in the library.
 ///
 #[doc = include_str!("../expansion.md")]
 #[proc_macro_attribute]

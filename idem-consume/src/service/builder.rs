@@ -311,7 +311,9 @@ impl<DB: Backend, S> Service<DB, S> {
         self
     }
 
-    /// How many connections may pass straight from one delivery to the next while messages are waiting, as
+    /// Tunes the reuse of connections; to set how many calls run at once, use [`limit`](Self::limit) instead.
+    ///
+    /// While messages are waiting, this many connections may pass straight from one delivery to the next, as
     /// [`Workers`](idem::delivery::Workers) describes. Default: all that deliveries may hold, or none if the service has
     /// an [`around`](Self::around) hook.
     ///

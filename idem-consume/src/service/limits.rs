@@ -29,6 +29,19 @@ impl<DB: Backend, S> Service<DB, S> {
     /// Sets the delays between attempts, and what counts as an outage. A handler's own `backoff` replaces the delays, and
     /// a [`Consumer`](crate::Consumer) keeps its own policy. Default: [`Policy::patient`] for the routes of
     /// [`on`](Self::on).
+    ///
+    /// This replaces the whole policy, so start from [`Policy::patient`]. With [`Policy::new`], a message would use up
+    /// its ten attempts in about four minutes instead of an hour.
+    ///
+    /// ```
+    /// use idem::Policy;
+    /// use idem::prelude::*;
+    ///
+    /// fn report_new_errors(service: Service<Postgres>) -> Service<Postgres> {
+    ///     let policy = Policy::patient().on_new_group(|letter| eprintln!("{}: {}", letter.consumer, letter.error));
+    ///     service.policy(&policy)
+    /// }
+    /// ```
     pub fn policy(mut self, policy: &Policy) -> Self {
         self.settings.quotas.policy = Some(policy.clone());
         self

@@ -43,8 +43,8 @@ static HIDES_DATA: AtomicBool = AtomicBool::new(false);
 /// Hides payloads, keys and errors wherever this process would show them: in the library's spans and events, on the
 /// health routes, and in every console that it serves. Call it at start-up.
 ///
-/// The tables still hold that data, so `idem` and a console in another process show it. This does not affect what sqlx
-/// logs, or the errors and the health that your own code receives.
+/// The tables still hold dead letters, waiting messages and events, so `idem` and a console in another process show their
+/// data. This does not affect what sqlx logs, or the errors and the health that your own code receives.
 pub fn hide_data() {
     HIDES_DATA.store(true, Ordering::Relaxed);
     #[cfg(feature = "tracing")]

@@ -134,7 +134,11 @@ pub struct FirstLetter<'a> {
 }
 
 impl Policy {
-    /// Creates a policy with its own circuit breaker. Each method states its default. See [`Policy`] for an example.
+    /// Creates the policy for a loop of your own, whose delays are short: ten attempts take about four minutes. Each
+    /// method states its default, and [`Policy`] has an example. Each new policy has its own circuit breaker.
+    ///
+    /// **A service has [`patient`](Self::patient) instead**, whose ten attempts take about an hour. Start from that one
+    /// to change a service's policy.
     pub fn new() -> Self {
         Self {
             attempts: 10,
@@ -157,7 +161,8 @@ impl Policy {
         }
     }
 
-    /// The default of consumers with an inbox, where a wait costs nothing. It differs from [`new`](Self::new) in this:
+    /// The default of a service's routes, and of other consumers with an inbox, where a wait costs nothing. It differs
+    /// from [`new`](Self::new) in this:
     ///
     /// - The delays are about 2 seconds, 16 seconds, 2 minutes, and from then on 10 minutes. So five attempts span
     ///   more than ten minutes.
@@ -286,6 +291,8 @@ impl Policy {
 
     /// Calls this after a letter was stored whose consumer had none of its group, for example to page someone. Letters
     /// that are stored at the same moment may each count as the first, and a crash may lose the call.
+    ///
+    /// For a service, call this on [`patient`](Self::patient), so that the service keeps its delays.
     pub fn on_new_group(mut self, hook: impl Fn(&FirstLetter<'_>) + Send + Sync + 'static) -> Self {
         self.on_new_group = Some(Arc::new(hook));
         self
