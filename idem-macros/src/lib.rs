@@ -111,6 +111,10 @@ mod types;
 /// message, and commit or roll back. The SQL and the logic of those steps are in the library.
 ///
 #[doc = include_str!("../expansion.md")]
+///
+/// # The statements on PostgreSQL
+///
+#[doc = include_str!("../statements.md")]
 #[proc_macro_attribute]
 pub fn idempotent(args: TokenStream, item: TokenStream) -> TokenStream {
     expand::idempotent(args.into(), &item.into()).into()

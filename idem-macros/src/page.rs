@@ -106,6 +106,7 @@ fn item(file: &str) -> io::Result<&'static str> {
         "idem-consume/src/brokers/sqs.rs" => "optional::sqs",
         "idem-consume/src/inbox.rs" => "optional::Inbox",
         "idem-consume/src/service/router.rs" => "optional::Router",
+        "idem-macros/statements.md" => "idempotent",
         "idem-runtime/src/features/archive.rs" => "retention::Archive",
         "idem-runtime/src/features/coalescing.rs" => "coalescing",
         "idem-runtime/src/features/declarations.rs" => "optional::declarations",

@@ -123,9 +123,9 @@ async fn a_delivery_on_postgres_sends_what_its_snapshot_says() {
 }
 
 #[tokio::test]
-async fn the_guide_shows_the_statements_that_a_delivery_on_postgres_sends() {
+async fn the_reference_shows_the_statements_that_a_delivery_on_postgres_sends() {
     let words = |sql: &str| sql.split_whitespace().collect::<Vec<_>>().join(" ");
-    let page = include_str!("../../../guide/src/how_it_works.md");
+    let page = include_str!("../../../idem-macros/statements.md");
     let blocks = page.split("```sql\n").skip(1);
     let shown: Vec<String> = blocks.map(|block| words(block.split("```").next().unwrap())).collect();
 
