@@ -8,8 +8,12 @@ use tokio::task::block_in_place;
 
 use crate::browser::Browser;
 
+/// The time that the console's charts cover.
+const CHART_PERIOD: Duration = Duration::from_mins(30);
+const WIDTH: u32 = 1200;
+
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "it takes minutes, and only saves pictures"]
+#[ignore = "it takes half an hour, and only saves pictures"]
 async fn takes_the_guides_pictures() {
     let mut command = Command::new(build("shop"));
     command
@@ -19,14 +23,29 @@ async fn takes_the_guides_pictures() {
     let mut shop = Process::start(&mut command, "shop");
     let greeting = block_in_place(|| shop.wait_for("its link", |line| line.contains("/console")).to_owned());
     let link = greeting.split(' ').find(|word| word.starts_with("http")).unwrap();
-    let browser = Browser::open(link).await;
 
-    // Let the charts get a few bars.
-    tokio::time::sleep(Duration::from_mins(3)).await;
+    // Let the shop run until it has filled the charts. The extra minute moves its first burst of orders out of them.
+    tokio::time::sleep(CHART_PERIOD + Duration::from_mins(1)).await;
+
+    let browser = Browser::open(link).await;
     browser.sees("Needs attention").await;
-    browser.photograph("console").await;
+    photograph_whole_page(&browser, "console").await;
     browser.click_on("//div[@class='handler']/a[. = 'billing']").await;
     browser.sees("Last errors").await;
-    browser.photograph("handler").await;
+    photograph_whole_page(&browser, "handler").await;
     browser.close().await;
+}
+
+/// Makes the window as tall as the page, so that the picture cuts nothing off and has no scroll bar.
+async fn photograph_whole_page(browser: &Browser, name: &str) {
+    // Shrink the window first, because a page always reports at least the window's height.
+    browser.resize(WIDTH, 600).await;
+    let height = "document.documentElement.scrollHeight + window.outerHeight - window.innerHeight";
+    let height = browser.evaluate(height).await.as_u64().unwrap();
+    browser.resize(WIDTH, u32::try_from(height).unwrap()).await;
+
+    // Hide the scroll bar too, because the page refreshes itself, and may have grown meanwhile.
+    let hide_scroll_bar = "document.documentElement.style.overflow = 'hidden'";
+    browser.evaluate(hide_scroll_bar).await;
+    browser.photograph(name).await;
 }
