@@ -79,8 +79,6 @@ pub use console::{Console, Server};
 pub use error::Error;
 pub use log::Change;
 pub use loops::{Loop, Loops};
-#[doc(hidden)]
-pub use summary::handler_concerns;
 pub use summary::{Concern, concerns};
 #[doc(hidden)]
 pub use view::payload::inflated;

@@ -33,13 +33,15 @@ pub async fn concerns<DB: Backend>(pool: &Pool<DB>) -> Vec<Concern> {
     tables.concerns(&Replicas::read(pool).await.map_err(Problem::from))
 }
 
-/// Returns what needs attention in the processes' reports about the handler with this `consumer`.
-#[doc(hidden)]
-#[must_use]
-pub fn handler_concerns(replicas: &Replicas, handler: &str) -> Vec<Concern> {
-    let mut concerns = replicas::concerns(replicas, &Waiting::default());
-    concerns.retain(|concern| concern.handler.as_deref() == Some(handler));
-    concerns
+impl Concern {
+    /// Returns what needs attention in the processes' reports about the handler with this `consumer`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_handler(replicas: &Replicas, handler: &str) -> Vec<Self> {
+        let mut concerns = replicas::concerns(replicas, &Waiting::default());
+        concerns.retain(|concern| concern.handler.as_deref() == Some(handler));
+        concerns
+    }
 }
 
 /// The part of the overview that takes longer to read the larger the tables are.

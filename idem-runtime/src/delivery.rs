@@ -26,8 +26,6 @@ pub(crate) mod workers;
 
 #[doc(hidden)]
 pub use crate::backend::pool::shared_by_pool;
-#[doc(hidden)]
-pub use crate::backend::probe::Blocker;
 pub use crate::delivery::batch::{BatchMessage, ClaimedBatch};
 pub use crate::delivery::claim::{Claim, StoredValue};
 pub use crate::delivery::once::AsyncFunc;
@@ -45,4 +43,4 @@ pub use crate::features::http::{
 pub use crate::message::fingerprint::CompareStored;
 pub use crate::protocol::tenant::OfTenant;
 #[doc(hidden)]
-pub use crate::protocol::watchdog::{Abandoned, LockWaits, Watchdog};
+pub use crate::protocol::watchdog::{Abandoned, Watchdog};

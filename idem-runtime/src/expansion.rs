@@ -20,6 +20,7 @@ pub mod effects;
 mod ended;
 pub mod ending;
 pub mod fallbacks;
+pub mod internal;
 mod kept;
 pub mod pools;
 mod probe;

@@ -11,7 +11,7 @@ use crate::pages::overview::{concern, schedules};
 use crate::params::Params;
 use crate::problem::Problem;
 use crate::reply::{Answer, Reply};
-use crate::summary::{behind, handler_concerns};
+use crate::summary::{Concern, behind};
 use crate::text::{at_least, count, duration, microseconds, number, visible};
 use crate::view::chart;
 use crate::view::parts::{Tone, badge, data, fact, heading, message_link, name};
@@ -28,7 +28,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
         ));
     }
 
-    let concerns = handler_concerns(&replicas, handler);
+    let concerns = Concern::of_handler(&replicas, handler);
     let title = html! {
         (name(handler))
         @if status.processes == 0 { " " (badge(Tone::Bad, "no process")) }

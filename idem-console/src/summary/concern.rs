@@ -1,7 +1,7 @@
 //! One thing that needs attention.
 
 use idem::doctor::{Report, Severity};
-use idem::health::timeouts;
+use idem::expansion::internal::timeout_remedy;
 
 use crate::problem::{Problem, capitalized};
 
@@ -80,7 +80,7 @@ impl Concern {
 
     /// Like [`because`](Self::because), for the error of what looks like an outage.
     pub(super) fn because_of_outage(mut self, error: Option<String>) -> Self {
-        if let Some(remedy) = error.as_deref().and_then(timeouts::remedy) {
+        if let Some(remedy) = error.as_deref().and_then(timeout_remedy) {
             self.next_step = format!("{}. {}", capitalized(remedy), self.next_step);
         }
         self.because(error)

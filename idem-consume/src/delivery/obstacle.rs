@@ -1,7 +1,7 @@
 //! Describes what keeps a handler's calls from ending, where the cause is not in the handler.
 
-use idem::delivery::LockWaits;
 use idem::duration::write;
+use idem::expansion::internal::LockWaits;
 use idem::expansion::running_alone;
 use idem::health::Attention;
 use idem::retention::Handler as Declared;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use idem::error::Marked;
+use idem::expansion::internal::timeout_error;
 use idem::failures::Reason;
 use idem::{Backend, Received, Verdict};
 use tokio::time::Instant;
@@ -131,7 +132,7 @@ impl<DB: Backend> MessageContext<DB> {
             Ok(judgement) => judgement,
             Err(AbortCause::Panicked(panic)) => Box::pin(self.judge_panicked(handler, message, place, panic)).await,
             Err(AbortCause::TimedOut(time)) => {
-                let error = idem::health::timeouts::error(time);
+                let error = timeout_error(time);
                 // Box the future, because otherwise this rare path would enlarge the task of every message.
                 Box::pin(self.judge_cancelled(handler, message, place, error)).await
             }

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use idem::delivery::LockWaits;
+use idem::expansion::internal::LockWaits;
 use idem::health::Attention;
 use idem::health::thresholds::MOMENT;
 use idem::retention::Handler as Declared;

@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use idem::duration::write;
+use idem::expansion::internal::timeout_remedy;
 use idem::health::thresholds::OUTAGE;
-use idem::health::{Attention, Condition, timeouts};
+use idem::health::{Attention, Condition};
 use tokio::time::Instant;
 
 use crate::health::wait::{Wait, Why, system_time};
@@ -286,7 +287,7 @@ fn with_consumer(text: &str, wait: &Wait) -> String {
 }
 
 fn with_remedy(error: &str) -> String {
-    timeouts::remedy(error).map_or_else(|| error.to_owned(), |remedy| format!("{error}; {remedy}"))
+    timeout_remedy(error).map_or_else(|| error.to_owned(), |remedy| format!("{error}; {remedy}"))
 }
 
 fn rounded(time: Duration) -> String {

@@ -2,8 +2,7 @@
 
 #[doc(hidden)]
 pub mod thresholds;
-#[doc(hidden)]
-pub mod timeouts;
+pub(crate) mod timeouts;
 
 use std::collections::BTreeMap;
 use std::fmt;

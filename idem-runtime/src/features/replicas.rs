@@ -3,19 +3,17 @@
 //! [`Replicas`] reads both, as the console and `idem status` do. `operator::Actions` pauses and resumes.
 
 mod activity;
-mod handler_sources;
+pub(crate) mod handler_sources;
 mod handler_status;
 mod member;
 pub(crate) mod pause;
 mod report;
-mod shared_sources;
+pub(crate) mod shared_sources;
 pub(crate) mod statements;
 mod survey;
 mod warning;
 
 pub use crate::features::replicas::activity::{Activity, Call, Minute, Schedule};
-#[doc(hidden)]
-pub use crate::features::replicas::handler_sources::HandlerSources;
 pub use crate::features::replicas::handler_status::{HandlerCall, HandlerStatus};
 #[doc(hidden)]
 pub use crate::features::replicas::member::{Knowledge, LEASE, Member};
@@ -23,7 +21,5 @@ pub use crate::features::replicas::pause::{Address, Pause};
 pub use crate::features::replicas::report::{
     Consumer, Handler, IgnoredType, Load, Note, Part, Presence, Process, Report, Requests, RunningCall, WebhookRoute,
 };
-#[doc(hidden)]
-pub use crate::features::replicas::shared_sources::SharedSource;
 pub use crate::features::replicas::survey::{Replicas, Summary, Unhandled};
 pub use crate::features::replicas::warning::Warning;

@@ -25,3 +25,30 @@ async fn p17_no_hidden_name_collides_with_the_programs_own() {
     let entry = Entry(compiled::KEY);
     assert_eq!(post(&pool, &entry).await.unwrap(), Outcome::Processed(()));
 }
+
+/// A program that imports all of some of idem's modules.
+mod with_modules {
+    use idem::delivery::*;
+    use idem::health::*;
+    use idem::replicas::*;
+    use own::*;
+
+    mod own {
+        pub(super) struct Blocker;
+        pub(super) struct LockWaits;
+        pub(super) struct HandlerSources;
+        pub(super) struct SharedSource;
+
+        pub(super) mod timeouts {
+            pub(crate) const SECONDS: u64 = 5;
+        }
+    }
+
+    #[test]
+    fn p17_no_hidden_name_of_a_module_collides_with_the_programs_own() {
+        let _: Option<(Workers<sqlx::Postgres>, Condition, Replicas)> = None;
+        let _: (Blocker, LockWaits) = (own::Blocker, own::LockWaits);
+        let _: (HandlerSources, SharedSource) = (own::HandlerSources, own::SharedSource);
+        assert_eq!(timeouts::SECONDS, 5);
+    }
+}

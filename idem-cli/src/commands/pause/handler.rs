@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use idem::Backend;
+use idem::expansion::internal::HandlerSources;
 use idem::operator::{Applied, Disposition};
-use idem::replicas::{Address, HandlerSources, Replicas};
+use idem::replicas::{Address, Replicas};
 use serde_json::{Value, json};
 
 use super::texts::{DELAY, NOT_PAUSED, RIGHTS, START_FIRST};

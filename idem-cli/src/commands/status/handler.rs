@@ -33,7 +33,7 @@ pub(crate) async fn run<DB: Backend>(database: &Database<DB>, name: &str) -> Res
 
     let mut out = String::new();
     write(&mut out, name, &status).ok();
-    for concern in idem_console::handler_concerns(&replicas, name) {
+    for concern in idem_console::Concern::of_handler(&replicas, name) {
         let what = terminal::paint(terminal::YELLOW, &text::shown(&concern.what));
         writeln!(out, "\n{what}\n  -> {}", text::shown(&concern.next_step)).ok();
     }

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use idem::Backend;
+use idem::expansion::internal::HandlerSources;
 use idem::operator::Applied;
-use idem::replicas::{Address, HandlerSources, Replicas};
+use idem::replicas::{Address, Replicas};
 use maud::{Markup, html};
 
 use crate::app::App;

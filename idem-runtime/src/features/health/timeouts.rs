@@ -6,13 +6,13 @@ const CANCELLED: &str = "the handler was cancelled after its timeout";
 
 /// The error of a call that took longer than this.
 #[must_use]
-pub fn error(timeout: Duration) -> String {
+pub fn timeout_error(timeout: Duration) -> String {
     format!("{CANCELLED} of {timeout:?}")
 }
 
 /// Returns what to do if a run of failures that looks like an outage has such an error.
 #[must_use]
-pub fn remedy(error: &str) -> Option<&'static str> {
+pub fn timeout_remedy(error: &str) -> Option<&'static str> {
     let remedy = "check whether the handler's calls wait for a lock; if they simply need longer, raise its `timeout`";
     error.contains(CANCELLED).then_some(remedy)
 }

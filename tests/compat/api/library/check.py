@@ -87,10 +87,12 @@ def listed(crates: dict[str, Json]) -> str:
 
 
 def hidden_names(crates: dict[str, Json]) -> set[str]:
-    """The names that `use idem::*` or `use idem::prelude::*` imports, although the documentation does not show them."""
+    """The names that a glob import of a documented module brings in, although the documentation does not show them."""
     every = {path for path, _ in Listing(crates, with_hidden=True).paths}
     visible = {path for path, _ in Listing(crates, with_hidden=False).paths}
-    return {path for path in every - visible if path.rpartition("::")[0] in ("idem", "idem::prelude")}
+    # The facade has the other crates' modules, under the paths that users import.
+    documented = {"idem"} | {path for path in visible if path.startswith("idem::")}
+    return {path for path in every - visible if path.rpartition("::")[0] in documented}
 
 
 def compare(crates: dict[str, Json]) -> None:
@@ -115,7 +117,7 @@ def compare(crates: dict[str, Json]) -> None:
 
     added = sorted(hidden_names(crates) - set((API / "hidden.txt").read_text().splitlines()))
     if added:
-        advice = "Under a glob import, such a name can collide with a user's. Put the item in `expansion` instead."
+        advice = "Under a glob import, such a name can collide with a user's. Put the item in `expansion::internal` instead."
         sys.exit("\n".join([*(f"a new hidden name: {name}" for name in added), advice]))
 
 

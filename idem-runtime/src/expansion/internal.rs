@@ -1,0 +1,9 @@
+//! What idem's other crates use of the runtime, and users do not.
+//!
+//! A hidden item in a documented module would collide with a user's own name under a glob import, so it goes here.
+
+pub use crate::backend::probe::Blocker;
+pub use crate::features::health::timeouts::{timeout_error, timeout_remedy};
+#[cfg(feature = "outbox")]
+pub use crate::features::replicas::{handler_sources::HandlerSources, shared_sources::SharedSource};
+pub use crate::protocol::watchdog::LockWaits;
