@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use event_listener::Event;
@@ -11,6 +12,7 @@ use sqlx::{Database, Pool};
 use crate::backend::pool::{PoolState, lock};
 use crate::backend::query::Row;
 use crate::backend::transactions::Transactions;
+use crate::util::codes;
 
 /// What the outbox and its relay need from a database.
 pub trait OutboxQueries: Transactions {
@@ -68,11 +70,25 @@ pub(crate) struct Schemas {
 /// One notification stands for all writes in this time.
 pub(crate) const NOTIFICATION_SPACING: Duration = Duration::from_millis(20);
 
-/// How long a pool sends no notifications after one has failed. Each further try could cost it a connection.
+/// How long a pool sends no notifications after one was refused. Each further try could cost it a connection.
 const NOTIFICATION_PAUSE: Duration = Duration::from_mins(1);
 
 impl PoolState {
-    pub(crate) fn pause_notifications(&self) {
+    /// Whether a connection has to be tested before it sends a notification, because the last notification has failed.
+    pub(crate) fn tests_before_notifying(&self) -> bool {
+        self.has_last_notification_failed.load(Relaxed)
+    }
+
+    /// Notes how a notification has ended. A failure pauses the notifications, unless its connection was not tested and may
+    /// have been dead already.
+    pub(crate) fn note_notification(&self, error: Option<&sqlx::Error>, was_tested: bool) {
+        self.has_last_notification_failed.store(error.is_some(), Relaxed);
+        if error.is_some_and(|error| was_tested || !codes::may_have_been_dead(error)) {
+            self.pause_notifications();
+        }
+    }
+
+    fn pause_notifications(&self) {
         *lock(&self.notification_failed) = Some(Instant::now());
     }
 

@@ -48,6 +48,9 @@ pub(crate) struct PoolState {
     /// When the server last refused a notification, or did not answer it in time.
     #[cfg(feature = "outbox")]
     pub(crate) notification_failed: Mutex<Option<Instant>>,
+    /// Whether the last notification has failed, for whatever reason.
+    #[cfg(feature = "outbox")]
+    pub(crate) has_last_notification_failed: AtomicBool,
     /// Whether workers may use SQL's PREPARE. `None` until the first one has asked.
     pub(crate) may_prepare: Mutex<Option<bool>>,
     /// The pairs of search path and tenant whose store (the schema or database with the claims) was already identified.

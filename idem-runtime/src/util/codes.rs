@@ -113,6 +113,16 @@ pub(crate) fn stale_of_database(error: &dyn DatabaseError) -> Option<Stale> {
     cause
 }
 
+/// Whether this error may only show that the connection had ended while it was idle, whatever the statement was.
+#[cfg(feature = "outbox")]
+pub(crate) fn may_have_been_dead(error: &sqlx::Error) -> bool {
+    let Some(error) = error.as_database_error() else {
+        return classify(error) == ErrorClass::Disconnected;
+    };
+    // PostgreSQL's admin_shutdown, crash_shutdown and idle_session_timeout, and the code of pgbouncer's timeouts.
+    matches!(error.code().as_deref(), Some("57P01" | "57P02" | "57P05" | "08P01"))
+}
+
 /// Whether the database refused to delete a claim because a foreign key refers to it or a user's trigger objects. Other
 /// claims can still be deleted.
 pub(crate) fn is_refused(error: &sqlx::Error) -> bool {

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::{Duration, Instant, SystemTime};
 
 use futures_util::FutureExt as _;
+use futures_util::future::try_join_all;
 use idem::inbox::{NewRow, Queue, Subscription};
 use idem::{Event, Outbox, Tenant};
 use idem_consume::Inbox;
@@ -11,7 +12,7 @@ use idem_tests::consuming::until;
 use idem_tests::own::{self, Settings};
 use idem_tests::{Fixture, Proxy, Wire};
 use serde_json::{Value, json};
-use sqlx::postgres::{PgListener, PgPoolOptions};
+use sqlx::postgres::{PgConnectOptions, PgListener, PgPoolOptions};
 use sqlx::{PgPool, Postgres};
 
 const HOUR: Duration = Duration::from_hours(1);
@@ -59,6 +60,26 @@ impl Sender {
         proxy
     }
 
+    /// The name of the sessions of [`pool_of_dead_connections`](Self::pool_of_dead_connections).
+    fn application_name(&self) -> String {
+        format!("of {}", self.fixture.name())
+    }
+
+    /// Returns a pool that is full of idle connections, which the server has ended.
+    async fn pool_of_dead_connections(&self, options: PgPoolOptions) -> PgPool {
+        let name = self.application_name();
+        let server: PgConnectOptions = self.fixture.url.parse().unwrap();
+        let pool = options.connect_lazy_with(server.application_name(&name));
+        let size = pool.options().get_max_connections();
+        drop(try_join_all((0..size).map(|_| pool.acquire())).await.unwrap());
+        until("idle connections", async || pool.num_idle() == size as usize).await;
+
+        let terminate = "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE application_name = $1";
+        let terminated = sqlx::query(terminate).bind(name).execute(&self.other_pool).await;
+        assert_eq!(terminated.unwrap().rows_affected(), u64::from(size));
+        pool
+    }
+
     async fn notify(&self, payload: &str) {
         let notify = sqlx::query("SELECT pg_notify('idem_inbox', $1)").bind(payload);
         notify.execute(&self.other_pool).await.unwrap();
@@ -88,9 +109,26 @@ async fn send(queue: &Queue<Postgres>, id: &str, event: Event) {
 
 /// Sends until a notification has gone out. One is given up if no connection is idle in time.
 async fn send_until_notified(queue: &Queue<Postgres>, proxy: &Proxy) {
-    while proxy.ended_connections() + notifications_through(proxy) == 0 {
+    until("a notification", async || {
         send(queue, "a", job()).await;
         queue.until_notified().await;
+        proxy.ended_connections() + notifications_through(proxy) > 0
+    })
+    .await;
+}
+
+/// Announces events until the proxy has ended a connection, and then ten more.
+async fn publish_until_refused(pool: &PgPool, proxy: &Proxy) {
+    let outbox = Outbox::new(pool);
+    let mut after_refusal = 0;
+    let publishing = until("a refused notification", async || {
+        idem::outbox::wake();
+        after_refusal += proxy.ended_connections().min(1);
+        after_refusal > 10
+    });
+    tokio::select! {
+        () = outbox.announce() => panic!("the pool was closed"),
+        () = publishing => {}
     }
 }
 
@@ -163,11 +201,7 @@ async fn p10_a_connection_that_does_not_answer_the_notification_leaves_the_pool(
     let pool = sender.fixture.options(1).connect(&proxy.url(url)).await.unwrap();
     sender.queue = Queue::new(&pool, sender.queue.name());
 
-    // A notification is given up if the sender's connection is not back in time, so send until one has gone out.
-    while !proxy.take().1.iter().any(|statement| statement.starts_with("NOTIFY")) {
-        sender.send("a", job()).await;
-        sender.queue.until_notified().await;
-    }
+    send_until_notified(&sender.queue, &proxy).await;
     assert_eq!(pool.size(), 0);
     sender.send("b", job()).await;
 }
@@ -222,20 +256,76 @@ async fn p23_such_a_pooler_also_gets_only_one_notification_about_events() {
     let mut sender = Sender::with_connections(1).await;
     let proxy = sender.behind_proxy(3).await;
     proxy.end_connections_at("NOTIFY", "58000");
-    let outbox = Outbox::new(sender.queue.pool());
+    publish_until_refused(sender.queue.pool(), &proxy).await;
+    assert_eq!(proxy.ended_connections(), 1);
+}
+
+/// The first failure looks like a connection that the server had ended before. The second is on one that has just answered.
+#[tokio::test]
+async fn p23_a_pooler_whose_refusal_looks_like_a_restart_gets_at_most_two_notifications() {
+    for connections in [1, 3] {
+        let mut sender = Sender::with_connections(1).await;
+        let proxy = sender.behind_proxy(connections).await;
+        proxy.end_connections_at("NOTIFY", "57P01");
+        send_until_notified(&sender.queue, &proxy).await;
+        for number in 0..10 {
+            sender.send(&number.to_string(), job()).await;
+            sender.queue.until_notified().await;
+        }
+        assert!(proxy.ended_connections() <= 2, "{}", proxy.ended_connections());
+
+        let proxy = sender.behind_proxy(connections).await;
+        proxy.end_connections_at("NOTIFY", "57P01");
+        publish_until_refused(sender.queue.pool(), &proxy).await;
+        assert!(proxy.ended_connections() <= 2, "{}", proxy.ended_connections());
+    }
+}
+
+#[tokio::test]
+async fn p17_a_sender_whose_idle_connections_were_terminated_goes_on_notifying() {
+    let mut sender = Sender::with_connections(1).await;
+    let pool = sender.pool_of_dead_connections(sender.fixture.options(4)).await;
+    sender.queue = Queue::new(&pool, sender.queue.name());
+
+    // The pause would last for a minute, so without the limit on the tries, this would only take longer.
+    for _ in 0..20 {
+        sender.send("a", job()).await;
+        if !sender.notifications().await.is_empty() {
+            return;
+        }
+    }
+    panic!("none of the messages has caused a notification");
+}
+
+#[tokio::test]
+async fn p17_a_publisher_whose_idle_connections_were_terminated_goes_on_notifying() {
+    let mut sender = Sender::with_connections(1).await;
+    let untested = sender.fixture.options(4).test_before_acquire(false);
+    let pool = sender.pool_of_dead_connections(untested).await;
+    sender.listener.listen("idem_outbox").await.unwrap();
+
+    let outbox = Outbox::new(&pool);
+    let name = sender.application_name();
     let publishing = async {
-        let mut after_refusal = 0;
-        while after_refusal < 10 {
+        for _ in 0..200 {
             idem::outbox::wake();
             tokio::time::sleep(Duration::from_millis(50)).await;
-            after_refusal += proxy.ended_connections().min(1);
+            sqlx::Executor::execute(&mut sender.listener, "SELECT 1").await.unwrap();
+            // All tests share the channel, but not the application's name.
+            while let Some(notification) = sender.listener.next_buffered() {
+                let select = sqlx::query("SELECT 1 FROM pg_stat_activity WHERE pid = $1 AND application_name = $2");
+                let select = select.bind(i64::from(notification.process_id())).bind(&name);
+                if select.fetch_optional(&sender.other_pool).await.unwrap().is_some() {
+                    return;
+                }
+            }
         }
+        panic!("none of the events has caused a notification");
     };
     tokio::select! {
         () = outbox.announce() => panic!("the pool was closed"),
         () = publishing => {}
     }
-    assert_eq!(proxy.ended_connections(), 1);
 }
 
 #[tokio::test]
@@ -248,13 +338,15 @@ async fn p17_a_thread_that_computes_for_over_a_second_after_a_send_keeps_its_con
 
     // The proxy runs on this thread too, so the answer cannot arrive while the thread is blocked.
     let mut is_on_its_way = false;
-    while !is_on_its_way {
+    until("a notification", async || {
         sender.send("a", job()).await;
         while !is_on_its_way && sender.queue.until_notified().now_or_never().is_none() {
             tokio::task::yield_now().await;
             is_on_its_way = notifications_through(&proxy) > 0;
         }
-    }
+        is_on_its_way
+    })
+    .await;
     std::thread::sleep(Duration::from_millis(1200));
     sender.queue.until_notified().await;
     assert_eq!(session().await.unwrap(), before);
@@ -278,7 +370,9 @@ async fn p17_a_send_on_a_thread_without_tokio_does_not_panic() {
     }));
     let sending = std::thread::spawn(move || {
         let mut sent = Box::pin(queue.send(&mut tx, "a", job()));
+        let began = Instant::now();
         while (&mut sent).now_or_never().map(Result::unwrap).is_none() {
+            assert!(began.elapsed() < Duration::from_mins(3), "the send has not ended");
             std::thread::yield_now();
         }
         drop(sent);

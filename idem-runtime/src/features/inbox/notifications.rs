@@ -4,12 +4,13 @@
 //! only a hint, so the task gives up at any obstacle, and the [readers](super::readers) find the message when they next poll.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, SystemTime};
 
 use sqlx::pool::PoolConnection;
-use sqlx::{AssertSqlSafe, Pool};
+use sqlx::{AssertSqlSafe, Connection as _, Pool};
 
 use crate::backend::Backend;
 use crate::backend::outbox::NOTIFICATION_SPACING;
@@ -76,9 +77,7 @@ impl<DB: Backend> Queue<DB> {
         drop(spawn(async move {
             let notifying = async {
                 while tasks.has_request(&name.inbox, &is_due) {
-                    if !state.are_notifications_paused() {
-                        notify(&pool, &statement, &is_due).await;
-                    }
+                    notify(&pool, &state, &statement, &is_due).await;
                     sleep(NOTIFICATION_SPACING).await;
                 }
             };
@@ -123,24 +122,28 @@ impl Tasks {
     }
 }
 
-/// Sends the statement, if one of the pool's connections is idle soon. If it fails, the pool's notifications pause.
-async fn notify<DB: Backend>(pool: &Pool<DB>, statement: &str, is_due: &AtomicBool) {
-    let idle = async {
-        loop {
-            sleep(PAUSE).await;
-            if let Some(connection) = pool.try_acquire() {
-                return connection;
-            }
+/// Sends the statement on one of the pool's idle connections, and passes over those that are dead.
+async fn notify<DB: Backend>(pool: &Pool<DB>, state: &PoolState, statement: &str, is_due: &AtomicBool) {
+    for _ in 0..=pool.size() {
+        if state.are_notifications_paused() {
+            return;
         }
-    };
-    let Ok(connection) = timeout(PATIENCE, idle).await else {
-        return;
-    };
-    // This notification also covers the messages that were sent during the wait.
-    is_due.store(false, SeqCst);
-    let sent = timeout(DEADLINE, Borrowed(Some(connection)).send(statement)).await;
-    if !matches!(sent, Ok(Ok(()))) {
-        PoolState::for_pool(pool).pause_notifications();
+        let Some(mut connection) = Borrowed::idle(pool).await else {
+            return;
+        };
+        let is_tested = state.tests_before_notifying();
+        if is_tested && !connection.is_alive().await {
+            continue;
+        }
+
+        // This notification also covers the messages that were sent during the wait.
+        is_due.store(false, SeqCst);
+        let sent = timeout(DEADLINE, connection.send(statement)).await;
+        let sent = sent.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into()));
+        state.note_notification(sent.as_ref().err(), is_tested);
+        if sent.is_ok() {
+            return;
+        }
     }
 }
 
@@ -148,6 +151,24 @@ async fn notify<DB: Backend>(pool: &Pool<DB>, statement: &str, is_due: &AtomicBo
 struct Borrowed<DB: Backend>(Option<PoolConnection<DB>>);
 
 impl<DB: Backend> Borrowed<DB> {
+    /// Takes a connection if one is idle soon.
+    async fn idle(pool: &Pool<DB>) -> Option<Self> {
+        let idle = async {
+            loop {
+                sleep(PAUSE).await;
+                if let Some(connection) = pool.try_acquire() {
+                    return Self(Some(connection));
+                }
+            }
+        };
+        timeout(PATIENCE, idle).await.ok()
+    }
+
+    async fn is_alive(&mut self) -> bool {
+        let Some(connection) = &mut self.0 else { return false };
+        matches!(timeout(DEADLINE, connection.ping()).await, Ok(Ok(())))
+    }
+
     async fn send(mut self, statement: &str) -> sqlx::Result<()> {
         let Some(connection) = &mut self.0 else { return Ok(()) };
         let mut sent = Ok(());

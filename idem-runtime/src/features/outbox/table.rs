@@ -183,16 +183,27 @@ impl<DB: Backend> Outbox<DB> {
         loop {
             published.await;
             published = wakeup::listen();
-            let state = PoolState::for_pool(&self.pool);
-            let connection = RelayConnection::new(&self.pool, DEADLINE);
-            if !state.are_notifications_paused()
-                && connection.hold().await.is_ok()
-                && connection.execute("notify", notify).await.is_err()
-            {
-                state.pause_notifications();
-            }
-            connection.release();
+            self.notify(notify).await;
             sleep(NOTIFICATION_SPACING).await;
+        }
+    }
+
+    /// Sends one notification. If its connection is dead, the pool's idle ones are closed too, so the next one gets through.
+    async fn notify(&self, statement: &str) {
+        let state = PoolState::for_pool(&self.pool);
+        let connection = RelayConnection::new(&self.pool, DEADLINE);
+        if state.are_notifications_paused() || connection.hold().await.is_err() {
+            return;
+        }
+        let is_tested = state.tests_before_notifying();
+        if is_tested && connection.execute("test a connection", "SELECT 1").await.is_err() {
+            return;
+        }
+        match connection.execute("notify", statement).await {
+            Ok(()) => state.note_notification(None, is_tested),
+            Err(Error::Database { source, .. }) => state.note_notification(Some(&source), is_tested),
+            // No other error comes from the server.
+            Err(_) => {}
         }
     }
 
