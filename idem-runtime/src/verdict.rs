@@ -16,3 +16,4 @@ pub(crate) mod settings;
 mod simulation;
 pub(crate) mod telemetry;
 pub(crate) mod timeout;
+pub(crate) mod unrouted;

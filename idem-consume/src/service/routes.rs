@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use futures_util::FutureExt as _;
 use idem::coalescing::batches::Batches;
 use idem::delivery::Workers;
+use idem::expansion::internal::unrouted_error;
 use idem::failures::Replaying;
 use idem::message::Pattern;
 use idem::retention::Handler as Declared;
@@ -217,15 +218,7 @@ impl<DB: Backend, S> Routes<DB, S> {
         let types = self.by.types(received, opened)?;
         let matching = self.matching(&types);
         if matching.is_empty() && !any_match(&self.ignored, &types) {
-            let shown = types
-                .iter()
-                .take(8)
-                .map(|kind| kind[..kind.floor_char_boundary(200)].escape_debug().to_string());
-            return Err(format!(
-                "no route of `{}` matches the type `{}`; add one and replay this letter, or `ignore` the type",
-                self.name,
-                shown.collect::<Vec<_>>().join("` or `")
-            ));
+            return Err(unrouted_error(&self.name, &types));
         }
         self.check_consumers(&matching)?;
         Ok(matching)

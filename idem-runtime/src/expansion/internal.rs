@@ -7,3 +7,4 @@ pub use crate::features::health::timeouts::{timeout_error, timeout_remedy};
 #[cfg(feature = "outbox")]
 pub use crate::features::replicas::{handler_sources::HandlerSources, shared_sources::SharedSource};
 pub use crate::protocol::watchdog::LockWaits;
+pub use crate::verdict::unrouted::unrouted_error;

@@ -5,6 +5,7 @@ use std::error::Error;
 use crate::error::advice;
 use crate::error::chain::links;
 use crate::error::mark::Mark;
+use crate::verdict::unrouted::Unrouted;
 
 const MAX_ERROR_BYTES: usize = 8192;
 const MAX_PATTERN_BYTES: usize = 300;
@@ -44,22 +45,10 @@ pub(crate) fn stored(error: &str) -> String {
 /// The text with `?` for what usually differs between messages: quoted values, and words with a digit or an `@`.
 /// An HTTP status stays, since 402 and 503 call for different remedies.
 pub(crate) fn pattern(error: &str) -> String {
-    pattern_without_route(error).unwrap_or_else(|| pattern_keeping(error, is_status))
-}
-
-/// Returns the pattern of the error of a message that has no route. It keeps the message's type, because each type needs a
-/// route of its own, but hides the parts of the type that may be ids.
-fn pattern_without_route(error: &str) -> Option<String> {
-    const SEPARATORS: [char; 5] = ['.', ':', '/', '`', ' '];
-    let (_, rest) = error.strip_prefix("no route of `")?.split_once("` matches the type ")?;
-    let mut pattern = "no route of ? matches the type ".to_owned();
-    for part in rest.split_inclusive(SEPARATORS) {
-        let word = part.trim_end_matches(SEPARATORS);
-        let is_value = word.contains(|c: char| c.is_numeric() || c == '@');
-        pattern.push_str(if is_value { "?" } else { word });
-        pattern.push_str(&part[word.len()..]);
+    match Unrouted::read(error) {
+        Some(unrouted) => shortened(&unrouted.pattern(), MAX_PATTERN_BYTES),
+        None => pattern_keeping(error, is_status),
     }
-    Some(shortened(&pattern, MAX_PATTERN_BYTES))
 }
 
 /// Returns the pattern (the error's text with `?` for its variable parts) of a stored error group, given one of its
