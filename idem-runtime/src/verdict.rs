@@ -9,6 +9,7 @@ pub(crate) mod group;
 pub(crate) mod http_trail;
 pub(crate) mod judge;
 pub(crate) mod kind;
+pub(crate) mod new_group;
 pub(crate) mod policy;
 pub(crate) mod received;
 pub(crate) mod settings;

@@ -22,5 +22,6 @@ pub use crate::verdict::breaker::Outage;
 #[doc(hidden)]
 pub use crate::verdict::group::{describe, describe_failure};
 pub use crate::verdict::kind::Reason;
-pub use crate::verdict::policy::{FirstLetter, Rule};
+pub use crate::verdict::new_group::FirstLetter;
+pub use crate::verdict::policy::Rule;
 pub use crate::verdict::received::Handled;

@@ -10,6 +10,7 @@ use crate::util::backoff::Backoff;
 use crate::util::codes::refusal::Refusal;
 use crate::verdict::breaker::{Breaker, Outage};
 use crate::verdict::circuit::Limits;
+use crate::verdict::new_group::{FirstLetter, NewGroupHook};
 
 /// How often a failing message is tried, how long it waits in between, and which errors are outages.
 ///
@@ -98,12 +99,11 @@ pub struct Policy {
     rules: Vec<FindRule>,
     is_patient: bool,
     pub(crate) retries_unmarked: bool,
-    pub(crate) on_new_group: Option<Hook>,
+    pub(crate) on_new_group: Option<Arc<NewGroupHook>>,
     pub(crate) breaker: Arc<Breaker>,
 }
 
 type FindRule = Arc<dyn Fn(&(dyn StdError + 'static)) -> Option<Rule> + Send + Sync>;
-type Hook = Arc<dyn Fn(&FirstLetter<'_>) + Send + Sync>;
 
 /// How to treat an error: see [`Policy::on`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -117,20 +117,6 @@ pub enum Rule {
     Outage,
     /// Dead-letter the message immediately.
     GiveUp,
-}
-
-/// The first dead letter of its group: see [`Policy::on_new_group`].
-#[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
-pub struct FirstLetter<'a> {
-    /// The letter's id.
-    pub id: i64,
-    /// The letter's consumer.
-    pub consumer: &'a str,
-    /// The group's id.
-    pub group: &'a str,
-    /// The text of the letter's error.
-    pub error: &'a str,
 }
 
 impl Policy {
@@ -292,9 +278,12 @@ impl Policy {
     /// Calls this after a letter was stored whose consumer had none of its group, for example to page someone. Letters
     /// that are stored at the same moment may each count as the first, and a crash may lose the call.
     ///
+    /// Each type of message that has no route is a group of its own. In an hour, a process calls the hook for at most ten
+    /// such types from one source.
+    ///
     /// For a service, call this on [`patient`](Self::patient), so that the service keeps its delays.
     pub fn on_new_group(mut self, hook: impl Fn(&FirstLetter<'_>) + Send + Sync + 'static) -> Self {
-        self.on_new_group = Some(Arc::new(hook));
+        self.on_new_group = Some(Arc::new(NewGroupHook::new(hook)));
         self
     }
 

@@ -39,6 +39,37 @@ async fn a_message_of_an_unknown_type_becomes_a_dead_letter_that_a_later_deploy_
 }
 
 #[tokio::test]
+async fn p17_of_many_types_without_a_route_each_has_a_group_but_only_ten_of_a_source_call_the_hook() {
+    let test = Test::new().await;
+    let pages = Arc::new(Mutex::new(Vec::new()));
+    let paged = Arc::clone(&pages);
+    let policy = Policy::new().on_new_group(move |first| paged.lock().unwrap().push(first.consumer.to_owned()));
+
+    let returns = InMemory::new();
+    for shop in 'a'..='z' {
+        let topic = format!("shops.{shop}.refunded");
+        test.send(&topic, &shop.to_string(), "");
+        returns.publish_to(&topic, &shop.to_string(), &[], "");
+    }
+    test.settle(test.consumer().policy(&policy).on("orders.paid", bill))
+        .await;
+    let other_source = Consumer::new("returns", returns.clone(), Id::Producer).policy(&policy);
+    let service = test.service(other_source.on("returns.paid", ship));
+    service.run_until_settled(&returns).await.unwrap();
+
+    // A handler's own error still calls the hook.
+    test.send("orders.paid", "paid", "");
+    test.script.fail("bill paid", Fault::Permanent);
+    test.settle(test.consumer().policy(&policy).on("orders.paid", bill))
+        .await;
+
+    let groups = DeadLetters::new(&test.pool).groups(&Filter::all()).await.unwrap();
+    assert_eq!(groups.len(), 2 * 26 + 1);
+    let expected = [&["orders"; 10][..], &["returns"; 10], &["billing"]].concat();
+    assert_eq!(*pages.lock().unwrap(), expected);
+}
+
+#[tokio::test]
 async fn the_message_type_is_read_from_the_header_or_field_that_route_by_selects() {
     let with = RouteBy::with(|message| {
         Ok(message.json::<serde_json::Value>()?["kind"]

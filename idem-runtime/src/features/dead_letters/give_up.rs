@@ -26,7 +26,7 @@ use crate::registry::retain::Retain;
 use crate::registry::{Handler, handlers};
 use crate::verdict::group;
 use crate::verdict::kind::Reason;
-use crate::verdict::policy::FirstLetter;
+use crate::verdict::new_group::FirstLetter;
 use crate::verdict::received::{Moment, Received};
 
 /// The result of [`DeadLetters::put`](crate::DeadLetters::put). Every variant is safe to acknowledge.
@@ -398,7 +398,7 @@ impl<'a> GiveUp<'a> {
         if is_first {
             telemetry::new_group(&letter, is_detail);
             if let Some(hook) = &self.received.0.policy.on_new_group {
-                hook(&letter);
+                hook.call(&letter);
             }
         }
     }

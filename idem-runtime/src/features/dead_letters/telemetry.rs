@@ -13,7 +13,7 @@ use crate::telemetry::{
 };
 #[cfg(feature = "tracing")]
 use crate::telemetry::{ending::ErrorFields, log::shows_keys};
-use crate::verdict::policy::FirstLetter;
+use crate::verdict::new_group::FirstLetter;
 
 /// Returns a key or the text of an error, unless the program hides those from its logs.
 #[cfg(feature = "tracing")]
