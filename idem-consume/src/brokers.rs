@@ -23,6 +23,7 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
 use idem::Received;
+pub(crate) use idem::expansion::internal::INBOX;
 use tokio_util::sync::CancellationToken;
 
 use crate::brokers::budget::{Budget, Reservation};
@@ -54,9 +55,6 @@ pub trait Broker: std::any::Any + Send + Sync + 'static {
     #[doc(hidden)]
     fn capabilities(&self) -> Capabilities;
 }
-
-/// The [system](Capabilities::system) of the inbox.
-pub(crate) const INBOX: &str = "idem_inbox";
 
 /// What identifies and orders the messages of a broker.
 pub struct Capabilities {

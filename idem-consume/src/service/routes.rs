@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use futures_util::FutureExt as _;
 use idem::coalescing::batches::Batches;
 use idem::delivery::Workers;
-use idem::expansion::internal::unrouted_error;
+use idem::expansion::internal::{QueueName, unrouted_error};
 use idem::failures::Replaying;
 use idem::message::Pattern;
 use idem::retention::Handler as Declared;
@@ -470,7 +470,7 @@ impl<DB: Backend> Routes<DB> {
 /// Names a consumer's source, as in `kafka orders`. Replicas compare this to find out whether they read the same queue.
 pub(super) fn queue(consumer: &Consumer) -> String {
     let Capabilities { system, queue, .. } = consumer.broker.capabilities();
-    format!("{system} {queue}").trim_end().to_owned()
+    QueueName { system, name: &queue }.to_string()
 }
 
 fn any_match(patterns: &[Pattern], types: &[String]) -> bool {

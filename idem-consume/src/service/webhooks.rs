@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
 use idem::Backend;
+use idem::expansion::internal::QueueName;
 use idem::health::Condition;
 use idem::inbox::{Filter, Queue, State};
 use idem::replicas::Replicas;
@@ -227,14 +228,13 @@ impl<DB: Backend> Watcher<DB> {
                 continue;
             };
             let replicas = Replicas::read(&self.pool).await.unwrap_or_default();
-            let queue = format!("{INBOX} {inbox}");
             let mut consumers = replicas.live().flat_map(|process| &process.consumers);
             // The inbox is unread if no live process consumes it. If the list of processes is empty, its table cannot
             // be used, since this process would be in it. In that case, judge by how long the messages have been due.
             let is_unread = if replicas.processes.is_empty() {
                 overdue > idem::health::thresholds::STALL
             } else {
-                !consumers.any(|consumer| consumer.queue == queue)
+                !consumers.any(|consumer| QueueName::read(&consumer.queue).inbox() == Some(inbox))
             };
             if is_unread {
                 return Ok(Some(inbox.clone()));

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use idem::Backend;
+use idem::expansion::internal::QueueName;
 use idem::health::Condition;
 use idem::replicas::{Load, Note, Part, Presence, Report, Warning};
 
@@ -99,7 +100,7 @@ impl ReportedConsumer {
     fn load(&self) -> Load {
         let mut load = Load::default();
         load.consumer.clone_from(&self.peers.address.consumer);
-        load.is_partial = self.peers.address.queue.starts_with("kafka ");
+        load.is_partial = QueueName::read(&self.peers.address.queue).system == "kafka";
         if let Some(status) = self.statuses.first() {
             load.is_paused = status.paused.borrow().here;
             load.backlog = status.backlog();

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::registry::Handler;
 use crate::util::duration;
+use crate::util::queue_name::QueueName;
 
 /// The keys, effects and route of one handler function. A function that several `Consumer`s route has one declaration
 /// for each of them.
@@ -224,12 +225,12 @@ impl Keys {
 
 impl Address {
     pub(super) fn is_inbox(&self) -> bool {
-        self.queue.starts_with("idem_inbox ")
+        QueueName::read(&self.queue).inbox().is_some()
     }
 
     /// Whether two addresses have the same `Consumer` name or the same queue, so that one may be a rename of the other.
     pub(super) fn resembles(&self, other: &Self) -> bool {
-        let names_its_queue = self.queue.contains(' ');
+        let names_its_queue = QueueName::read(&self.queue).is_named();
         self.name == other.name || names_its_queue && self.queue == other.queue
     }
 }

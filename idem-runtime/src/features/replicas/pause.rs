@@ -5,6 +5,7 @@ use std::time::SystemTime;
 use crate::backend::query::Row;
 use crate::features::replicas::statements::name;
 use crate::message::tombstone::time_of;
+use crate::util::queue_name::QueueName;
 
 /// Identifies a consumer. Processes are replicas of each other for each address that they share.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,7 +32,7 @@ impl Address {
 
     /// Whether the consumer reads an inbox, and no broker.
     pub(super) fn is_inbox(&self) -> bool {
-        self.queue.starts_with("idem_inbox ")
+        QueueName::read(&self.queue).inbox().is_some()
     }
 }
 

@@ -13,6 +13,7 @@ use crate::features::replicas::pause::Address;
 use crate::features::replicas::statements::VERSION;
 use crate::features::replicas::warning::Warning;
 use crate::message::tombstone::time_of;
+use crate::util::queue_name::QueueName;
 
 /// A process that has written no heartbeat for this long counts as silent.
 pub(super) const SILENT_AFTER: Duration = Duration::from_secs(15);
@@ -107,6 +108,13 @@ pub struct Consumer {
     pub reading: String,
     /// Its handlers.
     pub handlers: Vec<Handler>,
+}
+
+impl Consumer {
+    /// The name of the inbox that it reads, or `None` if it reads a broker.
+    pub(super) fn inbox(&self) -> Option<&str> {
+        QueueName::read(&self.queue).inbox()
+    }
 }
 
 /// A handler, and the routes that lead to it.

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use crate::features::replicas::report::{Consumer, LINGER, Process};
 use crate::features::replicas::survey::Replicas;
 use crate::features::replicas::warning::Warning;
+use crate::util::queue_name::QueueName;
 
 const REMEDY: &str = "give all processes on a source the same routes, and call `consume_elsewhere()` in one that is to take no \
     messages; or give each kind of worker an inbox or a queue of its own; `waive(\"shared-source\")` silences this";
@@ -102,8 +103,7 @@ fn between_replicas(one: Reader<'_>, other: Reader<'_>) -> Option<String> {
 
 /// Describes the loss for two processes that know nothing of each other.
 fn between_strangers(one: Reader<'_>, other: Reader<'_>, is_certain: bool) -> Option<String> {
-    // A custom broker, like the one in memory, does not name its queue.
-    let names_its_queue = one.consumer.queue.contains(' ');
+    let names_its_queue = QueueName::read(&one.consumer.queue).is_named();
     let is_renamed = one.process.service == other.process.service && share_a_handler(one.process, other.process);
     if !names_its_queue || is_renamed {
         return None;
@@ -141,7 +141,7 @@ impl<'r> Reader<'r> {
     }
 
     fn source(self) -> String {
-        match self.consumer.queue.strip_prefix("idem_inbox ") {
+        match self.consumer.inbox() {
             Some(inbox) => format!("the inbox `{inbox}`"),
             None => format!("`{}`", self.consumer.queue),
         }
