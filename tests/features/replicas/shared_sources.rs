@@ -81,6 +81,35 @@ async fn p20_two_such_processes_that_read_one_broker_are_warned_too() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn p17_two_roles_with_a_queue_each_get_no_warning_about_their_inbox_until_a_message_is_sent_there() {
+    for kind in ["mail", "ignored"] {
+        let world = World::in_short_form().await;
+        let routes = ["mail=first broker ignore", "bill=second broker ignore"];
+        let mut processes = routes.map(|routes| world.start(routes));
+        assert_eq!(concerns(&world), [""; 0]);
+
+        world.send(kind, 0..1).await;
+        until("the warning", async || !concerns(&world).is_empty()).await;
+        assert!(concerns(&world)[0].contains("share no handler"));
+        let lines = processes[1].kill().join("\n");
+        assert!(!lines.contains("[shared-source]"), "{lines}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p20_two_roles_on_one_inbox_are_warned_if_one_has_a_webhook_a_schedule_or_no_broker() {
+    for routes in [
+        "github:push=second broker serve",
+        "yearly=second broker schedule",
+        "bill=second",
+    ] {
+        let world = World::in_short_form().await;
+        let _first = world.start("mail=first broker");
+        assert!(wait_for_warning(&mut world.start(routes)).contains("share no handler"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn p20_a_handler_that_both_binaries_contain_and_only_one_routes_is_reported_after_ten_minutes() {
     let world = World::in_short_form().await;
     let mut lacking = world.start("paid=first");

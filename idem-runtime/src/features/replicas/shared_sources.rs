@@ -64,6 +64,9 @@ fn compare(one: Reader<'_>, other: Reader<'_>) -> Option<SharedSource> {
     let are_replicas = address == other.process.address(other.consumer);
     let is_certain = are_replicas || address.is_inbox();
     let what = if are_replicas {
+        if one.is_unused_inbox() && other.is_unused_inbox() {
+            return None;
+        }
         between_replicas(one, other)?
     } else {
         between_strangers(one, other, is_certain)?
@@ -130,6 +133,23 @@ impl<'r> Reader<'r> {
     fn handlers(self) -> BTreeSet<&'r str> {
         let handlers = self.consumer.handlers.iter();
         handlers.map(|handler| handler.consumer.as_str()).collect()
+    }
+
+    /// Whether this is an inbox that the process merely has beside its broker, as each service does. Nothing in the process's
+    /// report then says that a message was or will be sent there.
+    fn is_unused_inbox(self) -> bool {
+        let Some(inbox) = self.consumer.inbox() else {
+            return false;
+        };
+        let name = &self.consumer.name;
+        let report = &self.process.report;
+        let reads_broker = self.process.consumers.iter().any(|other| other.inbox().is_none());
+        let has_sender = !report.schedules.is_empty() || report.webhooks.iter().any(|route| route.inbox == inbox);
+
+        let mut loads = report.loads.iter().filter(|load| load.consumer == *name);
+        let has_calls = loads.any(|load| load.succeeded > 0 || load.failed > 0 || load.unsettled > 0);
+        let has_ignored = report.ignored.iter().any(|ignored| ignored.consumer == *name);
+        reads_broker && !has_sender && !has_calls && !has_ignored
     }
 
     /// The handlers of `other` that this process contains, and does not route here.
