@@ -159,3 +159,17 @@ pub(crate) mod detached {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::can_spawn;
+
+    /// If sqlx renamed its module for tokio, the stand-in would take its place without a compile error. The part `features`
+    /// tests the other runtimes.
+    #[test]
+    fn sqlx_can_spawn_inside_tokio_and_not_outside() {
+        assert!(!can_spawn());
+        let runtime = tokio::runtime::Builder::new_current_thread().build();
+        assert!(runtime.is_ok_and(|runtime| runtime.block_on(async { can_spawn() })));
+    }
+}
