@@ -209,3 +209,29 @@ async fn p2_under_snapshot_isolation_redeliveries_that_arrive_twice_at_once_all_
     tokio::join!(in_pairs(0), in_pairs(1), in_pairs(2), in_pairs(3));
     assert_eq!(world.effects().await.len(), 800);
 }
+
+/// A trigger gives the error that a race gives under that setting.
+#[super::only_on(mysql)]
+#[tokio::test]
+async fn p2_the_count_of_an_attempt_is_repeated_up_to_32_times_after_error_1020() {
+    let world = World::new().await;
+    let trigger = "CREATE TRIGGER conflicts BEFORE INSERT ON idem_attempts FOR EACH ROW BEGIN \
+        SET @tries = @tries + 1; \
+        IF @tries <= @conflicts THEN SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1020; END IF; END";
+    world.run(trigger).await;
+    let pool = world.fixture.pool(1).await;
+    let deliver = async |id: &str, conflicts: i32| {
+        let set = sqlx::query("SET @tries = 0, @conflicts = ?").bind(conflicts);
+        set.execute(&pool).await.unwrap();
+        let received = world.received(id).redelivered(true);
+        Box::pin(bill(received.on(&pool), id, "succeed")).await
+    };
+
+    assert!(matches!(deliver("m1", 32).await.unwrap(), Outcome::Processed(_)));
+    let error = deliver("m2", 33).await.unwrap_err();
+    assert!(
+        idem::is_transient(&*error) && format!("{error:#}").contains("1020"),
+        "{error:#}"
+    );
+    assert_eq!(world.effects().await, ["m1"]);
+}

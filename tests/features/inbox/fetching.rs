@@ -242,15 +242,20 @@ async fn cancel_removes_a_message_even_if_another_transaction_has_just_replaced_
     assert_eq!(world.entries().await, []);
 }
 
-/// On MariaDB, the caller has to run its transaction again, which then removes the message. MySQL lacks the setting.
+/// The caller has to run its transaction again, which then removes the message. MySQL lacks MariaDB's setting, so a trigger
+/// gives the same error there.
 #[super::only_on(mysql)]
 #[tokio::test]
 async fn under_snapshot_isolation_cancel_never_misses_a_message_that_another_transaction_has_just_replaced() {
     let world = World::new().await;
     world.send_reminders(&["remind".to_owned()]).await;
     let pool = world.fixture.pool(1).await;
-    let set = sqlx::raw_sql("SET @unused = 0 /*M!100618 , innodb_snapshot_isolation = ON */");
-    set.execute(&pool).await.unwrap();
+    let trigger = "CREATE TRIGGER conflicts BEFORE DELETE ON idem_inbox FOR EACH ROW \
+        IF @conflicts THEN SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1020; END IF";
+    let set = "SET @conflicts = 1 /*M!100618 , @conflicts = 0, innodb_snapshot_isolation = ON */";
+    for statement in [trigger, set] {
+        sqlx::raw_sql(statement).execute(&pool).await.unwrap();
+    }
     let mut slow = pool.begin().await.unwrap();
     let read = sqlx::raw_sql("SELECT count(*) FROM applied");
     read.execute(&mut *slow).await.unwrap();
@@ -259,16 +264,17 @@ async fn under_snapshot_isolation_cancel_never_misses_a_message_that_another_tra
     world.inbox.send(&mut quick, "remind", reminder()).await.unwrap();
     quick.commit().await.unwrap();
 
-    if let Err(error) = world.inbox.cancel(&mut slow, "remind").await {
-        assert!(
-            error.is_transient() && format!("{error:?}").contains("1020"),
-            "{error:?}"
-        );
-        slow.rollback().await.unwrap();
-        slow = pool.begin().await.unwrap();
-        assert!(world.inbox.cancel(&mut slow, "remind").await.unwrap());
-    }
-    slow.commit().await.unwrap();
+    let error = world.inbox.cancel(&mut slow, "remind").await.unwrap_err();
+    assert!(
+        error.is_transient() && format!("{error:?}").contains("1020"),
+        "{error:?}"
+    );
+    slow.rollback().await.unwrap();
+
+    sqlx::raw_sql("SET @conflicts = 0").execute(&pool).await.unwrap();
+    let mut again = pool.begin().await.unwrap();
+    assert!(world.inbox.cancel(&mut again, "remind").await.unwrap());
+    again.commit().await.unwrap();
     assert_eq!(world.entries().await, []);
 }
 
