@@ -55,23 +55,28 @@ pub(crate) fn assert_kept(file: &str, today: &Promises) {
 
 /// Once a release is recorded, the workspace has to go on to the next version.
 #[test]
-fn p17_each_release_raises_the_patch_version() {
-    let patch = |version: &str| -> u32 {
-        let patch = version.strip_prefix("0.1.");
-        patch.expect("a version that `0.1.0` accepts").parse().unwrap()
-    };
-    let mut patches = Vec::new();
+fn p17_each_release_raises_the_version() {
+    let mut versions = Vec::new();
     for release in releases() {
         let manifest = git(&["show", &format!("{release}:Cargo.toml")]);
         let version = manifest.lines().find_map(|line| line.strip_prefix("version = "));
-        patches.push(patch(version.unwrap().trim_matches('"')));
+        versions.push(numbers(version.unwrap().trim_matches('"')));
     }
     // The first four releases all have the version 0.1.0.
-    patches.sort_unstable();
-    patches.drain(..3);
-    patches.push(patch(env!("CARGO_PKG_VERSION")));
+    versions.sort_unstable();
+    versions.drain(..3);
+    versions.push(numbers(env!("CARGO_PKG_VERSION")));
     assert!(
-        patches.is_sorted_by(|earlier, later| earlier < later),
-        "raise the version, as RELEASING.md says: {patches:?}"
+        versions.is_sorted_by(|earlier, later| earlier < later),
+        "raise the version, as RELEASING.md says: {versions:?}"
     );
+}
+
+#[test]
+fn a_new_minor_version_comes_after_every_patch_of_the_one_before() {
+    assert!(["0.1.9", "0.1.10", "0.2.0"].map(numbers).is_sorted());
+}
+
+fn numbers(version: &str) -> Vec<u32> {
+    version.split('.').map(|number| number.parse().unwrap()).collect()
 }
