@@ -3,18 +3,16 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use idem::Backend;
+use idem::health::thresholds::DEPLOY;
 use idem::replicas::{LEASE, Replicas};
 use idem::retention::handlers;
 use tokio::time::{sleep, timeout};
 
 use crate::health::finding::Finding;
 use crate::service::replica::{EVERY, Reporter, SHARED_SOURCE};
-
-/// One of the warnings is only due after two processes have run side by side for this long.
-const RECHECK_AFTER: Duration = Duration::from_mins(10);
 
 impl<DB: Backend> Reporter<DB> {
     /// Reads all processes' reports, and warns of those that may lose this one's messages, or the other way round. Returns
@@ -43,7 +41,8 @@ impl<DB: Backend> Reporter<DB> {
             sleep(EVERY).await;
             let peers = self.consumers.iter().map(|consumer| &consumer.peers);
             let others: BTreeSet<i64> = peers.flat_map(|peers| peers.live_replicas()).collect();
-            let is_due = !others.is_empty() && checked_at.elapsed() >= RECHECK_AFTER;
+            // One of the warnings is only due after two processes have run side by side for longer than a deploy.
+            let is_due = !others.is_empty() && checked_at.elapsed() >= DEPLOY;
             if (is_due || !others.is_subset(&checked)) && self.check_sources().await {
                 checked = others;
                 checked_at = Instant::now();

@@ -26,8 +26,9 @@ use crate::backend::transactions::random_number;
 use crate::error::Error;
 use crate::event::id::key_hash;
 use crate::features::background::poll::{self, Question, exists};
+use crate::features::health::thresholds::DEPLOY;
 use crate::features::replicas::pause::{Address, Pause};
-use crate::features::replicas::report::{Consumer, LINGER, Presence, Process, Report, SILENT_AFTER};
+use crate::features::replicas::report::{Consumer, Presence, Process, Report, SILENT_AFTER};
 use crate::features::replicas::statements::{VERSION, exist, name, read, run};
 use crate::protocol::connection::ConnectionGuard;
 use crate::util::codes::{self, ErrorClass};
@@ -296,7 +297,7 @@ impl<DB: Backend> Member<DB> {
         format!("routes_hash NOT IN ({}, {})", self.routes_hash(), key_hash(NO_ROUTES))
     }
 
-    /// Returns the SQL condition for [`Knowledge::others`]. A process that disappeared still counts for [`LINGER`],
+    /// Returns the SQL condition for [`Knowledge::others`]. A process that disappeared still counts for [`DEPLOY`],
     /// since it may be restarting. It does not if it never became ready, or if it shut down gracefully and this process
     /// started later, and so replaced it.
     fn others(&self) -> String {
@@ -309,7 +310,7 @@ impl<DB: Backend> Member<DB> {
             self.has_other_routes(),
             sql.now,
             SILENT_AFTER.as_millis(),
-            LINGER.as_millis(),
+            DEPLOY.as_millis(),
             self.id,
         )
     }
@@ -318,7 +319,7 @@ impl<DB: Backend> Member<DB> {
     /// show that no process is running where one was.
     pub async fn remove_predecessors(&self) -> Result<(), Error> {
         let sql = DB::SYNTAX;
-        let is_gone = format!("seen_at < {} - {}", sql.now, LINGER.as_millis());
+        let is_gone = format!("seen_at < {} - {}", sql.now, DEPLOY.as_millis());
         let condition = format!("service = {} AND {is_gone}", sql.text(&self.service));
         let mut guard = ConnectionGuard::acquire(&self.pool).await?;
         let result = run(&mut guard, &[Process::select(sql, "report", &condition)]).await?;

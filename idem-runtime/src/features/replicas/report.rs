@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::backend::letters::span;
 use crate::backend::query::Row;
 use crate::backend::syntax::Syntax;
+use crate::features::health::thresholds::DEPLOY;
 use crate::features::replicas::activity::{Activity, Schedule};
 use crate::features::replicas::pause::Address;
 use crate::features::replicas::statements::VERSION;
@@ -17,10 +18,6 @@ use crate::util::queue_name::QueueName;
 
 /// A process that has written no heartbeat for this long counts as silent.
 pub(super) const SILENT_AFTER: Duration = Duration::from_secs(15);
-
-/// After a process disappears, the other replicas keep messages for its handlers for this long, since it may be
-/// restarting.
-pub(super) const LINGER: Duration = Duration::from_mins(10);
 
 /// For how long operators are shown that a broker dropped messages.
 const LOSS_SHOWN: Duration = Duration::from_hours(24);
@@ -322,7 +319,7 @@ impl Process {
     /// Whether it has fallen silent in the last ten minutes, so that it may yet come back.
     #[must_use]
     pub fn is_missed(&self) -> bool {
-        self.presence == Presence::Silent && self.silence < LINGER
+        self.presence == Presence::Silent && self.silence < DEPLOY
     }
 
     /// Returns a query for the rows that meet this condition, the latest first. `report` is the SQL for the column

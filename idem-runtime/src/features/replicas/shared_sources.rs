@@ -5,7 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::features::replicas::report::{Consumer, LINGER, Process};
+use crate::features::health::thresholds::DEPLOY;
+use crate::features::replicas::report::{Consumer, Process};
 use crate::features::replicas::survey::Replicas;
 use crate::features::replicas::warning::Warning;
 use crate::util::queue_name::QueueName;
@@ -95,7 +96,7 @@ fn between_replicas(one: Reader<'_>, other: Reader<'_>) -> Option<String> {
     // A deploy also has two sets of routes, but not for long.
     let mut split = one.lacks_routes_of(other);
     split.extend(other.lacks_routes_of(one));
-    if split.is_empty() || one.process.uptime.min(other.process.uptime) < LINGER {
+    if split.is_empty() || one.process.uptime.min(other.process.uptime) < DEPLOY {
         return None;
     }
     Some(format!(
