@@ -36,6 +36,7 @@
 //! | return to the broker | The message has to wait, holds no place in an order, and has failed or would wait long. |
 //! | sleep | The message has to wait, and none of these applies. |
 //! | hand over | No call has to wait, and other versions have not got the message yet. |
+//! | check the next version, leave to it | No version has a route for the message, but a newer web process may have one. |
 //! | refuse | No version has a route for the message, or it cannot be read. |
 //! | dead-letter | No call has to wait, and one is dead. |
 //! | acknowledge | No call has to wait. |
@@ -56,6 +57,7 @@ pub(crate) mod history;
 mod lagging;
 pub(crate) mod lanes;
 mod message;
+mod next_version;
 mod obstacle;
 mod order;
 #[cfg(feature = "opentelemetry")]
@@ -127,6 +129,11 @@ pub(crate) async fn deliver<DB: Backend>(delivery: &mut Delivery<'_, DB>) -> Res
                 return Ok(());
             }
             Step::HandOver { ends_pause } => delivery.hand_over(ends_pause).await?,
+            Step::CheckNextVersion => delivery.check_next_version().await?,
+            Step::LeaveToNextVersion(wait) => {
+                delivery.leave_to_next_version(wait);
+                return Ok(());
+            }
             Step::Refuse => return delivery.refuse().await,
             Step::DeadLetter { call } => return delivery.dead_letter(call).await,
             Step::Acknowledge => {

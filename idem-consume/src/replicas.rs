@@ -61,7 +61,7 @@ impl Table {
     }
 
     /// The handlers with a pattern that matches one of these types.
-    fn matching<'t>(&'t self, types: &'t [String]) -> impl Iterator<Item = &'t Handler> {
+    pub(crate) fn matching<'t>(&'t self, types: &'t [String]) -> impl Iterator<Item = &'t Handler> {
         let matches = |pattern: &Pattern| types.iter().any(|kind| pattern.matches(kind));
         let handlers = self.consumer.handlers.iter().zip(&self.patterns);
         handlers
@@ -81,6 +81,11 @@ impl View {
     /// Whether this view is recent enough for the process to act on.
     pub(crate) fn is_current(&self) -> bool {
         self.knowledge.as_ref().is_none_or(|knowledge| knowledge.age() < LEASE)
+    }
+
+    /// Whether the service can use the tables of replicas.
+    pub(crate) fn has_tables(&self) -> bool {
+        self.knowledge.is_some()
     }
 
     fn meets(&self, need: Need) -> bool {
@@ -138,6 +143,11 @@ impl Peers {
             types,
             view: watch::Sender::default(),
         }
+    }
+
+    /// Returns a message's types, or `None` if it cannot be read.
+    pub(crate) fn types(&self, message: &Received) -> Option<Vec<String>> {
+        (self.types)(message)
     }
 
     pub(crate) fn view(&self) -> Arc<View> {

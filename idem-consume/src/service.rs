@@ -193,6 +193,7 @@ mod transparent;
 mod twins;
 mod waiting;
 mod web_process;
+mod web_routes;
 #[cfg(feature = "webhooks")]
 mod webhooks;
 

@@ -11,6 +11,7 @@ mod tests;
 
 use std::time::Duration;
 
+use idem::health::thresholds::DEPLOY;
 use idem::inbox::FirstCopy;
 
 use super::state::{Blocker, CallState, Culprit, Failure, FailureKind, Standing, Turn, Wait, WaitReason};
@@ -27,6 +28,10 @@ pub(crate) const RECHECK: Duration = Duration::from_secs(1);
 
 /// The longest pause before the consumer tries again after an outage, or after one of its own operations has failed.
 pub(crate) const LONGEST_PAUSE: Duration = Duration::from_secs(30);
+
+/// How often a message that waits for the next version is taken from the inbox. That costs two updates, so it happens at most
+/// twice in a minute, and the message still runs within a minute of that version's start.
+const NEXT_VERSION_RECHECK: Duration = Duration::from_secs(35);
 
 /// The longest that a waiting message is returned to the broker for, to make room for others.
 const LONGEST_POSTPONEMENT: Duration = Duration::from_mins(5);
@@ -53,6 +58,7 @@ pub(crate) struct Facts {
     /// Whether the message can be read, and has handlers or is ignored on purpose.
     pub(crate) is_routed: bool,
     pub(crate) hand_over: HandOver,
+    pub(crate) next_version: NextVersion,
     /// Whether the message has been allowed to start at least once, by the consumer's concurrency limit, rate limit and
     /// pause.
     pub(crate) was_admitted: bool,
@@ -83,6 +89,15 @@ pub(crate) enum HandOver {
     Done,
     /// The message has a route in another version, and none in this one.
     DoneForOthersOnly,
+}
+
+/// Whether a version of the service is being deployed that has a route for a message which no running version routes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum NextVersion {
+    Unchecked,
+    /// A newer web process has the route, so its workers will have it too.
+    HasRoute,
+    None,
 }
 
 /// How fast one handler's calls get to start in this process.
@@ -185,6 +200,10 @@ pub(crate) enum Step {
         /// Whether the message has shown that the database works, which ends any pause that an outage has caused.
         ends_pause: bool,
     },
+    /// Find out whether the [`NextVersion`] has a route for the message.
+    CheckNextVersion,
+    /// Put the message back into the inbox, where it keeps its place in its key's order, and uses no attempt.
+    LeaveToNextVersion(Wait),
     /// Store a dead letter for a message that cannot be read or routed, and then acknowledge it.
     Refuse,
     /// Store the missing dead letters, and then acknowledge the message. This call's error is the reason.
@@ -239,7 +258,7 @@ pub(crate) fn next(calls: &[CallState], facts: &Facts) -> Step {
     if !facts.is_routed {
         return match facts.hand_over {
             HandOver::Pending => Step::HandOver { ends_pause: false },
-            HandOver::Done => Step::Refuse,
+            HandOver::Done => wait_or_refuse(facts),
             HandOver::DoneForOthersOnly => Step::Acknowledge,
         };
     }
@@ -260,6 +279,19 @@ pub(crate) fn next(calls: &[CallState], facts: &Facts) -> Step {
     in_inbox
         .or_else(|| return_to_broker(calls, delay, facts))
         .unwrap_or(Step::Sleep(delay))
+}
+
+/// Decides about a message that no running version has a route for. It waits for at most the time of a deploy.
+fn wait_or_refuse(facts: &Facts) -> Step {
+    let time_left = DEPLOY.saturating_sub(facts.age);
+    match facts.next_version {
+        _ if time_left.is_zero() => Step::Refuse,
+        NextVersion::Unchecked => Step::CheckNextVersion,
+        NextVersion::HasRoute => {
+            Step::LeaveToNextVersion(Wait::ready(time_left.min(NEXT_VERSION_RECHECK), facts.attempt))
+        }
+        NextVersion::None => Step::Refuse,
+    }
 }
 
 /// Decides whether a call stops waiting in the process, and waits in the inbox instead. That frees its part of the

@@ -161,15 +161,15 @@ impl<DB: Backend> Delivery<'_, DB> {
 
     /// Retries `store` with backoff until it succeeds, and keeps the message in the process meanwhile. The argument of
     /// `store` says whether an earlier try failed. From the first failure on, the consumer is unhealthy.
-    pub(super) async fn until_stored<F>(&self, store: impl Fn(bool) -> F) -> Result<(), Interruption>
+    pub(super) async fn until_stored<T, F>(&self, store: impl Fn(bool) -> F) -> Result<T, Interruption>
     where
-        F: Future<Output = Result<(), StoreError>>,
+        F: Future<Output = Result<T, StoreError>>,
     {
         let mut pauses = 0;
         let mut hold = None;
         loop {
             let error = match store(hold.is_some()).await {
-                Ok(()) => return Ok(()),
+                Ok(value) => return Ok(value),
                 Err(StoreError::Interrupted(interruption)) => return Err(interruption),
                 Err(StoreError::Failed(error)) => error,
             };

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use futures_util::future::BoxFuture;
 use idem::Received;
+use tokio::time::Instant;
 
 use crate::delivery::state::{Standing, Turn};
 
@@ -43,6 +44,12 @@ pub(crate) trait Replicas: Send + Sync {
 
     /// Returns which version of the service should deliver a message that was stored in the inbox for this handler.
     fn turn_of_copy(&self, message: &Received, handler: &str) -> Turn;
+}
+
+/// The routes of the service's web processes, which show what the next version of its workers will have.
+pub(crate) trait WebRoutes: Send + Sync {
+    /// Whether this process has no route for a message that has `arrived` at this time, and a newer web process has one.
+    fn expects<'a>(&'a self, message: &'a Received, arrived: Instant) -> BoxFuture<'a, Result<bool, String>>;
 }
 
 /// The fact that a delivery needs from a recent read of the replicas' status, before it can go on.

@@ -35,6 +35,15 @@ impl Finding {
         Self::new(Severity::Warning, check, what, remedy)
     }
 
+    /// The form in which a process reports the finding to the database.
+    #[cfg(feature = "service")]
+    pub(crate) fn to_report(&self) -> idem::replicas::Warning {
+        let mut warning = idem::replicas::Warning::default();
+        warning.what.clone_from(&self.what);
+        warning.remedy.clone_from(&self.remedy);
+        warning
+    }
+
     /// Logs the finding, or writes it to stderr if no subscriber would show it.
     pub(crate) fn announce(&self) {
         #[cfg(feature = "tracing")]

@@ -33,6 +33,8 @@ use crate::service::routes::{RouteEntry, Routes};
 use crate::service::schedule::Schedule;
 use crate::service::start::{CheckedLoop, Judge, prepare_database};
 use crate::service::waiting::{ServiceLink, WaitingLoop, attach};
+use crate::service::web_process;
+use crate::service::web_routes::WebRouteWatch;
 
 /// How long the start waits for all brokers to pass their checks, before the other parts run without a slow one.
 const BROKERS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -70,8 +72,11 @@ impl<DB: Backend> Assembly<DB> {
         let mut program = declarations::program(&routers, settings)?;
         settings.routes.senders.get_or_init(|| program.senders.clone());
 
-        // A web process only declares its routes. It builds no loop for them, and reports none to the other processes.
+        // A web process builds no loop for its routes, and no process stores messages for its handlers. It only tells its
+        // workers which types to expect.
+        let mut routes_for_workers = Vec::new();
         if !settings.consumes {
+            routes_for_workers = web_process::routes_for_workers(&routers);
             routers.clear();
         }
 
@@ -88,7 +93,7 @@ impl<DB: Backend> Assembly<DB> {
             reported: consumers,
         } = build(routers, settings, &workers, &context)?;
         let peers = consumers.iter().map(|consumer| Arc::clone(&consumer.peers)).collect();
-        let reporter = Reporter::new(settings, consumers);
+        let reporter = Reporter::new(settings, consumers, routes_for_workers);
         program.process = Some(reporter.process_id());
         #[cfg(feature = "schedule")]
         let schedules = Schedule::all(&all, settings)?;
@@ -198,7 +203,7 @@ struct ConsumerLoops<DB: Backend> {
     /// retry.
     waiting: Vec<WaitingLoop<DB>>,
     routes: Vec<Arc<Routes<DB>>>,
-    reported: Vec<ReportedConsumer>,
+    reported: Vec<ReportedConsumer<DB>>,
 }
 
 /// Builds a loop for each consumer, and a second one for each that lets messages wait in the inbox. Also returns their
@@ -264,8 +269,11 @@ fn build<DB: Backend>(
         };
         let routes = Arc::new(routes);
         let waits = consumer.waiting.clone();
+        let peers = Arc::new(routes.peers(&settings.monitor.health().name, &consumer));
+        let web_routes = WebRouteWatch::new(&consumer, &peers, settings);
         let link = ServiceLink {
-            peers: Arc::new(routes.peers(&settings.monitor.health().name, &consumer)),
+            peers,
+            web_routes: web_routes.clone().map(|watch| watch as _),
             count_ignored: routes.counter_of_ignored(context),
         };
         let timeout = consumer.timeout;
@@ -301,6 +309,7 @@ fn build<DB: Backend>(
 
         reported.push(ReportedConsumer {
             peers: link.peers,
+            web_routes,
             statuses,
             workloads,
             timeout,

@@ -25,7 +25,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use idem::Backend;
 use idem::health::Condition;
-use idem::replicas::{Knowledge, LEASE, Member, Presence, Report, Schedule};
+use idem::replicas::{Consumer, Knowledge, LEASE, Member, Presence, Report, Schedule};
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
@@ -40,6 +40,7 @@ use crate::service::health::{Monitor, Probe};
 use crate::service::lifecycle::{Loop, LoopError, Stage, Stop};
 use crate::service::replica::activity::clipped;
 use crate::service::route_watch::RouteWatch;
+use crate::service::web_routes::WebRouteWatch;
 
 /// How often a process writes its status row, and reads those of its replicas. What it read stays valid long enough for
 /// one such report to fail.
@@ -76,8 +77,9 @@ impl<DB: Backend, S> Service<DB, S> {
 
 /// A consumer, with the statuses of its loops: first the one that reads its broker, and then, if there is one, the one
 /// that delivers its retries from the inbox.
-pub(super) struct ReportedConsumer {
+pub(super) struct ReportedConsumer<DB: Backend> {
     pub(super) peers: Arc<Peers>,
+    pub(super) web_routes: Option<Arc<WebRouteWatch<DB>>>,
     pub(super) statuses: Vec<Arc<Status>>,
     pub(super) workloads: Vec<Arc<Workload>>,
     pub(super) timeout: Option<Duration>,
@@ -87,7 +89,7 @@ pub(super) struct ReportedConsumer {
 pub(super) struct Reporter<DB: Backend> {
     member: Member<DB>,
     pool: sqlx::Pool<DB>,
-    consumers: Vec<ReportedConsumer>,
+    consumers: Vec<ReportedConsumer<DB>>,
     monitor: Monitor,
     routes: Arc<RouteWatch>,
     schedules: Vec<watch::Receiver<Schedule>>,
@@ -110,7 +112,11 @@ struct Contact {
 impl<DB: Backend> Reporter<DB> {
     /// Creates the reporter, which regularly writes this process's status row and reads those of its replicas. Nothing
     /// is written yet.
-    pub(super) fn new(settings: &Settings<DB>, consumers: Vec<ReportedConsumer>) -> Self {
+    pub(super) fn new(
+        settings: &Settings<DB>,
+        consumers: Vec<ReportedConsumer<DB>>,
+        routes_for_workers: Vec<Consumer>,
+    ) -> Self {
         let routes = consumers
             .iter()
             .map(|consumer| consumer.peers.own.consumer.clone())
@@ -124,6 +130,7 @@ impl<DB: Backend> Reporter<DB> {
         let hash = || format!("routes {:06x}", member.routes_hash() & 0xff_ffff);
         identity.version = clipped(&settings.version.clone().unwrap_or_else(hash));
         identity.inboxes_for_workers.clone_from(&settings.inboxes_for_workers);
+        identity.routes_for_workers = routes_for_workers;
         identity.waives_shared_source = settings.waived.iter().any(|check| check == SHARED_SOURCE);
 
         // `contact` has the time of the last successful report, and the last error. Count from now until there is one.
@@ -326,7 +333,7 @@ impl<DB: Backend> Reporter<DB> {
     }
 }
 
-impl ReportedConsumer {
+impl<DB: Backend> ReportedConsumer<DB> {
     /// Makes this the consumer's current view, and applies its pause. Ignores a view that is older than the current
     /// one: several refreshes may run at once, so their answers may arrive out of order.
     fn adopt(&self, view: View) {

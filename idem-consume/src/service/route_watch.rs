@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 use idem::declarations::{FormerRoute, split_sender};
 use idem::message::Pattern;
-use idem::replicas::{IgnoredType, Report, Warning};
+use idem::replicas::{IgnoredType, Report};
 
 use crate::health::finding::Finding;
 use crate::service::health::Monitor;
@@ -144,12 +144,9 @@ impl RouteWatch {
                 report.ignored.push(ignored);
             }
         }
-        for finding in &state.warnings {
-            let mut warning = Warning::default();
-            warning.what.clone_from(&finding.what);
-            warning.remedy.clone_from(&finding.remedy);
-            report.route_warnings.push(warning);
-        }
+        report
+            .route_warnings
+            .extend(state.warnings.iter().map(Finding::to_report));
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

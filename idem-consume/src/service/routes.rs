@@ -446,8 +446,18 @@ impl<DB: Backend> Routes<DB> {
         }))
     }
 
-    /// Describes the routes to the other replicas.
+    /// Creates the consumer's view of its replicas.
     pub(super) fn peers(self: &Arc<Self>, service: &str, consumer: &Consumer) -> Peers {
+        let routes = Arc::clone(self);
+        Peers::new(
+            service,
+            self.describe(consumer),
+            Box::new(move |message| routes.types(message)),
+        )
+    }
+
+    /// Describes the routes to the other processes.
+    pub(super) fn describe(&self, consumer: &Consumer) -> replicas::Consumer {
         let handler = |entry: &RouteEntry<DB>| {
             let mut handler = replicas::Handler::default();
             entry.declared.consumer.clone_into(&mut handler.consumer);
@@ -462,8 +472,7 @@ impl<DB: Backend> Routes<DB> {
         own.has_inbox = consumer.waiting.is_some();
         own.reading = self.reading();
         own.handlers = self.entries.iter().map(handler).collect();
-        let routes = Arc::clone(self);
-        Peers::new(service, own, Box::new(move |message| routes.types(message)))
+        own
     }
 }
 

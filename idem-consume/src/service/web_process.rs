@@ -1,8 +1,10 @@
 //! Makes a service a web process, which takes no messages.
 
-use idem::Backend;
+use idem::{Backend, replicas};
 
+use crate::brokers::INBOX;
 use crate::service::builder::Service;
+use crate::service::router::Router;
 
 impl<DB: Backend, S> Service<DB, S> {
     /// Says that this process takes no messages, because other processes of the service do. Use it for a web process that
@@ -50,4 +52,13 @@ impl<DB: Backend, S> Service<DB, S> {
             .filter(|router| router.consumer.inbox_pool.is_some());
         inboxes.map(|router| router.routes.name.clone()).collect()
     }
+}
+
+/// Describes a web process's routes on inboxes, so that older workers can tell which messages a newer one will take.
+pub(super) fn routes_for_workers<DB: Backend>(routers: &[Router<DB>]) -> Vec<replicas::Consumer> {
+    let on_inboxes = routers.iter().filter(|router| router.routes.reader.system == INBOX);
+    let with_routes = on_inboxes.filter(|router| !router.routes.entries.is_empty());
+    with_routes
+        .map(|router| router.routes.describe(&router.consumer))
+        .collect()
 }

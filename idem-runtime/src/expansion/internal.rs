@@ -5,6 +5,8 @@
 pub use crate::backend::probe::Blocker;
 pub use crate::features::health::timeouts::{timeout_error, timeout_remedy};
 #[cfg(feature = "outbox")]
+pub use crate::features::replicas::web_routes::routes_of_newer_web_processes;
+#[cfg(feature = "outbox")]
 pub use crate::features::replicas::{handler_sources::HandlerSources, shared_sources::SharedSource};
 pub use crate::protocol::watchdog::LockWaits;
 pub use crate::util::queue_name::{INBOX, QueueName};

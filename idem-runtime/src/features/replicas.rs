@@ -12,6 +12,7 @@ pub(crate) mod shared_sources;
 pub(crate) mod statements;
 mod survey;
 mod warning;
+pub(crate) mod web_routes;
 
 pub use crate::features::replicas::activity::{Activity, Call, Minute, Schedule};
 pub use crate::features::replicas::handler_status::{HandlerCall, HandlerStatus};

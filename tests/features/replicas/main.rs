@@ -19,6 +19,8 @@ mod postgres {
     mod roles;
     mod shared_sources;
     mod slow_commits;
+    mod web;
+    mod web_first;
     mod world;
 }
 
@@ -33,6 +35,8 @@ mod mysql {
     mod reports;
     mod roles;
     mod shared_sources;
+    mod web;
+    mod web_first;
     mod world;
 }
 
@@ -47,5 +51,7 @@ mod sqlite {
     mod reports;
     mod roles;
     mod shared_sources;
+    mod web;
+    mod web_first;
     mod world;
 }

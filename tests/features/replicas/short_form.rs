@@ -1,4 +1,4 @@
-//! A process with the service's own inbox, which may be a web process. It prints each finding as it comes up.
+//! A process with the service's own inbox, which may be a web process. It prints each finding as it comes and goes.
 
 use std::time::Duration;
 
@@ -6,13 +6,15 @@ use axum::extract::Path;
 use axum::routing::post;
 use idem::{Claimed, Event};
 use idem_consume::inbox::Webhook;
-use idem_consume::{Inbox, Service};
+use idem_consume::testing::InMemory;
+use idem_consume::{Consumer, Id, Inbox, Service};
 
 use super::Db;
 use super::service::{first, mail, second};
 use crate::setting;
 
-/// `ROUTES` has words such as `paid=first`, and `ignore`, `serve`, `web` or `waive`.
+/// `ROUTES` has words such as `paid=first`, and `ignore`, `serve`, `web`, `waive`, `schedule`, `broker` or `check`.
+/// `SENDER` names the webhook.
 pub(crate) async fn run() -> anyhow::Result<()> {
     let options = sqlx::pool::PoolOptions::<Db>::new().max_connections(3);
     let pool = options.connect(&setting("DATABASE_URL")).await?;
@@ -29,7 +31,13 @@ pub(crate) async fn run() -> anyhow::Result<()> {
             None if word == "ignore" => service.ignore("#"),
             None if word == "serve" => serve(service, &pool).await?,
             None if word == "web" => service.schedule("tick", "* * * * *").consume_elsewhere(),
-            None if word == "waive" => service.waive("shared-source"),
+            None if word == "schedule" => service.schedule("yearly", "0 0 1 1 *"),
+            None if word == "broker" => {
+                let consumer = Consumer::new(format!("queue-{}", std::process::id()), InMemory::new(), Id::Producer);
+                service.broker_with(consumer).waive("in-memory")
+            }
+            None if word == "waive" => service.waive("shared-source").waive("unrouted-sender"),
+            None if word == "check" => return Ok(service.check_declarations().await.map(drop)?),
             None => service,
         };
     }
@@ -39,17 +47,22 @@ pub(crate) async fn run() -> anyhow::Result<()> {
         while monitor.health().parts[0].stall.is_some() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
+        if setting("EXITS_WHEN_READY") == "true" {
+            std::process::exit(0);
+        }
         if let Some(address) = monitor.admin_address() {
             println!("ready {address}");
         }
         let mut printed = Vec::new();
         loop {
-            for finding in monitor.health().findings {
-                if !printed.contains(&finding) {
-                    println!("finding {finding:?}");
-                    printed.push(finding);
-                }
+            let findings = monitor.health().findings;
+            for finding in findings.iter().filter(|finding| !printed.contains(*finding)) {
+                println!("finding {finding:?}");
             }
+            for finding in printed.iter().filter(|finding| !findings.contains(finding)) {
+                println!("cleared {finding:?}");
+            }
+            printed = findings;
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     });
@@ -82,6 +95,9 @@ async fn serve(service: Service<Db>, pool: &sqlx::Pool<Db>) -> anyhow::Result<Se
         .route("/jobs/{id}", post(send))
         .route("/events/{id}", post(publish));
     let listener = tokio::net::TcpListener::bind(setting("LISTEN")).await?;
-    let webhook = Webhook::github("secret")?;
+    let webhook = match setting("SENDER").as_str() {
+        "" => Webhook::github("secret")?,
+        name => Webhook::github("secret")?.name(name)?,
+    };
     Ok(service.webhook("/github", webhook).serve_on(listener, app))
 }

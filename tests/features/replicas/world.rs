@@ -79,10 +79,28 @@ impl World {
         concerns.map(describe).collect()
     }
 
+    fn command(&self, routes: &str) -> Command {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_replica"));
+        command.envs(self.settings.clone()).env("ROUTES", routes);
+        command
+    }
+
+    /// Starts a process, without waiting until it is ready.
+    pub(super) fn spawn(&self, routes: &str) -> Process {
+        Process::start(&mut self.command(routes), routes)
+    }
+
+    /// Runs a process that has to fail, and returns its error.
+    pub(super) fn refusal(&self, routes: &str) -> String {
+        let mut command = self.command(routes);
+        let output = block_in_place(|| command.env("EXITS_WHEN_READY", "true").output()).unwrap();
+        assert!(!output.status.success(), "`{routes}` has started");
+        String::from_utf8(output.stderr).unwrap()
+    }
+
     /// Starts a process, and returns it with its findings once it is ready.
     pub(super) fn start_with_findings(&self, routes: &str) -> (Process, String) {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_replica"));
-        let mut process = Process::start(command.envs(self.settings.clone()).env("ROUTES", routes), routes);
+        let mut process = self.spawn(routes);
         let ready = block_in_place(|| {
             process
                 .wait_for("the start", |line| line.starts_with("ready"))
@@ -167,9 +185,10 @@ pub(super) fn orders() -> Address {
     Address::new("test", "orders", "idem_inbox orders")
 }
 
-pub(super) fn stop(mut process: Process) {
+/// Stops a process gracefully, and returns everything that it has printed.
+pub(super) fn stop(mut process: Process) -> Vec<String> {
     process.signal("TERM");
-    block_in_place(|| process.wait());
+    block_in_place(|| process.wait())
 }
 
 /// Whether each key's messages are in order.

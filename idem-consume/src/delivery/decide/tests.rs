@@ -20,6 +20,7 @@ const PLAIN: Facts = Facts {
     turn: Some(Turn::Ours),
     is_routed: true,
     hand_over: HandOver::Done,
+    next_version: NextVersion::None,
     was_admitted: true,
     inbox: Inbox::None,
     overtakes_missing_rows: false,
@@ -89,6 +90,8 @@ fn describe(step: &Step) -> String {
         Step::LeaveToOthers(wait) => format!("leave: {}", describe_copy(&0, wait)),
         Step::Call => "call".to_owned(),
         Step::HandOver { ends_pause } => format!("hand over{}", flag(*ends_pause, ", end the pause")),
+        Step::CheckNextVersion => "check the next version".to_owned(),
+        Step::LeaveToNextVersion(wait) => format!("wait for it: {}", describe_copy(&0, wait)),
         Step::Refuse => "refuse".to_owned(),
         Step::Park(copies) => {
             let copies: Vec<_> = copies.iter().map(|(call, wait)| describe_copy(call, wait)).collect();
@@ -146,6 +149,22 @@ fn a_message_is_handed_over_before_it_is_settled_even_if_it_has_no_route() {
         (&[], UNROUTED, "hand over"),
         (&[], Facts { hand_over: HandOver::Done, ..UNROUTED }, "refuse"),
         (&[], Facts { hand_over: HandOver::DoneForOthersOnly, ..UNROUTED }, "acknowledge"),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn a_message_without_a_route_waits_for_up_to_ten_minutes_if_the_next_version_has_one() {
+    const UNROUTED: Facts = Facts { is_routed: false, next_version: NextVersion::Unchecked, ..PLAIN };
+    const EXPECTED: Facts = Facts { next_version: NextVersion::HasRoute, ..UNROUTED };
+    assert_steps(&[
+        (&[], Facts { hand_over: HandOver::Pending, ..UNROUTED }, "hand over"),
+        (&[], Facts { hand_over: HandOver::DoneForOthersOnly, ..UNROUTED }, "acknowledge"),
+        (&[], UNROUTED, "check the next version"),
+        (&[], EXPECTED, "wait for it: #0 Ready 35s, attempt 1"),
+        (&[], Facts { age: ms(599_000), ..EXPECTED }, "wait for it: #0 Ready 1s, attempt 1"),
+        (&[], Facts { age: ms(600_000), ..EXPECTED }, "refuse"),
+        (&[], Facts { age: ms(600_000), ..UNROUTED }, "refuse"),
     ]);
 }
 
@@ -422,6 +441,7 @@ fn broken_rule(calls: &[CallState], facts: &Facts, step: &Step) -> Option<&'stat
         Step::CheckTurn | Step::LeaveToOthers(_) | Step::HandOver { .. } | Step::Refuse => {
             (false, "a routed message of ours is handed over only once")
         }
+        Step::CheckNextVersion | Step::LeaveToNextVersion(_) => (false, "a routed message waits for no other version"),
         Step::Acknowledge => (
             calls.iter().all(|call| is_kept(call) && !is_dead(call)),
             "no handler loses an acknowledged message",

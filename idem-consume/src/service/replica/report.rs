@@ -52,6 +52,13 @@ impl<DB: Backend> Reporter<DB> {
             hide_messages(&mut report);
         }
         self.routes.add_to(&mut report);
+        for web_routes in self
+            .consumers
+            .iter()
+            .filter_map(|consumer| consumer.web_routes.as_ref())
+        {
+            report.route_warnings.extend(web_routes.warnings());
+        }
         #[cfg(feature = "webhooks")]
         for route in crate::inbox::webhook::traffic::Traffic::all(&self.pool) {
             report.webhooks.push(route.report());
@@ -96,7 +103,7 @@ fn hide_messages(report: &mut Report) {
     }
 }
 
-impl ReportedConsumer {
+impl<DB: Backend> ReportedConsumer<DB> {
     fn load(&self) -> Load {
         let mut load = Load::default();
         load.consumer.clone_from(&self.peers.address.consumer);

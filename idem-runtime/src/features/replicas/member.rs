@@ -29,9 +29,8 @@ use crate::features::background::poll::{self, Question, exists};
 use crate::features::health::thresholds::DEPLOY;
 use crate::features::replicas::pause::{Address, Pause};
 use crate::features::replicas::report::{Consumer, Presence, Process, Report, SILENT_AFTER};
-use crate::features::replicas::statements::{VERSION, exist, name, read, run};
+use crate::features::replicas::statements::{VERSION, exist, is_unusable, late, name, read, run};
 use crate::protocol::connection::ConnectionGuard;
-use crate::util::codes::{self, ErrorClass};
 use crate::util::sqlx_internals::{AsyncSemaphore, sleep, timeout};
 use crate::verdict::received::Moment;
 
@@ -54,7 +53,7 @@ const OWN_ROW: i64 = 3;
 const COMPANY: i64 = 4;
 
 /// The stored routes of a process that takes no messages.
-const NO_ROUTES: &str = "[]";
+pub(super) const NO_ROUTES: &str = "[]";
 
 /// Writes this process's row in `idem_processes`, and reads what it has to know about the other replicas.
 pub struct Member<DB: Backend> {
@@ -347,16 +346,4 @@ fn differ(rows: &str, expression: &str, known: Vec<impl ToString>) -> String {
     // One unknown row outweighs all that are missing.
     let weight = format!("CASE WHEN {} THEN 1 ELSE {count} + 1 END", one_of(expression, known));
     format!("(SELECT coalesce(sum({weight}), 0) FROM {rows}) <> {count}")
-}
-
-fn late() -> Error {
-    Error::at_replicas(sqlx::Error::Io(std::io::ErrorKind::TimedOut.into()))
-}
-
-fn is_unusable(error: &sqlx::Error) -> bool {
-    codes::is_denied(error)
-        || matches!(
-            codes::classify(error),
-            ErrorClass::NoTable | ErrorClass::NoTableOrTransaction
-        )
 }

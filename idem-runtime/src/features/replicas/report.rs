@@ -168,6 +168,9 @@ pub struct Report {
     /// If it is a web process, the inboxes that it leaves to its workers.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub inboxes_for_workers: Vec<String>,
+    /// If it is a web process, the routes that it expects its workers to have on their inboxes.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub routes_for_workers: Vec<Consumer>,
     /// The handlers that its binary contains, and that only other processes route on one of its sources.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unrouted_handlers: Vec<String>,

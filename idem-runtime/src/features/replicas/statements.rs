@@ -6,6 +6,7 @@ use crate::backend::tables::replicas::REPLICA_TABLES;
 use crate::error::Error;
 use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
+use crate::util::codes::{self, ErrorClass};
 
 /// The version of the row layout that this release writes and reads.
 pub(crate) const VERSION: u32 = 1;
@@ -43,4 +44,18 @@ pub(super) fn read<T>(
 pub(crate) fn name(text: &str) -> String {
     let text = text.replace('\0', "\u{fffd}");
     text[..text.floor_char_boundary(255)].to_owned()
+}
+
+/// The error of a statement that got no answer in time.
+pub(super) fn late() -> Error {
+    Error::at_replicas(sqlx::Error::Io(std::io::ErrorKind::TimedOut.into()))
+}
+
+/// Whether the tables are missing, or this user may not use them.
+pub(super) fn is_unusable(error: &sqlx::Error) -> bool {
+    codes::is_denied(error)
+        || matches!(
+            codes::classify(error),
+            ErrorClass::NoTable | ErrorClass::NoTableOrTransaction
+        )
 }
