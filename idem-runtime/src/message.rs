@@ -7,7 +7,7 @@ pub(crate) mod fingerprint;
 pub(crate) mod form;
 pub(crate) mod invalid_event;
 pub(crate) mod key;
-mod pattern;
+pub(crate) mod pattern;
 pub(crate) mod placeholder;
 pub(crate) mod replay;
 pub(crate) mod tenant;

@@ -206,7 +206,10 @@ fn route_warnings(replicas: &Replicas) -> Vec<Concern> {
     let shared_sources = replicas.shared_sources();
     let certain = shared_sources.iter().filter(|shared| shared.is_certain);
     let reported = replicas.live().flat_map(|process| &process.report.route_warnings);
-    let warnings = reported.chain(certain.map(|shared| &shared.warning));
+    let unrouted_senders = replicas.unrouted_senders();
+    let warnings = reported
+        .chain(certain.map(|shared| &shared.warning))
+        .chain(unrouted_senders.iter().filter_map(|sender| sender.warning.as_ref()));
     let distinct: BTreeMap<&str, &str> = warnings.map(|warning| (&*warning.what, &*warning.remedy)).collect();
     let concern = |(what, remedy)| Concern::new("route", capitalized(what), &format!("{}.", capitalized(remedy)));
     distinct.into_iter().map(concern).collect()

@@ -317,6 +317,12 @@ impl Monitor {
         }
     }
 
+    /// Removes a warning whose cause has ended.
+    pub(super) fn withdraw(&self, finding: &Finding) {
+        let text = finding.to_string();
+        self.state().findings.retain(|shown| *shown != text);
+    }
+
     /// Adds a part, and returns the handle through which its supervisor reports.
     pub(super) fn add_part(&self, name: String, probe: Probe) -> PartHandle {
         let parts = &mut self.state().parts;

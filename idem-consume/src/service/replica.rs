@@ -15,8 +15,10 @@
 pub(super) mod activity;
 mod hazards;
 mod report;
+mod senders;
 mod shared_sources;
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -48,6 +50,9 @@ const EVERY: Duration = Duration::from_secs(2);
 
 /// The name of the check in `shared_sources`, for `waive`.
 const SHARED_SOURCE: &str = "shared-source";
+
+/// The name of the check in `senders`.
+const UNROUTED_SENDER: &str = "unrouted-sender";
 
 /// How long one report (writing this process's status row, and reading the others) may take.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -132,6 +137,8 @@ impl<DB: Backend> Reporter<DB> {
         identity.inboxes_for_workers.clone_from(&settings.inboxes_for_workers);
         identity.routes_for_workers = routes_for_workers;
         identity.waives_shared_source = settings.waived.iter().any(|check| check == SHARED_SOURCE);
+        identity.senders = Some(senders::with_webhooks_of(&settings.pool, BTreeMap::new()));
+        identity.waives_unrouted_sender = settings.waived.iter().any(|check| check == UNROUTED_SENDER);
 
         // `contact` has the time of the last successful report, and the last error. Count from now until there is one.
         let contact = Contact {
@@ -384,6 +391,7 @@ impl<DB: Backend> Loop for Reporter<DB> {
             tokio::select! {
                 () = self.report_until(stop) => Ok(()),
                 never = self.watch_sources() => match never {},
+                never = self.watch_senders() => match never {},
             }
         })
     }

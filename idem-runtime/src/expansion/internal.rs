@@ -7,7 +7,9 @@ pub use crate::features::health::timeouts::{timeout_error, timeout_remedy};
 #[cfg(feature = "outbox")]
 pub use crate::features::replicas::web_routes::routes_of_newer_web_processes;
 #[cfg(feature = "outbox")]
-pub use crate::features::replicas::{handler_sources::HandlerSources, shared_sources::SharedSource};
+pub use crate::features::replicas::{
+    handler_sources::HandlerSources, senders::UnroutedSender, shared_sources::SharedSource,
+};
 pub use crate::protocol::watchdog::LockWaits;
 pub use crate::util::queue_name::{INBOX, QueueName};
 pub use crate::verdict::unrouted::unrouted_error;

@@ -119,6 +119,7 @@ pub use crate::features::declarations::{
     declaration::{Address, Route, Switch},
     lost_routes::FormerRoute,
     program::Program,
-    rules::senders::split_sender,
     start::Started,
 };
+#[doc(hidden)]
+pub use crate::message::pattern::split_sender;

@@ -8,6 +8,7 @@ mod handler_status;
 mod member;
 pub(crate) mod pause;
 mod report;
+pub(crate) mod senders;
 pub(crate) mod shared_sources;
 pub(crate) mod statements;
 mod survey;

@@ -98,6 +98,17 @@ fn split<'a>(text: &'a str, separators: &'a [char]) -> impl Iterator<Item = (Opt
     std::iter::once(None).chain(found).zip(text.split(separators))
 }
 
+/// Splits a type, an id or a pattern into the name of its sender, which is empty if there is none, and the rest.
+#[cfg(feature = "declarations")]
+#[must_use]
+pub fn split_sender(text: &str) -> (&str, &str) {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    match text.split_once(':') {
+        Some((sender, rest)) if sender.bytes().all(is_allowed) => (sender, rest),
+        _ => ("", text),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::Pattern;

@@ -17,6 +17,7 @@ mod postgres {
     mod pauses;
     mod reports;
     mod roles;
+    mod senders;
     mod shared_sources;
     mod slow_commits;
     mod web;
@@ -34,6 +35,7 @@ mod mysql {
     mod pauses;
     mod reports;
     mod roles;
+    mod senders;
     mod shared_sources;
     mod web;
     mod web_first;
@@ -50,6 +52,7 @@ mod sqlite {
     mod pauses;
     mod reports;
     mod roles;
+    mod senders;
     mod shared_sources;
     mod web;
     mod web_first;

@@ -128,6 +128,12 @@ impl<DB: Backend> Member<DB> {
         self.id
     }
 
+    /// Whether the last report could use the tables.
+    #[must_use]
+    pub fn has_tables(&self) -> bool {
+        self.has_tables.load(Relaxed)
+    }
+
     /// A hash of the process's routes.
     #[must_use]
     pub fn routes_hash(&self) -> i64 {

@@ -1,6 +1,7 @@
 //! A process's row in `idem_processes`. Routes and reports are stored as JSON, so rename no field, and give each new
 //! field a default.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
@@ -177,6 +178,13 @@ pub struct Report {
     /// Whether its program waives the check `shared-source`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub waives_shared_source: bool,
+    /// For each inbox, the names of the senders whose webhooks it receives. An unnamed one has the empty name. Releases before
+    /// 0.1.7 do not report them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub senders: Option<BTreeMap<String, BTreeSet<String>>>,
+    /// Whether its program waives the check `unrouted-sender`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub waives_unrouted_sender: bool,
 }
 
 /// The messages of one type that a consumer of one process has ignored.

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use crate::features::health::thresholds::DEPLOY;
 use crate::features::replicas::report::{Consumer, Process};
 use crate::features::replicas::survey::Replicas;
-use crate::features::replicas::warning::Warning;
+use crate::features::replicas::warning::{Warning, list};
 use crate::util::queue_name::QueueName;
 
 const REMEDY: &str = "give all processes on a source the same routes, and call `consume_elsewhere()` in one that is to take no \
@@ -170,16 +170,5 @@ impl<'r> Reader<'r> {
 
     fn describe(self) -> String {
         format!("`{}` (with {})", self.process.service, list(self.handlers()))
-    }
-}
-
-/// Names the first few handlers.
-fn list(handlers: BTreeSet<&str>) -> String {
-    const MOST_NAMED: usize = 5;
-    let more = handlers.len().saturating_sub(MOST_NAMED);
-    let named: Vec<&str> = handlers.into_iter().take(MOST_NAMED).collect();
-    match more {
-        0 => format!("`{}`", named.join("`, `")),
-        _ => format!("`{}` and {more} more", named.join("`, `")),
     }
 }

@@ -6,7 +6,7 @@ use crate::features::declarations::comparison::{Comparison, OldDeclaration};
 use crate::features::declarations::declaration::{Address, Declaration};
 use crate::features::declarations::hazard::{Hazard, HazardKind, change_name};
 use crate::features::declarations::program::NewDeclaration;
-use crate::features::declarations::rules::senders::split_sender;
+use crate::message::pattern::split_sender;
 use crate::util::finding::Finding;
 
 const SHARE_A_KEY: &str = "first deploy a `business_key` that both types share, such as the invoice's id, and then change the \

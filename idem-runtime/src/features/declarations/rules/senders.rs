@@ -7,21 +7,12 @@ use std::collections::BTreeSet;
 
 use crate::features::declarations::comparison::{Comparison, OldDeclaration};
 use crate::features::declarations::declaration::Route;
+use crate::message::pattern::split_sender;
 
 /// A pattern, split at the colon after a sender's name. The name is empty if there is none.
 struct ScopedPattern<'a> {
     sender: &'a str,
     types: &'a str,
-}
-
-/// Splits a type, an id or a pattern into the name of its sender, which is empty if there is none, and the rest.
-#[must_use]
-pub fn split_sender(text: &str) -> (&str, &str) {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
-    match text.split_once(':') {
-        Some((sender, rest)) if sender.bytes().all(is_allowed) => (sender, rest),
-        _ => ("", text),
-    }
 }
 
 fn patterns(route: &Route) -> impl Iterator<Item = ScopedPattern<'_>> {
