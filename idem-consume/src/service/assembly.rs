@@ -76,6 +76,8 @@ impl<DB: Backend> Assembly<DB> {
         // workers which types to expect.
         let mut routes_for_workers = Vec::new();
         if !settings.consumes {
+            #[cfg(feature = "schedule")]
+            web_process::warn_of_schedules(&routers, settings);
             routes_for_workers = web_process::routes_for_workers(&routers);
             routers.clear();
         }

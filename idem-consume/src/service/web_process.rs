@@ -3,8 +3,12 @@
 use idem::{Backend, replicas};
 
 use crate::brokers::INBOX;
+#[cfg(feature = "schedule")]
+use crate::health::finding::Finding;
 use crate::service::builder::Service;
 use crate::service::router::Router;
+#[cfg(feature = "schedule")]
+use crate::service::{builder::Settings, start::Judge};
 
 impl<DB: Backend, S> Service<DB, S> {
     /// Says that this process takes no messages, because other processes of the service do. Use it for a web process that
@@ -61,4 +65,23 @@ pub(super) fn routes_for_workers<DB: Backend>(routers: &[Router<DB>]) -> Vec<rep
     with_routes
         .map(|router| router.routes.describe(&router.consumer))
         .collect()
+}
+
+/// Warns of the schedules of a web process without routes. One with routes probably shares its code with the workers.
+#[cfg(feature = "schedule")]
+pub(super) fn warn_of_schedules<DB: Backend>(routers: &[Router<DB>], settings: &Settings<DB>) {
+    if routers.iter().any(|router| !router.routes.entries.is_empty()) {
+        return;
+    }
+    for schedule in &settings.schedules {
+        let what = format!(
+            "this web process does not run its schedule `{}`, because only workers run schedules",
+            schedule.kind
+        );
+        Judge::new(settings).warn(&Finding::warning(
+            "schedule",
+            what,
+            "move the call of `schedule` to the workers",
+        ));
+    }
 }
