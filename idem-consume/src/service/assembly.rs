@@ -185,7 +185,7 @@ impl<DB: Backend> Assembly<DB> {
                 self.workers.watchdog().clone(),
             );
             running.start(replays, &settings.monitor);
-        } else if matches!(settings.events, Events::Elsewhere) {
+        } else if !matches!(settings.events, Events::Relay(_)) {
             // Wake the workers' relays when an endpoint publishes an event.
             let outbox = Outbox::new(&settings.pool);
             running.start_unwatched(async move { outbox.announce().await });

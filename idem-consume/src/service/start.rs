@@ -234,9 +234,10 @@ async fn try_database<DB: Backend>(settings: &Settings<DB>) -> Result<Option<Str
     // handler declares that it needs it.
     letters.show(0).await.map_err(Error::Database)?;
 
-    // The outbox has to exist only if the service publishes. If it does not publish, no events may be waiting there.
+    // The outbox has to exist only if the service publishes. If it does not publish, no events may be waiting there,
+    // unless it is a web process, whose workers relay them.
     match (outbox.list(&Filter::all(), 1).await, publishes) {
-        (Ok(events), false) if !events.is_empty() => Err(Error::Settings(format!(
+        (Ok(events), false) if !events.is_empty() && settings.consumes => Err(Error::Settings(format!(
             "events are waiting in the outbox, but {NO_RELAY}"
         ))),
         (Err(error), true) => Err(Error::Database(error)),

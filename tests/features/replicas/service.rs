@@ -34,7 +34,7 @@ pub(super) async fn mail(tx: &mut Tx<'_, Db>, MessageId(id): MessageId) -> anyho
     log(tx, "mail", &id).await
 }
 
-/// `ROUTES` has words such as `paid:first`, and `ignore`, `ordered` or `by-field`.
+/// `ROUTES` has words such as `paid:first`, and `ignore`, `ordered`, `by-field` or `web`.
 pub(crate) async fn run() -> anyhow::Result<()> {
     let options = sqlx::pool::PoolOptions::<Db>::new().max_connections(3);
     let pool = options.connect(&setting("DATABASE_URL")).await?;
@@ -63,6 +63,9 @@ pub(crate) async fn run() -> anyhow::Result<()> {
     }
     let service = Service::new(&pool, "test").version(&words).consume(router).pruner(None);
     let mut service = service.waive("durability").replay_every(Duration::from_millis(300));
+    if words.split(' ').any(|word| word == "web") {
+        service = service.consume_elsewhere();
+    }
     if setting("MIGRATES") == "false" {
         service = service.without_migrations();
     }
