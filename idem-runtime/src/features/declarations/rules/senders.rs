@@ -3,6 +3,7 @@
 //! The name precedes both the types and the ids of the sender's messages. So a route that changes from `invoice.paid`
 //! to `stripe:invoice.paid` gets the same messages under other ids.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use crate::features::declarations::comparison::{Comparison, OldDeclaration};
@@ -44,7 +45,8 @@ pub(super) fn is_renamed(comparison: &Comparison<'_>, old: OldDeclaration<'_>, a
     }
 
     let overlap = comparison.program.overlap;
-    let old_names = names(before);
+    let mut old_names = names(before);
+    old_names.extend(inherited_senders(comparison, old, before));
     let new_names = names(after);
     // A route such as `#` is also recorded as `stripe:#`, but only by a process that has that webhook. So a worker without
     // webhooks has not lost this sender.
@@ -70,4 +72,27 @@ pub(super) fn is_renamed(comparison: &Comparison<'_>, old: OldDeclaration<'_>, a
         }
     }
     false
+}
+
+/// Returns the senders whose messages a route such as `#` has got in a worker without webhooks. That worker could not record
+/// them, so they are the last ones that another process has recorded for the inbox.
+fn inherited_senders<'a>(comparison: &Comparison<'a>, old: OldDeclaration<'_>, route: &Route) -> Vec<&'a str> {
+    let has_no_webhooks = old.entry.senders.as_ref().is_some_and(BTreeSet::is_empty);
+    let has_wildcard = route
+        .patterns
+        .iter()
+        .any(|pattern| pattern.starts_with(['*', '#', '>']));
+    if !has_no_webhooks || !has_wildcard {
+        return Vec::new();
+    }
+
+    let in_force = comparison.recorded.iter().filter(|other| !other.is_replaced());
+    let recorded = in_force
+        .filter(|other| other.declaration.address() == Some(&route.address))
+        .filter_map(|other| Some((other.entry.last_start, other.entry.senders.as_ref()?)))
+        .filter(|(_, senders)| !senders.is_empty());
+    // An entry also keeps the senders of its earlier starts, so of one start's entries, the smallest set is the most exact.
+    let latest = recorded.max_by_key(|(start, senders)| (*start, Reverse(senders.len())));
+    let senders = latest.into_iter().flat_map(|(_, senders)| senders);
+    senders.map(String::as_str).collect()
 }
