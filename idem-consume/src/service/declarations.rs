@@ -37,7 +37,8 @@ impl<DB: Backend, S> Service<DB, S> {
     }
 
     /// Compares the service's handlers with what its database has recorded, as startup would, but starts nothing and writes
-    /// nothing. A pipeline can use this to ask production before it deploys. It needs no right but SELECT.
+    /// nothing. A pipeline can use this to ask production before it deploys. It needs no right but SELECT. A web process's routes are
+    /// judged as a worker's would be.
     ///
     /// ```
     /// # async fn example(service: idem::service::Service<sqlx::Sqlite>) -> Result<(), idem::consumer::Error> {

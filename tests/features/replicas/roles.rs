@@ -1,63 +1,13 @@
 //! A web process beside workers.
 
-use hmac::{Hmac, KeyInit as _, Mac as _};
 use idem_tests::consuming::until;
 use idem_tests::examples::Process;
-use idem_tests::own::free_port;
+use tokio::task::block_in_place;
 
+use super::web::{Web, count};
 use super::world::{World, stop};
 
 const ROUTES: &str = "github:push=first job=first event=first ignore";
-
-struct Web {
-    process: Process,
-    address: String,
-    admin: String,
-}
-
-impl Web {
-    fn start(world: &mut World, routes: &str) -> Self {
-        let address = format!("127.0.0.1:{}", free_port());
-        world.settings.push(("LISTEN", address.clone()));
-        let (process, ready) = world.start_with_findings(&format!("{routes} serve web"));
-        world.settings.pop();
-        let admin = ready.strip_prefix("ready ").unwrap().to_owned();
-        Self {
-            process,
-            address,
-            admin,
-        }
-    }
-
-    /// Sends a webhook, a job and an event with this id.
-    async fn send(&self, id: &str) {
-        let client = reqwest::Client::new();
-        let post = |path: &str| client.post(format!("http://{}/{path}", self.address));
-        let mac = Hmac::<sha2::Sha256>::new_from_slice(b"secret").unwrap();
-        let signature = hex::encode(mac.chain_update("{}").finalize().into_bytes());
-        let webhook = post("github")
-            .header("x-hub-signature-256", format!("sha256={signature}"))
-            .header("x-github-event", "push")
-            .header("x-github-delivery", id)
-            .body("{}");
-        for request in [webhook, post(&format!("jobs/{id}")), post(&format!("events/{id}"))] {
-            let response = request.send().await.unwrap().error_for_status().unwrap();
-            assert_eq!(response.text().await.unwrap(), "");
-        }
-    }
-
-    async fn assert_healthy(&self) {
-        for probe in ["healthz", "readyz"] {
-            let response = reqwest::get(format!("http://{}/{probe}", self.admin)).await.unwrap();
-            assert_eq!(response.status(), 200, "{:?}", response.text().await);
-        }
-    }
-}
-
-async fn count(world: &World, rows: &str) -> i64 {
-    let select = sqlx::AssertSqlSafe(format!("SELECT count(*) FROM {rows}"));
-    sqlx::query_scalar(select).fetch_one(&world.pool).await.unwrap()
-}
 
 /// Waits until each of these rounds of `Web::send` has taken effect, and checks that nothing else has happened.
 async fn assert_applied(world: &World, rounds: i64) {
@@ -181,6 +131,118 @@ async fn p21_a_running_web_process_with_the_old_routes_does_not_keep_a_worker_fr
     world.ends_with("first", 0..1).await;
     stop(worker);
     world.start("task=first");
+}
+
+/// Runs a process with a webhook and this route, which processes a message, and then a worker without the webhook.
+async fn world_after_a_split(route: &str) -> World {
+    let world = World::in_short_form().await;
+    let whole = world.start(&format!("{route} serve"));
+    world.send("orders.paid", 0..1).await;
+    world.ends_with("first", 0..1).await;
+    stop(whole);
+    stop(world.start(route));
+    world
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p21_a_process_with_a_webhook_and_a_wildcard_route_restarts_after_a_worker_without_the_webhook() {
+    for route in ["#=first", "*.paid=first"] {
+        let world = world_after_a_split(route).await;
+        let whole = world.start(&format!("{route} serve"));
+        let _worker = world.start(route);
+        stop(whole);
+        let lines = world.start(&format!("{route} serve")).kill().join("\n");
+        assert!(!lines.contains("[declaration]"), "{lines}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p21_a_web_binary_and_its_workers_go_back_to_one_process_but_not_with_a_renamed_sender() {
+    let mut world = world_after_a_split("#=first").await;
+    stop(Web::start(&mut world, "").process);
+    stop(world.start("#=first"));
+
+    world.settings.push(("SENDER", "code".to_owned()));
+    let refusal = world.refusal("#=first serve");
+    assert!(refusal.contains("a sender under another name"), "{refusal}");
+    world.settings.pop();
+    world.start("#=first serve");
+}
+
+/// Returns a world in which a worker with these routes has processed a message of the type `job`, and that worker.
+async fn world_with_a_job(routes: &str) -> (World, Process) {
+    let world = World::in_short_form().await;
+    let worker = world.start(routes);
+    world.send("job", 0..1).await;
+    world.ends_with("first", 0..1).await;
+    (world, worker)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p21_a_web_process_with_a_route_that_the_workers_have_replaced_restarts_with_a_warning() {
+    let (mut world, old_worker) = world_with_a_job("job=first").await;
+    stop(old_worker);
+    let _worker = world.start("task=first");
+
+    let mut web = Web::start(&mut world, "job=first");
+    let is_warning = |line: &str| line.contains("warning [declaration]") && line.contains("`job` in place of `task`");
+    block_in_place(|| web.process.wait_for("the warning", is_warning));
+
+    // The web process has not recorded its route, so a check of that route is still refused, and the workers' is not.
+    assert!(
+        world
+            .refusal("job=first web check")
+            .contains("`job` in place of `task`")
+    );
+    let lines = world.start("task=first").kill().join("\n");
+    assert!(!lines.contains("[declaration]"), "{lines}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p21_workers_that_replace_a_route_are_refused_although_the_web_process_has_gone_first() {
+    let (mut world, old_worker) = world_with_a_job("job=first other=second").await;
+    let _web = Web::start(&mut world, "task=first other=second");
+    assert!(
+        world
+            .refusal("task=first other=second")
+            .contains("`task` in place of `job`")
+    );
+
+    // Without the old worker, a message of the new type has to be waiting.
+    stop(old_worker);
+    world.send("task", 1..2).await;
+    assert!(
+        world
+            .refusal("task=first other=second")
+            .contains("`task` in place of `job`")
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p20_a_web_process_in_the_long_form_starts_with_or_without_an_outbox_that_only_its_workers_relay() {
+    let mut world = World::new(true).await;
+    stop(world.start("paid:first web"));
+    world.settings.push(("MIGRATES", "false".to_owned()));
+    stop(world.start("paid:first web"));
+
+    idem::Outbox::new(&world.pool).migrate().await.unwrap();
+    let mut tx = idem::begin(&world.pool).await.unwrap();
+    idem::publish(&mut tx, idem::Event::new("event", &())).await.unwrap();
+    tx.commit().await.unwrap();
+    stop(world.start("paid:first web"));
+    assert_eq!(count(&world, "outbox").await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p20_a_web_process_with_a_schedule_is_warned_only_if_it_has_no_routes() {
+    let mut world = World::in_short_form().await;
+    let mut without_routes = Web::start(&mut world, "");
+    let is_warning = |line: &str| line.contains("warning [schedule]") && line.contains("`tick`");
+    block_in_place(|| without_routes.process.wait_for("the warning", is_warning));
+
+    let web = Web::start(&mut world, "tick=first");
+    let lines = stop(web.process).join("\n");
+    assert!(!lines.contains("[schedule]"), "{lines}");
 }
 
 #[super::only_on(postgres)]

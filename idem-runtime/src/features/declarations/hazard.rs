@@ -40,7 +40,10 @@ pub(super) enum HazardKind {
     /// Like `Replaces`, for a renamed `Consumer` that is known to have a pause or waiting messages.
     Renames,
     /// Like `Replaces`, for a handler with claims that gets other types of messages. The rule has checked the stake.
-    Reroutes,
+    Reroutes {
+        /// The handler's `consumer` in the starting program.
+        consumer: &'static str,
+    },
     /// Both declarations stay in use.
     Joins,
 }
@@ -62,7 +65,7 @@ impl Hazard<'_> {
         let consumer = self.old.consumer;
         let stored = if self.kind == HazardKind::Renames {
             "a pause or waiting messages"
-        } else if self.kind == HazardKind::Reroutes && comparison.is_live(self.old) {
+        } else if matches!(self.kind, HazardKind::Reroutes { .. }) && comparison.is_live(self.old) {
             return Some(Stake::Running);
         } else if facts.with_claims.contains(consumer) {
             "claims"

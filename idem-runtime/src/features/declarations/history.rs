@@ -85,6 +85,25 @@ pub(super) fn superseded(comparison: &Comparison<'_>) -> Vec<((String, usize), F
         .collect()
 }
 
+/// Counts the latest declarations of these consumers as part of this start, which does not record its own. Otherwise they would
+/// no longer look like the previous version to the next start.
+pub(super) fn carry_over(program: &Program, consumers: &BTreeSet<String>, stored: &mut Snapshot) {
+    let start = stored.revision + 1;
+    for consumer in consumers {
+        let Some(record) = stored.records.get_mut(consumer) else {
+            continue;
+        };
+        let is_routed = |entry: &RecordEntry| entry.belongs_to(program) && entry.declaration.route.is_some();
+        let routed = record.entries.iter().filter(|entry| is_routed(entry));
+        let latest = routed.map(|entry| entry.last_start).max();
+        for entry in &mut record.entries {
+            if is_routed(entry) && Some(entry.last_start) == latest {
+                entry.last_start = start;
+            }
+        }
+    }
+}
+
 /// Records a successful start: updates or removes the old entries as `fates` says, and makes the program's declarations
 /// current. `fates` identifies an entry by its consumer and its index.
 pub(super) fn record_start(

@@ -39,6 +39,14 @@ pub(super) struct StartPlan {
     pub(super) adopted: Vec<(Address, Address)>,
 }
 
+/// Why a program is compared with the records.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Start,
+    /// A pipeline asks whether the program may be deployed, so a web process is judged as its workers will be.
+    Check,
+}
+
 /// Collects what was decided about each unsafe change (hazard) that a starting program makes.
 #[derive(Default)]
 struct Decisions {
@@ -52,11 +60,19 @@ struct Decisions {
     /// Whether some refusal would remain even if all running processes ended.
     has_lasting_refusal: bool,
     carried_pauses: BTreeSet<(Address, Address)>,
+    /// The consumers whose records stay as the workers have left them, because this web process has another route for them.
+    left_to_workers: BTreeSet<String>,
 }
 
 /// Compares a starting program's handlers with the recorded ones, and decides whether it may start. Returns that
 /// verdict, together with `next`: the records as they are to be written.
-pub(super) fn plan(program: &Program, stored: &Snapshot, facts: &Facts, prefixes: &[NewPrefix]) -> StartPlan {
+pub(super) fn plan(
+    program: &Program,
+    stored: &Snapshot,
+    facts: &Facts,
+    prefixes: &[NewPrefix],
+    purpose: Purpose,
+) -> StartPlan {
     let mut next = stored.clone();
     let mut decisions = Decisions::default();
 
@@ -83,7 +99,7 @@ pub(super) fn plan(program: &Program, stored: &Snapshot, facts: &Facts, prefixes
     hazards.extend(routes::hazards(&comparison, &mut decisions.findings));
     hazards.extend(addresses::hazards(&comparison, &mut decisions.findings));
     for hazard in &hazards {
-        decisions.decide(hazard, &comparison, stored);
+        decisions.decide(hazard, &comparison, stored, purpose);
     }
     for prefix in prefixes {
         decisions.decide_prefix(prefix, &comparison);
@@ -106,6 +122,13 @@ pub(super) fn plan(program: &Program, stored: &Snapshot, facts: &Facts, prefixes
     for (place, fate) in history::superseded(&comparison) {
         decisions.fates.entry(place).or_insert(fate);
     }
+
+    let left_to_workers = &decisions.left_to_workers;
+    decisions
+        .fates
+        .retain(|(consumer, _), _| !left_to_workers.contains(consumer));
+    declared.retain(|new| !left_to_workers.contains(new.consumer));
+    history::carry_over(program, left_to_workers, &mut next);
 
     // Record the accepted changes, the retention periods (windows), and the start itself.
     for (name, description) in &decisions.accepted {
@@ -167,7 +190,7 @@ impl Decisions {
     ///
     /// The decision is collected in `self`, including the *fate* of the old declaration: what becomes of its stored
     /// entry.
-    fn decide(&mut self, hazard: &Hazard<'_>, comparison: &Comparison<'_>, stored: &Snapshot) {
+    fn decide(&mut self, hazard: &Hazard<'_>, comparison: &Comparison<'_>, stored: &Snapshot, purpose: Purpose) {
         let program = comparison.program;
         let Some(stake) = hazard.stake(comparison) else {
             // The old handler has no stored data and is not running, so allow the change. Also delete its stored
@@ -212,6 +235,15 @@ impl Decisions {
             self.findings
                 .push(Finding::note("id-change", &hazard.what, hazard.remedy));
             self.set_fate(hazard.old, Fate::Forgotten);
+        } else if let HazardKind::Reroutes { consumer } = hazard.kind
+            && purpose == Purpose::Start
+            && !program.consumes
+        {
+            // A web process takes no messages, so its route cannot apply one twice. It must not record the route, or workers
+            // with the same change would no longer be refused.
+            self.findings.push(route_of_web_process(hazard));
+            self.left_to_workers
+                .extend([consumer, hazard.old.consumer].map(str::to_owned));
         } else {
             // Refuse the start. If only a running process is at risk, the refusal ends when that process does. Several
             // hazards can belong to one change, which is reported once.
@@ -280,7 +312,7 @@ fn is_for_this_change(name: &str, comparison: &Comparison<'_>, stored: &Snapshot
 fn error(hazard: &Hazard<'_>, stake: Stake, now: i64) -> Finding {
     let check = match hazard.kind {
         HazardKind::ReplacesEnvelopeId => "id-change",
-        HazardKind::Replaces | HazardKind::Renames | HazardKind::Reroutes | HazardKind::Joins => "declaration",
+        HazardKind::Replaces | HazardKind::Renames | HazardKind::Reroutes { .. } | HazardKind::Joins => "declaration",
     };
     let stake = match stake {
         Stake::Stored(what) => what,
@@ -316,6 +348,18 @@ fn returns(comparison: &Comparison<'_>) -> Vec<Finding> {
         }
     }
     findings
+}
+
+fn route_of_web_process(hazard: &Hazard<'_>) -> Finding {
+    Finding::warning(
+        "declaration",
+        format!(
+            "this web process and its workers have different routes: in this process, {}",
+            hazard.what
+        ),
+        "if this process is the older one, deploy it again; otherwise the workers will be refused for the same change, and \
+         will say what to do",
+    )
 }
 
 fn rollback(what: &str) -> Finding {

@@ -23,7 +23,7 @@ use crate::error::letter::LetterError;
 use crate::features::declarations::declaration::Address;
 use crate::features::declarations::facts::Facts;
 use crate::features::declarations::lost_routes::{self, FormerRoute};
-use crate::features::declarations::plan::{self, StartPlan};
+use crate::features::declarations::plan::{self, Purpose, StartPlan};
 use crate::features::declarations::prefixes::{self, NewPrefix};
 use crate::features::declarations::program::Program;
 use crate::features::declarations::refusal::{DeclareError, Refusal};
@@ -78,7 +78,7 @@ impl Program {
             let what = format!("the record of the handler `{consumer}` is damaged, or from a newer release of idem");
             return Err(unchecked(&what));
         }
-        self.started(plan::plan(self, &stored, &facts, &prefixes))
+        self.started(plan::plan(self, &stored, &facts, &prefixes, Purpose::Check))
     }
 
     fn started(&self, plan: StartPlan) -> Result<Started, DeclareError> {
@@ -104,7 +104,7 @@ impl Program {
                 let prefixes = prefixes::find(pool, self, &Snapshot::default()).await?;
                 return Ok(unrecorded(self.warn_of(&prefixes)));
             };
-            let plan = plan::plan(self, &stored, &facts, &prefixes);
+            let plan = plan::plan(self, &stored, &facts, &prefixes, Purpose::Start);
 
             // Only a running process causes the refusal. It may have just been killed, so wait for it to fall silent.
             if plan.may_pass_soon && began.elapsed() < WAIT_FOR_SILENCE {
@@ -128,7 +128,7 @@ impl Program {
                 // This user may read the tables but not write them. The verdict still applies, except about new prefixes,
                 // because an earlier start could not have recorded its routes either.
                 Err(Error::Database { source, .. }) if codes::is_denied(&source) => {
-                    let mut findings = plan::plan(self, &stored, &facts, &[]).verdict?;
+                    let mut findings = plan::plan(self, &stored, &facts, &[], Purpose::Start).verdict?;
                     findings.extend(self.warn_of(&prefixes));
                     return Ok(unrecorded(findings));
                 }

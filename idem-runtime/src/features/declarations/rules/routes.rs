@@ -62,7 +62,7 @@ pub(crate) fn hazards<'a>(comparison: &Comparison<'a>, findings: &mut Vec<Findin
                 old,
                 new: new.declaration.to_string(),
                 earlier: own.find(|earlier| earlier.is_replaced() && has_same_route(earlier)),
-                kind: HazardKind::Reroutes,
+                kind: HazardKind::Reroutes { consumer: new.consumer },
             });
         }
     }
