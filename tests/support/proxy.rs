@@ -39,6 +39,9 @@ struct State {
     /// Cuts the connection after a request with this text has reached the server, before its answer comes back.
     cut_answer_to: Mutex<Option<&'static str>>,
     cut: AtomicBool,
+    /// Passes on nothing more of a connection, not even its end, after a request with this text.
+    freeze_after: Mutex<Option<&'static str>>,
+    has_frozen: AtomicBool,
     /// Inserts a stray answer before the answer to a request with this text.
     stale_answer_before: Mutex<Option<&'static str>>,
     /// A text in requests, and one of the same length that the server gets instead.
@@ -65,6 +68,8 @@ impl Proxy {
             recording: Mutex::default(),
             cut_answer_to: Mutex::default(),
             cut: AtomicBool::new(false),
+            freeze_after: Mutex::default(),
+            has_frozen: AtomicBool::new(false),
             stale_answer_before: Mutex::default(),
             replace: Mutex::default(),
             rewrite: Mutex::default(),
@@ -117,6 +122,18 @@ impl Proxy {
     pub fn cut_answer_to(&self, text: &'static str) {
         self.state.cut.store(false, Ordering::SeqCst);
         *self.state.cut_answer_to.lock().unwrap() = Some(text);
+    }
+
+    /// Lets the next request that contains `text` reach the server, and then keeps that connection open and silent, as
+    /// a suspended machine does.
+    pub fn freeze_after(&self, text: &'static str) {
+        *self.state.freeze_after.lock().unwrap() = Some(text);
+    }
+
+    /// Whether a connection has been frozen.
+    #[must_use]
+    pub fn has_frozen(&self) -> bool {
+        self.state.has_frozen.load(Ordering::SeqCst)
     }
 
     /// Puts a MySQL client out of step: before the answer to the next request that contains `text`, it gets an OK that
@@ -219,6 +236,7 @@ async fn requests(mut client: OwnedReadHalf, mut server: OwnedWriteHalf, state: 
         pending.extend_from_slice(&buffer[..read]);
         let rewrite = *state.rewrite.lock().unwrap();
         let mut rewritten = Vec::new();
+        let mut freezes = false;
         while let Some(length) = frame(state.wire, started, &pending) {
             let message: Vec<u8> = pending.drain(..length).collect();
             rewritten.extend(
@@ -240,6 +258,8 @@ async fn requests(mut client: OwnedReadHalf, mut server: OwnedWriteHalf, state: 
                 state.ended.fetch_add(1, Ordering::SeqCst);
                 return;
             }
+            let mut freeze_after = state.freeze_after.lock().unwrap();
+            freezes |= freeze_after.take_if(|wanted| text.contains(*wanted)).is_some();
             let mut before = state.stale_answer_before.lock().unwrap();
             if before.is_some_and(|wanted| text.contains(wanted)) {
                 *before = None;
@@ -264,6 +284,10 @@ async fn requests(mut client: OwnedReadHalf, mut server: OwnedWriteHalf, state: 
         let bytes = if rewrite.is_some() { &rewritten } else { &buffer[..read] };
         if server.write_all(bytes).await.is_err() {
             return;
+        }
+        if freezes {
+            state.has_frozen.store(true, Ordering::SeqCst);
+            std::future::pending::<()>().await;
         }
     }
 }
