@@ -393,8 +393,9 @@ impl<DB: Backend, S> Service<DB, S> {
     ///
     /// [`run`](Self::run) fails if it cannot listen on the address.
     ///
-    /// - **At startup**, only GET, HEAD, OPTIONS and TRACE reach the router. Other requests get a 503 until the service
-    ///   has created its tables and passed its checks.
+    /// - **At startup**, only GET, HEAD, OPTIONS and TRACE reach the router. Other requests wait until the service has
+    ///   created its tables and passed its checks. They get a 503 after eight seconds, if 512 are already waiting, or if
+    ///   the service stops first.
     /// - **`/readyz`** means that the service has started and is not stopping. So a provider's outage shows in `/healthz`,
     ///   but does not take your API off the load balancer.
     /// - **A slow client** loses its connection, here and on the admin port. Headers must arrive within ten seconds of

@@ -152,7 +152,7 @@ impl<DB: Backend> Service<DB> {
         let assembly = Assembly::new(self.routers, &settings, context)?;
 
         // Open the port before the checks, which may wait for the database. Until they pass, only safe methods such as
-        // GET are served.
+        // GET are served, and the others wait.
         #[cfg(feature = "serve")]
         let server = match settings.server.take() {
             Some((listen, router)) => {
@@ -162,9 +162,16 @@ impl<DB: Backend> Service<DB> {
             }
             None => None,
         };
-        tokio::select! {
-            prepared = assembly.prepare(&settings) => prepared?,
-            _ = &mut stop => return Ok(()),
+        let is_prepared = tokio::select! {
+            prepared = assembly.prepare(&settings) => prepared.map(|()| true),
+            _ = &mut stop => Ok(false),
+        };
+        if !matches!(is_prepared, Ok(true)) {
+            #[cfg(feature = "serve")]
+            if let Some(server) = &server {
+                server.abandon().await;
+            }
+            return is_prepared.map(drop);
         }
 
         let service = settings.monitor.health().name;
@@ -184,6 +191,10 @@ impl<DB: Backend> Service<DB> {
 
         // The health now shows the service as running.
         settings.monitor.set_idle(None);
+        #[cfg(feature = "serve")]
+        if let Some(server) = &server {
+            server.admit_all();
+        }
         #[cfg(feature = "serve")]
         let address = server.as_ref().and_then(|server| server.address);
         #[cfg(not(feature = "serve"))]

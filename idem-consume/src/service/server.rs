@@ -2,7 +2,7 @@
 
 use std::io::IsTerminal as _;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use axum::extract::{Request, State};
@@ -11,7 +11,7 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::future::BoxFuture;
 use tokio::net::TcpListener;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -28,6 +28,17 @@ pub(super) const PART: &str = "server";
 
 /// The longest time for which the port stays open after the service has turned unready.
 const LONGEST_DRAIN: Duration = Duration::from_secs(10);
+
+/// How long a request that may write waits for the service to start. GitHub gives up on a webhook after ten seconds,
+/// and never resends it.
+const START_WAIT: Duration = Duration::from_secs(8);
+
+/// How many requests may wait for the start. Each holds a file descriptor, of which a process often has only 1,024, and
+/// the start needs some for its connections.
+const MOST_WAITING: usize = 512;
+
+/// How long a service that will not start waits for the requests to get their 503.
+const LAST_ANSWERS: Duration = Duration::from_secs(1);
 
 /// What a service can serve: an [`axum::Router`] that has its state.
 #[diagnostic::on_unimplemented(
@@ -74,9 +85,17 @@ pub(super) struct Requests {
     monitor: Monitor,
     deadline: Arc<Deadline>,
     cancelled: CancellationToken,
+    start: Arc<Start>,
     /// Counts what is still running: each [`RunningRequest`] holds a receiver, and so does the task that serves the
     /// connections. The channel closes once all have ended.
     running: watch::Sender<()>,
+}
+
+/// What the requests that wait for the service's start share.
+struct Start {
+    finished: CancellationToken,
+    slots: Semaphore,
+    warning: Once,
 }
 
 /// An extension that marks a request as running. `idem-axum` reads the shutdown's deadline from it, and keeps it for as
@@ -116,6 +135,11 @@ impl Server {
             monitor: monitor.clone(),
             deadline: Arc::default(),
             cancelled: CancellationToken::new(),
+            start: Arc::new(Start {
+                finished: CancellationToken::new(),
+                slots: Semaphore::new(MOST_WAITING),
+                warning: Once::new(),
+            }),
             running,
         };
 
@@ -134,6 +158,18 @@ impl Server {
             closing,
             is_loopback,
         })
+    }
+
+    /// Lets all requests through, including those that have waited for the start.
+    pub(super) fn admit_all(&self) {
+        self.requests.start.finished.cancel();
+    }
+
+    /// Closes the port of a service that will not start, and waits until the requests have their answers. The process
+    /// might otherwise exit first, and their clients would only see a broken connection.
+    pub(super) async fn abandon(&self) {
+        self.requests.cancelled.cancel();
+        timeout(LAST_ANSWERS, self.requests.running.closed()).await.ok();
     }
 
     /// Begins the shutdown: closes the port, at once or after a delay, and waits up to a tenth of the grace period for
@@ -166,14 +202,34 @@ impl Server {
     }
 }
 
-/// Middleware that refuses unsafe methods during startup, tracks each running request, and cancels it when the grace
+impl Requests {
+    /// Waits until the service has started. Returns `false` if that takes too long or will not happen, or if too many
+    /// requests are waiting.
+    async fn wait_for_start(&self) -> bool {
+        let start = &self.start;
+        if start.finished.is_cancelled() {
+            return true;
+        }
+        if let Ok(_slot) = start.slots.try_acquire() {
+            let wait = timeout(START_WAIT, start.finished.cancelled());
+            if let Some(Ok(())) = self.cancelled.run_until_cancelled(wait).await {
+                return true;
+            }
+        }
+        start.warning.call_once(|| {
+            let service = self.monitor.health().name;
+            announce!(WARN, "requests get a 503, because the service has not started", service);
+        });
+        false
+    }
+}
+
+/// Middleware that holds back unsafe methods during startup, tracks each running request, and cancels it when the grace
 /// period ends.
 async fn admit(State(requests): State<Requests>, mut request: Request, next: Next) -> Response {
     let unavailable = |why| (StatusCode::SERVICE_UNAVAILABLE, [(header::RETRY_AFTER, "1")], why).into_response();
 
-    // A deadline is set only once the shutdown has begun.
-    let is_starting = !requests.monitor.has_started() && requests.deadline.get().is_none();
-    if is_starting && !request.method().is_safe() {
+    if !request.method().is_safe() && !requests.wait_for_start().await {
         return unavailable("the service has not started yet");
     }
 

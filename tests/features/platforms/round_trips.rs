@@ -14,7 +14,10 @@ use crate::{Running, has_started, shop};
 #[tokio::test]
 async fn p23_a_service_is_ready_within_210_round_trips() {
     let fixture = Fixture::<Postgres>::new().await;
-    Running::start(shop(&fixture, &fixture.pool(4).await)).await.stop().await;
+    Running::start(shop(&fixture, &fixture.pool(4).await))
+        .await
+        .stop()
+        .await;
 
     let proxy = Proxy::start(Wire::Postgres, &fixture.url, Duration::ZERO).await;
     let pool = fixture.options(4).connect_lazy(&proxy.url(&fixture.url)).unwrap();
