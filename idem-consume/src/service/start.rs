@@ -251,8 +251,9 @@ async fn prepare_inbox<DB: Backend>(settings: &Settings<DB>, loops: &[CheckedLoo
     let with_inbox = consumers.filter(|shared| shared.inbox().is_some());
     let mut names: Vec<&String> = with_inbox.map(|shared| &shared.settlement.status.consumer).collect();
     names.extend(&settings.inboxes_for_workers);
-    for name in names {
-        let queue = idem::inbox::Queue::new(&settings.pool, name);
+    // All inboxes share one table, so any of them will do.
+    if let Some(name) = names.first() {
+        let queue = idem::inbox::Queue::new(&settings.pool, *name);
         if settings.migrates {
             queue.migrate().await.map_err(Error::Database)?;
         }

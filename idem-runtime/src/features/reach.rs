@@ -1,13 +1,29 @@
-//! Finds tables whose rows may be hidden from a worker, so that an empty result is not taken for an empty table.
+//! Finds out which tables exist, and whose rows may be hidden from a worker, so that an empty result is not taken for an
+//! empty table.
 
 use sqlx::Pool;
 
 use crate::backend::Backend;
+use crate::backend::tables::SideTable;
 use crate::error::Error;
 use crate::error::cause::Cause;
 use crate::error::step::Step;
 use crate::protocol::connection::ConnectionGuard;
 use crate::util::finding::{Finding, Report};
+
+/// Returns the names of those of the tables that exist, in one round trip.
+pub(crate) async fn existing<DB: Backend>(
+    conn: &mut DB::Connection,
+    tables: &[&SideTable],
+) -> sqlx::Result<Vec<String>> {
+    let mut selects = Vec::new();
+    for table in tables {
+        let find = table.find(DB::SYNTAX);
+        selects.push(format!("SELECT '{}' FROM ({find}) AS found", table.name));
+    }
+    let rows = DB::query(conn, selects.join("; ")).await?.rows;
+    rows.iter().map(|row| row.text(0)).collect()
+}
 
 /// Returns a finding for each of these tables in which row-level security may hide rows from this user's SELECT, UPDATE
 /// or DELETE.

@@ -267,7 +267,10 @@ async fn examine_features<DB: Backend>(
 ) -> sqlx::Result<()> {
     // Check the outbox also if the caller did not ask for it, but it is in use.
     #[cfg(feature = "outbox")]
-    let outbox = outbox.or(outbox::checks::purpose::<DB>(conn).await?);
+    let outbox = match outbox {
+        Some(purpose) => Some(purpose),
+        None => outbox::checks::purpose::<DB>(conn).await?,
+    };
     let tables = side_tables::examine::<DB>(conn, outbox, findings).await?;
     #[cfg(feature = "outbox")]
     outbox::checks::examine::<DB>(conn, &tables, outbox, findings).await?;

@@ -17,7 +17,7 @@ use crate::error::Error;
 use crate::error::step::Step;
 use crate::features::dead_letters::table::DeadLetters;
 use crate::features::engines;
-use crate::features::reach::require_none;
+use crate::features::reach::{existing, require_none};
 use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::source::Source;
 use crate::protocol::stores;
@@ -108,6 +108,10 @@ impl<DB: Backend> DeadLetters<DB> {
     /// Those of [`migrate`].
     pub async fn migrate(&self) -> Result<(), Error> {
         migrate(&self.pool).await?;
+        if handlers().any(Handler::needs_side_tables) {
+            // `migrate` has just created them.
+            return Ok(());
+        }
         let mut guard = ConnectionGuard::acquire(&self.pool).await?;
         guard
             .run(|conn| create_with_history::<DB>(conn, SIDE_TABLES, Step::MigrateLetters))
@@ -270,7 +274,6 @@ async fn create_with_history<DB: Backend>(
     tables: &[SideTable],
     step: Step,
 ) -> Result<(), Error> {
-    create::<DB>(conn, tables, "", step).await?;
     let optional: &[&[SideTable]] = match step {
         Step::MigrateLetters => &[
             &[HISTORY_TABLE],
@@ -281,6 +284,23 @@ async fn create_with_history<DB: Backend>(
         ],
         _ => &[&[HISTORY_TABLE]],
     };
+
+    // Look for all tables at once, because at nearly every start they all exist.
+    let all: Vec<&SideTable> = tables.iter().chain(optional.iter().copied().flatten()).collect();
+    let existing = existing::<DB>(conn, &all).await.map_err(Error::database(step))?;
+    let exists = |table: &SideTable| existing.iter().any(|name| name == table.name);
+
+    if tables.iter().all(exists) {
+        // Fail if one of them lacks a column.
+        let probes: Vec<String> = tables.iter().map(SideTable::probe).collect();
+        let probed = DB::query(conn, probes.join("; ")).await;
+        probed.map_err(Error::database(step))?;
+    } else {
+        create::<DB>(conn, tables, "", step).await?;
+    }
+    if optional.iter().all(|group| group.iter().all(exists)) {
+        return Ok(());
+    }
     create_if_possible::<DB>(conn, optional, step).await
 }
 

@@ -98,7 +98,17 @@ pub(crate) async fn run_if_possible<DB: Backend>(
     table: &SideTable,
     statement: &str,
 ) -> Result<Option<QueryResult>, Error> {
-    if !exists(guard, table).await? {
+    run_if_all_exist(guard, &[table], statement).await
+}
+
+/// Like [`run_if_possible`], for statements on several tables.
+pub(crate) async fn run_if_all_exist<DB: Backend>(
+    guard: &mut ConnectionGuard<'_, DB>,
+    tables: &[&SideTable],
+    statement: &str,
+) -> Result<Option<QueryResult>, Error> {
+    let finds: Vec<String> = tables.iter().map(|table| table.find(DB::SYNTAX)).collect();
+    if run(guard, &finds.join("; ")).await?.rows.len() < tables.len() {
         return Ok(None);
     }
     match run(guard, statement).await {

@@ -18,7 +18,7 @@ use crate::backend::inspect::Purpose;
 use crate::backend::inspect::{Inspect, OtherEngine, OtherEngines};
 use crate::backend::syntax::one_of;
 use crate::backend::transactions::Transactions as _;
-use crate::databases::postgres::found::{found, is_found};
+use crate::databases::postgres::found::{Located, locate};
 use crate::databases::postgres::inspect::table::{neighbours, table};
 use crate::databases::postgres::query::{row, scalar, scalars};
 use crate::databases::postgres::{citus, hazards, pooler, web_roles};
@@ -179,8 +179,7 @@ fn hidden_rows(tables: &[&str]) -> String {
 
 /// Returns whether statements find the table, and reports others with its name that they may find instead.
 async fn is_in_search_path(conn: &mut PgConnection, name: &str, findings: &mut Vec<Finding>) -> sqlx::Result<bool> {
-    let is_found = is_found(conn, name).await?;
-    let tables = found(conn, name).await?;
+    let Located { is_found, tables } = locate(conn, name).await?;
     match tables.as_slice() {
         [hidden] if !is_found => findings.push(Finding::error(
             "search-path",

@@ -43,47 +43,50 @@ pub(crate) struct Snapshot {
 impl Snapshot {
     /// Reads both tables. Returns `None` if a table is missing, or the user may not read it.
     pub(crate) async fn read<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>) -> Result<Option<Self>, Error> {
-        const RECORDS: &str =
-            "SELECT consumer, version, revision, retain, business_retain, letter_retain, record FROM idem_declarations";
-        const ALL_CHANGES: &str = "SELECT name, description, seen_at, accepted_at, accepted_by FROM idem_changes";
         // Read `idem_declarations` first, because it holds the revision counter. If someone writes between the two
-        // reads, the revision is then outdated, and `replace` notices.
-        let Some(records) = autonomous::run_if_possible(guard, &DECLARATIONS, RECORDS).await? else {
+        // reads, the revision is then outdated, and `replace` notices. A row's first column says what it is.
+        let selects = format!(
+            "SELECT 'record', consumer, version, revision, retain, business_retain, letter_retain, record \
+               FROM idem_declarations; \
+             SELECT 'change', name, description, seen_at, accepted_at, accepted_by FROM idem_changes; \
+             SELECT 'clock', {}",
+            DB::SYNTAX.now
+        );
+        let Some(result) = autonomous::run_if_all_exist(guard, &[&DECLARATIONS, &CHANGES], &selects).await? else {
             return Ok(None);
         };
-        let Some(changes) = autonomous::run_if_possible(guard, &CHANGES, ALL_CHANGES).await? else {
-            return Ok(None);
-        };
-        let clock = autonomous::run(guard, &format!("SELECT {}", DB::SYNTAX.now)).await?;
         let mut stored = Self::default();
-        for row in &clock.rows {
-            stored.now = row.number(0).map_err(failed)?;
-        }
-        for row in &records.rows {
-            stored.add_record(&**row).map_err(failed)?;
-        }
-        for row in &changes.rows {
-            stored.add_change(&**row).map_err(failed)?;
+        for row in &result.rows {
+            stored.add_row(&**row).map_err(failed)?;
         }
         Ok(Some(stored))
+    }
+
+    fn add_row(&mut self, row: &dyn Row) -> sqlx::Result<()> {
+        match row.text(0)?.as_str() {
+            "record" => self.add_record(row)?,
+            "change" => self.add_change(row)?,
+            _ => self.now = row.number(1)?,
+        }
+        Ok(())
     }
 
     /// Adds a row of `idem_declarations` to the snapshot. If its JSON is damaged or a newer release wrote it, only
     /// notes its consumer as unreadable.
     fn add_record(&mut self, row: &dyn Row) -> sqlx::Result<()> {
-        let consumer = row.text(0)?;
+        let consumer = row.text(1)?;
         // The outbox's row also holds the revision counter for the whole table.
         if consumer == OUTBOX {
-            self.revision = row.number(2)?;
+            self.revision = row.number(3)?;
         }
 
-        // The columns are: consumer, version, revision, the three retention periods, and the JSON.
-        match serde_json::from_str::<ConsumerRecord>(&row.text(6)?) {
-            Ok(mut record) if row.number(1)? <= VERSION => {
+        // The columns after the first are: consumer, version, revision, the three retention periods, and the JSON.
+        match serde_json::from_str::<ConsumerRecord>(&row.text(7)?) {
+            Ok(mut record) if row.number(2)? <= VERSION => {
                 record.windows = RecordedWindows {
-                    retain: row.optional_number(3)?,
-                    business_retain: row.optional_number(4)?,
-                    letter_retain: row.optional_number(5)?,
+                    retain: row.optional_number(4)?,
+                    business_retain: row.optional_number(5)?,
+                    letter_retain: row.optional_number(6)?,
                 };
                 self.records.insert(consumer, record);
             }
@@ -96,11 +99,11 @@ impl Snapshot {
 
     fn add_change(&mut self, row: &dyn Row) -> sqlx::Result<()> {
         let change = Change {
-            name: row.text(0)?,
-            description: row.text(1)?,
-            seen: time_of(row.number(2)?),
-            accepted: row.optional_number(3)?.map(time_of),
-            accepted_by: row.optional_text(4)?,
+            name: row.text(1)?,
+            description: row.text(2)?,
+            seen: time_of(row.number(3)?),
+            accepted: row.optional_number(4)?.map(time_of),
+            accepted_by: row.optional_text(5)?,
         };
         self.changes.insert(change.name.clone(), change);
         Ok(())

@@ -37,48 +37,32 @@ pub(crate) async fn examine<DB: Backend>(
         }
     }
 
-    // The inbox is optional, so check it only if it exists.
+    // The inbox is optional, so nothing is reported if it is missing.
     let inbox = Purpose {
         users: "inboxes",
         option: "--inbox",
         is_needed: false,
     };
-    if !DB::query(conn, INBOX_TABLE.find(DB::SYNTAX)).await?.rows.is_empty() {
-        all.push((&INBOX_TABLE, inbox));
-    }
+    all.push((&INBOX_TABLE, inbox));
 
-    let mut tables = Tables::default();
+    let wanted: Vec<&SideTable> = all.iter().map(|(table, _)| *table).collect();
+    let existing = reach::existing::<DB>(conn, &wanted).await?;
+    let exists = |table: &SideTable| existing.iter().any(|name| name == table.name);
+    let (found, missing): (Vec<&SideTable>, Vec<&SideTable>) = wanted.into_iter().partition(|table| exists(table));
+    let mut tables = Tables {
+        readable: Vec::new(),
+        missing: missing.iter().map(|table| table.name).collect(),
+    };
+
+    let are_sound = are_sound::<DB>(conn, &found).await?;
     for (table, purpose) in all {
-        if DB::query(conn, table.find(DB::SYNTAX)).await?.rows.is_empty() {
-            tables.missing.push(table.name);
+        if !exists(table) {
             continue;
         }
-
-        // Check the storage engine, and select all columns. Missing rights are reported below. After any other error,
-        // report the missing columns, or fail if none is missing.
         findings.extend(DB::examine_engine(conn, table.name).await?);
-        match DB::query(conn, table.probe()).await {
-            Ok(_) => tables.readable.push(table.name),
-            Err(error) if codes::is_denied(&error) => {}
-            Err(error) => findings.push(columns::<DB>(conn, table, purpose).await.ok_or(error)?),
+        if are_sound || examine_access::<DB>(conn, table, purpose, findings).await? {
+            tables.readable.push(table.name);
         }
-        for mut finding in reach::hidden::<DB>(conn, &[table.name]).await? {
-            // Rows that this user cannot see, for example because of row-level security, are only a warning if this
-            // program does not need the table. A program that only publishes events need not see any row.
-            if !purpose.is_needed {
-                finding.severity = Severity::Warning;
-            }
-            findings.push(finding);
-        }
-
-        // Check the user's rights, for which any column will do. The outbox's events are never updated.
-        let (column, _) = table.definitions(DB::SYNTAX.tables).pop().unwrap_or_default();
-        let wanted: &[&str] = if [OUTBOX.name, SENT.name].contains(&table.name) {
-            &["SELECT", "INSERT", "DELETE"]
-        } else {
-            &RIGHTS
-        };
-        findings.extend(rights::<DB>(conn, (table.name, column), wanted, purpose).await?);
     }
 
     if let Some((handler, missing)) = handler.zip(tables.missing_of(SIDE_TABLES)) {
@@ -92,6 +76,83 @@ pub(crate) async fn examine<DB: Backend>(
         ));
     }
     Ok(tables)
+}
+
+/// Whether [`examine_access`] would find nothing wrong with any of these tables. That takes two round trips for all of
+/// them, whereas finding out what is wrong takes six for each.
+async fn are_sound<DB: Backend>(conn: &mut DB::Connection, tables: &[&SideTable]) -> sqlx::Result<bool> {
+    if tables.is_empty() {
+        return Ok(true);
+    }
+    let mut statements = Vec::new();
+    for table in tables {
+        statements.push(table.probe());
+        if DB::GRANTEE.is_some() {
+            let column = any_column::<DB>(table);
+            let rights = needed_rights(table).iter();
+            statements.extend(rights.map(|right| test_of_right(right, table.name, column)));
+        }
+    }
+    match DB::query(conn, statements.join("; ")).await {
+        Ok(_) => {}
+        Err(error) if codes::classify(&error) == ErrorClass::Disconnected => return Err(error),
+        Err(_) => return Ok(false),
+    }
+    let names: Vec<&str> = tables.iter().map(|table| table.name).collect();
+    Ok(reach::hidden::<DB>(conn, &names).await?.is_empty())
+}
+
+/// Reports the columns, rows and rights that this user lacks in a table that exists. Returns whether it can be read.
+async fn examine_access<DB: Backend>(
+    conn: &mut DB::Connection,
+    table: &SideTable,
+    purpose: Purpose,
+    findings: &mut Vec<Finding>,
+) -> sqlx::Result<bool> {
+    // Select all columns. Missing rights are reported below. After any other error, report the missing columns, or fail
+    // if none is missing.
+    let mut is_readable = false;
+    match DB::query(conn, table.probe()).await {
+        Ok(_) => is_readable = true,
+        Err(error) if codes::is_denied(&error) => {}
+        Err(error) => findings.push(columns::<DB>(conn, table, purpose).await.ok_or(error)?),
+    }
+    for mut finding in reach::hidden::<DB>(conn, &[table.name]).await? {
+        // Rows that this user cannot see, for example because of row-level security, are only a warning if this
+        // program does not need the table. A program that only publishes events need not see any row.
+        if !purpose.is_needed {
+            finding.severity = Severity::Warning;
+        }
+        findings.push(finding);
+    }
+    let column = any_column::<DB>(table);
+    findings.extend(rights::<DB>(conn, (table.name, column), needed_rights(table), purpose).await?);
+    Ok(is_readable)
+}
+
+/// Returns the rights that idem needs on the table. The outbox's events are never updated.
+fn needed_rights(table: &SideTable) -> &'static [&'static str] {
+    if [OUTBOX.name, SENT.name].contains(&table.name) {
+        &["SELECT", "INSERT", "DELETE"]
+    } else {
+        &RIGHTS
+    }
+}
+
+fn any_column<DB: Backend>(table: &SideTable) -> &'static str {
+    let (column, _) = table.definitions(DB::SYNTAX.tables).pop().unwrap_or_default();
+    column
+}
+
+/// Returns a statement that needs one of the [`RIGHTS`] on the table `name`, and changes nothing. EXPLAIN needs the same
+/// rights as the statement that it explains, however they were granted.
+fn test_of_right(right: &str, name: &str, column: &str) -> String {
+    match right {
+        "INSERT" => format!("EXPLAIN INSERT INTO {name} ({column}) VALUES (NULL)"),
+        "UPDATE" => format!("EXPLAIN UPDATE {name} SET {column} = NULL WHERE 1 = 0"),
+        "DELETE" => format!("EXPLAIN DELETE FROM {name} WHERE 1 = 0"),
+        _ => format!("SELECT * FROM {name} WHERE 1 = 0"),
+    }
 }
 
 /// Whether the error says that a table or a column does not exist.
@@ -127,9 +188,6 @@ async fn columns<DB: Backend>(conn: &mut DB::Connection, table: &SideTable, purp
 }
 
 /// Returns a finding if the user lacks any of the `wanted` rights on the table `name`. `column` is any of its columns.
-///
-/// It tests each right with a statement that changes nothing. EXPLAIN needs the same rights as the statement that it
-/// explains, however they were granted.
 pub(crate) async fn rights<DB: Backend>(
     conn: &mut DB::Connection,
     (name, column): (&str, &str),
@@ -139,13 +197,8 @@ pub(crate) async fn rights<DB: Backend>(
     // `grantee` is the query for the user's name. A database without users has none.
     let Some(grantee) = DB::GRANTEE else { return Ok(None) };
     let mut missing = Vec::new();
-    let statements = [
-        format!("SELECT * FROM {name} WHERE 1 = 0"),
-        format!("EXPLAIN INSERT INTO {name} ({column}) VALUES (NULL)"),
-        format!("EXPLAIN UPDATE {name} SET {column} = NULL WHERE 1 = 0"),
-        format!("EXPLAIN DELETE FROM {name} WHERE 1 = 0"),
-    ];
-    for (right, statement) in RIGHTS.into_iter().zip(statements) {
+    for right in RIGHTS {
+        let statement = test_of_right(right, name, column);
         let is_denied = |error| codes::is_denied(&error);
         if wanted.contains(&right) && DB::query(conn, statement).await.is_err_and(is_denied) {
             missing.push(right);

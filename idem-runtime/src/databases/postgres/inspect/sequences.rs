@@ -35,9 +35,16 @@ struct Sequence {
 
 /// Adds a finding for each sequence that is behind, and a note if this user cannot check some.
 pub(super) async fn examine(conn: &mut PgConnection, findings: &mut Vec<Finding>) -> sqlx::Result<()> {
-    let mut unchecked = Vec::new();
+    let mut sequences = Vec::new();
     for row in Postgres::query(conn, SEQUENCES.to_owned()).await?.rows {
-        let sequence = Sequence::read(&*row)?;
+        sequences.push(Sequence::read(&*row)?);
+    }
+    if are_all_ahead(conn, &sequences).await? {
+        return Ok(());
+    }
+
+    let mut unchecked = Vec::new();
+    for sequence in sequences {
         let Some(is_behind) = sequence.is_behind(conn).await? else {
             unchecked.push(sequence.name);
             continue;
@@ -68,6 +75,23 @@ pub(super) async fn examine(conn: &mut PgConnection, findings: &mut Vec<Finding>
     Ok(())
 }
 
+/// Whether one round trip shows that no sequence is behind. If not, each has to be checked by itself.
+async fn are_all_ahead(conn: &mut PgConnection, sequences: &[Sequence]) -> sqlx::Result<bool> {
+    if sequences.is_empty() {
+        return Ok(true);
+    }
+    if !sequences.iter().all(|sequence| sequence.is_readable) {
+        return Ok(false);
+    }
+    // Without BEGIN, the statements still share one transaction, and an error leaves nothing to roll back.
+    let selects: Vec<String> = sequences.iter().map(Sequence::select_if_behind).collect();
+    match Postgres::query(conn, format!("{BOUND}; {}", selects.join("; "))).await {
+        Ok(result) => Ok(result.rows.is_empty()),
+        Err(sqlx::Error::Database(_)) => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
 impl Sequence {
     fn read(row: &dyn Row) -> sqlx::Result<Self> {
         Ok(Self {
@@ -79,8 +103,8 @@ impl Sequence {
         })
     }
 
-    /// Whether the table has an id that the sequence has yet to hand out. `None` if this user cannot find out.
-    async fn is_behind(&self, conn: &mut PgConnection) -> sqlx::Result<Option<bool>> {
+    /// Builds a query that returns a row if the sequence is behind.
+    fn select_if_behind(&self) -> String {
         let Self {
             table,
             column,
@@ -89,7 +113,7 @@ impl Sequence {
             ..
         } = self;
         let highest = format!("(SELECT max({column}) FROM {table})");
-        let select = if self.is_readable {
+        if self.is_readable {
             format!("SELECT 1 FROM {name} WHERE last_value + is_called::int <= {highest}")
         } else {
             // The usual grants do not cover sequences. So insert a copy of a row, and see which id it gets. If that id is
@@ -99,7 +123,12 @@ impl Sequence {
                    WHERE {column} = {highest} ON CONFLICT ({column}) DO NOTHING RETURNING {column}) \
                  SELECT 1 WHERE coalesce((SELECT {column} FROM copy), 0) <= {highest}"
             )
-        };
+        }
+    }
+
+    /// Whether the table has an id that the sequence has yet to hand out. `None` if this user cannot find out.
+    async fn is_behind(&self, conn: &mut PgConnection) -> sqlx::Result<Option<bool>> {
+        let select = self.select_if_behind();
         let end = if self.is_readable { "COMMIT" } else { "ROLLBACK" };
         match Postgres::query(conn, format!("BEGIN; {BOUND}; {select}; {end}")).await {
             Ok(result) => Ok(Some(!result.rows.is_empty())),
