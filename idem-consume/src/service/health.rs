@@ -82,9 +82,12 @@ pub(super) enum Probe {
     /// The loop has no health of its own. Each of its waits has a deadline, so its supervisor sees every failure.
     #[cfg_attr(not(feature = "serve"), allow(dead_code, reason = "only the server needs it"))]
     Supervisor,
-    /// Like `Supervisor`, for a loop that also says what its work waits for.
+    /// The loop says why it is stalled, and what its work waits for.
     #[cfg_attr(not(feature = "schedule"), allow(dead_code, reason = "only schedules need it"))]
-    Wait(watch::Receiver<Option<Condition>>),
+    Schedule {
+        stall: watch::Receiver<Option<Condition>>,
+        wait: watch::Receiver<Option<Condition>>,
+    },
 }
 
 /// The state of a service at one moment.
@@ -369,7 +372,7 @@ impl WatchedPart {
             }
             Probe::Stall(stall) => (stall(), None, None),
             Probe::Supervisor => (None, None, None),
-            Probe::Wait(wait) => (None, wait.borrow().clone(), None),
+            Probe::Schedule { stall, wait } => (stall.borrow().clone(), wait.borrow().clone(), None),
         };
         Part {
             name: self.name.clone(),

@@ -109,6 +109,9 @@ pub(super) struct Schedule<DB: Backend> {
     /// Set while the handlers are behind the schedule: a tick's message is still in the inbox although the next tick is
     /// due.
     delay: watch::Sender<Option<Condition>>,
+    /// Set from a failure until the next try that succeeds. The supervisor alone would call the loop healthy while a try
+    /// waits for a lock.
+    stall: watch::Sender<Option<Condition>>,
     /// The last and the next tick, for operators.
     reported: watch::Sender<Reported>,
 }
@@ -165,6 +168,7 @@ impl<DB: Backend> Schedule<DB> {
             times,
             skips_if_busy: own.skips_if_busy,
             delay: watch::Sender::new(None),
+            stall: watch::Sender::new(None),
             reported: watch::Sender::new(reported),
         };
         // Build one message now, so that a type that cannot be stored fails at startup.
@@ -242,6 +246,13 @@ impl<DB: Backend> Schedule<DB> {
         });
     }
 
+    fn report_failure(&self, reason: &str) {
+        self.stall.send_modify(|stall| {
+            let since = stall.as_ref().map_or_else(SystemTime::now, |earlier| earlier.since);
+            *stall = Some(Condition::new(reason, since));
+        });
+    }
+
     /// Notes in the health whether the handlers are behind the schedule, and logs a warning when they fall behind.
     fn report_delay(&self, ticks: &Ticks) {
         // The handlers are behind if a tick's message is still in the inbox when the following tick is due.
@@ -310,15 +321,25 @@ impl<DB: Backend> Loop for Schedule<DB> {
     }
 
     fn probe(&self) -> Probe {
-        Probe::Wait(self.delay.subscribe())
+        Probe::Schedule {
+            stall: self.stall.subscribe(),
+            wait: self.delay.subscribe(),
+        }
     }
 
     fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), LoopError>> {
         let ticks = async {
             loop {
                 match timeout(DEADLINE, self.tick()).await.map_err(BoxedError::from).flatten() {
-                    Ok(pause) => sleep(pause.min(LONGEST_SLEEP)).await,
-                    Err(error) => return LoopError::Failed(describe(&*error)),
+                    Ok(pause) => {
+                        self.stall.send_replace(None);
+                        sleep(pause.min(LONGEST_SLEEP)).await;
+                    }
+                    Err(error) => {
+                        let reason = describe(&*error);
+                        self.report_failure(&reason);
+                        return LoopError::Failed(reason);
+                    }
                 }
             }
         };

@@ -56,6 +56,10 @@ pub struct Syntax {
     /// The statement that configures one of the library's own transactions. `None` if the session's defaults are
     /// suitable.
     pub(crate) settings: Option<&'static str>,
+    /// Like `settings`, but also makes the server end the transaction if its process freezes, where that needs no
+    /// setting of the whole session.
+    #[cfg(any(feature = "outbox", feature = "declarations"))]
+    pub(crate) brief_settings: Option<&'static str>,
     /// Whether the database runs inside this process, without a server and without round trips.
     pub(crate) is_embedded: bool,
     /// A query for three values: the name of the schema, database or file that holds the claims; the session's search

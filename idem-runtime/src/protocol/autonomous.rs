@@ -129,9 +129,16 @@ pub(crate) async fn ledger<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>) -> 
 /// Begins a transaction for several statements. Like a delivery's, it is checked before COMMIT to be still the same
 /// transaction.
 pub(crate) async fn begin<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>) -> Result<Nesting, Error> {
+    begin_and_configure(guard, DB::SYNTAX.settings).await
+}
+
+async fn begin_and_configure<DB: Backend>(
+    guard: &mut ConnectionGuard<'_, DB>,
+    settings: Option<&'static str>,
+) -> Result<Nesting, Error> {
     let _watch = guard.watch_statement();
     let level = begin_with(guard, DB::begin_outer(Some(Isolation::ReadCommitted))).await?;
-    if let Some(settings) = DB::SYNTAX.settings {
+    if let Some(settings) = settings {
         DB::run(guard.connection(), settings).await.map_err(Error::at_begin)?;
     }
     Ok(level)
@@ -185,6 +192,15 @@ impl<DB: Backend> Transaction<DB> {
     pub(crate) async fn begin(pool: &Pool<DB>) -> Result<Self, Error> {
         let mut guard = ConnectionGuard::acquire(pool).await?;
         let level = begin(&mut guard).await?;
+        Ok(Self { guard, level })
+    }
+
+    /// Like [`begin`](Self::begin), for a transaction that the other replicas have to wait for. PostgreSQL ends it if
+    /// this process freezes.
+    #[cfg(any(feature = "outbox", feature = "declarations"))]
+    pub(crate) async fn begin_brief(pool: &Pool<DB>) -> Result<Self, Error> {
+        let mut guard = ConnectionGuard::acquire(pool).await?;
+        let level = begin_and_configure(&mut guard, DB::SYNTAX.brief_settings).await?;
         Ok(Self { guard, level })
     }
 

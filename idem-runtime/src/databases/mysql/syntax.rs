@@ -51,6 +51,8 @@ impl Query for MySql {
         tables: &crate::backend::tables::MYSQL,
         opens_transaction: true,
         settings: None,
+        #[cfg(any(feature = "outbox", feature = "declarations"))]
+        brief_settings: None,
         is_embedded: false,
         store: "SELECT DATABASE(), DATABASE(), 0",
         cluster: None,

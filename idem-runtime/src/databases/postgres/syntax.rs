@@ -18,6 +18,14 @@ use crate::util::sqlx_internals::nesting;
 pub(crate) const BOUND: &str = "SELECT WHERE set_config('lock_timeout', coalesce(nullif(current_setting('lock_timeout'), '0'), '10s'), true) \
     || set_config('client_encoding', 'UTF8', true) IS NULL";
 
+/// Like [`BOUND`], but also ends a session that is idle in this transaction for ten seconds, or for the session's own
+/// limit if that is shorter. A limit of zero means none.
+#[cfg(any(feature = "outbox", feature = "declarations"))]
+const BRIEF: &str = "SELECT WHERE set_config('lock_timeout', coalesce(nullif(current_setting('lock_timeout'), '0'), '10s'), true) \
+    || set_config('client_encoding', 'UTF8', true) \
+    || set_config('idle_in_transaction_session_timeout', least(10000, \
+         nullif(1000 * date_part('epoch', current_setting('idle_in_transaction_session_timeout')::interval), 0))::int8::text, true) IS NULL";
+
 /// A marker at which the statements are split into separate packets, right after BEGIN. Users' data is then sent
 /// between the two, inside the transaction. The transaction holds no lock and no snapshot until the second packet,
 /// which also commits it.
@@ -59,6 +67,8 @@ impl Query for Postgres {
         tables: &crate::backend::tables::POSTGRES,
         opens_transaction: true,
         settings: Some(BOUND),
+        #[cfg(any(feature = "outbox", feature = "declarations"))]
+        brief_settings: Some(BRIEF),
         is_embedded: false,
         store: "SELECT current_database() || '.' || coalesce( \
              (SELECT relnamespace::regnamespace::text FROM pg_class WHERE oid = to_regclass('processed_messages')), \

@@ -147,7 +147,7 @@ impl Snapshot {
         next: &Self,
         also: &[String],
     ) -> Result<bool, Error> {
-        let mut tx = Transaction::begin(pool).await?;
+        let mut tx = Transaction::begin_brief(pool).await?;
         let written = self.write::<DB>(tx.connection(), next, also).await;
         match tx.end(written, failed).await {
             // Treat a conflict like an outdated revision: someone else wrote first. On a cluster with several

@@ -104,7 +104,7 @@ impl<DB: Backend> Queue<DB> {
     pub async fn tick(&self, schedule: &str, tick: SystemTime, message: NewRow) -> Result<(), Error> {
         let insert = self.insert(&[message])?;
         let advance = self.advance(schedule, tick);
-        let mut tx = Transaction::begin(&self.pool).await?;
+        let mut tx = Transaction::begin_brief(&self.pool).await?;
         let ticked = async {
             if DB::query(tx.connection(), advance).await?.changed > 0 {
                 DB::query(tx.connection(), insert).await?;
