@@ -165,6 +165,8 @@ mod declarations;
 mod duplicates;
 mod envelope;
 mod extract;
+#[cfg(feature = "metrics")]
+mod gauges;
 mod handler;
 mod handler_order;
 #[cfg(feature = "testing")]

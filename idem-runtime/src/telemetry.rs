@@ -9,3 +9,5 @@ pub(crate) mod log;
 pub(crate) mod meter;
 #[cfg(feature = "metrics")]
 pub(crate) mod series;
+#[cfg(feature = "metrics")]
+pub(crate) mod shares;

@@ -5,6 +5,9 @@
 use std::sync::RwLock;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
+#[cfg(feature = "metrics")]
+use idem::expansion::Share;
+
 pub(crate) struct Meters {
     pub(crate) connected: Gauge,
     pub(crate) stalled: Gauge,
@@ -108,13 +111,48 @@ impl Meters {
                 &self.last_loss,
             ] {
                 metrics::describe_gauge!(metric.name, metrics::Unit::Count, metric.meaning);
-                metric.bind(metrics::gauge!(metric.name, "consumer" => consumer.to_owned()));
+                let labels = vec![metrics::Label::new("consumer", consumer.to_owned())];
+                metric.bind(Share::new(metrics::Key::from_parts(metric.name, labels)));
             }
             for Counter { metric, .. } in [&self.lost_acknowledgements, &self.losses, &self.errors] {
                 metrics::describe_counter!(metric.name, metrics::Unit::Count, metric.meaning);
                 metric.bind(metrics::counter!(metric.name, "consumer" => consumer.to_owned()));
             }
         }
+    }
+}
+
+/// These methods let the services of several tenants share the gauges of a consumer's name.
+#[cfg(all(feature = "metrics", feature = "service"))]
+impl Meters {
+    /// Makes this consumer's values count beside those of other tenants.
+    pub(crate) fn join(&self, tenant: Option<&idem::Tenant>) {
+        for (gauge, combine) in self.combined() {
+            let value = u32::try_from(gauge.get()).unwrap_or(u32::MAX);
+            let join = |share: &Share| share.join(tenant.cloned(), combine, value.into());
+            gauge.metric.update(join);
+        }
+    }
+
+    /// Leaves the gauges to the tenants that are still running, if there are any.
+    pub(crate) fn leave(&self) {
+        for (gauge, _) in self.combined() {
+            gauge.metric.update(Share::leave);
+        }
+    }
+
+    /// The gauges that one tenant would otherwise overwrite for the others. `unsettled` and `held` add up by themselves,
+    /// and the last loss is the latest.
+    fn combined(&self) -> [(&Gauge, idem::expansion::Combine); 6] {
+        use idem::expansion::Combine::{Highest, Lowest, Sum};
+        [
+            (&self.connected, Lowest),
+            (&self.stalled, Highest),
+            (&self.waiting, Sum),
+            (&self.backlog, Sum),
+            (&self.oldest, Highest),
+            (&self.paused, Highest),
+        ]
     }
 }
 
@@ -148,7 +186,7 @@ impl<H> Metric<H> {
 pub(crate) struct Gauge {
     value: AtomicUsize,
     #[cfg(feature = "metrics")]
-    metric: Metric<metrics::Gauge>,
+    metric: Metric<Share>,
 }
 
 impl Gauge {
@@ -174,14 +212,14 @@ impl Gauge {
         let value = u32::try_from(value).unwrap_or(u32::MAX);
         self.value.store(value as usize, Relaxed);
         #[cfg(feature = "metrics")]
-        self.metric.update(|gauge| gauge.set(value));
+        self.metric.update(|share| share.set(value.into()));
     }
 
     /// Adds one to the gauge until the returned guard is dropped.
     pub(crate) fn count(&self) -> GaugeGuard<'_> {
         self.value.fetch_add(1, Relaxed);
         #[cfg(feature = "metrics")]
-        self.metric.update(|gauge| gauge.increment(1));
+        self.metric.update(|share| share.gauge().increment(1));
         GaugeGuard(self)
     }
 }
@@ -192,7 +230,7 @@ impl Drop for GaugeGuard<'_> {
     fn drop(&mut self) {
         self.0.value.fetch_sub(1, Relaxed);
         #[cfg(feature = "metrics")]
-        self.0.metric.update(|gauge| gauge.decrement(1));
+        self.0.metric.update(|share| share.gauge().decrement(1));
     }
 }
 

@@ -23,6 +23,8 @@ use crate::service::clock;
 use crate::service::context::Context;
 use crate::service::declarations;
 use crate::service::envelope::Envelope;
+#[cfg(feature = "metrics")]
+use crate::service::gauges::Gauges;
 use crate::service::lifecycle::{LoopError, Loops, time_for_work};
 use crate::service::log;
 use crate::service::loops::Replays;
@@ -49,6 +51,8 @@ pub(super) struct Assembly<DB: Backend> {
     peers: Vec<Arc<Peers>>,
     reporter: Reporter<DB>,
     program: Program,
+    #[cfg(feature = "metrics")]
+    gauges: Gauges,
     #[cfg(feature = "webhooks")]
     webhooks: Option<super::webhooks::Watcher<DB>>,
     #[cfg(feature = "schedule")]
@@ -94,6 +98,8 @@ impl<DB: Backend> Assembly<DB> {
             routes: all,
             reported: consumers,
         } = build(routers, settings, &workers, &context)?;
+        #[cfg(feature = "metrics")]
+        let gauges = Gauges::join(&settings.pool, &consumers);
         let peers = consumers.iter().map(|consumer| Arc::clone(&consumer.peers)).collect();
         let reporter = Reporter::new(settings, consumers, routes_for_workers);
         program.process = Some(reporter.process_id());
@@ -102,6 +108,8 @@ impl<DB: Backend> Assembly<DB> {
         #[cfg(feature = "schedule")]
         let reporter = reporter.with_schedules(schedules.iter().map(Schedule::subscribe));
         Ok(Self {
+            #[cfg(feature = "metrics")]
+            gauges,
             #[cfg(feature = "schedule")]
             schedules,
             #[cfg(feature = "webhooks")]
@@ -192,7 +200,15 @@ impl<DB: Backend> Assembly<DB> {
         }
         running.start(self.reporter, &settings.monitor);
         #[cfg(feature = "metrics")]
-        running.start_unwatched(super::loops::measure(settings.pool.clone(), settings.monitor.clone()));
+        {
+            let measure = super::loops::measure(settings.pool.clone(), settings.monitor.clone());
+            let gauges = self.gauges;
+            running.start_unwatched(async move {
+                // The service counts in the gauges until it begins to stop.
+                let _gauges = gauges;
+                measure.await;
+            });
+        }
         running
     }
 }

@@ -165,7 +165,7 @@ impl Metric {
 ///
 /// A series asks the recorder for a handle each time it is used. A cached handle would stop reporting if the recorder
 /// were installed later, or if the recorder removed an idle series.
-pub(crate) struct Series(Key);
+pub(crate) struct Series(pub(crate) Key);
 
 static METADATA: Metadata<'static> = Metadata::new("idem", Level::INFO, None);
 

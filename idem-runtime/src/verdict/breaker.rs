@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::verdict::circuit::{Charge, Circuit, Limits, Ruling, Symptom};
 use crate::verdict::group;
-use crate::verdict::telemetry;
+use crate::verdict::telemetry::{self, OpenCircuit};
 
 /// The most consumers that the breaker tracks. It is bounded in case a program derives their names from its messages.
 const CONSUMERS: usize = 1000;
@@ -28,8 +28,14 @@ pub(crate) struct Breaker(Mutex<HashMap<String, Consumer>>);
 
 struct Consumer {
     circuit: Circuit,
-    outage: Option<Outage>,
+    reported: Option<Reported>,
     last_failure: Instant,
+}
+
+/// An outage that is under way, and its part in the metrics.
+struct Reported {
+    outage: Outage,
+    open: OpenCircuit,
 }
 
 impl Breaker {
@@ -82,7 +88,7 @@ impl Breaker {
         let mut outages: Vec<_> = self
             .lock()
             .values()
-            .filter_map(|consumer| consumer.outage.clone())
+            .filter_map(|consumer| Some(consumer.reported.as_ref()?.outage.clone()))
             .collect();
         outages.sort_by_key(|outage| outage.since);
         outages
@@ -105,7 +111,7 @@ fn failing<'a>(consumers: &'a mut HashMap<String, Consumer>, name: &str, now: In
     }
     let consumer = consumers.entry(name.to_owned()).or_insert_with(|| Consumer {
         circuit: Circuit::default(),
-        outage: None,
+        reported: None,
         last_failure: now,
     });
     consumer.last_failure = now;
@@ -115,20 +121,20 @@ fn failing<'a>(consumers: &'a mut HashMap<String, Consumer>, name: &str, now: In
 impl Consumer {
     /// Starts and reports an outage, unless one is already open. Returns how long the outage has lasted.
     fn open(&mut self, name: &str, error: &str, now: Instant) -> Duration {
-        let outage = self.outage.get_or_insert_with(|| {
-            telemetry::circuit_opened(name, error);
-            Outage {
+        let reported = self.reported.get_or_insert_with(|| Reported {
+            open: telemetry::circuit_opened(name, error),
+            outage: Outage {
                 consumer: name.to_owned(),
                 error: group::pattern(error),
                 since: now,
-            }
+            },
         });
-        now.saturating_duration_since(outage.since)
+        now.saturating_duration_since(reported.outage.since)
     }
 
     fn close(&mut self) {
-        if let Some(outage) = self.outage.take() {
-            telemetry::circuit_closed(&outage.consumer);
+        if let Some(Reported { outage, open }) = self.reported.take() {
+            telemetry::circuit_closed(&outage.consumer, &open);
         }
     }
 }

@@ -8,6 +8,8 @@
 use crate::telemetry::catalog::{BREAKER_OPEN, VERDICTS};
 #[cfg(feature = "metrics")]
 use crate::telemetry::series::label;
+#[cfg(feature = "metrics")]
+use crate::telemetry::shares::{Combine, Share};
 use crate::verdict::kind::Verdict;
 
 pub(crate) fn verdict(consumer: &str, verdict: Verdict) {
@@ -23,9 +25,19 @@ pub(crate) fn verdict(consumer: &str, verdict: Verdict) {
         .increment(1);
 }
 
-pub(crate) fn circuit_opened(consumer: &str, error: &str) {
+/// Keeps the consumer's gauge at 1, even if another tenant's circuit closes meanwhile.
+pub(crate) struct OpenCircuit {
     #[cfg(feature = "metrics")]
-    BREAKER_OPEN.series(&[label(consumer)]).gauge().set(1);
+    share: Share,
+}
+
+pub(crate) fn circuit_opened(consumer: &str, error: &str) -> OpenCircuit {
+    let open = OpenCircuit {
+        #[cfg(feature = "metrics")]
+        share: Share::new(BREAKER_OPEN.series(&[label(consumer)]).0),
+    };
+    #[cfg(feature = "metrics")]
+    open.share.join(None, Combine::Highest, 1.0);
     #[cfg(feature = "tracing")]
     {
         let group = crate::verdict::group::id(error);
@@ -36,11 +48,12 @@ pub(crate) fn circuit_opened(consumer: &str, error: &str) {
         };
         tracing::warn!(target: "idem", consumer, group, error, handler = consumer, "outage began");
     }
+    open
 }
 
-pub(crate) fn circuit_closed(consumer: &str) {
+pub(crate) fn circuit_closed(consumer: &str, open: &OpenCircuit) {
     #[cfg(feature = "metrics")]
-    BREAKER_OPEN.series(&[label(consumer)]).gauge().set(0);
+    open.share.set(0.0);
     #[cfg(feature = "tracing")]
     tracing::info!(target: "idem", consumer, handler = consumer, "outage ended");
 }

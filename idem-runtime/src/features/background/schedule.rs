@@ -1,5 +1,7 @@
 //! Decides when a background loop runs next.
 
+#[cfg(feature = "metrics")]
+use std::sync::Arc;
 use std::time::Duration;
 
 use sqlx::pool::CloseEvent;
@@ -8,16 +10,21 @@ use sqlx::{Database, Pool};
 use crate::error::Error;
 #[cfg(feature = "metrics")]
 use crate::telemetry::catalog::{BACKGROUND_FAILURES, BACKGROUND_LOOPS};
+#[cfg(feature = "metrics")]
+use crate::telemetry::shares::PoolGauges;
 use crate::util::backoff::Backoff;
 use crate::util::sqlx_internals::sleep;
 
-/// Paces a loop of background work. While it exists, metrics count the loop as running.
+/// Paces a loop of background work. While it exists, metrics count the loop as running, and the gauges include
+/// what was last measured on its pool.
 pub(crate) struct Schedule {
     #[cfg_attr(not(feature = "metrics"), allow(dead_code, reason = "it labels metrics"))]
     task: &'static str,
     closing: CloseEvent,
     every: Duration,
     failures: u32,
+    #[cfg(feature = "metrics")]
+    _gauges: Arc<PoolGauges>,
 }
 
 impl Schedule {
@@ -29,6 +36,8 @@ impl Schedule {
             closing: pool.close_event(),
             every,
             failures: 0,
+            #[cfg(feature = "metrics")]
+            _gauges: PoolGauges::of(pool),
         }
     }
 

@@ -10,6 +10,7 @@ use crate::protocol::request::MessageRequest;
 use crate::telemetry::{
     catalog::{LETTER_GROUPS, LETTERS_KEPT, LETTERS_STORED, REPLAYS},
     series::label,
+    shares::{Combine, PoolGauges},
 };
 #[cfg(feature = "tracing")]
 use crate::telemetry::{ending::ErrorFields, log::shows_keys};
@@ -106,12 +107,13 @@ pub(crate) async fn measure<DB: crate::backend::Backend>(
     let rows = crate::protocol::autonomous::run_on(pool, &selects.join("; "))
         .await?
         .rows;
+    let gauges = PoolGauges::of(pool);
     let mut total = 0;
     for (row, consumer) in rows.iter().zip(consumers) {
         total += u64::from(row.count(STATES.len()).map_err(Error::at_letters)?);
         for (column, state) in STATES.into_iter().enumerate() {
             let letters = row.count(column).map_err(Error::at_letters)?;
-            LETTERS_KEPT.series(&[label(consumer), state]).gauge().set(letters);
+            gauges.set(&LETTERS_KEPT.series(&[label(consumer), state]), Combine::Sum, letters);
         }
     }
     Ok(total)

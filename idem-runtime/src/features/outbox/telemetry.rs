@@ -13,6 +13,8 @@ use crate::telemetry::catalog::{OUTBOX_AGE, OUTBOX_OLDEST, OUTBOX_SENDS, OUTBOX_
 #[cfg(feature = "tracing")]
 use crate::telemetry::log::shows_keys;
 #[cfg(feature = "metrics")]
+use crate::telemetry::shares::{Combine, PoolGauges};
+#[cfg(feature = "metrics")]
 use crate::{backend::Backend, features::outbox::connection::RelayConnection, features::outbox::status::Status};
 
 fn ended(outcome: &'static str) {
@@ -64,10 +66,12 @@ pub(super) fn found_by_sweep() {
 pub(super) async fn measure<DB: Backend>(connection: &RelayConnection<'_, DB>) -> Result<(), crate::error::Error> {
     let select = Status::select(DB::SYNTAX);
     let count = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
+    let gauges = PoolGauges::of(connection.pool);
     for status in connection.select("measure the table", &select, Status::read).await? {
-        OUTBOX_OLDEST.series(&[]).gauge().set(status.oldest.unwrap_or_default());
-        OUTBOX_STUCK.series(&["refused"]).gauge().set(count(status.refused));
-        OUTBOX_STUCK.series(&["dead"]).gauge().set(count(status.dead));
+        let oldest = status.oldest.unwrap_or_default();
+        gauges.set(&OUTBOX_OLDEST.series(&[]), Combine::Highest, oldest);
+        gauges.set(&OUTBOX_STUCK.series(&["refused"]), Combine::Sum, count(status.refused));
+        gauges.set(&OUTBOX_STUCK.series(&["dead"]), Combine::Sum, count(status.dead));
     }
     Ok(())
 }

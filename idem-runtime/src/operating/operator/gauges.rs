@@ -12,6 +12,7 @@ use crate::features::replicas::Replicas;
 use crate::operating::operator::actions::Actions;
 use crate::operating::operator::actions::jobs::entry::JobState;
 use crate::telemetry::catalog::{EFFECTS_UNSETTLED, INBOX_MESSAGES, INBOX_OVERDUE, REPLICA_PROBLEMS};
+use crate::telemetry::shares::{Combine, PoolGauges};
 
 /// Reads the tables, and sets every series of these gauges, including those whose value is zero.
 ///
@@ -19,6 +20,7 @@ use crate::telemetry::catalog::{EFFECTS_UNSETTLED, INBOX_MESSAGES, INBOX_OVERDUE
 ///
 /// If the database fails.
 pub async fn measure<DB: Backend>(pool: &Pool<DB>) -> Result<(), Error> {
+    let gauges = PoolGauges::of(pool);
     let value = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
 
     // Count the external calls that need an operator, by status.
@@ -34,7 +36,7 @@ pub async fn measure<DB: Backend>(pool: &Pool<DB>) -> Result<(), Error> {
             .filter(|group| group.0 == status)
             .map(|group| group.1)
             .sum();
-        EFFECTS_UNSETTLED.series(&[name]).gauge().set(value(count));
+        gauges.set(&EFFECTS_UNSETTLED.series(&[name]), Combine::Sum, value(count));
     }
 
     // Find how long the inbox's most overdue message has waited, leaving out those that a pause or a rate explains.
@@ -46,7 +48,11 @@ pub async fn measure<DB: Backend>(pool: &Pool<DB>) -> Result<(), Error> {
     let is_due = |group: &&Group| matches!(group.state, State::Ready | State::Outage) && !replicas.pauses_group(group);
     let late = inbox.iter().filter(is_due).filter(|group| !replicas.paces_group(group));
     let overdue = late.map(|group| group.overdue).max();
-    INBOX_OVERDUE.series(&[]).gauge().set(overdue.unwrap_or_default());
+    gauges.set(
+        &INBOX_OVERDUE.series(&[]),
+        Combine::Highest,
+        overdue.unwrap_or_default(),
+    );
 
     // Count the work that no process is doing: messages without a handler, interrupted jobs, consumers without a
     // process, and processes that have stopped reporting.
@@ -68,7 +74,7 @@ pub async fn measure<DB: Backend>(pool: &Pool<DB>) -> Result<(), Error> {
         ("no_process", absent.count() as u64),
         ("silent_process", silent.count() as u64),
     ] {
-        REPLICA_PROBLEMS.series(&[kind]).gauge().set(value(count));
+        gauges.set(&REPLICA_PROBLEMS.series(&[kind]), Combine::Sum, value(count));
     }
     // If the bounded read above missed rows, count the whole inbox. Do this last, so that the gauges above are still
     // set if the count fails or takes too long.
@@ -83,7 +89,7 @@ pub async fn measure<DB: Backend>(pool: &Pool<DB>) -> Result<(), Error> {
             .filter(|group| group.state == *state)
             .map(|group| group.messages)
             .sum();
-        INBOX_MESSAGES.series(&[state.name()]).gauge().set(value(count));
+        gauges.set(&INBOX_MESSAGES.series(&[state.name()]), Combine::Sum, value(count));
     }
     Ok(())
 }

@@ -5,7 +5,11 @@
 )]
 
 #[cfg(feature = "metrics")]
+use std::sync::Arc;
+#[cfg(feature = "metrics")]
 use std::time::{Duration, UNIX_EPOCH};
+
+use sqlx::{Database, Pool};
 
 use crate::backend::prune::report::Pruned;
 use crate::features::pruning::PruneError;
@@ -15,16 +19,20 @@ use crate::telemetry::catalog::{PRUNER_CAUGHT_UP, PRUNER_DROPPED, PRUNER_REFUSED
 use crate::telemetry::ending::ErrorFields;
 #[cfg(feature = "tracing")]
 use crate::telemetry::log::shows_keys;
+#[cfg(feature = "metrics")]
+use crate::telemetry::shares::{Combine, PoolGauges};
 
 /// Reports one run of the pruner when it ends.
 pub(crate) struct RunReporter {
     /// When the run started, as Unix time.
     #[cfg(feature = "metrics")]
     started: Duration,
+    #[cfg(feature = "metrics")]
+    gauges: Arc<PoolGauges>,
 }
 
 impl RunReporter {
-    pub(crate) fn start() -> Self {
+    pub(crate) fn start<DB: Database>(pool: &Pool<DB>) -> Self {
         // Add zero to create the metric's series now, so that an alert also notices a pruner that never completes a
         // run.
         #[cfg(feature = "metrics")]
@@ -32,6 +40,8 @@ impl RunReporter {
         Self {
             #[cfg(feature = "metrics")]
             started: UNIX_EPOCH.elapsed().unwrap_or_default(),
+            #[cfg(feature = "metrics")]
+            gauges: PoolGauges::of(pool),
         }
     }
 
@@ -52,14 +62,28 @@ impl RunReporter {
         } else if pruned.is_busy {
             "busy"
         } else {
-            PRUNER_CAUGHT_UP.series(&[]).gauge().set(self.started);
+            self.gauges
+                .set(&PRUNER_CAUGHT_UP.series(&[]), Combine::Lowest, self.started);
             let refused = u32::try_from(pruned.refused).unwrap_or(u32::MAX);
-            PRUNER_REFUSED.series(&[]).gauge().set(refused);
+            self.gauges.set(&PRUNER_REFUSED.series(&[]), Combine::Sum, refused);
             "completed"
         };
         PRUNER_RUNS.series(&[outcome]).counter().increment(1);
         let days = u64::from(pruned.days_dropped);
         PRUNER_DROPPED.series(&[]).counter().increment(days);
+    }
+}
+
+/// Notes that a run of a pruner's loop has failed. If none has completed yet, the gauge goes to zero, so that the
+/// completed runs of other tenants do not hide this one.
+pub(crate) fn loop_failed<DB: Database>(pool: &Pool<DB>) {
+    #[cfg(feature = "metrics")]
+    {
+        let gauges = PoolGauges::of(pool);
+        let caught_up = PRUNER_CAUGHT_UP.series(&[]);
+        if !gauges.has(&caught_up) {
+            gauges.set(&caught_up, Combine::Lowest, 0);
+        }
     }
 }
 

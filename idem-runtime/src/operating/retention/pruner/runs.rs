@@ -41,7 +41,7 @@ impl<DB: Backend> Pruner<DB> {
     /// [`PruneError`]. Claims that were already removed stay removed; a later run continues from there.
     pub async fn run_once(&self) -> Result<Pruned, PruneError> {
         let mut pruned = Pruned::default();
-        let run = telemetry::RunReporter::start();
+        let run = telemetry::RunReporter::start(&self.pool);
         let mut result = self.try_run(&mut pruned).await;
         for _ in 0..RETRIES {
             if result.is_ok() {
@@ -78,6 +78,7 @@ impl<DB: Backend> Pruner<DB> {
                 let result = self.run_or_stand_by().await;
                 if let Err(error) = &result {
                     self.supervisor.failed(error.to_string());
+                    telemetry::loop_failed(&self.pool);
                     self.on_error.iter().for_each(|on_error| on_error(error));
                 }
                 schedule.next(result).await?;
@@ -91,7 +92,7 @@ impl<DB: Backend> Pruner<DB> {
     /// that it is making progress.
     async fn run_or_stand_by(&self) -> Result<(), PruneError> {
         let mut pruned = Pruned::default();
-        let run = telemetry::RunReporter::start();
+        let run = telemetry::RunReporter::start(&self.pool);
         let result = match self.try_run(&mut pruned).await {
             Ok(Ok(())) if pruned.is_busy => {
                 let released = self.await_release().await.map_err(PruneError::Database);
