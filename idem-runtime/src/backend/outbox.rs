@@ -12,6 +12,7 @@ use sqlx::{Database, Pool};
 use crate::backend::pool::{PoolState, lock};
 use crate::backend::query::Row;
 use crate::backend::transactions::Transactions;
+use crate::message::tenant::Tenant;
 use crate::util::codes;
 
 /// What the outbox and its relay need from a database.
@@ -99,8 +100,8 @@ impl PoolState {
 
 /// Notifies the relays and the inboxes of other processes. Polling makes up for lost notifications.
 pub struct Notifications<DB: Database> {
-    /// The statement that notifies the relays.
-    pub(crate) notify: &'static str,
+    /// Builds the statement that notifies this tenant's relays, or all of them.
+    pub(crate) notify: fn(Option<&Tenant>) -> String,
     /// Builds the statement that notifies the inboxes.
     pub(crate) notify_inbox: fn(payload: &str) -> String,
     /// Listens for notifications, and wakes the inboxes or the listeners of the `Event`. The duration is the timeout

@@ -23,4 +23,17 @@ impl Route {
             pool: Some(state),
         }
     }
+
+    /// The tenant whose relays read these tables. That is the pool's, even if a delivery has named another.
+    #[cfg(feature = "outbox")]
+    pub(crate) fn tenant_of_tables(&self) -> Option<&Tenant> {
+        let assigned = self.pool.as_ref().and_then(|pool| pool.settings.tenant.get());
+        assigned.or(self.tenant.as_ref())
+    }
+}
+
+/// The tenant that the pool is assigned to.
+#[cfg(any(feature = "outbox", feature = "metrics"))]
+pub(crate) fn tenant_of<DB: Database>(pool: &Pool<DB>) -> Option<Tenant> {
+    Route::for_pool(pool).tenant
 }

@@ -317,7 +317,11 @@ impl<'s, DB: Backend> Steps<'s, DB> {
             // Wake the relay, the task that sends the outbox's events to the broker. Do not wake it in a caller's
             // transaction, because the events are not committed yet.
             #[cfg(feature = "outbox")]
-            Ok(()) if self.events.is_some() && self.level.is_outermost() => wakeup::wake(),
+            Ok(()) if self.level.is_outermost() => {
+                if let Some(events) = self.events {
+                    wakeup::RELAYS.wake(events.route.tenant_of_tables());
+                }
+            }
             Ok(()) => {}
             // The outcome of the COMMIT is unknown, and the server reported no conflict, so the connection is lost.
             // Abandon it without a ROLLBACK, which could only fail or block.

@@ -10,7 +10,7 @@ use metrics::{Gauge, IntoF64, Key, with_recorder};
 use sqlx::{Database, Pool};
 
 use crate::backend::pool::{PoolState, lock};
-use crate::backend::route::Route;
+use crate::backend::route::tenant_of;
 use crate::message::tenant::Tenant;
 use crate::telemetry::catalog::Series;
 
@@ -155,7 +155,7 @@ impl PoolGauges {
     /// Returns the pool's shares, or new ones if nobody holds any.
     #[must_use]
     pub fn of<DB: Database>(pool: &Pool<DB>) -> Arc<Self> {
-        let tenant = Route::for_pool(pool).tenant;
+        let tenant = tenant_of(pool);
         let known = PoolState::for_pool(pool).shared(Mutex::<Weak<Self>>::default);
         let mut known = lock(&known);
         if let Some(gauges) = known.upgrade() {

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use crate::{Running, has_started, shop};
 
 #[tokio::test]
-async fn p23_a_service_is_ready_within_210_round_trips() {
+async fn p23_a_service_is_ready_within_200_round_trips() {
     let fixture = Fixture::<Postgres>::new().await;
     Running::start(shop(&fixture, &fixture.pool(4).await))
         .await
@@ -39,7 +39,7 @@ async fn p23_a_service_is_ready_within_210_round_trips() {
 
     let (round_trips, statements) = proxy.take();
     println!("a start takes {round_trips} round trips");
-    assert!(round_trips <= 210, "{round_trips} round trips: {statements:#?}");
+    assert!(round_trips <= 200, "{round_trips} round trips: {statements:#?}");
 }
 
 #[tokio::test]

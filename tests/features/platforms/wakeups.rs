@@ -31,7 +31,7 @@ async fn is_woken(reader: &Queue<Postgres>, sender: &Queue<Postgres>, commits_it
         tx.commit().await.unwrap();
     }
     let is_woken = woken.now_or_never().is_some();
-    assert!(is_woken == subscription.until_announced().is_some());
+    assert_eq!(subscription.until_announced().is_some(), is_woken);
     is_woken
 }
 

@@ -9,6 +9,7 @@ use sqlx::{AssertSqlSafe, Executor as _, PgPool, Postgres};
 
 use crate::backend::outbox::{Notifications, OutboxQueries, OutboxSql, Schemas, Writers};
 use crate::backend::query::Query as _;
+use crate::backend::route::tenant_of;
 use crate::databases::postgres::inbox::BY_INDEX;
 use crate::databases::postgres::pooler;
 use crate::databases::postgres::query::quote;
@@ -16,6 +17,10 @@ use crate::databases::postgres::syntax::BOUND;
 use crate::features::inbox::readers;
 use crate::util::backoff::Backoff;
 use crate::util::sqlx_internals::{sleep, timeout};
+
+/// The start of a notification's payload, if it is only meant for the relays of the tenant whose name follows. All schemas
+/// of a database share the channel.
+const FOR_TENANT: &str = "tenant ";
 
 impl OutboxQueries for Postgres {
     const OUTBOX: &OutboxSql = &OutboxSql {
@@ -48,7 +53,10 @@ impl OutboxQueries for Postgres {
         // NOTIFY is not sent in the delivery's transaction, because its lock would serialise all commits of the server.
         // The commit waits for that lock. The server has to give up before the client does, because a session that waits does
         // not notice that its client has gone.
-        notify: "NOTIFY idem_outbox; SET LOCAL lock_timeout = 500",
+        notify: |tenant| {
+            let payload = tenant.map(|tenant| format!("{FOR_TENANT}{tenant}")).unwrap_or_default();
+            format!("NOTIFY idem_outbox, {}; SET LOCAL lock_timeout = 500", quote(&payload))
+        },
         notify_inbox: |payload| format!("NOTIFY idem_inbox, {}; SET LOCAL lock_timeout = 500", quote(payload)),
         listen: |pool, wakeup, deadline| {
             Box::pin(async move {
@@ -126,9 +134,16 @@ async fn listen(pool: &PgPool, wakeup: &Event, deadline: Duration, failures: &mu
         let notification = received.ok()??;
         if notification.channel() == "idem_inbox" {
             readers::note_notification(notification.payload());
-        } else {
+        } else if !is_for_another_tenant(pool, notification.payload()) {
             wakeup.notify(usize::MAX);
         }
+    }
+}
+
+fn is_for_another_tenant(pool: &PgPool, payload: &str) -> bool {
+    match (payload.strip_prefix(FOR_TENANT), tenant_of(pool)) {
+        (Some(named), Some(own)) => named != own.name(),
+        _ => false,
     }
 }
 

@@ -3,6 +3,7 @@
 use std::time::SystemTime;
 
 use crate::backend::Backend;
+use crate::backend::route::tenant_of;
 use crate::backend::syntax::milliseconds;
 use crate::error::Error;
 use crate::event::draft::Event;
@@ -62,7 +63,7 @@ impl<DB: Backend> Queue<DB> {
             }
 
             // Wake this process's inbox, because the message may now be due sooner.
-            await_commit(self.name(), id, Some(time));
+            await_commit(tenant_of(&self.pool).as_ref(), self.name(), id, Some(time));
             if !positions.is_empty() {
                 self.notify_others(Some(time));
             }

@@ -5,6 +5,7 @@ use sqlx::Pool;
 
 use crate::backend::Backend;
 use crate::backend::compiled::entry;
+use crate::backend::route::tenant_of;
 use crate::error::Error;
 use crate::event::draft::{Event, label};
 use crate::features::inbox::announcements::await_commit;
@@ -101,7 +102,7 @@ impl<DB: Backend> Queue<DB> {
         let not_before = row.not_before();
         let insert = self.insert(&[row])?;
         let written = DB::write_if_open(transaction, insert).await;
-        await_commit(&self.name, id, not_before);
+        await_commit(tenant_of(&self.pool).as_ref(), &self.name, id, not_before);
         let is_written = written.map_err(Error::at_inbox)?;
         if !is_written {
             return Err(Error::outer_transaction());

@@ -4,6 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use crate::backend::Backend;
 use crate::backend::data;
+use crate::backend::route::tenant_of;
 use crate::error::Error;
 use crate::event::draft::{Event, label};
 use crate::features::inbox::announcements::wake;
@@ -18,7 +19,7 @@ impl<DB: Backend> Queue<DB> {
     /// Inserts and commits the rows, in this order.
     pub async fn put(&self, rows: &[NewRow]) -> Result<(), Error> {
         autonomous::run_on_or(&self.pool, &self.insert(rows)?, Error::at_inbox).await?;
-        wake();
+        wake(tenant_of(&self.pool).as_ref());
         if rows.iter().any(NewRow::is_due_message) {
             self.notify_others(None);
         }
@@ -46,7 +47,7 @@ impl<DB: Backend> Queue<DB> {
             };
         }
         tx.end(stored, Error::at_inbox).await?;
-        wake();
+        wake(tenant_of(&self.pool).as_ref());
         if has_due_message {
             self.notify_others(None);
         }

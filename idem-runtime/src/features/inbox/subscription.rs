@@ -20,6 +20,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, select};
 
 use crate::backend::Backend;
+use crate::backend::route::tenant_of;
 use crate::backend::transactions::random_number;
 use crate::error::Error;
 use crate::features::inbox::announcements;
@@ -33,6 +34,7 @@ use crate::features::inbox::statements::{
 };
 use crate::features::inbox::type_search::{TypeGroup, TypeSearch};
 use crate::features::inbox::wait::Wait;
+use crate::message::tenant::Tenant;
 
 /// In how many pieces a large row's payload is read.
 const PIECES: usize = 8;
@@ -48,6 +50,7 @@ fn is_large(row: &DueRow) -> bool {
 #[derive(Debug)]
 pub struct Subscription<DB: Backend> {
     queue: Queue<DB>,
+    tenant: Option<Tenant>,
     reader: Arc<Reader>,
     owner: i64,
     lease: Duration,
@@ -106,6 +109,7 @@ impl<DB: Backend> Subscription<DB> {
     pub fn new(queue: Queue<DB>, lease: Duration) -> Self {
         Self {
             reader: Reader::new(queue.name_with_tenant()),
+            tenant: tenant_of(queue.pool()),
             queue,
             owner: random_number(),
             lease,
@@ -145,13 +149,14 @@ impl<DB: Backend> Subscription<DB> {
     /// Completes when this process next writes into an inbox, or another process notifies it of a message for this one.
     #[must_use]
     pub fn listen(&self) -> BoxFuture<'static, ()> {
-        select(announcements::listen(), self.reader.listen()).map(drop).boxed()
+        let written = announcements::INBOXES.listen(self.tenant.clone());
+        select(written, self.reader.listen()).map(drop).boxed()
     }
 
     /// In how much time to search for a message that is expected, and that has not been found yet.
     #[must_use]
     pub fn until_announced(&self) -> Option<Duration> {
-        let own = announcements::next_search(self.queue.name(), self.searched);
+        let own = announcements::next_search(self.tenant.as_ref(), self.queue.name(), self.searched);
         let next = own.into_iter().chain(self.reader.next_search(self.searched)).min()?;
         Some(next.saturating_duration_since(Instant::now()))
     }
@@ -212,7 +217,8 @@ impl<DB: Backend> Subscription<DB> {
             [] => self.take(&[("", room)], is_ordered, bytes).await?,
             _ => self.take_apart(groups, room, is_ordered, bytes).await?,
         };
-        let mut unexpected = announcements::note_leased(self.queue.name(), &leased.rows, searched_before);
+        let mut unexpected =
+            announcements::note_leased(self.tenant.as_ref(), self.queue.name(), &leased.rows, searched_before);
         if has_made_due {
             unexpected.clear();
         }

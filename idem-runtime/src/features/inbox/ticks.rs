@@ -4,6 +4,7 @@
 use std::time::SystemTime;
 
 use crate::backend::Backend;
+use crate::backend::route::tenant_of;
 use crate::backend::syntax::milliseconds;
 use crate::error::Error;
 use crate::features::inbox::announcements::wake;
@@ -112,7 +113,9 @@ impl<DB: Backend> Queue<DB> {
             Ok(())
         };
         let ticked = ticked.await;
-        tx.end(ticked, Error::at_inbox).await.inspect(|()| wake())
+        tx.end(ticked, Error::at_inbox).await?;
+        wake(tenant_of(&self.pool).as_ref());
+        Ok(())
     }
 
     /// Returns an UPDATE that records `tick` as the schedule's last, and matches only if the recorded tick is earlier.

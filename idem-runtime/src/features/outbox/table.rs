@@ -10,6 +10,7 @@ use crate::backend::Backend;
 use crate::backend::outbox::{NOTIFICATION_SPACING, Notifications};
 use crate::backend::pool::PoolState;
 use crate::backend::query::Row;
+use crate::backend::route::tenant_of;
 use crate::backend::syntax::one_of;
 use crate::error::Error;
 use crate::error::step::Step;
@@ -163,7 +164,7 @@ impl<DB: Backend> Outbox<DB> {
             let mut tx = autonomous::Transaction::begin(&self.pool).await?;
             let positions = changes::resend::<DB>(tx.connection(), &copies, newest).await;
             resent += tx.end(positions, Error::at_outbox).await?.len() as u64;
-            wakeup::wake();
+            wakeup::RELAYS.wake(tenant_of(&self.pool).as_ref());
         }
     }
 
@@ -179,11 +180,11 @@ impl<DB: Backend> Outbox<DB> {
         let Some(Notifications { notify, .. }) = DB::NOTIFICATIONS else {
             return pending().await;
         };
-        let mut published = wakeup::listen();
+        let mut published = wakeup::RELAYS.listen(tenant_of(&self.pool));
         loop {
             published.await;
-            published = wakeup::listen();
-            self.notify(notify).await;
+            published = wakeup::RELAYS.listen(tenant_of(&self.pool));
+            self.notify(&notify(tenant_of(&self.pool).as_ref())).await;
             sleep(NOTIFICATION_SPACING).await;
         }
     }
@@ -226,7 +227,7 @@ impl<DB: Backend> Outbox<DB> {
             after = last;
             changed += page.len() as u64;
             autonomous::run_on_or(&self.pool, &statements(&one_of("position", page)), Error::at_outbox).await?;
-            wakeup::wake();
+            wakeup::RELAYS.wake(tenant_of(&self.pool).as_ref());
         }
     }
 

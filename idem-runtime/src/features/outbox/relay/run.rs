@@ -10,6 +10,7 @@ use event_listener::Event as Wakeup;
 use futures_util::future::{Either, FutureExt as _, select};
 
 use crate::backend::Backend;
+use crate::backend::route::tenant_of;
 use crate::error::Error;
 use crate::event::wakeup;
 use crate::features::background::poll::{self, Question, TICK, count_differs, exists};
@@ -102,7 +103,8 @@ impl<'r, DB: Backend> Run<'r, DB> {
         let mut last_busy = Instant::now();
         while stop.clone().now_or_never().is_none() {
             // Listen before the round, so that an event which is published during it still ends the wait below.
-            let woken = select(wakeup::listen(), notified.listen());
+            let published = wakeup::RELAYS.listen(tenant_of(self.connection.pool));
+            let woken = select(published, notified.listen());
             let started = Instant::now();
 
             // Start the health monitor's stall timer before querying the database. If a query hangs, this loop gets no

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
 
 use crate::backend::Backend;
+use crate::backend::route::tenant_of;
 use crate::backend::syntax::one_of;
 use crate::error::Error;
 use crate::error::step::Step;
@@ -192,7 +193,7 @@ impl<DB: Backend> Actions<DB> {
             let items = tx.end(changed, Error::at_outbox).await?;
 
             // Wake this process's relays, because events may have become due.
-            wakeup::wake();
+            wakeup::RELAYS.wake(tenant_of(&self.pool).as_ref());
             progress(&items);
             applied.items.extend(items);
         }

@@ -1,6 +1,7 @@
 //! Runs the inbox's messages ahead of their time, or drops them.
 
 use crate::backend::Backend;
+use crate::backend::route::tenant_of;
 use crate::backend::syntax::one_of;
 use crate::error::Error;
 use crate::error::step::Step;
@@ -102,7 +103,7 @@ impl<DB: Backend> Actions<DB> {
             applied.items.extend(tx.end(changed, Error::at_inbox).await?);
         }
         applied.items.sort_by_key(|(position, _)| *position);
-        wake();
+        wake(tenant_of(&self.pool).as_ref());
         Ok(applied)
     }
 }
