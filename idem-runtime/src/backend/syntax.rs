@@ -58,7 +58,7 @@ pub struct Syntax {
     pub(crate) settings: Option<&'static str>,
     /// Like `settings`, but also makes the server end the transaction if its process freezes, where that needs no
     /// setting of the whole session.
-    #[cfg(any(feature = "outbox", feature = "declarations"))]
+    #[cfg(feature = "declarations")]
     pub(crate) brief_settings: Option<&'static str>,
     /// Whether the database runs inside this process, without a server and without round trips.
     pub(crate) is_embedded: bool,

@@ -287,14 +287,14 @@ async fn create_with_history<DB: Backend>(
 
     // Look for all tables at once, because at nearly every start they all exist.
     let all: Vec<&SideTable> = tables.iter().chain(optional.iter().copied().flatten()).collect();
-    let existing = existing::<DB>(conn, &all).await.map_err(Error::database(step))?;
-    let exists = |table: &SideTable| existing.iter().any(|name| name == table.name);
+    let found = existing::<DB>(conn, &all).await.map_err(Error::database(step))?;
+    let exists = |table: &SideTable| found.iter().any(|name| name == table.name);
 
     if tables.iter().all(exists) {
         // Fail if one of them lacks a column.
         let probes: Vec<String> = tables.iter().map(SideTable::probe).collect();
-        let probed = DB::query(conn, probes.join("; ")).await;
-        probed.map_err(Error::database(step))?;
+        let result = DB::query(conn, probes.join("; ")).await;
+        result.map_err(Error::database(step))?;
     } else {
         create::<DB>(conn, tables, "", step).await?;
     }

@@ -197,7 +197,7 @@ impl<DB: Backend> Transaction<DB> {
 
     /// Like [`begin`](Self::begin), for a transaction that the other replicas have to wait for. PostgreSQL ends it if
     /// this process freezes.
-    #[cfg(any(feature = "outbox", feature = "declarations"))]
+    #[cfg(feature = "declarations")]
     pub(crate) async fn begin_brief(pool: &Pool<DB>) -> Result<Self, Error> {
         let mut guard = ConnectionGuard::acquire(pool).await?;
         let level = begin_and_configure(&mut guard, DB::SYNTAX.brief_settings).await?;

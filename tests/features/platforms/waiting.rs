@@ -39,6 +39,8 @@ impl Starting {
         LazyLock::force(&LOG);
         let fixture = Fixture::new().await;
         let pool = fixture.pool(1).await;
+        // Create the tables now, so that the start is quick once it has the connection.
+        Running::start(shop(&fixture, &pool)).await.stop().await;
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         Self {
             address: listener.local_addr().unwrap(),
@@ -106,7 +108,7 @@ async fn p16_a_post_gets_a_503_at_once_if_512_are_waiting() {
     let mut starting = Starting::new().await;
     let mut answers = FuturesUnordered::new();
     for _ in 0..513 {
-        answers.push(status(post(starting.address).await));
+        answers.push(status(send(starting.address, "POST").await));
     }
     assert_eq!(answers.next().await, Some(503));
     starting.connection = None;

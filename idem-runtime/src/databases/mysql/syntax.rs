@@ -51,7 +51,7 @@ impl Query for MySql {
         tables: &crate::backend::tables::MYSQL,
         opens_transaction: true,
         settings: None,
-        #[cfg(any(feature = "outbox", feature = "declarations"))]
+        #[cfg(feature = "declarations")]
         brief_settings: None,
         is_embedded: false,
         store: "SELECT DATABASE(), DATABASE(), 0",

@@ -20,7 +20,7 @@ pub(crate) const BOUND: &str = "SELECT WHERE set_config('lock_timeout', coalesce
 
 /// Like [`BOUND`], but also ends a session that is idle in this transaction for ten seconds, or for the session's own
 /// limit if that is shorter. A limit of zero means none.
-#[cfg(any(feature = "outbox", feature = "declarations"))]
+#[cfg(feature = "declarations")]
 const BRIEF: &str = "SELECT WHERE set_config('lock_timeout', coalesce(nullif(current_setting('lock_timeout'), '0'), '10s'), true) \
     || set_config('client_encoding', 'UTF8', true) \
     || set_config('idle_in_transaction_session_timeout', least(10000, \
@@ -67,7 +67,7 @@ impl Query for Postgres {
         tables: &crate::backend::tables::POSTGRES,
         opens_transaction: true,
         settings: Some(BOUND),
-        #[cfg(any(feature = "outbox", feature = "declarations"))]
+        #[cfg(feature = "declarations")]
         brief_settings: Some(BRIEF),
         is_embedded: false,
         store: "SELECT current_database() || '.' || coalesce( \

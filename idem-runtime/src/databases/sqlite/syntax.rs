@@ -34,7 +34,7 @@ impl Query for Sqlite {
         tables: &crate::backend::tables::SQLITE,
         opens_transaction: false,
         settings: None,
-        #[cfg(any(feature = "outbox", feature = "declarations"))]
+        #[cfg(feature = "declarations")]
         brief_settings: None,
         is_embedded: true,
         store: "SELECT file, '', 0 FROM pragma_database_list WHERE name = 'main'",
