@@ -174,7 +174,7 @@ impl Consumer {
     /// effects, which hold no connection during the call. The pool then bounds the transactions, and each effect's
     /// `Provider::concurrency` bounds its calls.
     ///
-    /// A service's handlers share the limit fairly. If it is at least four, and there are several handlers, one place is
+    /// A service's handlers share the limit fairly. If it is at least four, and there are several handlers, one slot is
     /// kept for those that have nothing running.
     ///
     /// A handler's messages that failed before take at most half of the limit. So do redelivered messages, until as many
@@ -410,7 +410,7 @@ impl Consumer {
         #[cfg(feature = "service")]
         if self.waiting.is_some() {
             let what =
-                "only a service lets messages wait in an inbox; add routes with `on`, and call `Service::consume`";
+                "only a service can let messages wait in an inbox. Add routes with `on`, and call `Service::consume`";
             return Err(Error::Settings(what.to_owned()));
         }
 

@@ -140,7 +140,7 @@ use crate::message::id::Id;
 /// |---|---|
 /// | A transaction that has sent or cancelled stays open | Other messages go on. If a message that is due stays locked for `stall_after`, the health is false. SQLite has one writer, so everything waits there. |
 /// | A busy handler | Its backlog does not hold up the others. A process passes over those rows once, and then starts its searches behind them. |
-/// | Several replicas | Each takes as many messages of a handler as its limit has places, and more only while messages finish within a second. A consumer with `coalesce` or a batch handler takes enough to fill its groups. |
+/// | Several replicas | Each takes as many messages of a handler as its limit has slots, and more only while messages finish within a second. A consumer with `coalesce` or a batch handler takes enough to fill its groups. |
 /// | An old snapshot, as `pg_dump` holds | Finished rows stay in the table, but most searches start behind them. A message whose transaction took over a second may start up to five seconds late, and a key's cost grows with its messages since the snapshot. On PostgreSQL, the service warns after four leases, a minute by default. |
 /// | Many delayed messages | Searches, starts and the pruner do not read them. The doctor reads the next 400. |
 pub struct Inbox<DB: Backend> {

@@ -199,7 +199,7 @@ impl<DB: Backend, S> Router<DB, S> {
     /// in order. This applies to all routes of the handler. Without an inbox, or with a full one, the later messages
     /// wait.
     ///
-    /// Beside other handlers, one lagging handler never holds all of two or more places. Several can hold them all
+    /// Beside other handlers, one lagging handler never holds all of two or more slots. Several can hold them all
     /// between them, so give slow ones a [`limit_of`](crate::Service::limit_of).
     ///
     /// ```
@@ -289,7 +289,7 @@ impl<DB: Backend, S> Router<DB, S> {
                 return self;
             }
             (None, _) => format!("`switch_id` cannot read the time `{from}`; write it as in `2030-06-01T03:00:00Z`"),
-            (_, Some(_)) => "a consumer can have only one `switch_id`; finish the earlier switch first".to_owned(),
+            (_, Some(_)) => "a source can have only one `switch_id`. Finish the earlier switch first".to_owned(),
         };
         self.fault.get_or_insert(fault);
         self

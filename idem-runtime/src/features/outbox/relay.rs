@@ -115,13 +115,13 @@ pub use crate::features::outbox::relay::settings::DEFAULT_MAX_AGE;
 /// |---|---|
 /// | a relay loses its lease while it publishes | Both relays send the same ids. First occurrences stay in order. |
 /// | one relay dead-letters an event while another is sending it | The event is both dead and sent, and its letter then disappears. |
-/// | the broker is unavailable for an event | The event keeps its place among the concurrent calls for up to five seconds. It is then put off for a quarter of its age, at most 30 seconds. One topic's retries get at most three eighths of the places. |
+/// | the broker is unavailable for an event | The event keeps its slot among the concurrent calls for up to five seconds. It is then put off for a quarter of its age, at most 30 seconds. One topic's retries get at most three eighths of the places. |
 /// | a publisher that does not isolate refusals refuses an event | The relay holds its other calls back and sends the event again, alone, which takes at most half of its time. If the other calls do not end within five seconds, or the event's own does not and others begin, the event backs off and loses no attempt. |
 /// | a notification is lost, or the database restarts or fails over | The relay goes on polling. |
 ///
 /// # Limits
 ///
-/// - A topic whose calls start to hang can take all places once, for one `timeout`. If only some of its keys hang, its
+/// - A topic whose calls start to hang can take all slots once, for one `timeout`. If only some of its keys hang, its
 ///   other keys slow down too.
 /// - Empty `idem_outbox_blocks` together with `outbox`. If positions go back while no relay runs, a leftover block
 ///   passes to a new event of the same key at the same position. With several relays, a key's order can also break if

@@ -28,7 +28,7 @@ pub struct Activity {
     /// What keeps those calls from ending, if the process knows.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub obstacle: Option<Warning>,
-    /// How many calls wait for a place, or for the handler's limit or rate.
+    /// How many calls wait for a slot, or for the handler's limit or rate.
     #[serde(skip_serializing_if = "is_zero")]
     pub waiting: u64,
     /// Whether those calls start as often as the handler's rate allows.

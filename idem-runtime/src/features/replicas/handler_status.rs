@@ -38,7 +38,7 @@ pub struct HandlerStatus {
     pub running: u64,
     /// The oldest of those, the oldest first.
     pub oldest_calls: Vec<HandlerCall>,
-    /// How many calls wait in a process for a place, or for the handler's limit or rate.
+    /// How many calls wait in a process for a slot, or for the handler's limit or rate.
     pub waiting: u64,
     /// Its messages in the inbox, by what they wait for. They are counted among the first [`Filter::OVERVIEW_ROWS`].
     pub inbox: Vec<Group>,
