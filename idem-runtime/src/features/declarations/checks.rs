@@ -36,14 +36,15 @@ pub(crate) fn examine(stored: &Snapshot, findings: &mut Vec<Finding>) {
             &change.description
         };
         if let Some(who) = &change.accepted_by {
-            let what = format!("{who} has accepted the change `{name}`: {description}");
+            let what = format!("{who} accepted the change `{name}`: {description}");
             findings.push(Finding::note(
                 "changes",
                 what,
                 "there is nothing to do, if that was intended",
             ));
         } else {
-            let what = format!("a program has a change that nobody has accepted: {description}");
+            let what =
+                format!("a program tried to start with an unsafe change that nobody has accepted: {description}");
             let remedy = format!("undo the change; or {}", how_to_accept(std::slice::from_ref(name)));
             findings.push(Finding::warning("changes", what, remedy));
         }

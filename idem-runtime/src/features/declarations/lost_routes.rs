@@ -131,12 +131,12 @@ pub(super) fn warnings(program: &Program, stored: &Snapshot, facts: &Facts) -> V
         };
         if let Some((kind, _)) = loss.waiting(program, facts).find(is_stranded) {
             let what = format!(
-                "messages of the type `{}` wait in the inbox `{}`, and will not reach `{consumer}`, which no longer has the \
-                 route `{pattern}`",
+                "messages of the type `{}` wait in the inbox `{}`, but will not reach the handler `{consumer}`, \
+                 because its route `{pattern}` was removed",
                 kind.escape_debug(),
                 loss.address.name
             );
-            let remedy = "keep the route until they are due, or drop them with `idem inbox drop`";
+            let remedy = "keep the route until those messages are due, or drop them with `idem inbox drop`";
             findings.push(Finding::warning("declaration", what, remedy));
         }
     }

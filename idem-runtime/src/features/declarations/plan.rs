@@ -167,14 +167,18 @@ fn declarations(program: &Program, stored: &Snapshot, findings: &mut Vec<Finding
     declared.retain(|new| {
         if stored.unreadable.contains(new.consumer) {
             let what = format!(
-                "the record of the handler `{}` is damaged, or from a newer release of idem, so no change to it is checked",
+                "the stored declaration of the handler `{}` is damaged, or was written by a newer release of idem. \
+                 Unsafe changes to this handler are therefore not detected",
                 new.consumer
             );
-            let remedy = "upgrade idem; or delete the consumer's row from `idem_declarations`, and start again";
+            let remedy = "upgrade idem; or delete the handler's row from `idem_declarations`, and restart the program";
             findings.push(Finding::warning("declaration", what, remedy));
             return false;
         }
-        let owner = stored.records.get(new.consumer).and_then(|record| record.owner.as_ref());
+        let owner = stored
+            .records
+            .get(new.consumer)
+            .and_then(|record| record.owner.as_ref());
         ours.contains(new.consumer) || owner.is_none_or(|owner| owner.namespace == program.namespace)
     });
     declared
@@ -342,7 +346,8 @@ fn returns(comparison: &Comparison<'_>) -> Vec<Finding> {
         let mut recorded = comparison.recorded_for(new.consumer);
         if recorded.any(|old| old.is_replaced() && *old.declaration == new.declaration) {
             findings.push(rollback(&format!(
-                "the handler `{}` was replaced, so messages that were processed since then could take effect twice",
+                "the handler `{}` was replaced in a later version, so messages that were processed since then could \
+                 take effect twice",
                 new.consumer
             )));
         }
@@ -366,8 +371,8 @@ fn rollback(what: &str) -> Finding {
     Finding::warning(
         "declaration",
         format!("this program returns to an earlier declaration: {what}"),
-        "if you are rolling back, or an old replica has restarted during a deploy, finish that soon; otherwise deploy the \
-         newer version again",
+        "if this is a rollback, or an old replica restarted during a deploy, finish the rollback or the deploy soon. \
+         Otherwise, deploy the newer version again",
     )
 }
 

@@ -27,8 +27,9 @@ const DEFAULT_SENDERS: [&str; 4] = ["custom", "github", "standard", "stripe"];
 /// What follows a sender's name in an id: before the sender's own id, before a tenant, or before the hash of a long id.
 const SEPARATORS: [char; 3] = [':', '/', '#'];
 
-const REMEDY: &str = "keep the `consumer`, and take the key from the payload, as in `key = \"event.id\"`; if the payload has no \
-    id, make the webhook `unnamed()`; accept the change only if the claims are not of this sender's messages";
+const REMEDY: &str = "keep the `consumer`, and take the key from the payload, as in `key = \"event.id\"`. If the \
+    payload has no id, make the webhook `unnamed()`. Only accept the change if the existing claims are for another \
+    sender's messages";
 
 /// A handler whose new keys begin with a sender's name, although none of its claims does.
 #[derive(Debug)]

@@ -71,11 +71,14 @@ impl Program {
                 return Ok(in_new_database());
             }
             return Err(unchecked(
-                "the tables `idem_declarations` and `idem_changes` are missing, or may not be read",
+                "the tables `idem_declarations` and `idem_changes` are missing, or this user may not read them",
             ));
         };
         if let Some(consumer) = self.owned().into_iter().find(|name| stored.unreadable.contains(*name)) {
-            let what = format!("the record of the handler `{consumer}` is damaged, or from a newer release of idem");
+            let what = format!(
+                "the stored declaration of the handler `{consumer}` is damaged, or was written by a newer release of \
+                 idem"
+            );
             return Err(unchecked(&what));
         }
         self.started(plan::plan(self, &stored, &facts, &prefixes, Purpose::Check))
@@ -183,8 +186,9 @@ impl Program {
 fn unrecorded(mut findings: Vec<Finding>) -> Started {
     findings.push(Finding::warning(
         "declaration",
-        "this program cannot use the tables `idem_declarations` and `idem_changes`, so nothing stops a change to a handler, \
-         or a second program, from applying messages twice or losing them",
+        "this program cannot use the tables `idem_declarations` and `idem_changes`, so it cannot detect an unsafe \
+         change to a handler, or a second program with the same handlers. Either could apply messages twice or lose \
+         them",
         "create them with `idem migrate --letters` or `idem schema --declarations`, and grant SELECT, INSERT, UPDATE and DELETE",
     ));
     Started {

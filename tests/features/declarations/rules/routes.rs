@@ -88,7 +88,10 @@ async fn p21_after_a_stop_one_type_in_place_of_another_is_only_refused_while_the
     assert_has(&store.refusal(&new).await.to_string(), &["in place of"]);
 
     store.execute("DELETE FROM idem_inbox").await;
-    assert_has(&store.start(&new).await, &["on either side of this deploy"]);
+    assert_has(
+        &store.start(&new).await,
+        &["before this deploy, and the other after it"],
+    );
     send(&store, "shop", "paid").await;
     assert_eq!(store.start(&new).await, "");
 }
@@ -140,7 +143,7 @@ async fn p21_one_adoption_is_enough_for_a_copy_whose_consumers_are_named_after_i
 
     assert_has(
         &store.start(&short_form("pr-7")).await,
-        &["waited for `production` before the adoption"],
+        &["waiting in the inbox for `production` before the adoption"],
     );
     assert_eq!(store.start(&short_form("pr-7")).await, "");
     let pauses = idem::replicas::Replicas::read(&store.pool).await.unwrap().pauses;

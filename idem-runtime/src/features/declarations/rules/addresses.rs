@@ -7,8 +7,8 @@ use crate::features::declarations::hazard::{Hazard, HazardKind, change_name};
 use crate::features::declarations::program::NewDeclaration;
 use crate::util::finding::Finding;
 
-const DRAIN_FIRST: &str = "keep the old name and queue until the pauses have ended and the inbox is empty; if you accept the \
-    change, the pauses are carried over, but the waiting messages are not";
+const DRAIN_FIRST: &str = "keep the old name and queue until nothing is paused and the inbox is empty. If you accept \
+    the change, the pauses are carried over, but the waiting messages are not";
 
 const OWN_CONSUMER: &str = "give each program's handler its own `consumer`, or each program its own schema; if both are the \
     same handler, accept the change";
@@ -92,11 +92,12 @@ pub(crate) fn adopted<'a>(
         };
         if comparison.facts.with_inbox_rows.contains(&before.name) {
             let what = format!(
-                "the messages that waited for `{}` before the adoption are not delivered",
+                "the messages that were waiting in the inbox for `{}` before the adoption (`idem adopt`) will not be \
+                 delivered",
                 before.name
             );
-            let remedy = "in a copy of a database, discard them with `idem inbox drop`; if the namespace was only renamed, keep \
-                the old names with `Service::inbox` and `broker_with`";
+            let remedy = "if this database is a copy, drop them with `idem inbox drop`. If you only renamed the \
+                namespace, keep the old names with `Service::inbox` and `broker_with`";
             findings.push(Finding::warning("declaration", what, remedy));
         }
         found.push((old, after));
@@ -163,10 +164,12 @@ fn left_behind(comparison: &Comparison<'_>, other: &Address, own: &Address) -> O
         return None;
     }
     let what = format!(
-        "the consumer `{}` on `{}` has a pause or waiting messages, which this program's `{}` on `{}` does not see",
+        "the source `{}` on `{}` is paused or has waiting messages. This program's source `{}` on `{}` does not see \
+         that pause or those messages",
         other.name, other.queue, own.name, own.queue
     );
-    let remedy = "if one has replaced the other, repeat the pause, and run the other until its inbox is empty";
+    let remedy = "if the new source replaces the old one, pause the new one too, and keep the old one running until \
+        its inbox is empty";
     Some(Finding::warning("declaration", what, remedy))
 }
 

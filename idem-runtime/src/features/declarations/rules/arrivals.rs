@@ -16,9 +16,9 @@ use crate::registry::recorded::decode;
 use crate::registry::retain::Retain;
 use crate::util::finding::Finding;
 
-const KEEP_THE_CONSUMER: &str = "if the new handler replaces the old one, give it the old `consumer` and key; if the two are \
-    unrelated, accept the change; if two programs are meant to run side by side, give each an inbox or a queue of its own, \
-    because on a shared one, each loses its messages while the other runs alone";
+const KEEP_THE_CONSUMER: &str = "if the new handler replaces the old one, give it the old `consumer` and key. If the \
+    two are unrelated, accept the change. If two programs are meant to run side by side, give each an inbox or a queue \
+    of its own: on a shared one, a program loses its messages whenever only the other is running";
 
 const SAFE_SPLIT: &str = "to move work out of a handler, let that handler publish an event, and do the work in a handler for \
     that event";
@@ -316,7 +316,7 @@ fn addition(comparison: &Comparison<'_>, new: &NewDeclaration, neighbours: &[Old
     let has_run = comparison.recorded_for(new.consumer).any(|own| own.is_routed());
     let age = if has_run { "from now on, the " } else { "the new " };
     let what = format!(
-        "{age}handler `{}` gets the same messages as `{}`; any work that both do is done twice",
+        "{age}handler `{}` gets the same messages as `{}`. If both do the same work, it is done twice",
         new.consumer, old.consumer
     );
     Some(Finding::warning("declaration", what, SAFE_SPLIT))

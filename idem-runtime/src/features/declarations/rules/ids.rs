@@ -6,16 +6,16 @@ use crate::features::declarations::hazard::{Hazard, HazardKind, change_name};
 use crate::features::declarations::program::NewDeclaration;
 use crate::features::declarations::rules::senders;
 
-const KEEP_THE_ID: &str = "restore the old `Id`; or let the producers send the same value in both places, and accept the \
-    change once no message without the new one can arrive again";
+const KEEP_THE_ID: &str = "restore the old `Id`; or change the producers to send the same value in both the old and \
+    the new location, and accept the change once no older message can be redelivered";
 
-const SWITCH_LATER: &str = "keep the earlier settings, and change ids with `switch_id` and a time in the future; waive this \
-    check for one start if no key changes, or if no earlier message can come again";
+const SWITCH_LATER: &str = "keep the earlier settings, and change the ids with `switch_id` and a time in the future. \
+    If no key changes, or no earlier message can be redelivered, you can waive this check for one start";
 
 const KEEP_THE_ENVELOPE: &str = "restore the old envelope; or accept the change if each key still has the same value";
 
-const KEEP_THE_SENDER: &str = "give the webhook its earlier name, or `unnamed()` if it had none; or accept the change if the \
-    sender is a new one, or once it has no earlier message left to repeat";
+const KEEP_THE_SENDER: &str = "give the webhook its earlier name, or `unnamed()` if it had none. Only accept the \
+    change if this is a new sender, or once the sender can no longer repeat an earlier message";
 
 /// Finds the unsafe changes (hazards) after which a handler would get another id for the same message, and so would not
 /// recognise a redelivery.

@@ -10,11 +10,12 @@ const KEEP_THE_KEY: &str = "restore the old declaration; for new messages that n
     handler with a new `consumer`";
 
 /// A handler's parameters change when it gets its first route, so the same key may only be spelled differently.
-const COMPARE_THE_KEYS: &str = "keep the `consumer`; accept the change if each message's keys are still stored as the same \
-    text, and otherwise read the old keys from the payload";
+const COMPARE_THE_KEYS: &str = "keep the `consumer`. If each message's keys are still stored as the same text, accept \
+    the change. Otherwise, read the old keys from the payload";
 
-const KEEP_THE_EFFECT: &str = "restore the old declaration, for a renamed parameter with `name = \"…\"`; or pause the handler, \
-    and accept the change once `idem effects list` shows none of its calls, or with `no_ledger` once its queue is empty";
+const KEEP_THE_EFFECT: &str = "restore the old declaration (if you renamed the parameter, keep its old name with `name \
+    = \"…\"`); or pause the handler, and accept the change once `idem effects list` shows none of its calls (with \
+    `no_ledger`, once its queue is empty)";
 
 /// An unsafe difference between two declarations. `what` completes a sentence that starts with "the handler `name`".
 struct Difference {
@@ -81,11 +82,12 @@ pub(crate) fn moves_between_crates(comparison: &Comparison<'_>) -> Vec<Finding> 
                 && let Some(difference) = difference_from_record(old.declaration, new)
             {
                 let what = format!(
-                    "if the handler `{}` has moved here from another crate, it {}\n  recorded: {}\n  this program: {}",
+                    "the handler `{}` may have moved here from another crate. If so, it {}\n  recorded: {}\n  this \
+                     program: {}",
                     new.consumer, difference.what, old.declaration, new.declaration
                 );
-                let remedy = "if both functions get the same messages, stop this program, and make its keys the same text \
-                    as the recorded ones; otherwise there is nothing to do";
+                let remedy = "if both functions get the same messages, stop this program, and change its keys to give \
+                    the same text as the recorded ones. Otherwise, there is nothing to do";
                 findings.push(Finding::warning("declaration", what, remedy));
             }
         }

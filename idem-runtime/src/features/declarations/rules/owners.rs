@@ -47,17 +47,17 @@ pub(crate) fn claim(program: &Program, stored: &mut Snapshot, facts: &Facts, fin
 /// Builds the error for a program that uses a handler or an outbox of another namespace.
 fn stranger(subject: &str, owner: &str, namespace: &str) -> Finding {
     let what = format!(
-        "{} belongs to the namespace `{owner}`, but this program is `{namespace}`; {}",
+        "{} belongs to the namespace `{owner}`, but this program's namespace is `{namespace}`. If both run, {}",
         name(subject),
         consequence(subject)
     );
     let remedy = format!(
-        "if these are two services, give each its own schema or database, {}; if this database is a copy, or the namespace \
-         was renamed, run `idem adopt {namespace} --from {owner}`",
+        "if these are two services, give each its own schema or database, {}. If this database is a copy, or the \
+         namespace was renamed, run `idem adopt {namespace} --from {owner}`",
         if subject == OUTBOX {
-            "or let only one of them relay"
+            "or run the relay in only one of them"
         } else {
-            "or each handler its own `consumer`"
+            "or give each handler its own `consumer`"
         }
     );
     Finding::error("owner", what, remedy)
@@ -77,7 +77,8 @@ pub(crate) fn contested(subject: &str, owner: &Owner) -> Option<Finding> {
         consequence(subject)
     );
     let remedy = if subject == OUTBOX {
-        "give all but one their own schema or database, or `relay_elsewhere()`; then name that one with `idem adopt NAMESPACE`"
+        "choose one namespace as the owner, and give the others their own schema or database, or `relay_elsewhere()`. \
+         Then name the owner with `idem adopt NAMESPACE`"
     } else {
         "name the owner with `idem adopt NAMESPACE`, and give the others their own schema or database"
     };
@@ -96,6 +97,6 @@ fn consequence(subject: &str) -> &'static str {
     if subject == OUTBOX {
         "each relay takes the other's events, and sends them to its own broker"
     } else {
-        "each skips as a duplicate what the other has processed, and repeats the other's waiting work"
+        "each skips the messages that the other has processed as duplicates, and repeats the other's waiting work"
     }
 }

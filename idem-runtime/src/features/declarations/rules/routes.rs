@@ -12,8 +12,8 @@ use crate::util::finding::Finding;
 const SHARE_A_KEY: &str = "first deploy a `business_key` that both types share, such as the invoice's id, and then change the \
     route; if nothing is ever sent under both types, accept the change";
 
-const KEEP_SOURCES_APART: &str = "if the sources can tell of the same thing, give the handler a `business_key`, name the \
-    webhook, or give each `Consumer` its own routes with `Service::consume`";
+const KEEP_SOURCES_APART: &str = "if both sources can report the same event, give the handler a `business_key`, name \
+    the webhook, or give each `Consumer` its own routes with `Service::consume`";
 
 /// Finds the handlers that get one type in place of another. A sender may send both types for one event, each with its
 /// own id. The old version would then handle one, and the new version the other.
@@ -45,11 +45,12 @@ pub(crate) fn hazards<'a>(comparison: &Comparison<'a>, findings: &mut Vec<Findin
             );
             let mut waiting = comparison.facts.waiting_types(address);
             if !comparison.is_live(old) && !waiting.any(|(kind, _)| (comparison.program.overlap)(gained, kind)) {
-                let what = format!("{what}, if the two messages have arrived on either side of this deploy");
+                let what =
+                    format!("{what}. That happens if one message arrived before this deploy, and the other after it");
                 findings.push(Finding::warning(
                     "declaration",
                     what,
-                    "look for such a pair, and give the handler a `business_key`",
+                    "check whether an event was sent under both types, and give the handler a `business_key`",
                 ));
                 continue;
             }
@@ -149,7 +150,8 @@ fn further_sources(comparison: &Comparison<'_>, new: &NewDeclaration, address: &
         return None;
     }
     let what = format!(
-        "the handler `{consumer}` now also gets `{}` from {source}; whatever arrives from two sources takes effect twice",
+        "the handler `{consumer}` now also gets `{}` from {source}. An event that arrives from two sources takes \
+         effect twice",
         patterns.join("`, `")
     );
     Some(Finding::warning("declaration", what, KEEP_SOURCES_APART))
