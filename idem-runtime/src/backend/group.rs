@@ -41,6 +41,7 @@ pub struct Hazard {
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) struct Kind {
     pub(crate) name: &'static str,
+    /// The doctor's text. The doctor appends a colon, and the things that the hazard concerns.
     pub(crate) what: &'static str,
     pub(crate) remedy: &'static str,
 }
@@ -48,34 +49,42 @@ pub(crate) struct Kind {
 impl Kind {
     pub(crate) const ISOLATION: Self = Self {
         name: "isolation",
-        what: "deliveries run alone at an isolation level where all members of a group would read the first one's snapshot",
-        remedy: "if the body is correct at that level, give the handler `isolation = \"read committed\"`",
+        what: "`coalesce` has no effect at this isolation level, because deliveries that shared a transaction would \
+            all read the first one's snapshot. This affects",
+        remedy: "give the handler `isolation = \"read committed\"`, if its body is correct at that level",
     };
     pub(crate) const DEFERRED: Self = Self {
         name: "deferred",
-        what: "deliveries run alone where a constraint or trigger can be deferred, since it would see the work of a group's later members",
-        remedy: "make it `NOT DEFERRABLE`, and do not defer it in the body",
+        what: "`coalesce` has no effect where a constraint or trigger can be deferred, because it would also see the \
+            writes of later deliveries in the shared transaction. This affects",
+        remedy: "make the constraint or trigger `NOT DEFERRABLE`, and do not defer it in the body",
     };
     pub(crate) const HISTORY: Self = Self {
         name: "history",
-        what: "deliveries run alone where versions are recorded by the transaction's id or time, which the members of a group would share",
-        remedy: "record them by a sequence, or by the statement's time (`clock_timestamp()` on PostgreSQL)",
+        what: "`coalesce` has no effect where row versions are recorded by the transaction's id or time, because \
+            deliveries in a shared transaction would all get the same one. This affects",
+        remedy: "record the versions with a sequence, or with the statement's time (`clock_timestamp()` on PostgreSQL)",
     };
     pub(crate) const SESSION: Self = Self {
         name: "session",
-        what: "deliveries run alone on a session with a `SET` or `USE` that a hook of the pool may have made for only one caller",
-        remedy: "move it into the connection's options or into the body's transaction; or, if it selects a tenant, name that with `Tenant::on`",
+        what: "`coalesce` has no effect on a session that was changed with `SET` or `USE`, because a pool hook may \
+            have meant that setting for only one caller. This affects",
+        remedy: "move the setting into the connection's options or into the body's transaction; or, if it selects a \
+            tenant, name the tenant with `Tenant::on`",
     };
     pub(crate) const POOL: Self = Self {
         name: "pool",
-        what: "deliveries with `allow_pool` run alone, since a read through a pool would miss the work of a group's earlier members",
+        what: "`coalesce` has no effect together with `allow_pool`, because a read through the pool would miss the \
+            writes of earlier deliveries in the shared transaction. This affects",
         remedy: "read through the transaction, and remove `allow_pool`",
     };
     pub(crate) const LANES: Self = Self {
         name: "lanes",
-        what: "only deliveries with the same value of `coalesce` share a group on this server, which may end another client's transaction \
-               to resolve a deadlock with a group; that can still happen if their bodies lock different rows",
-        remedy: "name the one shared row that the body locks, as in `coalesce = \"event.account_id\"`",
+        what: "on this server, deliveries only share a transaction if they have the same value of `coalesce`. The \
+            server may abort another client's transaction if it deadlocks with a shared one, which can still happen if \
+            the deliveries lock different rows. This affects",
+        remedy: "set `coalesce` to the id of the one shared row that the body locks, as in \
+            `coalesce = \"event.account_id\"`",
     };
 
     /// Creates a hazard of this kind, caused by this table, trigger or setting.

@@ -234,9 +234,10 @@ async fn examine_records<DB: Backend>(
         findings.push(Finding::warning(
             "recorded-window",
             format!(
-                "the window that is set for the consumer `{consumer}` is shorter than the one its handler has recorded"
+                "the retention window that is set for the consumer `{consumer}` is shorter than the one that its \
+                 handler declares in the database"
             ),
-            "remove that window, and declare `retain` on the handler",
+            "remove the shorter window, and set `retain` on the handler instead",
         ));
     }
     #[cfg(feature = "declarations")]
@@ -388,7 +389,7 @@ async fn age<DB: Backend>(
         Err(error) => {
             return findings.push(Finding::warning(
                 "prune-lag",
-                format!("claims past their window cannot be counted: {error}"),
+                format!("the expired claims cannot be counted: {error}"),
                 "investigate the error, then run `idem status`",
             ));
         }
@@ -412,7 +413,8 @@ async fn age<DB: Backend>(
         findings.push(Finding::note(
             "growth",
             format!(
-                "the claims of the consumer `{consumer}` have no window, so they are kept forever and the table grows"
+                "the claims of the consumer `{consumer}` have no window for retention, so they are kept forever and \
+                 the table keeps growing"
             ),
             "set `retain` and `redelivery` on its handler, or give the pruner a window for the consumer; to keep the \
              claims, set `retain = \"forever\"`",

@@ -45,8 +45,9 @@ fn check_key(consumer: &str, key: &str) {
     // The key's other parts may be personal data.
     let key = if hides_keys() { placeholder } else { key };
     let warning = format!(
-        "the consumer `{}` has skipped a message with the key `{}` as a duplicate; if `{placeholder}` stands for a missing \
-         id, all such messages but the first are lost; have the producer give each message its own id, and send these again",
+        "the consumer `{}` has skipped a message with the key `{}` as a duplicate. If `{placeholder}` stands for a \
+         missing id, all such messages but the first are lost. Change the producer to give each message its own id, \
+         and send the skipped messages again",
         consumer.escape_debug(),
         key.escape_debug()
     );

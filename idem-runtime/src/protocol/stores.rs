@@ -164,7 +164,9 @@ pub(crate) struct StoreCollision {
 }
 
 impl StoreCollision {
-    pub(crate) const REMEDY: &str = "give each store its own name, with `idem::Tenant::new(name)?.assign(&pool)?`, or for one delivery with `tenant.on(source)`; one store may stay without. The documentation of `Tenant` says how to name a store that is in use";
+    pub(crate) const REMEDY: &str = "give each schema or database its own tenant name, with \
+        `idem::Tenant::new(name)?.assign(&pool)?`, or for one delivery with `tenant.on(source)`. One of them may stay \
+        unnamed. The documentation of `Tenant` says how to name one that is already in use";
 
     pub(crate) fn what(&self) -> String {
         const SHOWN: usize = 5;
@@ -174,7 +176,9 @@ impl StoreCollision {
         };
         let shown: Vec<&str> = self.stores.iter().take(SHOWN).map(String::as_str).collect();
         format!(
-            "this process serves {} stores {name}: {}{}; messages with the same consumer and key get the same idempotency keys and event ids in each, so providers and receivers drop all but the first",
+            "this process serves {} stores (schemas or databases) {name}: {}{}. Messages with the same consumer and \
+             key get the same idempotency keys and event ids in all of them, so providers and receivers drop all but \
+             the first",
             self.stores.len(),
             shown.join(", "),
             if self.stores.len() > SHOWN { ", …" } else { "" },

@@ -349,8 +349,9 @@ impl fmt::Display for InvalidWindow {
             None => write!(f, "{what}")?,
         }
         if self.is_letters {
-            return f
-                .write_str(" would be discarded before anyone could replay them; give them a window such as `30d`");
+            return f.write_str(
+                " would be dropped before anyone could replay them. Give them a retention window such as `30d`",
+            );
         }
         if self.redelivery.is_zero() {
             return f.write_str(" would not be kept at all, so every redelivery runs again; keep them for longer than the broker may redeliver");

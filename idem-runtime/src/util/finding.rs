@@ -9,8 +9,9 @@ use crate::util::codes::Unfit;
 use crate::util::warn::warn_or_print;
 
 /// What the check `pooler` says about one that answers statements itself, and so may refuse those of other checks.
-pub(crate) const INTERCEPTING_POOLER: &str = "a pooler such as PgDog answers a text that starts with BEGIN itself, so only \
-    the plain attribute on a pool works: attempts are not counted, and workers and services fail";
+pub(crate) const INTERCEPTING_POOLER: &str = "this program connects through a pooler, such as PgDog, that intercepts \
+    queries which start with BEGIN and does not pass them on. Only the plain attribute on a pool works through it: \
+    attempts are not counted, and workers and services fail";
 
 pub(crate) const MIGRATE: &str = "run `idem::migrate(&pool).await?` or `idem migrate`";
 

@@ -58,11 +58,12 @@ impl HandlerSettings {
     /// Warns, once in a process, of each setting that has no effect for this caller.
     pub(crate) fn warn_if_ignored(&self, caller: Caller) {
         if self.has_timeout && caller != Caller::Service {
-            let remedy = "route it with `Service::on`, or bound the call with `tokio::time::timeout`";
+            let remedy = "route the handler with `Service::on`, or wrap the call in `tokio::time::timeout`";
             self.warn("timeout", remedy);
         }
         if self.backoff.is_some() && caller == Caller::Other {
-            let remedy = "route it with `Service::on`, or pass `received.on(&pool)` and follow `received.verdict(..)`";
+            let remedy = "route the handler with `Service::on`, or pass it `received.on(&pool)` and act on the result \
+                of `received.verdict(..)`";
             self.warn("backoff", remedy);
         }
     }

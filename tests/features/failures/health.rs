@@ -214,7 +214,7 @@ async fn p16_the_replayer_is_unhealthy_during_an_outage_or_database_errors() {
     });
     let monitor = worker.monitor();
     beside(worker.run(), async {
-        stalls(&monitor, "of `billing` is still marked: the provider is down").await;
+        stalls(&monitor, "of `billing` is still marked for replay: the provider is down").await;
         world
             .run("UPDATE idem_leases SET owner = 1, token = token + 1, ends_at = 99999999999999")
             .await;

@@ -19,7 +19,7 @@ async fn gets_past(world: &World, relay: Relay<Db, Broker>, count: u32, answer: 
     let relay = start(relay.stall_after(SHORT));
     world.broker.receives("a1").await;
     relay
-        .stalls("for the topic `broken` is not sent: the broker is unavailable")
+        .stalls("for the topic `broken` has not been sent: the broker is unavailable")
         .await;
     assert_eq!(world.rows("idem_outbox_blocks WHERE attempts > 0").await, 0);
 }
@@ -214,7 +214,7 @@ async fn p16_a_standby_relay_is_unhealthy_while_the_lease_holder_leaves_events_u
     standby.is_healthy().await;
     let before = SystemTime::now();
     world.publish("a1").await;
-    assert!(standby.stalls("leased by another relay").await.since >= before);
+    assert!(standby.stalls("another relay is responsible for its key").await.since >= before);
     world.run("UPDATE idem_leases SET ends_at = 0").await;
     world.empties().await;
     standby.is_healthy().await;

@@ -77,10 +77,18 @@ impl std::fmt::Display for Pruned {
             write!(f, "; {claims} cannot be removed: {refusal}")?;
         }
         if !self.without_window.is_empty() {
-            write!(f, "; without a window: {}", self.without_window.join(", "))?;
+            write!(
+                f,
+                "; no retention window is set for: {}",
+                self.without_window.join(", ")
+            )?;
         }
         if !self.below_record.is_empty() {
-            write!(f, "; shorter than recorded: {}", self.below_record.join(", "))?;
+            write!(
+                f,
+                "; the window is shorter than the recorded one for: {}",
+                self.below_record.join(", ")
+            )?;
         }
         Ok(())
     }

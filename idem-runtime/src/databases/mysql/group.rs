@@ -24,14 +24,16 @@ use crate::databases::mysql::query::{constant, next_nonce, query};
 
 const ENGINE: Kind = Kind {
     name: "engine",
-    what: "deliveries run alone beside a table without transactions, which a group that is rolled back would write twice",
+    what: "`coalesce` has no effect while a table does not support transactions, because a shared transaction that is \
+        rolled back and repeated would write to that table twice. This affects",
     remedy: "`ALTER TABLE … ENGINE = InnoDB`",
 };
 
 const CLUSTER: Kind = Kind {
     name: "cluster",
-    what: "deliveries run alone on Galera, which refuses the XA transaction of a group",
-    remedy: "use `each` for batches",
+    what: "`coalesce` has no effect on Galera, which does not support the XA transaction that deliveries would share. \
+        Detected by",
+    remedy: "process messages in batches with `each`",
 };
 
 /// The state of the XA transaction that a group of deliveries shares (`coalesce`).

@@ -167,8 +167,11 @@ async fn engines(conn: &mut MySqlConnection, findings: &mut Vec<Finding>) -> sql
     }
     findings.push(Finding::warning(
         "engines",
-        format!("tables of this database do not support transactions: {shown}; what a handler writes there stays when its delivery fails, and the redelivery writes it again"),
-        format!("for those that handlers write to: {}", alter.join(" and ")),
+        format!(
+            "these tables do not support transactions: {shown}. If a handler writes to one and then fails, the write \
+             is not rolled back, and the redelivery writes it again"
+        ),
+        format!("convert the tables that handlers write to: {}", alter.join(" and ")),
     ));
     Ok(())
 }
@@ -181,7 +184,8 @@ async fn session(conn: &mut MySqlConnection, findings: &mut Vec<Finding>) -> sql
     if row.try_get::<i64, _>(6)? > 1 {
         findings.push(Finding::error(
             "clock",
-            "the session's clock is not the server's (`SET timestamp`): its claims get the wrong time, and are pruned too early or too late",
+            "`SET timestamp` has changed this session's clock. Its claims get the wrong time, so they are pruned too \
+             early or too late",
             "`SET timestamp = DEFAULT`",
         ));
     }
@@ -198,7 +202,8 @@ async fn session(conn: &mut MySqlConnection, findings: &mut Vec<Finding>) -> sql
     if autocommit != 1 {
         findings.push(Finding::error(
             "isolation",
-            "`autocommit` is 0: a transaction is always open, so the end of one that contains deliveries goes unnoticed",
+            "`autocommit` is 0, so a transaction is always open. That keeps idem from noticing when a transaction with \
+             deliveries in it ends early",
             "`SET autocommit = 1`, and leave it on",
         ));
     }
@@ -231,7 +236,7 @@ async fn session(conn: &mut MySqlConnection, findings: &mut Vec<Finding>) -> sql
     if log_bin != 0 && binlog_format.eq_ignore_ascii_case("STATEMENT") {
         findings.push(Finding::warning(
             "pruner",
-            "`binlog_format` is STATEMENT, with which the server refuses the pruner's transactions (READ COMMITTED)",
+            "`binlog_format` is STATEMENT, so the server refuses the pruner's transactions, which use READ COMMITTED",
             "`SET GLOBAL binlog_format = 'ROW'` (or MIXED), and the same in the server's configuration; then reconnect",
         ));
     }

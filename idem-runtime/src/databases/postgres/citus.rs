@@ -61,8 +61,10 @@ fn finding(name: &str, place: &str) -> Finding {
         ),
         _ => Finding::error(
             "two-phase",
-            format!("`{name}` lacks the trigger `idem_two_phase`, so Citus commits a write to one shard before it commits this table: after a crash in between, a message is applied twice or its events are lost"),
-            format!("{MIGRATE} as the table's owner, with all nodes up; or run `idem::sql::POSTGRES_CITUS`, whose error says why that fails"),
+            format!("`{name}` lacks the trigger `idem_two_phase`, so Citus commits a write to a shard before it \
+                commits this table. If a crash comes in between, a message is applied twice or its events are lost"),
+            format!("{MIGRATE} as the table's owner, while all nodes are up; or run `idem::sql::POSTGRES_CITUS`, which \
+                shows the error if the trigger cannot be created"),
         ),
     }
 }

@@ -21,19 +21,22 @@ use crate::databases::postgres::tx_state::GroupState;
 
 const TEMPORARY: Kind = Kind {
     name: "temporary",
-    what: "deliveries run alone if they use a temporary table, whose rows the members of a group would share",
+    what: "`coalesce` has no effect for deliveries that use a temporary table, because in a shared transaction they \
+        would see each other's rows. This affects",
     remedy: "drop the table at the end of the body, or use a `WITH` query",
 };
 
 const SHARED: Kind = Kind {
     name: "shared",
-    what: "in a trigger, the members of a group get the same `now()`, and their identical notifications are sent only once",
+    what: "with `coalesce`, triggers see the same `now()` for all deliveries in a shared transaction, and identical \
+        notifications from them are sent only once. This affects",
     remedy: "if that matters, use `clock_timestamp()`, and give each notification its own payload",
 };
 
 const DEADLOCKS: Kind = Kind {
     name: "deadlocks",
-    what: "a group may hold its locks for so long that the server ends another client's transaction to resolve a deadlock with it",
+    what: "with `coalesce`, a shared transaction may hold its locks for so long that the server aborts another \
+        client's transaction to resolve a deadlock. The relevant setting is",
     remedy: "keep `set_turn_limit` below a fifth of the server's setting",
 };
 

@@ -91,8 +91,11 @@ impl Inspect for Postgres {
         if has_table && scalar(conn, ARE_RANDOM, &[]).await? {
             findings.push(Finding::note(
                 "random-keys",
-                "most keys are random UUIDs: in a large table nearly every claim then changes another page of the index, and writes that whole page to the WAL (measured with 50 million claims: 7,591 bytes per message instead of 416)",
-                "let producers give new messages time-ordered ids (UUIDv7 or ULID); this note disappears once the old claims are pruned",
+                "most keys are random UUIDs. In a large table, nearly every claim then changes a different page of the \
+                 index, and writes that whole page to the WAL. With 50 million claims, that took 7,591 bytes per \
+                 message instead of 416",
+                "use time-ordered ids (UUIDv7 or ULID) for new messages. This note disappears once the old claims are \
+                 pruned",
             ));
         }
         if let Some((tables, roles)) = web_roles::exposed(conn).await? {

@@ -72,8 +72,8 @@ pub(super) async fn examine(pool: &PgPool) -> Option<Finding> {
         Ok(seen) if !seen.is_pooled() => None,
         Ok(seen) if seen.has_failed => Some(Finding::warning(
             "pooler",
-            "there is a pooler in transaction mode between this program and the server, and prepared statements have \
-             failed a test through it: handlers may run each other's statements, which loses and duplicates messages",
+            "this program connects through a pooler in transaction mode, and a test showed that prepared statements do \
+             not work through it. Handlers may run each other's statements, which loses and duplicates messages",
             "set pgbouncer's `max_prepared_statements` (1.21 or later); or run unprepared, with `statement-cache-capacity=0` in the URL (sqlx 0.9.1 or later); or connect to the server directly",
         )),
         // This is only a note, because a plain delivery works.
@@ -84,8 +84,10 @@ pub(super) async fn examine(pool: &PgPool) -> Option<Finding> {
         )),
         Ok(_) => Some(Finding::note(
             "pooler",
-            "each transaction may get another session from a pooler; this pool's statements work through it",
-            "use `SET LOCAL` and locks that end with their transaction; outside a transaction, avoid queries that are not kept prepared",
+            "this program connects through a pooler, so each transaction may get a different session. The pool's \
+             statements work through it",
+            "use `SET LOCAL`, and only take locks that end with their transaction. Outside a transaction, avoid \
+             queries that are not kept prepared",
         )),
     }
 }

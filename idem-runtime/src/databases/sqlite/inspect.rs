@@ -138,9 +138,9 @@ impl Inspect for Sqlite {
         Ok(Some(Finding::warning(
             "columns",
             format!(
-                "`processed_at` cannot be read as a date and time in {claims} of the claims: they are never pruned"
+                "`processed_at` cannot be read as a date and time in {claims} of the claims, so they are never pruned"
             ),
-            format!("start their windows now: `UPDATE processed_messages SET processed_at = {NOW} WHERE {UNREADABLE}`"),
+            format!("set their time to now: `UPDATE processed_messages SET processed_at = {NOW} WHERE {UNREADABLE}`"),
         )))
     }
 }
@@ -232,7 +232,12 @@ async fn other_columns(
                     let default = if default.is_empty() { "missing" } else { default };
                     findings.push(Finding::warning(
                         "columns",
-                        format!("the default of `processed_at` is {default}, not the date and time in UTC: rows that another program, or an older version of this one, has inserted have unreliable times; the pruner never removes those that it cannot read, and allows twelve more hours for local time"),
+                        format!(
+                            "the default of `processed_at` is {default}, not the date and time in UTC. Claims from \
+                             another program, or from an older version of this one, may therefore have wrong times. \
+                             The pruner never removes a claim whose time it cannot read, and waits twelve more hours \
+                             in case a time is local"
+                        ),
                         ANEW.as_str(),
                     ));
                 }

@@ -54,8 +54,9 @@ impl Count {
 fn warn_of_uncounted_attempts() {
     static WARNED: Once = Once::new();
     WARNED.call_once(|| {
-        let remedy = "a pooler such as PgDog has dropped the statements that follow BEGIN in one text, so a failing message \
-            never becomes a dead letter; connect this pool to the server, or through pgbouncer";
+        let remedy = "a pooler such as PgDog dropped the statements that were sent in one query with BEGIN, so a \
+            failing message never becomes a dead letter. Connect this pool to the server directly, or through \
+            pgbouncer";
         warn_or_print!(format!("attempts are not counted: {remedy}"); remedy, "attempts are not counted");
     });
 }

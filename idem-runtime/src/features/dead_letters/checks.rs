@@ -67,11 +67,12 @@ impl<DB: Backend> Letters<'_, DB> {
             Finding::warning(
                 "letter-window",
                 format!(
-                    "{letters} that should have been discarded over a day ago (window {})",
+                    "{letters} that should have been dropped over a day ago (window {})",
                     Retain::For(window)
                 ),
-                "run an `idem::Pruner` in one of your programs; or, if one is running, check its errors, and look for \
-                 an unsettled effect of the message or, under `gapless`, a missing earlier version",
+                "run an `idem::Pruner` in one of your programs; or, if one is running, check its errors. A dead letter \
+                 is also kept while its message has an unsettled effect or, under `gapless`, while an earlier version \
+                 is missing",
             )
         }))
     }
@@ -100,10 +101,11 @@ impl<DB: Backend> Letters<'_, DB> {
             Finding::warning(
                 "letter-replay",
                 format!(
-                    "{letters} marked for replay, but no worker has tried any in the last minute; marked dead \
-                    letters never expire"
+                    "{letters} marked for replay, but no replayer has tried any in the last minute. Marked dead \
+                     letters never expire"
                 ),
-                "run `idem::DeadLetters::worker` for this consumer; if the mark is new, wait for the worker's next run",
+                "run `idem::DeadLetters::worker` for this consumer. If they were only just marked, wait for its next \
+                 run",
             )
         }))
     }
@@ -133,11 +135,11 @@ impl<DB: Backend> Letters<'_, DB> {
             Finding::warning(
                 "letter-claim",
                 format!(
-                    "{letters} whose claim was removed or replaced; such a dead letter cannot be replayed, \
-                    because a late copy may have been processed"
+                    "{letters} whose claim was removed or replaced. Such a dead letter cannot be replayed, because a \
+                     late copy of its message may have been processed"
                 ),
-                "check whether the message took effect, send it again if not, and discard the dead letter with `idem \
-                 dead drop`",
+                "check whether the message took effect, and send it again if it did not. Then drop the dead letter \
+                 with `idem dead drop`",
             )
         }))
     }

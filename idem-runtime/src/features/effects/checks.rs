@@ -21,8 +21,12 @@ pub(crate) async fn examine<DB: Backend>(conn: &mut DB::Connection, findings: &m
     for group in groups::<DB>(conn, &unanswered).await? {
         findings.push(Finding::warning(
             "effect-unanswered",
-            format!("{} that got no answer, and that nobody has repeated for two minutes", group.text),
-            "repeat each request, or deliver or replay each message; or check with the provider, and record the outcome with `idem effects settle`",
+            format!(
+                "{} that got no answer from the provider, and had no retry for two minutes",
+                group.text
+            ),
+            "repeat each HTTP request, and deliver or replay each message; or check with the provider, and record the \
+             outcome with `idem effects settle`",
         ));
     }
 
@@ -63,12 +67,13 @@ pub(crate) async fn examine<DB: Backend>(conn: &mut DB::Connection, findings: &m
             findings.push(Finding::warning(
                 "effect-name",
                 format!(
-                    "{} in progress, but none of its handlers has an effect of that name; if it was renamed, these \
-                     messages are refused",
+                    "{} in progress, but none of its handlers has an effect with that name. If the effect was renamed, \
+                     these messages are refused",
                     group.text
                 ),
                 format!(
-                    "give the effect `name = {:?}`; or, if it was removed on purpose or runs through `Delivery::effect`, there is nothing to do",
+                    "give the effect its old name, with `name = {:?}`; or, if it was removed on purpose, or runs \
+                     through `Delivery::effect`, there is nothing to do",
                     group.effect
                 ),
             ));
@@ -87,7 +92,8 @@ pub(crate) fn are_declared() -> bool {
 pub(crate) fn require_durability(findings: &mut [Finding]) {
     for finding in findings.iter_mut().filter(|finding| finding.loses_commits) {
         finding.severity = Severity::Error;
-        finding.what += "; it may also undo the record that an effect has started, which then happens twice";
+        finding.what +=
+            ". A crash may also erase the record that an effect was started, so that the effect happens twice";
     }
 }
 

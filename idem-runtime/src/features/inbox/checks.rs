@@ -48,15 +48,16 @@ pub(crate) fn judge(group: &Group, is_paced: bool) -> Option<Finding> {
     let (what, remedy) = if is_overdue && !is_paced {
         (
             format!("{has}, and one has been due for {}", write(group.overdue)),
-            "run a service with that inbox and handler, and check its health; or drop them with `idem inbox drop`",
+            "run a service with that inbox and handler, and check its health; or drop the messages with `idem inbox \
+             drop`",
         )
     } else if group.oldest > LONG_WAIT {
         (
             format!(
-                "{has}, and one has waited for {}; all claims are kept that much longer",
+                "{has}, and one has waited for {}. While it waits, all claims are kept that much longer",
                 write(group.oldest)
             ),
-            "see why with `idem inbox list`, and fix the cause; or drop them with `idem inbox drop`",
+            "find the cause with `idem inbox list`, and fix it; or drop the messages with `idem inbox drop`",
         )
     } else {
         return None;

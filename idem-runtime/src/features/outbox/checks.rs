@@ -28,10 +28,12 @@ pub(crate) fn age(max_age: Duration, windows: &Windows) -> Option<Finding> {
     Some(Finding::warning(
         "outbox-age",
         format!(
-            "the relay sends events that are up to {max_age} old, but the consumer `{consumer}` keeps claims for only {limit} beyond its redelivery window; an event that is sent again later than that may be applied twice"
+            "the relay sends events that are up to {max_age} old, but the handler `{consumer}` keeps claims for only \
+             {limit} beyond its redelivery window. An event that is sent again later than that may be applied twice"
         ),
         format!(
-            "lower `Relay::max_age` to {limit}; or give the consumer a longer `retain`; or, if it receives none of these events, there is nothing to do"
+            "lower `Relay::max_age` to {limit}; or give the handler a longer `retain`. If it receives none of these \
+             events, there is nothing to do"
         ),
     ))
 }
@@ -105,7 +107,8 @@ fn lag(status: Status) -> Option<Finding> {
         return Some(Finding::warning(
             "outbox-owner",
             format!(
-                "an event has been due for {waited}, and {} of the {RANGES} key ranges have no relay",
+                "an event has been due for {waited} and is still not sent, and {} of the {RANGES} key ranges in the \
+                 outbox have no relay",
                 status.ranges_without_owner
             ),
             "run `Outbox::relay` in one of your programs; or, if one is running, check its errors",
@@ -118,7 +121,8 @@ fn lag(status: Status) -> Option<Finding> {
     Some(Finding::warning(
         "outbox-lag",
         format!(
-            "an event has been due for {waited}, although relays are running; once it is older than their `max_age`, it becomes a dead letter"
+            "an event has been due for {waited} and is still not sent, although relays are running. Once it is older \
+             than their `max_age`, it becomes a dead letter"
         ),
         "find it with `idem outbox list`; if no earlier event blocks its key, check the broker and the relays' \
          errors, or run more relays",
@@ -138,8 +142,8 @@ fn blocks(status: Status, findings: &mut Vec<Finding>) {
                 "the outbox has {}, which no relay will retry; {held}",
                 counted(status.dead, "dead letter")
             ),
-            "fix what `idem outbox list --state dead` shows, and run `idem outbox retry --state dead`; or drop them \
-             with `idem outbox drop --state dead`",
+            "see the errors with `idem outbox list --state dead`, fix them, and run `idem outbox retry --state dead`; \
+             or drop the events with `idem outbox drop --state dead`",
         ));
     }
 

@@ -30,14 +30,14 @@ pub(crate) fn handlers_that_share<'h>(handlers: impl Iterator<Item = &'h Handler
         findings.push(Finding::warning(
             "shared-consumer",
             format!(
-                "the consumer `{consumer}` has {} handlers: {}; once one of them has processed a message, the others \
+                "the consumer `{consumer}` has {} handlers: {}. Once one of them has processed a message, the others \
                  skip it as a duplicate",
                 handlers.len(),
                 places.join(", ")
             ),
-            "give each its own consumer, but mind that a renamed consumer forgets its claims, and would apply a redelivered \
-             message again, so keep this name for the handler that has processed them; if they are meant to share their \
-             messages, add `allow_shared_consumer` to the attribute of each",
+            "give each its own consumer name. Keep this name for the handler that has processed the messages so far, \
+             because a renamed handler loses its claims and would apply a redelivered message again. If they are meant \
+             to share their messages, add `allow_shared_consumer` to the attribute of each",
         ));
     }
 }
@@ -52,13 +52,15 @@ fn handlers_without_window<'h>(
     let what = match handlers.filter(lacks_window).collect::<Vec<_>>()[..] {
         [] => return,
         [handler] => format!(
-            "the handler `{}` ({}:{}) has no window, so the claims of its consumer `{}` are kept forever and the table grows",
+            "the handler `{}` ({}:{}) has no window for retention, so the claims of its consumer `{}` are kept forever \
+             and the table keeps growing",
             handler.name, handler.file, handler.line, handler.consumer
         ),
         ref several => {
             let consumers: BTreeSet<&str> = several.iter().map(|handler| handler.consumer).collect();
             format!(
-                "{} handlers have no window, so the claims of `{}` are kept forever and the table grows",
+                "{} handlers have no window for retention, so the claims of `{}` are kept forever and the table keeps \
+                 growing",
                 several.len(),
                 Vec::from_iter(consumers).join("`, `")
             )
@@ -103,12 +105,14 @@ pub(crate) fn renamed<'h>(
         findings.push(Finding::note(
             "renamed-consumer",
             format!(
-                "the consumer `{}` of the handler `{}` ({}:{}) has no claims, but there are claims of consumers that no handler of this program has: {unknown}; if it is one of these under a new name, it no longer recognises what it has processed, and redeliveries run again",
+                "the consumer `{}` of the handler `{}` ({}:{}) has no claims, but there are claims under names that no \
+                 handler of this program has: {unknown}. If the handler was renamed from one of these, it no longer \
+                 recognises the messages that it has processed, and redeliveries run again",
                 handler.consumer, handler.name, handler.file, handler.line
             ),
-            "if it was renamed, give it its old name, or rename its claims while it takes no deliveries: `UPDATE \
-             processed_messages SET consumer = 'new' WHERE consumer = 'old'`; if the claims belong to another \
-             program, there is nothing to do",
+            "if it was renamed, give it its old name back. Or stop it, and rename its claims: `UPDATE \
+             processed_messages SET consumer = 'new' WHERE consumer = 'old'`. If the claims belong to another program, \
+             there is nothing to do",
         ));
     }
 }
@@ -156,7 +160,7 @@ mod tests {
         assert_eq!(findings.len(), 1, "{findings:?}");
         let what = &findings[0].what;
         assert!(what.contains("`billing-v2` of the handler `bill` (src/bill.rs:7)"));
-        assert!(what.contains("handler of this program has: `billing`;"), "{what}");
+        assert!(what.contains("handler of this program has: `billing`."), "{what}");
         // Nothing is reported if all claims belong to this program's handlers, if there are no claims, or if the
         // handler already has claims under its new name.
         assert_eq!(found(&["mail"]), []);

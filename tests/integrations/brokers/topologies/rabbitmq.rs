@@ -38,7 +38,7 @@ async fn p16_killed_nodes_stall_the_service_only_while_its_queue_has_no_leader()
 
     // The clients have moved to the second node. Now they meet a queue that cannot elect a leader.
     block_in_place(|| nodes[1].kill());
-    let is_stalled = async || monitor.health().to_string().contains("is not sent");
+    let is_stalled = async || monitor.health().to_string().contains("has not been sent");
     until("the relay's stall", is_stalled).await;
     block_in_place(|| nodes[1].restart());
     trial.recovers("the majority was back").await;

@@ -50,9 +50,12 @@ fn gone_machine(settings: &HashMap<String, i64>) -> Option<Finding> {
     Some(Finding::note(
         "lost-machines",
         format!(
-            "a machine that disappears without closing its connections (a power cut, a lost link) keeps its transactions open for up to {minutes} minutes ({shown}; 0 means never, or the operating system's default); until then the messages that it was processing are in flight, and their redeliveries fail with a transient error"
+            "a machine that disappears without closing its connections, as in a power cut, keeps its transactions open \
+             for up to {minutes} minutes ({shown}; 0 means never, or the operating system's default). Until then, its \
+             messages stay locked, and their redeliveries fail with a transient error"
         ),
-        "on MariaDB, `SET GLOBAL tcp_keepalive_time = 30, tcp_keepalive_interval = 10, tcp_keepalive_probes = 3`; or, for the consumers' sessions, a `wait_timeout` that is longer than any pause in a handler",
+        "on MariaDB, run `SET GLOBAL tcp_keepalive_time = 30, tcp_keepalive_interval = 10, tcp_keepalive_probes = 3`; \
+         or give the handlers' sessions a `wait_timeout` that is longer than any pause in a handler",
     ))
 }
 

@@ -28,7 +28,10 @@ pub(super) async fn examine(conn: &mut MySqlConnection, purpose: Purpose) -> sql
     if !is_whole {
         findings.push(Finding::error(
             "outbox-gates",
-            format!("`{TABLE}` or one of its two rows is missing; without the table no event can be published, and without a row the relay's cursor does not advance"),
+            format!(
+                "`{TABLE}` or one of its two rows is missing. Without the table, no event can be published. Without \
+                 one of the rows, the relay cannot advance its position in the outbox"
+            ),
             format!("`{}`", MySql::SYNTAX.tables.before_outbox.trim_end().replace('\n', " ")),
         ));
     }
@@ -46,7 +49,9 @@ async fn servers(conn: &mut MySqlConnection) -> sqlx::Result<Option<Finding>> {
     Ok(Some(Finding::warning(
         "outbox-order",
         format!(
-            "`{}` is {}, so several servers may hand out the outbox's positions: events of one key that are published on different nodes may leave out of order, and in a cluster of several nodes the relay's cursor does not advance, so its reads slow down while an old snapshot is open",
+            "`{}` is {}, so several servers may be numbering the outbox's events. Events with the same key may be sent \
+             out of order if they are published on different nodes. In a cluster of several nodes, the relay also \
+             cannot advance its position, so its reads slow down while an old snapshot is open",
             row.text(0)?,
             row.text(1)?
         ),

@@ -10,8 +10,9 @@ use crate::util::finding::{Finding, MIGRATE};
 
 /// The remedy if another index has the name of the pruner's index. Statements refer to that index by name, so `migrate`
 /// cannot choose another.
-const NAME_IS_TAKEN: &str = "an index on other columns has its name: `ALTER TABLE processed_messages \
-    RENAME INDEX processed_messages_processed_at TO processed_messages_other`, then `idem migrate`";
+const NAME_IS_TAKEN: &str = "an index on other columns already has the name that this index needs. Run `ALTER TABLE \
+    processed_messages RENAME INDEX processed_messages_processed_at TO processed_messages_other`, and then `idem \
+    migrate`";
 
 /// Checks that the primary key has both columns in full, that no other index is unique, and that the pruner's index
 /// exists.

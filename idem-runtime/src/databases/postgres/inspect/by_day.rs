@@ -13,7 +13,8 @@ use crate::registry::handlers;
 use crate::util::finding::Finding;
 use crate::util::finding::table::each;
 
-const CREATE: &str = "let an `idem::Pruner` run, which creates days ahead, or call `idem::retention::Days::new(&pool).create()`, or `idem days create`";
+const CREATE: &str = "run an `idem::Pruner`, which creates the daily partitions in advance. Or create them now, with \
+    `idem::retention::Days::new(&pool).create()` or `idem days create`";
 
 // `pg_get_expr` gets no table, because it would lock each one that the scan passes, also in other schemas.
 const OTHER_PARTITIONS: &str = "SELECT string_agg(quote_ident(relname), ', ') FROM pg_inherits JOIN pg_class ON pg_class.oid = inhrelid \
@@ -31,7 +32,10 @@ pub(super) async fn examine(
             let consumer = handler.consumer;
             findings.push(Finding::error(
                 "days",
-                format!("there is no table `processed_messages_by_day`, and the consumer `{consumer}` has a `time`"),
+                format!(
+                    "there is no table `processed_messages_by_day`, but the handler `{consumer}` needs it because it \
+                     has a `time`"
+                ),
                 CREATE,
             ));
         }
@@ -42,8 +46,13 @@ pub(super) async fn examine(
     if let Some(others) = others {
         findings.push(Finding::error(
             "days",
-            format!("`processed_messages_by_day` has partitions other than its days: {others}; a default one takes messages that should be refused, and keeps days from being dropped"),
-            each(&others, |other| format!("ALTER TABLE processed_messages_by_day DETACH PARTITION {other}")),
+            format!(
+                "`processed_messages_by_day` has partitions other than its daily ones: {others}. A default partition \
+                 accepts messages that should be refused, and keeps old days from being dropped"
+            ),
+            each(&others, |other| {
+                format!("ALTER TABLE processed_messages_by_day DETACH PARTITION {other}")
+            }),
         ));
     }
 
@@ -52,8 +61,8 @@ pub(super) async fn examine(
     if !may_create {
         findings.push(Finding::note(
             "rights",
-            "the user is not allowed to create or drop days of `processed_messages_by_day`, which only its owner can \
-             do",
+            "this user is not allowed to create or drop days (partitions) of `processed_messages_by_day`. Only the \
+             table's owner can do that",
             "let the pruner connect as the owner",
         ));
     }
@@ -67,9 +76,9 @@ pub(super) async fn examine(
             "days",
             format!("the day {} is detached but not yet dropped", day.public.day),
             if day.public.awaits_archive {
-                "the next run of a pruner with an archive continues with it"
+                "the next run of a pruner with an archive will archive and drop it"
             } else {
-                "the next run of the pruner continues with it"
+                "the next run of the pruner will drop it"
             },
         ));
     }
@@ -82,7 +91,7 @@ fn order(gaps: &Gaps, findings: &mut Vec<Finding>) {
     if gaps.has_none {
         findings.push(Finding::error(
             "days",
-            "the table `processed_messages_by_day` has no days, so nothing can be claimed in it",
+            "the table `processed_messages_by_day` has no days (partitions), so it cannot store any claims",
             match gaps.removed.first() {
                 Some(_) => create_again(today),
                 None => CREATE.to_owned(),
@@ -99,7 +108,8 @@ fn order(gaps: &Gaps, findings: &mut Vec<Finding>) {
             format!("days between {first} and {last}")
         };
         let what = format!(
-            "`processed_messages_by_day` no longer has {days}: dropped or detached by hand, or while the database's clock was ahead"
+            "`processed_messages_by_day` no longer has {days}. Either someone dropped or detached partitions by hand, \
+             or they were removed while the database's clock was ahead"
         );
         let remedy = create_again(*first);
         findings.push(if *last >= today {
@@ -121,8 +131,9 @@ fn order(gaps: &Gaps, findings: &mut Vec<Finding>) {
 /// Returns the remedy for days that were removed, beginning with this day.
 fn create_again(from: Day) -> String {
     format!(
-        "`idem days create --again-from {from}`, or `idem::retention::Days::create_again`: a detached day comes back with its claims, and a dropped one empty, so \
-         what was processed on it runs again if it is redelivered"
+        "run `idem days create --again-from {from}`, or call `idem::retention::Days::create_again`. A detached day \
+         comes back with its claims. A dropped day comes back empty, so a message of that day runs again if it is \
+         redelivered"
     )
 }
 
@@ -131,7 +142,8 @@ fn age(days: &[Table], window: Option<Duration>, findings: &mut Vec<Finding>) {
     match window {
         None => findings.push(Finding::warning(
             "growth",
-            "the days of `processed_messages_by_day` have no window, so they are kept forever and the table grows",
+            "the days of `processed_messages_by_day` have no window for retention, so they are kept forever and the \
+             table keeps growing",
             "set `retain` and `redelivery` on the handlers with `time`, or give the pruner a default window",
         )),
         Some(retain) => {
@@ -139,8 +151,13 @@ fn age(days: &[Table], window: Option<Duration>, findings: &mut Vec<Finding>) {
             if let Some(day) = days.first().filter(|day| day.age > late) {
                 findings.push(Finding::warning(
                     "prune-lag",
-                    format!("the day {} is past its window but still there: no pruner drops days, or a consumer with claims in it keeps it", day.public.day),
-                    "run an `idem::Pruner` and look at its `without_window` and its errors; `idem days` lists the days",
+                    format!(
+                        "the day {} is past its window but still there. Either no pruner is dropping days, or a \
+                         handler still needs its claims of that day",
+                        day.public.day
+                    ),
+                    "run an `idem::Pruner`, and check its errors and the `without_window` in its result. `idem days` \
+                     lists the days",
                 ));
             }
         }

@@ -52,12 +52,12 @@ async fn examine_table(
     Ok(Some(Finding::warning(
         "other-schema",
         format!(
-            "`{own}`, which the search path leads to, is empty, but `{other}` has claims; if the path has changed, each \
-             message that is delivered again takes effect twice"
+            "the search path leads to `{own}`, which is empty, but `{other}` has claims. If the search path has \
+             changed, every message that is delivered again takes effect twice"
         ),
         format!(
-            "while no consumer runs, move the claims with `{}`, and give all connections the same search path; or go back \
-             to the earlier path; if the schemas are meant to be separate, there is nothing to do",
+            "stop the handlers, move the claims with `{}`, and give all connections the same search path; or go back \
+             to the earlier search path. If the schemas are meant to be separate, there is nothing to do",
             merge(&other, &own, "greatest")
         ),
     )))

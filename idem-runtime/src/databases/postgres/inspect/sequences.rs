@@ -59,8 +59,8 @@ pub(super) async fn examine(conn: &mut PgConnection, findings: &mut Vec<Finding>
         findings.push(Finding::error(
             "sequence",
             format!(
-                "the sequence `{name}` is behind the rows of `{table}`, as after logical replication, so new rows fail or \
-                 take an earlier row's turn"
+                "the sequence `{name}` is behind the rows of `{table}`, which can happen after logical replication. \
+                 New rows will fail, or will be ordered before older ones"
             ),
             format!("`SELECT setval('{name_as_text}', max({column})) FROM {table}`"),
         ));
@@ -68,8 +68,12 @@ pub(super) async fn examine(conn: &mut PgConnection, findings: &mut Vec<Finding>
     if !unchecked.is_empty() {
         findings.push(Finding::note(
             "unchecked-sequence",
-            "whether the sequences are behind their tables, as after logical replication, was not checked, because this user cannot read them",
-            format!("run the doctor as the service's user, or `GRANT SELECT ON SEQUENCE {} TO` this one", unchecked.join(", ")),
+            "this user cannot read the sequences, so the doctor could not check whether they are behind their tables. \
+             That can happen after logical replication",
+            format!(
+                "run the doctor as the service's user, or run `GRANT SELECT ON SEQUENCE {} TO` with this user's name",
+                unchecked.join(", ")
+            ),
         ));
     }
     Ok(())

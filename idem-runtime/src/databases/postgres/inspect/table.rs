@@ -134,7 +134,8 @@ fn columns(row: &PgRow, name: &str, findings: &mut Vec<Finding>) -> sqlx::Result
     if row.try_get(14)? {
         findings.push(Finding::warning(
             "columns",
-            format!("the default of `processed_at` in `{name}` is the start of the transaction: rows that another program, or an older version of this one, inserts in a long transaction are pruned too early"),
+            format!("the default of `processed_at` in `{name}` is the start of the transaction. If another program, or \
+                an older version of this one, inserts claims in a long transaction, they are pruned too early"),
             format!("{MIGRATE} as the table's owner; or `ALTER TABLE {name} ALTER COLUMN processed_at SET DEFAULT clock_timestamp()`"),
         ));
     }
@@ -186,7 +187,11 @@ fn who_may_write(row: &PgRow, name: &str, findings: &mut Vec<Finding>) -> sqlx::
     } else if row.try_get(4)? {
         findings.push(Finding::warning(
             "row-security",
-            format!("row-level security is on for `{name}`, though not for this user: for others, a claim that a policy hides still makes its message a duplicate, but its fingerprint is not compared, its value is not found, and it is never pruned"),
+            format!(
+                "row-level security is on for `{name}`, though not for this user. For other users, a claim that a \
+                 policy hides still makes its message a duplicate. However, its fingerprint is not compared, its \
+                 stored value is not found, and it is never pruned"
+            ),
             format!("`ALTER TABLE {name} DISABLE ROW LEVEL SECURITY`"),
         ));
     }

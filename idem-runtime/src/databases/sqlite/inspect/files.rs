@@ -24,7 +24,9 @@ async fn journals(conn: &mut SqliteConnection, findings: &mut Vec<Finding>) -> s
         } else if journal == "wal" && name != "main" && has_several_files {
             findings.push(Finding::warning(
                 "durability",
-                format!("the attached database `{name}` is in WAL mode, in which it commits separately from the claims: a crash between the two commits keeps one without the other"),
+                format!("the attached database `{name}` is in WAL mode, so it commits separately from the claims. A \
+                    crash between the two commits keeps a handler's writes without their claim, or the claim without \
+                    the writes"),
                 format!("`PRAGMA main.journal_mode = DELETE` and `PRAGMA {name}.journal_mode = DELETE`; or keep what handlers write in the database of the claims"),
             ));
         }

@@ -198,7 +198,7 @@ fn own_length(member: &[u8]) -> Option<usize> {
 fn damaged() -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
-        "the end of the file is damaged: claims that were written completely can no longer be read; nothing was changed. Move the file away, and \
-         restore it from a copy: the next run begins a new one",
+        "the end of the file is damaged, so some archived claims can no longer be read; nothing was changed. Move the \
+         file away, and restore it from a backup. The next run starts a new file",
     )
 }

@@ -80,7 +80,10 @@ impl RunTally {
             End::Hung(why) => (&mut self.stuck, why.clone()),
             End::Done | End::Failed(_) | End::Early(..) => return,
         };
-        letters.insert(id, format!("dead letter {id} of `{consumer}` is still marked: {why}"));
+        letters.insert(
+            id,
+            format!("dead letter {id} of `{consumer}` is still marked for replay: {why}"),
+        );
     }
 }
 

@@ -161,7 +161,7 @@ impl<'r, DB: Backend> Progress<'r, DB> {
         // Report a stall if that exceeds the tolerance.
         match lanes.outages.longest_refused(&waiting_topics) {
             Some((topic, since, error)) if since.elapsed() >= self.tolerance => {
-                let reason = format!("no event for the topic `{topic}` is sent: {error}");
+                let reason = format!("no event for the topic `{topic}` is getting through: {error}");
                 self.monitor.obstruct(REFUSED, reason, Duration::ZERO);
             }
             _ => self.monitor.clear(REFUSED),
@@ -198,7 +198,10 @@ impl<'r, DB: Backend> Progress<'r, DB> {
         let counts = counts.filter(|(_, count)| *count > 0);
         let mut waits: Vec<String> = counts.map(|(kind, count)| format!("{kind}: {count}")).collect();
         if ranges.is_absent() {
-            waits.push("this relay cannot reach the broker, and leaves its keys to the others for a while".to_owned());
+            waits.push(
+                "this relay cannot reach the broker, so it is leaving its events to the other relays for a while"
+                    .to_owned(),
+            );
         }
 
         // The watermark is the position up to which no more events can commit. Cursors cannot move past it.
@@ -207,8 +210,9 @@ impl<'r, DB: Backend> Progress<'r, DB> {
             .is_some_and(|since| since.elapsed() >= self.tolerance);
         if is_held && !ranges.is_empty() {
             waits.push(
-                "the relay's cursor is held back, by an open transaction that has published or because several \
-                 servers hand out positions; events are still sent, but reading them gets slower"
+                "the relay cannot advance its position in the outbox, because an open transaction has published an \
+                 event, or because several servers are numbering the events. Events are still sent, but reading them \
+                 gets slower"
                     .to_owned(),
             );
         }
@@ -250,7 +254,7 @@ fn reason<DB: Backend>(event: &WatchedEvent, ranges: &Ranges<'_, DB>, lanes: &La
     let error = event.error.clone().or_else(|| lanes.outages.error(&event.topic));
     let cause = error.unwrap_or_else(|| {
         let cause = if ranges.lease_of(event.key_hash).is_none() {
-            "its key is leased by another relay, which is not sending it; check that relay, or stop it"
+            "another relay is responsible for its key, but is not sending it. Check that relay, or stop it"
         } else if lanes.known.contains_key(&event.position) {
             "the broker has not responded"
         } else {
@@ -259,7 +263,7 @@ fn reason<DB: Backend>(event: &WatchedEvent, ranges: &Ranges<'_, DB>, lanes: &La
         cause.to_owned()
     });
     format!(
-        "the event {} for the topic `{}` is not sent: {cause}",
+        "the event {} for the topic `{}` has not been sent: {cause}",
         event.id, event.topic
     )
 }

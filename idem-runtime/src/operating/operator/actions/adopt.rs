@@ -75,16 +75,17 @@ impl AdoptionPlan {
         }
         if !self.shares_outbox_with.is_empty() {
             sentences.push(format!(
-                "The outbox stays shared with {}, so each of them still starts with a warning. To end that, give the \
-                 others `relay_elsewhere()`, and adopt again while they run.",
+                "The outbox stays shared with {}, so each of these namespaces still starts with a warning. To stop the \
+                 warning, call `relay_elsewhere()` in the others, and run `idem adopt` again while they are running.",
                 quoted(&self.shares_outbox_with)
             ));
         }
         if let Some(from) = &self.from {
             sentences.push(format!(
-                "Waiting messages, dead letters and calls may be the original's, so no dead letter stays marked for replay. \
-                 An inbox or a consumer that is named after the namespace starts empty, and leaves the messages of `{from}` \
-                 behind. All others start paused: drop their work, and then run `idem resume`."
+                "Waiting messages, dead letters and calls may belong to the original database, so no dead letter stays \
+                 marked for replay. A source that is named after the namespace starts empty, and does not get the \
+                 messages of `{from}`. All other sources start paused: drop their waiting work, and then run `idem \
+                 resume`."
             ));
             if self.has_outbox {
                 sentences.push(
@@ -192,8 +193,8 @@ impl<DB: Backend> Actions<DB> {
                 .any(|process| tenant_suffix(&process.service, namespace).is_some())
             {
                 let what = format!("a process of `{namespace}` is running on this database");
-                let remedy = "check that this is the copy, and stop that process; in a copy that was just made, try again in \
-                    15 seconds";
+                let remedy = "check that this database is the copy, and stop that process. If the copy was only just \
+                    made, try again in 15 seconds";
                 return Err(ObjectionKind::Conflict.because(what, remedy).into());
             }
         }
@@ -275,8 +276,11 @@ fn plan(stored: &Snapshot, relays: &Relays, namespace: &str, from: Option<&str>)
     let is_confirmed = owners.all(|owner| owner.is_confirmed);
     let from = match (from, &known[..]) {
         (_, []) => {
-            let what = "no namespace has recorded a handler or a relay here";
-            return Err(ObjectionKind::Missing.because(what, "start the service; the first one becomes the owner"));
+            let what = "no service has recorded a handler or a relay in this database, so there is nothing to adopt";
+            return Err(ObjectionKind::Missing.because(
+                what,
+                "start the service. The first namespace that starts becomes the owner",
+            ));
         }
         // If the operator gave no `from` and there is only one other namespace, adopt from that one, but only if it is
         // confirmed as the owner. An unconfirmed owner may be an unrelated service that happened to start first.
@@ -288,12 +292,12 @@ fn plan(stored: &Snapshot, relays: &Relays, namespace: &str, from: Option<&str>)
     let source = from.unwrap_or(namespace);
     if !known.contains(&source) {
         let what = format!(
-            "`{source}` has recorded nothing here; the namespaces are {}",
+            "`{source}` has recorded nothing in this database. The known namespaces are {}",
             listed(&known)
         );
         return Err(ObjectionKind::Missing.because(
             what,
-            "start the service first; or, in a copy of a database, name the original with `--from`",
+            "start the service first; or, if this database is a copy, name the original's namespace with `--from`",
         ));
     }
 

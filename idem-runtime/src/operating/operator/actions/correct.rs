@@ -147,9 +147,10 @@ impl<DB: Backend> Actions<DB> {
             return Err(ObjectionKind::Doubtful.because(what, "fix the payload").into());
         }
         if let Some(other) = self.letter_corrected_to(plan, payload).await? {
-            let what = format!("dead letter {other} had another payload, and has already been corrected to this one");
+            let what =
+                format!("dead letter {other} had another payload, and was already corrected to this same payload");
             return Err(ObjectionKind::Doubtful
-                .because(what, "check that this is the right message")
+                .because(what, "check that this payload belongs to this message")
                 .into());
         }
         Ok(())

@@ -27,8 +27,8 @@ impl ForgetPlan {
         };
         let any = |holds: fn(&Claim) -> bool| self.claims.iter().any(holds);
         let runs_again = format!(
-            "The next delivery of this message to `{consumer}` runs again. Its earlier effects are not undone, and it is not \
-             redelivered: only the broker can do that."
+            "The next delivery of this message to `{consumer}` runs again. What the handler did before is not undone. \
+             This does not redeliver the message: only the broker can do that."
         );
         let business_key = format!(
             "`{consumer}` has business keys. As long as this message's business key has a claim, the message is still a \
@@ -38,7 +38,8 @@ impl ForgetPlan {
             (true, &*runs_again),
             (
                 any(Claim::is_aggregate),
-                "The row holds the version of an aggregate. Without it, any version counts as new, even an older one.",
+                "This claim holds the latest version of an aggregate. Without it, any version counts as new, even an \
+                 older one.",
             ),
             (
                 any(|claim| claim.result.is_some()),

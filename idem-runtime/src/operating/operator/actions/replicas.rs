@@ -31,7 +31,7 @@ impl<DB: Backend> Actions<DB> {
             let handler = handler
                 .map(|name| format!(" with the handler `{name}`"))
                 .unwrap_or_default();
-            let what = format!("no process has reported a consumer `{}`{handler}", address.consumer);
+            let what = format!("no process has reported a source `{}`{handler}", address.consumer);
             return Err(ObjectionKind::Missing.because(what, HANDLER_NAMES).into());
         }
         let upsert = insert_pause::<DB>([address], handler, &self.who, why);

@@ -96,28 +96,28 @@ impl Settlement {
     pub fn consequence(&self, entry: &Entry) -> &'static str {
         match self {
             Self::Done(_) | Self::Replace(_) if entry.is_replaced => {
-                "A newer key has replaced this one, so the handler never gets the result. The effect becomes stranded, \
-                 and its message makes no further call until you have undone it."
+                "The effect has a newer key by now, so the handler never gets this result. The effect becomes \
+                 stranded, and its message does not call the provider again until you have undone the effect."
             }
             Self::Done(_) | Self::Replace(_) if entry.is_for_request => {
                 "The provider is not called again. If the request is repeated, the handler gets your result, in place \
                  of any earlier answer."
             }
             Self::NotDone if entry.is_for_request => {
-                "If the request is repeated, the provider is called again, with a new key. If the earlier call did act, \
-                 or still does, the effect then happens twice."
+                "If the request is repeated, the provider is called again, with a new key. If the earlier call went \
+                 through after all, or goes through later, the effect happens twice."
             }
             Self::Replace(_) => {
-                "The provider is not called again, and the handler gets your result in place of the earlier answer. \
-                 If the dead letter was corrected, this also accepts the call for the new payload."
+                "The provider is not called again, and the handler gets your result instead of the earlier answer. If \
+                 the dead letter's payload was corrected, the existing call also counts for the new payload."
             }
             Self::Done(_) => {
-                "The provider is not called again, and the handler continues with your result. If the call did not \
-                 happen after all, it will not be called again."
+                "The provider is not called again, and the handler continues with your result. If the call did not go \
+                 through after all, the effect never happens."
             }
             Self::NotDone => {
-                "The provider is called again, with a new key. If the earlier request did act, or still does, the \
-                 effect happens twice."
+                "The provider is called again, with a new key. If the earlier call went through after all, or goes \
+                 through later, the effect happens twice."
             }
             Self::Undone => {
                 "This only records that you have undone it, for example by a refund; it undoes nothing itself. If the \
@@ -185,16 +185,17 @@ impl SettlementPlan {
                 "The message's dead letter is marked for replay, unless another of its effects was undone."
             }
             Settlement::Done(_) | Settlement::Replace(_) if self.entry.is_for_request => {
-                "This call was made for an HTTP request, which nobody redelivers, and settling runs no handler. Your \
-                 tables get no record of it until the request is repeated, or another handler claims its business key. \
-                 Meanwhile the effect is stranded."
+                "This call was made for an HTTP request, which is never redelivered, and settling does not run the \
+                 handler. Your tables have no record of the call until the request is repeated, or another handler \
+                 claims its business key. Until then, the effect is listed as stranded."
             }
             Settlement::NotDone if self.entry.is_for_request => {
                 "This call was made for an HTTP request, so nothing more happens unless its client repeats it."
             }
             _ => {
-                "No dead letter is marked, and settling runs no handler. The message continues on its next delivery, or \
-                 when you replay its dead letter. An HTTP request continues only when it is repeated."
+                "No dead letter is marked for replay, and settling does not run the handler. The message continues on \
+                 its next delivery, or when you replay its dead letter. An HTTP request continues only when it is \
+                 repeated."
             }
         };
         vec![settlement.consequence(&self.entry).to_owned(), next.to_owned()]

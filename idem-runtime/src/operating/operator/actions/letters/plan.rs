@@ -136,8 +136,8 @@ impl LetterPlan {
         ];
         let skips_version = |letter: &PlannedLetter| letter.version.is_some() && letter.state != State::Archived;
         if !matches!(self.action, LetterAction::Replay(_)) && self.letters.iter().any(skips_version) {
-            let gapless = "Under `gapless`, only the next version can be skipped, and the dead letters that waited \
-                for it are then replayed.";
+            let gapless = "Under `gapless`, you can only skip the version that is next in line. The dead letters that \
+                were waiting for it are then replayed.";
             sentences.push(gapless.to_owned());
         }
         sentences
@@ -153,8 +153,8 @@ impl LetterPlan {
                 warnings.push(repeats_undone(&ids));
             } else {
                 warnings.push(format!(
-                    "This skips {}, because a replay would repeat an effect that was undone, such as a refunded charge: \
-                     {ids}. To replay such a dead letter anyway, name it alone.",
+                    "This skips {}, because a replay would repeat an effect that was undone, such as a refunded \
+                     charge: {ids}. To replay such a dead letter anyway, select only that one.",
                     counted(self.undone.len() as u64, "dead letter")
                 ));
             }
@@ -162,16 +162,16 @@ impl LetterPlan {
         warnings.extend(self.order_warning());
         if !self.resent.is_empty() {
             warnings.push(format!(
-                "The producer has sent another payload for {}, which may be a correction: {}. That payload never takes \
-                 effect either. To use it, open the dead letter first.",
+                "The producer later sent another payload for {}, which may be a correction: {}. If you continue, that \
+                 payload never takes effect either. To use it, open the dead letter first.",
                 counted(self.resent.len() as u64, "dead letter"),
                 listed(&self.resent)
             ));
         }
         if !self.effects.is_empty() {
             warnings.push(format!(
-                "This does not undo {} that happened, or may have. Check each with its provider, undo it there, and \
-                 settle it.",
+                "This does not undo {} that happened, or may have happened. Check each with its provider, undo it \
+                 there, and then settle it.",
                 counted(self.effects.len() as u64, "effect")
             ));
         }
@@ -234,8 +234,8 @@ pub(crate) fn out_of_order(ids: &[i64]) -> Option<String> {
         return None;
     }
     Some(format!(
-        "This replays {} with an ordering key: {}. Later messages of that key may have been applied, and the replay can \
-         overwrite what they wrote.",
+        "This replays {} with an ordering key: {}. Later messages with the same key may already have been applied, and \
+         the replay can overwrite what they wrote.",
         counted(ids.len() as u64, "dead letter"),
         listed(ids)
     ))
