@@ -220,7 +220,8 @@ impl Letter<'_> {
     /// stored in the database. The error suggests `call`, the builder method that configures such a queue.
     pub(crate) fn without_route(self, call: &str) -> Result<(), Error> {
         self.require_stored(&format!(
-            "a dead letter is too large for the table, and is held; call `{call}`"
+            "a dead letter is too large for the table, so its message is held. Call `{call}` to store it at the broker \
+             instead"
         ))
     }
 

@@ -51,7 +51,7 @@ impl AsyncRead for Socket {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
         self.cut.reader.register(context.waker());
         if self.cut.is_done.load(SeqCst) {
-            let error = io::Error::new(io::ErrorKind::ConnectionAborted, "idem has given the connection up");
+            let error = io::Error::new(io::ErrorKind::ConnectionAborted, "idem has closed the connection");
             return Poll::Ready(Err(error));
         }
         self.reader.as_mut().poll_read(context, buffer)

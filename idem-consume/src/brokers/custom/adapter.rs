@@ -238,7 +238,10 @@ impl<S: Session> Settle for AckHandle<S> {
             if forwarded.map_err(Error::cannot("forward a dead letter"))? {
                 return Ok(());
             }
-            letter.require_stored("a dead letter is too large for the table, and is held; implement `Session::forward`")
+            letter.require_stored(
+                "a dead letter is too large for the table, so its message is held. Implement `Session::forward` to \
+                 store it at the broker instead",
+            )
         })
     }
 }

@@ -114,8 +114,8 @@ impl Settle for AckHandle {
 async fn produce(common: &Common, key: Option<&[u8]>, letter: Letter<'_>) -> Result<(), Error> {
     // Without a topic for dead letters, succeed only if the letter is stored in the database.
     let Some((producer, topic)) = &common.dead_letters else {
-        let error = "a dead letter is too large for the table, and stops its partition; \
-                     name a topic for it with `copy_dead_letters`";
+        let error = "a dead letter is too large for the table, so it blocks its partition. Call `copy_dead_letters` \
+            with a topic that can take it";
         return letter.require_stored(error);
     };
 

@@ -51,8 +51,8 @@ fn difference(settings: &Settings, metadata: &Metadata) -> Option<Finding> {
          with {}",
         settings.topic, found.partitions, found.replicas
     );
-    let remedy = "give `declare` the topic's numbers; or change the topic, and let its consumers catch up before \
-                  you add partitions, since keys then move";
+    let remedy = "pass the topic's numbers to `declare`, or change the topic. Before you add partitions, let the \
+        consumers catch up, because keys then move to other partitions";
     Some(Finding::warning("broker", what, remedy))
 }
 
@@ -62,7 +62,8 @@ async fn retention(admin: &Admin) -> Result<RedeliveryInfo, Error> {
     let Some(client) = admin.client()? else {
         return Ok(RedeliveryInfo::unknown(
             format!("with `oauth`, the client cannot read the retention of the topic `{topic}`"),
-            "check yourself that handlers keep their claims for longer than `retention.ms` plus `segment.ms`",
+            "check by hand that the handlers keep their claims for longer than the topic's `retention.ms` plus \
+             `segment.ms`",
         ));
     };
     let resource = ResourceSpecifier::Topic(topic);

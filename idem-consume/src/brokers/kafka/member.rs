@@ -297,8 +297,9 @@ impl Member {
         let mut behind_transaction = None;
         for (number, partition) in &*self.state.partitions() {
             if partition.is_blocked(self.stall_after) {
-                behind_record
-                    .get_or_insert_with(|| format!("partition {number} waits behind a record that is not settled"));
+                behind_record.get_or_insert_with(|| {
+                    format!("partition {number} is blocked by a record whose processing has not finished")
+                });
             }
             // Report a partition that is stuck behind a producer's open transaction. Skip a paused partition: it is not
             // fetched, so what we know of its offsets is out of date.
@@ -307,8 +308,8 @@ impl Member {
             {
                 behind_transaction.get_or_insert_with(|| {
                     format!(
-                        "partition {number} waits behind a transaction that a producer has left open at offset \
-                         {offset}; restart that producer, or wait for its `transaction.timeout.ms`"
+                        "partition {number} is blocked by a transaction that a producer has left open at offset \
+                         {offset}. Restart that producer, or wait for its `transaction.timeout.ms` to pass"
                     )
                 });
             }
@@ -400,7 +401,8 @@ impl Member {
     fn start_joining(&self) {
         if self.settings.is_classic() {
             let reason = format!(
-                "{NOT_JOINED}, and receives nothing; a rebalance waits up to {} for a member that has died",
+                "{NOT_JOINED}, so it receives nothing. If a member of the group has died, a rebalance waits up to {} \
+                 for it",
                 write(self.settings.session_timeout())
             );
             self.state
@@ -485,7 +487,7 @@ fn note_error(state: &MemberState, context: &Context, error: KafkaError) {
         Some(Code::InvalidSessionTimeout) => "set a `session.timeout.ms` within the broker's limits",
         Some(Code::Authentication) => "check its credentials",
         Some(Code::NotImplemented | Code::UnsupportedCompressionType) => {
-            "link a librdkafka that has the records' compression codec"
+            "use a build of librdkafka that supports the records' compression codec"
         }
         Some(Code::BadCompression | Code::BadMessage | Code::InvalidMessage) => {
             "a batch of records is corrupt; move the group's offset past it"
@@ -506,8 +508,8 @@ fn note_warning(state: &MemberState, facility: &str, message: &str) {
     let is_asking_again = message.contains("failed to query logical offset");
     if facility == "OFFSET" && message.contains("offset reset") && !is_asking_again {
         state.common.status.report_loss(format!(
-            "records were deleted before they were read, by retention or with their topic ({message}); have the \
-             producers send them again, and keep records for longer than this consumer may lag"
+            "records were deleted before they were read, either by retention or together with their topic ({message}). \
+             Send them again from the producers, and raise the retention above the longest lag that you expect"
         ));
     }
 }

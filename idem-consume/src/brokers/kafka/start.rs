@@ -142,8 +142,8 @@ impl Start {
     fn report_expiry(&self, partitions: &[i32], status: &Status) {
         let partitions: Vec<String> = partitions.iter().map(|number| format!("partition {number}")).collect();
         status.report_loss(format!(
-            "Kafka no longer has the group's offset for {} of the topic `{}`, and `auto.offset.reset = latest` skips any \
-             records that were not read; have the producers send those again, or move the group's offset back",
+            "Kafka no longer has the group's offset for {} of the topic `{}`, so `auto.offset.reset = latest` skips \
+             any unread records. Send those again from the producers, or move the group's offset back",
             partitions.join(", "),
             self.topic
         ));

@@ -76,8 +76,8 @@ impl MemberState {
     /// Reports a partition whose offsets have gone back.
     pub(super) fn report_rewind(&self, partition: i32, from: i64, to: i64) {
         self.common.status.report_loss(format!(
-            "partition {partition} of the topic `{}` has gone back from offset {from} to {to}: the topic was deleted \
-             and created again, or its log was truncated; have the producers send again what was not read",
+            "partition {partition} of the topic `{}` has gone back from offset {from} to {to}. Either the topic was \
+             deleted and created again, or its log was truncated. Send the unread records again from the producers",
             self.topic
         ));
     }

@@ -139,7 +139,7 @@ impl Acks {
     async fn own_consumer(&self) -> Result<Info, Error> {
         let info = self.watch.topology.durable(&self.watch.context).await?.info;
         if SystemTime::from(info.created) != self.created {
-            let why = "the consumer has been created again, so they count for nothing";
+            let why = "the NATS consumer has been created again, so their acknowledgements are no longer valid";
             return Err(Error::cannot("settle the earlier deliveries")(why));
         }
         Ok(info)
@@ -153,7 +153,7 @@ impl Acks {
             // only when it holds as many messages as the server counts as pending. Acknowledging one of them here would
             // lower that count, so it would start with one message missing.
             if self.has_heartbeat && self.watch.history().ledger.taken_back > Some(self.opened) {
-                let why = "a new connection has taken them back, and will find them to be duplicates";
+                let why = "a new connection has asked for them again, and will skip them as duplicates";
                 return Err(Error::cannot("settle the earlier deliveries")(why));
             }
         }

@@ -159,7 +159,8 @@ impl Source for StreamReader {
         while let Some(Some(advisory)) = self.advisories.next().now_or_never() {
             let advisory: Value = serde_json::from_slice(&advisory.payload).unwrap_or_default();
             let action = format!("get message {} of the stream again", advisory["stream_seq"]);
-            let why = "it has exceeded `MaxDeliver` and has no dead letter; publish it again, and remove that limit";
+            let why = "it has exceeded `MaxDeliver`, so NATS gave up on it, and there is no dead letter. Publish it \
+                again, and remove that limit";
             intake.options().status.report_loss(format!("cannot {action}: {why}"));
             intake.options().status.report(&Error::cannot(action)(why));
             self.watch.history().ledger.forget(advisory["stream_seq"].as_u64());
@@ -303,7 +304,7 @@ impl StreamReader {
     /// Converts a NATS message to an `Incoming`, and returns it with its stream sequence. With an order, this fails if
     /// a delivery was skipped.
     fn read(&mut self, message: Message, intake: &Intake<Acks>) -> Result<(u64, Incoming), Error> {
-        const ACTION: &str = "read a message's place in its stream";
+        const ACTION: &str = "read a message's sequence number";
         let context = self.watch.context.clone();
         let message = jetstream::Message { message, context };
         let info = message.info().map_err(Error::cannot(ACTION))?;

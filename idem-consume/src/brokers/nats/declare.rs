@@ -74,8 +74,11 @@ impl Topology {
         ];
         for (kind, setting, declared) in differences {
             status.warn(declared.map(|declared| {
-                let what = format!("a `{setting}` of {declared} is declared, but the existing {kind} keeps its own");
-                let remedy = format!("change it with `nats {kind} edit`, or declare the value that it has");
+                let what = format!(
+                    "a `{setting}` of {declared} is declared, but the existing {kind} has a different value, and keeps \
+                     it"
+                );
+                let remedy = format!("change the setting with `nats {kind} edit`, or declare the existing value");
                 Finding::warning("broker", what, &remedy)
             }));
         }
@@ -113,10 +116,12 @@ impl Topology {
         }
 
         let what = format!(
-            "the stream `{name}` has {has} of {wanted} replicas, so losing a server can stop it or lose messages"
+            "the stream `{name}` has {has} of {wanted} replicas, so losing a server can stop the stream or lose \
+             messages"
         );
         let remedy = format!(
-            "on {wanted} servers, run `nats stream edit {name} --replicas {wanted}`; or call `replicas({has})`"
+            "once you have {wanted} servers, run `nats stream edit {name} --replicas {wanted}`; or call \
+             `replicas({has})` to accept the risk"
         );
         Some(Finding::warning("loss", what, &remedy))
     }
@@ -154,7 +159,7 @@ impl Topology {
                 && let Err(error) = add_subject(context, &name, &subject).await
             {
                 let what = format!("`{subject}` is declared, but cannot be added to the stream `{name}`: {error}");
-                let remedy = "add it with `nats stream edit`; no other stream may have it";
+                let remedy = "add the subject with `nats stream edit`, and make sure that no other stream has it";
                 status.warn(Some(Finding::warning("broker", what, remedy)));
             }
         }

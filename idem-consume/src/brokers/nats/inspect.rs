@@ -56,8 +56,8 @@ pub(super) async fn examine(topology: &Topology) -> Result<RedeliveryInfo, Error
             |age| format!("a `MaxAge` of {}", write(age)),
         ),
         to_limit_age: Some(
-            "limit the age of messages to the handler's `redelivery`: with `Stream::max_age` if `declare` is yet to \
-             create the stream, and otherwise with `nats stream edit --max-age`",
+            "limit the age of messages to the handler's `redelivery`. Use `Stream::max_age` if `declare` has not \
+             created the stream yet, and `nats stream edit --max-age` if it exists",
         ),
         // `MaxDeliver` includes the first delivery, and this field counts only redeliveries.
         delivery_limit: max_deliver(&consumer).map(|deliveries| deliveries - 1),
@@ -76,8 +76,10 @@ fn check_settings(stream: &stream::Config, consumer: &consumer::Config, is_missi
     let checks = [
         (
             discards,
-            "at its limit of messages or bytes, the stream drops the oldest ones, even if they are unacknowledged",
-            "set `Discard` to new, and `DiscardNewPerSubject` for a limit per subject; or limit only `MaxAge`",
+            "when the stream reaches its limit of messages or bytes, it drops the oldest messages, even if they are \
+             unacknowledged",
+            "set `Discard` to new, and also set `DiscardNewPerSubject` if there is a limit per subject; or remove all \
+             limits except `MaxAge`",
         ),
         (
             stream.storage == StorageType::Memory,

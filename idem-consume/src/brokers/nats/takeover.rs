@@ -135,7 +135,7 @@ impl Collection {
 /// Returns the error that ends an ordered consumer's connection when earlier messages are missing.
 pub(super) fn out_of_order() -> Error {
     Error::cannot("keep the order")(
-        "earlier messages are with another process or were lost on the way, so this one waits for them; \
-         with an order, run one process for each durable consumer",
+        "another process has earlier messages, or they were lost on the way, so this process is waiting for them. If \
+         messages are ordered, run only one process for each durable consumer",
     )
 }

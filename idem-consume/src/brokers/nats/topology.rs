@@ -102,7 +102,8 @@ impl Topology {
             _ => return Ok(Some(Durable { info, filters })),
         };
         Err(Error::Settings(format!(
-            "the consumer `{durable}` {fault}; create a pull consumer for whole messages, with `AckPolicy` explicit"
+            "the NATS consumer `{durable}` {fault}. Create a pull consumer that delivers whole messages, with \
+             `AckPolicy` explicit"
         )))
     }
 

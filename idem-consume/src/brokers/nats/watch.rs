@@ -164,8 +164,8 @@ impl Watch {
         if history.stream.is_some_and(is_new) {
             *history = History::default();
             self.status.report_loss(format!(
-                "the stream `{}` was created again or has lost its newest messages; publish those again that had \
-                 not been handled",
+                "the stream `{}` was created again or has lost its newest messages. Publish the messages again that \
+                 were not processed",
                 self.topology.stream
             ));
         }
@@ -308,15 +308,18 @@ impl Watch {
                  with valid headers, and delete it with `nats stream rmm {stream} {sequence}`"
             )),
             (None, SUSPICIOUS..) => Some(format!(
-                "the connection keeps dropping, perhaps because of malformed headers in the first message after \
-                 sequence {floor}; allow `$JS.API.STREAM.MSG.GET.{stream}` so that the message can be identified"
+                "the connection keeps dropping, perhaps because the first message after sequence {floor} has malformed \
+                 headers. Allow this user `$JS.API.STREAM.MSG.GET.{stream}`, so that idem can identify the message"
             )),
             (None, _) if history.incomplete.is_some_and(|since| since.elapsed() >= self.patience) => Some(format!(
-                "the order waits for pending messages of the stream `{stream}`, which the server has not delivered \
-                 again; if that outlasts `AckWait`, {UNSTICK}"
+                "ordered delivery is waiting for pending messages of the stream `{stream}`, which the server has not \
+                 redelivered. If that takes longer than `AckWait`, {UNSTICK}"
             )),
             (None, _) => history.withheld.map(|sequence| {
-                format!("message {sequence} of the stream `{stream}` is due, but is not delivered again; {UNSTICK}")
+                format!(
+                    "message {sequence} of the stream `{stream}` is due, but the server is not redelivering it; \
+                     {UNSTICK}"
+                )
             }),
         };
 

@@ -130,13 +130,13 @@ async fn prepare(
     let was_cancelled = history.was_cancelled.swap(false, Relaxed) && topology.declares;
     if (was_cancelled || is_missing(&found)) && history.has_seen_queue.swap(false, Relaxed) {
         options.status.report_loss(format!(
-            "the queue `{name}` was deleted or is on a node that is down; have the messages sent again that it held, \
-             or that were published without it"
+            "the queue `{name}` was deleted or is on a node that is down. Send the messages again that were in it, or \
+             that were published while it was gone"
         ));
         if topology.declares && topology.bindings.is_empty() {
             history.set_unbound(Some(options.status.impair(format!(
-                "the queue `{name}` was deleted with its bindings, and no message has reached the new one; bind it \
-                 again, or call `bind(…)`"
+                "the queue `{name}` was deleted with its bindings, and no message has arrived since it was created \
+                 again. Bind it to its exchange again, or call `bind(…)`"
             ))));
         }
     }

@@ -50,8 +50,8 @@ pub(super) async fn examine(topology: &Topology) -> Result<RedeliveryInfo, Error
 fn stated(topology: &Topology) -> RedeliveryInfo {
     let mut with_order = Vec::new();
     if !topology.is_single {
-        let what = "the queue has no single active consumer, so later messages overtake those of another process, and \
-                    those of a lost connection that the broker has not noticed yet";
+        let what = "the queue has no single active consumer, so messages can run out of order. Later ones can overtake \
+            those that another process holds, or that went to a lost connection which the broker has not noticed yet";
         let remedy = "use a queue with `single_active_consumer()`";
         with_order.push(Finding::new(Severity::Warning, "order", what, remedy));
     }
@@ -63,7 +63,7 @@ fn stated(topology: &Topology) -> RedeliveryInfo {
             || "the queue has no TTL".to_owned(),
             |ttl| format!("a TTL of {}, which starts again after each delayed attempt", write(ttl)),
         ),
-        to_limit_age: Some("give the queue a TTL, and state it with `Queue::ttl`"),
+        to_limit_age: Some("give the queue a TTL, and pass the same value to `Queue::ttl`"),
         delivery_limit: Some(topology.delivery_limit()),
         with_order,
         ..RedeliveryInfo::default()
@@ -74,16 +74,16 @@ fn stated(topology: &Topology) -> RedeliveryInfo {
 async fn unconfirmed(topology: &Topology, connection: &Connection, error: &Error) -> Result<RedeliveryInfo, Error> {
     topology.refuse_stream(connection).await?;
     let what = format!("the broker does not confirm the queue's arguments: {}", describe(error));
-    let remedy = "state them with `ttl`, `delivery_limit` and `single_active_consumer`; \
-                  or compare the queue's TTL and delivery limit with the handler yourself";
+    let remedy = "describe the queue with `ttl`, `delivery_limit` and `single_active_consumer`; or check by hand that \
+        its TTL and delivery limit suit the handler";
     let mut info = RedeliveryInfo::unknown(what, remedy);
     if topology.stated_limit.is_none_or(|limit| limit <= BROKERS_LIMIT) && !topology.is_classic(connection).await? {
         let what = format!(
-            "a quorum queue of RabbitMQ 4 drops a message after {BROKERS_LIMIT} redeliveries by default, and counts \
-             each restart, pause and consumer timeout during an outage; with an order, the loop cannot prevent that by \
-             publishing the message again"
+            "by default, a quorum queue of RabbitMQ 4 drops a message after {BROKERS_LIMIT} redeliveries. Each \
+             restart, pause and consumer timeout during an outage counts as one. Because the messages are ordered, \
+             idem cannot avoid that by publishing the message again"
         );
-        let remedy = "raise the queue's `delivery-limit` by a policy, and state it with `delivery_limit(…)`";
+        let remedy = "raise the queue's `delivery-limit` with a policy, and pass the same value to `delivery_limit(…)`";
         info.with_order.push(Finding::loss(Severity::Error, what, remedy));
     }
     Ok(info)

@@ -66,8 +66,8 @@ pub(super) async fn open(
     // The group existed at the previous connection, and is gone now.
     if group.was_seen.swap(!is_new, Relaxed) && is_new {
         options.status.report_loss(format!(
-            "the stream `{}` or its group `{}` was deleted; if it was the stream, have the entries sent again that it \
-             held",
+            "the stream `{}` or its group `{}` was deleted. If it was the stream, send the entries that were in it \
+             again",
             group.key, group.name
         ));
     }
@@ -173,7 +173,8 @@ impl Source for StreamReader {
         self.reported = if unread > 0 { Some(read_to) } else { None };
         if !gone.is_empty() {
             let action = format!("deliver the entries {} again", gone.join(", "));
-            let why = "they were trimmed or deleted before their acknowledgement, and may be lost; trim less";
+            let why = "they were trimmed or deleted before they were acknowledged, and may be lost. Keep entries in \
+                the stream for longer";
             status.report_loss(format!("cannot {action}: {why}"));
             status.report(&Error::cannot(action)(why));
         } else if entries.is_empty() {

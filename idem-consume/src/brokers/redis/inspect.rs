@@ -66,7 +66,7 @@ pub(super) async fn examine(group: &ConsumerGroup, trimmed_after: Option<Duratio
             (None, Some(age)) => format!("the stream is trimmed, and only has the last {} now", write(age)),
             (None, None) => "the stream has no `trimmed_after`".to_owned(),
         },
-        to_limit_age: Some("trim the stream by age, and state that age with `Stream::trimmed_after`"),
+        to_limit_age: Some("trim the stream by age, and pass that age to `Stream::trimmed_after`"),
         losses,
         ..RedeliveryInfo::default()
     })

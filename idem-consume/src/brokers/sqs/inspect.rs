@@ -25,8 +25,7 @@ pub(super) async fn examine(topology: &Topology) -> Result<RedeliveryInfo, Error
             "`declare` asks for a `maxReceiveCount` of {declared}, but the queue `{}` exists and has {found}",
             topology.name
         );
-        let remedy =
-            "change the queue's redrive policy; or state its count with `max_receive_count`, or remove `declare`";
+        let remedy = "change the queue's redrive policy; or pass its count to `max_receive_count`, or remove `declare`";
         losses.push(Finding::warning("broker", what, remedy));
     }
 

@@ -99,8 +99,8 @@ impl Topology {
             && created.replace(now.clone()).is_some_and(|before| before != *now)
         {
             status.report_loss(format!(
-                "the queue `{}` was deleted with its messages, and created again; have the producers send them again, \
-                 and restore the access policy that lets other services send to it",
+                "the queue `{}` was deleted with its messages, and created again. Send the messages again from the \
+                 producers, and restore the access policy that lets other services send to the queue",
                 self.name
             ));
         }

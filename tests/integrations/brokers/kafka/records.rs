@@ -124,7 +124,7 @@ async fn p16_health_reports_records_blocked_by_an_open_kafka_transaction() {
     let consumer = metrics::with_local_recorder(&recorder, || world.setup.consumer());
     let running = Running::start(consumer.stall_after(Duration::from_secs(10)), &world.pool).await;
     let began = std::time::Instant::now();
-    let reason = "partition 0 waits behind a transaction that a producer has left open at offset 0";
+    let reason = "partition 0 is blocked by a transaction that a producer has left open at offset 0";
     running.until_stalled(reason).await;
     let patience = began.elapsed();
     assert!(

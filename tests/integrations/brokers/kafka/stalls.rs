@@ -174,7 +174,7 @@ async fn the_health_report_identifies_a_partition_that_makes_no_progress() {
     }
     let consumer = MockKafka::consumer(kafka.topic().ahead(2)).order(idem_consume::Order::Any);
     let running = kafka.run(consumer.stall_after(Duration::from_secs(1))).await;
-    running.until_stalled("partition 0 waits behind").await;
+    running.until_stalled("partition 0 is blocked by").await;
     running.stop().await;
 }
 

@@ -117,7 +117,9 @@ async fn p16_an_ordered_consumer_reports_a_stall_while_a_dead_process_holds_earl
     first.kill().await;
     world.publish(&[sent("new", Act::Pay)]).await;
     let second = Running::start(world.setup.consumer().stall_after(Duration::from_secs(2)), &world.pool).await;
-    second.until_stalled("the order waits for pending messages").await;
+    second
+        .until_stalled("ordered delivery is waiting for pending messages")
+        .await;
     give_back(&world, 1).await;
     second.until_seen("new").await;
     assert_eq!(second.seen(), ["old", "new"]);

@@ -164,7 +164,9 @@ async fn p16_processing_messages_restores_health_after_repeated_connection_failu
     Watched::run(&world, consumer, async |watched| {
         until("three failed connections", async || {
             let health = watched.control.health();
-            let has_stalled = health.stall.is_some_and(|stall| stall.reason.contains("soon fails"));
+            let has_stalled = health
+                .stall
+                .is_some_and(|stall| stall.reason.contains("keeps failing soon"));
             if health.is_connected && !has_stalled {
                 world.to_broker.up();
             }
