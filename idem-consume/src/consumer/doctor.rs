@@ -66,8 +66,11 @@ pub(crate) fn findings(
     if let Some((what, remedy)) = &info.unknown {
         findings.push(Finding::new(Severity::Warning, "broker", what, remedy));
     } else if own.is_empty() {
-        let what = format!("no handler has `consumer = \"{consumer}\"`, so there are no windows to compare");
-        let remedy = "give `Consumer::new` the name that the handler has";
+        let what = format!(
+            "no handler has `consumer = \"{consumer}\"`, so the doctor cannot compare its retention window with the \
+             broker's"
+        );
+        let remedy = "pass the handler's `consumer` to `Consumer::new`";
         findings.push(Finding::new(Severity::Warning, "consumer", what, remedy));
     } else {
         for handler in own {
@@ -124,7 +127,7 @@ fn window(handler: &Handler, most_attempts: u32, policy: &Policy, info: &Redeliv
         (Some(Retain::For(retain)), _) if redelivers_after(retain) || bound == Some(retain) => (
             Severity::Error,
             format!(
-                "keeps its claims for {}, so a late copy takes effect again",
+                "keeps its claims for {}, so a late redelivery takes effect twice",
                 write(retain)
             ),
         ),
@@ -160,8 +163,8 @@ fn early_versions(handler: &Handler, info: &RedeliveryInfo) -> Option<Finding> {
     }
 
     let what = format!(
-        "`{}` is `gapless`, and its consumer has an order; if early versions fill the prefetch, the missing one is \
-         never fetched",
+        "`{}` is `gapless`, and its source is ordered. If later versions arrive first and fill the prefetch, the \
+         missing version is never fetched",
         handler.name
     );
     let remedy = "use `Order::Any`, since `gapless` keeps the order by itself";
@@ -184,11 +187,11 @@ fn limit(handler: &Handler, info: &RedeliveryInfo) -> Option<Finding> {
         check: "delivery-limit",
         what: format!(
             "the broker gives up after {limit} redeliveries, but with `attempts = {attempts}`, `{}` needs {needed} to \
-             isolate a message that kills the process; the broker would also give up on the messages delivered with \
-             it",
+             find out which message crashes the process. The broker would also give up on the messages that were \
+             delivered together with that one",
             handler.name
         ),
-        remedy: format!("raise the broker's limit to {needed} or, better, far above that"),
+        remedy: format!("raise the broker's limit to at least {needed}, and preferably much higher"),
         is_past: false,
     })
 }

@@ -20,8 +20,8 @@ const ENVELOPES: [(&str, [&str; 2]); 3] = [
 ];
 const CLOUD_EVENT: [&str; 2] = ["/specversion", "/source"];
 
-const SWITCH: &str = "use `Id::Envelope` in a service; if messages have been processed already, keep the present `Id` \
-                      and add `switch_id(Id::Envelope, TIME)`";
+const SWITCH: &str = "use `Id::Envelope` in a service. If messages have already been processed, keep the current `Id`, \
+    and add `switch_id(Id::Envelope, TIME)`";
 
 /// Returns a warning if the consumer's `Id` is unsafe with its order or its envelope. This needs no message.
 pub(crate) fn check_settings(consumer: &str, reader: &Reader) -> Option<Finding> {
@@ -32,12 +32,14 @@ pub(crate) fn check_settings(consumer: &str, reader: &Reader) -> Option<Finding>
 
     let (fault, remedy) = match (id, &reader.order) {
         (Id::Position, _) if reader.envelope.is_some() => (
-            "differs between copies of one envelope, so each copy takes effect",
+            "differs between copies of the same envelope, so a duplicate is not recognised and takes effect again",
             SWITCH,
         ),
         (Id::Field(name), Order::Field(other)) | (Id::Header(name), Order::Header(other)) if name == other => (
-            "is both the id and the order, so a handler whose key is the id skips all but the first message of each sequence",
-            "use an id that differs between messages, unless each handler has another key or a `version`",
+            "is both the id and the ordering key. A handler whose key is the id therefore skips all but the first \
+             message with each ordering key",
+            "use an id that differs between messages. That is not needed if each handler has another key or a \
+             `version`",
         ),
         _ => return None,
     };
@@ -73,8 +75,11 @@ pub(crate) fn undated(consumer: &str, reader: &Reader, opened: Option<&OpenEnvel
         return None;
     }
 
-    let what = format!("an envelope of `{consumer}` has no valid time, so it keeps the old id despite `switch_id`");
-    let remedy = "have the producer date each new message, in RFC 3339 format";
+    let what = format!(
+        "an envelope from the source `{consumer}` has no valid time, so its message still gets the old id despite \
+         `switch_id`"
+    );
+    let remedy = "change the producer to put a time on each new message, in RFC 3339 format";
     Some(Finding::warning("id", what, remedy))
 }
 
@@ -87,10 +92,10 @@ pub(crate) fn unordered(consumer: &str, order: &Order, lane: Option<&[u8]>) -> O
     }
 
     let what = format!(
-        "`Order::{order:?}` finds nothing in a message of `{consumer}`; all such messages run one at a time, and \
-         may overtake the others"
+        "`Order::{order:?}` finds no value in a message from the source `{consumer}`. All such messages run one at a \
+         time, and may overtake the others"
     );
-    let remedy = "correct the name, or have the producer always send that value";
+    let remedy = "correct the name in `Order`, or change the producer to always send that value";
     Some(Finding::warning("order", what, remedy))
 }
 
@@ -122,8 +127,8 @@ pub(crate) fn check_payload(
         return None;
     }
 
-    let fault = "finds one value outside the envelope and another inside, and uses the one outside";
-    let remedy = "if the inner one identifies the message, add `switch_id(Id::inside(…), TIME)`";
+    let fault = "finds one value outside the envelope and another inside. The one outside is used as the id";
+    let remedy = "if the inner value is the one that identifies the message, add `switch_id(Id::inside(…), TIME)`";
     Some(id_warning(consumer, id, fault, remedy))
 }
 
@@ -156,11 +161,11 @@ pub(crate) fn lost_transaction(handler: &str, error: &(dyn StdError + 'static)) 
     }
 
     let what = format!(
-        "the transaction of `{handler}` seems to have ended before its body did; if the body ended it, a message may \
-         be applied in part, or twice"
+        "the transaction of `{handler}` seems to have ended while the handler was still running. If the handler ended \
+         it, a message may be applied in part, or twice"
     );
-    let remedy = "check what the handler has written; remove any COMMIT, ROLLBACK or nested `begin()` from it, and on \
-                  MySQL and MariaDB any DDL, such as TRUNCATE; return database errors with `?`";
+    let remedy = "check what the handler wrote to the database. Remove any COMMIT, ROLLBACK or nested `begin()` from \
+        it, and on MySQL and MariaDB also any DDL, such as TRUNCATE. Return database errors with `?`";
     Some(Finding::warning("transaction", what, remedy))
 }
 

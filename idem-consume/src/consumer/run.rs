@@ -193,7 +193,10 @@ impl<DB: Backend> Runner<DB> {
                     // connection has shown that it works.
                     work.early_failures = work.early_failures.saturating_add(1);
                     if work.early_failures >= 3 && work.impairment.is_none() {
-                        let reason = format!("each connection to the broker soon fails: {}", describe(&error));
+                        let reason = format!(
+                            "the connection to the broker keeps failing soon after it opens: {}",
+                            describe(&error)
+                        );
                         work.impairment = Some(self.status().impair(reason));
                     }
                     error
@@ -318,7 +321,8 @@ impl<DB: Backend> Runner<DB> {
                     if !has_backlog || !progress.is_empty() {
                         undelivered_since = None;
                     } else if undelivered_since.get_or_insert_with(Instant::now).elapsed() >= self.stall_after / 2 {
-                        return Error::cannot("receive messages")("the broker has some, but delivers none");
+                        return Error::cannot("receive messages")("the broker has some waiting, but is not delivering \
+                            them");
                     }
                 }
             }

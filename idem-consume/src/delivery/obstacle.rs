@@ -23,10 +23,10 @@ pub(super) fn of_lock(waits: &LockWaits) -> Option<Attention> {
         format!(" ({})", facts.join(", "))
     };
     Some(Attention::new(
-        format!("it waits for a lock that the database's process {pid} holds{facts}"),
+        format!("it is waiting for a lock that the database's process {pid} holds{facts}"),
         format!(
-            "Have that transaction ended, if need be with `SELECT pg_terminate_backend({pid})`. A restart only \
-             helps if it is this service's own."
+            "End that transaction, if necessary with `SELECT pg_terminate_backend({pid})`. Restarting this service \
+             only helps if the transaction belongs to it."
         ),
     ))
 }
@@ -39,8 +39,11 @@ pub(super) fn of_last_attempt(declared: &Declared, started: Instant) -> Option<A
         return None;
     }
     Some(Attention::new(
-        format!("it waits for `{job}`, whose message may have crashed the process, and so has its last attempt alone"),
-        "It goes on when that call ends. If deploys have killed the job, keep `grace` below the time that your platform \
-         allows for a stop.",
+        format!(
+            "it is waiting for `{job}`. A message of that handler may have crashed the process, so it is getting its \
+             last attempt while other calls wait"
+        ),
+        "Processing continues when that call ends. If it was a deploy that killed the job, set `grace` below the time \
+         that your platform allows for a shutdown.",
     ))
 }

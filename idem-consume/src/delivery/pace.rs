@@ -35,7 +35,8 @@ impl Rate {
     /// Returns the least time between two starts. Fails if the rate cannot work.
     pub(crate) fn spacing(self) -> Result<Duration, Error> {
         if self.starts == 0 {
-            let what = "a `rate` of no deliveries would never start one; call `pause()` on the control instead";
+            let what = "a `rate` of zero deliveries would never start one. To stop deliveries, call `pause()` on the \
+                control instead";
             return Err(Error::Settings(what.to_owned()));
         }
         if self.period > Duration::from_hours(24 * 366) {

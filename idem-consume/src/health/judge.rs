@@ -92,8 +92,8 @@ impl Snapshot {
             ));
         }
         let what = format!("`{}` gets nothing done", wait.handler?);
-        let remedy =
-            "Its failures look like an outage, so they use up no attempts. Fix their cause, or raise its `timeout`.";
+        let remedy = "Its failures look like an outage, so they do not count as attempts. Fix their cause, or raise \
+            its `timeout`.";
         Some(named(wait, &what, &wait.error, remedy))
     }
 
@@ -102,7 +102,8 @@ impl Snapshot {
             return None;
         }
         let reason = format!(
-            "`{}` is stuck: its messages wait, and none of its calls ends ({} running, the oldest for {}){}",
+            "`{}` is stuck: its messages are waiting, and none of its calls is finishing ({} running, the oldest for \
+             {}){}",
             wait.handler?,
             self.calls_of(wait).count(),
             rounded(self.now - self.calls_of(wait).next()?.since),
@@ -125,10 +126,10 @@ impl Snapshot {
         };
         let holder = call.handler?;
         let cause = format!(
-            "long calls hold them all, and `{holder}` has {}",
+            "long calls hold all the slots, and `{holder}` has {}",
             self.calls_of(call).count()
         );
-        let remedy = format!("Leave places to the other handlers with `limit_of({holder}, …)`.");
+        let remedy = format!("Leave slots for the other handlers with `limit_of({holder}, …)`.");
         Some(named(wait, &format!("`{name}` gets no place"), &cause, &remedy))
     }
 
@@ -180,7 +181,7 @@ impl Snapshot {
             "{followers} later messages with the key `{}` fill the prefetch",
             shown(&key)
         );
-        let remedy = "Give long jobs keys of their own, route the handler with `on_lagging`, or raise the prefetch.";
+        let remedy = "Give long jobs their own keys, route the handler with `on_lagging`, or raise the prefetch.";
         Some(named(wait, &what, &cause, remedy))
     }
 

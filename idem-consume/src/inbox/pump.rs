@@ -243,8 +243,8 @@ impl<DB: Backend> Pump<DB> {
     /// Makes the consumer unhealthy once a row has been locked for too long. The queries skip locked rows, so nothing
     /// else would show that the message is stuck.
     fn report_lock(&mut self, locked_for: Duration) {
-        const REASON: &str = "an open transaction keeps a row of the inbox locked, so that message and the later ones \
-            of its key have to wait; commit that transaction, or roll it back";
+        const REASON: &str = "an open transaction keeps a row of the inbox locked, which blocks that message and later \
+            ones with the same key. Commit that transaction, or roll it back";
         if locked_for < self.options.stall_after {
             self.lock_notice = None;
         } else if self.lock_notice.is_none() {

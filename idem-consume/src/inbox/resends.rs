@@ -57,10 +57,12 @@ impl Job {
             return;
         }
         let what = format!(
-            "`{}` has sent a message with the id and the type of its own, which it will skip as a duplicate",
+            "`{}` sent a message with the same id and type as the one that it is processing, so the new message will \
+             be skipped as a duplicate",
             self.watch.handler
         );
-        let remedy = "to try the job again later, return an error with `retry_after`; to run it anew, give it a new id";
+        let remedy =
+            "to retry the job later, return an error with `retry_after`. To run it as a new job, give it a new id";
         (self.watch.warn)(&Finding::warning("resend", what, remedy));
     }
 }

@@ -202,11 +202,11 @@ impl<DB: Backend> Waits<DB> {
         if state.has_backlog && matches!(reason, WaitReason::Busy | WaitReason::Behind | WaitReason::Sibling) {
             return Err("the inbox has no room for more of the backlog".to_owned());
         }
-        let reason = format!("the inbox is full: {most} messages wait, which is the consumer's `max_messages`");
+        let reason = format!("the inbox is full: {most} messages are waiting, which is the source's `max_messages`");
         state.full.get_or_insert_with(|| self.status.impair(&reason));
         // Also add a warning. The health shows only one reason for being unhealthy, which is usually the outage that
         // filled the inbox.
-        let remedy = "end the outage, or raise `Waiting::max_messages`; meanwhile messages stay at the broker";
+        let remedy = "fix the outage, or raise `Waiting::max_messages`. Until then, messages stay at the broker";
         self.status.warn(Some(Finding::warning("inbox", &reason, remedy)));
         Err(reason)
     }
@@ -294,8 +294,9 @@ impl<DB: Backend> Waits<DB> {
     /// Keeps the consumer unhealthy while there are rows that were written when the database's clock was ahead. Such
     /// rows do not look due and are never fetched, so nothing else would show that they are stuck.
     fn note_postdated_rows(&self, has_postdated_rows: bool) {
-        const REASON: &str = "messages were written while the database's clock was ahead, and wait until it gets there \
-            again; correct the clock or, if it is right now, run `idem inbox run --state postdated`";
+        const REASON: &str = "some messages were written while the database's clock was ahead, so they are not due \
+            until it reaches that time again. If the clock is still wrong, correct it. If it is correct, run `idem \
+            inbox run --state postdated`";
         let mut state = self.state();
         if !has_postdated_rows {
             state.postdated = None;
@@ -305,8 +306,8 @@ impl<DB: Backend> Waits<DB> {
     }
 
     fn warn_of_snapshot(&self) {
-        let what = "an old snapshot has kept the database from removing the inbox's finished rows; while it lasts, the \
-            table grows, busy keys slow down, and some messages start a few seconds late";
+        let what = "an old snapshot is keeping the database from cleaning up the inbox's finished rows. While it stays \
+            open, the table grows, busy keys slow down, and some messages start a few seconds late";
         let remedy = "find the session with the oldest `backend_xmin` in `pg_stat_activity`, such as a `pg_dump`, and \
             end it or run it on a copy of the database";
         self.status.warn(Some(Finding::warning("inbox", what, remedy)));
@@ -324,8 +325,11 @@ impl<DB: Backend> Waits<DB> {
             if view.others.iter().any(|version| version.has(handler)) {
                 continue;
             }
-            let what = format!("messages of `{consumer}` wait in the inbox for `{handler}`, which this process lacks");
-            let remedy = "run a release that has the handler, or drop them with `idem inbox drop`";
+            let what = format!(
+                "messages of `{consumer}` wait in the inbox for the handler `{handler}`, which this process does not \
+                 have"
+            );
+            let remedy = "deploy a version that has the handler, or drop the messages with `idem inbox drop`";
             self.status.warn(Some(Finding::warning("inbox", what, remedy)));
         }
 

@@ -180,7 +180,8 @@ impl Webhook {
     pub fn or_secret(mut self, secret: &str) -> Result<Self, Error> {
         let Check::Signed(sender, keys) = &mut self.check else {
             return Err(Error::Settings(
-                "a custom webhook has no secrets; try each in its closure".to_owned(),
+                "`or_secret` does not work on a custom webhook. Check each secret in the webhook's own closure instead"
+                    .to_owned(),
             ));
         };
         keys.extend(secrets::keys(*sender, secret).map_err(|fault| Error::Settings(fault.to_owned()))?);

@@ -61,20 +61,21 @@ fn overtaken<DB: Backend>(entry: &RouteEntry<DB>, routes: &Routes<DB>) -> Option
 
     let first = entry.declared.name;
     let what = format!(
-        "`{}` does not wait for `{first}` while that handler waits for its own `limit_of` or `rate_of`",
+        "`{}` does not wait for `{first}` when `{first}` is held back by its own `limit_of` or `rate_of`, so the two \
+         may run out of order",
         next.declared.name
     );
     let remedy =
-        format!("if it needs the result of `{first}`, let that handler publish an event, and consume the event");
+        format!("if it needs the result of `{first}`, let `{first}` publish an event, and route that event to it");
     Some(Finding::new(Severity::Note, "order", what, &remedy))
 }
 
 pub(super) fn without_inbox(consumer: &str) -> Finding {
     let what = format!(
-        "the messages of `{consumer}` wait at their broker, so one handler's outage holds up all others, and a late \
-         migration makes dead letters"
+        "the messages of `{consumer}` wait at their broker instead of in the inbox. One handler's outage therefore \
+         holds up all other handlers, and messages become dead letters if a migration runs late"
     );
-    let remedy = "call `wait_in_inbox(Waiting::new())` on the consumer, or use `Service::broker`";
+    let remedy = "call `wait_in_inbox(Waiting::new())` on the `Consumer`, or use `Service::broker`";
     Finding::warning("wait-in-inbox", what, remedy)
 }
 
@@ -87,14 +88,14 @@ pub(super) fn warn_of_long_calls(
     for handler in handlers {
         if handler.longest_call > grace {
             let what = format!(
-                "`{}` calls a provider whose timeout is {}, but a stop waits only {} for it, so a deploy can leave the \
-                 call's outcome unknown",
+                "`{}` calls a provider whose timeout is {}, but a shutdown waits only {} for it. A deploy can \
+                 therefore interrupt the call, and leave its outcome unknown",
                 handler.name,
                 write(handler.longest_call),
                 write(grace)
             );
             let remedy =
-                "raise `grace` and the time that your platform allows for a stop, or lower `Provider::timeout`";
+                "raise `grace` and the time that your platform allows for a shutdown, or lower `Provider::timeout`";
             monitor.warn(&Finding::warning("grace", what, remedy));
         }
     }

@@ -247,13 +247,15 @@ fn build<DB: Backend>(
     {
         if all.iter().any(|other| other.name == routes.name) {
             return Err(Error::Settings(format!(
-                "two consumers are named `{}`, so their dead letters could not be told apart; give each its own name",
+                "two sources are named `{}`, so their dead letters could not be told apart. Give each `Consumer` its \
+                 own name",
                 routes.name
             )));
         }
         if consumer.inbox_pool.is_some_and(|pool| pool != address(&settings.pool)) {
             return Err(Error::Settings(format!(
-                "the inbox `{}` is on another pool than its service, whose pruner has to see what waits there; give both the same",
+                "the inbox `{}` is on another pool than the service, but the service's pruner needs to see the \
+                 messages that wait in it. Give both the same pool",
                 routes.name
             )));
         }

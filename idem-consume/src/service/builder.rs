@@ -448,8 +448,10 @@ impl<DB: Backend> Settings<DB> {
     fn set_events(&mut self, events: Events) {
         if let Events::Relay(_) = std::mem::replace(&mut self.events, events) {
             self.warn_of_replacement(
-                "a later `publish_to`, `relay` or `relay_elsewhere` has replaced the service's publisher, which gets no events",
-                "keep one call; pass `(first, second)` to send each event to both, or `inbox.topics_or(..)` to choose by topic",
+                "a later call of `publish_to`, `relay` or `relay_elsewhere` has replaced the service's publisher, so \
+                 the earlier publisher gets no events",
+                "keep only one of the calls. Pass `(first, second)` to send each event to both publishers, or \
+                 `inbox.topics_or(..)` to choose by topic",
             );
         }
     }
@@ -458,8 +460,9 @@ impl<DB: Backend> Settings<DB> {
     fn set_server(&mut self, listen: Listen, router: axum::Router) {
         if self.server.replace((listen, router)).is_some() {
             self.warn_of_replacement(
-                "a later `serve` or `serve_on` has replaced an earlier one, whose address and routes are not served",
-                "keep one call, and pass it `first.merge(second)`",
+                "a later `serve` or `serve_on` has replaced an earlier call, so the earlier address and routes are not \
+                 served",
+                "keep only one of the calls, and pass it both routers with `first.merge(second)`",
             );
         }
     }
@@ -468,8 +471,9 @@ impl<DB: Backend> Settings<DB> {
     fn set_admin(&mut self, address: String, options: super::admin::Options) {
         if self.admin.replace((address, options)).is_some() {
             self.warn_of_replacement(
-                "a later `admin` or `admin_with` has replaced the address and the options of an earlier one",
-                "keep one call",
+                "a later `admin` or `admin_with` has replaced an earlier call, so the earlier address and options are \
+                 ignored",
+                "keep only one of the calls",
             );
         }
     }

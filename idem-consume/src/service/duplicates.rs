@@ -79,12 +79,12 @@ impl DuplicateWatch {
 
     fn finding_of_events(&self) -> Finding {
         let what = format!(
-            "`{}` has skipped CloudEvents as duplicates that have one id but different payloads, so all but the first may \
-             be lost; Debezium gives one id to all rows of a snapshot or a COPY",
+            "`{}` has skipped CloudEvents as duplicates because they have the same id, but their payloads differ. All \
+             but the first may be lost. Debezium, for example, gives the same id to all rows of a snapshot or a COPY",
             self.handler.name
         );
         let remedy = format!(
-            "add the row's own key to the handler's `key`, and send the skipped events again; if they really are \
+            "add the row's own key to the handler's `key`, and send the skipped events again. If they really are \
              duplicates, call `waive(\"{CHECK}\")`"
         );
         Finding::warning(CHECK, what, &remedy)
@@ -93,12 +93,12 @@ impl DuplicateWatch {
     fn finding(&self) -> Finding {
         let Declared { name, key, .. } = self.handler;
         let what = format!(
-            "`{name}` has skipped most new messages as duplicates; if different messages have the same `{key}`, or the \
+            "`{name}` has skipped most new messages as duplicates. If different messages have the same `{key}`, or the \
              same business key or version, all but the first are lost"
         );
         let remedy = format!(
-            "use a key that differs between messages, such as the producer's id, and send the skipped messages again; \
-             if they really are duplicates, call `waive(\"{CHECK}\")`"
+            "use a key that differs between messages, such as the producer's id, and send the skipped messages again. \
+             If they really are duplicates, call `waive(\"{CHECK}\")`"
         );
         Finding::warning(CHECK, what, &remedy)
     }

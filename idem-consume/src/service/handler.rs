@@ -212,13 +212,13 @@ pub(super) fn takes_batches(declared: &Declared, scopes: &[Scope]) -> Result<boo
         // Without a `Vec` of messages, `each` iterates over the parts of one message, as in
         // `Json(lines): Json<Vec<Line>>`. Refuse `attempts` in that case.
         (true, 0, _) if declared.attempts.is_some() => Err(format!(
-            "`{name}` claims several parts of one message, so it cannot count that message's `attempts`; leave `attempts` \
-             out, or take a batch of messages, as in `orders: Vec<Json<Order>>`"
+            "`{name}` uses `each` on the parts of one message, so it cannot count that message's `attempts`. Either \
+             leave `attempts` out, or take a batch of messages, as in `orders: Vec<Json<Order>>`"
         )),
         (_, 0, _) => Ok(false),
         (true, ..) => Err(format!(
-            "`{name}` has `each`, so it takes one `Vec` with everything that it needs of each message, as in \
-             `orders: Vec<(MessageId, Json<Order>)>`, and otherwise only `State`"
+            "`{name}` has `each`, so it takes one `Vec` with everything that it needs from each message, as in \
+             `orders: Vec<(MessageId, Json<Order>)>`. Its other parameters can only be `State`"
         )),
         (false, ..) => Err(format!(
             "`{name}` takes a `Vec` of messages, but claims only one; add `each = \"message in messages\"` to its attribute"
@@ -264,7 +264,7 @@ pub(super) fn declared<H>() -> Result<&'static Declared, String> {
     match (found.next(), found.next()) {
         (Some(declared), None) => Ok(declared),
         (Some(_), Some(_)) => Err(format!(
-            "several handlers in the module of `{path}` have its name; rename one"
+            "several handlers in the same module have the name `{path}`. Rename one of them"
         )),
         (None, _) => Err(format!(
             "`{path}` is not a free function under `#[idempotent]`; pass the handler itself to `on`, not a closure around it"

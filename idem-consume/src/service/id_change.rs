@@ -70,12 +70,12 @@ impl IdChange {
         }
 
         let what = format!(
-            "the consumer `{}` has claims from before its `Id` or `switch_id` was set as it is now; a message that \
-                 comes again could get another id, and take effect twice",
+            "the source `{}` has claims from before its `Id` or `switch_id` was changed. A redelivered message could \
+             get a different id, and take effect twice",
             self.consumer
         );
-        let remedy = "keep the earlier settings, and change ids with `switch_id` and a time in the future; waive this \
-                          check for one start if no key changes, or if no earlier message can come again";
+        let remedy = "keep the earlier settings, and change the ids with `switch_id` and a time in the future. If no \
+            key changes, or no earlier message can be redelivered, you can waive this check for one start";
         Ok(Some(Finding::new(Severity::Error, "id-change", what, remedy)))
     }
 

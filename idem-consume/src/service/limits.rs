@@ -178,7 +178,8 @@ impl<DB: Backend, S> Service<DB, S> {
     }
 }
 
-const NO_CALLS: &str = "a limit of no calls would never start one; give a higher one, or run `idem pause`";
+const NO_CALLS: &str =
+    "a limit of zero calls would never start one. Set a higher limit, or stop the handler with `idem pause`";
 
 /// Nothing implements this. Its error says where a setting goes.
 #[diagnostic::on_unimplemented(

@@ -263,8 +263,8 @@ impl<DB: Backend, S> Service<DB, S> {
         };
         if router.routes.entries.is_empty() {
             return Err(Error::Settings(format!(
-                "the service has the inbox `{}`, but no route for its messages; add one with `.on(\"TYPE\", handler)`, or call \
-                 `consume_elsewhere()` if this is a web process, whose messages are for workers",
+                "the service has the inbox `{}`, but no route for its messages. Add one with `.on(\"TYPE\", handler)`. \
+                 If this is a web process, and workers process its messages, call `consume_elsewhere()` instead",
                 inbox.name()
             )));
         }

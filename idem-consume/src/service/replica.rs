@@ -376,7 +376,10 @@ impl<DB: Backend> Loop for Reporter<DB> {
             if instant.elapsed() < STALL_AFTER {
                 return None;
             }
-            Some(Condition::new(format!("the process cannot report: {error}"), *at))
+            Some(Condition::new(
+                format!("the process cannot report its state to the database: {error}"),
+                *at,
+            ))
         }))
     }
 

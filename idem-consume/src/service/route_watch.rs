@@ -113,13 +113,13 @@ impl RouteWatch {
         let kind = message.types.iter().find(|kind| rest.matches(split_sender(kind).1))?;
         let kind = clipped(kind).escape_debug();
         let what = format!(
-            "messages of the type `{kind}` are ignored, because the route `{}` of `{handler}` does not begin with the same \
-             sender's name",
+            "messages of the type `{kind}` are ignored, because the route `{}` of `{handler}` does not begin with \
+             their sender's name",
             route.text
         );
         let remedy = format!(
-            "write `.on(\"{kind}\", {handler})`, and have the sender deliver them again; if they are not for that handler, \
-             write `.ignore(\"{kind}\")`"
+            "write `.on(\"{kind}\", {handler})`, and redeliver the messages from the sender. If they are not meant for \
+             that handler, write `.ignore(\"{kind}\")`"
         );
         Some(Finding::warning("route", what, &remedy))
     }

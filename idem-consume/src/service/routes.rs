@@ -200,8 +200,8 @@ impl<DB: Backend, S> Routes<DB, S> {
                     ", or call `allow_shared_consumers()` if their keys never have the same value"
                 };
                 return Err(format!(
-                    "`{}` and `{}` get the same messages as the consumer `{}`, so the second would take each for a \
-                     duplicate; give each handler its own `consumer`{remedy}",
+                    "`{}` and `{}` get the same messages and share the consumer `{}`, so the second would skip every \
+                     message as a duplicate. To fix that, give each handler its own `consumer`{remedy}",
                     earlier.name, later.name, later.consumer
                 ));
             }

@@ -264,9 +264,9 @@ impl<DB: Backend> Schedule<DB> {
             let consequence = if self.skips_if_busy {
                 "later ticks are skipped"
             } else {
-                "later ticks pile up; fix or speed up its handler, or use `schedule_unless_busy`"
+                "later ticks pile up. Fix or speed up the schedule's handler, or use `schedule_unless_busy`"
             };
-            let reason = format!("the tick of {tick} is unfinished, so {consequence}");
+            let reason = format!("the schedule's tick of {tick} is unfinished, so {consequence}");
             Some(Condition::new(reason, next))
         });
 
@@ -294,8 +294,8 @@ fn clock_has_gone_back(last: SystemTime, now: SystemTime) -> Result<String, Boxe
     let last = Timestamp::try_from(last)?;
     let now = Timestamp::try_from(now)?;
     Ok(format!(
-        "the database's clock has gone back, so no tick comes before {last:.0}; correct the clock, or if it is right \
-         now, run `DELETE FROM idem_leases WHERE name LIKE 'schedule %' AND token > {}`",
+        "the database's clock has gone back, so the schedule will not run before {last:.0}. If the clock is wrong, \
+         correct it. If it is correct, run `DELETE FROM idem_leases WHERE name LIKE 'schedule %' AND token > {}`",
         (now.as_second() + 60) * 1000
     ))
 }

@@ -285,8 +285,9 @@ async fn check_default_relay<DB: Backend>(settings: &Settings<DB>) -> Result<(),
         return Ok(());
     };
     Err(Error::Settings(format!(
-        "a process of `{}` already relays this database's events, and this service would take some of them into its inbox \
-         `{inbox}`; call `relay_elsewhere()`, or `publish_to` with the publisher that all events should go to",
+        "a process of `{}` already relays this database's events, and this service would divert some of them into its \
+         inbox `{inbox}`. Either call `relay_elsewhere()`, or call `publish_to` with the publisher that all events \
+         should go to",
         other.service
     )))
 }

@@ -105,13 +105,14 @@ impl<DB: Backend> TwinWatch<DB> {
         senders.sort_unstable();
         let [one, other] = senders.map(|name| if name.is_empty() { "(unnamed)" } else { name });
         let what = format!(
-            "`{}` has applied a message with the same id from the senders `{one}` and `{other}`; if they are one sender, \
-             each of its events takes effect twice",
+            "`{}` has applied a message with the same id from the senders `{one}` and `{other}`. If these are the same \
+             sender, each of its events takes effect twice",
             self.handler.name
         );
         let remedy = format!(
-            "give one sender one webhook, with `Service::webhook_at` for several paths and `or_secret` for several secrets, \
-             and undo the repeated messages; if they are two senders, call `waive(\"{CHECK}\")`"
+            "use only one webhook for each sender, with `Service::webhook_at` for several paths and `or_secret` for \
+             several secrets. Then undo the messages that were applied twice. If these really are two senders, call \
+             `waive(\"{CHECK}\")`"
         );
         Finding::warning(CHECK, what, &remedy)
     }

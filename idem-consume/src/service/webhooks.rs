@@ -55,9 +55,10 @@ pub(super) fn require_routes<DB: Backend, S>(settings: &Settings<DB>, routes: &R
         let is_ignored = routes.ignored.iter().any(|pattern| pattern.text.starts_with(&prefix));
         if !has_route && !is_ignored {
             return Err(Error::Settings(format!(
-                "no route gets the messages of the webhook `{name}`, whose types begin with `{prefix}`; write its routes as \
-                 in `.on(\"{prefix}invoice.paid\", handler)`, or call `unnamed()` on a webhook that was deployed without a name; \
-                 if this is a web process, whose messages are for workers, call `consume_elsewhere()`"
+                "no route gets the messages of the webhook `{name}`, whose types begin with `{prefix}`. Write its \
+                 routes as in `.on(\"{prefix}invoice.paid\", handler)`, or call `unnamed()` if the webhook was first \
+                 deployed without a name. If this is a web process, and workers process its messages, call \
+                 `consume_elsewhere()`"
             )));
         }
     }
@@ -76,7 +77,10 @@ pub(super) fn mount<DB: Backend>(settings: &mut Settings<DB>, inbox: &Inbox<DB>)
             )))
         };
         let Some((_, router)) = &mut settings.server else {
-            return refuse("has no address; call `.serve(\"0.0.0.0:8080\", app)`, or pass `()` if you have no routes");
+            return refuse(
+                "has no address to listen on; call `.serve(\"0.0.0.0:8080\", app)`, with `()` as `app` if you have no \
+                 HTTP routes of your own",
+            );
         };
         if paths.is_empty() || !paths.iter().all(|path| path.starts_with('/')) {
             return refuse("needs a path that begins with `/`");
@@ -88,9 +92,10 @@ pub(super) fn mount<DB: Backend>(settings: &mut Settings<DB>, inbox: &Inbox<DB>)
             && !names.insert(name.to_owned())
         {
             return refuse(&format!(
-                "has the same name as another, `{name}`; if both are one sender, keep one webhook, and add the second \
-                 secret with `or_secret` and the second path with `Service::webhook_at`, because an event that arrives under \
-                 two names takes effect twice; only if they never send the same event, name one with `Webhook::name`"
+                "has the same name as another, `{name}`; if both are one sender, keep one webhook, because an event \
+                 that arrives under two names takes effect twice. Add the second secret with `or_secret`, and the \
+                 second path with `Service::webhook_at`. Only rename one with `Webhook::name` if the two never send \
+                 the same event"
             ));
         }
         let route = inbox.webhook_at(webhook, &paths);
@@ -177,13 +182,13 @@ impl<DB: Backend> Watcher<DB> {
             _ => return None,
         };
         let what = format!(
-            "the webhook `{}` {fault}, and is not the only source of the inbox `{}`; its sender can run the handlers of the \
-             other sources, and if two messages have the same id, one is lost",
+            "the webhook `{}` {fault}, and is not the only one that writes to the inbox `{}`. Its sender can therefore \
+             trigger handlers that are meant for other senders, and if two messages have the same id, one is lost",
             route.label(),
             route.inbox
         );
-        let remedy = "give one sender one route, with `or_secret` for a second secret; give each other sender its own name \
-            with `Webhook::name`, and begin its routes with that name and a colon";
+        let remedy = "use only one webhook for each sender, with `or_secret` for a second secret. Give every other \
+            sender its own name with `Webhook::name`, and begin its routes with that name and a colon";
         Some(Finding::warning("webhook-sender", what, remedy))
     }
 
@@ -246,8 +251,8 @@ impl<DB: Backend> Watcher<DB> {
     fn note_unread(&self, inbox: Option<String>) {
         let reason = inbox.map(|inbox| {
             format!(
-                "webhooks wait in the inbox `{inbox}`, which no running process reads; start its service, or correct the \
-                 inbox's name"
+                "webhooks are waiting in the inbox `{inbox}`, which no running process reads. Either start its \
+                 service, or correct the inbox's name"
             )
         });
         set_reason(&self.unread, reason);

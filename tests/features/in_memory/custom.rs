@@ -312,7 +312,10 @@ async fn the_consumer_is_unhealthy_if_its_broker_has_a_backlog_but_delivers_noth
     let control = consumer.control();
     let stop = until("a stall", async || {
         let health = control.health();
-        !health.is_healthy() && health.last_error.is_some_and(|error| error.contains("delivers none"))
+        !health.is_healthy()
+            && health
+                .last_error
+                .is_some_and(|error| error.contains("is not delivering them"))
     });
     consumer.run(&pool, stop, async |_| Ok::<_, Marked>(())).await.unwrap();
 }

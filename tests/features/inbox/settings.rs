@@ -178,9 +178,9 @@ async fn a_limit_or_a_rate_that_cannot_work_stops_the_start() {
     assert!(
         refusal(service().limit_of(book, 0))
             .await
-            .contains("a limit of no calls")
+            .contains("a limit of zero calls")
     );
-    assert!(refusal(service().limit(0)).await.contains("a limit of no calls"));
+    assert!(refusal(service().limit(0)).await.contains("a limit of zero calls"));
     assert!(
         refusal(service().rate_of(book, 0, second))
             .await

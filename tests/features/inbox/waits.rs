@@ -272,7 +272,7 @@ async fn p19_waiting_messages_for_a_removed_handler_are_kept_and_reported() {
             .health()
             .findings
             .concat()
-            .contains("for `mails`, which this process lacks")
+            .contains("for the handler `mails`, which this process does not have")
     };
     until("the finding", is_shown).await;
     running.stop().await;

@@ -253,7 +253,7 @@ async fn startup_is_refused_for_invalid_or_conflicting_routes() {
         assert!(refusal.contains(wanted), "{refusal}");
     }
     let twice = refusal(test.service(paid()).consume(paid())).await;
-    assert!(twice.contains("two consumers are named `orders`"), "{twice}");
+    assert!(twice.contains("two sources are named `orders`"), "{twice}");
 }
 
 #[tokio::test]

@@ -227,7 +227,8 @@ impl Traffic {
         let first_mode = *lock(&self.state).first_mode.get_or_insert(is_live);
         if first_mode != is_live {
             let what = format!(
-                "the webhook `{}` stores both live events and test events, so a test payment may be booked as money",
+                "the webhook `{}` has accepted both live events and test events, so a test payment may be booked as a \
+                 real one",
                 self.route()
             );
             self.warn(Finding::warning(

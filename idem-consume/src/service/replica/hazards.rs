@@ -11,9 +11,9 @@ const CHECK: &str = "replicas";
 pub(super) fn without_tables() -> Finding {
     Finding::warning(
         CHECK,
-        "this process cannot use the tables `idem_processes` and `idem_pauses`, so it does not know its replicas: during \
-         a deploy it acknowledges messages that a new handler should get, no shared pause stops it, and the console does \
-         not see it",
+        "this process cannot use the tables `idem_processes` and `idem_pauses`, so it does not know its replicas. \
+         During a deploy, it acknowledges messages that a new handler should get. It also ignores `idem pause`, and \
+         the console does not see it",
         "create them with `idem migrate --letters` or `idem schema --replicas`, and grant SELECT, INSERT, UPDATE and DELETE",
     )
 }
@@ -25,7 +25,8 @@ pub(super) fn check_replicas(peers: &Peers, view: &View, knowledge: &Knowledge) 
     let mut findings = Vec::new();
     if !own.has_inbox && view.others.iter().any(|other| other.consumer.has_inbox) {
         let what = format!(
-            "a replica lets the messages of `{}` wait in the inbox, and this process may overtake them",
+            "another replica lets the messages of `{}` wait in the inbox, but this process does not. It may therefore \
+             run later messages before the waiting ones",
             own.name
         );
         findings.push(Finding::warning(CHECK, what, "call `wait_in_inbox` on every replica"));
@@ -34,11 +35,11 @@ pub(super) fn check_replicas(peers: &Peers, view: &View, knowledge: &Knowledge) 
     let mut consumers = live.flat_map(|process| &process.consumers);
     if let Some(other) = consumers.find(|other| other.name == own.name && other.queue != own.queue) {
         let what = format!(
-            "another process also has a consumer `{}`, but reads `{}`; the two are not replicas, and their dead \
-             letters cannot be told apart",
+            "another process also has a source named `{}`, but reads from `{}`. So the two are not replicas, and their \
+             dead letters cannot be told apart",
             own.name, other.queue
         );
-        findings.push(Finding::warning(CHECK, what, "give each consumer its own name"));
+        findings.push(Finding::warning(CHECK, what, "give each source its own name"));
     }
     findings
 }
@@ -70,16 +71,16 @@ pub(super) fn renames(peers: &Peers, other: &Table) -> Vec<Finding> {
                 continue;
             };
             let what = format!(
-                "this process has the handler `{}` where a replica has `{}`; {result}",
+                "this process has the handler `{}`, but another replica has `{}` instead; {result}",
                 mine.consumer, theirs.consumer
             );
             // Two kinds of worker that shared a `consumer` would each skip the messages that the other has processed.
             let is_contained = handlers().any(|handler| handler.consumer == theirs.consumer);
             let remedy = if is_renamed || (shares_a_handler && !is_contained) {
-                "if one replaces the other, give it the `consumer` and the key of the one that it replaces"
+                "if the new handler replaces the old one, give it the `consumer` and the key of the old one"
             } else {
-                "if one replaces the other, do not run both at once; if both are meant to run, give each process an inbox or \
-                 a queue of its own"
+                "if one replaces the other, do not run both at once. If both are meant to run, give each process an \
+                 inbox or a queue of its own"
             };
             findings.push(Finding::warning(CHECK, what, remedy));
         }
