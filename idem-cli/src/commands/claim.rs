@@ -360,7 +360,8 @@ async fn declared_key<DB: Backend>(database: &Database<DB>, consumer: &str) -> O
     let records = Records::read(&database.pool).await.ok()?;
     let handler = records.handlers.iter().find(|handler| handler.consumer == consumer)?;
     Some(format!(
-        "a key need not be the message's id; the service logs a failure with both `id` and `key`, and has declared {}",
+        "the key may differ from the message's id. The service logs each failure with both `id` and `key`, and the \
+         handler is declared as {}",
         text::shown(&handler.declarations.join("; "))
     ))
 }

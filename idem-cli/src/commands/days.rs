@@ -221,9 +221,9 @@ fn gone(removed: &[String]) -> String {
         return String::new();
     };
     format!(
-        "{} these days were dropped or detached out of order, so their messages are refused: {}; `idem days create \
-         --again-from {first}` brings them back. Dropped days come back empty: if their messages are redelivered, they \
-         run again\n",
+        "{} these days were dropped or detached out of order, so their messages are refused: {}. `idem days create \
+         --again-from {first}` brings them back. A dropped day comes back empty, so its messages run again if they are \
+         redelivered\n",
         terminal::paint(terminal::YELLOW, "note:"),
         removed.join(", ")
     )

@@ -41,7 +41,7 @@ pub(super) async fn accept<DB: Backend>(database: &Database<DB>, args: &AcceptAr
         let change = records.changes.iter().find(|change| change.name == *name);
         let description = change.map_or("", |change| &change.description);
         let is_new = *disposition == Disposition::Done;
-        let result = if is_new { "accepted" } else { "was accepted already" };
+        let result = if is_new { "accepted" } else { "was already accepted" };
         let about = if description.is_empty() {
             "no program has tried to start with this change yet"
         } else {
@@ -84,7 +84,8 @@ async fn ask_about_last_refusal<DB: Backend>(database: &Database<DB>) -> Result<
             text::shown(&names.join(" "))
         );
         return Err(
-            Failure::usage("without a name, accept asks for confirmation, but there is no terminal").remedy(remedy),
+            Failure::usage("without a name, `idem accept` asks for confirmation, but there is no terminal")
+                .remedy(remedy),
         );
     }
     let question = format!("Accept that in {}?", database.target);

@@ -31,7 +31,8 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, action: EffectsAct
 async fn find<DB: Backend>(database: &Database<DB>, key: EffectKey) -> Result<Entry, Failure> {
     let entry = Ledger::new(&database.pool).show(&key).await;
     entry.map_err(database.explain(READ))?.ok_or_else(|| {
-        let what = format!("no effect has the key {key}; it may have got a new key, or been pruned");
+        let what =
+            format!("no effect has the key {key}. The effect may have a newer key by now, or it may have been pruned");
         Failure::new(Code::No, what).remedy("`idem effects list` shows the keys")
     })
 }
@@ -68,7 +69,7 @@ async fn list<DB: Backend>(database: &Database<DB>, args: &ListArgs) -> Result<R
     if entries.is_empty() {
         let none = match args.status {
             Some(_) => "no effect matches",
-            None => "no effects of unprocessed messages; `--status applied` lists the others",
+            None => "no effects are open; `--status applied` lists those whose messages were processed",
         };
         return Report::new(none, &document);
     }

@@ -40,7 +40,8 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &ClaimArgs, 
     // The library refuses to remove the claim of a message that has a dead letter. Prepare a hint for that case, with
     // the command that lists the dead letter.
     let letters = found.claims.first().map(claim::list_letters).unwrap_or_default();
-    let hint = format!("`{letters}` shows the dead letter, for `idem dead replay ID` or `idem dead drop ID`");
+    let hint =
+        format!("find the dead letter with `{letters}`, and then run `idem dead replay ID` or `idem dead drop ID`");
     let hints = [(ObjectionKind::Conflict, &*hint)];
     let explain = explain(database.explain("SELECT and DELETE on processed_messages"), &hints);
 

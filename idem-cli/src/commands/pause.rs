@@ -55,7 +55,7 @@ pub(super) async fn resume<DB: Backend>(database: &Database<DB>, args: &PauseArg
     if args.handler.is_none() && is_as_adopted.map_err(database.explain(RIGHTS))? {
         return report(
             args,
-            "already runs, because the adoption has not left it paused",
+            "is already running, because `idem adopt` did not pause it",
             &applied,
         );
     }
@@ -106,8 +106,8 @@ fn find(replicas: &Replicas, consumer: &str, args: &PauseArgs) -> Result<Address
     let meant: Vec<&Address> = known.iter().filter(is_meant).collect();
     let (what, choices) = match meant[..] {
         [address] => return Ok(address.clone()),
-        [] => ("no process has reported such a consumer", Vec::from_iter(&known)),
-        _ => ("several consumers have this name", meant),
+        [] => ("no process has reported such a source", Vec::from_iter(&known)),
+        _ => ("several sources have this name", meant),
     };
 
     let choice = |address: &&Address| {

@@ -59,13 +59,14 @@ async fn check_sender<DB: Backend>(database: &Database<DB>, args: &SendArgs) -> 
     }
 
     let consequence = if senders::find(database, vec![stored.clone()]).await.is_empty() {
-        "if that arrives too, the event takes effect twice"
+        "if the webhook arrives too, the event takes effect twice"
     } else {
-        "that has already arrived, so the event takes effect twice"
+        "the webhook has already arrived, so the event takes effect twice"
     };
     let stored = text::shown(&stored);
     let consequences = [format!(
-        "this message is no duplicate of the webhook, whose id is `{stored}`; {consequence}; pass `--id {stored}` instead"
+        "this message will not count as a duplicate of the webhook, whose id is `{stored}`; {consequence}. To avoid \
+         that, pass `--id {stored}` instead"
     )];
     Some(action::sentences(&[], &consequences))
 }

@@ -148,7 +148,7 @@ fn text(head: &str, document: &Document) -> String {
 
     let is_estimate = document.tables.iter().any(|table| table.is_estimate);
     if is_estimate {
-        let note = "\n~ estimated; ? unknown without reading the whole table, as --exact does";
+        let note = "\n~ estimated; ? unknown. Add --exact for exact figures, which reads the whole table";
         out.push_str(&terminal::paint(terminal::FAINT, note));
         out.push('\n');
     }

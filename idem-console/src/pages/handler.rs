@@ -100,7 +100,7 @@ fn waiting(visit: &Visit, replicas: &Replicas, handler: &str, status: &HandlerSt
             @if status.waiting == 0 && status.inbox.is_empty() { p.pad.faint { "Nothing waits in a process or in the inbox." } }
             ul.rows {
                 @if status.waiting > 0 {
-                    li { div.main { (count(status.waiting, "call")) } (badge(Tone::Info, "waiting for a place, limit or rate")) }
+                    li { div.main { (count(status.waiting, "call")) } (badge(Tone::Info, "waiting for a slot, limit or rate")) }
                 }
                 @for group in &status.inbox {
                     @let filter = Params::single("state", group.state.name()).with("queue", &group.queue);
@@ -157,7 +157,7 @@ fn routes(visit: &Visit, replicas: &Replicas, handler: &str, status: &HandlerSta
                             p.faint.small { "from " (name(&address.consumer)) " · " (name(&address.queue)) }
                             @for pause in status.pauses.iter().filter(|pause| pause.address == *address) {
                                 p.small {
-                                    @if pause.handler.is_some() { "Paused by " } @else { "The whole consumer is paused by " }
+                                    @if pause.handler.is_some() { "Paused by " } @else { "The whole source is paused by " }
                                     (name(&pause.who)) @if !pause.why.is_empty() { ": " (name(&pause.why)) }
                                 }
                             }

@@ -126,7 +126,7 @@ pub(super) fn holder(visit: &Visit, entry: &Entry) -> Markup {
     html! {
         @if let Some(holder) = &entry.held_up_by {
             @let copies = Params::single("inbox", &entry.queue).with("handler", holder);
-            p { "Held up by " a href=(visit.url_with("/inbox", &copies)) { (name(holder)) } ", which has an earlier message of its key." }
+            p { "Held up by " a href=(visit.url_with("/inbox", &copies)) { (name(holder)) } ", which has an earlier message with the same key." }
         }
     }
 }

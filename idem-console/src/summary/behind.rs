@@ -5,8 +5,8 @@ use idem::inbox::{Group, State};
 use idem::message::Pattern;
 use idem::replicas::{Handler, Replicas};
 
-pub(crate) const NEXT_STEP: &str = "See what the first message of their key waits for, such as a retry or a long call. \
-    If the handler is only busy, make it faster, or spread its messages over more keys.";
+pub(crate) const NEXT_STEP: &str = "Check what the first message with that key is waiting for, such as a retry or a \
+    long call. If the handler is only busy, make it faster, or spread its messages over more keys.";
 
 pub(crate) fn is_long(group: &Group) -> bool {
     group.state == State::Behind && group.oldest >= LAG

@@ -36,7 +36,10 @@ pub(super) fn concerns(records: &Records) -> Vec<Concern> {
     // A service that refuses to start keeps trying, so a change that was not seen recently has been abandoned.
     for change in &records.changes {
         if change.accepted.is_none() && change.seen.elapsed().unwrap_or_default() < RECENT {
-            let what = format!("A program has the change `{}`, which nobody has accepted", change.name);
+            let what = format!(
+                "A program tried to start with the unsafe change `{}`, which nobody has accepted",
+                change.name
+            );
             let next_step = format!("Undo the change, or run `idem accept {}`.", change.name);
             concerns
                 .push(Concern::new("unaccepted_change", what, &next_step).because(Some(change.description.clone())));

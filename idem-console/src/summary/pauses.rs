@@ -20,7 +20,7 @@ pub(super) fn concerns(replicas: &Replicas) -> Vec<Concern> {
 }
 
 fn consumer_concern(pause: &Pause) -> Concern {
-    let what = format!("The consumer `{}` was paused by {}", pause.address.consumer, pause.who);
+    let what = format!("The source `{}` was paused by {}", pause.address.consumer, pause.who);
     Concern::new("paused", what, &next_step(pause))
 }
 

@@ -28,7 +28,7 @@ pub(super) fn concerns(replicas: &Replicas, inbox: &Waiting) -> Vec<Concern> {
     if let Some(last) = silent.clone().min_by_key(|process| process.silence) {
         let silent = silent.count() as u64;
         let what = format!(
-            "{} stopped reporting, the last on `{}` {} ago",
+            "{} stopped reporting, most recently on `{}` {} ago",
             processes(silent),
             last.report.host,
             duration(last.silence)
@@ -61,7 +61,7 @@ fn absences(replicas: &Replicas) -> Vec<Concern> {
         .into_iter()
         .filter(|summary| summary.processes == 0);
     let consumers = consumers.filter(|summary| services.iter().all(|(service, _)| *service != summary.address.service));
-    let consumers = consumers.map(|summary| (format!("the consumer `{}`", summary.address.consumer), summary.silence));
+    let consumers = consumers.map(|summary| (format!("the source `{}`", summary.address.consumer), summary.silence));
     let services = services.iter().map(|(name, silence)| (format!("`{name}`"), *silence));
     let concern = |(name, silence)| {
         let what = format!(
@@ -95,9 +95,9 @@ fn stalls(replicas: &Replicas, inbox: &Waiting) -> Vec<Concern> {
         let concern = if let Some(handler) = stuck_handler(oldest) {
             let name = both_names(oldest.handler.as_deref().unwrap_or(handler), handler);
             let what = format!("The handler {name} of `{service}` has been stuck for {time} in {processes}");
-            let next_step = "Its calls do not end. They may be waiting for a lock in the database, or for a client without \
-                a timeout. End the transaction that holds the lock, or give the handler or its client a `timeout`. A restart \
-                frees its places.";
+            let next_step = "Its calls are not finishing. They may be waiting for a lock in the database, or for a \
+                client without a timeout. End the transaction that holds the lock, or give the handler or its client a \
+                `timeout`. A restart frees its slots.";
             with_obstacle(Concern::new("stalled", what, next_step), replicas, handler).because(reason)
         } else {
             let what = format!("`{part}` of `{service}` has been stalled for {time} in {processes}");
@@ -192,8 +192,9 @@ fn long_calls(replicas: &Replicas) -> Vec<Concern> {
         let (age, oldest) = calls.iter().max_by_key(|(age, call)| (age, &call.message_id))?;
         let name = both_names(&oldest.handler, handler);
         let what = format!("A call of {name} has been running for {}", duration(*age));
-        let next_step = "Later messages of its key wait for it. It may be waiting for a lock in the database. Otherwise \
-            give the handler a `timeout`: a short one if it hangs, or a long one if it is meant to take this long.";
+        let next_step = "Later messages with the same key are waiting for it. Check whether it is waiting for a lock \
+            in the database. If not, give the handler a `timeout`: a short one if it hangs, or a long one if it is \
+            meant to take this long.";
         let concern = Concern::new("long_call", what, next_step).counting(calls.len() as u64, false);
         let concern = with_obstacle(concern, replicas, handler).about(replicas.handlers().take(&handler.to_owned()));
         Some(concern.because(Some(format!("the message is {}", oldest.message_id))))

@@ -185,7 +185,7 @@ impl Waiting {
             State::Behind if behind::is_long(group) && !self.explains_behind(group, replicas) => Concern::new(
                 "inbox_lag",
                 format!(
-                    "`{whose}` has {messages} behind earlier ones, the oldest for {}",
+                    "`{whose}` has {messages} waiting behind earlier ones with the same key, the oldest for {}",
                     text::duration(group.oldest)
                 ),
                 behind::NEXT_STEP,
@@ -193,7 +193,8 @@ impl Waiting {
             State::Postdated => Concern::new(
                 "inbox_clock",
                 format!("The database's clock has gone back, which holds up {messages} for `{whose}`"),
-                "Correct the clock. If it is right now, release them with `idem inbox run --state postdated`.",
+                "If the clock is wrong, correct it. If it is correct, release the messages with `idem inbox run \
+                 --state postdated`.",
             ),
             _ => return None,
         };

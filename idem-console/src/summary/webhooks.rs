@@ -98,7 +98,8 @@ pub(super) fn concerns(replicas: &Replicas) -> Vec<Concern> {
                 count(tally.requests, "request"),
                 duration(tally.age)
             );
-            let next_step = format!("{remedy} Then have the sender deliver them again; GitHub never does by itself.");
+            let next_step =
+                format!("{remedy} Then redeliver the requests from the sender. GitHub never retries them by itself.");
             concerns.push(Concern::new("refused_webhooks", what, &next_step).counting(tally.requests, false));
         }
     }

@@ -98,8 +98,8 @@ fn notice(visit: &Visit) -> Option<String> {
 
     let changed = count(number("changed"), noun);
     let notice = match kind {
-        "paused" => "The consumer is paused in this process. Its running deliveries still finish.".to_owned(),
-        "resumed" => "The consumer is resumed.".to_owned(),
+        "paused" => "The source is paused in this process. Its running deliveries still finish.".to_owned(),
+        "resumed" => "The source is resumed.".to_owned(),
         "all-paused" => "Every replica pauses within five seconds. Running deliveries still finish.".to_owned(),
         "all-resumed" => "Every replica resumes within a few seconds.".to_owned(),
         "all-dismissed" => "The stopped and silent processes were dismissed.".to_owned(),

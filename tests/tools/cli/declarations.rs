@@ -104,7 +104,11 @@ async fn p17_resume_succeeds_if_an_adoption_has_left_nothing_paused(db: Db) {
          INSERT INTO idem_processes VALUES (1, 1, 'staging', 'running', 0, {seen}, 0, '{consumers}', '{{}}')"
     ))
     .await;
-    assert!(db.line("resume staging").done().contains("the adoption"));
+    assert!(
+        db.line("resume staging")
+            .done()
+            .contains("`idem adopt` did not pause it")
+    );
 
     db.line("pause staging").done();
     db.line("resume staging").done();
@@ -204,7 +208,7 @@ async fn p21_send_says_what_a_bare_id_would_do_and_asks_on_a_terminal(db: Db) {
     }
     // A script is warned, and keeps working.
     let sent = db.line("send shop stripe:invoice.paid {} --id evt_2");
-    assert!(sent.stderr.contains("if that arrives too"), "{}", sent.stderr);
+    assert!(sent.stderr.contains("if the webhook arrives too"), "{}", sent.stderr);
     assert_eq!(db.number("SELECT count(*) FROM idem_inbox").await, 3);
 }
 

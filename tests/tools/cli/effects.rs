@@ -61,7 +61,7 @@ async fn settling_an_uncertain_external_call_marks_its_dead_letter_for_replay(db
     let mut terminal = db.asked(&settle);
     has(
         &terminal.screen(),
-        &["request   500", "no answer\\u{1b}[2J", "will not be called again"],
+        &["request   500", "no answer\\u{1b}[2J", "the effect never happens"],
     );
     terminal.type_in("y\n");
     assert_eq!((terminal.end().0, db.ids("--state replay")), (0, vec![1]));
@@ -108,7 +108,10 @@ async fn status_reports_an_http_requests_unanswered_external_call(db: Db) {
         &db.line("status").done(),
         &["1 effect got no answer", "idem effects list --status unanswered"],
     );
-    has(&db.line(&format!("effects show {key}")).done(), &["only its client"]);
+    has(
+        &db.line(&format!("effects show {key}")).done(),
+        &["retried only if the client repeats"],
+    );
     has(
         &db.line(&format!("effects settle {key} --yes --done 1")).done(),
         &["until the request is repeated"],

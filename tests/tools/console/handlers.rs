@@ -216,6 +216,6 @@ async fn p16_messages_that_are_long_behind_a_retry_are_named_by_the_status_the_o
     site.wait_for("/", "behind earlier ones").await;
     has(
         &status(&fixture.url, &[]),
-        &["`exports` has 1 message behind earlier ones"],
+        &["`exports` has 1 message waiting behind earlier ones"],
     );
 }

@@ -166,7 +166,10 @@ fn properties<DB: Backend>(
     if let Some(original) = &contents.original {
         line(
             "original",
-            &format!("{}, since corrected; `--payload --original` writes it", size(original)),
+            &format!(
+                "{} before the correction; `--payload --original` prints it",
+                size(original)
+            ),
         );
     }
 
@@ -178,7 +181,7 @@ fn properties<DB: Backend>(
         let age = letters.age(*at);
         line(
             "copy",
-            &format!("{size} that the producer sent {age} ago; `--payload --copy {id}` writes them"),
+            &format!("{size} that the producer sent {age} ago; `--payload --copy {id}` prints them"),
         );
     }
 

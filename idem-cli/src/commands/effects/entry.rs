@@ -66,7 +66,9 @@ pub(super) fn describe(entry: &Entry) -> String {
 fn status(entry: &Entry) -> String {
     let status = entry.status;
     let meaning = match status {
-        Status::Unanswered if entry.is_for_request => "it may have happened, and only its client repeats the request",
+        Status::Unanswered if entry.is_for_request => {
+            "the effect may have happened, and is retried only if the client repeats its request"
+        }
         Status::Stranded if entry.is_for_request => "the effect happened, but its request has to be repeated",
         Status::InFlight => "a worker is calling the provider, or has just received the result",
         Status::Unanswered => "the next delivery repeats the call with the same key",

@@ -85,13 +85,15 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &SettleArgs)
 /// letters with the effect's consumer and key are marked for replay, because any other may belong to another message.
 fn goes_on(letters: &[Letter]) -> String {
     if letters.is_empty() {
-        return "The message's next delivery continues from there; no dead letter with its key is waiting for a replay. \
-                An HTTP request continues only when it is repeated."
+        return "The message's next delivery continues with this outcome. There is no dead letter with its key to \
+            replay. An HTTP request continues only when it is repeated."
             .to_owned();
     }
     let lines = letters.iter().map(|Letter { id, state, .. }| match state {
-        State::Replay => format!("Dead letter {id} is marked for `idem::DeadLetters::worker`."),
-        _ => format!("Dead letter {id} is not marked; if it holds this message, run `idem dead replay {id}`."),
+        State::Replay => format!("Dead letter {id} is marked for replay by `idem::DeadLetters::worker`."),
+        _ => {
+            format!("Dead letter {id} is not marked for replay. If it holds this message, run `idem dead replay {id}`.")
+        }
     });
     lines.collect::<Vec<_>>().join("\n")
 }

@@ -40,8 +40,8 @@ pub(super) async fn check<DB: Backend>(
         }
         if let Some(meant) = text::nearest(named, &unnamed) {
             return Err(Failure::usage(format!(
-                "the consumer `{}` has no claims, but `{}` does, and no option names it; nothing was removed, because \
-                 its claims might be removed too early",
+                "the consumer `{}` has no claims, but `{}` does, and no option names that one. In case this is a typo, \
+                 nothing was removed, because its claims might be removed too early",
                 text::shown(named),
                 text::shown(meant)
             ))

@@ -69,7 +69,7 @@ fn write(out: &mut String, name: &str, status: &HandlerStatus) -> fmt::Result {
     let running = text::count(status.running, "call", "calls");
     writeln!(
         out,
-        "\n{running} running, and {} waiting for a place, limit or rate",
+        "\n{running} running, and {} waiting for a slot, limit or rate",
         text::number(status.waiting)
     )?;
     write_calls(out, "running for", &status.oldest_calls)?;

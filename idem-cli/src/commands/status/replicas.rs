@@ -47,7 +47,7 @@ impl ReplicaSection {
         if !self.has_live_process() {
             writeln!(
                 out,
-                "no process reports to this database, so consumer health and backlogs are unknown"
+                "no process reports to this database, so the health and backlogs of the sources are unknown"
             )?;
         }
 

@@ -87,7 +87,7 @@ pub(super) fn facts(visit: &Visit, entry: &Entry) -> Markup {
 /// not a message, so that only its client can repeat it.
 fn meaning(entry: &Entry) -> &'static str {
     if entry.is_undone() && entry.is_for_request {
-        return "The call's result was undone, or the endpoint has recorded it and refused the request.";
+        return "Either the effect was undone, or the endpoint recorded the call's result and then refused the request.";
     }
     if entry.is_undone() {
         return "The effect happened, and was undone.";

@@ -237,8 +237,8 @@ fn warnings(visit: &Visit, job: &Job, progress: &JobProgress, lacks_replayer: bo
         } @else if is_stuck && is_awaited {
             (banner(Tone::Info, "These dead letters are waiting for their next try."))
         } @else if is_stuck && job.idle > PICKED_UP_WITHIN {
-            (banner(Tone::Warn, &format!("No replayer is finishing these dead letters. Check that their consumer is \
-                not paused. {START_A_REPLAYER}")))
+            (banner(Tone::Warn, &format!("No replayer is finishing these dead letters. Check that their handler and \
+                its source are not paused. {START_A_REPLAYER}")))
         } @else if lacks_replayer {
             (banner(Tone::Info, "No replayer has started on these dead letters yet. Waiting…"))
         }

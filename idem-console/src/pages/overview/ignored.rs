@@ -12,7 +12,7 @@ pub(super) fn card(replicas: &Replicas) -> Markup {
     html! {
         @if !types.is_empty() {
             section.card id="ignored" {
-                div.head { h2 { "Ignored messages" } span.faint { "since each process has started" } }
+                div.head { h2 { "Ignored messages" } span.faint { "since each process started" } }
                 ul.notes {
                     @for ignored in &types {
                         li {

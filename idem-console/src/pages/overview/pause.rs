@@ -82,7 +82,8 @@ pub(crate) fn ask(visit: &Visit) -> Answer {
                     } @else {
                         p {
                             "The other handlers keep running. Without an inbox, this handler's messages "
-                            "wait as marked dead letters; if they are ordered, they block the consumer instead."
+                            "wait as dead letters that are marked for replay. If they are ordered, they block "
+                            "the whole source instead."
                         }
                     }
                     label.field { "Why?" input type="text" name="why" maxlength="120" required autofocus; }

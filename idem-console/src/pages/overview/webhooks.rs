@@ -14,7 +14,7 @@ pub(super) fn card(replicas: &Replicas) -> Markup {
     html! {
         @if !routes.is_empty() {
             section.card id="webhooks" {
-                div.head { h2 { "Webhooks" } span.faint { "requests since each process has started" } }
+                div.head { h2 { "Webhooks" } span.faint { "requests since each process started" } }
                 ul.rows {
                     @for route in &routes {
                         li {

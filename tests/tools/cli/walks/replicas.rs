@@ -16,7 +16,7 @@ pub(super) async fn walk(operator: &mut Operator) {
         let member = Member::new(&pool, service, vec![consumer]);
         member.report(Presence::Stopped, &Report::default()).await.unwrap();
     }
-    operator.fails("pause orders", 1, "several consumers", "orders --service 'crm'");
+    operator.fails("pause orders", 1, "several sources", "orders --service 'crm'");
     operator.fails(
         "pause orders --service crm --handler x",
         1,

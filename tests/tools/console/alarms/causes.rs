@@ -87,7 +87,7 @@ async fn p16_the_alerts_about_a_hung_handler_give_its_consumer_and_name_locks_as
             "{concern:?}"
         );
         stage.publish("more", 10);
-        let concern = until_advised(&stage, "Its calls do not end").await;
+        let concern = until_advised(&stage, "Its calls are not finishing").await;
         assert!(
             concern.what.starts_with("The handler `import` (`imports` in"),
             "{concern:?}"
