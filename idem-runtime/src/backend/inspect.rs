@@ -71,9 +71,16 @@ pub trait Inspect: Transactions {
     ) -> impl Future<Output = sqlx::Result<(String, Vec<Hazard>)>> + Send;
 
     /// Finds a pooler that gives each transaction a different session.
-    fn find_pooler(_: &Pool<Self>) -> impl Future<Output = Option<Finding>> + Send {
+    fn find_pooler(_: &Pool<Self>) -> impl Future<Output = Option<Pooler>> + Send {
         ready(None)
     }
+}
+
+/// What the check for a pooler has to report.
+pub struct Pooler {
+    pub(crate) finding: Finding,
+    /// Whether the pooler answers statements itself, and so may refuse those of other checks.
+    pub(crate) intercepts: bool,
 }
 
 /// The unsupported engines that speak one database's protocol.

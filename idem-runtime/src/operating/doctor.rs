@@ -25,10 +25,10 @@ use crate::protocol::stores::{self, StoreCollision};
 use crate::registry::handlers;
 use crate::registry::retain::Retain;
 use crate::registry::windows::Windows;
+use crate::util::finding::counted;
 #[doc(hidden)]
 pub use crate::util::finding::one_line;
 pub use crate::util::finding::{Finding, Report, Severity};
-use crate::util::finding::{INTERCEPTING_POOLER, counted};
 
 /// Looks for anything that would lose or repeat messages, or fill the disk: in the tables, the session's settings, the
 /// claims past their window, and this program's handlers. It only reads. For a check at start-up:
@@ -156,8 +156,8 @@ async fn report<DB: Backend>(
         && engine.is_none()
         && engines::is_of_the_statement(source)
     {
-        let pooler = DB::find_pooler(pool).await;
-        engine = pooler.filter(|pooler| pooler.what == INTERCEPTING_POOLER);
+        let pooler = DB::find_pooler(pool).await.filter(|pooler| pooler.intercepts);
+        engine = pooler.map(|pooler| pooler.finding);
     }
     // If the checks failed because of an unsupported engine or pooler, return that as a finding instead of an error.
     examined.or_else(|error| match engines::explain(engine, error) {
@@ -216,7 +216,7 @@ async fn examine<DB: Backend>(
 
     // Give the connection back first, because the check for a pooler may need it.
     drop(guard);
-    findings.extend(DB::find_pooler(pool).await);
+    findings.extend(DB::find_pooler(pool).await.map(|pooler| pooler.finding));
     Ok(sorted(findings, &record))
 }
 
@@ -324,7 +324,7 @@ async fn examine_features<DB: Backend>(
 /// connection pooler, or if the check could not run.
 #[doc(hidden)]
 pub async fn unsafe_pooler<DB: Backend>(pool: &Pool<DB>) -> Option<Finding> {
-    let finding = DB::find_pooler(pool).await;
+    let finding = DB::find_pooler(pool).await.map(|pooler| pooler.finding);
     finding.filter(|finding| finding.severity != Severity::Note)
 }
 

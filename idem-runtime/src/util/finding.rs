@@ -8,11 +8,6 @@ use std::panic::Location;
 use crate::util::codes::Unfit;
 use crate::util::warn::warn_or_print;
 
-/// What the check `pooler` says about one that answers statements itself, and so may refuse those of other checks.
-pub(crate) const INTERCEPTING_POOLER: &str = "this program connects through a pooler, such as PgDog, that intercepts \
-    queries which start with BEGIN and does not pass them on. Only the plain attribute on a pool works through it: \
-    attempts are not counted, and workers and services fail";
-
 pub(crate) const MIGRATE: &str = "run `idem::migrate(&pool).await?` or `idem migrate`";
 
 /// What [`doctor`](crate::doctor()) found, the worst first.

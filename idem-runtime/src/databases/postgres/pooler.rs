@@ -10,11 +10,12 @@ use std::time::Duration;
 use sqlx::postgres::PgConnectOptions;
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection, PgPool};
 
+use crate::backend::inspect::Pooler;
 use crate::backend::transactions::random_number;
 use crate::databases::postgres::query::{code, quote, run, scalar, scalars};
 use crate::protocol::connection::ConnectionGuard;
 use crate::util::codes::{self, ErrorClass};
-use crate::util::finding::{Finding, INTERCEPTING_POOLER};
+use crate::util::finding::Finding;
 use crate::util::sqlx_internals::{SQLX_STATEMENT, sleep, timeout};
 
 /// The timeout for the whole test. It is generous, because a busy pooler queues each of the test's transactions.
@@ -56,13 +57,19 @@ pub(super) async fn is_present(options: &PgConnectOptions) -> sqlx::Result<bool>
 }
 
 /// Tests whether there is a connection pooler in front of the server, and whether prepared statements work through it.
-/// Returns the doctor's finding, or `None` if the connection is direct.
-pub(super) async fn examine(pool: &PgPool) -> Option<Finding> {
+/// Returns `None` if the connection is direct.
+pub(super) async fn examine(pool: &PgPool) -> Option<Pooler> {
     let size = pool.size();
     let seen = observe(clients(pool), true).await;
     if pool.size() < size {
         timeout(LIMIT, Box::pin(wait_for_room(pool))).await.ok();
     }
+    let intercepts = seen.as_ref().is_ok_and(|seen| seen.is_intercepted && !seen.has_failed);
+    let finding = finding(seen)?;
+    Some(Pooler { finding, intercepts })
+}
+
+fn finding(seen: sqlx::Result<Observations>) -> Option<Finding> {
     match seen {
         Err(error) => Some(Finding::warning(
             "pooler-unchecked",
@@ -79,7 +86,9 @@ pub(super) async fn examine(pool: &PgPool) -> Option<Finding> {
         // This is only a note, because a plain delivery works.
         Ok(seen) if seen.is_intercepted => Some(Finding::note(
             "pooler",
-            INTERCEPTING_POOLER,
+            "this program connects through a pooler, such as PgDog, that intercepts queries which start with BEGIN and \
+             does not pass them on. Only the plain attribute on a pool works through it: attempts are not counted, and \
+             workers and services fail",
             "connect to the server directly, or through pgbouncer",
         )),
         Ok(_) => Some(Finding::note(
