@@ -49,6 +49,7 @@ pub(crate) struct OpenEnvelope {
     pub(crate) id: Result<String, String>,
     /// The JSON pointer to the envelope's own id.
     pub(crate) id_field: &'static str,
+    pub(crate) is_cloud_event: bool,
     /// The envelope's time, in whole seconds since 1970.
     pub(crate) time: Option<i64>,
 }

@@ -10,7 +10,6 @@ use idem::retention::Handler as Declared;
 use crate::health::finding::Finding;
 use crate::message::Message;
 use crate::message::reader::Reader;
-use crate::service::envelope::is_cloud_event;
 
 /// The name of the check, for `waive`.
 pub(super) const CHECK: &str = "duplicates";
@@ -112,7 +111,7 @@ fn hash(value: impl Hash) -> u64 {
 
 /// Returns the hashes of a CloudEvent's id and data. Its other attributes, such as its time, may differ in a resend.
 fn hash_cloud_event<DB: Backend>(reader: &Reader, message: &Message<DB>) -> Option<(u64, u64)> {
-    let event = message.open(reader).ok()?.filter(|opened| is_cloud_event(opened))?;
+    let event = message.open(reader).ok()?.filter(|opened| opened.is_cloud_event)?;
     Some((hash(event.id.as_ref().ok()?), hash(event.payload(message.payload()))))
 }
 

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use serde_json::value::RawValue;
 
 use crate::message::reader::{OpenEnvelope, Opener};
-pub(super) use crate::service::envelope::cloud_events::is_cloud_event;
 use crate::service::envelope::json::{Object, entries, identifier, member, parse, seconds};
 
 /// A wrapper around the message that handlers want. A message that is not in it becomes a dead letter.
@@ -88,6 +87,7 @@ fn sns(object: &Object<'_>) -> Result<OpenEnvelope, String> {
         types: topic.rsplit(':').take(1).map(str::to_owned).collect(),
         id: identifier(object, "MessageId"),
         id_field: "/MessageId",
+        is_cloud_event: false,
         time: member::<String>(object, "Timestamp").ok().as_deref().and_then(seconds),
     })
 }
@@ -102,6 +102,7 @@ fn mass_transit(object: &Object<'_>) -> Result<OpenEnvelope, String> {
         types: names.map(str::to_owned).chain(urns.clone()).collect(),
         id: identifier(object, "messageId"),
         id_field: "/messageId",
+        is_cloud_event: false,
         time: member::<String>(object, "sentTime").ok().as_deref().and_then(seconds),
     })
 }

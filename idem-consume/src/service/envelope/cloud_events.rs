@@ -14,13 +14,6 @@ use crate::service::envelope::json::{Object, entries, member, parse, seconds, te
 /// An event's attributes, without a binding's prefix and encoding.
 type Attributes = BTreeMap<String, Vec<u8>>;
 
-const ID_FIELD: &str = "/id";
-
-/// Whether this module has opened the envelope. Each kind of envelope has its id in another field.
-pub(in crate::service) fn is_cloud_event(opened: &OpenEnvelope) -> bool {
-    opened.id_field == ID_FIELD
-}
-
 pub(super) fn open(payload: &[u8], headers: &Headers, system: &str) -> Result<OpenEnvelope, String> {
     let content_type = media_type(header(headers, "content-type").unwrap_or_default());
     match content_type.strip_prefix("application/cloudevents") {
@@ -103,7 +96,8 @@ fn event(attributes: Attributes, payload: Option<Vec<u8>>) -> OpenEnvelope {
         payload,
         types: Vec::new(),
         id: source.and_then(|source| Ok(format!("{source} {}", get("id")?))),
-        id_field: ID_FIELD,
+        id_field: "/id",
+        is_cloud_event: true,
         // Parse `time` as RFC 3339, or else as seconds since 1970, which is how an AMQP timestamp arrives. Parsing that
         // number as a `u32` rejects a timestamp in milliseconds.
         time: get("time")
