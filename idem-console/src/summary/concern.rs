@@ -28,6 +28,9 @@ pub struct Concern {
     pub handler: Option<String>,
     /// The command that shows more.
     pub command: &'static str,
+    /// Whether `command` is `idem status`, whose own output then already has the details.
+    #[doc(hidden)]
+    pub is_shown_in_status: bool,
     /// The console's page that shows more, and the label of its link.
     pub(crate) page: Option<(&'static str, &'static str)>,
 }
@@ -61,6 +64,7 @@ impl Concern {
             cause: None,
             handler: None,
             command: "idem doctor",
+            is_shown_in_status: false,
             page: None,
         }
     }
@@ -89,6 +93,14 @@ impl Concern {
     pub(super) fn about(self, handler: Option<&String>) -> Self {
         let handler = handler.cloned();
         Self { handler, ..self }
+    }
+
+    pub(super) fn shown_in_status(self) -> Self {
+        Self {
+            command: "idem status",
+            is_shown_in_status: true,
+            ..self
+        }
     }
 
     pub(super) fn shown_by(self, command: &'static str, page: &'static str, label: &'static str) -> Self {

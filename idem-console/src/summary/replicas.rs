@@ -40,12 +40,7 @@ pub(super) fn concerns(replicas: &Replicas, inbox: &Waiting) -> Vec<Concern> {
 
     all.extend(pauses::concerns(replicas));
 
-    // `idem status` is the command that shows more about each of these.
-    let shown = |concern| Concern {
-        command: "idem status",
-        ..concern
-    };
-    all.into_iter().map(shown).collect()
+    all.into_iter().map(Concern::shown_in_status).collect()
 }
 
 fn processes(number: u64) -> String {

@@ -26,6 +26,8 @@ struct ConcernJson {
     cause: Option<String>,
     handler: Option<String>,
     command: &'static str,
+    #[serde(skip)]
+    is_shown_in_status: bool,
 }
 
 impl Attention {
@@ -49,6 +51,7 @@ impl Attention {
             cause: concern.cause,
             handler: concern.handler,
             command: concern.command,
+            is_shown_in_status: concern.is_shown_in_status,
         });
 
         Self {
@@ -76,12 +79,12 @@ impl Attention {
         for concern in &self.attention {
             let what = text::shown(&concern.what);
             let next_step = text::shown(&concern.next_step);
-            match (concern.command, &concern.handler) {
-                ("idem status", Some(handler)) => {
-                    writeln!(out, "  {what}: `idem status --handler {}`", text::shown(handler))?;
-                }
-                ("idem status", None) => writeln!(out, "  {what}")?,
-                (command, _) => writeln!(out, "  {what}: `{command}`")?,
+            if !concern.is_shown_in_status {
+                writeln!(out, "  {what}: `{}`", concern.command)?;
+            } else if let Some(handler) = &concern.handler {
+                writeln!(out, "  {what}: `idem status --handler {}`", text::shown(handler))?;
+            } else {
+                writeln!(out, "  {what}")?;
             }
             if let Some(cause) = &concern.cause {
                 writeln!(out, "    {}", text::shown(cause))?;
