@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use idem::declarations::Program;
 use idem::doctor::{Severity, one_line};
+use idem::expansion::internal::QueueName;
 use idem::operator::{Operator, Refusal};
 use idem::outbox::Filter;
-use idem::replicas::Replicas;
+use idem::replicas::{Consumer, Replicas};
 use idem::retention::Handler as Declared;
 use idem::{Backend, DeadLetters, Outbox};
 use tokio::sync::OnceCell;
 use tokio::time::{sleep, timeout};
 
-use crate::brokers::INBOX;
 use crate::consumer::doctor;
 use crate::consumer::examine;
 use crate::consumer::run::Runner;
@@ -276,10 +276,10 @@ async fn check_default_relay<DB: Backend>(settings: &Settings<DB>) -> Result<(),
     // If the table of running processes cannot be read, assume that there are none. The loop that writes to that table
     // warns of the failure.
     let replicas = Replicas::read(&settings.pool).await.unwrap_or_default();
-    let queue = format!("{INBOX} {inbox}");
+    let reads_inbox = |consumer: &Consumer| QueueName::read(&consumer.queue).inbox() == Some(inbox);
     let other = replicas.live().find(|process| {
         let relays = process.report.parts.iter().any(|part| part.name == "relay");
-        relays && !process.consumers.iter().any(|consumer| consumer.queue == queue)
+        relays && !process.consumers.iter().any(reads_inbox)
     });
     let Some(other) = other else {
         return Ok(());
