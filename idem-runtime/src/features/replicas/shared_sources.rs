@@ -11,8 +11,9 @@ use crate::features::replicas::survey::Replicas;
 use crate::features::replicas::warning::{Warning, list};
 use crate::util::queue_name::QueueName;
 
-const REMEDY: &str = "give all processes on a source the same routes, and call `consume_elsewhere()` in one that is to take no \
-    messages; or give each kind of worker an inbox or a queue of its own; `waive(\"shared-source\")` silences this";
+const REMEDY: &str = "give all processes that read one source the same routes, or give each kind of worker an inbox or a queue \
+    of its own. In a process that should take no messages, call `consume_elsewhere()`. To silence this warning, call \
+    `waive(\"shared-source\")`";
 
 /// Two processes that may lose each other's messages.
 #[derive(Debug)]
@@ -82,12 +83,12 @@ fn compare(one: Reader<'_>, other: Reader<'_>) -> Option<SharedSource> {
 
 /// Describes the danger for two processes that store messages for each other while both run.
 fn between_replicas(one: Reader<'_>, other: Reader<'_>) -> Option<String> {
-    const LOSS: &str = "their messages are lost or become dead letters as soon as their process stops after the other has \
-        started, or is away for ten minutes";
+    const LOSS: &str = "If a process stops after the other one has started, or is away for ten minutes, the messages for its \
+        handlers are lost or become dead letters";
     let source = format!("two processes of `{}` read {}", one.process.service, one.source());
     if !share_a_handler(one.process, other.process) {
         return Some(format!(
-            "{source}, and share no handler: one has {}, and the other {}; {LOSS}",
+            "{source}, and share no handler: one has {}, and the other has {}. {LOSS}",
             list(one.handlers()),
             list(other.handlers())
         ));
@@ -100,7 +101,8 @@ fn between_replicas(one: Reader<'_>, other: Reader<'_>) -> Option<String> {
         return None;
     }
     Some(format!(
-        "{source}, and for ten minutes, only one of them has run handlers that both contain ({}); {LOSS}",
+        "{source} with different routes, and have done so for ten minutes. Only one of them has a route for a handler that \
+         both contain ({}). {LOSS}",
         list(split)
     ))
 }
@@ -114,7 +116,8 @@ fn between_strangers(one: Reader<'_>, other: Reader<'_>, is_certain: bool) -> Op
     }
     let condition = if is_certain { "" } else { "if that is on one server, " };
     Some(format!(
-        "both {} and {} read {}; {condition}each message reaches only one of them, so the other's calls are being lost now",
+        "both {} and {} read {}; {condition}each message reaches only one of them, so messages for the \
+         other one's handlers are being lost now",
         one.describe(),
         other.describe(),
         one.source()
