@@ -81,8 +81,6 @@ pub use crate::protocol::received::ReceivedSource;
 pub use crate::protocol::source::Source;
 pub use crate::registry::retain::Retain;
 pub use crate::registry::{EffectFacts, Handler};
-#[cfg(feature = "metrics")]
-pub use crate::telemetry::shares::{Combine, PoolGauges, Share};
 pub use crate::verdict::received::Received;
 pub use crate::verdict::settings::HandlerSettings;
 

@@ -6,7 +6,7 @@ use std::sync::RwLock;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
 #[cfg(feature = "metrics")]
-use idem::expansion::Share;
+use idem::expansion::internal::Share;
 
 pub(crate) struct Meters {
     pub(crate) connected: Gauge,
@@ -143,8 +143,8 @@ impl Meters {
 
     /// The gauges that one tenant would otherwise overwrite for the others. `unsettled` and `held` add up by themselves,
     /// and the last loss is the latest.
-    fn combined(&self) -> [(&Gauge, idem::expansion::Combine); 6] {
-        use idem::expansion::Combine::{Highest, Lowest, Sum};
+    fn combined(&self) -> [(&Gauge, idem::expansion::internal::Combine); 6] {
+        use idem::expansion::internal::Combine::{Highest, Lowest, Sum};
         [
             (&self.connected, Lowest),
             (&self.stalled, Highest),

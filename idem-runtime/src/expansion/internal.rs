@@ -11,5 +11,7 @@ pub use crate::features::replicas::{
     handler_sources::HandlerSources, senders::UnroutedSender, shared_sources::SharedSource,
 };
 pub use crate::protocol::watchdog::LockWaits;
+#[cfg(feature = "metrics")]
+pub use crate::telemetry::shares::{Combine, PoolGauges, Share};
 pub use crate::util::queue_name::{INBOX, QueueName};
 pub use crate::verdict::unrouted::unrouted_error;
