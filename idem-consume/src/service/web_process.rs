@@ -32,6 +32,7 @@ impl<DB: Backend, S> Service<DB, S> {
     ///
     /// It may have all of the workers' routes, which startup then checks and records as theirs does, or none. Startup can only
     /// compare a sender's name with the routes that begin with it, so before a rename, look for routes such as `#` yourself.
+    /// With the routes, it also tells older workers to keep a new type of message until their successors run.
     ///
     /// It relays events only if you call [`publish_to`](Self::publish_to) or [`relay`](Self::relay), and then the workers need
     /// the same publisher, or [`relay_elsewhere`](Self::relay_elsewhere). On PostgreSQL, its jobs and events wake the workers.
