@@ -18,7 +18,7 @@ mod report;
 mod senders;
 mod shared_sources;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -98,6 +98,8 @@ pub(super) struct Reporter<DB: Backend> {
     monitor: Monitor,
     routes: Arc<RouteWatch>,
     schedules: Vec<watch::Receiver<Schedule>>,
+    /// For each inbox, the senders whose webhooks this process has been seen to receive.
+    senders: Mutex<BTreeMap<String, BTreeSet<String>>>,
     /// The fields of this process's status row that never change.
     identity: Report,
     contact: Arc<Mutex<Contact>>,
@@ -137,7 +139,6 @@ impl<DB: Backend> Reporter<DB> {
         identity.inboxes_for_workers.clone_from(&settings.inboxes_for_workers);
         identity.routes_for_workers = routes_for_workers;
         identity.waives_shared_source = settings.waived.iter().any(|check| check == SHARED_SOURCE);
-        identity.senders = Some(senders::with_webhooks_of(&settings.pool, BTreeMap::new()));
         identity.waives_unrouted_sender = settings.waived.iter().any(|check| check == UNROUTED_SENDER);
 
         // `contact` has the time of the last successful report, and the last error. Count from now until there is one.
@@ -153,6 +154,7 @@ impl<DB: Backend> Reporter<DB> {
             monitor: settings.monitor.clone(),
             routes: Arc::clone(&settings.routes),
             schedules: Vec::new(),
+            senders: Mutex::default(),
             identity,
             contact: Arc::new(Mutex::new(contact)),
             record: OnceLock::new(),

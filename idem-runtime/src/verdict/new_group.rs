@@ -84,6 +84,6 @@ mod tests {
         let start = Instant::now();
         assert!((0..10).all(|kind| admits(kind, start)));
         assert!(!admits(10, start + Duration::from_mins(59)));
-        assert!(admits(10, start + Duration::from_mins(60)));
+        assert!(admits(10, start + Duration::from_hours(1)));
     }
 }

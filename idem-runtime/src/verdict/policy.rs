@@ -279,7 +279,7 @@ impl Policy {
     /// that are stored at the same moment may each count as the first, and a crash may lose the call.
     ///
     /// Each type of message that has no route is a group of its own. In an hour, a process calls the hook for at most ten
-    /// such types from one source.
+    /// such types from one source. Tenants that share a policy also share that limit.
     ///
     /// For a service, call this on [`patient`](Self::patient), so that the service keeps its delays.
     pub fn on_new_group(mut self, hook: impl Fn(&FirstLetter<'_>) + Send + Sync + 'static) -> Self {

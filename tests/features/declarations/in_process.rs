@@ -207,6 +207,21 @@ async fn each_warning_or_error_about_declarations_disappears_after_its_suggested
     execute(&pool, "DELETE FROM idem_inbox WHERE topic = 'remind'").await;
     assert_eq!(start(&on_two).await, []);
 
+    let jobs = |types| service(&[handler("work").inbox("jobs").on(types)]);
+    assert_eq!(start(&jobs("job")).await, []);
+    let claim = "INSERT INTO processed_messages (consumer, message_id) VALUES ('work', '1')";
+    execute(&pool, claim).await;
+    let mut tx = pool.begin().await.unwrap();
+    let task = Event::new("task", &());
+    Inbox::new(&pool, "jobs").send(&mut tx, "2", task).await.unwrap();
+    tx.commit().await.unwrap();
+    let web_process = |types| idem::declarations::Program {
+        consumes: false,
+        ..jobs(types)
+    };
+    walk.expect(&start(&web_process("task")).await, "have different routes");
+    assert_eq!(start(&web_process("job")).await, []);
+
     let plan = actions.plan_adoption("copy", Some("production")).await.unwrap();
     actions.apply_adoption(&plan).await.unwrap();
     on_two = service_in("copy", &[book().on("settled"), book().on("settled").inbox("copy")]);

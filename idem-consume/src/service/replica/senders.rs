@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::future::pending;
+use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 use idem::Backend;
@@ -11,7 +12,6 @@ use idem::declarations::split_sender;
 use idem::expansion::internal::{QueueName, UnroutedSender};
 use idem::health::thresholds::DEPLOY;
 use idem::replicas::{LEASE, Replicas};
-use sqlx::Pool;
 use tokio::time::{sleep, timeout};
 
 use crate::health::finding::Finding;
@@ -19,9 +19,6 @@ use crate::service::replica::{Reporter, UNROUTED_SENDER};
 
 /// How often the reports are read while they have such a mismatch.
 const RECHECK: Duration = Duration::from_secs(30);
-
-/// For each inbox, the names of its senders.
-type Senders = BTreeMap<String, BTreeSet<String>>;
 
 impl<DB: Backend> Reporter<DB> {
     /// Looks for a mismatch now, and once more when this process's deploy must be over. In between and afterwards, it only looks
@@ -48,10 +45,17 @@ impl<DB: Backend> Reporter<DB> {
         }
     }
 
-    /// The senders whose webhooks this process receives. That includes those that it had at its start, because its server has
-    /// dropped its routes by the time of its last report.
-    pub(super) fn senders(&self) -> Senders {
-        with_webhooks_of(&self.pool, self.identity.senders.clone().unwrap_or_default())
+    /// The senders whose webhooks this process receives. They are remembered, because its server has dropped its routes by the
+    /// time of its last report.
+    pub(super) fn senders(&self) -> BTreeMap<String, BTreeSet<String>> {
+        #[cfg_attr(not(feature = "webhooks"), allow(unused_mut, reason = "there are none"))]
+        let mut senders = self.senders.lock().unwrap_or_else(PoisonError::into_inner);
+        #[cfg(feature = "webhooks")]
+        for route in crate::inbox::webhook::traffic::Traffic::all(&self.pool) {
+            let names = senders.entry(route.inbox.clone()).or_default();
+            names.insert(route.sender.clone().unwrap_or_default());
+        }
+        senders.clone()
     }
 
     /// Whether this is a web process with a webhook, or a worker with a route for a sender that another process has to receive.
@@ -97,19 +101,4 @@ impl<DB: Backend> Reporter<DB> {
         }
         findings
     }
-}
-
-/// Adds the senders of the webhook routes that store their messages through this pool.
-#[cfg(feature = "webhooks")]
-pub(super) fn with_webhooks_of<DB: Backend>(pool: &Pool<DB>, mut senders: Senders) -> Senders {
-    for route in crate::inbox::webhook::traffic::Traffic::all(pool) {
-        let names = senders.entry(route.inbox.clone()).or_default();
-        names.insert(route.sender.clone().unwrap_or_default());
-    }
-    senders
-}
-
-#[cfg(not(feature = "webhooks"))]
-pub(super) fn with_webhooks_of<DB: Backend>(_: &Pool<DB>, senders: Senders) -> Senders {
-    senders
 }

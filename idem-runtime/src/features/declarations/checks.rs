@@ -36,7 +36,7 @@ pub(crate) fn examine(stored: &Snapshot, findings: &mut Vec<Finding>) {
             &change.description
         };
         if let Some(who) = &change.accepted_by {
-            let what = format!("{who} accepted the change `{name}`: {description}");
+            let what = format!("{who} has accepted the change `{name}`: {description}");
             findings.push(Finding::note(
                 "changes",
                 what,
