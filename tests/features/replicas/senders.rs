@@ -45,6 +45,19 @@ async fn p21_a_route_and_a_webhook_whose_senders_differ_are_reported_after_ten_m
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn p21_a_webhook_without_a_name_is_reported_too_although_a_schedules_route_has_no_sender_either() {
+    let mut world = World::in_short_form().await;
+    let _worker = world.start("github:push=first yearly=second schedule ignore");
+    let _web = start_web(&mut world, "unnamed", "");
+    world.execute(TEN_MINUTES_PASS).await;
+    let [concern] = concerns(&world).try_into().unwrap();
+    assert!(
+        concern.contains("`github:push`") && concern.contains("`unnamed()`"),
+        "{concern}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn p21_both_roles_log_that_warning_and_their_health_drops_it_once_the_sender_is_there() {
     let mut world = World::in_short_form().await;
     let worker = world.start("billing:push=first");

@@ -97,6 +97,7 @@ async fn serve(service: Service<Db>, pool: &sqlx::Pool<Db>) -> anyhow::Result<Se
     let listener = tokio::net::TcpListener::bind(setting("LISTEN")).await?;
     let webhook = match setting("SENDER").as_str() {
         "" => Webhook::github("secret")?,
+        "unnamed" => Webhook::github("secret")?.unnamed(),
         name => Webhook::github("secret")?.name(name)?,
     };
     Ok(service.webhook("/github", webhook).serve_on(listener, app))

@@ -12,7 +12,8 @@ use crate::features::replicas::warning::{Warning, list};
 use crate::message::pattern::split_sender;
 
 const REMEDY: &str = "if they are one sender, use its original name both in the routes and in `Webhook::name`, because an event \
-    that arrives under two names takes effect twice; otherwise call `waive(\"unrouted-sender\")`";
+    that arrives under two names takes effect twice. If those routes are for jobs, or for a sender that is yet to come, call \
+    `waive(\"unrouted-sender\")`";
 
 /// An inbox with a route whose sender no process has, and with a web process whose sender no route names.
 #[derive(Debug)]
@@ -52,7 +53,11 @@ impl Replicas {
 
 /// Compares the routes and the senders that the processes of one service have for an inbox.
 fn compare(processes: &[Process], inbox: &str) -> Option<UnroutedSender> {
-    let routes: Vec<Name<'_>> = live(processes).flat_map(|process| routes_of(process, inbox)).collect();
+    // A schedule's type is no webhook's, although it may look like one.
+    let schedules = live(processes).flat_map(|process| &process.report.schedules);
+    let scheduled: BTreeSet<&str> = schedules.map(|schedule| schedule.kind.as_str()).collect();
+    let mut routes: Vec<Name<'_>> = live(processes).flat_map(|process| routes_of(process, inbox)).collect();
+    routes.retain(|route| !scheduled.contains(route.text));
     let senders: Vec<Name<'_>> = live(processes).flat_map(|process| senders_of(process, inbox)).collect();
 
     let mut unrouted = senders.clone();
@@ -92,7 +97,7 @@ fn warning(routes: &[Name<'_>], senders: &[Name<'_>]) -> Option<Warning> {
     });
     let senders = list(senders.collect());
     let what = format!(
-        "the routes for {routes} get no webhooks, because no running process has a sender of that name; a web process \
+        "the routes for {routes} get no webhooks, because no running process has a sender of that name. A web process \
          receives webhooks as {senders} instead, which no route names"
     );
     let remedy = REMEDY.to_owned();
