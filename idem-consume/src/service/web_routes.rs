@@ -97,8 +97,8 @@ impl<DB: Backend> WebRouteWatch<DB> {
              running worker has",
             self.peers.address.consumer
         );
-        let remedy = "deploy the workers; a message that has waited for ten minutes becomes a dead letter, which you can replay \
-            afterwards";
+        let remedy = "deploy the workers, or the web process if you have removed that route. A message that has waited for ten \
+            minutes becomes a dead letter, which you can replay";
         Finding::warning("route", what, remedy)
     }
 

@@ -362,8 +362,8 @@ fn route_of_web_process(hazard: &Hazard<'_>) -> Finding {
             "this web process and its workers have different routes: in this process, {}",
             hazard.what
         ),
-        "if this process is the older one, deploy it again; otherwise the workers will be refused for the same change, and \
-         will say what to do",
+        "deploy the same version to both roles soon, because the workers ignore or dead-letter the types that they have no \
+         route for. If the workers are the older ones, their start will be refused, and will say what to do",
     )
 }
 
