@@ -169,6 +169,27 @@ async fn p21_a_web_binary_and_its_workers_go_back_to_one_process_but_not_with_a_
     world.start("#=first serve");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn p21_a_service_that_was_split_from_the_start_becomes_one_process_but_not_with_a_renamed_sender() {
+    let (mut world, worker) = world_with_a_job("#=first").await;
+    stop(Web::start(&mut world, "").process);
+    stop(worker);
+
+    world.settings.push(("SENDER", "code".to_owned()));
+    assert!(world.refusal("#=first serve").contains("a sender under another name"));
+    world.settings.pop();
+    world.start("#=first serve");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p21_a_web_process_that_renames_its_sender_and_lacks_the_wildcard_route_does_not_excuse_that_rename() {
+    let mut world = world_after_a_split("#=first task=second").await;
+    world.settings.push(("SENDER", "code".to_owned()));
+    stop(Web::start(&mut world, "task=second").process);
+    let refusal = world.refusal("#=first task=second serve");
+    assert!(refusal.contains("a sender under another name"), "{refusal}");
+}
+
 /// Returns a world in which a worker with these routes has processed a message of the type `job`, and that worker.
 async fn world_with_a_job(routes: &str) -> (World, Process) {
     let world = World::in_short_form().await;

@@ -71,6 +71,8 @@ pub(super) struct Fleet {
     pub(super) has_undeclared: bool,
     /// The `Consumer`s that are paused, or have a handler that is.
     pub(super) paused: BTreeSet<Address>,
+    /// For each service and inbox, the senders of the processes that run, or have run during this deploy.
+    pub(super) senders: BTreeMap<(String, String), BTreeSet<String>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -332,6 +334,7 @@ impl Fleet {
     /// false, if the tables of processes cannot be used.
     #[cfg(feature = "outbox")]
     async fn read<DB: Backend>(pool: &Pool<DB>) -> Result<Self, Error> {
+        use crate::features::health::thresholds::DEPLOY;
         use crate::features::replicas::{self, Replicas};
 
         let Some(replicas) = Replicas::read_if_possible(pool).await? else {
@@ -356,6 +359,12 @@ impl Fleet {
                 Liveness::Gone
             };
             fleet.processes.insert(process.id, liveness);
+            if process.silence < DEPLOY {
+                for (inbox, names) in process.report.senders.iter().flatten() {
+                    let key = (process.service.clone(), inbox.clone());
+                    fleet.senders.entry(key).or_default().extend(names.iter().cloned());
+                }
+            }
 
             // If a process started without recording its declarations, only its report tells which handlers it runs.
             if process.report.is_declared {

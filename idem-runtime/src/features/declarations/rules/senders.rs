@@ -75,7 +75,8 @@ pub(super) fn is_renamed(comparison: &Comparison<'_>, old: OldDeclaration<'_>, a
 }
 
 /// Returns the senders whose messages a route such as `#` has got in a worker without webhooks. That worker could not record
-/// them, so they are the last ones that another process has recorded for the inbox.
+/// them, so they are the last ones that another process has recorded for the inbox. A web process without routes records none,
+/// and only has them in its report.
 fn inherited_senders<'a>(comparison: &Comparison<'a>, old: OldDeclaration<'_>, route: &Route) -> Vec<&'a str> {
     let has_no_webhooks = old.entry.senders.as_ref().is_some_and(BTreeSet::is_empty);
     let has_wildcard = route
@@ -89,10 +90,17 @@ fn inherited_senders<'a>(comparison: &Comparison<'a>, old: OldDeclaration<'_>, r
     let in_force = comparison.recorded.iter().filter(|other| !other.is_replaced());
     let recorded = in_force
         .filter(|other| other.declaration.address() == Some(&route.address))
-        .filter_map(|other| Some((other.entry.last_start, other.entry.senders.as_ref()?)))
+        .filter_map(|other| Some((other, other.entry.senders.as_ref()?)))
         .filter(|(_, senders)| !senders.is_empty());
-    // An entry also keeps the senders of its earlier starts, so of one start's entries, the smallest set is the most exact.
-    let latest = recorded.max_by_key(|(start, senders)| (*start, Reverse(senders.len())));
-    let senders = latest.into_iter().flat_map(|(_, senders)| senders);
-    senders.map(String::as_str).collect()
+    // Prefer the handler's own entries, since no rename was checked against another's. An entry also keeps the senders of its
+    // earlier starts, so of one start's entries, the smallest set is the most exact.
+    let latest = recorded.max_by_key(|(other, senders)| {
+        let is_own = other.consumer == old.consumer;
+        (is_own, other.entry.last_start, Reverse(senders.len()))
+    });
+
+    let inbox = (route.address.service.clone(), route.address.name.clone());
+    let reported = comparison.facts.fleet.senders.get(&inbox);
+    let senders = latest.map(|(_, senders)| senders).or(reported);
+    senders.into_iter().flatten().map(String::as_str).collect()
 }
