@@ -12,15 +12,9 @@ use crate::types;
 ///
 /// The body starts with an unreachable `exit`, a `return` or a `break`, which tells the type checker the result type. An
 /// async closure could declare that type in its signature, but rustc would then report a wrong `Ok(..)` as a mismatch of
-/// two async blocks.
-pub(super) fn braces(
-    first: &TokenStream,
-    block: &Block,
-    exit: &TokenStream,
-    result: &Type,
-    runtime: &RuntimePath,
-) -> Group {
-    let private = runtime.path();
+/// two async blocks. The type comes from the variable that [`result_hint`] declares.
+pub(super) fn braces(first: &TokenStream, block: &Block, exit: &TokenStream) -> Group {
+    let returns = own("returns");
     let items = block
         .stmts
         .iter()
@@ -33,7 +27,7 @@ pub(super) fn braces(
         quote! {
             #(#items)*
             if false {
-                #exit #private::returns::<#result>();
+                #exit #returns();
             }
             #first
             #(#statements)*
@@ -41,6 +35,14 @@ pub(super) fn braces(
     );
     body.set_span(block.brace_token.span.join());
     body
+}
+
+/// Generates a variable that holds a function which returns the handler's result type. It has to be declared outside the
+/// body's braces, where a `use` or a local struct cannot give another meaning to a name in that type.
+pub(super) fn result_hint(result: &Type, runtime: &RuntimePath) -> TokenStream {
+    let private = runtime.path();
+    let returns = own("returns");
+    quote!(let #returns = #private::returns::<#result>;)
 }
 
 /// Generates a call of a runtime function that is generic over the handler's error type, such as `failed::<E>()`.

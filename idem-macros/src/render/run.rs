@@ -38,6 +38,7 @@ impl RunPrinter<'_> {
         let move_token = capture.is_move.then(|| quote!(move));
         let captures = parameters::captures(capture);
         let lend = self.lend(&quote!(#running));
+        let hint = body::result_hint(result, self.runtime);
         let borrowed = body::as_result(&value, result, self.runtime);
         let classify = self.classify();
         let finish = self.finish();
@@ -53,6 +54,7 @@ impl RunPrinter<'_> {
                     return #private::returns::<#result>();
                 }
                 #lend
+                #hint
                 let #value: #result = #label: { #body };
                 #running.close(#borrowed, #classify).await;
                 #value
@@ -67,11 +69,13 @@ impl RunPrinter<'_> {
         let span = own("span");
         let value = own("result");
         let lend = self.lend(&quote!(#delivery));
+        let hint = body::result_hint(self.result, self.runtime);
         let block = self.borrowing_block();
         let finish = self.finish();
         quote! {
             let #span = #delivery.span();
             #lend
+            #hint
             let #value = #span.within(#block).await;
             #finish
         }
@@ -86,12 +90,14 @@ impl RunPrinter<'_> {
         let watch = own("watch");
         let value = own("result");
         let lend = self.lend(&quote!(#delivery));
+        let hint = body::result_hint(self.result, self.runtime);
         let block = self.borrowing_block();
         let finish = self.finish();
         quote! {
             let #span = #delivery.span();
             let #watch = #delivery.watch();
             #lend
+            #hint
             let #value = #watch.over(#span.within(#block)).await;
             match #value {
                 #private::Some(#value) => #finish,
@@ -123,7 +129,7 @@ impl RunPrinter<'_> {
         // `&mut *tx` only for a variable that is declared in that block.
         let first = quote!(#attrs let #pattern = #transaction;);
         let block = ending::explained(block, self.transaction, self.runtime);
-        body::braces(&first, &block, exit, self.result, self.runtime)
+        body::braces(&first, &block, exit)
     }
 
     /// Generates the call that commits or rolls back, unless that is done, and returns how the run has ended.

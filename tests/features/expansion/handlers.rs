@@ -303,3 +303,45 @@ async fn handlers_with_each_kind_of_signature_can_run_in_spawned_tasks() -> anyh
     }
     Ok(())
 }
+
+/// Handlers whose bodies give another meaning to a name in their return type.
+mod hidden_by_the_body {
+    use anyhow::Error;
+    use idem::idempotent;
+    use sqlx::SqliteConnection;
+
+    #[derive(Debug, PartialEq, Eq)]
+    struct Total(i64);
+
+    const fn total(cents: i64) -> Total {
+        Total(cents)
+    }
+
+    #[idempotent(key = "id", consumer = "imports")]
+    async fn imports(tx: &mut SqliteConnection, id: u32) -> Result<i64, Error> {
+        use sqlx::Error;
+
+        match super::add(tx, 1).await {
+            Err(Error::RowNotFound) => Ok(0),
+            total => Ok(total?),
+        }
+    }
+
+    #[idempotent(key = "id", consumer = "declares", retries = 1)]
+    async fn declares(tx: &mut SqliteConnection, id: u32) -> sqlx::Result<Total> {
+        struct Total {
+            cents: i64,
+        }
+
+        let cents = super::add(tx, 1).await?;
+        Ok(total(Total { cents }.cents))
+    }
+
+    #[tokio::test]
+    async fn a_body_may_reuse_a_name_from_its_return_type() -> Result<(), Error> {
+        let pool = super::pool().await;
+        assert_eq!(imports(&pool, 1).await?.value(), Some(1));
+        assert_eq!(declares(&pool, 1).await?.value(), Some(Total(2)));
+        Ok(())
+    }
+}

@@ -112,10 +112,11 @@ fn the_retries_argument_wraps_the_delivery_in_a_loop() {
                     P::Ok(mut delivery) => {
                         let span = delivery.span();
                         let transaction: &mut PgConnection = delivery.transaction();
+                        let returns = P::returns::<Result<i64, Error> >;
                         let result = span
                             .within(async {
                                 if false {
-                                    return P::returns::<Result<i64, Error> >();
+                                    return returns();
                                 }
                                 let tx = transaction;
                                 Ok(1)
