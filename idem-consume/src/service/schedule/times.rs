@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule};
-use jiff::tz::TimeZone;
+use jiff::tz::{TimeZone, TimeZoneDatabase};
 use jiff::{Timestamp, ZonedDateTime};
 
 use crate::error::BoxedError;
@@ -24,7 +24,7 @@ impl Times {
         let parser = CronParser::builder().fixed_time_rule(FixedTimeRule::NoWildcard).build();
         let times = Self {
             cron: parser.parse(cron.trim())?,
-            zone: TimeZone::get(zone)?,
+            zone: find_zone(jiff::tz::db(), zone)?,
         };
         // Refuse an expression that has no future tick.
         times.next(SystemTime::now())?;
@@ -52,6 +52,11 @@ impl Times {
     }
 }
 
+/// Looks a zone up in the system's database, and then in the bundled one. Debian 13 lacks old names such as `US/Eastern`.
+fn find_zone(system: &TimeZoneDatabase, name: &str) -> Result<TimeZone, jiff::Error> {
+    system.get(name).or_else(|_| TimeZoneDatabase::bundled().get(name))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -60,6 +65,15 @@ mod tests {
         let last = SystemTime::try_from(last.parse::<Timestamp>()?)?;
         let now = SystemTime::try_from(now.parse::<Timestamp>()?)?;
         Ok(Times::parse(cron)?.due(last, now)?.map(|tick| tick.to_string()))
+    }
+
+    #[test]
+    fn a_zone_that_the_system_lacks_is_taken_from_the_bundled_ones() -> Result<(), BoxedError> {
+        let system = TimeZoneDatabase::none();
+        let offset = find_zone(&system, "US/Eastern")?.to_offset("2030-01-01T00:00:00Z".parse()?);
+        assert_eq!(offset.seconds(), -5 * 3600);
+        assert!(find_zone(&system, "US/Nowhere").is_err());
+        Ok(())
     }
 
     #[test]
