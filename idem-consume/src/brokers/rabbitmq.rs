@@ -43,6 +43,10 @@
 //! | Your own, with an order | **Nothing**, because a copy would be overtaken. Raise the queue's limit, and state it with `delivery_limit`. Until then, the doctor reports an error. |
 //! | `NAME.dead` | A limit that is never reached. A queue from an earlier release has the broker's default, so **21 looks at a letter delete it**. Give it a policy with a high `delivery-limit`, or delete it while it is empty. |
 //!
+//! RabbitMQ 4.3 does not close the channel after `consumer_timeout`. It cancels the subscription, and returns only the
+//! overdue messages, which would break an order. So a consumer with an order or with `declare` asks for a timeout of 30
+//! days, which on 4.3 overrides the operator's. Use [`Consumer::timeout`](crate::Consumer::timeout) to bound a handler.
+//!
 //! If a channel closes while a delivery runs, the delivery goes on, and its message returns as a duplicate.
 //!
 //! During a memory or disk alarm, the broker stops reading from publishers. The loop goes on consuming, keeps the

@@ -30,6 +30,11 @@ const LONGEST_FULL: Duration = Duration::from_secs(5);
 /// How long closing waits for messages that are being published again.
 const LAST_RENEWALS: Duration = Duration::from_secs(3);
 
+/// How long RabbitMQ 4.3 is asked to wait for an acknowledgement: 30 days. After its own timeout, it would give only the
+/// overdue messages to the standby, which breaks their order. It would also cancel the subscription, which looks as if the
+/// queue had been deleted. Earlier versions ignore this, and close the channel instead.
+const CONSUMER_TIMEOUT_MS: i64 = 30 * 24 * 60 * 60 * 1000;
+
 /// The state that a consumer keeps across reconnects.
 #[derive(Default)]
 pub(super) struct History {
@@ -86,9 +91,11 @@ pub(super) async fn open(
 
     let queue = topology.queue("")?;
     let flags = BasicConsumeOptions::default();
-    let deliveries = channel
-        .basic_consume(queue, "".into(), flags, FieldTable::default())
-        .await;
+    let mut arguments = FieldTable::default();
+    if options.is_ordered || topology.declares {
+        arguments.insert("x-consumer-timeout".into(), CONSUMER_TIMEOUT_MS.into());
+    }
+    let deliveries = channel.basic_consume(queue, "".into(), flags, arguments).await;
     let frame_max = connection.configuration().frame_max();
     let publisher = Publisher::new(Arc::clone(&topology), Arc::clone(&options.status), frame_max);
     Ok(Box::new(Subscription {

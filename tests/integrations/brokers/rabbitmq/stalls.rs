@@ -186,3 +186,27 @@ async fn p16_processing_messages_restores_health_after_repeated_connection_failu
     })
     .await;
 }
+
+/// RabbitMQ 4.3 would otherwise give an overdue message to the standby, and cancel the subscription.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p16_a_consumer_with_an_order_or_its_own_queue_asks_for_a_timeout_of_thirty_days() {
+    // The argument's name, its type, and 2,592,000,000 milliseconds.
+    const ARGUMENT: &[u8] = b"x-consumer-timeoutl\0\0\0\0\x9a\x7e\xc8\0";
+    let mut world = World::new(Kind::Rabbit).await;
+    for (declares, is_ordered, is_sent) in [(true, false, true), (false, true, true), (false, false, false)] {
+        world.setup.declares = declares;
+        world.setup.is_ordered = is_ordered;
+        let held = world.to_broker.hold(ARGUMENT);
+        let seen = tokio::spawn(async { held.await.is_ok() });
+        Watched::run(&world, world.setup.consumer(), async |watched| {
+            world
+                .publish(&[sent(&format!("{declares} {is_ordered}"), Act::Pay)])
+                .await;
+            watched.until_handled(1).await;
+        })
+        .await;
+        // Replacing a trap that has not sprung ends the task that waits for it.
+        drop(world.to_broker.hold(ARGUMENT));
+        assert_eq!(seen.await.unwrap(), is_sent, "{declares} {is_ordered}");
+    }
+}
