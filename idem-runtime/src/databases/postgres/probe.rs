@@ -66,9 +66,11 @@ impl Probe for Postgres {
 /// Finds the session at the head of the queue in which this transaction waits for a lock. Several calls that want one row
 /// wait for one another, so the session that blocks this one directly may only be waiting too.
 async fn blocker(conn: &mut PgConnection, id: &TransactionId) -> sqlx::Result<Option<Blocker>> {
+    // A session's state and its wait are null for a role that may not see them. That includes the pool's own sessions, if
+    // they have taken another role than their login's.
     let select = "WITH RECURSIVE blockers(pid) AS (\
           SELECT unnest(pg_blocking_pids(pid)) FROM pg_catalog.pg_stat_activity \
-          WHERE backend_xid::text = $1 AND wait_event_type = 'Lock' \
+          WHERE backend_xid::text = $1 AND (wait_event_type = 'Lock' OR state IS NULL) \
           UNION SELECT unnest(pg_blocking_pids(pid)) FROM blockers) \
         SELECT pid, coalesce(application_name, ''), state, date_part('epoch', now() - xact_start)::int8 \
         FROM blockers JOIN pg_catalog.pg_stat_activity USING (pid) \

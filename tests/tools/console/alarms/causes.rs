@@ -5,7 +5,7 @@ use std::process::Command;
 use idem::prelude::*;
 use idem_console::Concern;
 use idem_tests::consuming::until;
-use sqlx::Postgres;
+use sqlx::{AssertSqlSafe, Postgres};
 
 use crate::stage::{Calls, Stage, import, pay, run};
 
@@ -74,6 +74,35 @@ async fn p16_calls_that_wait_for_a_colleagues_row_name_that_session_but_not_its_
         wait_for_a_colleagues_row("grouped", "`grouped-bookings`"),
         wait_for_a_colleagues_row("batched", "`batched-bookings`"),
     );
+}
+
+/// Such a role may not see what the sessions of its own login are doing.
+#[tokio::test]
+async fn p16_the_holder_of_a_lock_is_named_although_the_pools_sessions_take_another_role() {
+    let mut stage = Stage::new().await;
+    let owner = stage.pool.clone();
+    let schema = sqlx::query_scalar("SELECT current_schema()::text");
+    let schema: String = schema.fetch_one(&owner).await.unwrap();
+    let execute = async |sql: String| sqlx::raw_sql(AssertSqlSafe(sql)).execute(&owner).await.unwrap();
+    execute(format!(
+        "CREATE ROLE {schema}; GRANT ALL ON SCHEMA {schema} TO {schema}"
+    ))
+    .await;
+    let options = (*owner.connect_options()).clone().options([("role", &schema)]);
+    stage.pool = sqlx::PgPool::connect_with(options).await.unwrap();
+    let table = sqlx::raw_sql("CREATE TABLE account AS SELECT 0 AS n");
+    table.execute(&stage.pool).await.unwrap();
+
+    run(stage.service(stage.consumer().on("#", book)), async |_| {
+        let mut colleague = owner.begin().await.unwrap();
+        let update = sqlx::query_scalar("UPDATE account SET n = 1 RETURNING pg_backend_pid()");
+        let pid: i32 = update.fetch_one(&mut *colleague).await.unwrap();
+        stage.publish("single", 1);
+        until_advised(&stage, &format!("pg_terminate_backend({pid})")).await;
+    })
+    .await;
+    stage.pool.close().await;
+    execute(format!("DROP OWNED BY {schema}; DROP ROLE {schema}")).await;
 }
 
 #[tokio::test]
