@@ -7,6 +7,7 @@ mod secrets;
 mod senders;
 pub(crate) mod strays;
 pub(crate) mod traffic;
+pub(crate) mod unreadable;
 mod verified;
 
 use std::fmt;

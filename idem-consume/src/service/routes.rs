@@ -26,6 +26,8 @@ use crate::delivery::workload::Workload;
 use crate::error::Error;
 use crate::health::blocking;
 use crate::inbox::resends::ResendWatch;
+#[cfg(feature = "webhooks")]
+use crate::inbox::webhook::unreadable::UnreadableWebhooks;
 use crate::message::Message;
 use crate::message::origin;
 use crate::message::reader::{OpenEnvelope, Reader};
@@ -396,8 +398,14 @@ impl<DB: Backend> Routes<DB> {
     pub(super) fn counter_of_ignored(self: &Arc<Self>, context: &Arc<Context>) -> CountIgnored {
         let routes = Arc::clone(self);
         let context = Arc::clone(context);
+        #[cfg(feature = "webhooks")]
+        let unreadable = UnreadableWebhooks::default();
         Arc::new(move |received| {
             let Some(types) = routes.types(received) else { return };
+            #[cfg(feature = "webhooks")]
+            if routes.reader.system == INBOX {
+                unreadable.warn_if_one(&routes.name, &routes.reader, &types, received);
+            }
             let message = routes.ignored_message(&types);
             // Only the messages of an inbox have senders.
             if context.routes.count(&message) && routes.reader.system == INBOX {

@@ -18,7 +18,7 @@ use crate::message::id::Id;
 /// many senders use one of these instead.
 const OTHER_TYPE_FIELDS: [&str; 5] = ["/event_type", "/eventType", "/event", "/event_name", "/eventName"];
 /// The type of a Standard Webhook that names none.
-const UNKNOWN_TYPE: &str = "webhook";
+pub(super) const UNKNOWN_TYPE: &str = "webhook";
 
 #[derive(Clone, Copy)]
 pub(super) enum Sender {
