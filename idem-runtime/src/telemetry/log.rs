@@ -6,6 +6,7 @@ use std::time::Duration;
 use tracing::Span;
 use tracing::field::{Empty, display};
 
+use crate::error::Error;
 use crate::telemetry::ending::{Ending, ErrorFields};
 
 static SHOWS_KEYS: AtomicBool = AtomicBool::new(true);
@@ -25,6 +26,11 @@ pub fn hide_keys() {
 /// Whether logs may show message keys, which they may until [`hide_keys`] is called.
 pub fn shows_keys() -> bool {
     SHOWS_KEYS.load(Ordering::Relaxed)
+}
+
+/// Returns the first 1,000 bytes of an error's text, which may quote a whole message.
+pub(crate) fn cut(error: &str) -> &str {
+    &error[..error.floor_char_boundary(1000)]
 }
 
 /// The `tracing` span of one delivery, and what its failure event needs.
@@ -75,7 +81,12 @@ pub(crate) fn failed(consumer: Option<&str>, key: Option<&str>, failure: ErrorFi
         error,
         advice,
     } = failure;
-    let error = if shows_keys() { error.map(display) } else { None };
+    let text = error.filter(|_| shows_keys()).map(|error| match error {
+        // This is the only error whose text includes one of the user's.
+        Error::EffectFailed { .. } => cut(&error.to_string()).to_owned(),
+        _ => error.to_string(),
+    });
+    let error = text.map(display);
     if is_detail {
         tracing::info!(target: "idem", consumer, key, kind, transient, error, advice, "delivery failed");
     } else if transient == Some(true) {

@@ -42,7 +42,7 @@ pub(crate) fn circuit_opened(consumer: &str, error: &str) -> OpenCircuit {
     {
         let group = crate::verdict::group::id(error);
         let error = if crate::telemetry::log::shows_keys() {
-            Some(error)
+            Some(crate::telemetry::log::cut(error))
         } else {
             None
         };

@@ -284,3 +284,97 @@ fn messages_queued_behind_a_failing_message_are_not_logged_as_failures() {
     assert_eq!(failures.len(), 1, "{failures:#?}");
     assert_has(failures[0], "a00");
 }
+
+/// Has one message fail with an error of a megabyte, fails its replay too, and then has a request fail like that.
+#[tokio::test]
+async fn scenario_a_handler_fails_with_a_huge_error() {
+    #[idempotent(key = "id", consumer = "talkers", attempts = 3, retain = "forever")]
+    async fn talk(_: &mut PgConnection, id: MessageId) -> anyhow::Result<()> {
+        Err(Marked::permanent("é".repeat(500_000)).into())
+    }
+    #[idempotent(key = "request.of(1)", consumer = "answers", fingerprint = "request.of(1).1", replay)]
+    async fn answer(_: &mut PgConnection, request: idem_axum::IdempotencyKey) -> anyhow::Result<idem_axum::Reply<()>> {
+        Err(Marked::permanent("é".repeat(500_000)).into())
+    }
+    if std::env::var("IDEM_TEST_LOG").is_ok() {
+        let subscriber = tracing_subscriber::fmt().with_ansi(false);
+        subscriber.with_writer(std::io::stderr).init();
+    }
+    let test = Test::new().await;
+    test.send("paid", "m-1", "");
+    test.settle(test.consumer().on("#", talk)).await;
+    test.replay_all().await;
+    test.settle(test.consumer().on("#", talk)).await;
+
+    let app = axum::Router::new().route("/", axum::routing::post(idem_axum::endpoint(&test.pool, answer)));
+    let request = axum::http::Request::post("/").header("idempotency-key", "k");
+    let response = tower::ServiceExt::oneshot(app, request.body(String::new()).unwrap()).await;
+    assert_eq!(response.unwrap().status(), 500);
+}
+
+#[test]
+fn a_huge_error_is_cut_in_every_line_of_the_log() {
+    let log = stderr_of("logs::scenario_a_handler_fails_with_a_huge_error", "subscriber");
+    let long_lines = log.lines().filter(|line| line.len() > 5000);
+    let long_lines: Vec<_> = long_lines.map(|line| &line[..line.floor_char_boundary(300)]).collect();
+    assert_eq!(long_lines, [""; 0]);
+    for event in [
+        "message given up",
+        "new group of letters",
+        "replay ended",
+        "an endpoint has failed",
+    ] {
+        let has_error = |line: &str| line.contains(event) && line.contains("éé");
+        assert!(log.lines().any(has_error), "{event}: {log}");
+    }
+}
+
+/// Receives one Standard Webhook that names no type, and many with a `NaN`. `IDEM_TEST_LOG` chooses the route.
+#[tokio::test]
+async fn scenario_webhooks_have_json_that_does_not_parse() {
+    use base64::prelude::{BASE64_STANDARD, Engine as _};
+    use hmac::{Hmac, KeyInit as _, Mac as _};
+    use idem_consume::inbox::Webhook;
+
+    let is_routed = std::env::var("IDEM_TEST_LOG").is_ok_and(|routes| routes == "routed");
+    let route = if is_routed { "standard:webhook" } else { "standard:paid" };
+    let test = Test::new().await;
+    let pool = test.pool.clone();
+    let tenant = Tenant::new(test.fixture.name()).unwrap();
+    let service = move || {
+        let webhook = Webhook::standard(&format!("whsec_{}", BASE64_STANDARD.encode([7; 24]))).unwrap();
+        let service = Service::new(&pool, "tests").tenant(&tenant).serve("127.0.0.1:0", ());
+        let service = service.webhook("/", webhook.tolerance(Duration::MAX));
+        service.state(Script::default()).on(route, bill).ignore("standard:#")
+    };
+    let mut app = idem_consume::service::Harness::new(service).await;
+
+    let broken = (0..25).map(|number| (format!("nan-{number}"), r#"{"type": "paid", "total": NaN}"#));
+    for (id, body) in [("valid".to_owned(), "{}")].into_iter().chain(broken) {
+        let mac = Hmac::<sha2::Sha256>::new_from_slice(&[7; 24]).unwrap();
+        let signature = mac.chain_update(format!("{id}.1.{body}")).finalize().into_bytes();
+        let request = axum::http::Request::post("/")
+            .header("webhook-id", id)
+            .header("webhook-timestamp", "1")
+            .header("webhook-signature", format!("v1,{}", BASE64_STANDARD.encode(signature)));
+        assert_eq!(app.request(request.body(body).unwrap()).await.status(), 204);
+    }
+    app.settle().await;
+    assert_eq!(test.effects().await.len(), if is_routed { 26 } else { 0 });
+}
+
+#[test]
+fn p18_an_ignored_webhook_whose_json_does_not_parse_is_logged_at_a_bounded_rate() {
+    let warnings = |routes| {
+        let log = stderr_of("logs::scenario_webhooks_have_json_that_does_not_parse", routes);
+        let lines = log.lines().filter(|line| line.contains("a webhook was ignored"));
+        lines.map(str::to_owned).collect::<Vec<_>>()
+    };
+    let lines = warnings("ignored");
+    assert!((1..25).contains(&lines.len()), "{lines:?}");
+    for line in lines {
+        assert_has(&line, r#"id="standard:nan-"#);
+        assert_has(&line, "NaN or Infinity");
+    }
+    assert_eq!(warnings("routed"), [""; 0]);
+}

@@ -9,7 +9,10 @@ use crate::protocol::request::MessageRequest;
 #[cfg(feature = "metrics")]
 use crate::telemetry::{catalog::ATTEMPTS, series::label};
 #[cfg(feature = "tracing")]
-use crate::{features::dead_letters::telemetry::shown, telemetry::ending::ErrorFields};
+use crate::{
+    features::dead_letters::telemetry::shown,
+    telemetry::{ending::ErrorFields, log::cut},
+};
 
 pub(crate) fn charged(message: &MessageRequest<'_>, charge: i64, attempts: u32, limit: u32) {
     let consumer = message.consumer;
@@ -36,7 +39,7 @@ pub(crate) fn not_recorded(message: &MessageRequest<'_>, error: &Error) {
         let key = shown(message.name());
         let kind = ErrorFields::from_error(error).kind;
         let error = error.to_string();
-        tracing::error!(target: "idem", consumer, key, kind, error = shown(&error), handler = consumer, "failure not recorded");
+        tracing::error!(target: "idem", consumer, key, kind, error = shown(cut(&error)), handler = consumer, "failure not recorded");
     }
 }
 

@@ -13,7 +13,10 @@ use crate::telemetry::{
     shares::{Combine, PoolGauges},
 };
 #[cfg(feature = "tracing")]
-use crate::telemetry::{ending::ErrorFields, log::shows_keys};
+use crate::telemetry::{
+    ending::ErrorFields,
+    log::{cut, shows_keys},
+};
 use crate::verdict::new_group::FirstLetter;
 
 /// Returns a key or the text of an error, unless the program hides those from its logs.
@@ -44,7 +47,7 @@ pub(crate) fn given_up(
     #[cfg(feature = "tracing")]
     {
         let key = shown(message.name());
-        let error = shown(error);
+        let error = shown(cut(error));
         if is_detail {
             tracing::info!(target: "idem", consumer, key, letter = id, group, reason, attempts, error, "message given up");
         } else {
@@ -62,9 +65,9 @@ pub(crate) fn new_group(letter: &FirstLetter<'_>, is_detail: bool) {
     LETTER_GROUPS.series(&[label(consumer)]).counter().increment(1);
     #[cfg(feature = "tracing")]
     if is_detail {
-        tracing::info!(target: "idem", consumer, letter = id, group, error = shown(error), "new group of letters");
+        tracing::info!(target: "idem", consumer, letter = id, group, error = shown(cut(error)), "new group of letters");
     } else {
-        tracing::warn!(target: "idem", consumer, letter = id, group, error = shown(error), "new group of letters");
+        tracing::warn!(target: "idem", consumer, letter = id, group, error = shown(cut(error)), "new group of letters");
     }
 }
 
@@ -72,7 +75,7 @@ pub(crate) fn replayed(consumer: &str, letter: i64, outcome: &'static str, error
     #[cfg(feature = "metrics")]
     REPLAYS.series(&[label(consumer), outcome]).counter().increment(1);
     #[cfg(feature = "tracing")]
-    tracing::info!(target: "idem", consumer, letter, outcome, error = error.and_then(shown), handler = consumer, "replay ended");
+    tracing::info!(target: "idem", consumer, letter, outcome, error = error.map(cut).and_then(shown), handler = consumer, "replay ended");
 }
 
 pub(crate) fn replayer_failed(error: &Error) {
