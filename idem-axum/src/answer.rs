@@ -57,18 +57,19 @@ impl Draft {
         let problem = match (Error::find(error), refusal) {
             (Some(Error::InFlight(_)), _) => Problem::InFlight,
             (Some(Error::Mismatch), _) => Problem::Mismatch,
-            // An effect is in doubt, or its result is unusable, or the request was given up. A retry cannot resolve any
-            // of these.
+            // An effect is in doubt, or its result is unusable, or the request was given up, or its handler has committed
+            // the claim itself. A retry cannot resolve any of these.
             (
                 Some(
                     Error::EffectUncertain { .. }
                     | Error::EffectTooOld { .. }
                     | Error::EffectResult { .. }
-                    | Error::GivenUp { .. },
+                    | Error::GivenUp { .. }
+                    | Error::ClaimCommitted { .. },
                 ),
                 _,
             ) => {
-                tracing::error!(error = describe(error), "an endpoint has failed");
+                log_failure(error);
                 Problem::NeedsOperator
             }
             // The API declined the call, as with a rejected card, and the handler refuses with a 4xx that invites no
@@ -136,9 +137,16 @@ fn is_final(refusal: &Refusal) -> bool {
 
 /// Logs a handler's error, and returns the problem that the client sees in its place.
 fn failed(error: &(dyn StdError + 'static)) -> Problem {
-    tracing::error!(error = describe(error), "an endpoint has failed");
+    log_failure(error);
     let is_transient = idem::is_transient(error);
     Problem::Handler { is_transient }
+}
+
+/// Logs the start of a handler's error, which may quote a whole request.
+fn log_failure(error: &(dyn StdError + 'static)) {
+    let error = describe(error);
+    let error = &error[..error.floor_char_boundary(1000)];
+    tracing::error!(error, "an endpoint has failed");
 }
 
 fn replayed(mut response: Response) -> Response {

@@ -81,7 +81,7 @@ const FINISH_WITHIN: Duration = Duration::from_mins(10);
 /// | another client has used the business key | 409, and a warning in the log. Without an effect, the same client gets this too once its first key has been pruned. |
 /// | the error is or wraps a [`Refusal`](crate::Refusal) | that refusal. It is stored for the key if a call was declined with it |
 /// | the error is transient, or an effect's outcome is unknown | 503, with `Retry-After` |
-/// | an effect is uncertain or too old | 500, which says that it needs an operator |
+/// | an effect is uncertain or too old, or the handler has [committed its own claim](idem::Error::ClaimCommitted) | 500, which says that it needs an operator |
 /// | the handler fails in another way, or panics | 500 |
 ///
 /// After an error, the writes and events are rolled back, and a retry runs the body again. An effect that has succeeded is

@@ -4,6 +4,7 @@ pub(crate) mod advice;
 pub(crate) mod body;
 pub(crate) mod cause;
 pub(crate) mod chain;
+pub(crate) mod committed;
 pub(crate) mod convert;
 pub(crate) mod find;
 pub(crate) mod from_sqlx;
@@ -39,9 +40,10 @@ use crate::util::codes;
 use crate::util::finding::Report;
 
 /// The error returned when a delivery has no [`Outcome`](crate::Outcome). This delivery applied nothing, so do not
-/// acknowledge the message. There are two cases in which it may have applied something. After
+/// acknowledge the message. There are exceptions, in which it may have applied something. After
 /// [`CommitUnknown`](Error::CommitUnknown), the commit may have succeeded, and the next delivery finds out. After
-/// [`TransactionLost`](Error::TransactionLost), the handler itself may have committed something.
+/// [`TransactionLost`](Error::TransactionLost) and [`ClaimCommitted`](Error::ClaimCommitted), the handler itself may have
+/// committed something.
 ///
 /// [`is_transient`](Error::is_transient) says whether to let the broker redeliver the message or to send it to the dead
 /// letters. Each variant's documentation says whether it is transient or permanent.
@@ -356,6 +358,29 @@ pub enum Error {
         step: Step,
         /// The database's or the connection's error.
         source: sqlx::Error,
+    },
+
+    /// On MySQL and MariaDB, one of the handler's statements committed the claim, and the server then refused a write
+    /// (error 1792). What the handler wrote before that commit stays, and a redelivery would be a duplicate. Permanent.
+    ///
+    /// With `attempts`, and in a consumer, the message becomes a dead letter without a key. A replay keeps that letter
+    /// until the claim is forgotten or pruned. In a [`batch`](crate::batch()), every message gets this error, including
+    /// those that were duplicates.
+    ///
+    /// This replaces the handler's own error only if that keeps the server's error as a source. A
+    /// [`Claim`](crate::delivery::Claim) never returns it, because it does not see your errors.
+    #[error(
+        "the handler of `{consumer}` failed after it had committed its own claim, as a stored procedure with START TRANSACTION or COMMIT does, or DDL such as TRUNCATE. Part of its work may be committed. Fix the handler and check what it has written; then run `idem forget` for {} and replay it, which repeats the committed part",
+        key.as_ref().map_or_else(|| "the message".to_owned(), |key| format!("the message `{key}`"))
+    )]
+    #[non_exhaustive]
+    ClaimCommitted {
+        /// The handler's consumer.
+        consumer: String,
+        /// The message's key, or `None` for a batch.
+        key: Option<String>,
+        /// Lets [`Error::find`] find this error, even through a transparent wrapper.
+        source: Option<Box<dyn std::error::Error + Send + Sync>>,
     },
 }
 

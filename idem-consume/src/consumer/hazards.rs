@@ -148,7 +148,10 @@ pub(crate) fn unopened(consumer: &str, payload: &[u8]) -> Option<Finding> {
 pub(crate) fn lost_transaction(handler: &str, error: &(dyn StdError + 'static)) -> Option<Finding> {
     const READ_ONLY_TRANSACTION: &str = "25006";
     let is_lost = match idem::Error::find(error) {
-        Some(error) => matches!(error, idem::Error::TransactionLost(_)),
+        Some(error) => matches!(
+            error,
+            idem::Error::TransactionLost(_) | idem::Error::ClaimCommitted { .. }
+        ),
         // Take a "read-only transaction" error as a sign that the transaction has ended. The handler's own transaction
         // cannot be read-only, since it wrote the claim. On MySQL, idem provokes this error for writes outside that
         // transaction: for DDL, which has committed implicitly by then, and for any later write.

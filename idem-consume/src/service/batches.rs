@@ -2,7 +2,7 @@
 //!
 //! Each message has its own call, with its own hooks, timeout and result. That call waits in the handler's queue, while
 //! a separate task delivers the batch. A batch only counts if it commits. After any other result, each call delivers
-//! its message alone.
+//! its message alone, unless the handler has committed the claims itself.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,11 +71,14 @@ impl<DB: Backend> Batcher<DB> {
             .queue
             .join((received, self.workers.pool()), Arc::clone(&member), start);
         match joined.await.map_err(HandlerError::new)? {
-            // A batch with this message has committed.
-            Joined::Done { is_fresh } => Ok(HandlerRun {
-                has_run: is_fresh,
-                fresh: Vec::new(),
-            }),
+            // A batch with this message has committed, unless its handler committed only the claims, and then failed.
+            Joined::Done { is_fresh } => match received.committed_claim() {
+                Some(error) => Err(HandlerError::new(error)),
+                None => Ok(HandlerRun {
+                    has_run: is_fresh,
+                    fresh: Vec::new(),
+                }),
+            },
             // There was no batch, or it did not commit, so call the handler with this message alone.
             Joined::Alone(place) => {
                 received.mark_as_whole_batch();
@@ -115,7 +118,13 @@ impl<DB: Backend> Batcher<DB> {
                     Err(_) => {}
                 }
             };
+
+            // If the handler has committed the claims itself, each message would pass for a duplicate when it runs alone.
+            let claimed = batch.messages().enumerate();
+            let claimed = claimed.filter(|(_, member)| member.received.committed_claim().is_some());
+            let claimed: Vec<usize> = claimed.map(|(index, _)| index).collect();
             match result {
+                _ if !claimed.is_empty() => return batch.committed(claimed),
                 // `fresh` lists the messages that were not duplicates.
                 Ok(Ok(ran)) => return batch.committed(ran.fresh),
                 Ok(Err(_)) if batch.messages().any(|member| member.received.runs_alone()) => {

@@ -9,7 +9,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use futures_util::future::BoxFuture;
-use sqlx::{Connection as _, SqlSafeStr, SqlStr, Transaction};
+use sqlx::{Connection as _, Pool, SqlSafeStr, SqlStr, Transaction};
 
 use crate::backend::claims::{ClaimOptions, Claims};
 #[cfg(feature = "outbox")]
@@ -20,6 +20,14 @@ use crate::backend::shortcut::Shortcut;
 use crate::util::codes::{self, ErrorClass};
 use crate::util::sqlx_internals::detached::LeakOnDrop;
 use crate::util::sqlx_internals::nesting;
+
+/// Why a body that has failed may have committed its claim.
+pub enum Suspicion<'a, DB: sqlx::Database> {
+    /// Its error is a refused write. Holds the pool that its connection came from, if any.
+    RefusedWrite(Option<&'a Pool<DB>>),
+    /// Its error's type reveals nothing, so only the server knows whether it has refused a write.
+    UnknownError,
+}
 
 /// How each database begins, seals and ends a delivery's transaction. The *seal* checks before COMMIT that the
 /// transaction is still the one that holds the claim. `protocol/driver.rs` calls these methods in order. The default
@@ -105,6 +113,16 @@ pub trait Transactions: Claims + Query {
     /// Fails unless the transaction is still the one that [`Transactions::begin_with`] opened. Does nothing on a
     /// database where the statement that stores the body's value makes this check itself.
     fn prove(conn: &mut Self::Connection, tx_state: &Self::TxState) -> impl Future<Output = sqlx::Result<()>> + Send;
+
+    /// Whether a failed body was refused a write because it had committed its claim. Called before the rollback. Only
+    /// needed where a common statement commits without saying so.
+    fn has_committed_claim(
+        _conn: &mut Self::Connection,
+        _tx_state: &Self::TxState,
+        _suspicion: Suspicion<'_, Self>,
+    ) -> impl Future<Output = bool> + Send {
+        ready(false)
+    }
 
     /// Inserts the delivery's events into the outbox, or keeps the INSERT to be sent in the round trip of the COMMIT.
     /// The events must not be stored if the delivery's transaction is gone.
@@ -209,6 +227,14 @@ pub trait Transactions: Claims + Query {
     /// Waits until sqlx's transaction depth is up to date. Only needed where a worker thread tracks the depth.
     fn settle(_conn: &mut Self::Connection) -> impl Future<Output = sqlx::Result<()>> + Send {
         ready(Ok(()))
+    }
+
+    /// Like [`Transactions::settle`], as the first command after a body, which may have crashed the worker thread.
+    fn settle_after_body(
+        conn: &mut Self::Connection,
+        _tx_state: &Self::TxState,
+    ) -> impl Future<Output = sqlx::Result<()>> + Send {
+        Self::settle(conn)
     }
 
     /// Reads the rest of a result whose stream the body has dropped, and returns its error. Only needed where that error

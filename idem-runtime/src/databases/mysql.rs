@@ -2,6 +2,7 @@
 
 pub(crate) mod claims;
 mod commit;
+mod committed_claim;
 mod data;
 pub(crate) mod group;
 mod inbox;

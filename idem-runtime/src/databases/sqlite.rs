@@ -17,6 +17,7 @@ pub(crate) mod side_queries;
 pub(crate) mod syntax;
 pub(crate) mod transactions;
 pub(crate) mod tx_state;
+mod worker_thread;
 
 impl crate::backend::probe::Probe for sqlx::Sqlite {}
 

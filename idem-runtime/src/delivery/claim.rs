@@ -17,7 +17,8 @@ use crate::protocol::decide::{Decision, Earlier};
 use crate::protocol::driver::{Begin, Driver, EarlyExit, Hold, SourceAnswer};
 use crate::protocol::request::{MessageRequest, Request};
 use crate::protocol::source::Source;
-use crate::protocol::steps::{Body, Nesting, Steps};
+use crate::protocol::steps::failure::FailedBody;
+use crate::protocol::steps::{Nesting, Steps};
 use crate::protocol::trace::Trace;
 
 /// Claims a message without the attribute: begins a transaction and inserts the claim as its first statement.
@@ -215,8 +216,7 @@ impl<DB: Backend> Claim<'_, DB> {
         #[cfg(feature = "outbox")]
         steps.publishes(&self.events);
         self.trace.committing();
-        let body = Body::Succeeded(Some(json));
-        steps.finish(body, &self.consumer, &keys, &mut self.trace).await
+        steps.finish(Some(json), &self.consumer, &keys, &mut self.trace).await
     }
 
     /// Rolls the claim back: the message counts as not processed, and its next delivery is fresh. If the connection
@@ -229,6 +229,20 @@ impl<DB: Backend> Claim<'_, DB> {
     pub(crate) async fn fail(mut self, error: BodyError) {
         let mut steps = Steps::on(&mut self.guard, self.level);
         steps.fail(error, &mut self.trace).await;
+    }
+
+    /// Rolls back after an error whose type reveals nothing. Returns an error to use in its place, if it is misleading.
+    pub(super) async fn fail_and_explain(mut self, message: &MessageRequest<'_>) -> Option<Error> {
+        let received = self.guard.received.clone();
+        let body = FailedBody {
+            error: BodyError::default(),
+            request: Request::Message(message),
+            fresh: &[],
+            received: received.as_ref(),
+            pool: None,
+        };
+        let mut steps = Steps::on(&mut self.guard, self.level);
+        Box::pin(steps.fail_and_explain(body, &mut self.trace)).await
     }
 }
 

@@ -11,6 +11,7 @@ use crate::backend::options;
 use crate::delivery::outcome::{BatchOutcome, Outcome};
 use crate::error::Error;
 use crate::error::cause::Cause;
+use crate::error::committed::CommittedClaim;
 use crate::error::convert::AsError;
 use crate::error::transient::{Reach, reach, reach_of_batch};
 use crate::protocol::trace::Trace;
@@ -85,7 +86,11 @@ where
             return stopped(count, error);
         }
         Err(panic) if count == 1 => resume_unwind(panic),
-        Ok(Err(error)) => Err(error),
+        // If the batch has committed its claims, each single delivery would pass for a duplicate.
+        Ok(Err(error)) => match CommittedClaim::find(error.as_error()) {
+            Some(claim) => return (0..count).map(|_| Err(claim.error().into())).collect(),
+            None => Err(error),
+        },
         Err(_) => Ok(()),
     };
 

@@ -34,7 +34,8 @@ use crate::protocol::source::Source;
 /// # Errors
 ///
 /// The closure's own error, after the rollback, or the library's, converted with `E::from(error)`. In both cases
-/// nothing was applied (or, for [`Error::CommitUnknown`], it is unknown): let the broker redeliver the message.
+/// nothing was applied (or, for [`Error::CommitUnknown`], it is unknown): let the broker redeliver the message. The
+/// exception is [`Error::ClaimCommitted`], after which a redelivery would be a duplicate.
 pub async fn once<'c, S, DB, K, F, T, E>(source: S, consumer: &str, key: K, body: F) -> Result<Outcome<T>, E>
 where
     S: Source<'c, Database = DB>,
@@ -74,8 +75,8 @@ where
             Ok(Outcome::Processed(value))
         }
         Err(error) => {
-            claim.rollback().await;
-            Err(error)
+            let explanation = claim.fail_and_explain(message).await;
+            Err(explanation.map_or(error, E::from))
         }
     }
 }

@@ -52,6 +52,9 @@ impl Error {
 
     /// Returns the library's error if this one error of a source chain is that error, or carries it.
     pub(crate) fn from_link<'e>(link: &'e (dyn StdError + 'static)) -> Option<&'e Error> {
+        if let Some(RefusedWrite(error)) = link.downcast_ref() {
+            return Some(error);
+        }
         downcast(link).or_else(|| within(link))
     }
 }
@@ -60,6 +63,12 @@ impl Error {
 /// for it: in a [`sqlx::Error`], and behind `#[error(transparent)]`. For all other code it is the database or network
 /// error that it wraps, with the same code, constraint and type.
 struct Carrier(Error);
+
+/// The source of [`Error::ClaimCommitted`]. It holds a copy of that error, which `#[error(transparent)]` would hide. The
+/// server's own error cannot be the source, because it is transient.
+#[derive(Debug, thiserror::Error)]
+#[error("the server refused a write after that commit")]
+pub(super) struct RefusedWrite(pub(super) Error);
 
 /// Builds a library error with `make`, and embeds a second one in its sqlx `source`, so that [`Error::find`] still
 /// finds it after a conversion to `sqlx::Error`. Only database and I/O errors have room for that.

@@ -68,6 +68,9 @@ impl Step {
                 "; SQLite has one writer at a time, and a transaction that has already read cannot wait for its turn: \
                  begin each transaction that writes with `idem::begin`, and end it within the `busy_timeout`"
             }
+            Step::Commit if matches!(error, sqlx::Error::WorkerCrashed) => {
+                "; `SELECT *` causes that after another connection has added a column, so name the columns"
+            }
             _ => "",
         }
     }

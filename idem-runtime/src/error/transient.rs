@@ -155,6 +155,7 @@ impl Error {
             | Error::EffectTooOld { .. }
             | Error::EffectResult { .. }
             | Error::GivenUp { .. }
+            | Error::ClaimCommitted { .. }
             | Error::Isolation
             | Error::Aborted(_) => false,
             Error::EffectFailed { source, .. } => is_transient_in_effect(&**source),
@@ -226,6 +227,16 @@ pub(crate) fn stale(error: &(dyn StdError + 'static)) -> Option<Stale> {
         Origin::Sqlx(error) => codes::stale(error),
         Origin::Database(error) => codes::stale_of_database(error),
         _ => None,
+    }
+}
+
+/// Whether the error may come from the write guard, which refuses a body's writes once its transaction has ended. That
+/// includes the error of another handler that the body has called, whose commit may have ended both.
+pub(crate) fn is_write_refused(error: &(dyn StdError + 'static)) -> bool {
+    match in_the_database(error) {
+        Some(Origin::Sqlx(sqlx::Error::Database(error))) => codes::is_write_refused(&**error),
+        Some(Origin::Database(error)) => codes::is_write_refused(error),
+        _ => matches!(Error::find_certain(error), Some(Error::ClaimCommitted { .. })),
     }
 }
 

@@ -323,6 +323,7 @@ impl<'c, DB: Backend> Member<'c, DB> {
             messages: Vec::new(),
             route: &sharing.route,
             received: sharing.received.as_ref(),
+            pool: None,
         };
         let seat = Arc::clone(&ticket.seat);
         Ok((fresh, Turn { seat, ended }))

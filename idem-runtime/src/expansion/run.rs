@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures_util::future::{BoxFuture, Either};
-use sqlx::Transaction;
+use sqlx::{Pool, Transaction};
 
 use crate::backend::Backend;
 use crate::backend::compiled::entry;
@@ -28,10 +28,12 @@ use crate::features::coalescing::seat::Work;
 #[cfg(feature = "effects")]
 use crate::features::effects::read::Fence;
 use crate::message::replay::Codec;
+use crate::message::value::InvalidValue;
 use crate::protocol::connection::{Cleanup, TransactionHandle};
 use crate::protocol::driver::{Begin, Driver, EarlyExit, Fresh, Hold, SourceAnswer};
 use crate::protocol::request::Request;
 use crate::protocol::source::Source;
+use crate::protocol::steps::failure::FailedBody;
 use crate::protocol::steps::{Body, Nesting, Steps};
 use crate::protocol::trace::{SharedSpan, Trace};
 use crate::verdict::received::Received;
@@ -361,7 +363,12 @@ impl<'l, DB: Backend, T, E> Running<'l, DB, T, E> {
 
     /// Ends the transaction as [`close`](Self::close) does, unless that was called, and returns the run's result.
     pub fn finish(mut self, result: Result<T, E>, classify: Classify<E>) -> Finishing<'l, T, E> {
-        let fresh = std::mem::take(&mut self.open.fresh);
+        // A body that has failed still needs to know its messages when its transaction ends.
+        let fresh = if result.is_ok() {
+            std::mem::take(&mut self.open.fresh)
+        } else {
+            Vec::new()
+        };
         let closing = if let Some(closed) = self.closed.take() {
             Either::Left(future::ready(closed))
         } else {
@@ -399,13 +406,14 @@ struct Open<'l, DB: Backend> {
     request: Request<'l>,
     /// For a batch, whether each message is new, and not a duplicate.
     fresh: Vec<bool>,
+    pool: Option<Pool<DB>>,
     /// Set if the transaction is shared with other deliveries (`coalesce`).
     turn: Option<Turn<'l, DB>>,
 }
 
 #[derive(Default)]
 struct CloseResult {
-    /// Why the work of a body that succeeded is not known to be committed.
+    /// Why the work of a body that succeeded is not known to be committed, or why a body has really failed.
     error: Option<Error>,
     may_run_again: bool,
 }
@@ -436,6 +444,7 @@ impl<'l, DB: Backend> Open<'l, DB> {
             trace: fresh.trace,
             request,
             fresh: fresh.messages,
+            pool: fresh.pool,
             turn,
         }
     }
@@ -446,9 +455,11 @@ impl<'l, DB: Backend> Open<'l, DB> {
         Box::pin(async move {
             for fence in fences {
                 if let Err(error) = fence.pass::<DB>(self.tx.transaction.connection()).await {
-                    let CloseResult { may_run_again, .. } =
-                        self.close(Body::Failed(BodyError::from_error(&error))).await;
-                    return Err(EarlyExit::Failed { error, may_run_again });
+                    let closed = self.close(Body::Failed(BodyError::from_error(&error))).await;
+                    return Err(EarlyExit::Failed {
+                        error: closed.error.unwrap_or(error),
+                        may_run_again: closed.may_run_again,
+                    });
                 }
             }
             Ok(self)
@@ -488,29 +499,48 @@ impl<'l, DB: Backend> Open<'l, DB> {
     }
 
     async fn end_transaction(&mut self, body: Body) -> CloseResult {
+        let error = match body {
+            Body::Succeeded(value) => self.commit(value).await.err(),
+            Body::Failed(error) => Box::pin(self.roll_back(error)).await,
+        };
+        CloseResult {
+            error,
+            may_run_again: self.level.may_run_again(self.cleanup),
+        }
+    }
+
+    async fn commit(&mut self, value: Option<Result<String, InvalidValue>>) -> Result<(), Error> {
         // Let the consumer start its next message now, so that a claim is waiting when the next COMMIT is sent.
-        if matches!(body, Body::Succeeded(_))
-            && self.cleanup.may_chain()
+        if self.cleanup.may_chain()
             && let Some(admission) = self.tx.received.as_ref().and_then(Received::admission)
         {
             admission.commit_starts();
         }
 
         // If the body has a value to store, list the claims that get it.
-        let keys = match body {
-            Body::Succeeded(Some(_)) => self.request.keys_with_value(),
-            _ => Vec::new(),
+        let keys = match value {
+            Some(_) => self.request.keys_with_value(),
+            None => Vec::new(),
         };
         let mut steps = Steps::new(self.tx.transaction.connection(), self.cleanup, self.level);
         #[cfg(feature = "outbox")]
         steps.publishes(&self.tx.events);
-        let finished = steps
-            .finish(body, self.request.consumer(), &keys, &mut self.trace)
-            .await;
-        CloseResult {
-            error: finished.err(),
-            may_run_again: self.level.may_run_again(self.cleanup),
-        }
+        steps
+            .finish(value, self.request.consumer(), &keys, &mut self.trace)
+            .await
+    }
+
+    /// Returns an error to use in place of the body's own, if that is misleading.
+    async fn roll_back(&mut self, error: BodyError) -> Option<Error> {
+        let body = FailedBody {
+            error,
+            request: self.request,
+            fresh: &self.fresh,
+            received: self.tx.received.as_ref(),
+            pool: self.pool.as_ref(),
+        };
+        let mut steps = Steps::new(self.tx.transaction.connection(), self.cleanup, self.level);
+        steps.fail_and_explain(body, &mut self.trace).await
     }
 }
 

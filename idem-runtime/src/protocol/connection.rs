@@ -375,6 +375,11 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
         Some(address(pool))
     }
 
+    /// Returns the connection's pool, unless the caller holds the connection.
+    pub(crate) fn pool(&self) -> Option<&Pool<DB>> {
+        self.origin.as_ref().map(|(pool, _)| pool)
+    }
+
     /// Gives the following statements a deadline, until the returned value is dropped. Has no effect unless the
     /// delivery runs under a watchdog.
     pub(crate) fn watch_statement(&self) -> Watch {

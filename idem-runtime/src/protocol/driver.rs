@@ -9,6 +9,7 @@
 //! a drop has to undo.
 
 use futures_util::future::BoxFuture;
+use sqlx::Pool;
 use sqlx::SqlStr;
 
 use crate::backend::Backend;
@@ -89,6 +90,8 @@ pub(crate) struct Fresh<'l, DB: Backend> {
     pub(crate) messages: Vec<bool>,
     pub(crate) route: &'l Route,
     pub(crate) received: Option<&'l Received>,
+    /// The pool that the connection came from, unless the caller holds the connection.
+    pub(crate) pool: Option<Pool<DB>>,
 }
 
 impl<'c, DB: Backend> Driver<'c, DB> {
@@ -147,10 +150,12 @@ impl<'c, DB: Backend> Driver<'c, DB> {
         // Whether `retries` may repeat the delivery after an error. It may not inside the caller's transaction, or if
         // the connection has to be closed.
         let mut may_run_again = false;
+        let mut pool = None;
         let started = trace.within(async {
             self.connect(taken).await?;
             self.slot.guard().await?;
             let guard = self.slot.guard.as_mut().ok_or_else(Error::transaction_lost)?;
+            pool = guard.pool().cloned();
             let (held, cleanup, level, decision) = claim(guard, request, self.on_commit.take(), held_as).await?;
             may_run_again = level.may_run_again(cleanup);
             Ok((held, cleanup, level, decision?, &self.slot.route, &self.slot.received))
@@ -190,6 +195,7 @@ impl<'c, DB: Backend> Driver<'c, DB> {
             messages,
             route,
             received: received.as_ref(),
+            pool,
         })
     }
 }

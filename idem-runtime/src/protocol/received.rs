@@ -43,6 +43,13 @@ impl Received {
         self.trail().runs_alone
     }
 
+    /// The error of this message, if its batch failed after it had committed the message's claim.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn committed_claim(&self) -> Option<Error> {
+        Some(self.trail().committed_claims.first()?.error())
+    }
+
     /// Whether this delivery replays a dead letter.
     #[doc(hidden)]
     #[must_use]

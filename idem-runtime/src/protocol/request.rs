@@ -88,7 +88,6 @@ impl<'a> Request<'a> {
     }
 
     /// A readable name for the message or the batch.
-    #[cfg_attr(not(feature = "tracing"), allow(dead_code, reason = "it names spans"))]
     pub(crate) fn name(self) -> Cow<'a, str> {
         match self {
             Self::Message(request) => request.name().into(),

@@ -2,6 +2,7 @@
 
 #[cfg(feature = "outbox")]
 mod events;
+pub(crate) mod failure;
 mod turns;
 
 use std::time::{Duration, Instant};
@@ -76,6 +77,12 @@ impl Nesting {
             return None;
         }
         Some(DB::begin_with(request.isolation(), request.wait()))
+    }
+
+    /// Whether [`ROLLBACK_DEADLINE`] applies. It does not on a connection that the library cannot close, or on which a
+    /// group has to find out its fate.
+    fn has_rollback_deadline(self) -> bool {
+        self.pool.is_some() && !self.is_group
     }
 
     /// Whether `retries` may run the delivery again. It may not in the caller's transaction, which a conflict ends.
@@ -218,29 +225,21 @@ impl<'s, DB: Backend> Steps<'s, DB> {
         }
     }
 
-    /// Commits if the handler's body succeeded, rolls back if it failed, and reports the outcome to `trace` (metrics
-    /// and logs). If the body has a value to store, it is written to the claims with these `keys`. `Err` means that the
-    /// body succeeded, but no commit is confirmed.
+    /// Commits after the handler's body has succeeded, and reports the outcome to `trace` (metrics and logs). If the body
+    /// has a `value` to store, it is written to the claims with these `keys`. `Err` means that no commit is confirmed.
     pub(crate) async fn finish(
         &mut self,
-        body: Body,
+        value: Option<Result<String, InvalidValue>>,
         consumer: &str,
         keys: &[ClaimKey<'_>],
         trace: &mut Trace,
     ) -> Result<(), Error> {
-        match body {
-            Body::Succeeded(None) => {}
-            Body::Succeeded(Some(json)) => {
-                if let Err(error) = trace.within(self.store(consumer, keys, json)).await {
-                    trace.within(self.roll_back()).await;
-                    trace.failed(&error);
-                    return Err(error);
-                }
-            }
-            Body::Failed(error) => {
-                self.fail(error, trace).await;
-                return Ok(());
-            }
+        if let Some(json) = value
+            && let Err(error) = trace.within(self.store(consumer, keys, json)).await
+        {
+            trace.within(self.roll_back()).await;
+            trace.failed(&error);
+            return Err(error);
         }
         self.succeed(trace).await
     }
@@ -255,7 +254,7 @@ impl<'s, DB: Backend> Steps<'s, DB> {
         result
     }
 
-    /// The part of [`finish`](Self::finish) that rolls back after a body's error.
+    /// Rolls back after a body's error, for a caller that cannot return another error in its place.
     pub(crate) async fn fail(&mut self, error: BodyError, trace: &mut Trace) {
         self.armed.note_failure(error.stale);
         trace.within(self.roll_back()).await;
@@ -388,7 +387,8 @@ impl<'s, DB: Backend> Steps<'s, DB> {
     /// spare level for sqlx to roll back would cost a round trip for each message. A session that refuses writes outside
     /// the delivery would cost two more transactions, and behind a pooler, a crash would leave it to other clients.
     async fn check_leftovers(&mut self) -> Result<(), Error> {
-        DB::settle(self.armed.conn).await.map_err(Error::at_seal)?;
+        let (conn, tx_state) = self.armed.parts();
+        DB::settle_after_body(conn, tx_state).await.map_err(Error::at_seal)?;
         self.expect_depth(self.level.outer + 1)?;
         DB::drain(self.armed.conn).await.map_err(Error::at_unread_result)
     }
@@ -406,8 +406,7 @@ impl<'s, DB: Backend> Steps<'s, DB> {
         #[cfg(feature = "testing")]
         failpoints::ends();
         let _watch = Watch::statement(self.level.pool);
-        // Keep waiting on a connection that the library cannot close, or on which a group has to find out its fate.
-        if self.level.pool.is_none() || self.level.is_group {
+        if !self.level.has_rollback_deadline() {
             self.armed.roll_back_body().await;
         } else if Box::pin(timeout(ROLLBACK_DEADLINE, self.armed.roll_back_body()))
             .await

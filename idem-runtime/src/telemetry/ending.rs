@@ -91,7 +91,7 @@ impl<'e> ErrorFields<'e> {
             Error::Unfit { .. } => "unfit",
             Error::InFlight(_) => "in_flight",
             Error::Aborted(_) => "aborted",
-            Error::TransactionLost(_) => "transaction_lost",
+            Error::TransactionLost(_) | Error::ClaimCommitted { .. } => "transaction_lost",
             Error::OuterTransaction(_) => "outer_transaction",
             Error::CommitUnknown(_) => "commit_unknown",
             Error::Database { .. } => "database",

@@ -181,6 +181,7 @@ pub(crate) fn excuse(error: &Error) -> Option<Reason> {
     match error {
         Error::OutOfTurn { .. } => Some(Reason::Early),
         Error::InFlight(_) | Error::Suspended(_) => Some(Reason::InFlight),
+        Error::ClaimCommitted { .. } => Some(Reason::Permanent),
         // These errors are not excused, because the message or its handler may have caused them.
         Error::TransactionLost(_)
         | Error::EffectFailed { .. }

@@ -8,6 +8,7 @@ use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
 use crate::error::Error;
+use crate::error::committed::CommittedClaim;
 use crate::error::convert::AsError;
 use crate::message::fingerprint;
 use crate::util::decode;
@@ -104,6 +105,8 @@ pub(crate) struct Trail {
     pub(crate) key: Option<String>,
     /// The consumer and the key of each handler that made the message a dead letter.
     pub(crate) given_up: Vec<(String, String)>,
+    /// The claims that handlers have committed themselves before they failed.
+    pub(crate) committed_claims: Vec<CommittedClaim>,
     pub(crate) has_published: bool,
     /// Whether a batch refused the message, because it failed before or may have crashed a process.
     pub(crate) runs_alone: bool,
@@ -379,6 +382,14 @@ impl Received {
                 self.succeeded(&consumer, message, handled);
                 Verdict::Acknowledge { reason: Reason::Done }
             }
+            // A redelivery would be a duplicate, so nothing may ask for one. With `attempts`, the letter is already stored.
+            Err(error) if self.reports_committed_claim(&consumer, error.as_error()) => {
+                let reason = Reason::Permanent;
+                match reached(&Failure::from_error(error.as_error(), policy)) {
+                    Some(stored @ Verdict::Acknowledge { .. }) => stored,
+                    _ => Verdict::DeadLetter { reason },
+                }
+            }
             Err(error) => {
                 let mut failure = Failure::from_error(error.as_error(), policy);
                 reached(&failure).unwrap_or_else(|| {
@@ -400,6 +411,28 @@ impl Received {
         };
         telemetry::verdict(&consumer, verdict);
         verdict
+    }
+
+    /// Whether a handler failed after it had committed its claim, which is then noted for the dead letter. Either the error
+    /// says so, or this consumer's handler has noted it, in case its error type has kept only a text.
+    fn reports_committed_claim(&self, consumer: &str, error: &(dyn StdError + 'static)) -> bool {
+        let Some(claim) = CommittedClaim::find(error) else {
+            return self.has_committed_claim(consumer);
+        };
+        self.note_committed_claim(claim);
+        true
+    }
+
+    pub(crate) fn note_committed_claim(&self, claim: CommittedClaim) {
+        let claims = &mut self.trail().committed_claims;
+        if !claims.contains(&claim) {
+            claims.push(claim);
+        }
+    }
+
+    pub(crate) fn has_committed_claim(&self, consumer: &str) -> bool {
+        let trail = self.trail();
+        trail.committed_claims.iter().any(|claim| claim.consumer == consumer)
     }
 
     /// Finds the verdict that a handler with `attempts` already reached. The caller may have passed a different error,

@@ -165,6 +165,9 @@ async fn p18_a_warning_names_the_handler_that_ended_its_own_transaction() {
             warns,
             "{sql}"
         );
+        for part in ["stored procedure", "later writes may be missing"] {
+            assert_eq!(findings.contains(part), warns, "{findings}");
+        }
     }
 }
 

@@ -9,6 +9,7 @@
 mod backlog;
 mod batches;
 mod bodies;
+mod committed_claims;
 mod duplicates;
 mod envelopes;
 mod followers;

@@ -170,6 +170,7 @@ mod db {
     }
 }
 
+mod committed_claims;
 mod particular;
 mod particular_arguments;
 mod particular_ends;

@@ -27,11 +27,10 @@ async fn p3_ddl_in_a_handler_fails_after_implicitly_committing_the_claim() {
         "LOCK TABLES effects WRITE",
     ] {
         let error = runs(&test.pool, sql, sql).await.unwrap_err();
-        let Fail::Database(sqlx::Error::Database(error)) = error else {
-            panic!("{sql}: {error:?}");
-        };
-        let error: Box<sqlx::mysql::MySqlDatabaseError> = error.downcast();
-        assert_eq!(error.number(), 1792, "{sql}: {error:?}");
+        assert!(
+            matches!(error, Fail::Delivery(Error::ClaimCommitted { .. })),
+            "{sql}: {error:?}"
+        );
         test.assert_pool_is_clean(sql).await;
         let again = runs(&test.pool, sql, "SELECT 1").await.unwrap();
         assert_eq!(again, Outcome::Duplicate, "{sql}");

@@ -100,6 +100,7 @@ mod db {
 }
 
 mod journals;
+mod new_columns;
 mod particular;
 mod particular_ends;
 mod particular_faults;

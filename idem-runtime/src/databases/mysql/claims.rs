@@ -186,10 +186,10 @@ impl Claims for MySql {
     }
 }
 
-/// Remembers the first new claim in a caller's transaction, for [`TxState::prove_undone`]. A rollback undoes all of a
-/// delivery's claims or none, so one is enough.
+/// Remembers the first new claim in a caller's transaction or a batch, to look for it after a failure. A delivery's claims
+/// are all committed or all undone, so one is enough.
 fn note_fresh(tx_state: &mut TxState, options: ClaimOptions<'_>, key: &str, version: Option<ClaimedVersion>) {
-    if options.joins
+    if (options.joins || options.is_batch)
         && let Some(captured) = &mut tx_state.captured
     {
         captured.fresh_claim.get_or_insert_with(|| proof(options, key, version));

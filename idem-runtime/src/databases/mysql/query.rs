@@ -10,6 +10,9 @@ use sqlx::{AssertSqlSafe, Either, Executor as _, MySqlConnection, Row as _};
 /// The error number with which SET TRANSACTION refuses an open transaction.
 pub(crate) const TRANSACTION_IN_PROGRESS: u16 = 1568;
 
+/// The error number with which the write guard refuses a statement.
+pub(crate) const READ_ONLY_TRANSACTION: u16 = 1792;
+
 /// The result of a packet of statements.
 #[derive(Default)]
 pub(crate) struct QueryResult {

@@ -15,12 +15,13 @@ use crate::backend::claims::ClaimOptions;
 use crate::backend::events::EventRow;
 use crate::backend::options::Isolation;
 use crate::backend::shortcut::Shortcut;
-use crate::backend::transactions::{self, CommitFailure, CommitOptions, Transactions, Wait};
+use crate::backend::transactions::{self, CommitFailure, CommitOptions, Suspicion, Transactions, Wait};
 use crate::databases::mysql::commit::commit;
+use crate::databases::mysql::committed_claim;
 #[cfg(feature = "outbox")]
 use crate::databases::mysql::data::stage;
 #[cfg(feature = "outbox")]
-use crate::databases::mysql::query::{TRANSACTION_IN_PROGRESS, has_number};
+use crate::databases::mysql::query::{READ_ONLY_TRANSACTION, TRANSACTION_IN_PROGRESS, has_number};
 use crate::databases::mysql::query::{next_nonce, query};
 use crate::databases::mysql::tx_state::TxState;
 use crate::util::codes::{self, ErrorClass};
@@ -125,6 +126,14 @@ impl Transactions for MySql {
 
     async fn prove(conn: &mut MySqlConnection, tx_state: &TxState) -> sqlx::Result<()> {
         tx_state.prove(conn).await
+    }
+
+    async fn has_committed_claim(
+        conn: &mut MySqlConnection,
+        tx_state: &TxState,
+        suspicion: Suspicion<'_, Self>,
+    ) -> bool {
+        committed_claim::exists(conn, tx_state, suspicion).await
     }
 
     /// Commits the caller's own transaction, after checking that it is still open. The check sets and releases a
@@ -275,7 +284,6 @@ impl Transactions for MySql {
             /*M!100000 DO 0 *//*!50720 SET SESSION transaction_read_only = @@transaction_read_only */; \
             /*M!100000 DO 0 *//*!50720 SAVEPOINT idem_write */; \
             /*M!100000 DO 0 *//*!50720 RELEASE SAVEPOINT idem_write */";
-        const READ_ONLY_TRANSACTION: u16 = 1792;
         let nonce = next_nonce();
 
         // Send the users' data ahead as parameters, so that it never appears in the statement's text.

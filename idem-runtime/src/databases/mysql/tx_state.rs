@@ -60,7 +60,7 @@ pub(super) struct CapturedState {
     is_manual: bool,
     /// An SQL condition that finds the claim once it is committed. `None` if a single row cannot prove the commit.
     pub(super) proof: Option<String>,
-    /// In a caller's transaction, an SQL condition that finds one of the claims that this delivery has made.
+    /// In a caller's transaction or a batch, an SQL condition that finds one of the claims that this delivery has made.
     pub(super) fresh_claim: Option<String>,
     /// Whether the server is known to be a MariaDB outside any cluster.
     pub(super) is_standalone: bool,

@@ -54,7 +54,8 @@ impl Transactions for Sqlite {
         tx_state: &mut TxState,
         _: CommitOptions,
     ) -> Result<(), CommitFailure> {
-        let sealed = Self::run(conn, AssertSqlSafe(tx_state.seal())).await;
+        let seal = Self::run(conn, AssertSqlSafe(tx_state.seal()));
+        let sealed = tx_state.unless_crashed(seal).await;
         // A transaction depth other than 1 means that the handler ended the transaction, or left a nested one open.
         // sqlx's depth is up to date here, because its worker thread has just answered the statement above.
         if nesting::depth::<Self>(conn) != 1 {
@@ -81,7 +82,7 @@ impl Transactions for Sqlite {
     /// If the base is gone, the body rolled back beyond its own savepoint, or SQLite rolled back everything. It is then
     /// unknown what remains of the caller's earlier work, so the caller's transaction is ended.
     async fn undo(conn: &mut SqliteConnection, tx_state: &mut TxState, outer: usize, _: bool) -> sqlx::Result<()> {
-        Self::settle(conn).await?;
+        Self::settle_after_body(conn, tx_state).await?;
         let back = tx_state.back_to_base();
         if back.is_none_or(|back| now(conn, AssertSqlSafe(back)).is_err()) {
             now(conn, "ROLLBACK").ok();
@@ -105,11 +106,12 @@ impl Transactions for Sqlite {
     /// Inserts the events at once. That is safe even if the transaction is gone, because idem's commit hook then
     /// refuses the INSERT's implicit commit.
     #[cfg(feature = "outbox")]
-    async fn publish(conn: &mut SqliteConnection, _: &mut TxState, events: &[EventRow]) -> sqlx::Result<()> {
+    async fn publish(conn: &mut SqliteConnection, tx_state: &mut TxState, events: &[EventRow]) -> sqlx::Result<()> {
         /// The most events in one INSERT. A statement accepts 32,766 parameters, and each event needs two.
         const EVENTS_OF_A_STATEMENT: usize = 1000;
         for events in events.chunks(EVENTS_OF_A_STATEMENT) {
-            Self::query(conn, events::insert(Self::SYNTAX, "", events)).await?;
+            let insert = Self::query(conn, events::insert(Self::SYNTAX, "", events));
+            tx_state.unless_crashed(insert).await?;
         }
         Ok(())
     }
@@ -119,7 +121,8 @@ impl Transactions for Sqlite {
     }
 
     async fn prove(conn: &mut SqliteConnection, tx_state: &TxState) -> sqlx::Result<()> {
-        Self::run(conn, AssertSqlSafe(tx_state.prove())).await
+        let proof = Self::run(conn, AssertSqlSafe(tx_state.prove()));
+        tx_state.unless_crashed(proof).await
     }
 
     /// Queues a statement that makes idem's commit hook (the write guard) allow commits again, once sqlx's worker
@@ -197,6 +200,10 @@ impl Transactions for Sqlite {
 
     async fn settle(conn: &mut SqliteConnection) -> sqlx::Result<()> {
         conn.ping().await
+    }
+
+    async fn settle_after_body(conn: &mut SqliteConnection, tx_state: &TxState) -> sqlx::Result<()> {
+        tx_state.unless_crashed(conn.ping()).await
     }
 
     /// Tries BEGIN, which succeeds only if SQLite ended the transaction, as it does after a full disk, an I/O error or

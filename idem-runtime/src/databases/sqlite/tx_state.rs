@@ -13,7 +13,8 @@ use sqlx::{AssertSqlSafe, SqliteConnection};
 
 use crate::backend::pool::lock;
 use crate::backend::transactions::next_nonce;
-use crate::databases::sqlite::query::now;
+use crate::databases::sqlite::query::{now, tell};
+use crate::databases::sqlite::worker_thread::WorkerThread;
 
 /// Begins a transaction and sets a savepoint, in one call to sqlx's worker thread. Releasing that savepoint before
 /// COMMIT proves that the transaction is still open. The name need not be unique: if a handler ends the transaction and
@@ -47,6 +48,10 @@ impl TxState {
             Some(write_guard) => write_guard,
             None => WriteGuard::for_connection(conn).await?,
         };
+        // Only a plain claim calls the collation by itself. After any other, this is needed once for each connection.
+        if !write_guard.thread.is_watched() {
+            tell(conn, WATCH_THREAD);
+        }
         write_guard.deliveries.fetch_add(1, Ordering::AcqRel);
         self.write_guard = Some(write_guard);
         if self.base.is_none() {
@@ -58,6 +63,14 @@ impl TxState {
         sqlx::raw_sql(savepoint).execute(conn).await?;
         self.mark = Some(mark);
         Ok(())
+    }
+
+    /// Awaits the first command after the body, which gets no answer if the body has crashed sqlx's worker thread.
+    pub(crate) async fn unless_crashed<T>(&self, command: impl Future<Output = sqlx::Result<T>>) -> sqlx::Result<T> {
+        match &self.write_guard {
+            Some(write_guard) => write_guard.thread.answer(command).await,
+            None => command.await,
+        }
     }
 
     pub(crate) async fn set_base(&mut self, conn: &mut SqliteConnection) -> sqlx::Result<()> {
@@ -126,6 +139,9 @@ impl Drop for TxState {
 /// comparison calls the collation `idem_fence`, whose callback lifts the ban.
 pub(crate) const OPEN: &str = "SELECT 'a' < 'b' COLLATE idem_fence";
 
+/// A statement that calls the collation `idem_claim`, whose callback starts to watch sqlx's worker thread.
+const WATCH_THREAD: &str = "SELECT '0' < '1' COLLATE idem_claim";
+
 /// Each connection's write guard, by the address of its handle. A later connection may reuse the address.
 static GUARDS: Mutex<BTreeMap<usize, Weak<WriteGuard>>> = Mutex::new(BTreeMap::new());
 
@@ -136,6 +152,7 @@ pub(super) struct WriteGuard {
     /// How many nested deliveries are running on the connection. Commits are refused unless this is zero.
     deliveries: AtomicUsize,
     last_claim: AtomicI64,
+    thread: Arc<WorkerThread>,
 }
 
 impl WriteGuard {
@@ -181,6 +198,7 @@ impl WriteGuard {
         })?;
         let claimed = Arc::clone(&write_guard);
         handle.create_collation("idem_claim", move |name, other| {
+            claimed.thread.watch_current();
             claimed.last_claim.store(name.parse().unwrap_or(0), Ordering::Release);
             name.cmp(other)
         })?;

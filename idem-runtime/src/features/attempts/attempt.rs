@@ -315,6 +315,19 @@ impl<DB: Backend> Attempt<DB> {
         }
         self.received.trail().failure = Some(failure.text.clone());
 
+        if self.received.has_committed_claim(message.consumer) {
+            // If the dead letter cannot be stored, leave that to the caller. A redelivery would be a duplicate.
+            let verdict = match self.give_up_committed(guard, message, &failure.text).await {
+                Ok(()) => Verdict::Acknowledge {
+                    reason: Reason::GivenUp,
+                },
+                Err(_) => Verdict::DeadLetter {
+                    reason: Reason::Permanent,
+                },
+            };
+            return (verdict, None);
+        }
+
         // A failure before the body is not counted, and an HTTP request is never redelivered.
         if self.has_run_body && self.received.trail().http.is_none() {
             failure.retry_if_unmarked();
@@ -502,6 +515,26 @@ impl<DB: Backend> Attempt<DB> {
         give_up.first_at = count.first_at;
         let (_, tombstone) = give_up.run(guard).await?;
         Ok(tombstone.map(Error::given_up))
+    }
+
+    /// Stores the dead letter of a message whose body has committed its claim. The letter has no key, so that the claim
+    /// stays as it is, and nothing repeats the committed part until an operator forgets the message.
+    async fn give_up_committed(
+        &mut self,
+        guard: Option<ConnectionGuard<'_, DB>>,
+        message: &MessageRequest<'_>,
+        error: &str,
+    ) -> Result<(), Error> {
+        let mut guard = match guard.filter(ConnectionGuard::is_usable) {
+            Some(guard) => guard,
+            None => self.second_connection().await?,
+        };
+        let without_key = MessageRequest::new(message.consumer, None)?;
+        let mut give_up = GiveUp::new(&without_key, &self.received, Why::Failed(Reason::Permanent), error);
+        give_up.attempts = self.received.delivery_count();
+        let stored = give_up.run(&mut guard).await;
+        self.settled(Some(guard), message).await;
+        stored.map(drop)
     }
 
     fn charge(&self, message: &MessageRequest<'_>, failure: &mut Failure) -> Charge {

@@ -80,6 +80,8 @@ pub struct Contents {
     pub original: Option<Vec<u8>>,
     /// The consumers whose handlers are known to be done with the message. A replay does not run those again.
     pub done_by: Vec<String>,
+    /// Whether a handler failed after it had committed its claim.
+    pub(crate) has_committed_claims: bool,
 }
 
 impl Contents {
@@ -103,6 +105,7 @@ impl Contents {
             letter: Letter::read(row)?,
             received,
             original,
+            has_committed_claims: progress.has_committed_claims(),
             done_by: progress.consumers(),
         })
     }

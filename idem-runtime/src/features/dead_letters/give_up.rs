@@ -192,6 +192,7 @@ impl<'a> GiveUp<'a> {
                 Err(error) => return Err(error),
             }
         }
+        progress.add_committed_claims(&self.received.trail().committed_claims);
         Ok(progress)
     }
 

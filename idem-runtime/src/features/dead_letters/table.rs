@@ -235,7 +235,12 @@ impl<DB: Backend> DeadLetters<DB> {
     pub async fn put(&self, delivery: Delivery<'_>, received: &Received, reason: impl Display) -> Result<Put, Error> {
         let delivery = delivery.with_letters();
         let reason = format!("{reason:#}");
-        self.store(delivery.request()?, received, &reason).await
+        let message = delivery.request()?;
+        // A claim that the handler committed before it failed would pass for that of a processed message.
+        if received.has_committed_claim(message.consumer) {
+            return self.put_without_key(message.consumer, received, reason).await;
+        }
+        self.store(message, received, &reason).await
     }
 
     /// Like [`put`](Self::put), for a message without a stable id. No claim protects such a dead letter. **It can be stored

@@ -5,10 +5,12 @@
 //! dead letter has to remember those handlers itself.
 //!
 //! The progress follows the headers, after a separator at which earlier releases stop reading. It is encoded like
-//! headers: first the value of `passed_in` under an empty name, then each processed key under its consumer's name. The
-//! flag `went_on` is a suffix after those, so that an SQL statement can append it.
+//! headers: first the value of `passed_in` under an empty name, then each processed key under its consumer's name, and
+//! then each committed claim under an empty name, which earlier releases skip. The flag `went_on` is a suffix after those,
+//! so that an SQL statement can append it.
 
 use crate::backend::letters::{PROGRESS, WENT_ON};
+use crate::error::committed::CommittedClaim;
 use crate::message::key::Identity;
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -20,6 +22,8 @@ pub(crate) struct Progress {
     /// processed the message too.
     pub(crate) went_on: bool,
     done: Headers,
+    /// The claims that handlers committed before they failed. Such a claim does not show that its handler is done.
+    committed_claims: Vec<CommittedClaim>,
 }
 
 impl Progress {
@@ -29,24 +33,29 @@ impl Progress {
         let (mut done, rest) = decode_headers(rest.strip_prefix(PROGRESS.as_bytes()).unwrap_or(rest));
         let revision = done.first().filter(|(name, _)| name.is_empty());
         let passed_in = revision.and_then(|(_, revision)| str::from_utf8(revision).ok()?.parse().ok());
-        done.retain(|(name, _)| !name.is_empty());
+        let unnamed = done.extract_if(.., |(name, _)| name.is_empty());
+        let committed_claims = unnamed.filter_map(|(_, value)| decode_claim(&value)).collect();
         let progress = Self {
             passed_in,
             went_on: rest.starts_with(WENT_ON.as_bytes()),
             done,
+            committed_claims,
         };
         (headers, progress)
     }
 
     pub(crate) fn encode(&self, headers: &[(String, Vec<u8>)]) -> Vec<u8> {
         let mut stored = encode_headers(headers);
-        if self.passed_in.is_some() || !self.done.is_empty() {
+        if self.passed_in.is_some() || !self.done.is_empty() || self.has_committed_claims() {
             let passed_in = self
                 .passed_in
                 .map(|revision| (String::new(), revision.to_string().into_bytes()));
             stored.extend(PROGRESS.as_bytes());
             stored.extend(encode_headers(passed_in.as_slice()));
             stored.extend(encode_headers(&self.done));
+            for claim in &self.committed_claims {
+                stored.extend(encode_headers(&[(String::new(), encode_claim(claim))]));
+            }
         }
         if self.went_on {
             stored.extend(WENT_ON.as_bytes());
@@ -72,6 +81,40 @@ impl Progress {
         }
         is_new
     }
+
+    pub(crate) fn has_committed_claims(&self) -> bool {
+        !self.committed_claims.is_empty()
+    }
+
+    /// Records that handlers have committed these claims and then failed, so that their consumers are not done.
+    pub(crate) fn add_committed_claims(&mut self, claims: &[CommittedClaim]) {
+        for claim in claims {
+            self.done.retain(|(consumer, _)| *consumer != claim.consumer);
+            if !self.committed_claims.contains(claim) {
+                self.committed_claims.push(claim.clone());
+            }
+        }
+    }
+
+    /// Removes and returns the record that this consumer's handler has committed its claim for this key, or for a batch.
+    pub(crate) fn take_committed_claim(&mut self, consumer: &str, key: &str) -> Option<CommittedClaim> {
+        let is_wanted =
+            |claim: &CommittedClaim| claim.consumer == consumer && claim.key.as_ref().is_none_or(|own| own == key);
+        let index = self.committed_claims.iter().position(is_wanted)?;
+        Some(self.committed_claims.remove(index))
+    }
+}
+
+/// Encodes a claim like one header: its key, or nothing for a batch, under its consumer's name.
+fn encode_claim(claim: &CommittedClaim) -> Vec<u8> {
+    let key = claim.key.clone().unwrap_or_default();
+    encode_headers(&[(claim.consumer.clone(), key.into_bytes())])
+}
+
+fn decode_claim(stored: &[u8]) -> Option<CommittedClaim> {
+    let (consumer, key) = decode_headers(stored).0.pop()?;
+    let key = String::from_utf8(key).ok().filter(|key| !key.is_empty());
+    Some(CommittedClaim { consumer, key })
 }
 
 /// The headers of a dead-lettered message. Each name and each value is stored after its length, as in `6:tenant4:acme`.
@@ -120,5 +163,16 @@ mod tests {
         assert_eq!(progress.encode(&headers), stored);
         assert_eq!(Progress::default().encode(&headers), b"1:a5:!idem");
         assert_eq!(Progress::decode(b"0:1:7").1, Progress::default());
+    }
+
+    #[test]
+    fn committed_claims_are_stored_under_empty_names_and_are_not_taken_for_a_revision() {
+        let stored = b"!idem0:13:7:billing2:m10:9:5:mails0:";
+        let (_, mut progress) = Progress::decode(stored);
+        assert_eq!((progress.passed_in, progress.encode(&[])), (None, stored.to_vec()));
+        assert_eq!(progress.take_committed_claim("billing", "m2"), None);
+        assert!(progress.take_committed_claim("billing", "m1").is_some());
+        assert!(progress.take_committed_claim("mails", "m2").is_some());
+        assert_eq!(progress, Progress::default());
     }
 }

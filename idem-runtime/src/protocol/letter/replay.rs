@@ -108,6 +108,17 @@ pub(crate) async fn claim<DB: Backend>(
         }
         Request::Batch(_) => decide::<DB>(conn, tx_state, request, options).await?,
     };
+    // A claim that this handler committed before it failed does not show that the work is done. Keep the dead letter until
+    // an operator has forgotten that claim.
+    let committed = letter
+        .progress
+        .take_committed_claim(request.consumer(), &request.name());
+    if let Some(claim) = &committed
+        && !decision.is_fresh()
+    {
+        return Err(claim.error());
+    }
+
     // If the message is a duplicate but its business key had no claim, delete the claim that was just inserted for that
     // key. A replay commits even for a duplicate, and the claim would stand for work that no handler did.
     if let Decision::Duplicate(earlier) = &decision
@@ -123,7 +134,8 @@ pub(crate) async fn claim<DB: Backend>(
     }
 
     // Note that this handler has processed the message. If an earlier replay noted that, it becomes a duplicate.
-    record(&mut letter, request, &mut decision, is_own && !has_tombstones);
+    let is_done = is_own && !has_tombstones && committed.is_none();
+    record(&mut letter, request, &mut decision, is_done);
 
     // Any other handler may run only after the letter's own, and only if its claim cannot have been pruned.
     if is_own {

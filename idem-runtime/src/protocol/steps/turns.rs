@@ -21,7 +21,8 @@ impl<DB: Backend> Steps<'_, DB> {
         // If the body ran under a savepoint of its own, check that it left no other one open, and release it. The
         // expected depth of 2 is the shared transaction and that savepoint.
         if options.nests {
-            DB::settle(self.armed.conn).await.map_err(Error::at_seal)?;
+            let (conn, tx_state) = self.armed.parts();
+            DB::settle_after_body(conn, tx_state).await.map_err(Error::at_seal)?;
             self.expect_depth(2)?;
             DB::release(self.armed.conn, 1).await.map_err(Error::at_seal)?;
         }

@@ -18,7 +18,8 @@ impl Groups for Sqlite {
         Ok(group::deferred_keys(conn).await?.pop().map(Objection::Hazard))
     }
 
-    async fn end_turns(conn: &mut SqliteConnection, _: &TxState, _: &Survey) -> sqlx::Result<Option<Objection>> {
-        Ok(group::deferred_by_body(conn).await?.map(Objection::Hazard))
+    async fn end_turns(conn: &mut SqliteConnection, tx_state: &TxState, _: &Survey) -> sqlx::Result<Option<Objection>> {
+        let hazard = tx_state.unless_crashed(group::deferred_by_body(conn)).await?;
+        Ok(hazard.map(Objection::Hazard))
     }
 }

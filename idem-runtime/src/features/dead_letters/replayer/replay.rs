@@ -21,6 +21,7 @@ use crate::util::sqlx_internals::{sleep, timeout};
 use crate::verdict::circuit::Symptom;
 use crate::verdict::group;
 use crate::verdict::kind::Reason;
+use crate::verdict::received::Received;
 
 /// After this many crashed replays in a row, a dead letter is no longer replayed automatically, so that it cannot keep
 /// killing the process.
@@ -28,6 +29,9 @@ const MOST_CRASHES: u32 = 3;
 
 /// A dead letter's first replay is cancelled after this many times the replayer's `timeout`.
 const TIMEOUTS_OF_A_REPLAY: u32 = 10;
+
+const HANDLER_NOT_DONE: &str =
+    "the closure returned Ok, but did not pass letter.source() to the letter's handler, or ignored its error";
 
 const CORRECTED_DUPLICATE: &str = "the corrected payload is a duplicate of a message that was already processed, so \
     nothing was applied; compare it with the letter's original payload, and correct it again or drop the letter";
@@ -84,6 +88,7 @@ impl<DB: Backend> Replayer<'_, DB> {
         let original = contents.original.as_ref();
         let is_corrected = original.is_some_and(|original| original != contents.received.payload());
         let our_row = format!("id = {id} AND revision = {revision}");
+        let mut has_committed_claims = contents.has_committed_claims;
         let (replaying, _) = self.replaying(contents, revision, handler);
         let letter = &replaying.letter;
         let has_key = letter.key.is_some() || letter.business_key.is_some();
@@ -112,15 +117,20 @@ impl<DB: Backend> Replayer<'_, DB> {
             end = End::Failed(error.clone());
         }
 
+        if received.committed_claim().is_some() {
+            self.record_committed_claims(id, &our_row, &received).await?;
+            has_committed_claims = true;
+        }
+
         // Count the replay as failed unless the handler that dead-lettered the message committed during it. The user's
         // closure can return `Ok` without calling that handler, and the dead letter would then be deleted unprocessed.
         if let End::Done = end
-            && has_key
-            && self.passed_in(id).await? != Some(revision)
+            && (has_key || has_committed_claims)
         {
-            end = End::Failed(
-                "the closure returned Ok, but did not pass letter.source() to the letter's handler, or ignored its error".to_owned(),
-            );
+            let progress = self.progress(id).await?;
+            if has_key && progress.passed_in != Some(revision) || progress.has_committed_claims() {
+                end = End::Failed(HANDLER_NOT_DONE.to_owned());
+            }
         }
 
         // Count the replay as failed, and so keep the dead letter, if it has no key, an operator corrected its payload,
@@ -137,7 +147,7 @@ impl<DB: Backend> Replayer<'_, DB> {
         // happen for a dead letter that has no version, or whose own handler is done. So leave such a dead letter
         // marked for replay instead.
         if let End::Early(state @ State::Waiting, _) = &mut end
-            && (!has_version || self.passed_in(id).await?.is_some())
+            && (!has_version || self.progress(id).await?.passed_in.is_some())
         {
             *state = State::Replay;
         }
@@ -247,12 +257,24 @@ impl<DB: Backend> Replayer<'_, DB> {
         }
     }
 
-    /// Returns the letter's revision at the time when the handler that dead-lettered it last completed, if it ever did.
-    async fn passed_in(&self, id: i64) -> Result<Option<i64>, Error> {
+    /// Reads how far the dead letter's replays have got.
+    async fn progress(&self, id: i64) -> Result<Progress, Error> {
         let select = format!("SELECT headers FROM idem_dead_letters WHERE id = {id}");
         let mut stored = read_all(&self.query(&select).await?, |row| row.optional_bytes(0))?;
         let stored = stored.pop().flatten().unwrap_or_default();
-        Ok(Progress::decode(&stored).1.passed_in)
+        Ok(Progress::decode(&stored).1)
+    }
+
+    /// Corrects the dead letter's progress after a handler has committed its claim during the replay, and then failed. That
+    /// commit included the record that the handler is done.
+    async fn record_committed_claims(&self, id: i64, ours: &str, received: &Received) -> Result<(), Error> {
+        let mut progress = self.progress(id).await?;
+        progress.add_committed_claims(&received.trail().committed_claims);
+        let headers = progress.encode(received.headers());
+        let update = format!("UPDATE idem_dead_letters SET last_at = {} WHERE {ours}", DB::SYNTAX.now);
+        self.bounded(change(&self.pool, id, update, "headers", &headers))
+            .await
+            .map(drop)
     }
 
     /// Gives the dead letter this state, and takes back the attempt and the crash that `start` counted. Returns `false`
