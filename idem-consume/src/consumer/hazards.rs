@@ -164,11 +164,12 @@ pub(crate) fn lost_transaction(handler: &str, error: &(dyn StdError + 'static)) 
     }
 
     let what = format!(
-        "the transaction of `{handler}` seems to have ended while the handler was still running. If the handler ended \
-         it, a message may be applied in part, or twice"
+        "the transaction of `{handler}` seems to have ended while the handler was still running. If the handler or a \
+         stored procedure ended it, later writes may be missing, or a message may be applied twice"
     );
     let remedy = "check what the handler wrote to the database. Remove any COMMIT, ROLLBACK or nested `begin()` from \
-        it, and on MySQL and MariaDB also any DDL, such as TRUNCATE. Return database errors with `?`";
+        it, and on MySQL and MariaDB also any DDL, such as TRUNCATE, and any START TRANSACTION or COMMIT in the \
+        procedures that it calls. Return database errors with `?`";
     Some(Finding::warning("transaction", what, remedy))
 }
 

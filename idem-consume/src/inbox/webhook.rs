@@ -89,6 +89,8 @@ impl Webhook {
     /// The id is the header `webhook-id`. The type is the first of these fields that the payload has: `type`,
     /// `event_type`, `eventType`, `event`, `event_name` and `eventName`. Without any, it is `webhook`. A message of an
     /// [unnamed](Self::unnamed) sender that lacks `type` always matches the route `webhook` as well.
+    ///
+    /// A payload whose JSON does not parse also has the type `webhook`. If a service ignores it, it logs a warning.
     pub fn standard(secret: &str) -> Result<Self, Error> {
         Self::new(Check::Signed(Sender::Standard, Vec::new())).or_secret(secret)
     }

@@ -114,11 +114,12 @@ pub trait Transactions: Claims + Query {
     /// database where the statement that stores the body's value makes this check itself.
     fn prove(conn: &mut Self::Connection, tx_state: &Self::TxState) -> impl Future<Output = sqlx::Result<()>> + Send;
 
-    /// Whether a failed body was refused a write because it had committed its claim. Called before the rollback. Only
-    /// needed where a common statement commits without saying so.
+    /// Whether a failed body was refused a write because it had committed its claim. Only needed where a common statement
+    /// commits without saying so. [`Transactions::undo`] follows with the same `outer`, so this may send its statements.
     fn has_committed_claim(
         _conn: &mut Self::Connection,
-        _tx_state: &Self::TxState,
+        _tx_state: &mut Self::TxState,
+        _outer: usize,
         _suspicion: Suspicion<'_, Self>,
     ) -> impl Future<Output = bool> + Send {
         ready(false)

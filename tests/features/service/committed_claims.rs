@@ -4,10 +4,11 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
 use axum::body::{Body, to_bytes};
 use axum::http::Request;
+use idem::effects::{EffectKey, Failed, Provider};
 use idem::operator::{Actions, Operator, Table};
 use idem::replicas::Replicas;
 use idem_axum::{IdempotencyKey, Reply, endpoint};
-use idem_consume::service::Call;
+use idem_consume::service::{Call, Harness};
 use idem_consume::{Message, Order};
 use sqlx::{MySql, MySqlConnection, MySqlPool};
 use tower::ServiceExt as _;
@@ -192,6 +193,41 @@ async fn p15_each_message_of_a_batch_that_has_committed_its_claims_becomes_a_dea
         Box::pin(shop.fail_and_repair("batched-books", 10, way)).await;
         assert!(shop.books.largest_batch.load(SeqCst) > 1);
     }
+}
+
+#[tokio::test]
+async fn p13_a_job_that_has_committed_its_claim_is_repaired_without_calling_its_effect_again() {
+    const BANK: Provider = Provider::keyed(Duration::from_hours(24));
+    static CHARGES: AtomicUsize = AtomicUsize::new(0);
+    async fn charge(_: &EffectKey) -> Result<usize, Failed> {
+        Ok(CHARGES.fetch_add(1, SeqCst))
+    }
+    #[idempotent(key = "id", consumer = "charged-books", redelivery = "1h", retain = "2d")]
+    async fn charged(
+        tx: &mut MySqlConnection,
+        id: MessageId,
+        State(books): State<Books>,
+        #[effect(via = "BANK", call = "charge(key)")] number: usize,
+    ) -> anyhow::Result<()> {
+        books.book(tx, &number.to_string()).await
+    }
+    let _turn = TURN.lock().await;
+    let shop = Shop::new().await;
+    let pool = shop.pool.clone();
+    let books = shop.books.clone();
+    let mut app = Harness::new(move || Service::new(&pool, "tests").state(books.clone()).on("book", charged)).await;
+    app.allow_letters(usize::MAX);
+    app.send("m0", Event::new("book", &())).await;
+    assert_has(&app.letters().await[0].error, "`idem forget` for the message `m0`");
+
+    shop.books.is_fixed.store(true, SeqCst);
+    let table = DeadLetters::new(&shop.pool);
+    table.replay(&Filter::all()).await.unwrap();
+    assert_eq!((app.letters().await.len(), shop.count("bookings").await), (1, 0));
+    shop.forget_all("charged-books").await;
+    table.replay(&Filter::all()).await.unwrap();
+    assert_eq!((app.letters().await.len(), shop.count("bookings").await), (0, 1));
+    assert_eq!(CHARGES.load(SeqCst), 1);
 }
 
 /// The closure's handler never sees the messages, so only its error can tell the loop.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use idem::failures::{Filter, Put, Reason, Replaying, Rule};
+use idem::failures::{Filter, On, Put, Reason, Replaying, Rule};
 use idem::{BatchOutcome, DeadLetters, Policy, Received, Verdict};
 use idem_tests::{Proxy, Wire};
 use sqlx::Connection as _;
@@ -31,9 +31,10 @@ async fn retried(tx: &mut Transaction<'_, Db>, message: &str, sql: &str) -> sqlx
     run(tx, sql).await
 }
 
-#[idempotent(key = "message", consumer = "procedures", allow_shared_consumer, attempts = 5)]
-async fn counted(#[tx] tx: &mut Conn, message: &str, sql: &str) -> Result<(), Fail> {
-    Ok(run(tx, sql).await?)
+/// A handler with `attempts` would make `migrate` create more tables for every test of this suite.
+async fn counted(source: On<&Pool<Db>>, message: &str, sql: &str) -> Result<Outcome<()>, Fail> {
+    let body = async |tx: &mut Conn| Ok(run(tx, sql).await?);
+    Delivery::of("procedures", message).attempt(5, source, body).await
 }
 
 #[idempotent(

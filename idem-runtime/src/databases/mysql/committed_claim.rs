@@ -11,36 +11,61 @@ use sqlx::{Connection as _, MySql, MySqlConnection, Pool, Row as _};
 
 use crate::backend::transactions::Suspicion;
 use crate::databases::mysql::query::{QueryResult, READ_ONLY_TRANSACTION, next_nonce, query};
-use crate::databases::mysql::tx_state::{CapturedState, TxState};
+use crate::databases::mysql::tx_state::{CapturedState, Settings, TxState, select_settings};
 use crate::message::tombstone::PINNED;
 use crate::util::codes::{self, ErrorClass};
 
+/// How many statements precede the seal in the packet of [`exists`].
+const BEFORE_SEAL: usize = 2;
+
 /// Whether the claim is committed. Any doubt counts as no, which leaves the body's own error in place.
-pub(super) async fn exists(conn: &mut MySqlConnection, tx_state: &TxState, suspicion: Suspicion<'_, MySql>) -> bool {
+///
+/// If the claim's transaction is still open, the same round trip rolls the delivery back to sqlx's depth `outer`. So an
+/// ordinary error of an unknown type takes no longer than any other.
+pub(super) async fn exists(
+    conn: &mut MySqlConnection,
+    tx_state: &mut TxState,
+    outer: usize,
+    suspicion: Suspicion<'_, MySql>,
+) -> bool {
     let Some(captured) = &tx_state.captured else {
         return false;
     };
 
-    // Run the seal, which fails if the claim's transaction has ended. SHOW ERRORS has to come first, because MySQL forgets
-    // the errors at the next statement of any other kind.
+    // The seal fails if the claim's transaction has ended. SHOW ERRORS has to come first, because MySQL forgets the errors
+    // at the next statement of any other kind.
     let nonce = next_nonce();
-    let text = format!("SHOW ERRORS; SELECT CAST({nonce} AS UNSIGNED); {}DO 0", tx_state.seal());
+    let rollback = tx_state.back(&tx_state.rollback_to(outer));
+    let text = format!(
+        "SHOW ERRORS; {}; {}{rollback}",
+        select_settings(nonce, ""),
+        tx_state.seal()
+    );
     let mut result = query(conn, text.clone()).await;
     // sqlx first reports the failed rollback of each nested transaction that the body has dropped, and sends nothing.
     while result.done.is_empty() && class(&result) == Some(ErrorClass::NoTransaction) {
         result = query(conn, text.clone()).await;
     }
-    let is_answer = result.rows.last().is_some_and(|row| row.try_get(0).ok() == Some(nonce));
-    let has_ended = is_answer && class(&result) == Some(ErrorClass::NoTransaction);
 
-    match suspicion {
-        // `idem::savepoint` closes its connection if the transaction has ended under it.
-        Suspicion::RefusedWrite(Some(pool)) if class(&result) == Some(ErrorClass::Disconnected) => {
-            finds_on_new_connection(pool, captured).await
+    let Some(settings) = result.rows.pop_if(|row| row.try_get(0).ok() == Some(nonce)) else {
+        return match (suspicion, class(&result)) {
+            // `idem::savepoint` closes its connection if the transaction has ended under it.
+            (Suspicion::RefusedWrite(Some(pool)), Some(ErrorClass::Disconnected)) => {
+                finds_on_new_connection(pool, captured).await
+            }
+            _ => false,
+        };
+    };
+    if result.error.is_none() && result.done.len() == 1 + text.matches(';').count() {
+        if let Ok(now) = Settings::new(&settings) {
+            tx_state.is_undone = tx_state.restore(conn, &now).await.is_ok();
         }
-        Suspicion::RefusedWrite(_) => has_ended && finds(conn, captured).await,
-        Suspicion::UnknownError => has_ended && shows_refused_write(&result) && finds(conn, captured).await,
+        return false;
     }
+
+    let has_ended = result.done.len() == BEFORE_SEAL && class(&result) == Some(ErrorClass::NoTransaction);
+    let was_refused = matches!(suspicion, Suspicion::RefusedWrite(_)) || shows_refused_write(&result);
+    has_ended && was_refused && finds(conn, captured).await
 }
 
 fn class(result: &QueryResult) -> Option<ErrorClass> {

@@ -130,10 +130,11 @@ impl Transactions for MySql {
 
     async fn has_committed_claim(
         conn: &mut MySqlConnection,
-        tx_state: &TxState,
+        tx_state: &mut TxState,
+        outer: usize,
         suspicion: Suspicion<'_, Self>,
     ) -> bool {
-        committed_claim::exists(conn, tx_state, suspicion).await
+        committed_claim::exists(conn, tx_state, outer, suspicion).await
     }
 
     /// Commits the caller's own transaction, after checking that it is still open. The check sets and releases a
@@ -178,7 +179,7 @@ impl Transactions for MySql {
     /// transaction.
     async fn undo(conn: &mut MySqlConnection, tx_state: &mut TxState, outer: usize, _: bool) -> sqlx::Result<()> {
         if outer == 0 {
-            tx_state.restore_after(conn, &tx_state.rollback()).await?;
+            tx_state.undo(conn, outer).await?;
             // The server has already rolled everything back. The following rollbacks only bring sqlx's transaction
             // depth down to 0.
             while nesting::depth::<Self>(conn) > 1 {
@@ -189,13 +190,12 @@ impl Transactions for MySql {
         }
         // Roll back to the delivery's savepoint by name, not through sqlx. If the handler's own nested `begin()` was
         // cancelled, sqlx's transaction depth is one too low, although the savepoint still exists.
-        let back = format!("ROLLBACK TO SAVEPOINT {SQLX_SAVEPOINT}{outer}; ");
         let is_gone = |error: &sqlx::Error| codes::classify(error) == ErrorClass::NoTransaction;
-        let mut undone = tx_state.restore_after(conn, &back).await;
+        let mut undone = tx_state.undo(conn, outer).await;
         // Retry once after "savepoint does not exist". That error may belong to a ROLLBACK TO that sqlx queued earlier,
         // for one of the handler's savepoints.
         if undone.as_ref().is_err_and(is_gone) {
-            undone = tx_state.restore_after(conn, &back).await;
+            undone = tx_state.undo(conn, outer).await;
         }
         match undone {
             Err(error) if is_gone(&error) => {

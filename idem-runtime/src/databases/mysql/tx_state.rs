@@ -31,7 +31,7 @@ use crate::databases::mysql::data::stage;
 use crate::databases::mysql::group::{GroupXid, LIFT_LIMITS};
 use crate::databases::mysql::primaries::SERVER;
 use crate::databases::mysql::query::{desynced, next_nonce, query};
-use crate::util::sqlx_internals::nesting;
+use crate::util::sqlx_internals::{SQLX_SAVEPOINT, nesting};
 
 /// The state of one delivery's transaction.
 #[derive(Debug, Default)]
@@ -46,6 +46,8 @@ pub struct TxState {
     /// If set, the claim also checks whether the server is in a cluster, because a standalone MariaDB can commit with
     /// fewer statements.
     pub(super) shortcut: Option<Shortcut>,
+    /// Whether the rollback has already run, in the round trip that looked for a committed claim.
+    pub(super) is_undone: bool,
 }
 
 /// What the claim found out about its transaction and its session.
@@ -257,6 +259,22 @@ impl TxState {
             None => "ROLLBACK".to_owned(),
         };
         format!("{rollback}; SET {}; UNLOCK TABLES; ", self.autocommit())
+    }
+
+    /// Returns the statements that roll back a delivery which began at sqlx's depth `outer`.
+    pub(super) fn rollback_to(&self, outer: usize) -> String {
+        match outer {
+            0 => self.rollback(),
+            _ => format!("ROLLBACK TO SAVEPOINT {SQLX_SAVEPOINT}{outer}; "),
+        }
+    }
+
+    /// Runs those statements and restores the session, unless that is already done.
+    pub(super) async fn undo(&self, conn: &mut MySqlConnection, outer: usize) -> sqlx::Result<()> {
+        if self.is_undone {
+            return Ok(());
+        }
+        self.restore_after(conn, &self.rollback_to(outer)).await
     }
 
     /// Returns the statement that checks the transaction before COMMIT (the seal). It releases the savepoint that was

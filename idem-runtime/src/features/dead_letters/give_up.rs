@@ -192,7 +192,11 @@ impl<'a> GiveUp<'a> {
                 Err(error) => return Err(error),
             }
         }
-        progress.add_committed_claims(&self.received.trail().committed_claims);
+
+        // A handler that committed its claim and then failed is not done. Its own dead letter, which has no key, says so.
+        if self.message.name().is_empty() {
+            progress.add_committed_claims(&self.received.trail().committed_claims);
+        }
         Ok(progress)
     }
 

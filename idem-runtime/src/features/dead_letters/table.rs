@@ -230,6 +230,9 @@ impl<DB: Backend> DeadLetters<DB> {
     /// Dead-letters a message from outside a handler, for example because its payload cannot be decoded. The delivery must
     /// have the consumer, keys and version that the handler would claim. Acknowledge the message after `Ok`.
     ///
+    /// After [`Error::ClaimCommitted`], the letter is stored without a key. If the handler was not called with this
+    /// `received`, use [`put_without_key`](Self::put_without_key), because the message would seem to be processed.
+    ///
     /// It also fails for an invalid key, for a delivery with a `time`, and with
     /// [`TooLarge`](crate::error::LetterError::TooLarge) or [`TooLate`](crate::error::LetterError::TooLate).
     pub async fn put(&self, delivery: Delivery<'_>, received: &Received, reason: impl Display) -> Result<Put, Error> {

@@ -42,7 +42,7 @@ impl<DB: Backend> Steps<'_, DB> {
         let rollback = trace.within(async {
             if let Some(suspicion) = body.suspicion() {
                 let (conn, tx_state) = self.armed.parts();
-                is_committed = DB::has_committed_claim(conn, tx_state, suspicion).await;
+                is_committed = DB::has_committed_claim(conn, tx_state, self.level.outer, suspicion).await;
             }
             self.armed.roll_back_body().await
         });
