@@ -17,13 +17,17 @@ use super::hazards::assert_has;
 use super::*;
 
 const MESSAGES: usize = 20;
+const PAYLOAD: &[u8] = br#"{"key": "a"}"#;
 
+/// The procedure writes in its second transaction, because MySQL lets it write in its first.
 const TABLES: &str = "CREATE TABLE bookings (id varchar(20) NOT NULL); \
-    CREATE PROCEDURE book(id varchar(20)) BEGIN START TRANSACTION; INSERT INTO bookings VALUES (id); COMMIT; END";
+    CREATE PROCEDURE book(id varchar(20)) BEGIN START TRANSACTION; COMMIT; \
+    START TRANSACTION; INSERT INTO bookings VALUES (id); COMMIT; END";
 
 #[derive(Clone, Default)]
 struct Books {
     is_fixed: Arc<AtomicBool>,
+    has_begun: Arc<AtomicBool>,
     /// While this is locked, no body gets to its statement.
     gate: Arc<tokio::sync::RwLock<()>>,
     largest_batch: Arc<AtomicUsize>,
@@ -31,7 +35,11 @@ struct Books {
 
 impl Books {
     async fn book(&self, tx: &mut MySqlConnection, id: &str) -> anyhow::Result<()> {
+        self.has_begun.store(true, SeqCst);
         drop(self.gate.read().await);
+        if id == "first" {
+            return Ok(());
+        }
         let sql = if self.is_fixed.load(SeqCst) {
             "INSERT INTO bookings VALUES (?)"
         } else {
@@ -78,15 +86,17 @@ impl Shop {
         Tenant::new(fixture.name()).unwrap().assign(&pool).unwrap();
         sqlx::raw_sql(TABLES).execute(&pool).await.unwrap();
         DeadLetters::new(&pool).migrate().await.unwrap();
-        let broker = InMemory::new();
-        for number in 0..MESSAGES {
-            broker.publish(&format!("m{number}"), r#"{"key": "a"}"#);
-        }
         Self {
             _fixture: fixture,
             pool,
-            broker,
+            broker: InMemory::new(),
             books: Books::default(),
+        }
+    }
+
+    fn publish_all(&self) {
+        for number in 0..MESSAGES {
+            self.broker.publish(&format!("m{number}"), PAYLOAD);
         }
     }
 
@@ -112,7 +122,7 @@ impl Shop {
         for letter in letters {
             assert_has(&letter.error, "`idem forget`");
             let contents = table.show(letter.id).await.unwrap().unwrap();
-            assert_eq!(contents.received.payload(), br#"{"key": "a"}"#);
+            assert_eq!(contents.received.payload(), PAYLOAD);
             assert_eq!(contents.done_by, [""; 0]);
         }
     }
@@ -132,7 +142,8 @@ impl Shop {
         }
     }
 
-    /// Runs a service whose bodies wait until `together` calls have begun, and then repairs its dead letters.
+    /// Runs a service, and then repairs its dead letters. Its first message succeeds, but only once `together` calls have
+    /// begun, so that those can share a transaction.
     async fn fail_and_repair(&self, consumer: &str, together: usize, way: Way) {
         let _turn = TURN.lock().await;
         let gate = self.books.gate.write().await;
@@ -144,6 +155,9 @@ impl Shop {
         });
         let monitor = service.monitor();
         let story = async {
+            self.broker.publish("first", PAYLOAD);
+            until("the first body", async || self.books.has_begun.load(SeqCst)).await;
+            self.publish_all();
             until("the calls", async || begun.load(SeqCst) >= together).await;
             drop(gate);
             let mut calls = (0, 0);
@@ -151,10 +165,10 @@ impl Shop {
                 let replicas = Replicas::read(&self.pool).await.unwrap();
                 let loads = replicas.processes.iter().flat_map(|process| &process.report.loads);
                 calls = loads.fold((0, 0), |sum, load| (sum.0 + load.succeeded, sum.1 + load.failed));
-                calls.0 + calls.1 >= MESSAGES as u64
+                calls.0 + calls.1 > MESSAGES as u64
             })
             .await;
-            assert_eq!(calls, (0, MESSAGES as u64), "successes and failures");
+            assert_eq!(calls, (1, MESSAGES as u64), "successes and failures");
             self.broker.settled().await;
         };
         Box::pin(service.run_until(story)).await.unwrap();
@@ -234,6 +248,7 @@ async fn p13_a_job_that_has_committed_its_claim_is_repaired_without_calling_its_
 #[tokio::test]
 async fn p15_a_consumer_of_batches_keeps_the_dead_letters_of_committed_claims_until_they_are_forgotten() {
     let shop = Shop::new().await;
+    shop.publish_all();
     let pool = shop.pool.clone();
     let books = shop.books.clone();
     let deliver = move |messages: Vec<Message<MySql>>| {

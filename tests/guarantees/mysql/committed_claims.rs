@@ -9,8 +9,9 @@ use sqlx::Connection as _;
 
 use crate::contract::*;
 
+/// It writes in its second transaction, because MySQL lets a procedure write in its first.
 const PROCEDURE: &str = "CREATE PROCEDURE book() \
-    BEGIN START TRANSACTION; INSERT INTO effects VALUES ('booked'); COMMIT; END";
+    BEGIN START TRANSACTION; COMMIT; START TRANSACTION; INSERT INTO effects VALUES ('booked'); COMMIT; END";
 const CALL: &str = "CALL book()";
 const WRITE: &str = "INSERT INTO effects VALUES ('booked')";
 
@@ -95,6 +96,26 @@ async fn p3_a_body_that_fails_after_committing_its_claim_gets_a_permanent_error(
         assert_eq!(again, Outcome::Duplicate, "{sql}");
     }
     assert_eq!(test.effects_of("booked").await, 0);
+}
+
+/// MariaDB refuses the procedure's write. MySQL lets it pass, so the body returns `Ok` after a final COMMIT.
+#[tokio::test]
+async fn p3_a_procedure_with_one_transaction_either_takes_effect_or_fails_permanently() {
+    let test = Test::new(1).await;
+    let procedure = format!("CREATE PROCEDURE book() BEGIN START TRANSACTION; {WRITE}; COMMIT; END");
+    sqlx::raw_sql(AssertSqlSafe(procedure))
+        .execute(&test.pool)
+        .await
+        .unwrap();
+    let error = runs(&test.pool, "evt-1", CALL).await.unwrap_err();
+    if test.number("SELECT version() LIKE '%MariaDB%'").await == 1 {
+        assert_committed(&error);
+        assert_eq!(test.effects_of("booked").await, 0);
+    } else {
+        assert!(matches!(error, Fail::Delivery(Error::TransactionLost(_))), "{error:?}");
+        assert_eq!(test.effects_of("booked").await, 1);
+    }
+    assert_eq!(runs(&test.pool, "evt-1", CALL).await.unwrap(), Outcome::Duplicate);
 }
 
 #[tokio::test]
