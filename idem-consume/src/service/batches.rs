@@ -120,11 +120,11 @@ impl<DB: Backend> Batcher<DB> {
             };
 
             // If the handler has committed the claims itself, each message would pass for a duplicate when it runs alone.
-            let claimed = batch.messages().enumerate();
-            let claimed = claimed.filter(|(_, member)| member.received.committed_claim().is_some());
-            let claimed: Vec<usize> = claimed.map(|(index, _)| index).collect();
+            let claimed = with_committed_claims(&batch);
+            if !claimed.is_empty() {
+                return batch.committed(claimed);
+            }
             match result {
-                _ if !claimed.is_empty() => return batch.committed(claimed),
                 // `fresh` lists the messages that were not duplicates.
                 Ok(Ok(ran)) => return batch.committed(ran.fresh),
                 Ok(Err(_)) if batch.messages().any(|member| member.received.runs_alone()) => {
@@ -150,4 +150,11 @@ impl<DB: Backend> Batcher<DB> {
         received.mark_as_logged();
         (self.deliver)(&received, (contents[0], &contents[1..])).map_err(|(index, _)| Arc::clone(members[index]))
     }
+}
+
+/// Returns the indexes of the messages whose claims the handler has committed before it failed.
+fn with_committed_claims<DB: Backend>(batch: &Gathered<DB, Member>) -> Vec<usize> {
+    let members = batch.messages().enumerate();
+    let claimed = members.filter(|(_, member)| member.received.committed_claim().is_some());
+    claimed.map(|(index, _)| index).collect()
 }

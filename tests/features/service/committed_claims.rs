@@ -1,5 +1,6 @@
 //! On MySQL and MariaDB, a handler whose stored procedure commits the claim, and then fails.
 
+use std::future::{Ready, ready};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
 use axum::body::{Body, to_bytes};
@@ -213,8 +214,8 @@ async fn p15_each_message_of_a_batch_that_has_committed_its_claims_becomes_a_dea
 async fn p13_a_job_that_has_committed_its_claim_is_repaired_without_calling_its_effect_again() {
     const BANK: Provider = Provider::keyed(Duration::from_hours(24));
     static CHARGES: AtomicUsize = AtomicUsize::new(0);
-    async fn charge(_: &EffectKey) -> Result<usize, Failed> {
-        Ok(CHARGES.fetch_add(1, SeqCst))
+    fn charge(_: &EffectKey) -> Ready<Result<usize, Failed>> {
+        ready(Ok(CHARGES.fetch_add(1, SeqCst)))
     }
     #[idempotent(key = "id", consumer = "charged-books", redelivery = "1h", retain = "2d")]
     async fn charged(

@@ -56,6 +56,8 @@ pub(super) async fn exists(
             _ => false,
         };
     };
+
+    // Every statement has run, so the transaction was still open, and is now rolled back.
     if result.error.is_none() && result.done.len() == 1 + text.matches(';').count() {
         if let Ok(now) = Settings::new(&settings) {
             tx_state.is_undone = tx_state.restore(conn, &now).await.is_ok();

@@ -128,7 +128,8 @@ impl<DB: Backend> Replayer<'_, DB> {
             && (has_key || has_committed_claims)
         {
             let progress = self.progress(id).await?;
-            if has_key && progress.passed_in != Some(revision) || progress.has_committed_claims() {
+            let was_skipped = has_key && progress.passed_in != Some(revision);
+            if was_skipped || progress.has_committed_claims() {
                 end = End::Failed(HANDLER_NOT_DONE.to_owned());
             }
         }
