@@ -42,8 +42,8 @@ async fn a_message_of_an_unknown_type_becomes_a_dead_letter_that_a_later_deploy_
 async fn p17_of_many_types_without_a_route_each_has_a_group_but_only_ten_of_a_source_call_the_hook() {
     let test = Test::new().await;
     let pages = Arc::new(Mutex::new(Vec::new()));
-    let paged = Arc::clone(&pages);
-    let policy = Policy::new().on_new_group(move |first| paged.lock().unwrap().push(first.consumer.to_owned()));
+    let sent = Arc::clone(&pages);
+    let policy = Policy::new().on_new_group(move |first| sent.lock().unwrap().push(first.consumer.to_owned()));
 
     let returns = InMemory::new();
     for shop in 'a'..='z' {
