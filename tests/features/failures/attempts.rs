@@ -227,7 +227,7 @@ async fn p2_the_count_of_an_attempt_is_repeated_up_to_32_times_after_error_1020(
         Box::pin(bill(received.on(&pool), id, "succeed")).await
     };
 
-    assert!(matches!(deliver("m1", 32).await.unwrap(), Outcome::Processed(_)));
+    assert_eq!(deliver("m1", 32).await.unwrap(), Outcome::Processed(()));
     let error = deliver("m2", 33).await.unwrap_err();
     assert!(
         idem::is_transient(&*error) && format!("{error:#}").contains("1020"),

@@ -55,9 +55,9 @@ impl Replicas {
 fn compare(processes: &[Process], inbox: &str) -> Option<UnroutedSender> {
     // A schedule's type is no webhook's, although it may look like one.
     let schedules = live(processes).flat_map(|process| &process.report.schedules);
-    let scheduled: BTreeSet<&str> = schedules.map(|schedule| schedule.kind.as_str()).collect();
+    let ticks: BTreeSet<&str> = schedules.map(|schedule| schedule.kind.as_str()).collect();
     let mut routes: Vec<Name<'_>> = live(processes).flat_map(|process| routes_of(process, inbox)).collect();
-    routes.retain(|route| !scheduled.contains(route.text));
+    routes.retain(|route| !ticks.contains(route.text));
     let senders: Vec<Name<'_>> = live(processes).flat_map(|process| senders_of(process, inbox)).collect();
 
     let mut unrouted = senders.clone();
