@@ -13,9 +13,9 @@ use std::time::Duration;
 use sqlx::{PgConnection, PgPool, Postgres};
 
 use crate::backend::group::Hazard;
-use crate::backend::inspect::{Inspect, OtherEngine, OtherEngines};
 #[cfg(feature = "outbox")]
-use crate::backend::inspect::{Pooler, Purpose};
+use crate::backend::inspect::Purpose;
+use crate::backend::inspect::{Inspect, OtherEngine, OtherEngines, Pooler};
 use crate::backend::syntax::one_of;
 use crate::backend::transactions::Transactions as _;
 use crate::databases::postgres::found::{Located, locate};
