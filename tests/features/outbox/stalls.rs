@@ -255,7 +255,7 @@ async fn p16_the_relay_is_unhealthy_while_the_broker_refuses_every_event_of_a_to
             .backoff(pause, pause)
             .stall_after(SHORT),
     );
-    let reason = "no event for the topic `noted` is sent: the broker refused the event: no queue takes it";
+    let reason = "no event for the topic `noted` is getting through: the broker refused the event: no queue takes it";
     relay.stalls(reason).await;
     world.broker.confirm_all();
     world.empties().await;

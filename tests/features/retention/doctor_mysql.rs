@@ -127,7 +127,7 @@ async fn doctor_finds_each_fault_of_the_claims_table() {
             "CREATE TABLE balances (id int) ENGINE = MyISAM; CREATE TABLE totals (id int) ENGINE = Aria; CREATE TABLE fine (id int) ENGINE = InnoDB",
             Warning,
             "engines",
-            "balances (MyISAM), totals (Aria);",
+            "balances (MyISAM), totals (Aria).",
         ),
         ("SET timestamp = 1000000000", Error, "clock", "SET timestamp"),
         (

@@ -251,7 +251,7 @@ async fn doctor_checks_the_queues_ttl_and_delivery_limit_against_the_retry_attem
         "{found:?}"
     );
     assert!(
-        found[0].2.contains("to 5") && found[1].2.contains("\"1d10m\""),
+        found[0].2.contains("to at least 5") && found[1].2.contains("\"1d10m\""),
         "{found:?}"
     );
     assert!(matches!(
