@@ -84,15 +84,15 @@ async fn p20_two_such_processes_that_read_one_broker_are_warned_too() {
 async fn p17_two_roles_with_a_queue_each_get_no_warning_about_their_inbox_until_a_message_is_sent_there() {
     for kind in ["mail", "ignored"] {
         let world = World::in_short_form().await;
-        let routes = ["mail=first broker ignore", "bill=second broker ignore"];
-        let mut processes = routes.map(|routes| world.start(routes));
+        let _first = world.start("mail=first broker ignore");
+        let lines = stop(world.start("bill=second broker ignore")).join("\n");
+        assert!(!lines.contains("[shared-source]"), "{lines}");
+        let _second = world.start("bill=second broker ignore");
         assert_eq!(concerns(&world), [""; 0]);
 
         world.send(kind, 0..1).await;
         until("the warning", async || !concerns(&world).is_empty()).await;
         assert!(concerns(&world)[0].contains("share no handler"));
-        let lines = processes[1].kill().join("\n");
-        assert!(!lines.contains("[shared-source]"), "{lines}");
     }
 }
 

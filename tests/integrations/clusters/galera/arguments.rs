@@ -117,6 +117,7 @@ async fn p2_versions_racing_on_all_nodes_are_applied_only_in_increasing_order() 
     let cluster = turn().await;
     let pools = cluster.tables(4).await;
     sqlx::raw_sql(PROJECTIONS).execute(&pools[0]).await.unwrap();
+    assert_eq!(same_everywhere(&pools, "SELECT COUNT(*) FROM projections").await, [4]);
     let versions: Vec<i64> = (1..=VERSIONS).collect();
     let mut orders = JoinSet::new();
     for order in 0..4_i64 {
