@@ -77,6 +77,16 @@ async fn a_myisam_claims_table_logs_one_event() {
     watch.failed("unfit", of("a").claim(&fixture.pool(1).await).await);
 }
 
+#[tokio::test]
+async fn a_body_that_commits_its_claim_on_mysql_logs_one_event() {
+    let (watch, _fixture, pool) = mysql::set_up().await;
+    let body = async |tx: &mut sqlx::MySqlConnection| {
+        tx.execute("CREATE TABLE made_in_a_body (n int)").await?;
+        anyhow::Ok(())
+    };
+    watch.failed("claim_committed", idem::once(&pool, "billing", "a", body).await);
+}
+
 #[test]
 fn every_error_variant_is_covered_by_a_test_of_its_log_event() {
     let tests = [
