@@ -18,7 +18,7 @@ async fn finding(shop: &Shop, about: &str) -> Option<Finding> {
 
 pub(crate) async fn before_any_delivery() -> Place {
     let shops = [Shop::new().await, Shop::new().await, Shop::new().await];
-    let found = finding(&shops[0], "3 stores without a tenant").await.unwrap();
+    let found = finding(&shops[0], "3 stores (schemas or databases) without a tenant").await.unwrap();
     assert_eq!(found.severity, Severity::Error);
     for shop in &shops {
         assert!(found.what.contains(shop.fixture.name()), "{found}");
@@ -88,7 +88,7 @@ async fn two_databases_with_the_same_tenant_name_cause_one_warning() {
         warnings()
     );
     assert!(
-        finding(&one, &format!("2 stores as the tenant `{tenant}`"))
+        finding(&one, &format!("2 stores (schemas or databases) as the tenant `{tenant}`"))
             .await
             .is_some()
     );
