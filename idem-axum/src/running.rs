@@ -4,9 +4,10 @@
 //! identical requests that would all wait for one lock, and from endpoints that would all wait for a second connection.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use sqlx::{Database, Pool};
 use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
 
@@ -57,7 +58,7 @@ impl Running {
 
     /// Registers a request under its key. This does not wait.
     pub(crate) fn enter(self: &Arc<Self>, key: FullKey) -> Registration {
-        let mut locks = self.locks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut locks = self.locks.lock();
         let (lock, requests) = locks.entry(key.clone()).or_default();
         *requests += 1;
         Registration {
@@ -99,7 +100,7 @@ impl Registration {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        let mut locks = self.running.locks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut locks = self.running.locks.lock();
         if let Some((_, requests)) = locks.get_mut(&self.key) {
             *requests -= 1;
             if *requests == 0 {
@@ -149,8 +150,8 @@ mod tests {
         let first = running.enter(key.clone());
         let second = running.enter(key);
         drop(first);
-        assert_eq!(running.locks.lock().unwrap_or_else(PoisonError::into_inner).len(), 1);
+        assert_eq!(running.locks.lock().len(), 1);
         drop(second);
-        assert_eq!(running.locks.lock().unwrap_or_else(PoisonError::into_inner).len(), 0);
+        assert_eq!(running.locks.lock().len(), 0);
     }
 }

@@ -3,9 +3,10 @@
 use std::error::Error;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use parking_lot::Mutex;
 use rdkafka::client::{DefaultClientContext, OAuthToken};
 use rdkafka::config::FromClientConfig;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
@@ -116,7 +117,7 @@ impl Context {
     /// Prefixes `error` with the reason why the client has no token or no connection, if that is known. The client's own
     /// error is only a timeout in either case.
     pub fn explain(&self, error: impl Into<BoxError>) -> BoxError {
-        let failures = self.failures();
+        let failures = self.failures.lock();
         match (&failures.token, &failures.connection) {
             (Some(failure), _) => format!("cannot get an OAuth token: {failure} ({})", error.into()).into(),
             (None, Some((failure, at))) if at.elapsed() < RECENT => format!("{failure} ({})", error.into()).into(),
@@ -127,12 +128,12 @@ impl Context {
     /// Whether the connections to all brokers have failed at some time.
     #[must_use]
     pub fn have_all_failed(&self) -> bool {
-        self.failures().are_all_down
+        self.failures.lock().are_all_down
     }
 
     /// Forgets the failures of connections, because a broker has answered.
     pub fn note_answer(&self) {
-        self.failures().connection = None;
+        self.failures.lock().connection = None;
     }
 
     /// Fetches a token, blocking the thread that polls the client. The user's function runs in a tokio task, so a panic
@@ -149,10 +150,6 @@ impl Context {
             token => Ok(token),
         }
     }
-
-    fn failures(&self) -> MutexGuard<'_, Failures> {
-        self.failures.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl ClientContext for Context {
@@ -161,9 +158,9 @@ impl ClientContext for Context {
     fn error(&self, error: KafkaError, reason: &str) {
         match error.rdkafka_error_code() {
             Some(Code::PartitionEOF) => return,
-            Some(Code::AllBrokersDown) => self.failures().are_all_down = true,
+            Some(Code::AllBrokersDown) => self.failures.lock().are_all_down = true,
             Some(Code::BrokerTransportFailure | Code::Resolve | Code::SSL | Code::Authentication) => {
-                self.failures().connection = Some((reason.to_owned(), Instant::now()));
+                self.failures.lock().connection = Some((reason.to_owned(), Instant::now()));
             }
             _ => {}
         }
@@ -172,7 +169,7 @@ impl ClientContext for Context {
 
     fn generate_oauth_token(&self, _: Option<&str>) -> Result<OAuthToken, Box<dyn Error>> {
         let fetched = self.fetch().map_err(|error| error.to_string());
-        self.failures().token = fetched.as_ref().err().cloned();
+        self.failures.lock().token = fetched.as_ref().err().cloned();
         let (token, expiry) = fetched?;
         Ok(OAuthToken {
             token,

@@ -4,9 +4,10 @@
 //! waits for a batch to fill.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use futures_util::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::delivery::places::Share;
@@ -79,7 +80,7 @@ impl<T: Send + 'static, R: Send + 'static> Gatherer<T, R> {
     /// Queues a request, which is withdrawn if the result is dropped before its batch begins.
     pub(crate) fn submit(self: &Arc<Self>, request: T) -> oneshot::Receiver<R> {
         let (caller, answer) = oneshot::channel();
-        let mut queue = self.queue();
+        let mut queue = self.queue.lock();
         queue.waiting.push_back((request, caller));
         if queue.collector.strong_count() == 0 {
             let token = Arc::new(());
@@ -108,7 +109,7 @@ impl<T: Send + 'static, R: Send + 'static> Gatherer<T, R> {
     /// Takes the next batch from the queue. If no request waits, this returns `None` and clears `collector` under the
     /// same lock, so that the next request spawns a new collector task.
     fn next_batch(&self) -> Option<(Vec<T>, Callers<R>)> {
-        let mut queue = self.queue();
+        let mut queue = self.queue.lock();
         let mut requests = Vec::new();
         let mut callers = Vec::new();
         let mut bytes = 0;
@@ -136,10 +137,6 @@ impl<T: Send + 'static, R: Send + 'static> Gatherer<T, R> {
             return None;
         }
         Some((requests, Callers(callers)))
-    }
-
-    fn queue(&self) -> MutexGuard<'_, Queue<T, R>> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

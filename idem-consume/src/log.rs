@@ -1,9 +1,9 @@
 //! Writes warnings and errors to `tracing`, or to stderr if no subscriber would show them.
 
 use std::io::Write as _;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Logs an event through `tracing`, or to stderr if no subscriber would show it. Takes a level, a message, and the
@@ -184,7 +184,7 @@ fn filter(option: &str, value: &str) -> Option<String> {
 impl Limiter {
     /// Returns how many failures were omitted before this one, or `None` if this one has to be omitted too.
     pub(crate) fn admit(&self) -> Option<u64> {
-        let mut allowance = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut allowance = self.0.lock();
         let now = Instant::now();
         if allowance.period_ends.is_none_or(|end| now >= end) {
             allowance.period_ends = Some(now + PERIOD);

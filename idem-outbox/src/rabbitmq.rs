@@ -2,7 +2,6 @@
 
 use std::convert::identity;
 use std::fmt;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use idem::outbox::{Outgoing, PublishError, Publisher};
 use idem_connect::rabbitmq::{Connection, Servers};
@@ -10,6 +9,7 @@ use lapin::options::{BasicPublishOptions, ConfirmSelectOptions};
 use lapin::protocol::{AMQPErrorKind, AMQPSoftError};
 use lapin::types::{AMQPValue, FieldTable, ShortString};
 use lapin::{BasicProperties, Channel, Confirmation, ErrorKind};
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::headers;
@@ -150,7 +150,7 @@ impl RabbitMq {
         // Reuse the channel only after an ack. On RabbitMQ 3, a channel that once missed a queue's leader may never
         // look for the new one.
         if confirmation.is_ack() {
-            channels.idle().push(channel);
+            channels.idle.lock().push(channel);
         }
         Ok(confirmation)
     }
@@ -223,16 +223,12 @@ impl Publisher for RabbitMq {
 impl Channels {
     /// Takes an idle channel, or opens a new one in confirm mode.
     async fn take(&self) -> lapin::Result<Channel> {
-        if let Some(channel) = self.idle().pop() {
+        if let Some(channel) = self.idle.lock().pop() {
             return Ok(channel);
         }
         let channel = self.connection.create_channel().await?;
         channel.confirm_select(ConfirmSelectOptions::default()).await?;
         Ok(channel)
-    }
-
-    fn idle(&self) -> MutexGuard<'_, Vec<Channel>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

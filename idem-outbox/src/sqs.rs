@@ -5,12 +5,12 @@ mod batches;
 use std::collections::{BTreeMap, HashMap};
 use std::error::Error;
 use std::fmt;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use aws_sdk_sqs::Client;
 use aws_sdk_sqs::error::ProvideErrorMetadata;
 use aws_sdk_sqs::types::{MessageAttributeValue, SendMessageBatchRequestEntry};
 use idem::outbox::{Outgoing, PublishError, Publisher};
+use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 
 use self::batches::Batches;
@@ -107,18 +107,14 @@ impl Sqs {
         if topic.contains("://") {
             return Ok(topic.to_owned());
         }
-        if let Some(url) = self.urls().get(topic) {
+        if let Some(url) = self.urls.lock().get(topic) {
             return Ok(url.clone());
         }
         let found = Box::pin(self.client.get_queue_url().queue_name(topic).send()).await;
         let url = found.map_err(classify)?.queue_url;
         let url = url.ok_or_else(|| PublishError::unavailable("its answer lacks the queue's URL"))?;
-        self.urls().insert(topic.to_owned(), url.clone());
+        self.urls.lock().insert(topic.to_owned(), url.clone());
         Ok(url)
-    }
-
-    fn urls(&self) -> MutexGuard<'_, HashMap<String, String>> {
-        self.urls.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -5,9 +5,10 @@
 //! it. Each confirm allows one more event in flight, because a queue that drains slowly would reject most of a burst.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
@@ -45,7 +46,7 @@ pub(crate) struct Turn<'t> {
 impl Throttle {
     /// Waits until an event of this topic may be sent. Returns `None` during the pause that follows a nack.
     pub(crate) async fn admit<'t>(&'t self, topic: &'t str) -> Option<Turn<'t>> {
-        let window = match self.limits().get(topic) {
+        let window = match self.0.lock().get(topic) {
             Some(limit) if limit.rejected_at.elapsed() < limit.rest => return None,
             Some(limit) => Some(Arc::clone(&limit.window)),
             None => None,
@@ -60,17 +61,13 @@ impl Throttle {
             permit,
         })
     }
-
-    fn limits(&self) -> MutexGuard<'_, HashMap<String, Limit>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Turn<'_> {
     /// Records that the broker confirmed the event. If the topic is limited, that allows one more event in flight, or
     /// lifts the limit.
     pub(crate) fn confirm(self) {
-        let mut limits = self.throttle.limits();
+        let mut limits = self.throttle.0.lock();
         let Some(limit) = limits.get_mut(self.topic).filter(|limit| self.is_under(limit)) else {
             return;
         };
@@ -87,7 +84,7 @@ impl Turn<'_> {
     /// Records that the broker nacked the event, and pauses its topic. The pause doubles if nothing was confirmed since
     /// the last one.
     pub(crate) fn reject(self) {
-        let mut limits = self.throttle.limits();
+        let mut limits = self.throttle.0.lock();
         let rest = match limits.get(self.topic) {
             // Ignore this nack. The event was sent before the topic's latest pause began, so it belongs to the failure
             // that caused that pause.

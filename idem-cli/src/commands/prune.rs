@@ -5,11 +5,12 @@ mod preview;
 mod progress;
 
 use std::io::ErrorKind;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
 use idem::retention::{Archive, PruneError, Pruned};
 use idem::{Backend, Pruner};
+use parking_lot::Mutex;
 use serde::Serialize;
 use sqlx::Pool;
 use tokio::sync::Notify;
@@ -80,9 +81,7 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &PruneArgs) 
         let progress = progress.clone();
         move |pruned| {
             progress.show(pruned);
-            if let Ok(mut seen) = seen.lock() {
-                seen.clone_from(pruned);
-            }
+            seen.lock().clone_from(pruned);
             stop.after_chunk();
         }
     });
@@ -94,7 +93,7 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &PruneArgs) 
     };
 
     progress.finish();
-    let so_far = seen.lock().map(|seen| seen.clone()).unwrap_or_default();
+    let so_far = seen.lock().clone();
     match ended {
         Some(Ok(totals)) => {
             let code = if totals.is_busy { Code::Busy } else { Code::Done };

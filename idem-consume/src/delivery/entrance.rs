@@ -1,13 +1,14 @@
 //! Decides when a call may start: not during the pause after an outage, and within the concurrency limits and the rates.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use idem::Backend;
 use idem::backoff::Backoff;
 use idem::coalescing::MAX_GROUP_SIZE;
 use idem::delivery::{Watchdog, Workers};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
@@ -306,12 +307,12 @@ struct Pause {
 impl Pause {
     /// The end of the pause, unless that has passed.
     fn closed_until(&self) -> Option<Instant> {
-        let until = *self.closed_until.lock().unwrap_or_else(PoisonError::into_inner);
+        let until = *self.closed_until.lock();
         until.filter(|until| *until > Instant::now())
     }
 
     fn set_closed_until(&self, until: Option<Instant>) {
-        let mut closed_until = self.closed_until.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut closed_until = self.closed_until.lock();
         if std::mem::replace(&mut *closed_until, until) != until {
             self.changed.notify_waiters();
         }

@@ -5,7 +5,7 @@
 //! other copy, except that the first call's result is that of the running call.
 
 use std::future::pending;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
@@ -60,7 +60,7 @@ impl<DB: Backend> Delivery<'_, DB> {
         }
 
         place.take_no_follower();
-        let mut calls = self.lagging_calls.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut calls = self.lagging_calls.lock();
         calls.push(call);
         Ok((CallResult::parked(), None))
     }
@@ -96,7 +96,7 @@ impl<DB: Backend> Delivery<'_, DB> {
 
     /// Ends the delivery. The future completes when its lagging calls have ended too, so that a stop waits for them.
     pub(crate) fn into_lagging_calls(self) -> impl Future<Output = ()> + Send + use<DB> {
-        let calls = self.lagging_calls.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let calls = self.lagging_calls.into_inner();
         join_all(calls.into_iter().map(|call| call.result)).map(drop)
     }
 }

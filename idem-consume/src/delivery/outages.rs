@@ -6,10 +6,10 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use idem::health::thresholds::{ISOLATED_OUTAGE, OUTAGE, STALL};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::delivery::decide::{LONGEST_PAUSE, RECHECK};
@@ -71,7 +71,7 @@ impl Outages {
     ///
     /// If that call hangs, the next new one is let through soon, provided that the handler `leaves_place` to the others.
     pub(crate) fn admit(&self, probe: &Probe<'_>, leaves_place: impl FnOnce() -> bool) -> Result<(), Blocker> {
-        let mut handlers = self.lock();
+        let mut handlers = self.by_handler.lock();
         let Some(History { failing, outage, .. }) = handlers.get_mut(probe.handler) else {
             return Ok(());
         };
@@ -102,7 +102,7 @@ impl Outages {
     /// Whether [`admit`](Self::admit) would refuse all of the handler's messages that wait in the inbox.
     pub(crate) fn refuses(&self, handler: &str) -> bool {
         let now = Instant::now();
-        let handlers = self.lock();
+        let handlers = self.by_handler.lock();
         let outage = handlers.get(handler).and_then(|history| history.outage.as_ref());
         outage.is_some_and(|outage| {
             outage.evidence > 0 && outage.retry_at > now && (outage.new_at > now || !outage.may_have_new)
@@ -110,29 +110,36 @@ impl Outages {
     }
 
     pub(crate) fn contains(&self, handler: &str) -> bool {
-        self.lock().get(handler).is_some_and(|history| history.outage.is_some())
+        self.by_handler
+            .lock()
+            .get(handler)
+            .is_some_and(|history| history.outage.is_some())
     }
 
     /// Whether an outage holds back the calls of the whole handler.
     pub(crate) fn slows(&self, handler: &str) -> bool {
-        let handlers = self.lock();
+        let handlers = self.by_handler.lock();
         let outage = handlers.get(handler).and_then(|history| history.outage.as_ref());
         outage.is_some_and(|outage| outage.evidence > 0)
     }
 
     pub(crate) fn has_just_succeeded(&self, handler: &str) -> bool {
-        let last_success = self.lock().get(handler).and_then(|history| history.last_success);
+        let last_success = self
+            .by_handler
+            .lock()
+            .get(handler)
+            .and_then(|history| history.last_success);
         last_success.is_some_and(|success| success.elapsed() < OUTAGE)
     }
 
     /// Whether other messages show that the handler works.
     pub(crate) fn works(&self, handler: &str) -> bool {
-        self.lock().get(handler).and_then(History::works_until) > Some(Instant::now())
+        self.by_handler.lock().get(handler).and_then(History::works_until) > Some(Instant::now())
     }
 
     /// Records how a routed handler's call has ended.
     pub(super) fn note_call(&self, probe: &Probe<'_>, result: &CallResult) {
-        let mut handlers = self.lock();
+        let mut handlers = self.by_handler.lock();
         let history = handlers.entry(probe.handler).or_default();
         let CallState::Failed(failure) = result.state else {
             history.last_success = Some(Instant::now());
@@ -152,18 +159,18 @@ impl Outages {
 
     /// Records that a message has left the process for `time`, after a failure that may be an outage.
     pub(super) fn note_doubt(&self, handler: &'static str, error: &str, time: Duration) {
-        let mut handlers = self.lock();
+        let mut handlers = self.by_handler.lock();
         let doubt = &mut handlers.entry(handler).or_default().doubt;
         add_failure(doubt, Why::Doubt, handler, error, time);
     }
 
     pub(super) fn note_acknowledgement(&self) {
-        self.lock().remove(ANY_HANDLER);
+        self.by_handler.lock().remove(ANY_HANDLER);
     }
 
     /// Begins, prolongs or ends the handler's outage, depending on how this call ended.
     pub(super) fn pace(&self, probe: &Probe<'_>, result: &CallResult) {
-        let mut handlers = self.lock();
+        let mut handlers = self.by_handler.lock();
         let history = handlers.entry(probe.handler).or_default();
         let CallState::Failed(failure) = result.state else {
             return history.end_outage(probe);
@@ -187,7 +194,7 @@ impl Outages {
     /// Returns the handlers that may have met an outage, and have none now.
     pub(crate) fn end_idle(&self, has_copies: impl Fn(&str) -> bool) -> Vec<&'static str> {
         let mut recovered = Vec::new();
-        for (&handler, history) in self.lock().iter_mut() {
+        for (&handler, history) in self.by_handler.lock().iter_mut() {
             if handler != ANY_HANDLER && !has_copies(handler) {
                 history.doubt = None;
                 history.outage.take_if(|outage| outage.retry_at <= Instant::now());
@@ -198,16 +205,12 @@ impl Outages {
         }
         recovered
     }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<&'static str, History>> {
-        self.by_handler.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Source for Outages {
     fn waits(&self) -> Vec<Wait> {
         let mut waits = Vec::new();
-        for history in self.lock().values() {
+        for history in self.by_handler.lock().values() {
             let failures = history.failures.iter().chain(&history.doubt);
             waits.extend(failures.filter(|wait| !has_lapsed(wait)).cloned());
             if let Some(Outage { wait, .. }) = &history.outage {

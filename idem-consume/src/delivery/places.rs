@@ -8,8 +8,9 @@
 //! Only a lagging handler lets the others go between its calls.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -88,13 +89,13 @@ impl Places {
 
     pub(crate) fn serial() -> Arc<Self> {
         let places = Self::new(1);
-        places.state().is_serial = true;
+        places.state.lock().is_serial = true;
         places
     }
 
     /// Returns this owner's share. A handler has one, however many consumers call it.
     pub(crate) fn share(self: &Arc<Self>, owner: Owner) -> Share {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let known = state.accounts.iter().position(|account| account.owner == owner);
         let account = known.unwrap_or_else(|| {
             state.accounts.push(Account {
@@ -117,10 +118,6 @@ impl Places {
             places: Arc::clone(self),
             account,
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -170,7 +167,7 @@ impl Share {
     /// Like [`enter`](Self::enter). Under a serial limit, the caller counts as having waited since this time.
     pub(crate) async fn enter_since(&self, since: Instant) -> Option<Permit> {
         let granted = {
-            let mut state = self.places.state();
+            let mut state = self.places.state.lock();
             if state.may_start(&state.accounts[self.account]) {
                 state.take_place(self.account);
                 return Some(Permit(self.clone()));
@@ -192,29 +189,29 @@ impl Share {
 
     #[cfg(feature = "service")]
     pub(crate) fn mark_as_lagging(&self) {
-        self.places.state().accounts[self.account].is_lagging = true;
+        self.places.state.lock().accounts[self.account].is_lagging = true;
     }
 
     /// Whether a handler that has nothing running could start now.
     pub(crate) fn has_idle_place(&self) -> bool {
-        self.places.state().free > 0
+        self.places.state.lock().free > 0
     }
 
     /// Whether other owners hold all places.
     pub(crate) fn is_shut_out(&self) -> bool {
-        let state = self.places.state();
+        let state = self.places.state.lock();
         state.free == 0 && state.accounts[self.account].running == 0
     }
 
     pub(crate) fn keeps_place(&self) -> bool {
-        self.places.state().keeps_place
+        self.places.state.lock().keeps_place
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
         let Share { places, account } = &self.0;
-        let mut state = places.state();
+        let mut state = places.state.lock();
         state.free += 1;
         state.accounts[*account].running -= 1;
         let next = state.next_waiter();

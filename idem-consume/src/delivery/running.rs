@@ -10,12 +10,13 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use idem::Received;
 use idem::coalescing::{Admission, Link, Position, Stage};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -74,51 +75,47 @@ impl Place {
         })
     }
 
-    fn state(&self) -> MutexGuard<'_, PlaceState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Lists the call among its handler's running calls, until [`end`](Self::end).
     pub(crate) fn begin(&self, message_id: &Arc<str>, row: Option<i64>, timeout: Option<Duration>) {
         let workload = self.entrance.workload.as_ref();
-        self.state().running = workload.map(|workload| workload.run(message_id, row, timeout));
+        self.state.lock().running = workload.map(|workload| workload.run(message_id, row, timeout));
     }
 
     pub(crate) fn end(&self) {
-        self.state().running = None;
+        self.state.lock().running = None;
     }
 
     /// Gives the call's turn in its handler's own rate to the next call.
     pub(super) fn give_back_turn(&self) {
         if let Some(workload) = &self.entrance.workload {
-            workload.give_back(self.state().pass.turn.take());
+            workload.give_back(self.state.lock().pass.turn.take());
         }
     }
 
     pub(super) fn is_only_writer(&self) -> bool {
-        self.state().is_only_writer
+        self.state.lock().is_only_writer
     }
 
     /// Stops the next message of the key from waiting for this call's invitation to share a transaction.
     pub(super) fn take_no_follower(&self) {
-        self.state().invitation = None;
+        self.state.lock().invitation = None;
     }
 
     /// Lets the permit be released as soon as the next handler's commit starts, if the limit is the default one.
     pub(crate) fn release_at_commit(&self) {
-        self.state().releases_at_commit = true;
+        self.state.lock().releases_at_commit = true;
     }
 
     /// Runs one handler call, and releases the concurrency permit once every `#[idempotent]` function that the call has
     /// started waits for a shared transaction. This is checked only between polls, so that functions which the call
     /// runs concurrently have all started by then.
     pub(crate) async fn run<F: Future>(self: &Arc<Self>, received: &Received, call: F) -> F::Output {
-        self.state().ungrouped = 0;
+        self.state.lock().ungrouped = 0;
         received.report_to(Arc::<Self>::downgrade(self));
         let mut call = pin!(call);
         poll_fn(|context| {
             let polled = call.as_mut().poll(context);
-            let mut state = self.state();
+            let mut state = self.state.lock();
             if std::mem::take(&mut state.may_step_aside) && state.ungrouped == 0 {
                 state.pass.step_aside();
             }
@@ -147,18 +144,18 @@ impl Place {
 
 impl Admission for Place {
     fn delivery_starts(&self) {
-        self.state().ungrouped += 1;
+        self.state.lock().ungrouped += 1;
     }
 
     fn commit_starts(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.releases_at_commit {
             state.pass.release();
         }
     }
 
     fn holds_only_writer(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.is_only_writer = true;
         if let Some(running) = &state.running {
             running.writes();
@@ -170,7 +167,7 @@ impl Admission for Place {
     }
 
     fn step_aside(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.ungrouped = state.ungrouped.saturating_sub(1);
         // A call that goes on to lead a transaction takes a connection at once, but must still let the next call in.
         if self.entrance.counts_transactions {
@@ -181,15 +178,15 @@ impl Admission for Place {
     }
 
     fn come_back(&self) -> BoxFuture<'_, ()> {
-        self.state().may_step_aside = false;
+        self.state.lock().may_step_aside = false;
         Box::pin(async {
             let Some(connections) = &self.entrance.connections else {
                 return;
             };
-            if self.state().pass.connection.is_none() {
+            if self.state.lock().pass.connection.is_none() {
                 let waiting = self.entrance.workload.as_deref().map(Workload::wait);
                 let permit = connections.enter().await;
-                self.state().pass.connection = permit;
+                self.state.lock().pass.connection = permit;
                 if let Some(waiting) = waiting {
                     waiting.starts();
                 }
@@ -203,11 +200,11 @@ impl Admission for Place {
     }
 
     fn take_position(&self) -> Option<Position> {
-        self.state().position.take()
+        self.state.lock().position.take()
     }
 
     fn let_follow(&self, link: Arc<Link>) {
-        if let Some(invitation) = self.state().invitation.take() {
+        if let Some(invitation) = self.state.lock().invitation.take() {
             invitation.send(link);
         }
     }

@@ -2,13 +2,14 @@
 //! wait to start.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use idem::expansion::internal::LockWaits;
 use idem::health::Attention;
 use idem::health::thresholds::MOMENT;
 use idem::retention::Handler as Declared;
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
@@ -104,20 +105,22 @@ impl Workload {
         let is_long = |call: &Call| call.started.elapsed() >= LONG_WAIT;
         let is_at_limit = self.limit.as_ref().is_some_and(|limit| limit.available_permits() == 0);
         let is_far_off = |pace: &Pace| pace.next_start() > Instant::now() + LONG_WAIT;
-        is_at_limit && self.state().running.back().is_some_and(is_long) || self.pace.as_ref().is_some_and(is_far_off)
+        is_at_limit && self.state.lock().running.back().is_some_and(is_long)
+            || self.pace.as_ref().is_some_and(is_far_off)
     }
 
     /// Whether calls wait, and start about as often as the handler's own rate allows.
     #[cfg(feature = "service")]
     pub(crate) fn is_at_rate(&self) -> bool {
         let Some(pace) = &self.pace else { return false };
-        let state = self.state();
+        let state = self.state.lock();
         state.waiting > 0 && state.interval <= 2 * pace.spacing && pace.next_start().elapsed() < MOMENT
     }
 
     /// Whether a call that has not started has to wait for the handler's own limit or rate.
     pub(crate) fn is_throttled(&self) -> bool {
-        self.most_calls.is_some_and(|most| self.state().running.len() >= most)
+        self.most_calls
+            .is_some_and(|most| self.state.lock().running.len() >= most)
             || self.pace.as_ref().is_some_and(|pace| !pace.allows_start())
     }
 
@@ -131,7 +134,7 @@ impl Workload {
     /// The ids of the copies whose calls have taken so long that their messages' next handlers may go.
     #[cfg(feature = "service")]
     pub(crate) fn long_rows(&self, stall_after: Duration) -> Vec<i64> {
-        let state = self.state();
+        let state = self.state.lock();
         let long = state.running.iter().filter(|call| call.is_long(stall_after));
         long.filter_map(|call| call.row).collect()
     }
@@ -139,7 +142,7 @@ impl Workload {
     /// Whether the handler is throttled or stuck. If it is running the copy with the id `row`, only that call counts.
     pub(crate) fn is_held_back(&self, row: Option<i64>, stall_after: Duration) -> bool {
         let is_long = row.and_then(|row| {
-            let state = self.state();
+            let state = self.state.lock();
             Some(
                 state
                     .running
@@ -155,7 +158,7 @@ impl Workload {
     /// Notes that another handler has waited for a call that has just ended. Returns whether this was at least the third
     /// slow one in a row. Calls that all overlap do not count, since they may have met one slow moment of the database.
     pub(crate) fn keeps_delaying(&self, started: Instant) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if started.elapsed() < QUICK_CALL {
             state.slow_calls = None;
             return false;
@@ -170,7 +173,7 @@ impl Workload {
 
     /// Counts a call as waiting, until the result is dropped.
     pub(crate) fn wait(&self) -> WaitingCall<'_> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.waiting == 0 {
             state.waiting_since = Instant::now();
         }
@@ -185,7 +188,7 @@ impl Workload {
         row: Option<i64>,
         timeout: Option<Duration>,
     ) -> RunningCall {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.calls += 1;
         let number = state.calls;
         state.running.push_back(Call {
@@ -205,22 +208,25 @@ impl Workload {
 
     /// Notes that a call which has just ended was a failure.
     pub(crate) fn note_failure(&self, message_id: &str, error: &str) {
-        self.state().history.note_failure(message_id, error, SystemTime::now());
+        self.state
+            .lock()
+            .history
+            .note_failure(message_id, error, SystemTime::now());
     }
 
     #[cfg(feature = "service")]
     pub(crate) fn read_history<T>(&self, read: impl FnOnce(&History) -> T) -> T {
-        read(&self.state().history)
+        read(&self.state.lock().history)
     }
 
     /// Returns the running calls, oldest first.
     #[cfg(feature = "service")]
     pub(crate) fn running(&self) -> VecDeque<Call> {
-        self.state().running.clone()
+        self.state.lock().running.clone()
     }
 
     pub(crate) fn pressure(&self) -> Pressure {
-        let state = self.state();
+        let state = self.state.lock();
         Pressure {
             waiting: u32::try_from(state.waiting).unwrap_or(u32::MAX),
             standstill: state.standstill(),
@@ -237,7 +243,7 @@ impl Workload {
 
     /// Describes the calls that wait to start. The rate explains a part of that wait, and so does a running call's `timeout`.
     pub(super) fn queue(&self, timeout: Option<Duration>) -> Option<Wait> {
-        let state = self.state();
+        let state = self.state.lock();
         if state.waiting == 0 {
             return None;
         }
@@ -252,12 +258,12 @@ impl Workload {
 
     /// The longest timeout among the running calls.
     pub(super) fn timeout(&self) -> Option<Duration> {
-        self.state().running.iter().filter_map(|call| call.timeout).max()
+        self.state.lock().running.iter().filter_map(|call| call.timeout).max()
     }
 
     /// What keeps the running calls from ending, if that is known.
     pub(crate) fn obstacle(&self) -> Option<Attention> {
-        let newest = self.state().running.back()?.started;
+        let newest = self.state.lock().running.back()?.started;
         obstacle::of_lock(&self.lock_waits).or_else(|| obstacle::of_last_attempt(self.declared, newest))
     }
 
@@ -267,7 +273,7 @@ impl Workload {
         let consumer = self.declared.consumer;
         let handler = self.declared.name;
         let mut new_calls = Vec::new();
-        for call in &mut self.state().running {
+        for call in &mut self.state.lock().running {
             if call.is_long(stall_after) && !std::mem::replace(&mut call.is_logged, true) {
                 new_calls.push(call.clone());
             }
@@ -310,15 +316,11 @@ impl Workload {
 
     /// The longest time for which a call has held the only writer of its database, as on SQLite.
     fn longest_write(&self) -> Duration {
-        let state = self.state();
+        let state = self.state.lock();
         let running = state.running.iter().filter_map(|call| call.writes_since);
         running
             .map(|since| since.elapsed())
             .fold(state.longest_write, Duration::max)
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -330,7 +332,7 @@ impl Source for Workload {
             until: later(call.started, call.timeout.unwrap_or_default()),
             ..Wait::of(self.declared, Why::Call, call.started)
         };
-        self.state().running.iter().map(describe).collect()
+        self.state.lock().running.iter().map(describe).collect()
     }
 }
 
@@ -364,7 +366,7 @@ pub(crate) struct WaitingCall<'a>(&'a Workload);
 
 impl WaitingCall<'_> {
     pub(crate) fn starts(self) {
-        let mut state = self.0.state();
+        let mut state = self.0.state.lock();
         let now = Instant::now();
         state.interval = blend(state.interval, now - state.waiting_since, 32);
         state.waiting_since = now;
@@ -373,7 +375,7 @@ impl WaitingCall<'_> {
 
 impl Drop for WaitingCall<'_> {
     fn drop(&mut self) {
-        self.0.state().waiting -= 1;
+        self.0.state.lock().waiting -= 1;
     }
 }
 
@@ -385,7 +387,7 @@ pub(crate) struct RunningCall {
 impl RunningCall {
     /// Notes that the call holds the only writer of its database from now on.
     pub(crate) fn writes(&self) {
-        let mut state = self.workload.state();
+        let mut state = self.workload.state.lock();
         if let Some(index) = state.index_of(self.number) {
             state.running[index].writes_since = Some(Instant::now());
         }
@@ -394,7 +396,7 @@ impl RunningCall {
 
 impl Drop for RunningCall {
     fn drop(&mut self) {
-        let mut state = self.workload.state();
+        let mut state = self.workload.state.lock();
         let index = state.index_of(self.number);
         if let Some(call) = index.and_then(|index| state.running.remove(index)) {
             let duration = call.started.elapsed();

@@ -2,11 +2,12 @@
 //! exported.
 
 #[cfg(feature = "metrics")]
-use std::sync::RwLock;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
 #[cfg(feature = "metrics")]
 use idem::expansion::internal::Share;
+#[cfg(feature = "metrics")]
+use parking_lot::RwLock;
 
 pub(crate) struct Meters {
     pub(crate) connected: Gauge,
@@ -171,13 +172,11 @@ impl<H> Metric<H> {
     }
 
     fn bind(&self, new: H) {
-        if let Ok(mut handle) = self.handle.write() {
-            *handle = Some(new);
-        }
+        *self.handle.write() = Some(new);
     }
 
     fn update(&self, change: impl FnOnce(&H)) {
-        if let Ok(Some(handle)) = self.handle.read().as_deref() {
+        if let Some(handle) = &*self.handle.read() {
             change(handle);
         }
     }

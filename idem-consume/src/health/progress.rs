@@ -4,11 +4,12 @@
 mod tests;
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use idem::health::thresholds::MOMENT;
 use idem::retention::Handler as Declared;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::health::judge::Snapshot;
@@ -42,7 +43,7 @@ impl Progress {
     pub(crate) fn track(&self, key: Option<Vec<u8>>, sent: SystemTime) -> ProgressHandle {
         let mut wait = Wait::new(None, Why::Key, Instant::now());
         wait.key = key;
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.arrivals += 1;
         let number = state.arrivals;
         state.messages.insert(
@@ -63,7 +64,7 @@ impl Progress {
     /// An overdue message in the process counts as a part of that backlog. Otherwise each failed connection would start
     /// its wait anew, and messages that are redelivered again and again would look like progress.
     pub(crate) fn note_backlog(&self, may_exist: bool) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         let now = Instant::now();
         let mut overdue = state.waits();
         overdue.retain(|wait| wait.why != Why::Key && !wait.is_with_handler() && wait.until <= now);
@@ -77,31 +78,31 @@ impl Progress {
     }
 
     pub(crate) fn has_settled_since(&self, time: Instant) -> bool {
-        self.state().last_settled.is_some_and(|settled| settled > time)
+        self.0.lock().last_settled.is_some_and(|settled| settled > time)
     }
 
     /// The age of the oldest message in the process. One that has been in a routed handler for `long_call` does not
     /// count, because a long call alone is no backlog.
     pub(crate) fn oldest(&self, long_call: Duration) -> Option<Duration> {
-        let state = self.state();
+        let state = self.0.lock();
         let counts = |entry: &&Entry| !(entry.is_in_handler() && entry.wait.since.elapsed() >= long_call);
         let sent = state.messages.values().filter(counts).map(|entry| entry.sent).min()?;
         Some(sent.elapsed().unwrap_or_default())
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.state().messages.is_empty()
+        self.0.lock().messages.is_empty()
     }
 
     /// Returns how many messages need no place at the moment.
     #[cfg(feature = "service")]
     pub(crate) fn resting(&self) -> usize {
         let is_resting = |entry: &&Entry| matches!(entry.wait.why, Why::Retry | Why::Settlement);
-        self.state().messages.values().filter(is_resting).count()
+        self.0.lock().messages.values().filter(is_resting).count()
     }
 
     pub(super) fn snapshot(&self, stall_after: Duration, is_inbox: bool) -> Snapshot {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         Snapshot {
             messages: state.waits(),
             others: state.backlog.iter().chain(&state.returned).cloned().collect(),
@@ -110,10 +111,6 @@ impl Progress {
             stall_after,
             is_inbox,
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -188,7 +185,7 @@ impl ProgressHandle {
         let progress = self.progress.clone();
         let number = self.number;
         move |why| {
-            if let Some(entry) = progress.state().messages.get_mut(&number) {
+            if let Some(entry) = progress.0.lock().messages.get_mut(&number) {
                 entry.enter(why);
             }
         }
@@ -230,7 +227,7 @@ impl ProgressHandle {
 
     /// Records that the message was settled, which counts as progress for the whole consumer.
     pub(crate) fn settled(&self) {
-        let mut state = self.progress.state();
+        let mut state = self.progress.0.lock();
         state.last_settled = Some(Instant::now());
         state.backlog = None;
     }
@@ -238,7 +235,7 @@ impl ProgressHandle {
     /// Notes that the message was returned to the broker or the inbox for `time`. This does not count as progress.
     pub(crate) fn returned(&self, error: &str, time: Duration) {
         let now = Instant::now();
-        let returned = &mut self.progress.state().returned;
+        let returned = &mut self.progress.0.lock().returned;
         returned.take_if(|earlier| earlier.until <= now);
         let wait = returned.get_or_insert(Wait::new(None, Why::Retry, now));
         wait.set_error(error);
@@ -246,7 +243,7 @@ impl ProgressHandle {
     }
 
     fn change(&self, change: impl FnOnce(&mut Entry)) {
-        if let Some(entry) = self.progress.state().messages.get_mut(&self.number) {
+        if let Some(entry) = self.progress.0.lock().messages.get_mut(&self.number) {
             change(entry);
         }
     }
@@ -254,6 +251,6 @@ impl ProgressHandle {
 
 impl Drop for ProgressHandle {
     fn drop(&mut self) {
-        self.progress.state().messages.remove(&self.number);
+        self.progress.0.lock().messages.remove(&self.number);
     }
 }

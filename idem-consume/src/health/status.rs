@@ -1,10 +1,11 @@
 //! The health that a running consumer reports, and the state behind it.
 
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, SystemTime};
 
 use idem::health::Condition;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -160,7 +161,7 @@ impl Status {
     /// Returns the consumer's current health. Its `stall` is the most basic reason why the consumer is unhealthy, if
     /// any.
     pub(crate) fn health(&self) -> Health {
-        let notes = self.notes();
+        let notes = self.notes.lock();
         let meters = &self.meters;
         let is_connected = meters.connected.get() == 1;
         let is_paused = self.paused.borrow().is_any();
@@ -209,7 +210,7 @@ impl Status {
             }
         }
 
-        self.notes().is_inbox = is_inbox;
+        self.notes.lock().is_inbox = is_inbox;
         self.set_stall_after(Some(stall_after));
         let _running = RunningGuard(self);
         loop {
@@ -222,14 +223,14 @@ impl Status {
 
     /// Includes the source's waits in the health once, for as long as it exists.
     pub(crate) fn observe<S: Source + 'static>(&self, source: &Arc<S>) {
-        let sources = &mut self.notes().sources;
+        let sources = &mut self.notes.lock().sources;
         sources.retain(|other| other.strong_count() > 0 && !std::ptr::addr_eq(other.as_ptr(), Arc::as_ptr(source)));
         sources.push(Arc::<S>::downgrade(source));
     }
 
     /// The time after which a call counts as long.
     pub(crate) fn long_call(&self) -> Duration {
-        self.notes().stall_after.unwrap_or(Duration::MAX)
+        self.notes.lock().stall_after.unwrap_or(Duration::MAX)
     }
 
     /// The age of the oldest message in the process.
@@ -238,25 +239,25 @@ impl Status {
     }
 
     fn set_stall_after(&self, stall_after: Option<Duration>) {
-        let mut notes = self.notes();
+        let mut notes = self.notes.lock();
         notes.stall_after = stall_after;
         notes.changed = SystemTime::now();
     }
 
     pub(crate) fn set_connected(&self, is_connected: bool) {
         self.meters.connected.set(is_connected);
-        self.notes().changed = SystemTime::now();
+        self.notes.lock().changed = SystemTime::now();
         self.set_backlog(None);
     }
 
     pub(crate) fn set_backlog(&self, backlog: Option<u64>) {
         self.meters.backlog.set_to(backlog.unwrap_or(0));
-        self.notes().backlog = backlog;
+        self.notes.lock().backlog = backlog;
     }
 
     #[cfg(feature = "service")]
     pub(crate) fn backlog(&self) -> Option<u64> {
-        self.notes().backlog
+        self.notes.lock().backlog
     }
 
     pub(crate) fn lose_acknowledgement(&self) {
@@ -294,14 +295,14 @@ impl Status {
         self.meters
             .last_loss
             .set_to(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
-        self.notes().last_loss = Some(Condition::new(loss, SystemTime::now()));
+        self.notes.lock().last_loss = Some(Condition::new(loss, SystemTime::now()));
     }
 
     /// Logs a warning and adds it to the health's `findings`, unless an equal one is already there. Its text must not
     /// vary from message to message, or the list would grow without bound.
     pub(crate) fn warn(&self, finding: Option<Finding>) {
         let Some(finding) = finding else { return };
-        let mut notes = self.notes();
+        let mut notes = self.notes.lock();
         if !notes.findings.contains(&finding) {
             notes.findings.push(finding.clone());
             drop(notes);
@@ -322,11 +323,7 @@ impl Status {
     }
 
     pub(crate) fn note_error(&self, error: String) {
-        self.notes().last_error = Some(Condition::new(error, SystemTime::now()));
-    }
-
-    fn notes(&self) -> MutexGuard<'_, Notes> {
-        self.notes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.notes.lock().last_error = Some(Condition::new(error, SystemTime::now()));
     }
 }
 

@@ -16,10 +16,11 @@
 //! running call gets a copy that is leased from the start (`delivery/lagging.rs`).
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use idem::inbox::{FirstCopy, Queue, Taken, lane};
 use idem::{Backend, Received};
+use parking_lot::Mutex;
 
 use crate::delivery::store::{Search, Watch};
 use crate::inbox::statement::{SharedStatement, bounded};
@@ -179,13 +180,13 @@ impl<DB: Backend> CopyOrder<DB> {
     }
 
     pub(crate) fn watch(&self, position: i64, watch: Watch) {
-        self.watches().insert(position, watch);
+        self.watches.lock().insert(position, watch);
     }
 
     /// Drops the checks that `watch` has registered. Call this when the task that reads the inbox restarts, because
     /// they belong to rows that the previous task had leased.
     pub(crate) fn forget_watches(&self) {
-        self.watches().clear();
+        self.watches.lock().clear();
     }
 
     /// Runs the checks that `watch` registered for the rows with these ids. Where the watched handler's first row for a
@@ -193,7 +194,7 @@ impl<DB: Backend> CopyOrder<DB> {
     /// updated or deleted in the table.
     pub(crate) async fn wake_after(&self, settled: &[i64]) -> Result<(), idem::Error> {
         let watches: Vec<Watch> = {
-            let mut all = self.watches();
+            let mut all = self.watches.lock();
             settled.iter().filter_map(|position| all.remove(position)).collect()
         };
         let lookup = |watch: &Watch| Lookup {
@@ -214,10 +215,6 @@ impl<DB: Backend> CopyOrder<DB> {
             }
         }
         self.lanes.queue.wake_held_up(positions).await
-    }
-
-    fn watches(&self) -> MutexGuard<'_, HashMap<i64, Watch>> {
-        self.watches.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -252,7 +249,7 @@ impl<DB: Backend> CopyLanes<DB> {
             let mut lanes = Vec::new();
             let mut unused = BTreeSet::new();
             {
-                let used = self.used();
+                let used = self.used.lock();
                 for lookup in lookups {
                     for handler in &lookup.handlers {
                         if used.contains(handler) {
@@ -270,7 +267,7 @@ impl<DB: Backend> CopyLanes<DB> {
             if occupied.handlers.is_empty() {
                 return Ok(occupied.lanes.into_iter().collect());
             }
-            self.used().extend(occupied.handlers);
+            self.used.lock().extend(occupied.handlers);
         }
     }
 
@@ -279,9 +276,5 @@ impl<DB: Backend> CopyLanes<DB> {
             return None;
         }
         firsts.get(&lane(self.queue.name(), handler, key)).copied()
-    }
-
-    fn used(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.used.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -5,12 +5,13 @@ mod siblings;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use idem::inbox::HandlerOrder;
 use idem::inbox::{NewRow, Queue, State};
 use idem::{Backend, Policy};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -171,7 +172,7 @@ impl<DB: Backend> Waits<DB> {
         self.reserve(1, WaitReason::Busy)?;
         let (stored, answer) = oneshot::channel();
         let request = Command::Lease(Box::new(LeaseRequest { row, call, stored }));
-        let reader = self.state().reader.clone();
+        let reader = self.state.lock().reader.clone();
         match reader {
             Some(reader) => drop(reader.send(request)),
             None => drop(request),
@@ -180,19 +181,19 @@ impl<DB: Backend> Waits<DB> {
     }
 
     pub(super) fn set_reader(&self, reader: mpsc::UnboundedSender<Command>) {
-        self.state().reader = Some(reader);
+        self.state.lock().reader = Some(reader);
     }
 
     /// Whether a busy handler's messages may move to the inbox. They leave a tenth of it to messages that fail.
     pub(crate) fn has_room_for_backlog(&self) -> bool {
         let most = self.settings.max_messages;
-        self.state().copies < most - most / 10
+        self.state.lock().copies < most - most / 10
     }
 
     /// Counts more waiting rows. If there are already `max_messages`, fails instead. That makes the consumer
     /// unhealthy, unless a handler's backlog has filled the inbox, which is no worse than a backlog at the broker.
     fn reserve(&self, rows: usize, reason: WaitReason) -> Result<(), String> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let most = self.settings.max_messages;
         state.has_backlog |= reason == WaitReason::Busy;
         if state.copies < most {
@@ -214,7 +215,7 @@ impl<DB: Backend> Waits<DB> {
     /// Whether this process may fetch the handler's rows from the inbox now. It may not while the handler is paused,
     /// has an outage, or is left to other processes.
     pub(crate) fn takes_copies_of(&self, handler: &str) -> bool {
-        let left = self.state().left_to_others.get(handler).cloned();
+        let left = self.state.lock().left_to_others.get(handler).cloned();
         let is_left_to_others = left.is_some_and(|time| time.contains(&Instant::now()));
         !is_left_to_others && !self.outages.refuses(handler) && !self.peers.view().pauses(handler)
     }
@@ -224,7 +225,7 @@ impl<DB: Backend> Waits<DB> {
     pub(crate) fn leave_to_others(&self, handler: &str, after: Duration) {
         let from = later(Instant::now(), after);
         let time = from..from + Duration::from_secs(5);
-        self.state().left_to_others.insert(handler.to_owned(), time);
+        self.state.lock().left_to_others.insert(handler.to_owned(), time);
     }
 
     /// Until `stop`, regularly counts the rows that wait in the inbox, and checks for a wrong database clock and for
@@ -264,7 +265,7 @@ impl<DB: Backend> Waits<DB> {
             // Pause for ten times as long as the queries took, within bounds. A stop interrupts only this pause, never
             // a query. Dropping a query may close its connection, which would destroy an in-memory database.
             let pause = (began.elapsed() * 10).clamp(EVERY, DEADLINE);
-            let has_postdated_rows = self.state().postdated.is_some();
+            let has_postdated_rows = self.state.lock().postdated.is_some();
             if counted.is_ok() && self.is_empty() && !has_postdated_rows && snapshot.is_none() {
                 stop.run_until_cancelled(self.rest(pause)).await;
             } else {
@@ -288,7 +289,7 @@ impl<DB: Backend> Waits<DB> {
     }
 
     fn is_empty(&self) -> bool {
-        self.state().copies == 0
+        self.state.lock().copies == 0
     }
 
     /// Keeps the consumer unhealthy while there are rows that were written when the database's clock was ahead. Such
@@ -297,7 +298,7 @@ impl<DB: Backend> Waits<DB> {
         const REASON: &str = "some messages were written while the database's clock was ahead, so they are not due \
             until it reaches that time again. If the clock is still wrong, correct it. If it is correct, run `idem \
             inbox run --state postdated`";
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if !has_postdated_rows {
             state.postdated = None;
         } else if state.postdated.is_none() {
@@ -334,7 +335,7 @@ impl<DB: Backend> Waits<DB> {
         }
 
         // If the inbox is below its limit again, stop reporting it as full.
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.copies = copies.iter().map(|(_, count)| count).sum();
         self.status.meters.waiting.set_to(state.copies);
         state.has_backlog &= state.copies > 0;
@@ -356,10 +357,6 @@ impl<DB: Backend> Waits<DB> {
         for handler in self.outages.end_idle(has_copies) {
             self.policy.end_outage(handler);
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, WaitsState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -13,7 +13,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, LazyLock, Weak};
 use std::time::{Duration, UNIX_EPOCH};
 
 use axum::http::{Method, StatusCode, header};
@@ -21,6 +21,7 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::{MethodRouter, any};
 use idem::health::Condition;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -140,7 +141,7 @@ enum Question {
 
 /// Answers `/healthz` or `/readyz`. Both get the same JSON body, and only the status depends on the question.
 fn health(monitors: &Monitors, question: Question) -> Response {
-    let monitors = lock(monitors).clone();
+    let monitors = monitors.lock().clone();
 
     // A process without any service is neither healthy nor ready.
     let mut is_healthy = !monitors.is_empty();
@@ -225,7 +226,7 @@ type Consoles = Arc<Mutex<BTreeMap<String, (Monitor, axum::Router)>>>;
 #[cfg(feature = "console")]
 async fn to_console(consoles: axum::extract::State<Consoles>, request: axum::extract::Request) -> Response {
     let path = format!("/{}", request.uri().path().split('/').nth(1).unwrap_or_default());
-    let console = lock(&consoles).get(&path).map(|(_, router)| router.clone());
+    let console = consoles.lock().get(&path).map(|(_, router)| router.clone());
     // Skip `poll_ready`, because an axum `Router` is always ready. If no console has this path, the empty default
     // router answers 404.
     let Ok(response) = tower::Service::call(&mut console.unwrap_or_default(), request).await;
@@ -275,15 +276,21 @@ pub(super) struct Membership {
 impl Membership {
     /// Takes a service that was stopped on purpose off the list.
     pub(super) fn leave(self) {
-        lock(&self.server.monitors).retain(|(other, _)| !other.is(&self.monitor));
+        self.server
+            .monitors
+            .lock()
+            .retain(|(other, _)| !other.is(&self.monitor));
         #[cfg(feature = "console")]
-        lock(&self.server.consoles).retain(|_, (owner, _)| !owner.is(&self.monitor));
+        self.server
+            .consoles
+            .lock()
+            .retain(|_, (owner, _)| !owner.is(&self.monitor));
     }
 
     /// Serves the service's console under this path.
     #[cfg(feature = "console")]
     pub(super) fn mount(&self, path: &str, console: axum::Router) -> Result<(), Error> {
-        let mut consoles = lock(&self.server.consoles);
+        let mut consoles = self.server.consoles.lock();
         if consoles
             .get(path)
             .is_some_and(|(owner, _)| !self.monitor.replaces(owner))
@@ -302,7 +309,7 @@ impl Membership {
 
 /// Lists a service on the server at this address, and starts that server if none runs.
 pub(super) fn join(address: &str, monitor: &Monitor, options: Options) -> Result<Membership, Error> {
-    let mut servers = lock(&SERVERS);
+    let mut servers = SERVERS.lock();
     let server = match servers.get(address).and_then(Weak::upgrade) {
         Some(server) => server,
         None => Arc::new(AdminServer::start(address).map_err(|error| {
@@ -313,7 +320,7 @@ pub(super) fn join(address: &str, monitor: &Monitor, options: Options) -> Result
     };
     servers.insert(address.to_owned(), Arc::downgrade(&server));
     monitor.set_admin_address(server.address);
-    let mut monitors = lock(&server.monitors);
+    let mut monitors = server.monitors.lock();
     monitors.retain(|(other, _)| !monitor.replaces(other));
     monitors.push((monitor.clone(), options));
     drop(monitors);
@@ -321,8 +328,4 @@ pub(super) fn join(address: &str, monitor: &Monitor, options: Options) -> Result
         server,
         monitor: monitor.clone(),
     })
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

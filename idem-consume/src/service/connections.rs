@@ -6,8 +6,8 @@
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use axum::response::{IntoResponse as _, Response};
 use axum::serve::{IncomingStream, Listener};
 use futures_util::future::BoxFuture;
 use http_body::{Frame, SizeHint};
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, sleep};
@@ -104,12 +105,6 @@ struct Activity {
     has_left_http1: bool,
 }
 
-impl Peer {
-    fn activity(&self) -> MutexGuard<'_, Activity> {
-        self.activity.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl Connected<IncomingStream<'_, Port>> for Peer {
     fn connect_info(stream: IncomingStream<'_, Port>) -> Self {
         stream.io().peer.clone()
@@ -125,7 +120,7 @@ impl AsyncRead for Connection {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let Self { stream, peer } = self.get_mut();
         let read = Pin::new(stream).poll_read(cx, buf);
-        let mut activity = peer.activity();
+        let mut activity = peer.activity.lock();
         if read.is_ready() {
             if activity.head.is_none() && activity.requests == 0 && !activity.has_left_http1 {
                 activity.head = Some(alarm(PATIENCE, &peer.closing));
@@ -173,7 +168,7 @@ struct OpenRequest {
 
 impl OpenRequest {
     fn new(peer: Peer) -> Self {
-        let mut activity = peer.activity();
+        let mut activity = peer.activity.lock();
         activity.head = None;
         activity.requests += 1;
         drop(activity);
@@ -186,7 +181,7 @@ impl OpenRequest {
 
 impl Drop for OpenRequest {
     fn drop(&mut self) {
-        self.peer.activity().requests -= 1;
+        self.peer.activity.lock().requests -= 1;
     }
 }
 
@@ -215,7 +210,7 @@ async fn time_request(ConnectInfo(peer): ConnectInfo<Peer>, mut request: Request
 
     // From now on, bytes between requests are not HTTP/1 headers, so they must not start the timeout for headers.
     if leaves_http1 || response.status() == StatusCode::SWITCHING_PROTOCOLS {
-        open.peer.activity().has_left_http1 = true;
+        open.peer.activity.lock().has_left_http1 = true;
     }
     // Replace the response with a 408. An extractor answers 400 if the body fails, which would tell the client not to
     // retry.

@@ -2,10 +2,10 @@
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher as _};
-use std::sync::{Mutex, PoisonError};
 
 use idem::Backend;
 use idem::retention::Handler as Declared;
+use parking_lot::Mutex;
 
 use crate::health::finding::Finding;
 use crate::message::Message;
@@ -60,7 +60,7 @@ impl DuplicateWatch {
         } else {
             hash_cloud_event(reader, message)
         };
-        let mut tally = self.tally.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tally = self.tally.lock();
         tally.count(whole, has_run);
         if tally.has_warned {
             return None;

@@ -1,11 +1,12 @@
 //! Combines the health of a service's background tasks, such as its consumers, into the health of the service.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use idem::doctor::one_line;
 use idem::health::Condition;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::consumer::control::Control;
@@ -143,7 +144,7 @@ impl Monitor {
     /// loop hangs.
     #[must_use]
     pub fn health(&self) -> Health {
-        let state = self.state();
+        let state = self.0.lock();
         let service = Part {
             name: "service".to_owned(),
             stall: state.idle.clone().or_else(|| state.lacks_relay.clone()),
@@ -171,47 +172,47 @@ impl Monitor {
     #[cfg(feature = "admin")]
     #[must_use]
     pub fn admin_address(&self) -> Option<std::net::SocketAddr> {
-        self.state().admin_address
+        self.0.lock().admin_address
     }
 
     #[cfg(feature = "admin")]
     pub(super) fn set_admin_address(&self, address: std::net::SocketAddr) {
-        self.state().admin_address = Some(address);
+        self.0.lock().admin_address = Some(address);
     }
 
     /// The link to the service's [console](crate::Service::console), once it is served. It may hold the token.
     #[cfg(feature = "console")]
     #[must_use]
     pub fn console_link(&self) -> Option<String> {
-        self.state().console_link.clone()
+        self.0.lock().console_link.clone()
     }
 
     #[cfg(feature = "console")]
     pub(super) fn set_console_link(&self, link: String) {
-        self.state().console_link = Some(link);
+        self.0.lock().console_link = Some(link);
     }
 
     #[cfg(feature = "console")]
     pub(super) fn hide_data(&self) {
-        self.state().hides_data = true;
+        self.0.lock().hides_data = true;
     }
 
     /// Whether the program hides data from a console, or from everything.
     pub(super) fn hides_data_from_operators(&self) -> bool {
-        self.state().hides_data || idem::observe::hides_data()
+        self.0.lock().hides_data || idem::observe::hides_data()
     }
 
     /// Whether the program hides data from the logs or from the console. In either case the health routes hide it too,
     /// because they have no login.
     #[cfg(feature = "admin")]
     pub(super) fn hides_data(&self) -> bool {
-        self.state().hides_data || !idem::observe::shows_keys()
+        self.0.lock().hides_data || !idem::observe::shows_keys()
     }
 
     /// The handle of the part with this name, if that is a consumer.
     #[cfg(feature = "console")]
     pub(super) fn control(&self, name: &str) -> Option<Control> {
-        match &self.state().parts.iter().find(|part| part.name == name)?.probe {
+        match &self.0.lock().parts.iter().find(|part| part.name == name)?.probe {
             Probe::Consumer(control) => Some(control.clone()),
             _ => None,
         }
@@ -227,22 +228,22 @@ impl Monitor {
     #[cfg(feature = "admin")]
     pub(super) fn replaces(&self, other: &Self) -> bool {
         let name = self.health().name;
-        let other = other.state();
+        let other = other.0.lock();
         other.name == name && other.idle.as_ref().is_some_and(|idle| idle.reason == NOT_RUNNING)
     }
 
     /// Makes `/readyz` ignore stalls.
     pub(super) fn set_ready_once_started(&self) {
-        self.state().is_ready_once_started = true;
+        self.0.lock().is_ready_once_started = true;
     }
 
     #[cfg(feature = "admin")]
     pub(super) fn is_ready_once_started(&self) -> bool {
-        self.state().is_ready_once_started
+        self.0.lock().is_ready_once_started
     }
 
     pub(super) fn has_started(&self) -> bool {
-        self.state().idle.is_none()
+        self.0.lock().idle.is_none()
     }
 
     pub(super) fn new(name: &str) -> Self {
@@ -263,12 +264,12 @@ impl Monitor {
     }
 
     pub(super) fn set_name(&self, name: String) {
-        self.state().name = name;
+        self.0.lock().name = name;
     }
 
     /// Records why the service is not running. `None` records that it is running.
     pub(super) fn set_idle(&self, reason: Option<&str>) {
-        let idle = &mut self.state().idle;
+        let idle = &mut self.0.lock().idle;
         if idle.as_ref().map(|idle| idle.reason.as_str()) != reason {
             *idle = reason.map(now);
         }
@@ -276,7 +277,7 @@ impl Monitor {
 
     /// Makes the service unhealthy, because a handler published an event that nothing will send.
     pub(super) fn lacks_relay(&self) {
-        self.state().lacks_relay.get_or_insert_with(|| {
+        self.0.lock().lacks_relay.get_or_insert_with(|| {
             let reason = format!("a handler publishes events, but {NO_RELAY}");
             announce!(ERROR, "the service has no relay", reason);
             now(&reason)
@@ -286,7 +287,7 @@ impl Monitor {
     /// Adds a finding from startup to the health, and logs it, unless it is already there. `is_warning` is `false` for
     /// notes and for waived checks, which are logged as information.
     pub(super) fn add_finding(&self, finding: String, is_warning: bool) {
-        let findings = &mut self.state().findings;
+        let findings = &mut self.0.lock().findings;
         if !findings.contains(&finding) {
             let line = one_line(&finding);
             findings.push(finding);
@@ -301,7 +302,7 @@ impl Monitor {
 
     #[cfg(feature = "metrics")]
     pub(super) fn set_effects_finding(&self, finding: Option<String>) {
-        let earlier = std::mem::replace(&mut self.state().effects_finding, finding.clone());
+        let earlier = std::mem::replace(&mut self.0.lock().effects_finding, finding.clone());
         if let Some(finding) = finding
             && earlier.as_ref() != Some(&finding)
         {
@@ -312,7 +313,7 @@ impl Monitor {
     /// Adds a finding about the messages or the handlers to the health, and logs it the first time.
     pub(super) fn warn(&self, finding: &Finding) {
         let text = finding.to_string();
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if !state.findings.contains(&text) {
             state.findings.push(text);
             drop(state);
@@ -323,12 +324,12 @@ impl Monitor {
     /// Removes a warning whose cause has ended.
     pub(super) fn withdraw(&self, finding: &Finding) {
         let text = finding.to_string();
-        self.state().findings.retain(|shown| *shown != text);
+        self.0.lock().findings.retain(|shown| *shown != text);
     }
 
     /// Adds a part, and returns the handle through which its supervisor reports.
     pub(super) fn add_part(&self, name: String, probe: Probe) -> PartHandle {
-        let parts = &mut self.state().parts;
+        let parts = &mut self.0.lock().parts;
         parts.push(WatchedPart {
             name,
             probe,
@@ -339,10 +340,6 @@ impl Monitor {
             monitor: self.clone(),
             index: parts.len() - 1,
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, MonitorState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -392,7 +389,7 @@ pub(super) struct PartHandle {
 
 impl PartHandle {
     pub(super) fn failed(&self, reason: &str) {
-        if let Some(watched) = self.monitor.state().parts.get_mut(self.index) {
+        if let Some(watched) = self.monitor.0.lock().parts.get_mut(self.index) {
             let part = &watched.name;
             let since = watched
                 .failure
@@ -406,7 +403,7 @@ impl PartHandle {
     }
 
     pub(super) fn runs(&self) {
-        if let Some(part) = self.monitor.state().parts.get_mut(self.index) {
+        if let Some(part) = self.monitor.0.lock().parts.get_mut(self.index) {
             part.failure = None;
         }
     }

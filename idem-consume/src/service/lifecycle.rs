@@ -198,7 +198,7 @@ async fn supervise(work: &impl Loop, part: &PartHandle, stop: &Stop) -> Result<(
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
+    use parking_lot::Mutex;
 
     use super::*;
     use crate::consumer::control::Control;
@@ -227,9 +227,8 @@ mod tests {
             Box::pin(async move {
                 let start = Instant::now();
                 let deadline = stop.requested().await.unwrap_or(start);
-                if let Ok(mut stops) = self.3.lock() {
-                    stops.push((self.0, start.elapsed().as_secs(), (deadline - start).as_secs()));
-                }
+                let stop = (self.0, start.elapsed().as_secs(), (deadline - start).as_secs());
+                self.3.lock().push(stop);
                 sleep(Duration::from_secs(self.2)).await;
                 Ok(())
             })
@@ -246,7 +245,7 @@ mod tests {
         loops.start(Slow("consumer", Stage::Intake, handler, Arc::clone(&stops)), &monitor);
         let start = Instant::now();
         let is_orderly = loops.stop(Duration::from_mins(2)).await;
-        let stops = stops.lock().map(|stops| stops.clone()).unwrap_or_default();
+        let stops = stops.lock().clone();
         (is_orderly, start.elapsed().as_secs(), stops)
     }
 

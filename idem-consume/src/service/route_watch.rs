@@ -2,12 +2,13 @@
 //! was meant to get.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use std::time::SystemTime;
 
 use idem::declarations::{FormerRoute, split_sender};
 use idem::message::Pattern;
 use idem::replicas::{IgnoredType, Report};
+use parking_lot::Mutex;
 
 use crate::health::finding::Finding;
 use crate::service::health::Monitor;
@@ -89,7 +90,7 @@ impl RouteWatch {
     pub(super) fn count(&self, message: &IgnoredMessage<'_>) -> bool {
         let kind = message.types.first().map_or("", |kind| clipped(kind));
         let mut kind = Some(kind.to_owned());
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let counts = state.ignored.entry(message.consumer.to_owned()).or_default();
         let is_new = !counts.contains_key(&kind);
         if is_new && counts.len() >= MOST_TYPES {
@@ -126,7 +127,7 @@ impl RouteWatch {
 
     /// Logs a warning, and keeps it for the health and for the process's report.
     pub(super) fn warn(&self, monitor: &Monitor, finding: Finding) {
-        let warnings = &mut self.state().warnings;
+        let warnings = &mut self.state.lock().warnings;
         if warnings.len() < MOST_WARNINGS && !warnings.contains(&finding) {
             monitor.warn(&finding);
             warnings.push(finding);
@@ -134,7 +135,7 @@ impl RouteWatch {
     }
 
     pub(super) fn add_to(&self, report: &mut Report) {
-        let state = self.state();
+        let state = self.state.lock();
         for (consumer, counts) in &state.ignored {
             for (kind, count) in counts {
                 let mut ignored = IgnoredType::default();
@@ -147,10 +148,6 @@ impl RouteWatch {
         report
             .route_warnings
             .extend(state.warnings.iter().map(Finding::to_report));
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

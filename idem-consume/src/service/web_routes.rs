@@ -4,13 +4,14 @@
 //! that begins after a message has arrived finds the web process that sent it. Only a message without a route causes a query.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use idem::expansion::internal::routes_of_newer_web_processes;
 use idem::health::thresholds::STALL;
 use idem::replicas::{LEASE, Warning};
 use idem::{Backend, Received};
+use parking_lot::Mutex;
 use sqlx::Pool;
 use tokio::time::Instant;
 
@@ -102,16 +103,12 @@ impl<DB: Backend> WebRouteWatch<DB> {
         Finding::warning("route", what, remedy)
     }
 
-    fn awaited(&self) -> MutexGuard<'_, BTreeMap<String, Awaited>> {
-        self.awaited.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns a warning for each handler that messages are still waiting for. A message that waits comes by more often than
     /// once in `STALL`.
     pub(super) fn warnings(&self) -> Vec<Warning> {
         let view = self.peers.view();
         let mut warnings = Vec::new();
-        for (handler, Awaited { types, seen }) in &*self.awaited() {
+        for (handler, Awaited { types, seen }) in &*self.awaited.lock() {
             let has_worker = view.others.iter().any(|other| other.matching(types).next().is_some());
             if !has_worker && seen.elapsed() < STALL {
                 warnings.push(self.finding(handler).to_report());
@@ -134,7 +131,7 @@ impl<DB: Backend> WebRoutes for WebRouteWatch<DB> {
             };
             self.monitor.warn(&self.finding(&handler));
             let seen = Instant::now();
-            self.awaited().insert(handler, Awaited { types, seen });
+            self.awaited.lock().insert(handler, Awaited { types, seen });
             Ok(true)
         })
     }

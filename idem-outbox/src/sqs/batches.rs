@@ -1,7 +1,7 @@
 //! Gathers the messages of concurrent calls into batches, since the quotas of a FIFO queue count requests.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use aws_sdk_sqs::Client;
@@ -10,6 +10,7 @@ use aws_sdk_sqs::operation::send_message_batch::{SendMessageBatchError, SendMess
 use aws_sdk_sqs::types::SendMessageBatchRequestEntry as Entry;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared, WeakShared};
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
 const MOST_ENTRIES: usize = 10;
@@ -57,14 +58,14 @@ impl Batches {
     /// the future that sends the batch, which all its callers share. That future yields `None` without sending anything
     /// if no second entry has joined, and the caller then sends its entry alone.
     fn join(&self, client: &Client, url: &str, entry: &Entry) -> (String, Shared<Request>) {
-        let mut batches = lock(&self.0);
+        let mut batches = self.0.lock();
         let mut entry = entry.clone();
 
         // Join the newest batch if a caller still waits for it, it has not been sent (`entries` is `Some`), and it has
         // room.
         if let Some(batch) = batches.get(url)
             && let Some(request) = batch.request.as_ref().and_then(WeakShared::upgrade)
-            && let Some(entries) = &mut *lock(&batch.entries)
+            && let Some(entries) = &mut *batch.entries.lock()
             && entries.len() < MOST_ENTRIES
             && entries.iter().chain([&entry]).map(size).sum::<usize>() <= MOST_BYTES
         {
@@ -83,7 +84,7 @@ impl Batches {
         let request = async move {
             // Wait a moment for more entries. Taking them closes the batch.
             sleep(LINGER).await;
-            let entries = lock(&gathered).take().filter(|entries| entries.len() > 1)?;
+            let entries = gathered.lock().take().filter(|entries| entries.len() > 1)?;
             let answer = Box::pin(builder.set_entries(Some(entries)).send()).await;
             Some(answer.map(Arc::new).map_err(Arc::new))
         };
@@ -102,8 +103,4 @@ fn size(entry: &Entry) -> usize {
     let sizes =
         attributes.map(|(name, value)| name.len() + value.data_type.len() + value.string_value().map_or(0, str::len));
     entry.message_body.len() + sizes.sum::<usize>()
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -2,9 +2,9 @@
 //! other results than they would have in separate transactions.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use sqlx::{Connection, Database};
 
 /// How long the results of a catalog check are trusted. They expire because a migration may change the schema.
@@ -105,20 +105,20 @@ pub struct Survey {
 impl Survey {
     /// Whether the catalog must be read again.
     pub(crate) fn is_due(&self) -> bool {
-        let finished = self.finished.lock().unwrap_or_else(PoisonError::into_inner);
+        let finished = self.finished.lock();
         finished.is_none_or(|at| at.elapsed() >= RECHECK_AFTER)
     }
 
     pub(crate) fn finish(&self) {
-        *self.finished.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        *self.finished.lock() = Some(Instant::now());
     }
 
     pub(crate) fn make_due(&self) {
-        *self.finished.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.finished.lock() = None;
     }
 
     /// The names of the custom settings that bodies may depend on.
     pub(crate) fn settings(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.settings.lock().unwrap_or_else(PoisonError::into_inner)
+        self.settings.lock()
     }
 }

@@ -9,7 +9,7 @@ use event_listener::Event;
 use futures_util::future::BoxFuture;
 use sqlx::{Database, Pool};
 
-use crate::backend::pool::{PoolState, lock};
+use crate::backend::pool::PoolState;
 use crate::backend::query::Row;
 use crate::backend::transactions::Transactions;
 use crate::message::tenant::Tenant;
@@ -90,11 +90,13 @@ impl PoolState {
     }
 
     fn pause_notifications(&self) {
-        *lock(&self.notification_failed) = Some(Instant::now());
+        *self.notification_failed.lock() = Some(Instant::now());
     }
 
     pub(crate) fn are_notifications_paused(&self) -> bool {
-        lock(&self.notification_failed).is_some_and(|failed| failed.elapsed() < NOTIFICATION_PAUSE)
+        self.notification_failed
+            .lock()
+            .is_some_and(|failed| failed.elapsed() < NOTIFICATION_PAUSE)
     }
 }
 
@@ -118,7 +120,7 @@ mod tests {
         let pool = PoolState::default();
         pool.pause_notifications();
         assert!(pool.are_notifications_paused());
-        *lock(&pool.notification_failed) = Instant::now().checked_sub(Duration::from_mins(1));
+        *pool.notification_failed.lock() = Instant::now().checked_sub(Duration::from_mins(1));
         assert!(!pool.are_notifications_paused());
     }
 }

@@ -8,9 +8,10 @@ use std::any::{Any, TypeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, RwLock};
 use sqlx::{Database, Pool};
 
 use crate::message::tenant::Tenant;
@@ -82,7 +83,7 @@ pub(crate) enum Purpose {
 impl PoolState {
     /// Returns the pool's state, and creates it on first use.
     pub(crate) fn for_pool<DB: Database>(pool: &Pool<DB>) -> Arc<Self> {
-        let pools = POOLS.read().unwrap_or_else(PoisonError::into_inner);
+        let pools = POOLS.read();
         if let Some(entry) = pools.get(&address(pool)).filter(|entry| entry.is_current(pool)) {
             return Arc::clone(&entry.state);
         }
@@ -99,7 +100,7 @@ impl PoolState {
     /// Creates or refreshes the pool's entry, and applies `change` to it. Also removes the entries of pools that were
     /// closed or dropped.
     fn update<DB: Database>(pool: &Pool<DB>, change: impl FnOnce(&mut PoolEntry)) -> Arc<Self> {
-        let mut pools = POOLS.write().unwrap_or_else(PoisonError::into_inner);
+        let mut pools = POOLS.write();
         let ended: Vec<_> = pools.extract_if(.., |_, entry| entry.end.has_come()).collect();
         let entry = pools.entry(address(pool)).or_insert_with(|| PoolEntry::new(pool));
         if !entry.is_current(pool) {
@@ -120,10 +121,10 @@ impl PoolState {
         let find = |values: &BTreeMap<TypeId, Arc<dyn Any + Send + Sync>>| {
             Arc::clone(values.get(&TypeId::of::<T>())?).downcast().ok()
         };
-        if let Some(value) = find(&self.shared.read().unwrap_or_else(PoisonError::into_inner)) {
+        if let Some(value) = find(&self.shared.read()) {
             return value;
         }
-        let mut values = self.shared.write().unwrap_or_else(PoisonError::into_inner);
+        let mut values = self.shared.write();
         // Another thread may have created the value between the read lock and the write lock.
         if let Some(value) = find(&values) {
             return value;
@@ -141,11 +142,11 @@ impl PoolState {
     fn forget_server(&self) {
         self.generation.fetch_add(1, Relaxed);
         self.is_fit.store(false, Relaxed);
-        *lock(&self.shortcut_refused) = None;
+        *self.shortcut_refused.lock() = None;
         #[cfg(feature = "outbox")]
-        lock(&self.notification_failed).take();
-        *lock(&self.may_prepare) = None;
-        lock(&self.known_stores).clear();
+        self.notification_failed.lock().take();
+        *self.may_prepare.lock() = None;
+        self.known_stores.lock().clear();
     }
 }
 
@@ -180,10 +181,6 @@ impl PoolEntry {
 /// An address that all clones of a pool share, for as long as one of them exists.
 pub(crate) fn address<DB: Database>(pool: &Pool<DB>) -> usize {
     std::ptr::from_ref(pool.options()).addr()
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(all(test, feature = "postgres"))]

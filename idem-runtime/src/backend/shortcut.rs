@@ -4,7 +4,7 @@
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
-use crate::backend::pool::{PoolState, lock};
+use crate::backend::pool::PoolState;
 use crate::backend::route::Route;
 
 /// How long a pool avoids the cheaper checks after its server refused them. It then tries them again, since the cause
@@ -23,7 +23,7 @@ impl Shortcut {
     /// Returns the permission, unless the pool's server recently refused the shortcut.
     pub(crate) fn for_route(route: &Route) -> Option<Self> {
         let pool = route.pool.as_ref().unwrap_or(&HELD);
-        let is_refused = lock(&pool.shortcut_refused).is_some_and(|at| at.elapsed() < REMEMBERED);
+        let is_refused = pool.shortcut_refused.lock().is_some_and(|at| at.elapsed() < REMEMBERED);
         if is_refused {
             return None;
         }
@@ -38,6 +38,6 @@ impl Shortcut {
     /// Records a refusal, so that the pool's deliveries skip the shortcut for a while. Otherwise each of them would put
     /// an error in the server's log.
     pub(crate) fn refuse(&self) {
-        *lock(&self.0.shortcut_refused) = Some(Instant::now());
+        *self.0.shortcut_refused.lock() = Some(Instant::now());
     }
 }

@@ -2,10 +2,11 @@
 //! that have a task per message.
 
 use std::marker::PhantomData;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use sqlx::Pool;
 use sqlx::pool::PoolConnection;
 
@@ -151,10 +152,6 @@ impl<DB: Backend> Lender<DB> for WorkersState<DB> {
 }
 
 impl<DB: Backend> WorkersState<DB> {
-    fn idle(&self) -> MutexGuard<'_, Idle<DB>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Waits for as long as the pool would wait for a connection.
     async fn in_time<T>(&self, wait: impl Future<Output = T>) -> Result<T, Error> {
         let waited = timeout(self.pool.options().get_acquire_timeout(), wait).await;
@@ -181,7 +178,7 @@ impl<DB: Backend> WorkersState<DB> {
 
     /// Takes an idle connection, or else one from the pool.
     async fn take<'c>(self: &Arc<Self>, place: Option<Place>, begin: Begin) -> Result<ConnectionGuard<'c, DB>, Error> {
-        let kept = self.idle().workers.pop();
+        let kept = self.idle.lock().workers.pop();
         let mut guard = match kept {
             Some((kept, _)) => self.pass_on(kept, begin).await?,
             // The future is boxed, because it is large and a busy consumer rarely needs it.
@@ -282,7 +279,7 @@ impl<DB: Backend> WorkersState<DB> {
             if is_due {
                 return shared.release(kept);
             }
-            let mut idle = shared.idle();
+            let mut idle = shared.idle.lock();
             idle.workers.push((kept, Instant::now()));
             if !std::mem::replace(&mut idle.is_swept, true) {
                 drop(idle);
@@ -297,7 +294,7 @@ impl<DB: Backend> WorkersState<DB> {
             sleep(LINGER).await;
             let is_needed = self.pool.is_closed() || !has_room(&self.pool);
             let linger = if is_needed { LINGER } else { LONG_LINGER };
-            let mut idle = self.idle();
+            let mut idle = self.idle.lock();
             let due = idle.workers.partition_point(|(_, used)| used.elapsed() >= linger);
             let unused: Vec<_> = idle.workers.drain(..due).collect();
             let is_swept = !idle.workers.is_empty();

@@ -7,8 +7,8 @@
 
 use std::collections::VecDeque;
 use std::error::Error as StdError;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use sea_orm::{ConnAcquireErr, DbErr};
 
 use crate::util::codes::ErrorClass;
@@ -43,7 +43,7 @@ impl Texts {
 /// Remembers a transient error's texts and class, and forgets the oldest error if the list is full.
 pub(super) fn remember(error: &sqlx::Error, class: ErrorClass) {
     let texts = Texts::new(error);
-    let mut recent = RECENT.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut recent = RECENT.lock();
     recent.retain(|(known, _)| *known != texts);
     recent.push_front((texts, class));
     recent.truncate(CAPACITY);
@@ -59,7 +59,7 @@ pub(super) fn class(link: &dyn StdError) -> Option<ErrorClass> {
     if of_pool.iter().any(|error| Texts::new(error).are_in(&printed)) {
         return Some(ErrorClass::Transient);
     }
-    let recent = RECENT.lock().unwrap_or_else(PoisonError::into_inner);
+    let recent = RECENT.lock();
     recent
         .iter()
         .find(|(texts, _)| texts.are_in(&printed))

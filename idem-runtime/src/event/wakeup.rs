@@ -1,11 +1,10 @@
 //! Wakes this process's relays, the tasks that send the outbox's events to a broker, when there are new events.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 
 use event_listener::{Event, EventListener};
+use parking_lot::Mutex;
 
-use crate::backend::pool::lock;
 use crate::message::tenant::Tenant;
 
 pub(crate) static RELAYS: Wakeups = Wakeups::new();
@@ -27,7 +26,7 @@ impl Wakeups {
 
     /// Wakes the listeners that [may share](may_share_tables) this tenant's tables.
     pub(crate) fn wake(&self, tenant: Option<&Tenant>) {
-        for (listening, event) in lock(&self.0).iter() {
+        for (listening, event) in self.0.lock().iter() {
             if may_share_tables(tenant, listening.as_ref()) {
                 event.notify(usize::MAX);
             }
@@ -36,7 +35,7 @@ impl Wakeups {
 
     /// Completes at the next [`wake`](Self::wake) for this tenant, even if that comes before the first poll.
     pub(crate) fn listen(&self, tenant: Option<Tenant>) -> EventListener {
-        lock(&self.0).entry(tenant).or_default().listen()
+        self.0.lock().entry(tenant).or_default().listen()
     }
 }
 

@@ -3,7 +3,8 @@
 //! The doctor has the same finding, but a program that only uses the attribute may never run it.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use crate::operating::doctor::program::handlers_that_share;
 use crate::registry::{Handler, calls, handlers};
@@ -75,7 +76,7 @@ impl Site {
     /// Adds the handler to those that have been called, and returns the finding if that makes it a new one.
     fn first_call(&self, database: &'static str) -> Option<Finding> {
         let handler = handlers().find(|handler| self.is_of(handler))?;
-        let mut called = CALLED.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut called = CALLED.lock();
         // Handlers on different kinds of database cannot share a table of claims.
         let mut rivals: Vec<&Handler> = called
             .iter()

@@ -7,10 +7,11 @@ pub(crate) mod timeouts;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use futures_util::future::select;
+use parking_lot::Mutex;
 
 use crate::util::duration::write;
 use crate::util::sqlx_internals::sleep;
@@ -118,7 +119,7 @@ impl Monitor {
     /// Returns the current health. This does not wait for the database or the loop, so it works even if they hang.
     #[must_use]
     pub fn health(&self) -> Health {
-        let state = self.state();
+        let state = self.state.lock();
         let stall = if state.running == 0 {
             let reason = format!("the {} is not running", self.task);
             Some(Condition::new(reason, state.idle_since))
@@ -149,7 +150,7 @@ impl Monitor {
 
     /// Counts the loop as running until it ends or is dropped, and keeps the metric current even if the loop hangs.
     pub(crate) async fn watch<T>(&self, work: impl Future<Output = T>) -> T {
-        self.state().running += 1;
+        self.state.lock().running += 1;
         let mut running = RunningGuard {
             monitor: self,
             is_counted: false,
@@ -175,7 +176,7 @@ impl Monitor {
 
     /// Like [`obstruct`](Self::obstruct), for one of several obstacles with the same cause.
     pub(crate) fn obstruct_one(&self, cause: &'static str, number: u64, reason: String, tolerance: Duration) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let obstacle = state.obstacles.entry((cause, number)).or_insert_with(|| Obstacle {
             condition: Condition::new("", SystemTime::now()),
             began: Instant::now(),
@@ -190,18 +191,14 @@ impl Monitor {
     }
 
     pub(crate) fn clear_one(&self, cause: &'static str, number: u64) {
-        self.state().obstacles.remove(&(cause, number));
+        self.state.lock().obstacles.remove(&(cause, number));
     }
 
     /// Records the reason for a deliberate wait, or its end.
     pub(crate) fn set_wait(&self, reason: Option<String>) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let since = state.wait.as_ref().map_or_else(SystemTime::now, |wait| wait.since);
         state.wait = reason.map(|reason| Condition::new(reason, since));
-    }
-
-    fn state(&self) -> MutexGuard<'_, MonitorState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -232,7 +229,7 @@ impl RunningGuard<'_> {
 impl Drop for RunningGuard<'_> {
     fn drop(&mut self) {
         self.count_as_stalled(false);
-        let mut state = self.monitor.state();
+        let mut state = self.monitor.state.lock();
         state.running -= 1;
         if state.running == 0 {
             state.idle_since = SystemTime::now();

@@ -7,14 +7,15 @@
 //! repeated later.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use sqlx::Pool;
 
 use crate::backend::Backend;
-use crate::backend::pool::{PoolState, lock};
+use crate::backend::pool::PoolState;
 use crate::error::Error;
 use crate::protocol::checkout;
 use crate::protocol::connection::ConnectionGuard;
@@ -58,7 +59,7 @@ impl Hooks {
 
     /// Returns whether a test is due, and if so notes that it begins.
     fn begin_test(&self) -> bool {
-        let mut last_test = lock(&self.last_test);
+        let mut last_test = self.last_test.lock();
         let pause = match *last_test {
             None => FIRST_PAUSE,
             Some((began, pause)) if began.elapsed() < pause => return false,

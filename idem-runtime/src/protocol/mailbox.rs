@@ -2,8 +2,9 @@
 //! received. That is how a transaction that several deliveries share gets its connection back from a delivery that is
 //! no longer polled.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
+
+use parking_lot::Mutex;
 
 pub(crate) struct Mailbox<T>(Mutex<MailboxState<T>>);
 
@@ -24,13 +25,9 @@ impl<T> Mailbox<T> {
         }))
     }
 
-    fn state(&self) -> MutexGuard<'_, MailboxState<T>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Stores the value. Returns the value that it replaces, or returns this one if the mailbox is closed.
     pub(crate) fn send(&self, value: T) -> Option<T> {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if state.is_closed {
             return Some(value);
         }
@@ -45,7 +42,7 @@ impl<T> Mailbox<T> {
 
     /// Refuses all further values, and returns the one that was not received.
     pub(crate) fn close(&self) -> Option<T> {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.is_closed = true;
         let value = state.value.take();
         let receiver = state.receiver.take();
@@ -57,12 +54,12 @@ impl<T> Mailbox<T> {
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        self.state().is_closed
+        self.0.lock().is_closed
     }
 
     /// Ready once there is a value, which stays in the mailbox, or once the mailbox is closed.
     pub(crate) fn poll_ready(&self, context: &Context<'_>) -> Poll<()> {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if state.value.is_some() || state.is_closed {
             return Poll::Ready(());
         }
@@ -76,6 +73,6 @@ impl<T> Mailbox<T> {
     /// The next value, or `None` if the mailbox is closed.
     pub(crate) async fn receive(&self) -> Option<T> {
         std::future::poll_fn(|context| self.poll_ready(context)).await;
-        self.state().value.take()
+        self.0.lock().value.take()
     }
 }

@@ -2,8 +2,9 @@
 //! are lost.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use crate::message::placeholder;
 use crate::protocol::decide::Decision;
@@ -57,7 +58,7 @@ fn check_key(consumer: &str, key: &str) {
 /// Returns `true` at most once in each [`INTERVAL`] for a consumer.
 fn may_warn(consumer: &str) -> bool {
     static WARNED: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new());
-    let mut warned = WARNED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut warned = WARNED.lock();
     warned.retain(|_, at| at.elapsed() < INTERVAL);
     if warned.contains_key(consumer) {
         return false;
@@ -68,7 +69,7 @@ fn may_warn(consumer: &str) -> bool {
 
 fn hides_keys() -> bool {
     #[cfg(feature = "tracing")]
-    if !observe::shows_keys() {
+    if !crate::telemetry::log::shows_keys() {
         return true;
     }
     observe::hides_data()

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use sqlx::Pool;
 
 use crate::backend::Backend;
-use crate::backend::pool::{PoolState, Purpose, QuotaState, lock};
+use crate::backend::pool::{PoolState, Purpose, QuotaState};
 use crate::util::sqlx_internals::AsyncSemaphore;
 
 /// A semaphore with one permit for each connection that may be used.
@@ -22,7 +22,7 @@ impl Quota {
     /// Returns the quota for this pool, purpose and size. All callers with the same three share one semaphore.
     pub(crate) fn new<DB: Backend>(pool: &Pool<DB>, purpose: Purpose, size: u32) -> Self {
         let state = PoolState::for_pool(pool);
-        let mut quotas = lock(&state.quotas);
+        let mut quotas = state.quotas.lock();
         let known = quotas.entry((purpose, size)).or_default();
         let quota = known.upgrade().unwrap_or_else(|| {
             Arc::new(QuotaState {

@@ -6,10 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Weak};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::backend::Backend;
-use crate::backend::pool::{PoolState, lock};
+use crate::backend::pool::PoolState;
 use crate::backend::route::Route;
 use crate::message::tenant::Tenant;
 
@@ -88,12 +90,10 @@ impl Deriving<'_> {
     }
 
     fn known(&self) -> MutexGuard<'_, KnownPaths> {
-        lock(
-            self.route
-                .pool
-                .as_ref()
-                .map_or(&KNOWN_WITHOUT_POOL, |pool| &pool.known_stores),
-        )
+        match &self.route.pool {
+            Some(pool) => pool.known_stores.lock(),
+            None => KNOWN_WITHOUT_POOL.lock(),
+        }
     }
 }
 
@@ -198,7 +198,7 @@ fn weak(route: &Route) -> WeakPool {
 }
 
 fn stores() -> MutexGuard<'static, Stores> {
-    lock(&STORES)
+    STORES.lock()
 }
 
 /// Where a connection finds its table of claims.

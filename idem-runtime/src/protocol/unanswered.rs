@@ -10,15 +10,16 @@
 //! connection to a server that is gone is replaced as quickly as ever.
 
 use std::pin::pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::select;
+use parking_lot::Mutex;
 use sqlx::pool::PoolConnection;
 use sqlx::{Connection as _, Pool};
 
 use crate::backend::Backend;
-use crate::backend::pool::{PoolState, lock};
+use crate::backend::pool::PoolState;
 use crate::protocol::checkout::SILENCE;
 use crate::util::sqlx_internals::{sleep, spawn, timeout};
 
@@ -67,7 +68,7 @@ pub(crate) fn close<DB: Backend>(
 impl Abandoned {
     /// Counts one more connection, unless that would be too many.
     fn try_add<DB: Backend>(&self, pool: &Pool<DB>) -> bool {
-        let mut closed = lock(&self.closed);
+        let mut closed = self.closed.lock();
         let has_room = closed.len() < pool.options().get_max_connections() as usize;
         if has_room {
             closed.push(Instant::now());
@@ -85,10 +86,10 @@ impl Abandoned {
 
             // The statement of each abandoned connection began before the last of them was closed. If the server cannot
             // be asked, it is gone or full, so closing a connection does not add a session.
-            let age = lock(&self.closed).last().map(Instant::elapsed).unwrap_or_default();
+            let age = self.closed.lock().last().map(Instant::elapsed).unwrap_or_default();
             let stuck = timeout(SILENCE, Box::pin(count_stuck(pool, age))).await;
             let stuck = stuck.ok().flatten().unwrap_or_default();
-            let mut closed = lock(&self.closed);
+            let mut closed = self.closed.lock();
             let ended = closed.len().saturating_sub(stuck);
             closed.drain(..ended);
             *asked = if ended == 0 { Some(Instant::now()) } else { None };

@@ -4,13 +4,13 @@
 use std::collections::VecDeque;
 use std::future::{pending, poll_fn};
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
+use parking_lot::Mutex;
 
-use crate::backend::pool::lock;
 use crate::backend::transactions::kept_sessions::NextClaim;
 use crate::protocol::mailbox::Mailbox;
 use crate::protocol::quota::{Place, Quota, Waiter};
@@ -104,7 +104,7 @@ impl<T> Waitlist<T> {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        lock(&self.entries).is_empty()
+        self.entries.lock().is_empty()
     }
 
     /// Takes the delivery that has waited longest off the list. Returns `None` while a task that is not on this list
@@ -114,7 +114,7 @@ impl<T> Waitlist<T> {
         if self.quota.waiters() > self.waiters.load(Relaxed) {
             return None;
         }
-        let Entry { claim, mailbox } = lock(&self.entries).pop_front()?;
+        let Entry { claim, mailbox } = self.entries.lock().pop_front()?;
         Some((claim, Successor(Some(mailbox))))
     }
 }
@@ -126,7 +126,7 @@ impl<'w, T> Ticket<'w, T> {
             claim,
             mailbox: Arc::clone(&mailbox),
         };
-        lock(&waitlist.entries).push_back(entry);
+        waitlist.entries.lock().push_back(entry);
         Self { waitlist, mailbox }
     }
 
@@ -135,7 +135,7 @@ impl<'w, T> Ticket<'w, T> {
         let answered = poll_fn(|context| self.mailbox.poll_ready(context));
         let overdue = async {
             loop {
-                let was_taken = self.position(&lock(&self.waitlist.entries)).is_none();
+                let was_taken = self.position(&self.waitlist.entries.lock()).is_none();
                 sleep(PATIENCE).await;
                 if was_taken {
                     return;
@@ -153,7 +153,7 @@ impl<'w, T> Ticket<'w, T> {
 
     /// Removes the entry from the list. Returns `false` if it is too late, because the claim was already taken.
     fn leave(&self) -> bool {
-        let mut entries = lock(&self.waitlist.entries);
+        let mut entries = self.waitlist.entries.lock();
         let Some(position) = self.position(&entries) else {
             return false;
         };

@@ -8,10 +8,11 @@ use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use futures_util::future::{BoxFuture, Either, select};
+use parking_lot::Mutex;
 use sqlx::{Connection as _, Pool};
 
 use crate::backend::Backend;
@@ -49,13 +50,13 @@ impl LockWaits {
     /// The session that one of those transactions waits for, unless they have all ended.
     #[must_use]
     pub fn blocker(&self) -> Option<Blocker> {
-        let waits = lock(&self.0);
+        let waits = self.0.lock();
         let latest = waits.iter().rfind(|(wait, _)| wait.strong_count() > 0);
         latest.map(|(_, blocker)| blocker.clone())
     }
 
     fn note(&self, wait: &Weak<Waiting>, blocker: Option<Blocker>) {
-        let mut waits = lock(&self.0);
+        let mut waits = self.0.lock();
         waits.retain(|(other, _)| other.strong_count() > 0 && !other.ptr_eq(wait));
         waits.extend(blocker.map(|blocker| (wait.clone(), blocker)));
     }
@@ -185,7 +186,7 @@ impl Watchdog {
 
     /// Checks everything that the work waits for, and returns a reason if the work has to be dropped.
     async fn examine(&self, watched: &WatchedWork) -> Option<Abandoned> {
-        let waits = lock(&watched.waits).clone();
+        let waits = watched.waits.lock().clone();
         for wait in waits {
             // Copy what is needed and drop the `Arc` before querying the server. The delivery is then its only owner,
             // so the strong count below shows whether the delivery has ended this wait meanwhile.
@@ -225,7 +226,7 @@ impl Watchdog {
     /// `None` if the probe fails, which proves nothing: the server may only have run out of connections.
     async fn probe(&self, transaction: ProbeTarget) -> Option<(ProbeResult, Instant)> {
         let result = timeout(INTERVAL, (self.state.probe)(transaction)).await.ok()?.ok()??;
-        let mut known = lock(&self.state.server);
+        let mut known = self.state.server.lock();
         known.take_if(|(known, _)| *known != result.server);
         let first_seen = known.get_or_insert_with(|| (result.server.clone(), Instant::now())).1;
         Some((result, first_seen))
@@ -305,15 +306,11 @@ impl Watch {
                 since: Instant::now(),
                 awaited: awaited()?,
             });
-            let mut waits = lock(&watched.waits);
+            let mut waits = watched.waits.lock();
             waits.retain(|wait| wait.strong_count() > 0);
             waits.push(Arc::downgrade(&waiting));
             Some(waiting)
         });
         Self { _waiting: waiting }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -4,12 +4,13 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, LazyLock, Mutex, Weak};
+use std::sync::{Arc, LazyLock, Weak};
 
 use metrics::{Gauge, IntoF64, Key, with_recorder};
+use parking_lot::Mutex;
 use sqlx::{Database, Pool};
 
-use crate::backend::pool::{PoolState, lock};
+use crate::backend::pool::PoolState;
 use crate::backend::route::tenant_of;
 use crate::message::tenant::Tenant;
 use crate::telemetry::catalog::Series;
@@ -99,7 +100,7 @@ impl Share {
 
     /// Begins to count, or continues to, with this value.
     pub fn join(&self, tenant: Option<Tenant>, combine: Combine, value: f64) {
-        let mut all = lock(&ALL);
+        let mut all = ALL.lock();
         let shares = all.entry(self.series.clone()).or_insert_with(|| Shares {
             combine,
             values: BTreeMap::new(),
@@ -110,7 +111,7 @@ impl Share {
 
     /// Changes this writer's value.
     pub fn set(&self, value: f64) {
-        let mut all = lock(&ALL);
+        let mut all = ALL.lock();
         let Some(shares) = all.get_mut(&self.series) else {
             self.gauge.set(value);
             return;
@@ -123,7 +124,7 @@ impl Share {
 
     /// Leaves the gauge to the other writers.
     pub fn leave(&self) {
-        let mut all = lock(&ALL);
+        let mut all = ALL.lock();
         let Some(shares) = all.get_mut(&self.series) else {
             return;
         };
@@ -156,7 +157,7 @@ impl PoolGauges {
     pub fn of<DB: Database>(pool: &Pool<DB>) -> Arc<Self> {
         let tenant = tenant_of(pool);
         let known = PoolState::for_pool(pool).shared(Mutex::<Weak<Self>>::default);
-        let mut known = lock(&known);
+        let mut known = known.lock();
         if let Some(gauges) = known.upgrade() {
             return gauges;
         }
@@ -173,7 +174,7 @@ impl PoolGauges {
     }
 
     pub(crate) fn set(&self, series: &Series, combine: Combine, value: impl IntoF64) {
-        let mut shares = lock(&self.shares);
+        let mut shares = self.shares.lock();
         let entry = shares.entry(SeriesId::new(series.0.clone()));
         let share = entry.or_insert_with(|| Share::new(series.0.clone()));
         // Ask for the handle again, because the recorder may have removed an idle series.
@@ -182,6 +183,6 @@ impl PoolGauges {
     }
 
     pub(crate) fn has(&self, series: &Series) -> bool {
-        lock(&self.shares).contains_key(&SeriesId::new(series.0.clone()))
+        self.shares.lock().contains_key(&SeriesId::new(series.0.clone()))
     }
 }

@@ -1,8 +1,9 @@
 //! The circuit breaker: a [`Circuit`] for each consumer, and the outages that it reports.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use crate::verdict::circuit::{Charge, Circuit, Limits, Ruling, Symptom};
 use crate::verdict::group;
@@ -49,7 +50,7 @@ impl Breaker {
         limits: Limits,
         now: Instant,
     ) -> (Ruling, Charge) {
-        let mut consumers = self.lock();
+        let mut consumers = self.0.lock();
         let consumer = failing(&mut consumers, name, now);
         let (ruling, mut charge) = consumer.circuit.failed(message, symptom, limits, now);
         if ruling != Ruling::Counts && consumer.circuit.is_open(limits) {
@@ -60,18 +61,18 @@ impl Breaker {
 
     /// Records a failure that is known to be an outage. Returns how long the outage has lasted.
     pub(crate) fn met_outage(&self, name: &str, error: &str, now: Instant) -> Duration {
-        failing(&mut self.lock(), name, now).open(name, error, now)
+        failing(&mut self.0.lock(), name, now).open(name, error, now)
     }
 
     /// Records that a delivery of this message only waited for an effect, so that it is not counted as an attempt.
     pub(crate) fn excuse(&self, name: &str, message: u64, now: Instant) {
-        failing(&mut self.lock(), name, now).circuit.excuse(message);
+        failing(&mut self.0.lock(), name, now).circuit.excuse(message);
     }
 
     /// Records that the message with this hash was processed, or that the external service which the handler calls
     /// declined it. Either shows that this service is up.
     pub(crate) fn succeeded(&self, name: &str, message: u64, now: Instant) {
-        if let Some(consumer) = self.lock().get_mut(name) {
+        if let Some(consumer) = self.0.lock().get_mut(name) {
             consumer.circuit.succeeded(message, now);
             consumer.close();
         }
@@ -79,23 +80,20 @@ impl Breaker {
 
     /// Stops reporting the consumer's outage. The circuit keeps its doubts, so the next failure may report a new one.
     pub(crate) fn end_outage(&self, name: &str) {
-        if let Some(consumer) = self.lock().get_mut(name) {
+        if let Some(consumer) = self.0.lock().get_mut(name) {
             consumer.close();
         }
     }
 
     pub(crate) fn outages(&self) -> Vec<Outage> {
         let mut outages: Vec<_> = self
+            .0
             .lock()
             .values()
             .filter_map(|consumer| Some(consumer.reported.as_ref()?.outage.clone()))
             .collect();
         outages.sort_by_key(|outage| outage.since);
         outages
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, Consumer>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

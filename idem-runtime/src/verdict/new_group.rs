@@ -1,10 +1,10 @@
 //! Calls the user's hook for the first dead letter of a group.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use crate::backend::pool::lock;
+use parking_lot::Mutex;
+
 use crate::verdict::unrouted::Unrouted;
 
 /// For how many types without a route the hook is called, for each source and `PERIOD`. A type may contain a name, as in
@@ -51,7 +51,7 @@ impl NewGroupHook {
         let Some(Unrouted { source, .. }) = Unrouted::read(letter.error) else {
             return true;
         };
-        let mut unrouted = lock(&self.unrouted);
+        let mut unrouted = self.unrouted.lock();
         let groups = unrouted.entry(source.to_owned()).or_default();
         groups.retain(|_, called| now.duration_since(*called) < PERIOD);
         let is_admitted = groups.len() < MOST_TYPES || groups.contains_key(letter.group);

@@ -4,8 +4,10 @@ use std::borrow::Cow;
 use std::error::Error as StdError;
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, LazyLock, Weak};
 use std::time::{Duration, Instant, SystemTime};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::error::Error;
 use crate::error::committed::CommittedClaim;
@@ -526,15 +528,15 @@ impl Received {
     }
 
     pub(crate) fn trail(&self) -> MutexGuard<'_, Trail> {
-        self.0.records.trail.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.records.trail.lock()
     }
 
     pub(crate) fn unfinished(&self) -> MutexGuard<'_, UnfinishedCalls> {
-        self.0.records.unfinished.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.records.unfinished.lock()
     }
 
     fn notes(&self) -> MutexGuard<'_, Vec<Note>> {
-        self.0.records.notes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.records.notes.lock()
     }
 
     pub(crate) fn with(mut self, change: impl FnOnce(&mut Inner)) -> Self {

@@ -1,8 +1,9 @@
 //! A handler's own `timeout` and `backoff`, and the warning for a call that cannot honour them.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use crate::util::warn::warn_or_print;
 
@@ -71,7 +72,7 @@ impl HandlerSettings {
     fn warn(&self, setting: &'static str, remedy: &str) {
         static WARNED: Mutex<BTreeSet<[&str; 3]>> = Mutex::new(BTreeSet::new());
         let Self { consumer, handler, .. } = *self;
-        let mut warned = WARNED.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut warned = WARNED.lock();
         if !warned.insert([consumer, handler, setting]) {
             return;
         }

@@ -2,9 +2,10 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use parking_lot::Mutex;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -39,7 +40,7 @@ impl SlowBroker {
     async fn answer(&self, request: Request, receipts: &[Arc<usize>]) -> Result<(), Error> {
         sleep(self.latency).await;
         let receipts = receipts.iter().map(|receipt| **receipt).collect();
-        self.log.lock().unwrap().push((request, receipts));
+        self.log.lock().push((request, receipts));
         Ok(())
     }
 }
@@ -49,7 +50,7 @@ impl Source for SlowBroker {
 
     async fn fetch(&mut self, _: usize, intake: &Intake<Self>) -> Result<Vec<Incoming>, Error> {
         sleep(self.latency).await;
-        let mut delivered = self.delivered.lock().unwrap();
+        let mut delivered = self.delivered.lock();
         *delivered += 3;
         let incoming = |receipt| Incoming {
             payload: Vec::new(),
@@ -133,8 +134,8 @@ async fn the_last_request_of_a_shutdown_returns_all_unacknowledged_messages_in_o
             };
             stop_after(held, &broker, 30).await;
             sleep(10 * PERIOD).await;
-            let unsettled = (1..*broker.delivered.lock().unwrap()).collect();
-            let log = broker.log.lock().unwrap();
+            let unsettled = (1..*broker.delivered.lock()).collect();
+            let log = broker.log.lock();
             let context = format!("latency {latency:?}, held {held:?}: {log:?}");
             assert_eq!(log.last(), Some(&(Request::Release, unsettled)), "{context}");
             assert!(log.contains(&(Request::Acknowledge, vec![0])), "{context}");
@@ -150,6 +151,6 @@ async fn a_shutdown_returns_messages_to_the_broker_without_extending_their_ack_d
     };
     // Stop so that the ack deadlines become due for an extension while the acknowledgement is still on its way.
     stop_after(PERIOD / 2, &broker, 3).await;
-    let log = broker.log.lock().unwrap();
+    let log = broker.log.lock();
     assert_eq!(*log, [(Request::Acknowledge, vec![0]), (Request::Release, vec![1, 2])]);
 }

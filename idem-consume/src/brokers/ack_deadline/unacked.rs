@@ -2,12 +2,13 @@
 //! until they are acknowledged or returned.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use idem::Received;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, RwLock, mpsc};
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
@@ -108,7 +109,7 @@ impl<A: Acker> Intake<A> {
     pub(crate) fn track(&self, receipt: A::Receipt) -> Box<dyn Settle> {
         let number = self.unacked.arrivals.fetch_add(1, Relaxed);
         let receipt = Arc::new(receipt);
-        self.unacked.receipts().insert(number, Arc::clone(&receipt));
+        self.unacked.receipts.lock().insert(number, Arc::clone(&receipt));
         let intake = Self {
             unacked: Arc::clone(&self.unacked),
             acknowledged: self.acknowledged.clone(),
@@ -130,7 +131,7 @@ impl<A: Acker> Unacked<A> {
     pub(super) async fn room(&self) -> usize {
         loop {
             self.options.budget.wait_for_room().await;
-            let room = self.prefetch.saturating_sub(self.receipts().len());
+            let room = self.prefetch.saturating_sub(self.receipts.lock().len());
             if room > 0 {
                 return room.min(self.options.budget.fetch_messages(self.prefetch));
             }
@@ -178,7 +179,7 @@ impl<A: Acker> Unacked<A> {
 
         // Stop waiting at a quarter of the prefetch, or once all held messages are in the batch. Until they are
         // acknowledged, they keep new messages from being fetched.
-        let batch_size = self.receipts().len().min(self.prefetch / 4);
+        let batch_size = self.receipts.lock().len().min(self.prefetch / 4);
         let gather =
             async { while numbers.len() < batch_size && more.recv_many(&mut numbers, batch_size).await > 0 {} };
         timeout(LINGER, gather).await.ok();
@@ -186,7 +187,7 @@ impl<A: Acker> Unacked<A> {
         // Also take whatever else is queued by now.
         numbers.extend(std::iter::from_fn(|| more.try_recv().ok()));
 
-        let receipt_of = |number| self.receipts().get(number).cloned();
+        let receipt_of = |number| self.receipts.lock().get(number).cloned();
         let receipts: Vec<_> = numbers.iter().filter_map(receipt_of).collect();
         let result = with_timeout("acknowledge messages", self.acker.acknowledge(&receipts)).await;
         if result.is_ok() {
@@ -209,7 +210,7 @@ impl<A: Acker> Unacked<A> {
 
     /// Stops tracking these acknowledged or returned messages, and wakes the fetch task.
     fn forget(&self, numbers: &[u64]) {
-        let mut receipts = self.receipts();
+        let mut receipts = self.receipts.lock();
         for number in numbers {
             receipts.remove(number);
         }
@@ -217,11 +218,7 @@ impl<A: Acker> Unacked<A> {
     }
 
     fn all(&self) -> Vec<Arc<A::Receipt>> {
-        self.receipts().values().cloned().collect()
-    }
-
-    fn receipts(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<A::Receipt>>> {
-        self.receipts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.receipts.lock().values().cloned().collect()
     }
 }
 

@@ -3,11 +3,12 @@
 
 use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicUsize};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::thread::Thread;
 
 use futures_util::future::BoxFuture;
 use idem_connect::kafka::Context;
+use parking_lot::{Mutex, MutexGuard};
 use rdkafka::error::RDKafkaErrorCode;
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{FutureProducer, FutureRecord};
@@ -63,7 +64,7 @@ pub(super) struct Assignment {
 
 impl Assignment {
     pub(super) fn window(&self) -> MutexGuard<'_, Window> {
-        self.window.lock().unwrap_or_else(PoisonError::into_inner)
+        self.window.lock()
     }
 
     /// Whether this many finished records justify a commit before the regular one. The threshold is half of `ahead`,

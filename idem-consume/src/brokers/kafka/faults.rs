@@ -2,8 +2,10 @@
 //! the consumer reconnect. Instead, a fault makes the consumer unhealthy once it has lasted too long.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use crate::health::status::{Impairment, Status};
 
@@ -66,7 +68,7 @@ impl Faults {
     /// Makes the consumer unhealthy, with `reason`, unless `clear` is called within this time. A retried operation
     /// keeps its first deadline.
     pub(super) fn set_deadline(&self, operation: Operation, within: Duration, reason: &str) {
-        if let Some(state) = &mut *self.state() {
+        if let Some(state) = &mut *self.state.lock() {
             state.faults.entry(operation).or_insert_with(|| Fault {
                 due: Instant::now() + within,
                 repeated: Instant::now(),
@@ -79,7 +81,12 @@ impl Faults {
     /// Records that the operation failed again, and replaces the reason that the health shows. Does nothing unless the
     /// operation has a deadline.
     pub(super) fn explain(&self, operation: Operation, reason: String) {
-        if let Some(fault) = self.state().as_mut().and_then(|state| state.faults.get_mut(&operation)) {
+        if let Some(fault) = self
+            .state
+            .lock()
+            .as_mut()
+            .and_then(|state| state.faults.get_mut(&operation))
+        {
             fault.repeated = Instant::now();
             if fault.reason != reason {
                 fault.shown = fault.shown.as_ref().map(|_| self.status.impair(&reason));
@@ -90,7 +97,7 @@ impl Faults {
 
     /// Records that the operation succeeded.
     pub(super) fn clear(&self, operation: Operation) {
-        if let Some(state) = &mut *self.state() {
+        if let Some(state) = &mut *self.state.lock() {
             state.faults.remove(&operation);
         }
     }
@@ -98,7 +105,7 @@ impl Faults {
     /// Shows the overdue faults in the health, and drops a `Receive` fault that stopped recurring. Several threads call
     /// this, since any one of them may be blocked on a broker.
     pub(super) fn review(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let Some(FaultState { faults, .. }) = &mut *state else {
             return;
         };
@@ -115,7 +122,7 @@ impl Faults {
 
     /// Records whether all brokers are unreachable, which the health shows as being disconnected.
     pub(super) fn set_down(&self, is_down: bool) {
-        if let Some(state) = &mut *self.state()
+        if let Some(state) = &mut *self.state.lock()
             && std::mem::replace(&mut state.is_down, is_down) != is_down
         {
             self.status.set_connected(!is_down);
@@ -124,7 +131,7 @@ impl Faults {
 
     /// Whether the member is in its group, and no rebalance is under way.
     pub(super) fn is_joined(&self) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         state
             .as_ref()
             .is_some_and(|state| !state.faults.contains_key(&Operation::Join))
@@ -132,15 +139,11 @@ impl Faults {
 
     /// Whether no broker answers.
     pub(super) fn is_down(&self) -> bool {
-        self.state().as_ref().is_some_and(|state| state.is_down)
+        self.state.lock().as_ref().is_some_and(|state| state.is_down)
     }
 
     /// Clears all faults when the session ends, and ignores later ones.
     pub(super) fn end(&self) {
-        self.state().take();
-    }
-
-    fn state(&self) -> MutexGuard<'_, Option<FaultState>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().take();
     }
 }

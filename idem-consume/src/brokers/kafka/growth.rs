@@ -5,7 +5,8 @@
 //! of the topic's first partition leaves the group and joins it again, unless it has been given a new partition.
 
 use std::ops::Range;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::Mutex;
 
 /// What one member knows about partitions that were added to its topic.
 #[derive(Default)]
@@ -36,7 +37,7 @@ impl Growth {
     /// Notes the result of a probe: how many partitions the topic has, and which of them this member owns. Returns the
     /// added partitions whose records this member has to count as its backlog.
     pub(super) fn note_probe(&self, partitions: i32, owned: &[i32], is_joined: bool) -> Range<i32> {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         let before = state.partitions.replace(partitions).unwrap_or(partitions);
         if partitions > before {
             // Give the group until the next probe to rebalance by itself.
@@ -63,7 +64,7 @@ impl Growth {
 
     /// Returns `true` once for each time that the member has to leave the group and join it again.
     pub(super) fn take_rejoin(&self) -> bool {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if state.step != Step::Leaving {
             return false;
         }
@@ -73,7 +74,7 @@ impl Growth {
 
     /// Notes an assignment. The one that follows a rejoin comes from a rebalance, so all partitions have an owner.
     pub(super) fn note_assignment(&self) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if state.step == Step::Joining {
             *state = GrowthState {
                 partitions: state.partitions,
@@ -83,14 +84,10 @@ impl Growth {
     }
 
     pub(super) fn set_unread(&self, records: u64) {
-        self.state().unread = records;
+        self.0.lock().unread = records;
     }
 
     pub(super) fn unread(&self) -> u64 {
-        self.state().unread
-    }
-
-    fn state(&self) -> MutexGuard<'_, GrowthState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().unread
     }
 }

@@ -2,7 +2,8 @@
 //! group member, so the two would take turns at getting each other fenced by the broker.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::Mutex;
 
 use super::connection::Settings;
 use crate::error::Error;
@@ -24,7 +25,7 @@ impl InstanceGuard {
     /// Reserves the id, or fails if another consumer has it. Does nothing if the settings have no id, or this guard
     /// already holds it.
     pub(super) fn acquire(&self, settings: &Settings) -> Result<(), Error> {
-        let mut held = lock(&self.0);
+        let mut held = self.0.lock();
         if held.is_some() {
             return Ok(());
         }
@@ -37,7 +38,7 @@ impl InstanceGuard {
             group: settings.group.clone(),
             id: id.to_owned(),
         };
-        if !lock(&IN_USE).insert(instance.clone()) {
+        if !IN_USE.lock().insert(instance.clone()) {
             let Settings { group, topic, .. } = settings;
             return Err(Error::Settings(format!(
                 "two consumers of this process have the `group.instance.id` `{id}` in the group `{group}`, so Kafka \
@@ -51,12 +52,8 @@ impl InstanceGuard {
 
 impl Drop for InstanceGuard {
     fn drop(&mut self) {
-        if let Some(instance) = &*lock(&self.0) {
-            lock(&IN_USE).remove(instance);
+        if let Some(instance) = &*self.0.lock() {
+            IN_USE.lock().remove(instance);
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

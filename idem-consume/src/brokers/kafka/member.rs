@@ -2,14 +2,15 @@
 //! handler, so a slow handler cannot exceed `max.poll.interval.ms`. It waits for a broker only during a rebalance.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use idem::duration::write;
 use idem_connect::kafka::Context;
+use parking_lot::Mutex;
 use rdkafka::client::{DefaultClientContext, OAuthToken};
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::consumer::{BaseConsumer, Consumer as _, ConsumerContext, Rebalance};
@@ -152,7 +153,7 @@ impl Member {
         let round = self.poll(client)?;
 
         // A rebalance callback cannot return an error, so it leaves it here.
-        if let Some(error) = self.failure.lock().unwrap_or_else(PoisonError::into_inner).take() {
+        if let Some(error) = self.failure.lock().take() {
             return Err(error);
         }
 
@@ -454,7 +455,7 @@ impl ConsumerContext for Member {
         match rebalance {
             Rebalance::Assign(assigned) => {
                 if let Err(error) = self.assign(client, assigned) {
-                    *self.failure.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
+                    *self.failure.lock() = Some(error);
                 }
             }
             Rebalance::Revoke(revoked) => {

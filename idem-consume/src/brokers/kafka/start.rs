@@ -8,8 +8,9 @@
 //! then one of two kinds. If it was added later, it is read from its beginning. If an earlier release or another client
 //! just never committed it, it starts at its end. It also does if its offset has expired, which is reported as a loss.
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _, ConsumerContext};
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
 use rdkafka::{Offset, TopicPartitionList};
@@ -63,7 +64,7 @@ impl Start {
     /// Fetches the end offsets, unless they are known or no longer needed. The probe calls this before the member has
     /// joined, because joining can take many seconds.
     pub(super) fn note_ends(&self, client: &BaseConsumer<impl ConsumerContext>) -> KafkaResult<()> {
-        let mut ends = self.ends();
+        let mut ends = self.ends.lock();
         if ends.is_none() && self.initial_partitions.get().is_none() {
             *ends = Some(EndOffsets {
                 by_partition: self.ask_for_ends(client)?,
@@ -86,7 +87,7 @@ impl Start {
             return Err(Error::cannot(ACTION)(why));
         }
         self.initial_partitions.get_or_init(|| offsets.initial_partitions);
-        self.ends().take();
+        self.ends.lock().take();
         Ok(())
     }
 
@@ -109,7 +110,7 @@ impl Start {
         // this one may overwrite the other's commit. In this order, our end offsets were fetched before that commit, so
         // overwriting it skips no record.
         self.note_ends(client)?;
-        let ends = self.ends().clone().unwrap_or_default();
+        let ends = self.ends.lock().clone().unwrap_or_default();
         let partitions = i32::try_from(ends.by_partition.len()).unwrap_or(i32::MAX);
         let offsets = self.read_offsets(client, partitions)?;
         if offsets.missing.is_empty() {
@@ -120,7 +121,7 @@ impl Start {
         if offsets.has_started && !ends.were_sent {
             self.report_expiry(&offsets.missing, status);
         }
-        if let Some(ends) = &mut *self.ends() {
+        if let Some(ends) = &mut *self.ends.lock() {
             ends.were_sent = true;
         }
 
@@ -202,10 +203,6 @@ impl Start {
             list.add_partition(&self.topic, number);
         }
         list
-    }
-
-    fn ends(&self) -> MutexGuard<'_, Option<EndOffsets>> {
-        self.ends.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,9 +1,10 @@
 //! The state that a group member's polling, commit and probe threads share.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use rdkafka::error::KafkaResult;
 use rdkafka::{Offset, TopicPartitionList};
 use tokio_util::sync::CancellationToken;
@@ -45,12 +46,12 @@ impl MemberState {
 
     /// Locks the assigned partitions. Never wait for a broker while holding this lock.
     pub(super) fn partitions(&self) -> MutexGuard<'_, Partitions> {
-        self.partitions.lock().unwrap_or_else(PoisonError::into_inner)
+        self.partitions.lock()
     }
 
     /// Takes the lock that keeps a commit and a revocation from running at the same time. Take it before `partitions`.
     pub(super) fn lock_commits(&self) -> MutexGuard<'_, ()> {
-        self.commit.lock().unwrap_or_else(PoisonError::into_inner)
+        self.commit.lock()
     }
 
     /// Divides the byte budget among these partitions, given the bytes that are now in use.

@@ -1,14 +1,15 @@
 //! Acknowledges, extends and returns deliveries, and copies dead letters.
 
 use std::error::Error as _;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use async_nats::jetstream::consumer::Info;
 use async_nats::jetstream::context::PublishError;
 use async_nats::jetstream::{self, AckKind, ErrorCode};
 use async_nats::{HeaderMap, HeaderName, HeaderValue, Subject};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::takeover::HEARTBEAT;
@@ -77,7 +78,7 @@ impl Acker for Acks {
     /// alive.
     async fn extend(&self, receipts: &[Arc<Receipt>]) -> Result<(), Error> {
         let count = {
-            let mut extended = self.extended.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut extended = self.extended.lock();
             if self.has_heartbeat && extended.elapsed() + HEARTBEAT < self.ack_wait / 3 {
                 1
             } else {
@@ -116,7 +117,7 @@ impl Acker for Acks {
         let info = self.own_consumer().await?;
         let limit = usize::try_from(info.config.max_ack_pending).unwrap_or(0);
         let active = info.delivered.last_active.map(SystemTime::from);
-        let before = std::mem::replace(&mut *self.active.lock().unwrap_or_else(PoisonError::into_inner), active);
+        let before = std::mem::replace(&mut *self.active.lock(), active);
         let is_for_others = limit > 0 && info.num_ack_pending >= limit && active != before;
         let is_ours = !is_for_others && !self.is_standby.load(Relaxed);
         Ok(if is_ours { info.num_pending } else { 0 })

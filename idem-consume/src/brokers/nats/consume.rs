@@ -1,14 +1,15 @@
 //! Receives messages over one NATS connection. If the consumer has an order, the connection ends as soon as another
 //! process gets a delivery.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use async_nats::header::NATS_MESSAGE_ID;
 use async_nats::jetstream::{self, consumer::Info};
 use async_nats::{Message, Subscriber};
 use futures_util::{FutureExt as _, StreamExt as _};
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;

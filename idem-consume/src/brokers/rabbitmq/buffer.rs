@@ -8,13 +8,14 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::io::BufReader;
 use futures_util::{AsyncReadExt as _, TryStreamExt as _, stream};
 use idem_connect::rabbitmq::Reader;
 use lapin::BasicProperties;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
@@ -105,7 +106,8 @@ impl ReceiveBuffer {
     /// Takes the metadata of the delivery that lapin just returned. Returns `None` if the oldest metadata does not have
     /// this delivery tag.
     pub(super) fn take(&self, tag: u64) -> Option<Metadata> {
-        self.metadata_queue()
+        self.metadata_queue
+            .lock()
             .pop_front()
             .filter(|metadata| metadata.route.tag == tag)
     }
@@ -151,17 +153,13 @@ impl ReceiveBuffer {
             load.bytes += bytes;
             false
         });
-        self.metadata_queue().push_back(Metadata {
+        self.metadata_queue.lock().push_back(Metadata {
             route,
             properties,
             bytes,
             limit: self.limit,
             load: self.load.clone(),
         });
-    }
-
-    fn metadata_queue(&self) -> MutexGuard<'_, VecDeque<Metadata>> {
-        self.metadata_queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Subscribes to a queue, and receives the deliveries of one connection.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -12,6 +12,7 @@ use lapin::message::Delivery;
 use lapin::options::BasicConsumeOptions;
 use lapin::types::FieldTable;
 use lapin::{Channel, Consumer};
+use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::acks::RawDelivery;
@@ -49,7 +50,7 @@ pub(super) struct History {
 
 impl History {
     fn set_unbound(&self, impairment: Option<Impairment>) {
-        *self.unbound.lock().unwrap_or_else(PoisonError::into_inner) = impairment;
+        *self.unbound.lock() = impairment;
     }
 }
 

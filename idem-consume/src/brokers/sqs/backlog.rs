@@ -2,8 +2,10 @@
 //! minute, and include messages that other consumers are about to get. So they are used only if this consumer's own
 //! polls agree.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// For how long after an empty poll we report no backlog, whatever the queue's approximate count says. If the consumer
 /// is still polling, the next poll ends within this time.
@@ -26,7 +28,7 @@ pub(super) struct InFlight {
 impl Activity {
     pub(super) fn note_poll(&self, is_empty: bool) {
         let found_nothing = if is_empty { Some(Instant::now()) } else { None };
-        *self.found_nothing.lock().unwrap_or_else(PoisonError::into_inner) = found_nothing;
+        *self.found_nothing.lock() = found_nothing;
     }
 
     pub(super) fn count(&self) -> InFlight {
@@ -47,7 +49,7 @@ impl Activity {
             // visible messages as our backlog only if all in-flight messages are ours, and none is another consumer's.
             own > 0 && in_flight <= own
         } else {
-            let found_nothing = *self.found_nothing.lock().unwrap_or_else(PoisonError::into_inner);
+            let found_nothing = *self.found_nothing.lock();
             found_nothing.is_none_or(|when| when.elapsed() > PROOF)
         };
         if is_ours { visible } else { 0 }

@@ -1,13 +1,14 @@
 //! Finds and declares a queue, and the dead-letter queue that its redrive policy leads to.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use aws_sdk_sqs::Client;
 use aws_sdk_sqs::error::SdkError;
 use aws_sdk_sqs::operation::get_queue_url::GetQueueUrlError;
 use aws_sdk_sqs::types::QueueAttributeName as Attribute;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::error::Error;
@@ -94,7 +95,7 @@ impl Topology {
     /// Like `info`, but also reports a queue that has been created again since the last call.
     pub(super) async fn watch(&self, url: &str, status: &Status) -> Result<QueueInfo, Error> {
         let info = self.info(url).await?;
-        let mut created = self.created.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut created = self.created.lock();
         if let Some(now) = &info.created
             && created.replace(now.clone()).is_some_and(|before| before != *now)
         {

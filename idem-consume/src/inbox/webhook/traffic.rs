@@ -3,13 +3,14 @@
 //! A route needs no service. It lists its counts and findings with its pool, where a service on that pool finds them.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use axum::http::HeaderMap;
 use idem::Backend;
 use idem::delivery::shared_by_pool;
 use idem::replicas::{Requests, WebhookRoute};
+use parking_lot::Mutex;
 use sqlx::Pool;
 
 use crate::health::finding::Finding;
@@ -126,7 +127,7 @@ impl Traffic {
             state: Mutex::default(),
         });
         let registry = shared_by_pool(pool, Registry::default);
-        let mut routes = lock(&registry.0);
+        let mut routes = registry.0.lock();
         routes.retain(|route| route.strong_count() > 0);
         routes.push(Arc::downgrade(&traffic));
         traffic
@@ -135,7 +136,7 @@ impl Traffic {
     /// The routes on this pool that have not been dropped.
     pub(crate) fn all<DB: Backend>(pool: &Pool<DB>) -> Vec<Arc<Self>> {
         let registry = shared_by_pool(pool, Registry::default);
-        let routes = lock(&registry.0);
+        let routes = registry.0.lock();
         routes.iter().filter_map(Weak::upgrade).collect()
     }
 
@@ -157,7 +158,7 @@ impl Traffic {
     pub(super) fn count(&self, outcome: Outcome) -> Option<u64> {
         #[cfg(feature = "metrics")]
         record(self.route(), outcome);
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let tally = state.tallies.entry(outcome).or_insert_with(|| Tally {
             requests: 0,
             last: Instant::now(),
@@ -208,23 +209,23 @@ impl Traffic {
 
     /// Records that the inbox has not taken a message.
     pub(crate) fn note_failure(&self, error: &str) {
-        lock(&self.state).failure = Some((error.to_owned(), Instant::now()));
+        self.state.lock().failure = Some((error.to_owned(), Instant::now()));
     }
 
     /// Records that the inbox takes messages. That ends a failure only after a while, because some faults affect only a
     /// part of the messages.
     pub(crate) fn note_recovery(&self) {
         const PROBATION: Duration = Duration::from_secs(5);
-        lock(&self.state).failure.take_if(|(_, at)| at.elapsed() >= PROBATION);
+        self.state.lock().failure.take_if(|(_, at)| at.elapsed() >= PROBATION);
     }
 
     pub(crate) fn failure(&self) -> Option<String> {
-        lock(&self.state).failure.as_ref().map(|(error, _)| error.clone())
+        self.state.lock().failure.as_ref().map(|(error, _)| error.clone())
     }
 
     /// Records whether a Stripe event is live or a test, and warns once the route has seen both kinds.
     pub(super) fn note_mode(&self, is_live: bool) {
-        let first_mode = *lock(&self.state).first_mode.get_or_insert(is_live);
+        let first_mode = *self.state.lock().first_mode.get_or_insert(is_live);
         if first_mode != is_live {
             let what = format!(
                 "the webhook `{}` has accepted both live events and test events, so a test payment may be booked as a \
@@ -241,7 +242,7 @@ impl Traffic {
 
     /// Logs a warning the first time that it occurs, and keeps it for a service's health check.
     pub(super) fn warn(&self, finding: Finding) {
-        let findings = &mut lock(&self.state).findings;
+        let findings = &mut self.state.lock().findings;
         if !findings.contains(&finding) {
             finding.announce();
             findings.push(finding);
@@ -249,14 +250,14 @@ impl Traffic {
     }
 
     pub(crate) fn findings(&self) -> Vec<Finding> {
-        lock(&self.state).findings.clone()
+        self.state.lock().findings.clone()
     }
 
     pub(crate) fn report(&self) -> WebhookRoute {
         let mut report = WebhookRoute::default();
         self.route().clone_into(&mut report.route);
         report.inbox.clone_from(&self.inbox);
-        for (outcome, tally) in &lock(&self.state).tallies {
+        for (outcome, tally) in &self.state.lock().tallies {
             let mut requests = Requests::default();
             outcome.name().clone_into(&mut requests.outcome);
             requests.count = tally.requests;
@@ -278,8 +279,4 @@ fn record(route: &str, outcome: Outcome) {
     let labels = [("route", route.to_owned()), ("outcome", outcome.name().to_owned())];
     metrics::counter!(REQUESTS, &labels).increment(1);
     metrics::gauge!(LAST, &labels).set(std::time::UNIX_EPOCH.elapsed().unwrap_or_default());
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

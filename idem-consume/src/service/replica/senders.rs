@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::future::pending;
-use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 use idem::Backend;
@@ -49,7 +48,7 @@ impl<DB: Backend> Reporter<DB> {
     /// time of its last report.
     pub(super) fn senders(&self) -> BTreeMap<String, BTreeSet<String>> {
         #[cfg_attr(not(feature = "webhooks"), allow(unused_mut, reason = "there are none"))]
-        let mut senders = self.senders.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut senders = self.senders.lock();
         #[cfg(feature = "webhooks")]
         for route in crate::inbox::webhook::traffic::Traffic::all(&self.pool) {
             let names = senders.entry(route.inbox.clone()).or_default();

@@ -4,13 +4,14 @@
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
 use idem::Received;
 use idem::failures::ID_HEADER;
 use idem::inbox::{FirstCopy, held_up_by};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::ledger::{BILL, CopyRow, MAIL, STATS, Topic};
@@ -55,7 +56,7 @@ impl Inbox {
     /// Puts messages into the inbox for a handler to which this version does not route them, as an earlier version of
     /// the service may have left them.
     pub(super) fn add_strays(world: &World) {
-        let mut state = world.state();
+        let mut state = world.state.lock();
         let ledger = state.ledger();
         for topic in [Topic::Ignored, Topic::Viewed] {
             if let Some(number) = ledger.topics.iter().position(|own| *own == topic) {
@@ -75,26 +76,22 @@ impl Inbox {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, InboxState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Simulates one statement of a delivery. If the database is silent, it fails after 15 seconds, like the real
     /// inbox's statements.
     async fn round_trip(&self) -> Result<(), String> {
         sleep(Duration::from_millis(20)).await;
-        if self.world.state().has(Fault::DatabaseSilent) {
+        if self.world.state.lock().has(Fault::DatabaseSilent) {
             sleep(Duration::from_secs(15)).await;
             return Err("the database did not respond in time".to_owned());
         }
-        if self.world.state().has(Fault::DatabaseDown) {
+        if self.world.state.lock().has(Fault::DatabaseDown) {
             return Err("the database is away".to_owned());
         }
         Ok(())
     }
 
     fn takes_copies_of(&self, handler: &str) -> bool {
-        let left = self.state().left_to_others.get(handler).cloned();
+        let left = self.state.lock().left_to_others.get(handler).cloned();
         let is_left = left.is_some_and(|time| time.contains(&Instant::now()));
         !is_left && !self.outages.refuses(handler) && !self.world.has_paused(handler)
     }
@@ -115,7 +112,7 @@ impl Inbox {
             running_call: None,
             holder: None,
         };
-        let mut state = self.world.state();
+        let mut state = self.world.state.lock();
         match &parcel.purpose {
             Purpose::Wait(copies) => {
                 for copy in copies {
@@ -128,7 +125,7 @@ impl Inbox {
                 state.ledger().add_copy(row(call.declared.consumer, leased));
             }
             Purpose::Running { call, attempt } => {
-                let session = self.state().session.ok_or("the inbox is not being read")?;
+                let session = self.state.lock().session.ok_or("the inbox is not being read")?;
                 state.ledger().add_copy(CopyRow {
                     running_call: Some(call.clone()),
                     holder: Some(session),
@@ -157,15 +154,16 @@ impl Store for Inbox {
         Box::pin(async move {
             let number = number_of(parcel.message);
             self.world
-                .state()
+                .state
+                .lock()
                 .record(format!("park {number} {}", describe(&parcel)));
             match parcel.purpose {
-                Purpose::Wait(_) | Purpose::Running { .. } if self.world.state().has(Fault::InboxFull) => {
+                Purpose::Wait(_) | Purpose::Running { .. } if self.world.state.lock().has(Fault::InboxFull) => {
                     return Err("the inbox is full".to_owned());
                 }
                 // While the database is unresponsive, storing a message for another version hangs forever. That tests
                 // that the consumer's own deadline ends the wait.
-                Purpose::HandOver(_) if self.world.state().has(Fault::DatabaseSilent) => pending().await,
+                Purpose::HandOver(_) if self.world.state.lock().has(Fault::DatabaseSilent) => pending().await,
                 _ => self.round_trip().await?,
             }
 
@@ -175,7 +173,7 @@ impl Store for Inbox {
             }
 
             // The row is stored, but the caller does not learn that.
-            if self.world.state().has(Fault::AnswersLost) {
+            if self.world.state.lock().has(Fault::AnswersLost) {
                 return Err("the connection was lost".to_owned());
             }
             Ok(())
@@ -193,7 +191,7 @@ impl Store for Inbox {
     ) -> BoxFuture<'a, Result<Vec<Option<FirstCopy>>, String>> {
         Box::pin(async move {
             self.round_trip().await?;
-            let mut state = self.world.state();
+            let mut state = self.world.state.lock();
             let mut firsts = vec![None; handlers.len()];
             if self.safeguards.finds_copies && (self.safeguards.finds_siblings || key.len() == 1) {
                 firsts = handlers
@@ -211,7 +209,7 @@ impl Store for Inbox {
         Box::pin(async move {
             self.round_trip().await?;
             let numbers: Vec<usize> = {
-                let mut state = self.world.state();
+                let mut state = self.world.state.lock();
                 let earlier = state.ledger().copies.range(..search.before.unwrap_or(i64::MAX));
                 let in_lane = earlier.filter(|(_, copy)| copy.is_in_lane(search.key, search.lane_of));
                 in_lane.map(|(_, copy)| copy.number).collect()
@@ -229,9 +227,10 @@ impl Store for Inbox {
     fn leave_to_others(&self, handler: &str, after: Duration) {
         let from = Instant::now() + after;
         let time = from..from + Duration::from_secs(5);
-        self.state().left_to_others.insert(handler.to_owned(), time);
+        self.state.lock().left_to_others.insert(handler.to_owned(), time);
         self.world
-            .state()
+            .state
+            .lock()
             .record(format!("leave {handler} to the other version"));
     }
 }
@@ -240,9 +239,9 @@ impl Broker for Inbox {
     fn connect(&self, options: SessionOptions) -> BoxFuture<'_, Result<Box<dyn Session>, Error>> {
         Box::pin(async {
             self.round_trip().await.map_err(Error::cannot("read the inbox"))?;
-            let mut state = self.world.state();
+            let mut state = self.world.state.lock();
             state.connections += 1;
-            self.state().session = Some(state.connections);
+            self.state.lock().session = Some(state.connections);
             Ok(Box::new(Subscription {
                 inbox: self.clone(),
                 number: state.connections,
@@ -273,7 +272,7 @@ impl Subscription {
     fn take(&self) -> Option<Incoming> {
         let mut handlers = vec![BILL, MAIL, STATS];
         handlers.retain(|handler| self.inbox.takes_copies_of(handler));
-        let mut state = self.inbox.world.state();
+        let mut state = self.inbox.world.state.lock();
         let copies = &mut state.ledger().copies;
         let has_copies = |handler: &str| copies.values().any(|copy| copy.handler == handler);
         self.inbox.outages.end_idle(has_copies);
@@ -323,7 +322,7 @@ impl Session for Subscription {
     fn next(&mut self) -> BoxFuture<'_, Result<Incoming, Error>> {
         Box::pin(async {
             loop {
-                if self.inbox.world.state().has_had(Fault::DatabaseDown, self.opened) {
+                if self.inbox.world.state.lock().has_had(Fault::DatabaseDown, self.opened) {
                     return Err(Error::cannot("read the inbox")("the database is away"));
                 }
                 if let Some(incoming) = self.take() {
@@ -345,10 +344,10 @@ impl Session for Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        self.inbox.state().session = None;
+        self.inbox.state.lock().session = None;
         // Drop the calls outside the lock, because they record their end.
         let mut calls = Vec::new();
-        for copy in self.inbox.world.state().ledger().copies.values_mut() {
+        for copy in self.inbox.world.state.lock().ledger().copies.values_mut() {
             copy.holder.take_if(|holder| *holder == self.number);
             calls.push(copy.running_call.take());
         }
@@ -364,7 +363,7 @@ struct Lease {
 
 impl Lease {
     fn take_row(&self) -> Option<CopyRow> {
-        let mut state = self.world.state();
+        let mut state = self.world.state.lock();
         let copies = &mut state.ledger().copies;
         if copies.get(&self.position)?.holder != Some(self.session) {
             return None;
@@ -377,7 +376,7 @@ impl Settle for Lease {
     fn acknowledge(&self) -> BoxFuture<'_, bool> {
         Box::pin(async {
             let Some(copy) = self.take_row() else { return false };
-            let mut state = self.world.state();
+            let mut state = self.world.state.lock();
             state.record(format!("remove copy {}", self.position));
             let is_finished = state.ledger().is_finished(copy.number, copy.handler);
             state.require(is_finished, || format!("a copy of message {} is lost", copy.number));
@@ -394,7 +393,7 @@ impl Settle for Lease {
         if !wait.holds_key {
             copy.key = None;
         }
-        let mut state = self.world.state();
+        let mut state = self.world.state.lock();
         // Check that a message waiting for `mail` never blocks `bill`, because every message for `mail` is for `bill`
         // too. If `mail` is routed with `on_lagging`, it must block no handler at all.
         let is_independent = copy.handler == BILL || state.ledger().lagging.contains(&MAIL);

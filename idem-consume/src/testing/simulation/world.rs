@@ -4,12 +4,13 @@
 use std::fmt::Display;
 use std::future::pending;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use idem::failures::{Culprit, Reason};
 use idem::{Received, Verdict};
+use parking_lot::{Mutex, MutexGuard};
 use sqlx::Postgres;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -177,7 +178,7 @@ impl World {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, WorldState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Waits for the next time that this fault begins.

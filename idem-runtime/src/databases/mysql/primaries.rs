@@ -6,9 +6,9 @@
 //! and any handler may set its own.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use sqlx::mysql::MySqlRow;
 use sqlx::{MySqlConnection, Row as _};
 
@@ -73,5 +73,5 @@ async fn first_row(conn: &mut MySqlConnection, select: &str) -> sqlx::Result<Opt
 }
 
 fn passed() -> MutexGuard<'static, BTreeMap<Vec<u8>, Option<Instant>>> {
-    PASSED.lock().unwrap_or_else(PoisonError::into_inner)
+    PASSED.lock()
 }

@@ -1,10 +1,11 @@
 //! What a worker remembers about its connection's session, from one delivery to the next.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use sqlx::{ConnectOptions as _, PgConnection, PgPool};
 
-use crate::backend::pool::{PoolState, lock};
+use crate::backend::pool::PoolState;
 use crate::databases::postgres::query::{Template, is_disagreement, query};
 use crate::databases::postgres::seal::Settings;
 use crate::databases::postgres::wait::Keepalives;
@@ -50,7 +51,10 @@ impl KeptSession {
     pub(crate) fn new(pool: Option<&PgPool>) -> Self {
         let pool = pool.and_then(|pool| {
             let state = PoolState::for_pool(pool);
-            let may_prepare = *lock(&state.may_prepare).get_or_insert_with(|| has_statement_cache(pool));
+            let may_prepare = *state
+                .may_prepare
+                .lock()
+                .get_or_insert_with(|| has_statement_cache(pool));
             may_prepare.then_some(state)
         });
         Self(Arc::new(Mutex::new(SessionState {
@@ -62,25 +66,25 @@ impl KeptSession {
 
     /// Keeps all of the pool's workers from using PREPARE, after it has ended this connection.
     pub(crate) fn refuse_prepare_in_pool(&self) {
-        if let Some(pool) = &self.state().pool {
-            *lock(&pool.may_prepare) = Some(false);
+        if let Some(pool) = &self.0.lock().pool {
+            *pool.may_prepare.lock() = Some(false);
         }
     }
 
     pub(crate) fn abandon(&self) {
-        self.state().is_abandoned = true;
+        self.0.lock().is_abandoned = true;
     }
 
     pub(crate) fn is_abandoned(&self) -> bool {
-        self.state().is_abandoned
+        self.0.lock().is_abandoned
     }
 
     /// Whether the statement with this name is prepared. Returns `None` if the state was abandoned.
     pub(crate) fn has_prepared(&self, name: &str) -> Option<bool> {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         // Before the first PREPARE, check whether one has ended another connection since this one was taken.
         if state.prepared.is_empty() {
-            let is_refused = |pool: &PoolState| *lock(&pool.may_prepare) == Some(false);
+            let is_refused = |pool: &PoolState| *pool.may_prepare.lock() == Some(false);
             state.is_abandoned |= state.pool.as_deref().is_some_and(is_refused);
         }
         if state.is_abandoned {
@@ -90,22 +94,22 @@ impl KeptSession {
     }
 
     pub(crate) fn add_prepared(&self, name: String) {
-        self.state().prepared.push(name);
+        self.0.lock().prepared.push(name);
     }
 
     pub(crate) fn known(&self) -> Option<Arc<KnownSession>> {
-        let state = self.state();
+        let state = self.0.lock();
         if state.is_abandoned { None } else { state.known.clone() }
     }
 
     pub(crate) fn remember(&self, known: KnownSession) {
-        self.state().known = Some(Arc::new(known));
+        self.0.lock().known = Some(Arc::new(known));
     }
 
     /// Restores the TCP keepalives and removes the prepared statements, before the connection returns to its pool.
     /// Returns `false` if the server's prepared statements are not the recorded ones.
     pub(crate) async fn restore(&self, conn: &mut PgConnection) -> sqlx::Result<bool> {
-        let state = std::mem::take(&mut *self.state());
+        let state = std::mem::take(&mut *self.0.lock());
         let mut statements = Vec::new();
         if !state.is_abandoned {
             let deallocate = |name: &String| format!("DEALLOCATE {name}");
@@ -122,10 +126,6 @@ impl KeptSession {
             Some(error) if is_disagreement(&error) => Ok(false),
             Some(error) => Err(error),
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, SessionState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

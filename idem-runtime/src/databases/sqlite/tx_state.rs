@@ -7,11 +7,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use sqlx::{AssertSqlSafe, SqliteConnection};
 
-use crate::backend::pool::lock;
 use crate::backend::transactions::next_nonce;
 use crate::databases::sqlite::query::{now, tell};
 use crate::databases::sqlite::worker_thread::WorkerThread;
@@ -163,7 +163,7 @@ impl WriteGuard {
 
     fn for_claim(claim: i64) -> Option<Arc<Self>> {
         let has_seen = |write_guard: &Arc<Self>| write_guard.last_claim.load(Ordering::Acquire) == claim;
-        lock(&GUARDS).values().filter_map(Weak::upgrade).find(has_seen)
+        GUARDS.lock().values().filter_map(Weak::upgrade).find(has_seen)
     }
 
     /// Returns the connection's write guard, which refuses commits during a delivery, and installs the commit hook and
@@ -172,7 +172,7 @@ impl WriteGuard {
     pub(super) async fn for_connection(conn: &mut SqliteConnection) -> sqlx::Result<Arc<Self>> {
         let mut handle = conn.lock_handle().await?;
         let address = handle.as_raw_handle().as_ptr() as usize;
-        let mut guards = lock(&GUARDS);
+        let mut guards = GUARDS.lock();
         if let Some(write_guard) = guards.get(&address).and_then(Weak::upgrade) {
             return Ok(write_guard);
         }

@@ -1,7 +1,9 @@
 //! Lets a delivery run alone in its process, so that a crash can be blamed on it.
 
-use std::sync::{Arc, LazyLock, Mutex, PoisonError, Weak};
+use std::sync::{Arc, LazyLock, Weak};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use crate::error::Error;
 use crate::error::cause::Cause;
@@ -45,7 +47,7 @@ pub(crate) enum Solitude {
 /// Returns the `consumer` of the delivery that keeps all others from starting until it ends, and since when it has.
 #[must_use]
 pub fn running_alone() -> Option<(String, Instant)> {
-    let alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner).upgrade()?;
+    let alone = ALONE.lock().upgrade()?;
     Some((*alone).clone())
 }
 
@@ -71,7 +73,7 @@ pub(crate) async fn alone(consumer: &str, crashes: u32, solitude: Solitude) -> R
     let entry = wait_for(&ENTRY, PERMITS).await?;
     let name = Arc::new((consumer.to_owned(), Instant::now()));
     if !matches!(solitude, Solitude::Brief) {
-        *ALONE.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(&name);
+        *ALONE.lock() = Arc::downgrade(&name);
     }
     match solitude {
         Solitude::Complete => drop(wait_for(&RUNNING, PERMITS).await?),
@@ -86,7 +88,7 @@ pub(crate) async fn alone(consumer: &str, crashes: u32, solitude: Solitude) -> R
         drop(spawn(async move {
             sleep(MOMENT).await;
             if let Some(exclusion) = exclusion.upgrade() {
-                exclusion.lock().unwrap_or_else(PoisonError::into_inner).take();
+                exclusion.lock().take();
             }
         }));
     }

@@ -1,11 +1,12 @@
 //! Lets the concurrent redeliveries of one consumer record in shared statements that they have started or ended,
 //! although each runs its handler in a transaction of its own.
 
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
+
 use crate::backend::Backend;
-use crate::backend::pool::lock;
 use crate::error::Error;
 use crate::features::attempts::starts::{self, Start};
 use crate::protocol::connection::ConnectionGuard;
@@ -53,10 +54,10 @@ impl<DB: Backend> JournalEntry<DB> {
             return Self(None);
         };
         let shared = pool.shared(JournalSlot::<DB>::default);
-        let mut shared = lock(&shared);
+        let mut shared = shared.lock();
         let journal = shared.upgrade().unwrap_or_else(Journal::new);
         *shared = Arc::downgrade(&journal);
-        lock(&journal.state).entries += 1;
+        journal.state.lock().entries += 1;
         Self(Some(journal))
     }
 
@@ -68,19 +69,19 @@ impl<DB: Backend> JournalEntry<DB> {
         start: &Arc<Start<DB>>,
     ) -> Result<(), Error> {
         // The journal is what concurrent redeliveries share, and `entries` is how many are using it.
-        let Some(journal) = self.0.as_ref().filter(|journal| lock(&journal.state).entries > 1) else {
+        let Some(journal) = self.0.as_ref().filter(|journal| journal.state.lock().entries > 1) else {
             return Ok(());
         };
 
         // Queue this start, and wait for the turn to write. Go on without it after `PATIENCE`, because the delivery
         // that has the turn may hang.
         let own = Arc::downgrade(start);
-        lock(&journal.state).waiting.push(own.clone());
+        journal.state.lock().waiting.push(own.clone());
         let _turn = timeout(PATIENCE, journal.turn.acquire(1)).await;
 
         // Write all queued starts, unless another delivery has taken ours along meanwhile.
         let waiting = {
-            let waiting = &mut lock(&journal.state).waiting;
+            let waiting = &mut journal.state.lock().waiting;
             if !waiting.iter().any(|other| other.ptr_eq(&own)) {
                 return Ok(());
             }
@@ -95,7 +96,7 @@ impl<DB: Backend> JournalEntry<DB> {
             return starts::finish(guard, &[start]).await;
         };
         let due = {
-            let mut state = lock(&journal.state);
+            let mut state = journal.state.lock();
             state.entries -= 1;
             state.finished.push(start);
             if state.entries > 0 && state.finished.len() < MOST_FINISHED {
@@ -110,7 +111,7 @@ impl<DB: Backend> JournalEntry<DB> {
 impl<DB: Backend> Drop for JournalEntry<DB> {
     fn drop(&mut self) {
         if let Some(journal) = &self.0 {
-            lock(&journal.state).entries -= 1;
+            journal.state.lock().entries -= 1;
         }
     }
 }
@@ -118,7 +119,7 @@ impl<DB: Backend> Drop for JournalEntry<DB> {
 /// Deletes the rows that are still queued. Some remain if the last redelivery had no row of its own to delete.
 impl<DB: Backend> Drop for Journal<DB> {
     fn drop(&mut self) {
-        let due = std::mem::take(&mut lock(&self.state).finished);
+        let due = std::mem::take(&mut self.state.lock().finished);
         if let Some(pool) = due.first().map(|start| start.pool.clone()) {
             drop(spawn(async move {
                 if let Ok(mut guard) = ConnectionGuard::acquire(&pool).await {

@@ -1,9 +1,9 @@
 //! Records the end of a cancelled delivery later, because a recorded start without an end counts as a crash.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use sqlx::Pool;
 
 use crate::backend::Backend;
@@ -74,5 +74,5 @@ async fn record_later<DB: Backend>(run_id: i64, pool: Pool<DB>, clear: String) {
 
 fn unrecorded() -> MutexGuard<'static, BTreeSet<i64>> {
     static RUNS: Mutex<BTreeSet<i64>> = Mutex::new(BTreeSet::new());
-    RUNS.lock().unwrap_or_else(PoisonError::into_inner)
+    RUNS.lock()
 }

@@ -5,12 +5,12 @@
 //! have crashed a process, so `attempt.rs` handles it separately.
 
 use std::collections::{BTreeMap, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use sqlx::Pool;
 
 use crate::backend::Backend;
-use crate::backend::pool::lock;
 use crate::backend::transactions::random_number;
 use crate::error::Error;
 use crate::features::attempts::queries::Counts;
@@ -44,7 +44,7 @@ impl<DB: Backend> Start<DB> {
     }
 
     pub(crate) fn is_recorded(&self) -> bool {
-        self.run().is_some()
+        self.run.lock().is_some()
     }
 
     /// Creates the guard that makes sure that this delivery's end is recorded. Call it when the start is written to the
@@ -54,11 +54,7 @@ impl<DB: Backend> Start<DB> {
     }
 
     pub(super) fn take_run(&self) -> Option<Run<DB>> {
-        self.run().take()
-    }
-
-    fn run(&self) -> MutexGuard<'_, Option<Run<DB>>> {
-        lock(&self.run)
+        self.run.lock().take()
     }
 }
 
@@ -72,7 +68,7 @@ pub(crate) async fn record<DB: Backend>(
         let result = autonomous::run(guard, &Counts::start_all(DB::SYNTAX, &rows)).await?;
         let runs: HashSet<_> = read_all(&result, |row| row.optional_number(0))?.into_iter().collect();
         for start in starts.iter().filter(|start| runs.contains(&Some(start.run_id))) {
-            start.run().get_or_insert_with(|| start.new_run());
+            start.run.lock().get_or_insert_with(|| start.new_run());
         }
     }
     Ok(())

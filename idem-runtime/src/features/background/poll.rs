@@ -6,14 +6,15 @@
 //! always are.
 
 use std::fmt::Write as _;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use futures_util::future::select_all;
+use parking_lot::Mutex;
 use sqlx::Pool;
 
 use crate::backend::Backend;
-use crate::backend::pool::{lock, shared_by_pool};
+use crate::backend::pool::shared_by_pool;
 use crate::error::Error;
 use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
@@ -90,7 +91,7 @@ pub(crate) async fn ask<DB: Backend>(pool: &Pool<DB>, question: &Question) -> Op
         };
         let answer = timeout(question.every + GRACE, mailbox.receive()).await;
         if answer.is_err() {
-            lock(&poller).failed_at = Some(Instant::now());
+            poller.lock().failed_at = Some(Instant::now());
         }
         answer.ok().flatten()
     };
@@ -119,7 +120,7 @@ fn enqueue<DB: Backend>(
     poller: &Arc<Mutex<Poller>>,
     question: &Question,
 ) -> Option<Arc<Mailbox<Moment>>> {
-    let mut state = lock(poller);
+    let mut state = poller.lock();
     if state.failed_at.is_some_and(|at| at.elapsed() < FALLBACK) {
         return None;
     }
@@ -147,7 +148,7 @@ async fn run<DB: Backend>(pool: Pool<DB>, poller: Arc<Mutex<Poller>>, _token: Ar
         let results = evaluate(&pool, &due).await;
         took = sent_at.elapsed();
         if results.is_none() {
-            lock(&poller).failed_at = Some(Instant::now());
+            poller.lock().failed_at = Some(Instant::now());
         }
 
         let mut results = results.into_iter().flatten();
@@ -164,7 +165,7 @@ async fn run<DB: Backend>(pool: Pool<DB>, poller: Arc<Mutex<Poller>>, _token: Ar
 
 /// Counts a tick, and takes the questions that are due. Returns `None`, which ends the task, if none is waiting.
 fn tick(poller: &Mutex<Poller>) -> Option<Vec<Waiter>> {
-    let mut state = lock(poller);
+    let mut state = poller.lock();
     state.waiting.retain(|waiter| waiter.mailbox.strong_count() > 0);
     if state.waiting.is_empty() {
         state.task = Weak::new();

@@ -3,11 +3,12 @@
 use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use sqlx::{Database, Pool};
 
 use crate::error::Error;
@@ -85,7 +86,7 @@ impl Supervisor {
     /// Drops the work if the database stays silent for too long, which closes the connection that it waits for. The
     /// limit then grows, so a statement that is merely slow succeeds later. `pause` is the work's longest sleep.
     pub(crate) async fn bounded<T>(&self, pause: Duration, work: impl Future<Output = T>) -> Result<T, Silence> {
-        let limit = self.timeout.max(self.state().needed);
+        let limit = self.timeout.max(self.state.lock().needed);
         let mut wait = None;
         let mut since = Instant::now();
         let ended = unless_silent(limit.saturating_add(pause), Box::pin(work), || {
@@ -97,7 +98,7 @@ impl Supervisor {
         if ended.is_some() {
             self.answered(since);
         } else {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.needed = (limit * GROWTH).min(LONGEST);
             state.failing_since.get_or_insert(since);
         }
@@ -105,14 +106,14 @@ impl Supervisor {
     }
 
     fn answered(&self, sent_at: Instant) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.longest = state.longest.max(sent_at.elapsed());
     }
 
     /// Starts a wait that lasts until the guard is dropped. The monitor reports a stall once it exceeds the timeout
     /// plus `pause`.
     pub(crate) fn wait(&self, reason: String, pause: Duration) -> Wait<'_> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.waits += 1;
         let number = state.waits;
         drop(state);
@@ -126,7 +127,7 @@ impl Supervisor {
 
     /// Notes a run that left work undone. The monitor reports a stall once runs have kept doing so for the timeout.
     pub(crate) fn failed(&self, reason: String) {
-        let since = *self.state().failing_since.get_or_insert_with(Instant::now);
+        let since = *self.state.lock().failing_since.get_or_insert_with(Instant::now);
         let is_overdue = since.elapsed() >= self.timeout;
         let tolerance = if is_overdue { Duration::ZERO } else { self.timeout };
         self.monitor.obstruct(FAILING, reason, tolerance);
@@ -140,19 +141,15 @@ impl Supervisor {
 
     /// Notes a run that left the work to another process. This counts as healthy.
     pub(crate) fn stood_by(&self) {
-        self.state().failing_since = None;
+        self.state.lock().failing_since = None;
         self.moved();
     }
 
     /// Notes a run that did all its work. Later runs allow at least twice this run's longest wait for an answer.
     pub(crate) fn completed(&self) {
         self.stood_by();
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.needed = (std::mem::take(&mut state.longest) * 2).min(LONGEST);
-    }
-
-    fn state(&self) -> MutexGuard<'_, SupervisorState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -201,7 +198,7 @@ async fn unless_silent<T>(limit: Duration, work: impl Future<Output = T>, mut wa
     let mut work = pin!(work);
     let mut timer = pin!(sleep(limit));
     poll_fn(|context| {
-        signal.task().clone_from(context.waker());
+        signal.task.lock().clone_from(context.waker());
         if signal.is_woken.swap(false, Ordering::SeqCst) {
             if let Poll::Ready(ended) = work.as_mut().poll(&mut Context::from_waker(&waker)) {
                 return Poll::Ready(Some(ended));
@@ -222,16 +219,10 @@ struct Signal {
     task: Mutex<Waker>,
 }
 
-impl Signal {
-    fn task(&self) -> MutexGuard<'_, Waker> {
-        self.task.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl Wake for Signal {
     fn wake(self: Arc<Self>) {
         self.is_woken.store(true, Ordering::SeqCst);
-        let task = self.task().clone();
+        let task = self.task.lock().clone();
         task.wake();
     }
 }

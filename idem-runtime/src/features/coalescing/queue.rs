@@ -13,9 +13,11 @@
 
 use std::collections::VecDeque;
 use std::collections::hash_map::{Entry, HashMap};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use crate::backend::Backend;
 use crate::backend::group::{Hazard, Kind, RECHECK_AFTER, Survey};
@@ -105,10 +107,6 @@ impl<DB: Backend, M> Queue<DB, M> {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, QueueState<DB, M>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Makes the next shared transaction read the catalog again if the pool has new connection options, which may lead
     /// to another server. The queue keeps everything else that it learned, since that only makes it more careful.
     pub(super) fn meet_server(&self, generation: u64) {
@@ -122,7 +120,7 @@ impl<DB: Backend, M> Queue<DB, M> {
     /// A *lane* is the queue of one key, whose deliveries normally run one after the other. Each transaction needs a
     /// *permit*, and `has_room` says whether one is free.
     pub(super) fn enter(self: &Arc<Self>, seat: &Arc<Seat<DB, M>>) -> Option<Call<DB, M>> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
 
         // If deliveries are slow and share no transactions (`spills`), one that needs no order may take a permit that
         // nobody else wants, instead of waiting behind its key.
@@ -166,31 +164,31 @@ impl<DB: Backend, M> Queue<DB, M> {
 
     /// Whether the delivery is still queued, and either its key or the whole queue has made no progress for `patience`.
     pub(super) fn is_stalled(&self, seat: &Seat<DB, M>, patience: Duration) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         let held = seat.lane.and_then(|lane| state.lanes.get(&lane)?.held);
         seat.is_queued.load(Relaxed) && held.map_or(state.moved, |held| held.min(state.moved)).elapsed() >= patience
     }
 
     pub(super) fn idle_for(&self) -> Duration {
-        self.state().moved.elapsed()
+        self.state.lock().moved.elapsed()
     }
 
     /// Stops sharing transactions for a while because of this hazard, and logs a warning if its kind is new.
     pub(super) fn refuse(&self, hazard: &Hazard) {
         let until = Some(Instant::now() + RECHECK_AFTER);
-        let earlier = self.state().refusal.replace((hazard.clone(), until));
+        let earlier = self.state.lock().refusal.replace((hazard.clone(), until));
         if earlier.is_none_or(|(earlier, _)| earlier.kind != hazard.kind) {
             Trace::groups_ruled_out(self.consumer, hazard);
         }
     }
 
     pub(super) fn hazard(&self) -> Option<Hazard> {
-        self.state().hazard().cloned()
+        self.state.lock().hazard().cloned()
     }
 
     /// Records that a delivery got a connection of its own, which counts as progress.
     pub(super) fn connected(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.moved = Instant::now();
         if let Some(reason) = state.hazard().map(|hazard| hazard.kind.name) {
             drop(state);
@@ -309,7 +307,7 @@ impl<DB: Backend, M> Permit<DB, M> {
     /// Takes the waiting deliveries that will share a transaction with `leader`, and returns them all in the order in
     /// which they run, `leader` first. If there are several, the caller has to call [`Permit::ended`] afterwards.
     pub(super) fn gather(&mut self, leader: &Arc<Seat<DB, M>>) -> Vec<Arc<Seat<DB, M>>> {
-        let mut state = self.queue.state();
+        let mut state = self.queue.state.lock();
         let max_size = state.size();
 
         // Deliveries of further keys are only added up to `fair_share`, which leaves work for the other connections. On
@@ -346,7 +344,7 @@ impl<DB: Backend, M> Permit<DB, M> {
     /// Records how a shared transaction has ended. Queues the deliveries in `alone` again, in their order and before
     /// all others, to run each in a transaction of its own.
     pub(super) fn ended(&self, measured: &Measurements, alone: Vec<Arc<Seat<DB, M>>>) {
-        let state = &mut *self.queue.state();
+        let state = &mut *self.queue.state.lock();
         state.grouped -= measured.size;
         state.moved = Instant::now();
 
@@ -380,7 +378,7 @@ impl<DB: Backend, M> Drop for Permit<DB, M> {
     /// Frees this transaction's permit and the keys (lanes) that it reserved, and starts the deliveries that can run
     /// now.
     fn drop(&mut self) {
-        let mut state = self.queue.state();
+        let mut state = self.queue.state.lock();
         let mut next = Vec::new();
         self.lanes.drain(..).rev().for_each(|lane| state.advance(lane));
         state.running -= 1;

@@ -2,15 +2,16 @@
 
 use std::any::Any;
 use std::collections::HashMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::RwLock;
 use sqlx::Pool;
 
 use crate::backend::Backend;
 use crate::backend::group::Hazard;
 use crate::backend::options::{GroupOptions, Isolation};
-use crate::backend::pool::{PoolState, lock};
+use crate::backend::pool::PoolState;
 use crate::features::coalescing::queue::Queue;
 use crate::message::tenant::Tenant;
 use crate::protocol::source::Sharing;
@@ -34,7 +35,7 @@ fn queues(pool: &PoolState) -> Arc<RwLock<Queues>> {
 }
 
 pub(super) fn turn_limit(pool: &PoolState) -> Duration {
-    lock(&pool.settings.turn_limit).unwrap_or(DEFAULT_TURN_LIMIT)
+    pool.settings.turn_limit.lock().unwrap_or(DEFAULT_TURN_LIMIT)
 }
 
 /// Identifies a queue. It has everything on which deliveries must agree to share a transaction.
@@ -72,9 +73,9 @@ impl<DB: Backend> AnyQueue for Queue<DB> {
 /// client's transaction. The doctor warns otherwise.
 pub fn set_turn_limit<DB: Backend>(pool: &Pool<DB>, limit: Duration) {
     let state = PoolState::to_set(pool);
-    *lock(&state.settings.turn_limit) = Some(limit.clamp(Duration::from_millis(1), Duration::from_mins(1)));
+    *state.settings.turn_limit.lock() = Some(limit.clamp(Duration::from_millis(1), Duration::from_mins(1)));
     let queues = queues(&state);
-    queues.write().unwrap_or_else(PoisonError::into_inner).by_name.clear();
+    queues.write().by_name.clear();
 }
 
 /// Finds or creates the queue for these settings. If `nests` is true, each delivery in a shared transaction needs a
@@ -103,13 +104,13 @@ pub(crate) fn find_or_create<DB: Backend>(
     };
 
     let queues = queues(pool);
-    if let Some(queue) = queues.read().unwrap_or_else(PoisonError::into_inner).by_name.get(&name) {
+    if let Some(queue) = queues.read().by_name.get(&name) {
         return typed(queue);
     }
 
     // The queue has to be created. First remove unused queues if the map has grown enough. Waiting until it has doubled
     // keeps that cheap, and the 16 spares a small map.
-    let mut queues = queues.write().unwrap_or_else(PoisonError::into_inner);
+    let mut queues = queues.write();
     if queues.by_name.len() >= queues.sweep_at {
         queues
             .by_name
@@ -138,7 +139,7 @@ pub(crate) fn find_or_create<DB: Backend>(
 pub(crate) fn status<DB: Backend>(pool: &Pool<DB>) -> (Duration, Vec<(&'static str, Hazard)>) {
     let state = PoolState::for_pool(pool);
     let queues = queues(&state);
-    let queues = queues.read().unwrap_or_else(PoisonError::into_inner);
+    let queues = queues.read();
     let by_name = queues.by_name.iter();
     let refusals = by_name.filter_map(|(name, queue)| Some((name.consumer, queue.refusal()?)));
     (turn_limit(&state), refusals.collect())

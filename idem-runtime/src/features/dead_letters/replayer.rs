@@ -8,10 +8,10 @@ mod untried;
 use std::collections::{BTreeMap, HashSet};
 use std::fmt;
 use std::ops::Deref;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use sqlx::Pool;
 
 use crate::backend::Backend;

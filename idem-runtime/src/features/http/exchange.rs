@@ -1,12 +1,12 @@
 //! Wraps the delivery of one HTTP request, and checks and stores its result before the client gets an answer.
 
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use sqlx::Pool;
 
 use crate::backend::Backend;
-use crate::backend::pool::lock;
 use crate::backend::query::QueryResult;
 use crate::error::Error;
 use crate::features::http::gate::{Gate, GatedPool};
@@ -88,7 +88,7 @@ impl<DB: Backend> Exchange<DB> {
     /// If the database fails. The handler's answer must not be sent then, but the request can be repeated.
     pub async fn conclude(&self, ending: Ending) -> Result<Conclusion, Error> {
         // Keep other requests for the same action waiting until this function has stored the outcome.
-        let _turn = lock(&self.turn).take();
+        let _turn = self.turn.lock().take();
         // Take the notes that the delivery made. Without keys, it stored nothing that has to be checked.
         let trail = self.received.trail().http.take().unwrap_or_default();
         let Some(keys) = self.keys.get() else {

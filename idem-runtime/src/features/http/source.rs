@@ -8,7 +8,6 @@ use std::{fmt, io};
 use sqlx::Pool;
 
 use crate::backend::Backend;
-use crate::backend::pool::lock;
 use crate::error::Error;
 use crate::error::find::carried;
 use crate::features::http::exchange::Exchange;
@@ -78,7 +77,7 @@ impl<'c, DB: Backend> Source<'c> for HttpSource<DB> {
             if let Some(keys) = exchange.keys.get() {
                 let turn = timeout(wait, exchange.pool.gate.turn(&keys.consumer, keys.action())).await;
                 let timed_out = |_| carried(Error::InFlight, io::Error::from(io::ErrorKind::TimedOut).into());
-                *lock(&exchange.turn) = Some(turn.map_err(timed_out)?);
+                *exchange.turn.lock() = Some(turn.map_err(timed_out)?);
             }
             let mut guard = exchange.connect().await?;
             guard.received = Some(exchange.received.clone());

@@ -9,12 +9,11 @@
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
-use std::sync::Mutex;
 use std::time::{Duration, Instant, SystemTime};
 
 use event_listener::EventListener;
+use parking_lot::Mutex;
 
-use crate::backend::pool::lock;
 use crate::event::wakeup::{Wakeups, may_share_tables};
 use crate::features::inbox::row::Taken;
 use crate::message::tenant::Tenant;
@@ -66,7 +65,7 @@ pub fn listen() -> EventListener {
 
 /// Announces rows that are committed.
 pub(crate) fn wake(tenant: Option<&Tenant>) {
-    lock(&WRITES).last_commits.insert(tenant.cloned(), Instant::now());
+    WRITES.lock().last_commits.insert(tenant.cloned(), Instant::now());
     INBOXES.wake(tenant);
 }
 
@@ -75,7 +74,7 @@ pub(super) fn await_commit(tenant: Option<&Tenant>, queue: &str, id: &str, not_b
     if not_before.is_some_and(|time| time > SystemTime::now() + LONGEST_DELAY) {
         return;
     }
-    let mut writes = lock(&WRITES);
+    let mut writes = WRITES.lock();
     if writes.awaited.len() == MOST_AWAITED {
         writes.awaited.pop_front();
     }
@@ -96,7 +95,7 @@ pub(super) fn note_leased(tenant: Option<&Tenant>, queue: &str, rows: &[Taken], 
     let ids: HashSet<u64> = rows.iter().map(|row| hash(&row.id)).collect();
     let mut own = HashSet::new();
     let now = Instant::now();
-    let mut writes = lock(&WRITES);
+    let mut writes = WRITES.lock();
     writes.awaited.retain(|message| {
         let is_leased = message.is_for(tenant, queue) && ids.contains(&message.id);
         if is_leased {
@@ -114,7 +113,7 @@ pub(super) fn note_leased(tenant: Option<&Tenant>, queue: &str, rows: &[Taken], 
 /// Returns when a queue whose last search began at `searched` should be searched for an announced row.
 pub(super) fn next_search(tenant: Option<&Tenant>, queue: &str, searched: Instant) -> Option<Instant> {
     let queue = hash(queue);
-    let writes = lock(&WRITES);
+    let writes = WRITES.lock();
     if writes.has_committed_since(tenant, searched) {
         return Some(searched);
     }

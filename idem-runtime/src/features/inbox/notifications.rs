@@ -6,15 +6,16 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
+use parking_lot::Mutex;
 use sqlx::pool::PoolConnection;
 use sqlx::{AssertSqlSafe, Connection as _, Pool};
 
 use crate::backend::Backend;
 use crate::backend::outbox::NOTIFICATION_SPACING;
-use crate::backend::pool::{PoolState, lock};
+use crate::backend::pool::PoolState;
 use crate::backend::route::Route;
 use crate::features::inbox::queue::Queue;
 use crate::features::inbox::readers::{InboxName, is_read_here};
@@ -89,7 +90,9 @@ impl<DB: Backend> Queue<DB> {
     #[doc(hidden)]
     pub async fn until_notified(&self) {
         let tasks = PoolState::for_pool(&self.pool).shared(Tasks::default);
-        while lock(&tasks.0)
+        while tasks
+            .0
+            .lock()
             .get(self.name())
             .is_some_and(|task| task.strong_count() > 0)
         {
@@ -101,7 +104,7 @@ impl<DB: Backend> Queue<DB> {
 impl Tasks {
     /// Asks the inbox's task for a notification. If it has none, returns the flag for a new one.
     fn request(&self, inbox: &str) -> Option<Arc<AtomicBool>> {
-        let mut tasks = lock(&self.0);
+        let mut tasks = self.0.lock();
         if let Some(is_due) = tasks.get(inbox).and_then(Weak::upgrade) {
             is_due.store(true, SeqCst);
             return None;
@@ -113,7 +116,7 @@ impl Tasks {
 
     /// Takes the task's next request. If there is none, removes the task under the same lock, so that no request is lost.
     fn has_request(&self, inbox: &str, is_due: &AtomicBool) -> bool {
-        let mut tasks = lock(&self.0);
+        let mut tasks = self.0.lock();
         let has_request = is_due.swap(false, SeqCst);
         if !has_request {
             tasks.remove(inbox);

@@ -5,12 +5,11 @@
 //! with pauses that double. They soon end, because another replica may have taken the row.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use event_listener::{Event, EventListener};
-
-use crate::backend::pool::lock;
+use parking_lot::Mutex;
 
 const SHORTEST_PAUSE: Duration = Duration::from_millis(2);
 /// For how long a message is expected.
@@ -59,7 +58,7 @@ impl Reader {
             wakeup: Event::new(),
             state: Mutex::default(),
         });
-        let mut readers = lock(&READERS);
+        let mut readers = READERS.lock();
         readers.retain(|other| other.strong_count() > 0);
         readers.push(Arc::downgrade(&reader));
         reader
@@ -72,7 +71,7 @@ impl Reader {
 
     /// Notes a search that began at `searched`, and the rows that it has leased although this process did not expect them.
     pub(super) fn note_search(&self, searched: Instant, unexpected: Vec<i64>) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.reads_messages = true;
         if unexpected.is_empty() {
             return;
@@ -90,7 +89,7 @@ impl Reader {
 
     /// Notes that a row is settled. Its sender may have been waiting for that to send the next message.
     pub(super) fn note_settled(&self, row: i64) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.unannounced.remove(&row) {
             state.last_unannounced = Some(Instant::now());
         }
@@ -98,7 +97,7 @@ impl Reader {
 
     /// Returns when to search next, if the last search began at `searched`.
     pub(super) fn next_search(&self, searched: Instant) -> Option<Instant> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let since = state.notified.max(state.last_unannounced)?;
         let Some(age) = searched.checked_duration_since(since) else {
             return Some(since);
@@ -119,16 +118,16 @@ pub(crate) fn note_notification(payload: &str) {
         return;
     };
     for reader in readers_of(&name) {
-        lock(&reader.state).notified = Some(Instant::now());
+        reader.state.lock().notified = Some(Instant::now());
         reader.wakeup.notify(usize::MAX);
     }
 }
 
 fn readers_of(name: &InboxName) -> Vec<Arc<Reader>> {
-    let readers = lock(&READERS);
+    let readers = READERS.lock();
     let alive = readers.iter().filter_map(Weak::upgrade);
     alive
-        .filter(|reader| reader.name.matches(name) && lock(&reader.state).reads_messages)
+        .filter(|reader| reader.name.matches(name) && reader.state.lock().reads_messages)
         .collect()
 }
 

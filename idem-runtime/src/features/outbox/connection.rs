@@ -2,8 +2,9 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use crate::features::outbox::queries::read_rows;
 use crate::util::sqlx_internals::timeout;
@@ -57,7 +58,7 @@ impl<'p, DB: Backend> RelayConnection<'p, DB> {
         statements: &str,
         read: fn(&dyn Row) -> sqlx::Result<T>,
     ) -> Result<Vec<T>, Error> {
-        let mut held = self.state().held.take();
+        let mut held = self.state.lock().held.take();
         if self.pool.is_closed() {
             // Give the connection back, because closing a pool waits for the connections that are in use.
             held = None;
@@ -75,7 +76,7 @@ impl<'p, DB: Backend> RelayConnection<'p, DB> {
         // After a timeout, the connection is in the middle of a request, and dropping the guard closes it. Whatever broke
         // this connection has probably broken the pool's idle ones too.
         if guard.is_usable() {
-            self.state().held = Some((guard, until));
+            self.state.lock().held = Some((guard, until));
         } else {
             checkout::close_idle(self.pool);
         }
@@ -90,20 +91,20 @@ impl<'p, DB: Backend> RelayConnection<'p, DB> {
     /// Gets a connection now, so that a failure of the next statement is that statement's own.
     pub(super) async fn hold(&self) -> Result<(), Error> {
         let held = self.connect().await?;
-        self.state().held = Some(held);
+        self.state.lock().held = Some(held);
         Ok(())
     }
 
     /// Returns the connection to the pool between rounds. If getting it took long, the relay keeps it for a while,
     /// since the relay would otherwise spend most of its time in the pool's queue.
     pub(super) fn rest(&self) {
-        let held = self.state().held.take_if(|(_, until)| *until <= Instant::now());
+        let held = self.state.lock().held.take_if(|(_, until)| *until <= Instant::now());
         drop(held);
     }
 
     /// Returns the connection to the pool now.
     pub(super) fn release(&self) {
-        let held = self.state().held.take();
+        let held = self.state.lock().held.take();
         drop(held);
     }
 
@@ -125,7 +126,13 @@ impl<'p, DB: Backend> RelayConnection<'p, DB> {
         purpose: &'static str,
         wait: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
-        let deadline = self.state().deadlines.get(purpose).copied().unwrap_or(self.deadline);
+        let deadline = self
+            .state
+            .lock()
+            .deadlines
+            .get(purpose)
+            .copied()
+            .unwrap_or(self.deadline);
         let started = Instant::now();
         let result = timeout(deadline, Box::pin(wait)).await;
         let next = match result {
@@ -134,15 +141,11 @@ impl<'p, DB: Backend> RelayConnection<'p, DB> {
         };
 
         let next = next.clamp(self.deadline, self.deadline.saturating_mul(GROWTH));
-        self.state().deadlines.insert(purpose, next);
+        self.state.lock().deadlines.insert(purpose, next);
         result.unwrap_or_else(|_| {
             let deadline = duration::write(Duration::new(deadline.as_secs(), deadline.subsec_millis() * 1_000_000));
             let text = format!("a request to {purpose} got no answer within {deadline}");
             Err(Error::at_outbox(io::Error::new(io::ErrorKind::TimedOut, text).into()))
         })
-    }
-
-    fn state(&self) -> MutexGuard<'_, ConnectionState<DB>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

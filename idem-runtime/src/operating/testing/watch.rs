@@ -5,9 +5,11 @@ use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
+
+use parking_lot::Mutex;
 
 use crate::backend::inject::Injector;
 use crate::error::Error;
@@ -99,23 +101,19 @@ impl Watch {
     }
 
     pub(crate) fn seen(&self) -> Observations {
-        self.lock().clone()
+        self.seen.lock().clone()
     }
 
     /// Whether to record which tables the body writes to.
     fn learns(&self) -> bool {
-        let seen = self.lock();
+        let seen = self.seen.lock();
         seen.injection.is_none() && !seen.is_injected
-    }
-
-    pub(crate) fn lock(&self) -> MutexGuard<'_, Observations> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records that the run passed a failpoint. Returns the failure to inject if this is the chosen failpoint, which
     /// happens at most once.
     fn pass(&self, point: Point) -> Option<Injection> {
-        let mut seen = self.lock();
+        let mut seen = self.seen.lock();
         let number = seen.points.len();
         seen.points.push(point);
         let (_, injection) = seen.injection.take_if(|(at, _)| *at == number)?;
@@ -126,7 +124,7 @@ impl Watch {
 
 impl Watcher for Watch {
     fn claimed(&self, request: Request<'_>, is_fresh: bool) {
-        let mut seen = self.lock();
+        let mut seen = self.seen.lock();
         let consumer = request.consumer();
         let keys = stored_keys(request).into_iter();
         seen.claims
@@ -135,7 +133,7 @@ impl Watcher for Watch {
     }
 
     fn ends(&self) {
-        let mut seen = self.lock();
+        let mut seen = self.seen.lock();
         seen.open = seen.open.saturating_sub(1);
     }
 
@@ -151,19 +149,19 @@ impl Watcher for Watch {
         // Record the message's keys here too. If a handler has an effect, a duplicate ends before it inserts a claim,
         // which is where keys are normally recorded.
         self.claimed(request, false);
-        self.lock().side_tables.insert(table);
+        self.seen.lock().side_tables.insert(table);
     }
 
     fn has_harmed(&self) -> bool {
-        self.lock().is_injected
+        self.seen.lock().is_injected
     }
 
     fn leases(&self, owner: i64) {
-        self.lock().owners.insert(owner);
+        self.seen.lock().owners.insert(owner);
     }
 
     fn is_dead(&self, owner: i64) -> bool {
-        let mut seen = self.lock();
+        let mut seen = self.seen.lock();
         let is_dead = !seen.owners.contains(&owner);
         seen.has_met_dead_owner |= is_dead;
         is_dead
@@ -171,7 +169,7 @@ impl Watcher for Watch {
 
     fn survives(&self, stage: Stage) -> bool {
         let injection = self.pass(Point::Effect(stage));
-        let mut seen = self.lock();
+        let mut seen = self.seen.lock();
         // Simulate a crash if one is injected at this point. Also stop the delivery if an earlier simulated crash left
         // the external call's outcome unknown: that is the correct result, and going on would only write a dead letter.
         seen.is_killed |= injection == Some(Injection::Die) || stage == Stage::Uncertain && seen.has_met_dead_owner;
@@ -211,12 +209,12 @@ impl Watch {
             Some(Injection::RefuseWrite(number)) => {
                 let tables = self.seen().tables;
                 if let Err(error) = conn.refuse_write(number, &tables).await {
-                    self.lock().cannot_refuse = Some(error.to_string());
+                    self.seen.lock().cannot_refuse = Some(error.to_string());
                     return Err(Error::database(Step::Begin)(error));
                 }
 
                 // Note how many claims are open, to recognise below when this handler is about to commit.
-                let mut seen = self.lock();
+                let mut seen = self.seen.lock();
                 seen.refusing = Some(seen.open);
             }
         }
@@ -228,7 +226,7 @@ impl Watch {
         if self.learns() {
             let tables = conn.written().await;
             let tables = tables.map_err(Error::database(Step::Commit))?;
-            self.lock().tables.extend(tables);
+            self.seen.lock().tables.extend(tables);
         }
         // Let writes succeed again only when the handler whose write was made to fail is about to commit. A nested
         // handler, which was called with that handler's transaction, reaches this point earlier, and does not count.
@@ -236,7 +234,7 @@ impl Watch {
         if is_over(&self.seen()) {
             let writes = conn.allow_writes().await;
             let writes = writes.map_err(Error::database(Step::Commit))?;
-            let mut seen = self.lock();
+            let mut seen = self.seen.lock();
             seen.refusing = None;
             seen.writes = Some(writes);
         }
@@ -279,7 +277,7 @@ impl Future for WatchedDelivery<'_> {
         let polled = catch_unwind(AssertUnwindSafe(|| self.future.as_mut().poll(context)));
         failpoints::replace(outer);
         let is_spared = self.watch.is_spared.swap(false, Ordering::Relaxed);
-        let is_killed = self.watch.lock().is_killed;
+        let is_killed = self.watch.seen.lock().is_killed;
         match polled {
             Ok(Poll::Ready(output)) => Poll::Ready(RunEnd::Returned(output)),
             Ok(Poll::Pending) if is_killed => Poll::Ready(RunEnd::Cancelled),

@@ -10,10 +10,10 @@
 )]
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
+use parking_lot::Mutex;
 
 use crate::backend::Backend;
 use crate::error::Error;
@@ -88,9 +88,9 @@ impl<DB: Backend> Drain<'_, '_, '_, DB> {
     async fn sequence(&self, lease: &mut Lease<'_, DB>) -> Result<(), Error> {
         // Remember how many replays were done before the pass, to stop after a pass that completes none. If an outage
         // interrupted the last pass, go on with that one, and always let a full pass follow it.
-        let mut done_before_pass = Some(lock(&self.run).replays.done);
-        if let Some(interrupted) = lock(&self.handler.interrupted).take() {
-            *lock(&self.pass) = interrupted;
+        let mut done_before_pass = Some(self.run.lock().replays.done);
+        if let Some(interrupted) = self.handler.interrupted.lock().take() {
+            *self.pass.lock() = interrupted;
             done_before_pass = None;
         }
 
@@ -101,11 +101,11 @@ impl<DB: Backend> Drain<'_, '_, '_, DB> {
                 for turn in self.turns.values() {
                     drop(turn.acquire(1).await);
                 }
-                let done = lock(&self.run).replays.done;
+                let done = self.run.lock().replays.done;
                 if done_before_pass.replace(done) == Some(done) {
                     return Ok(());
                 }
-                *lock(&self.pass) = Pass::default();
+                *self.pass.lock() = Pass::default();
             }
 
             for id in ids {
@@ -114,7 +114,7 @@ impl<DB: Backend> Drain<'_, '_, '_, DB> {
                     return Ok(());
                 }
                 if let Some(End::Outage(_) | End::Interrupted(_)) = self.try_once(id).await? {
-                    *lock(&self.handler.interrupted) = Some(std::mem::take(&mut lock(&self.pass)));
+                    *self.handler.interrupted.lock() = Some(std::mem::take(&mut self.pass.lock()));
                     return Ok(());
                 }
             }
@@ -171,12 +171,12 @@ impl<DB: Backend> Drain<'_, '_, '_, DB> {
 
     /// Returns what a dead letter has in common with those that it must not overtake.
     async fn order_of(&self, id: i64) -> Result<Option<Vec<u8>>, Error> {
-        if let Some(order) = lock(&self.orders).get(&id) {
+        if let Some(order) = self.orders.lock().get(&id) {
             return Ok(order.clone());
         }
         let peeked = self.replayer.peek(id, self.handler).await?;
         let order = peeked.and_then(|(replaying, lane)| lane.or(replaying.letter.message_id.map(String::into_bytes)));
-        lock(&self.orders).insert(id, order.clone());
+        self.orders.lock().insert(id, order.clone());
         Ok(order)
     }
 
@@ -188,7 +188,7 @@ impl<DB: Backend> Drain<'_, '_, '_, DB> {
             Some(turn) => Some(turn.acquire(1).await),
             None => None,
         };
-        if self.is_over() || !lock(&self.pass).tried.insert(id) {
+        if self.is_over() || !self.pass.lock().tried.insert(id) {
             return Ok(None);
         }
 
@@ -197,7 +197,7 @@ impl<DB: Backend> Drain<'_, '_, '_, DB> {
         let lane = peeked.and_then(|(_, lane)| lane);
         let is_behind = lane
             .clone()
-            .is_some_and(|lane| !lock(&self.pass).held_lanes.insert(lane));
+            .is_some_and(|lane| !self.pass.lock().held_lanes.insert(lane));
         let ended = match held {
             Some(held) => Some(held),
             None => self.replayer.replay(id, self.handler, &self.fence, is_behind).await?,
@@ -206,7 +206,7 @@ impl<DB: Backend> Drain<'_, '_, '_, DB> {
             && !is_behind
             && matches!(ended, None | Some((_, End::Done | End::Failed(_) | End::Early(..))))
         {
-            lock(&self.pass).held_lanes.remove(&lane);
+            self.pass.lock().held_lanes.remove(&lane);
         }
 
         let Some((consumer, end)) = ended else { return Ok(None) };
@@ -215,14 +215,14 @@ impl<DB: Backend> Drain<'_, '_, '_, DB> {
     }
 
     fn note(&self, id: i64, consumer: &str, end: &End) {
-        let mut run = lock(&self.run);
+        let mut run = self.run.lock();
         run.note(consumer, id, end);
         match (end, run.stuck.get(&id)) {
             // The dead letter is no longer marked for replay. Forget it, so that it is tried again if an operator marks
             // it again.
             (End::Done | End::Failed(_), _) => {
-                lock(&self.pass).tried.remove(&id);
-                lock(&self.orders).remove(&id);
+                self.pass.lock().tried.remove(&id);
+                self.orders.lock().remove(&id);
                 self.replayer.supervisor.moved();
             }
             (End::Outage(_) | End::Interrupted(_), _) | (_, None) => {}
@@ -234,15 +234,11 @@ impl<DB: Backend> Drain<'_, '_, '_, DB> {
 
     /// Returns the lowest ids of these consumers' marked dead letters that have not had their try in this pass.
     async fn untried(&self, consumers: &[String]) -> Result<Vec<i64>, Error> {
-        let tried = lock(&self.pass).tried.clone();
+        let tried = self.pass.lock().tried.clone();
         first_untried(&tried, |after| self.replayer.marked(consumers, after)).await
     }
 
     fn is_over(&self) -> bool {
         self.shutdown.is_requested() || self.ended.permits() > 0
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

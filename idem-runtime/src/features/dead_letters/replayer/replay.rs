@@ -1,6 +1,5 @@
 //! Replays one dead letter, and records how the replay ended.
 
-use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 use crate::backend::Backend;
@@ -197,7 +196,7 @@ impl<DB: Backend> Replayer<'_, DB> {
             return;
         };
         let until = {
-            let mut used_until = handler.rate_used_until.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut used_until = handler.rate_used_until.lock();
             *used_until = began.max(*used_until) + period;
             *used_until
         };

@@ -6,8 +6,9 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::pin::pin;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use crate::util::sqlx_internals::{sleep, timeout};
 use event_listener::Event as Wakeup;
@@ -75,7 +76,7 @@ impl Calls {
 
         // Wait for the calls in flight to end, but only until the oldest of them is `TURN_TIMEOUT` old. A call that
         // already hangs then causes no further delay.
-        let oldest = self.state().open.values().next().map(Instant::elapsed);
+        let oldest = self.state.lock().open.values().next().map(Instant::elapsed);
         let left = TURN_TIMEOUT.saturating_sub(oldest.unwrap_or_default());
         let called = match timeout(left, self.until(|state| state.open.is_empty())).await {
             Ok(()) => timeout(TURN_TIMEOUT, &mut call).await.ok(),
@@ -97,26 +98,30 @@ impl Calls {
 
     /// Notes that the publisher panicked on an event of this topic, and returns the number of the latest call.
     pub(super) fn panicked(&self, topic: &str) -> u64 {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.confirmed.entry(topic.to_owned()).or_default();
         state.latest
     }
 
     pub(super) fn confirmed(&self, topic: &str, number: u64) {
-        if let Some(latest) = self.state().confirmed.get_mut(topic) {
+        if let Some(latest) = self.state.lock().confirmed.get_mut(topic) {
             *latest = number.max(*latest);
         }
     }
 
     /// Whether the broker confirmed a call for this topic that began after a panic. `panic` comes from `panicked`.
     pub(super) fn has_confirmed_since(&self, topic: &str, panic: u64) -> bool {
-        self.state().confirmed.get(topic).is_some_and(|latest| *latest > panic)
+        self.state
+            .lock()
+            .confirmed
+            .get(topic)
+            .is_some_and(|latest| *latest > panic)
     }
 
     /// Numbers the call, and lists it as open while it runs.
     async fn make<T>(&self, call: impl Future<Output = T>) -> CallReport<T> {
         let (number, began_alone) = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.latest += 1;
             let number = state.latest;
             state.open.insert(number, Instant::now());
@@ -130,24 +135,20 @@ impl Calls {
         CallReport {
             result: call.await,
             number,
-            was_alone: began_alone && self.state().latest == number,
+            was_alone: began_alone && self.state.lock().latest == number,
         }
     }
 
     /// Keeps new calls from beginning, until the result is dropped.
     fn hold(&self) -> impl Sized {
-        self.state().is_held = true;
+        self.state.lock().is_held = true;
         Cleanup(self, |state: &mut CallsState| std::mem::take(&mut state.is_held))
     }
 
     async fn until(&self, holds: fn(&CallsState) -> bool) {
-        while !holds(&self.state()) {
+        while !holds(&self.state.lock()) {
             self.changed.listen().await;
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, CallsState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -157,7 +158,7 @@ struct Cleanup<'c, F: FnMut(&mut CallsState) -> bool>(&'c Calls, F);
 
 impl<F: FnMut(&mut CallsState) -> bool> Drop for Cleanup<'_, F> {
     fn drop(&mut self) {
-        let wakes = self.1(&mut self.0.state());
+        let wakes = self.1(&mut self.0.state.lock());
         if wakes {
             self.0.changed.notify(usize::MAX);
         }

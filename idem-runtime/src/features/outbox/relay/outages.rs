@@ -2,8 +2,9 @@
 //! `lanes.rs` limits the concurrent calls for topics with an outage, and the health check reports the refusals.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 #[derive(Default)]
 pub(super) struct Outages(Mutex<OutagesState>);
@@ -41,14 +42,14 @@ pub(super) struct LingerGuard<'o>(&'o Outages, usize);
 
 impl Drop for LingerGuard<'_> {
     fn drop(&mut self) {
-        self.0.state().lingering -= self.1;
+        self.0.0.lock().lingering -= self.1;
     }
 }
 
 impl Outages {
     /// Notes a call that found the broker unavailable, and returns how long the topic's outage has lasted.
     pub(super) fn failed(&self, topic: &str, error: &str, is_slow: bool) -> Duration {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         let now = Instant::now();
         state.total_since.get_or_insert(now);
         let began = state.topics.get(topic).map_or(now, |outage| outage.began);
@@ -63,23 +64,23 @@ impl Outages {
     }
 
     pub(super) fn refused_again(&self, topic: &str, error: &str) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         let since = state.refusing.get(topic).map_or_else(Instant::now, |(since, _)| *since);
         state.refusing.insert(topic.to_owned(), (since, error.to_owned()));
     }
 
     pub(super) fn confirmed(&self, topic: &str) {
-        self.state().refusing.remove(topic);
+        self.0.lock().refusing.remove(topic);
     }
 
     pub(super) fn has_refusals(&self) -> bool {
-        !self.state().refusing.is_empty()
+        !self.0.lock().refusing.is_empty()
     }
 
     /// Returns the topic that has had only refusals for the longest time, with the start of that time and the latest
     /// error. It first forgets every topic that is not in `topics`.
     pub(super) fn longest_refused(&self, topics: &[String]) -> Option<(String, Instant, String)> {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.refusing.retain(|topic, _| topics.contains(topic));
         let (topic, (since, error)) = state.refusing.iter().min_by_key(|(_, (since, _))| *since)?;
         Some((topic.clone(), *since, error.clone()))
@@ -87,29 +88,29 @@ impl Outages {
 
     /// Notes that the broker is not unavailable for all events.
     pub(super) fn end_total(&self) {
-        self.state().total_since = None;
+        self.0.lock().total_since = None;
     }
 
     /// Returns for how long every call has found the broker unavailable, or `None` if the last call reached it.
     pub(super) fn total(&self) -> Option<Duration> {
-        self.state().total_since.map(|since| since.elapsed())
+        self.0.lock().total_since.map(|since| since.elapsed())
     }
 
     pub(super) fn has(&self, topic: &str) -> bool {
-        self.state().topics.contains_key(topic)
+        self.0.lock().topics.contains_key(topic)
     }
 
     pub(super) fn is_slow(&self, topic: &str) -> bool {
-        self.state().topics.get(topic).is_some_and(|outage| outage.is_slow)
+        self.0.lock().topics.get(topic).is_some_and(|outage| outage.is_slow)
     }
 
     pub(super) fn error(&self, topic: &str) -> Option<String> {
-        self.state().topics.get(topic).map(|outage| outage.error.clone())
+        self.0.lock().topics.get(topic).map(|outage| outage.error.clone())
     }
 
     /// Ends the outages of the topics that have had no failure for this long.
     pub(super) fn expire(&self, quiet: Duration) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.topics.retain(|_, outage| outage.latest.elapsed() < quiet);
         if state.topics.is_empty() {
             state.total_since = None;
@@ -117,25 +118,21 @@ impl Outages {
     }
 
     pub(super) fn set_crowded(&self, is_crowded: bool) {
-        self.state().is_crowded = is_crowded;
+        self.0.lock().is_crowded = is_crowded;
     }
 
     pub(super) fn is_crowded(&self) -> bool {
-        self.state().is_crowded
+        self.0.lock().is_crowded
     }
 
     /// Lets an event keep its slots for concurrent calls (`permits`) during a long outage, and go on retrying. Returns
     /// `None` if more than `limit` slots would then be held that way.
     pub(super) fn linger(&self, permits: usize, limit: usize) -> Option<LingerGuard<'_>> {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if state.lingering + permits > limit {
             return None;
         }
         state.lingering += permits;
         Some(LingerGuard(self, permits))
-    }
-
-    fn state(&self) -> MutexGuard<'_, OutagesState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

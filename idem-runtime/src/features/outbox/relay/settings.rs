@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::error::Error;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use crate::features::outbox::connection::DEADLINE;
 use crate::features::outbox::publisher::PublishError;
@@ -89,7 +90,7 @@ impl Settings {
     /// Reports that the broker is unavailable, but at most once a second, because every event in flight meets the same
     /// outage.
     pub(super) fn report_outage(&self, error: &PublishError) {
-        let mut reported = self.outage_reported.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reported = self.outage_reported.lock();
         if reported.is_none_or(|at| at.elapsed() >= Duration::from_secs(1)) {
             *reported = Some(Instant::now());
             drop(reported);

@@ -2,8 +2,9 @@
 //! and most claims of business keys, are never removed, so every run would otherwise read them again.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use crate::backend::prune::ConsumerClaims;
 
@@ -33,7 +34,7 @@ impl ResumePoints {
     /// Makes the search of each portion (one consumer's claims of one kind) begin where the previous run's search
     /// ended.
     pub(crate) fn resume<'a>(&self, portions: impl Iterator<Item = &'a mut ConsumerClaims>) {
-        let mut ends = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ends = self.0.lock();
         ends.take_if(|ends| ends.since.elapsed() > LASTS);
         let Some(ends) = ends.as_ref() else { return };
         for portion in portions {
@@ -48,7 +49,7 @@ impl ResumePoints {
     /// Records that all expired claims in this portion (one consumer's claims of one kind) have been removed, so that
     /// the next run can start after them.
     pub(crate) fn record(&self, portion: &ConsumerClaims) {
-        let mut ends = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ends = self.0.lock();
         let ends = ends.get_or_insert_with(|| SearchEnds {
             since: Instant::now(),
             by_consumer: HashMap::new(),
