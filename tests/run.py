@@ -131,9 +131,8 @@ def steps_of(part: str) -> Iterator[Step]:
 
 def has_changed(files: str) -> bool:
     """Whether the files that match this pattern differ from the last release's."""
-    releases = os.listdir("tests/compat/api/releases")
-    last = subprocess.check_output(["git", "rev-list", "--topo-order", "--max-count=1", *releases, "--"], text=True)
-    return subprocess.run(["git", "diff", "--quiet", last.strip(), "--", files], check=False).returncode != 0
+    (last,) = os.listdir("tests/compat/api/releases")
+    return subprocess.run(["git", "diff", "--quiet", last, "--", files], check=False).returncode != 0
 
 
 def is_named(step: Step, name: str) -> bool:

@@ -53,3 +53,9 @@ pub async fn letters(pool: &PgPool) -> Vec<Contents> {
     }
     letters
 }
+
+/// A service in the namespace `tests`, which may run beside those of other tests. `store` has to be unique.
+pub fn service_on<DB: idem::Backend>(pool: &sqlx::Pool<DB>, store: &str) -> idem_consume::Service<DB> {
+    let service = idem_consume::Service::new(pool, "tests").tenant(&idem::Tenant::new(store).unwrap());
+    service.waive("durability").waive("tenants")
+}

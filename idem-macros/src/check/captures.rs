@@ -8,7 +8,7 @@
 //! A variable cannot be borrowed if the attribute's own expressions may have moved a part of it. The block then takes the
 //! fields that the body uses. If the macro cannot see all of those, it leaves the choice to rustc, with `async move`.
 //!
-//! `tests/compat/shapes` compares the outcome with the plain function, and with the earlier releases.
+//! `tests/compat/shapes` compares the outcome with the plain function.
 
 use quote::ToTokens as _;
 use syn::{Block, ExprField, FnArg, ReturnType};

@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use crate::json::note;
-use crate::releases::{Promises, assert_kept};
+use crate::snapshot::{Promises, assert_kept};
 
 #[idempotent(key = "id", consumer = "greetings", retain = "forever")]
 async fn greet(tx: &mut Tx<'_, Sqlite>, MessageId(id): MessageId) -> anyhow::Result<()> {
@@ -51,7 +51,7 @@ async fn visit(address: SocketAddr, state: &str) -> Promises {
 }
 
 #[tokio::test]
-async fn p17_the_admin_port_still_serves_every_route_and_field_of_earlier_releases() {
+async fn p17_the_admin_port_still_serves_every_route_and_field_of_the_last_release() {
     let store = Fixture::<Sqlite>::new().await;
     let healthy = service(&store, &store.pool(3).await);
     let monitor = healthy.monitor();

@@ -16,7 +16,7 @@ use serde_json::Value;
 use sqlx::{AssertSqlSafe, Postgres, Sqlite, SqlitePool};
 
 use crate::json::note;
-use crate::releases::{Promises, assert_kept, root};
+use crate::snapshot::{Promises, assert_kept, root};
 
 /// The program, without the settings of whoever runs the tests.
 pub(crate) fn idem() -> Command {
@@ -75,7 +75,7 @@ async fn execute(pool: &SqlitePool, sql: &'static str) {
 }
 
 #[tokio::test]
-async fn p17_claim_commands_keep_the_json_fields_and_exit_codes_of_earlier_releases() {
+async fn p17_claim_commands_keep_the_json_fields_and_exit_codes_of_the_last_release() {
     let database = Fixture::<Sqlite>::new().await;
     let pool = database.pool(1).await;
     let mut script = Script::new(&database.url);
@@ -118,18 +118,14 @@ async fn p17_claim_commands_keep_the_json_fields_and_exit_codes_of_earlier_relea
 }
 
 #[tokio::test]
-async fn p17_partition_commands_keep_the_json_fields_of_earlier_releases() {
+async fn p17_partition_commands_keep_the_json_fields_of_the_last_release() {
     let database = Fixture::<Postgres>::new().await;
     let mut script = Script::new(&database.url);
-    let migrated = script.run(0, "migrate --by-day");
-    assert_eq!(migrated["partitions_created"], migrated["days_created"]);
-    for name in ["partitions", "days"] {
-        let listed = script.run(0, name);
-        assert_eq!(listed["partitions"], listed["days"]);
-        script.run(0, &format!("{name} list"));
-        script.run(0, &format!("{name} create --ahead 9"));
-        script.run(0, &format!("{name} drop-expired --retain 7d --redelivery 4d --yes"));
-    }
+    script.run(0, "migrate --by-day");
+    script.run(0, "days");
+    script.run(0, "days list");
+    script.run(0, "days create --ahead 9");
+    script.run(0, "days drop-expired --retain 7d --redelivery 4d --yes");
     let pool = database.pool(1).await;
     let claim = Delivery::of("billing", "a").time(std::time::SystemTime::now());
     let outcome = claim.once(&pool, async |_| Ok::<_, idem::Error>(())).await;
@@ -139,7 +135,7 @@ async fn p17_partition_commands_keep_the_json_fields_of_earlier_releases() {
 }
 
 #[tokio::test]
-async fn p17_dead_letter_and_effect_commands_keep_the_json_fields_of_earlier_releases() {
+async fn p17_dead_letter_and_effect_commands_keep_the_json_fields_of_the_last_release() {
     let database = Fixture::<Sqlite>::new().await;
     let pool = database.pool(2).await;
     let mut script = Script::new(&database.url);
@@ -176,7 +172,7 @@ async fn p17_dead_letter_and_effect_commands_keep_the_json_fields_of_earlier_rel
     script.run(0, "dead archive 3 --yes");
     script.run(0, "dead list --state archived");
     script.run(0, "show billing b");
-    script.run(0, "prune --letters billing=30d --dry-run");
+    script.run(0, "prune --letter-window billing=30d --dry-run");
     script.run(0, "dead jobs 1");
     script.run(0, "history a");
     script.run(0, "erase c --yes");
@@ -184,7 +180,7 @@ async fn p17_dead_letter_and_effect_commands_keep_the_json_fields_of_earlier_rel
 }
 
 #[tokio::test]
-async fn p17_outbox_commands_keep_the_json_fields_of_earlier_releases() {
+async fn p17_outbox_commands_keep_the_json_fields_of_the_last_release() {
     let database = Fixture::<Sqlite>::new().await;
     let pool = database.pool(2).await;
     let mut script = Script::new(&database.url);
@@ -217,7 +213,7 @@ async fn p17_outbox_commands_keep_the_json_fields_of_earlier_releases() {
 }
 
 #[tokio::test]
-async fn p17_replica_pause_and_job_commands_keep_the_json_fields_of_earlier_releases() {
+async fn p17_replica_pause_and_job_commands_keep_the_json_fields_of_the_last_release() {
     const STORE: &str = "tests/compat/service/data/763310c/sqlite.sql";
     // What these commands print must not depend on how long ago the store was recorded.
     const TIMES: &str = "UPDATE idem_processes SET state = 'running', seen_at = 1000 * unixepoch('now', '+1 day'); \

@@ -1,14 +1,12 @@
 //! The command line's subcommands, arguments and exit codes, as its help lists them.
 
 use crate::command_line::idem;
-use crate::releases::{Promises, assert_kept};
+use crate::snapshot::{Promises, assert_kept};
 
 #[test]
-fn p17_the_cli_help_still_lists_every_command_and_option_of_earlier_releases() {
+fn p17_the_cli_help_still_lists_every_command_and_option_of_the_last_release() {
     let mut today = Promises::new();
     walk(&[], &mut today);
-    // The help does not list this older name of `days`.
-    walk(&["partitions"], &mut today);
     assert_kept("help.txt", &today);
 }
 

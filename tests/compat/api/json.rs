@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::releases::Promises;
+use crate::snapshot::Promises;
 
 /// The fields whose values are words from a fixed set, which scripts compare.
 const WORDS: [&str; 6] = ["database", "settled_as", "severity", "state", "status", "table"];

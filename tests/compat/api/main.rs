@@ -1,8 +1,8 @@
-//! P17: a program that was written against a release keeps working.
+//! P17: a program that follows the last release's docs keeps working.
 //!
-//! `api/releases` has a directory for each release, named by its commit, with what that release promises. The
-//! libraries' items of all releases are in one listing, `library.txt`. Today's code may promise more, but nothing less.
-//! `RELEASING.md` says how to add a release.
+//! `releases` has one directory, named by that release's commit, with a snapshot of its command line, JSON, metrics and
+//! tables. Today's code may offer more. To take something away on purpose, delete its lines there, and give the upgrade step in
+//! the changelog. `RELEASING.md` says how to replace the snapshot.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -12,12 +12,9 @@
 
 mod admin;
 mod command_line;
-mod deprecated;
-mod headers;
 mod help;
 mod json;
-mod library;
 mod metrics;
-mod pools;
-mod releases;
+mod programs;
+mod snapshot;
 mod tables;

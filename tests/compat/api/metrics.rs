@@ -1,6 +1,6 @@
 //! The metrics' names, kinds, units and labels, which dashboards and alerts rely on.
 
-use crate::releases::{Promises, assert_kept};
+use crate::snapshot::{Promises, assert_kept};
 
 fn promises<'l>(name: &str, instrument: &str, unit: &str, labels: impl Iterator<Item = &'l str>) -> Vec<String> {
     let kind = format!("{name}: {instrument} of {unit}").to_lowercase();
@@ -9,7 +9,7 @@ fn promises<'l>(name: &str, instrument: &str, unit: &str, labels: impl Iterator<
 }
 
 #[test]
-fn p17_every_metric_of_earlier_releases_is_still_exported() {
+fn p17_every_metric_of_the_last_release_is_still_exported() {
     let mut today = Promises::new();
     for metric in idem::observe::METRICS {
         let instrument = format!("{:?}", metric.instrument);

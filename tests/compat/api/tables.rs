@@ -1,10 +1,10 @@
 //! The tables' columns and indexes, as `idem schema` prints them for programs with migrations of their own.
 
 use crate::command_line::idem;
-use crate::releases::{Promises, assert_kept};
+use crate::snapshot::{Promises, assert_kept};
 
 #[test]
-fn p17_the_tables_still_have_every_column_and_index_of_earlier_releases() {
+fn p17_the_tables_still_have_every_column_and_index_of_the_last_release() {
     let mut today = Promises::new();
     for database in ["postgres", "mysql", "sqlite"] {
         for part in ["--service", "--inbox"] {

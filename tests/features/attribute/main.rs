@@ -7,8 +7,11 @@
 )]
 
 mod fits;
+mod getters;
 mod logs;
+mod own_names;
 mod parameters;
+mod pool_errors;
 mod workers;
 
 use idem_tests::Fixture;

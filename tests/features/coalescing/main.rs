@@ -7,6 +7,7 @@
 )]
 
 mod limits;
+mod mutable_results;
 mod reruns;
 mod service;
 

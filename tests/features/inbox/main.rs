@@ -7,6 +7,8 @@
 )]
 #![allow(clippy::duplicate_mod, reason = "the cases are compiled once for each database")]
 
+mod held_up;
+mod index_names;
 mod notifications;
 mod statement_log;
 
@@ -22,7 +24,9 @@ mod postgres {
     mod fetching;
     mod handler_order;
     mod ids;
+    mod limits;
     mod logs;
+    mod operating;
     mod order;
     mod outages;
     mod queue;

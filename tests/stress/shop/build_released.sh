@@ -4,8 +4,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
 
 target=${CARGO_TARGET_DIR:-$PWD/target}
-releases=(tests/compat/api/releases/*)
-last=$(git rev-list --topo-order --max-count=1 "${releases[@]##*/}" --)
+last=$(ls tests/compat/api/releases)
 tree=$target/released/$last
 mkdir -p "$tree"
 git archive "$last" | tar -x -C "$tree"
