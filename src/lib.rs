@@ -146,14 +146,6 @@ macro_rules! chapter {
     };
 }
 
-/// Keeps the paths of chapters that have been renamed, or have become part of another one.
-macro_rules! merged {
-    ($($name:ident)+ => $target:ident) => {$(
-        #[doc = concat!("See [`", stringify!($target), "`](mod@crate::chapters::", stringify!($target), ").")]
-        pub mod $name {}
-    )+};
-}
-
 // A released program may get these modules' items through a feature of `idem-consume` or `idem-axum`, which only reaches
 // the runtime. So their re-exports do not depend on this crate's features.
 chapter!(arguments);
@@ -183,7 +175,6 @@ chapter! {
     #[cfg(feature = "postgres")]
     pub use idem_runtime::retention::{DayTable, Days};
 }
-merged!(frameworks => attribute);
 
 #[doc = include_str!("replicas.md")]
 pub mod replicas {
@@ -228,24 +219,6 @@ pub mod guide {
     chapter!(upgrading);
     chapter!(webhooks);
     chapter!(workers);
-
-    merged!(existing_code migrations => attribute);
-    merged!(legacy_inbox => converting);
-    merged!(kafka long_form nats other_brokers rabbitmq redis sqs => brokers);
-    merged!(faq => comparison);
-    merged!(command_line => console);
-    merged!(managed => databases);
-    merged!(rabbitmq_by_hand => errors);
-    merged!(lifecycle => failures);
-    merged!(throughput => going_faster);
-    merged!(application => idempotency_keys);
-    merged!(inbox_details jobs => inbox);
-    merged!(settling => incidents);
-    merged!(recipes tenants => index);
-    merged!(speed => measurements);
-    merged!(publishers => outbox);
-    merged!(consumers messages => service);
-    merged!(fault_injection proving => testing_handlers);
 }
 
 /// Each chapter under the name of its file, for the links between them.

@@ -57,7 +57,7 @@ pub(crate) async fn run<DB: Backend>(
     // decides from that and the status.
     let loan = slot.take()?;
     match responded.unwrap_or(Err(Problem::Panic)) {
-        Ok((response, stored)) if commits(layer, response.status(), loan.intent) => {
+        Ok((response, stored)) if commits(response.status(), loan.intent) => {
             let committed = match loan.open {
                 OpenTransaction::Claim(claim) => claim.commit_with(&Json(stored)).await,
                 OpenTransaction::Plain(outer) => outer.commit().await,
@@ -85,7 +85,7 @@ pub(crate) async fn run<DB: Backend>(
 }
 
 /// Decides from the response's status and the endpoint's intent whether the transaction is committed.
-fn commits<DB: Backend>(layer: &IdempotencyLayer<DB>, status: StatusCode, intent: Intent) -> bool {
+fn commits(status: StatusCode, intent: Intent) -> bool {
     // Treat a 307 or 308 like a 4xx, which rolls back by default. The client will send the same key to another path, so
     // the key has to stay unused. This does not apply if the endpoint extracted the transaction, and so may have
     // written to it.
@@ -94,7 +94,7 @@ fn commits<DB: Backend>(layer: &IdempotencyLayer<DB>, status: StatusCode, intent
     let is_wanted = match intent {
         Intent::Discard => false,
         Intent::Keep => true,
-        Intent::NotTaken | Intent::ByStatus => !(layer.is_atomic && is_refused),
+        Intent::NotTaken | Intent::ByStatus => !is_refused,
     };
     is_wanted && !invites_retry(status)
 }

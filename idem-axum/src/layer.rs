@@ -73,9 +73,6 @@ pub struct IdempotencyLayer<DB: Backend> {
     pub(crate) pool: Pool<DB>,
     pub(crate) consumer: &'static str,
     pub(crate) scope: Arc<Scope>,
-    /// Whether a 4xx rolls the request back, and a request runs on after its client hangs up. Only the deprecated
-    /// constructor sets this to `false`.
-    pub(crate) is_atomic: bool,
     pub(crate) fingerprint: Option<Arc<Content>>,
     pub(crate) finish_within: Duration,
     pub(crate) uses_whole_pool: bool,
@@ -104,7 +101,6 @@ impl<DB: Backend> IdempotencyLayer<DB> {
             pool: pool.clone(),
             consumer,
             scope: Arc::new(move |request| scope(request).as_ref().map(S::to_string)),
-            is_atomic: true,
             fingerprint: None,
             finish_within: Duration::from_mins(1),
             uses_whole_pool: false,
@@ -112,23 +108,6 @@ impl<DB: Backend> IdempotencyLayer<DB> {
             max_request_bytes: 2 * 1024 * 1024,
             documentation: None,
             running: Running::on(pool),
-        }
-    }
-
-    /// Like [`atomic`](Self::atomic), except that a 4xx commits its writes and is stored, and that a request is rolled
-    /// back as soon as its client hangs up. Both replay each other's responses, so you can switch in a rolling deploy.
-    #[deprecated(
-        note = "this layer commits the writes of a request that fails with a 4xx; use `IdempotencyLayer::atomic`, and call `Transaction::keep` where a refusal has to commit"
-    )]
-    pub fn new<S: ToString>(
-        pool: &Pool<DB>,
-        consumer: &'static str,
-        scope: impl Fn(&Parts) -> Option<S> + Send + Sync + 'static,
-    ) -> Self {
-        Self {
-            is_atomic: false,
-            finish_within: Duration::ZERO,
-            ..Self::atomic(pool, consumer, scope)
         }
     }
 

@@ -17,8 +17,6 @@ pub(crate) enum Nesting {
     Outermost,
     /// An outer layer with the same settings already claimed the key, so this layer passes the request on.
     Repeated,
-    /// An outer layer with other settings made its own claim. Only the deprecated constructor allows this.
-    Separate,
 }
 
 /// The settings with which the nearest outer layer handles the request.
@@ -30,7 +28,6 @@ struct Settings {
     consumer: &'static str,
     scope: String,
     key: Option<String>,
-    is_atomic: bool,
     has_fingerprint: bool,
 }
 
@@ -54,7 +51,6 @@ pub(crate) fn enter<DB: Backend>(
         consumer: layer.consumer,
         scope: scope.to_owned(),
         key: key.map(str::to_owned),
-        is_atomic: layer.is_atomic,
         has_fingerprint: layer.fingerprint.is_some(),
     };
 
@@ -64,8 +60,6 @@ pub(crate) fn enter<DB: Backend>(
     match outer.filter(|Outer(running, _)| Arc::ptr_eq(running, &layer.running)) {
         None => Ok(Nesting::Outermost),
         Some(Outer(_, outer)) if outer == own => Ok(Nesting::Repeated),
-        Some(Outer(_, outer)) if outer.is_atomic || own.is_atomic => Err(Problem::TwoLayers),
-        // Both layers come from the deprecated constructor, which lets each make its own claim.
-        Some(_) => Ok(Nesting::Separate),
+        Some(_) => Err(Problem::TwoLayers),
     }
 }

@@ -100,12 +100,12 @@ async fn answer<DB: Backend>(
     }
 
     if let Some(key) = key {
-        return answer_once(layer, nesting, scope, key, head, body, endpoint).await;
+        return answer_once(layer, scope, key, head, body, endpoint).await;
     }
 
     // The request has no key, so run it in a plain transaction, which is rolled back if the client hangs up. Finishing
     // it anyway would be unsafe, because the client's retry would apply the writes a second time.
-    let _permit = in_time(layer, permit(layer, nesting)).await?;
+    let _permit = in_time(layer, permit(layer)).await?;
     let open = OpenTransaction::Plain(Box::new(idem::begin(&layer.pool).await?));
     run(layer, open, None, Request::from_parts(head, body.into()), endpoint).await
 }
@@ -113,7 +113,6 @@ async fn answer<DB: Backend>(
 /// Claims the request's key. Runs the endpoint if the claim is new, and otherwise returns the stored response.
 async fn answer_once<DB: Backend>(
     layer: &IdempotencyLayer<DB>,
-    nesting: Nesting,
     scope: String,
     key: String,
     mut head: Parts,
@@ -143,7 +142,7 @@ async fn answer_once<DB: Backend>(
     // Wait in memory, without a connection, for this key's lock (the turn) and for a permit to use the pool. `turn`
     // returns `None` if another request with this key is already running in this process.
     let entry = layer.running.enter((layer.consumer.to_owned(), scope, key));
-    let admitted = async { Some((entry.turn().await?, permit(layer, nesting).await)) };
+    let admitted = async { Some((entry.turn().await?, permit(layer).await)) };
     let (turn, permit) = in_time(layer, admitted).await?.ok_or(Problem::InFlight)?;
 
     let open = match delivery.claim(&layer.pool).await? {
@@ -159,12 +158,9 @@ async fn answer_once<DB: Backend>(
     // The claim is ours. Release the key's lock, and mark this request as running until `entry` is dropped.
     entry.run(turn);
 
-    // `is_atomic` is only false for the deprecated constructor.
-    if layer.is_atomic {
-        // Remove `Accept-Encoding`, so that middleware inside this layer does not compress the response. The response
-        // is stored and replayed, and a retry may not accept the same encoding.
-        head.headers.remove(header::ACCEPT_ENCODING);
-    }
+    // Remove `Accept-Encoding`, so that middleware inside this layer does not compress the response. The response is
+    // stored and replayed, and a retry may not accept the same encoding.
+    head.headers.remove(header::ACCEPT_ENCODING);
 
     let owned = layer.clone();
     // Hold on to the `Deadline` extension until the work ends. A `Service` that is shutting down waits until every
@@ -186,10 +182,9 @@ async fn answer_once<DB: Backend>(
     detach::on_drop(layer.finish_within, Box::pin(work)).await
 }
 
-/// Waits until the pool has room for another transaction. A nested layer takes no permit, because it could wait for the
-/// one that its own request holds.
-async fn permit<DB: Backend>(layer: &IdempotencyLayer<DB>, nesting: Nesting) -> Option<OwnedSemaphorePermit> {
-    if layer.uses_whole_pool || nesting != Nesting::Outermost {
+/// Waits until the pool has room for another transaction.
+async fn permit<DB: Backend>(layer: &IdempotencyLayer<DB>) -> Option<OwnedSemaphorePermit> {
+    if layer.uses_whole_pool {
         return None;
     }
     layer.running.permit().await

@@ -255,7 +255,6 @@ pub(crate) enum Command {
     Prune(PruneArgs),
 
     /// Manage the daily partitions of the claims (PostgreSQL)
-    #[command(alias = "partitions")]
     Days {
         #[command(subcommand)]
         action: Option<DayAction>,

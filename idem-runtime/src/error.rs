@@ -242,16 +242,6 @@ pub enum Error {
         cause: Cause,
     },
 
-    /// The earlier name of [`NoDay`](Error::NoDay). The library never returns it.
-    #[doc(hidden)]
-    #[deprecated(note = "never returned any more: match `Error::NoDay` instead")]
-    #[error("the table `processed_messages_by_day` has no partition for {day}")]
-    NoPartition {
-        day: Day,
-        #[source]
-        cause: Cause,
-    },
-
     /// The message's version skips ahead of the last one applied (`gapless`). Transient: the versions in between are
     /// still to come.
     #[error(

@@ -25,7 +25,6 @@
 mod backend;
 mod databases;
 pub mod delivery;
-mod deprecated;
 pub mod error;
 #[cfg(feature = "outbox")]
 mod event;
@@ -101,8 +100,6 @@ pub use delivery::retry::retry;
 pub use delivery::savepoint::savepoint;
 pub use delivery::tx::Tx;
 pub use delivery::worker::Worker;
-#[doc(hidden)]
-pub use deprecated::*;
 pub use error::Error;
 pub use error::transient::is_transient;
 #[cfg(feature = "outbox")]

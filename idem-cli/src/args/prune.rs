@@ -64,7 +64,7 @@ pub(crate) struct WindowArgs {
     ///
     /// Counts from a dead letter's last failure. The dead letter is then dropped unless it is marked for replay, so its
     /// message never takes effect. By default dead letters are kept forever. Needs no --redelivery.
-    #[arg(long, alias = "letters", value_name = "CONSUMER=WINDOW", value_parser = letter_window)]
+    #[arg(long, value_name = "CONSUMER=WINDOW", value_parser = letter_window)]
     pub(crate) letter_window: Vec<(String, Retain)>,
 
     /// How long the broker may redeliver, as in 4d, or billing=12h for one consumer (may be repeated)

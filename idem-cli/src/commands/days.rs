@@ -7,7 +7,7 @@ use idem::Backend;
 use idem::message::Day;
 use idem::retention::{Days, Retain, Windows};
 use indicatif::HumanBytes;
-use serde::{Serialize, Serializer};
+use serde::Serialize;
 use sqlx::PgPool;
 
 use super::shared::confirm;
@@ -66,7 +66,7 @@ pub(super) async fn run<DB: Backend>(
     };
 
     let document = Document {
-        listed: DayList(listed),
+        days: listed,
         removed,
         created: newly_created,
         dropped: None,
@@ -143,7 +143,7 @@ async fn drop_expired<DB: Backend>(
     // Builds the output from the remaining partitions, the dropped days, and the text for people.
     let report = |days, dropped: Vec<String>, text: String| {
         let document = Document {
-            listed: DayList(days),
+            days,
             removed: Vec::new(),
             created: None,
             dropped: Some(dropped),
@@ -182,8 +182,7 @@ async fn drop_expired<DB: Backend>(
 
 #[derive(Serialize)]
 struct Document {
-    #[serde(flatten)]
-    listed: DayList,
+    days: Vec<DayTable>,
     /// The days whose partitions were dropped or detached out of order.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     removed: Vec<String>,
@@ -192,16 +191,6 @@ struct Document {
     /// The days whose partitions were dropped.
     #[serde(skip_serializing_if = "Option::is_none")]
     dropped: Option<Vec<String>>,
-}
-
-/// Serializes the daily partitions twice: as `days`, and under the earlier name `partitions`, which scripts may still
-/// read.
-struct DayList(Vec<DayTable>);
-
-impl Serialize for DayList {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_map([("days", &self.0), ("partitions", &self.0)])
-    }
 }
 
 #[derive(Serialize)]

@@ -18,9 +18,6 @@ struct Document {
     /// Only with --by-day.
     #[serde(skip_serializing_if = "Option::is_none")]
     days_created: Option<u32>,
-    /// The earlier name of `days_created`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    partitions_created: Option<u32>,
     /// Only with --letters, --outbox or --inbox.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     side_tables: Vec<&'static str>,
@@ -107,7 +104,6 @@ pub(super) async fn run<DB: Backend>(
         columns_added,
         index_added,
         days_created,
-        partitions_created: days_created,
         side_tables,
         warnings,
     };

@@ -14,7 +14,7 @@ use std::fmt;
 use std::time::Duration;
 
 use axum::body::Bytes;
-use axum::http::{HeaderMap, Request};
+use axum::http::Request;
 use futures_util::future::BoxFuture;
 
 use crate::error::Error;
@@ -154,15 +154,6 @@ impl Webhook {
         F: Future<Output = Result<Acceptance, Rejection>> + Send + 'static,
     {
         Self::new(Check::Custom(Box::new(move |request| Box::pin(verify(request)))))
-    }
-
-    /// Like [`from_fn`](Self::from_fn), for a function that gets the headers and the raw body, and returns one message.
-    #[deprecated(note = "use `Webhook::from_fn`, and return `Acceptance::new([verified])`; the ids stay the same")]
-    pub fn custom(verify: impl Fn(&HeaderMap, &[u8]) -> Result<Verified, Rejection> + Send + Sync + 'static) -> Self {
-        Self::from_fn(move |request| {
-            let verified = verify(request.headers(), request.body());
-            std::future::ready(verified.map(|message| Acceptance::new([message])))
-        })
     }
 
     fn new(check: Check) -> Self {

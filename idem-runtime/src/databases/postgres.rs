@@ -6,7 +6,6 @@ mod citus;
 pub(crate) mod claims;
 mod commit;
 mod data;
-pub(crate) mod deprecated;
 mod events;
 pub(crate) mod found;
 pub(crate) mod group;

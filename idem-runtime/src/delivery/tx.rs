@@ -41,8 +41,6 @@ pub struct Tx<'t, DB: Backend> {
     pub(crate) transaction: TransactionHandle<'t, DB>,
     pub(crate) consumer: &'t str,
     pub(crate) keys: Vec<&'t str>,
-    /// The business key in its stored form. Only the deprecated `idempotency_keys` reads it.
-    pub(crate) business_key: Option<&'t str>,
     pub(crate) attempt: u32,
     pub(crate) received: Option<Received>,
     pub(crate) route: Route,

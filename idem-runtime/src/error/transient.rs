@@ -160,12 +160,10 @@ impl Error {
             | Error::Aborted(_) => false,
             Error::EffectFailed { source, .. } => is_transient_in_effect(&**source),
             Error::Letter(error) => error.is_transient(),
-            #[allow(deprecated, reason = "the match has to be exhaustive")]
             Error::OutOfTurn { .. }
             | Error::UnknownFingerprint(_)
             | Error::Suspended(_)
             | Error::NoDay { .. }
-            | Error::NoPartition { .. }
             | Error::NotTried(_)
             | Error::Schema(_)
             | Error::Unfit { .. }

@@ -432,7 +432,6 @@ impl<'l, DB: Backend> Open<'l, DB> {
                 transaction: fresh.held,
                 consumer: request.consumer(),
                 keys: request.names(&fresh.messages),
-                business_key: request.business_key(),
                 attempt,
                 received: fresh.received.cloned(),
                 route: fresh.route.clone(),

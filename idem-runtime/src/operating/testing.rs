@@ -64,14 +64,11 @@
 
 pub(crate) mod advice;
 pub(crate) mod bench;
-mod deprecated;
 pub(crate) mod injected;
 pub(crate) mod proof;
 pub(crate) mod report;
 pub(crate) mod steps;
 pub(crate) mod watch;
 
-#[doc(hidden)]
-pub use crate::operating::testing::deprecated::*;
 pub use crate::operating::testing::proof::{Proof, State};
 pub use crate::operating::testing::report::{Evidence, Violation};

@@ -82,8 +82,7 @@ impl<'e> ErrorFields<'e> {
             Error::EffectResult { .. } => "effect_result",
             Error::Expired { .. } => "expired",
             Error::TooFarAhead { .. } => "too_far_ahead",
-            #[allow(deprecated, reason = "the match has to be exhaustive")]
-            Error::NoDay { .. } | Error::NoPartition { .. } => "no_day",
+            Error::NoDay { .. } => "no_day",
             Error::OutOfTurn { .. } => "out_of_turn",
             Error::Isolation => "isolation",
             Error::NotTried(_) => "not_tried",

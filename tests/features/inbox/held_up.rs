@@ -9,7 +9,7 @@ use idem::operator::{Actions, InboxAction};
 use idem::{Event, Tx, idempotent};
 use idem_consume::Inbox;
 use idem_consume::service::MessageId;
-use idem_tests::consuming::{database, effects, letters, until, service_on};
+use idem_tests::consuming::{database, effects, letters, service_on, until};
 use sqlx::{PgPool, Postgres};
 
 #[idempotent(key = "id", consumer = "invoices", attempts = 2, retain = "forever")]

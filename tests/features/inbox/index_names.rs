@@ -35,9 +35,7 @@ async fn the_inbox_delivers_in_order_if_its_indexes_have_other_names() {
         inbox.send(&mut tx, id, Event::new("note", &()).key("k")).await.unwrap();
     }
     tx.commit().await.unwrap();
-    let service = service_on(&pool, fixture.name())
-        .without_migrations()
-        .on("note", note);
+    let service = service_on(&pool, fixture.name()).without_migrations().on("note", note);
     let broker = InMemory::new();
     let running = tokio::time::timeout(std::time::Duration::from_mins(2), service.run_until_settled(&broker));
     running.await.expect("the inbox to drain").unwrap();

@@ -1,7 +1,5 @@
 //! Webhooks. The senders' own libraries made the signatures: `stripe` 17.2.0 and `standardwebhooks` 1.4.2 for Python, and
 //! `@octokit/webhooks-methods` 6.0.0.
-#![allow(deprecated, reason = "released programs use `Webhook::custom`")]
-
 use std::time::Duration;
 
 use axum::Router;
@@ -75,7 +73,7 @@ async fn p19_a_signed_webhook_is_stored_before_the_response_and_takes_effect_onc
     }
     assert_eq!(post(&world, standard(), &STANDARD, INVOICE).await, 204);
     assert_eq!(post(&world, github(), &GITHUB, ISSUE).await, 204);
-    let custom = Webhook::custom(|_, _| Ok(Verified::new("own", "ping")));
+    let custom = custom(|| Ok(Verified::new("own", "ping")));
     assert_eq!(post(&world, custom, &[], "").await, 204);
     let entries = world.entries().await;
     let stored: Vec<_> = entries
@@ -119,7 +117,7 @@ async fn a_webhook_that_is_forged_old_or_too_large_is_refused_and_not_stored() {
         (standard().tolerance(recent), &STANDARD, INVOICE, 401),
         (standard(), &other_id, INVOICE, 401),
         (github(), &GITHUB, "{}", 401),
-        (Webhook::custom(|_, _| Err(Rejection::Unauthorized("no"))), &[], "", 401),
+        (custom(|| Err(Rejection::Unauthorized("no"))), &[], "", 401),
         (
             stripe(),
             &[("stripe-signature", WITHOUT_ID)],
@@ -147,8 +145,15 @@ async fn a_webhook_that_is_forged_old_or_too_large_is_refused_and_not_stored() {
 async fn the_largest_webhook_is_stored_and_one_that_cannot_be_stored_gets_a_503() {
     let world = World::new().await;
     let signed = [("stripe-signature", STRIPE_NEW)];
-    let largest = Webhook::custom(|_, _| Ok(Verified::new("i".repeat(255), "t".repeat(255)).key("k".repeat(255))));
+    let largest = custom(|| Ok(Verified::new("i".repeat(255), "t".repeat(255)).key("k".repeat(255))));
     assert_eq!(post(&world, largest, &[], &"x".repeat(990_000)).await, 204);
     world.pool.close().await;
     assert_eq!(post(&world, stripe(), &signed, INVOICE).await, 503);
+}
+
+/// A webhook whose own function always has this result.
+fn custom(result: impl Fn() -> Result<Verified, Rejection> + Send + Sync + 'static) -> Webhook {
+    Webhook::from_fn(move |_| {
+        std::future::ready(result().map(|message| idem_consume::inbox::Acceptance::new([message])))
+    })
 }

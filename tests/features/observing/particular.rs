@@ -104,8 +104,8 @@ fn every_error_variant_is_covered_by_a_test_of_its_log_event() {
         _ => None,
     });
     // `publish` returns `InvalidEvent` to the body, so the delivery fails with the kind `body`; `outbox.rs` tests
-    // that. The deprecated `NoPartition` is never returned, and `Publisher` only by a relay that does not start.
-    let unlogged = ["InvalidEvent", "NoPartition", "Publisher"];
+    // that. `Publisher` is only returned by a relay that does not start.
+    let unlogged = ["InvalidEvent", "Publisher"];
     let is_logged = |variant: &&syn::Variant| !unlogged.iter().any(|name| variant.ident == name);
     for variant in variants.unwrap().iter().filter(is_logged) {
         let kind = format!("\"{}\"", variant.ident).to_lowercase();

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use idem_axum::MAX_RESPONSE_BYTES;
 
-use super::server::{Server, deprecated_layer, layer};
+use super::server::{Server, layer};
 
 #[tokio::test]
 async fn p1_a_repeated_request_gets_the_first_response_without_its_cookie() {
@@ -30,16 +30,6 @@ async fn p1_a_repeated_request_gets_the_first_response_without_its_cookie() {
         assert!(!again.headers.contains_key("set-cookie"));
     }
     assert_eq!(server.payments().await, 2);
-}
-
-#[tokio::test]
-async fn p17_the_deprecated_idempotency_layer_commits_and_stores_a_4xx_response() {
-    let server = Server::start().await;
-    let request = server.request_through(deprecated_layer(&server.pool), "k1").await;
-    let refusal = request.with("status", "402").send().await;
-    refusal.assert_fresh(402);
-    server.request("k1").send().await.assert_replays(&refusal);
-    assert_eq!(server.payments().await, 1);
 }
 
 /// The others get a 409 without waiting for a connection.
@@ -172,9 +162,9 @@ async fn p3_a_failed_request_is_rolled_back_and_its_response_is_not_stored() {
 }
 
 #[tokio::test]
-async fn p5_the_deprecated_idempotency_layer_rolls_back_a_request_whose_client_disconnects() {
+async fn p5_without_time_to_finish_a_request_is_rolled_back_when_its_client_disconnects() {
     let server = Server::start().await;
-    let request = server.request_through(deprecated_layer(&server.pool), "k1").await;
+    let request = server.request_through(layer(&server.pool).finish_within(std::time::Duration::ZERO), "k1").await;
     let first = tokio::spawn(request.with("then", "pause").send());
     server.pause.reached().await;
     first.abort();

@@ -14,7 +14,7 @@ use serde_json::Value;
 use sqlx::Pool;
 
 use super::Db;
-use super::server::{Pause, Server, deprecated_layer, layer, pay, route};
+use super::server::{Pause, Server, layer, pay, route};
 
 #[tokio::test]
 async fn p18_a_4xx_response_rolls_back_writes_and_events_unless_the_endpoint_opts_to_keep_them() {
@@ -123,7 +123,7 @@ async fn p18_endpoints_can_read_through_a_pool_that_several_layers_share() {
     let server = Server::start().await;
     let pool = server.fixture.pool(10).await;
     let mut requests = Vec::new();
-    for layer in [layer(&pool), deprecated_layer(&pool)] {
+    for layer in [layer(&pool), layer(&pool)] {
         let router = route(read_through_pool).layer(layer.optional());
         let request = server.request_to(router.layer(Extension(pool.clone()))).await;
         for _ in 0..10 {

@@ -5,28 +5,27 @@ use std::time::Duration;
 use idem_axum::IdempotencyLayer;
 use idem_tests::{Proxy, Wire};
 
-use super::server::{Server, deprecated_layer, layer};
+use super::server::{Server, layer};
 
 /// A 4xx response that rolls back still reaches the client.
 #[tokio::test]
 async fn p4_a_success_response_after_an_ignored_sql_error_becomes_a_500() {
     let server = Server::start().await;
-    for layer in [layer(&server.pool), deprecated_layer(&server.pool)] {
-        let request = server.request_through(layer, "k1").await.with("then", "SELECT 1 / 0");
-        request
-            .clone()
-            .send()
-            .await
-            .assert_problem(500, "could not be completed");
-        let refused = request.with("status", "404");
-        refused.clone().send().await.assert_fresh(404);
-        // A 404 would say that the writes were kept.
-        refused
-            .with("keep", "yes")
-            .send()
-            .await
-            .assert_problem(500, "could not be completed");
-    }
+
+    let request = server.request("k1").with("then", "SELECT 1 / 0");
+    request
+        .clone()
+        .send()
+        .await
+        .assert_problem(500, "could not be completed");
+    let refused = request.with("status", "404");
+    refused.clone().send().await.assert_fresh(404);
+    // A 404 would say that the writes were kept.
+    refused
+        .with("keep", "yes")
+        .send()
+        .await
+        .assert_problem(500, "could not be completed");
     assert_eq!(server.payments().await, 0);
 }
 

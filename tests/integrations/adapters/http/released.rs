@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use sqlx::{AssertSqlSafe, Database as _};
 
 use super::Db;
-use super::server::{Server, deprecated_layer, layer};
+use super::server::{Server, layer};
 use crate::client::Request;
 
 const UPLOAD: &str =
@@ -71,9 +71,9 @@ async fn with_released_claims() -> Server {
     server
 }
 
-fn layers(server: &Server) -> [IdempotencyLayer<Db>; 3] {
+fn layers(server: &Server) -> [IdempotencyLayer<Db>; 2] {
     let custom = layer(&server.pool).fingerprint(|_, body| body.len());
-    [deprecated_layer(&server.pool), layer(&server.pool), custom]
+    [layer(&server.pool), custom]
 }
 
 #[tokio::test]

@@ -58,11 +58,6 @@ pub(super) fn layer(pool: &Pool<Db>) -> IdempotencyLayer<Db> {
     IdempotencyLayer::atomic(pool, "payments", client)
 }
 
-#[allow(deprecated, reason = "released programs call it")]
-pub(super) fn deprecated_layer(pool: &Pool<Db>) -> IdempotencyLayer<Db> {
-    IdempotencyLayer::new(pool, "payments", client)
-}
-
 /// A router with this endpoint at the path of [`Server::request`].
 pub(super) fn route<T: 'static>(endpoint: impl Handler<T, Arc<Pause>>) -> Router<Arc<Pause>> {
     Router::new().route("/v1/payments", post(endpoint))

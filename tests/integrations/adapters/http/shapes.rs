@@ -14,7 +14,7 @@ use tower_http::compression::CompressionLayer;
 use tower_http::limit::RequestBodyLimitLayer;
 use tower_http::timeout::TimeoutLayer;
 
-use super::server::{Server, client, deprecated_layer, layer, pay, route};
+use super::server::{Server, client, layer, pay, route};
 
 #[tokio::test]
 async fn p18_a_request_takes_effect_once_however_the_layer_is_attached_to_the_router() {
@@ -55,7 +55,6 @@ async fn p18_two_nested_layers_with_different_settings_fail_the_request_with_500
         IdempotencyLayer::atomic(&server.pool, "other", client),
         IdempotencyLayer::atomic(&server.pool, "payments", |_| Some("everyone")),
         layer(&server.pool).fingerprint(|_, body| body.len()),
-        deprecated_layer(&server.pool),
     ] {
         let request = server
             .request_to(route(pay).layer(layer(&server.pool)).layer(outer))
@@ -63,20 +62,6 @@ async fn p18_two_nested_layers_with_different_settings_fail_the_request_with_500
         request.send().await.assert_problem(500, "Remove one");
     }
     assert_eq!(server.payments().await, 0);
-}
-
-#[tokio::test]
-#[allow(deprecated, reason = "released programs call it")]
-async fn p17_nesting_two_deprecated_idempotency_layers_still_replays_the_first_response() {
-    let server = Server::start().await;
-    let outer = IdempotencyLayer::new(&server.pool, "other", client);
-    let request = server
-        .request_to(route(pay).layer(deprecated_layer(&server.pool)).layer(outer))
-        .await;
-    let first = request.clone().send().await;
-    first.assert_fresh(201);
-    request.send().await.assert_replays(&first);
-    server.request("k1").send().await.assert_replays(&first);
 }
 
 #[tokio::test]
@@ -199,7 +184,7 @@ async fn use_whole_pool_lets_requests_occupy_every_connection() {
 async fn p2_requests_sent_to_three_replicas_run_once_per_key() {
     let server = Server::start().await;
     let mut requests = Vec::new();
-    for layer in [layer, layer, deprecated_layer] {
+    for _ in 0..3 {
         let request = server.request_through(layer(&server.fixture.pool(3).await), "").await;
         requests.extend((0..5).map(|key| request.clone().with("idempotency-key", key.to_string()).settle()));
     }
@@ -213,19 +198,18 @@ async fn p2_requests_sent_to_three_replicas_run_once_per_key() {
 #[tokio::test]
 async fn p18_a_retried_upload_with_a_new_multipart_boundary_gets_the_stored_response() {
     let server = Server::start().await;
-    for (key, layer) in [("k1", layer(&server.pool)), ("k2", deprecated_layer(&server.pool))] {
-        let request = server.request_through(layer, key).await;
-        let upload = |parameter: &str, name, content| {
-            let boundary = parameter.trim_matches('"');
-            let head = format!("Content-Disposition: form-data; name=\"file\"; filename=\"{name}\"");
-            let body = format!("--{boundary}\r\n{head}\r\n\r\n{content}\r\n--{boundary}--\r\n");
-            let content_type = format!("multipart/form-data; boundary={parameter}");
-            request.clone().with("content-type", content_type).body(body).send()
-        };
-        let first = upload("One", "a.txt", "x--One").await;
-        first.assert_fresh(201);
-        upload("\"=Two=\"", "a.txt", "x--One").await.assert_replays(&first);
-        upload("Two", "b.txt", "x--One").await.assert_fresh(422);
-        upload("Two", "a.txt", "x--Two").await.assert_fresh(422);
-    }
+
+    let request = server.request("k1");
+    let upload = |parameter: &str, name, content| {
+        let boundary = parameter.trim_matches('"');
+        let head = format!("Content-Disposition: form-data; name=\"file\"; filename=\"{name}\"");
+        let body = format!("--{boundary}\r\n{head}\r\n\r\n{content}\r\n--{boundary}--\r\n");
+        let content_type = format!("multipart/form-data; boundary={parameter}");
+        request.clone().with("content-type", content_type).body(body).send()
+    };
+    let first = upload("One", "a.txt", "x--One").await;
+    first.assert_fresh(201);
+    upload("\"=Two=\"", "a.txt", "x--One").await.assert_replays(&first);
+    upload("Two", "b.txt", "x--One").await.assert_fresh(422);
+    upload("Two", "a.txt", "x--Two").await.assert_fresh(422);
 }

@@ -30,7 +30,7 @@ async fn prune_removes_exactly_the_dead_letters_that_its_dry_run_counts(db: Db) 
         &["2 dead letters would be removed"],
     );
     has(
-        &db.line("prune --letters biling=30d --dry-run").stderr,
+        &db.line("prune --letter-window biling=30d --dry-run").stderr,
         &["meant for `billing`?"],
     );
     db.line("doctor --letter-window 30d").fails(2, &["no default window"]);
@@ -45,6 +45,6 @@ async fn prune_removes_exactly_the_dead_letters_that_its_dry_run_counts(db: Db) 
         &["2 dead letters dropped, 1 attempt counter removed"],
     );
     assert_eq!(db.ids(""), [3, 4, 5]);
-    assert_eq!(db.line("prune --letters mail=1d --json").json()["letters"], 1);
+    assert_eq!(db.line("prune --letter-window mail=1d --json").json()["letters"], 1);
     db.line("doctor --letter-window billing=30d").done();
 }
