@@ -31,9 +31,14 @@ pub use idem_runtime::{Declare, declarations, declare};
 #[cfg(feature = "outbox")]
 pub use idem_runtime::{Event, Outbox, publish};
 
-// The paths of earlier releases. Rustdoc would show them if this glob were visible, so today's are named above.
+// A program that depends on `idem-consume` or `idem-axum` directly has these without this crate's features.
 #[doc(hidden)]
-pub use idem_runtime::*;
+#[allow(
+    unused_imports,
+    unreachable_pub,
+    reason = "the module is empty without those features"
+)]
+pub use idem_runtime::internal::optional::*;
 
 pub mod prelude;
 
@@ -146,7 +151,7 @@ macro_rules! chapter {
     };
 }
 
-// A released program may get these modules' items through a feature of `idem-consume` or `idem-axum`, which only reaches
+// A program may get these modules' items through a feature of `idem-consume` or `idem-axum`, which only reaches
 // the runtime. So their re-exports do not depend on this crate's features.
 chapter!(arguments);
 chapter! {
@@ -259,3 +264,5 @@ mod optional {
 
 #[doc(hidden)]
 pub use idem_runtime::expansion as __private;
+#[doc(hidden)]
+pub use idem_runtime::internal;

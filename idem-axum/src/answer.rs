@@ -5,9 +5,8 @@ use std::error::Error as StdError;
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::Response;
 use futures_util::future::BoxFuture;
-use idem::delivery::{Conclusion, Ending, Exchange};
-use idem::expansion::compiled::entry;
-use idem::failures::describe;
+use idem::internal::compiled::entry;
+use idem::internal::{Conclusion, Ending, Exchange, describe};
 use idem::{Backend, Error, Outcome};
 
 use crate::endpoint::invites_retry;

@@ -9,9 +9,8 @@ use axum::extract::{FromRequest, Request};
 use axum::response::{IntoResponse, Response};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use idem::delivery::{Exchange, HttpSource};
 use idem::error::AsError;
-use idem::failures::Deadline;
+use idem::internal::{Deadline, Exchange, HttpSource};
 use idem::{Backend, Outcome};
 use sqlx::Pool;
 

@@ -4,7 +4,7 @@ use axum::body::Body;
 use axum::http::{HeaderValue, response::Parts};
 use axum::response::Response;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use idem::delivery::CompareStored;
+use idem::internal::CompareStored;
 use idem::message::{InvalidValue, Replay};
 use serde::{Deserialize, Serialize};
 

@@ -41,7 +41,7 @@ impl Running {
         } else {
             size - size.div_ceil(4)
         };
-        idem::delivery::shared_by_pool(pool, || Self::new(transactions))
+        idem::internal::shared_by_pool(pool, || Self::new(transactions))
     }
 
     fn new(transactions: usize) -> Self {
@@ -118,7 +118,7 @@ pub(crate) struct EndpointGate {
     pub(crate) needs_permit: bool,
 }
 
-impl idem::delivery::Gate for EndpointGate {
+impl idem::internal::Gate for EndpointGate {
     fn turn(&self, consumer: &str, key: &str) -> BoxFuture<'static, Box<dyn Send + Sync>> {
         let entry = self.running.enter((consumer.to_owned(), String::new(), key.to_owned()));
         Box::pin(async move {

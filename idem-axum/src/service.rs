@@ -10,7 +10,7 @@ use axum::extract::Request;
 use axum::http::{header, request::Parts};
 use axum::response::Response;
 use futures_util::future::BoxFuture;
-use idem::failures::Deadline;
+use idem::internal::Deadline;
 use idem::{Backend, Claimed, Delivery, InFlight};
 use tokio::sync::OwnedSemaphorePermit;
 use tower::{Layer, Service};

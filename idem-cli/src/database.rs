@@ -98,7 +98,7 @@ impl<DB: Backend> Database<DB> {
 fn timed_out(target: &Target, limit: Duration) -> Failure {
     let name = target.kind.name();
     let place = &target.place;
-    let limit = idem::duration::write(limit);
+    let limit = idem::internal::duration::write(limit);
     Failure::no_connection(format!("{name} at {place} did not respond within {limit}")).remedy(match target.kind {
         Kind::Sqlite => "another process has locked the file; to wait longer, set --connect-timeout",
         _ => "check the URL's scheme, host and port, and any firewall between; to wait longer, set --connect-timeout",

@@ -8,7 +8,7 @@ use axum::Router;
 use axum::extract::Request;
 use axum::routing::any;
 use idem::Backend;
-use idem::expansion::compiled::entry;
+use idem::internal::compiled::entry;
 use sqlx::Pool;
 use tokio::net::TcpListener;
 

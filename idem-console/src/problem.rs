@@ -99,7 +99,7 @@ impl Problem {
             _ => Self::unavailable("Database error", "Try again. If it fails again, run `idem doctor`."),
         };
 
-        let cause = Some(idem::failures::describe(error));
+        let cause = Some(idem::internal::describe(error));
         Self { cause, ..problem }
     }
 

@@ -3,7 +3,7 @@
 
 use std::error::Error as StdError;
 
-pub(crate) use idem::failures::{describe, describe_failure};
+pub(crate) use idem::internal::{describe, describe_failure};
 
 #[cfg(feature = "schedule")]
 pub(crate) type BoxedError = Box<dyn StdError + Send + Sync>;

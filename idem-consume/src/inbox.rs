@@ -46,9 +46,9 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use idem::expansion::compiled::entry;
-use idem::inbox::{NewRow, Queue};
-use idem::message::Pattern;
+use idem::inbox::Queue;
+use idem::internal::compiled::entry;
+use idem::internal::{NewRow, Pattern};
 use idem::outbox::{Outgoing, PublishError, Publisher};
 use idem::{Backend, Event};
 use sqlx::Pool;

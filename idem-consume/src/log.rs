@@ -36,7 +36,7 @@ pub(crate) fn to_stderr(text: &dyn std::fmt::Display) {
 /// keeps such data out of its logs.
 pub(crate) fn shown(text: &str) -> &str {
     #[cfg(feature = "tracing")]
-    if !idem::observe::shows_keys() {
+    if !idem::internal::shows_keys() {
         return "(hidden)";
     }
     &text[..text.floor_char_boundary(1000)]
@@ -96,7 +96,7 @@ impl FailureLog {
             let key = shown(failure.key);
             let error = shown(failure.error);
             let rounded = Duration::from_secs(after.saturating_add(Duration::from_millis(500)).as_secs());
-            let retry_in = idem::duration::write(rounded);
+            let retry_in = idem::internal::duration::write(rounded);
             announce!(
                 WARN,
                 "a message has failed",

@@ -68,7 +68,7 @@ impl Deadline {
     }
 }
 
-impl idem::failures::Deadline for Deadline {
+impl idem::internal::Deadline for Deadline {
     fn time_left(&self) -> Option<Duration> {
         Some(self.get()?.saturating_duration_since(Instant::now()))
     }

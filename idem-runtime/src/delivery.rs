@@ -24,8 +24,6 @@ pub(crate) mod tx;
 pub(crate) mod worker;
 pub(crate) mod workers;
 
-#[doc(hidden)]
-pub use crate::backend::pool::shared_by_pool;
 pub use crate::delivery::batch::{BatchMessage, ClaimedBatch};
 pub use crate::delivery::claim::{Claim, StoredValue};
 pub use crate::delivery::once::AsyncFunc;
@@ -33,14 +31,4 @@ pub use crate::delivery::outer::{Outer, begin_with};
 #[cfg(feature = "outbox")]
 pub use crate::delivery::publish::OpenTransaction;
 pub use crate::delivery::workers::Workers;
-#[doc(hidden)]
-pub use crate::features::http::{
-    exchange::{Conclusion, Ending, Exchange},
-    gate::Gate,
-    source::HttpSource,
-};
-#[doc(hidden)]
-pub use crate::message::fingerprint::CompareStored;
 pub use crate::protocol::tenant::OfTenant;
-#[doc(hidden)]
-pub use crate::protocol::watchdog::{Abandoned, Watchdog};

@@ -20,7 +20,6 @@ pub mod effects;
 mod ended;
 pub mod ending;
 pub mod fallbacks;
-pub mod internal;
 mod kept;
 pub mod pools;
 mod probe;
@@ -59,8 +58,6 @@ use crate::message::value::InvalidValue;
 use crate::message::version::{InvalidVersion, Version};
 use crate::protocol::request::Request;
 
-// For idem's other crates. At the root, this name could collide with a user's under `use idem::*`.
-pub use crate::backend::compiled;
 pub use crate::backend::options::{InFlight, Isolation};
 pub use crate::delivery::batch::Batch;
 pub use crate::delivery::builder::Delivery;

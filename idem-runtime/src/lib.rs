@@ -31,6 +31,8 @@ mod event;
 #[doc(hidden)]
 pub mod expansion;
 mod features;
+#[doc(hidden)]
+pub mod internal;
 pub mod message;
 mod operating;
 mod protocol;
@@ -53,28 +55,17 @@ pub use features::inbox;
 pub use features::outbox;
 #[cfg(feature = "outbox")]
 pub use features::replicas;
-#[cfg(feature = "outbox")]
-#[doc(hidden)]
-pub use features::test_support;
 pub use operating::doctor;
 pub use operating::operator;
 pub use operating::retention;
 #[cfg(feature = "testing")]
 pub use operating::testing;
-#[doc(hidden)]
-pub use util::backoff;
-#[doc(hidden)]
-pub use util::decode;
-#[doc(hidden)]
-pub use util::duration;
 pub use util::observe;
 
 // Define these modules even when their feature is off, because `idem-sqlx` re-exports their items unconditionally.
 #[cfg(not(feature = "outbox"))]
 #[doc(hidden)]
-pub mod inbox {
-    pub use crate::util::copies::{FirstCopy, held_up_by};
-}
+pub mod inbox {}
 #[cfg(not(feature = "outbox"))]
 #[doc(hidden)]
 pub mod outbox {}

@@ -23,16 +23,10 @@ pub use crate::message::invalid_event::{InvalidEvent, MAX_EVENT_BYTES, MAX_PUBLI
 pub use crate::message::key::OptionalKey;
 pub use crate::message::key::{InvalidKey, MAX_KEY_BYTES};
 pub use crate::message::key::{KafkaKey, Key, KeyWriter};
-#[doc(hidden)]
-pub use crate::message::pattern::Pattern;
-#[doc(hidden)]
-pub use crate::message::placeholder::is_placeholder;
 pub use crate::message::replay::Replay;
 pub use crate::message::tenant::InvalidTenant;
 pub use crate::message::time::Time;
 pub use crate::message::time::day::Day;
 pub use crate::message::time::day::InvalidTime;
-#[doc(hidden)]
-pub use crate::message::tombstone::Tombstone;
 pub use crate::message::value::{InvalidValue, MAX_VALUE_BYTES};
 pub use crate::message::version::{InvalidVersion, Version};

@@ -44,7 +44,7 @@ const LAYERS: [(&str, &[&str]); 9] = [
         "operating/declare operating/operator",
         "expansion",
         "databases/postgres databases/mysql databases/sqlite",
-        "util features operating databases deprecated",
+        "util features operating databases internal",
     ]),
     ("idem-macros", &[
         "duration errors page types",
@@ -314,8 +314,8 @@ fn against_the_groups(src: &Path) -> Vec<String> {
     };
     let mut found = Vec::new();
     for import in governed(&Crate::read(src)) {
-        // `deprecated.rs` only gives old names to items from everywhere.
-        if group(&import.to).is_none() || import.from.top == import.to.top || import.from.top == "deprecated" {
+        // `internal.rs` only re-exports items from everywhere.
+        if group(&import.to).is_none() || import.from.top == import.to.top || import.from.top == "internal" {
             continue;
         }
         if group(&import.to) > group(&import.from) || !is_named(&import) {

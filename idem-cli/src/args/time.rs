@@ -6,7 +6,7 @@ use chrono::DateTime;
 
 /// Parses a duration in the library's notation, such as `1m30s`.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
-    idem::duration::parse(text).map_err(|error| match error.meant() {
+    idem::internal::duration::parse(text).map_err(|error| match error.meant() {
         Some(meant) => format!("{error}; write `{meant}`"),
         None => format!("{error}; write `5s`, `90m` or `4d`"),
     })
@@ -35,7 +35,7 @@ impl Moment {
 
 /// Parses an age, a day, or a time. A time is in UTC unless it has an offset.
 pub(super) fn moment(text: &str) -> Result<Moment, String> {
-    if let Ok(age) = idem::duration::parse(text) {
+    if let Ok(age) = idem::internal::duration::parse(text) {
         return Ok(Moment::ago(age));
     }
     let text = text.trim_end_matches(" UTC");

@@ -3,8 +3,9 @@
 use std::io::Read as _;
 use std::time::SystemTime;
 
-use idem::declarations::{Records, split_sender};
-use idem::inbox::{NewRow, Queue};
+use idem::declarations::Records;
+use idem::inbox::Queue;
+use idem::internal::{NewRow, split_sender};
 use idem::{Backend, Event};
 use serde_json::json;
 

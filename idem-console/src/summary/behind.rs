@@ -2,7 +2,7 @@
 
 use idem::health::thresholds::LAG;
 use idem::inbox::{Group, State};
-use idem::message::Pattern;
+use idem::internal::Pattern;
 use idem::replicas::{Handler, Replicas};
 
 pub(crate) const NEXT_STEP: &str = "Check what the first message with that key is waiting for, such as a retry or a \

@@ -1,7 +1,7 @@
 //! One thing that needs attention.
 
 use idem::doctor::{Report, Severity};
-use idem::expansion::internal::timeout_remedy;
+use idem::internal::timeout_remedy;
 
 use crate::problem::{Problem, capitalized};
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use idem::Policy;
 use idem::doctor::Severity;
-use idem::duration::write;
+use idem::internal::duration::write;
 use idem::retention::{Handler, Retain};
 
 use crate::health::finding::Finding;

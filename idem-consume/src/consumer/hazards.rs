@@ -4,8 +4,7 @@
 use std::error::Error as StdError;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use idem::decode;
-use idem::message::is_placeholder;
+use idem::internal::{decode, is_placeholder};
 use sqlx::error::DatabaseError;
 
 use crate::health::finding::Finding;

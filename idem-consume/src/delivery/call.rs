@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use futures_util::FutureExt as _;
 use idem::Backend;
-use idem::coalescing::{Link, Stage};
+use idem::internal::{Link, Stage};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 

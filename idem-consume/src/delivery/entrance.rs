@@ -5,9 +5,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use idem::Backend;
-use idem::backoff::Backoff;
 use idem::coalescing::MAX_GROUP_SIZE;
-use idem::delivery::{Watchdog, Workers};
+use idem::delivery::Workers;
+use idem::internal::Watchdog;
+use idem::internal::backoff::Backoff;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};

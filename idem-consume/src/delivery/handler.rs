@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use idem::coalescing::Admission as _;
-use idem::delivery::{Abandoned, Watchdog};
 use idem::error::{AsError, Marked};
-use idem::failures::{Culprit, Handled, Reason, asks_for_delay, panic_message};
+use idem::failures::{Handled, Reason};
+use idem::internal::{Abandoned, Admission as _, Culprit, Watchdog, asks_for_delay, panic_message};
 use idem::{Backend, BatchOutcome, Received, Verdict};
 
 use crate::delivery::places::Share;

@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use idem::coalescing::{Link, Position};
+use idem::internal::{Link, Position};
 use tokio::sync::watch;
 
 /// What a message tells the next message of its key through a `watch` channel: the address of the handler in whose

@@ -1,9 +1,9 @@
 //! Describes what keeps a handler's calls from ending, where the cause is not in the handler.
 
-use idem::duration::write;
-use idem::expansion::internal::LockWaits;
 use idem::expansion::running_alone;
 use idem::health::Attention;
+use idem::internal::LockWaits;
+use idem::internal::duration::write;
 use idem::retention::Handler as Declared;
 use tokio::time::Instant;
 

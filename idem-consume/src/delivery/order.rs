@@ -1,7 +1,7 @@
 //! Keeps a handler from being called while an earlier message with the same ordering key waits in the inbox, or while
 //! its own message waits there for an earlier handler.
 
-use idem::inbox::held_up_by;
+use idem::internal::held_up_by;
 use idem::{Backend, Received};
 
 use crate::delivery::context::Delivery;

@@ -25,7 +25,7 @@ pub(crate) fn span<DB: Backend>(system: &str, consumer: &str, attempt: Option<u3
         "messaging.operation.type" = "process",
         messaging.destination.name = message.topic(),
         messaging.consumer.group.name = consumer,
-        messaging.message.id = if idem::observe::shows_keys() { Some(message.id()) } else { None },
+        messaging.message.id = if idem::internal::shows_keys() { Some(message.id()) } else { None },
         "error.type" = Empty,
     );
     if !span.is_disabled()
@@ -63,7 +63,7 @@ pub(crate) fn error_type(result: &Result<Judgement, AbortCause>) -> Option<Strin
 
 /// The message's [trace context](https://www.w3.org/TR/trace-context/), if it has a valid one.
 fn producer(received: &Received) -> Option<SpanContext> {
-    let parent = str::from_utf8(idem::decode::header(received.headers(), "traceparent")?).ok()?;
+    let parent = str::from_utf8(idem::internal::decode::header(received.headers(), "traceparent")?).ok()?;
     let mut parts = parent.trim_matches([' ', '\t']).split('-');
     let mut hex = |digits: usize| {
         let is_hex = |part: &&str| part.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use idem::failures::{self, Reason};
-use idem::inbox::FirstCopy;
+use idem::failures::Reason;
+use idem::internal::FirstCopy;
 use idem::{Backend, Received, Verdict};
 use tokio::time::Instant;
 
@@ -162,10 +162,10 @@ fn kind(reason: Reason) -> FailureKind {
     }
 }
 
-fn culprit(culprit: failures::Culprit) -> Culprit {
+fn culprit(culprit: idem::internal::Culprit) -> Culprit {
     match culprit {
-        failures::Culprit::Database => Culprit::Database,
-        failures::Culprit::MissingRow => Culprit::MissingRow,
-        failures::Culprit::Other => Culprit::Other,
+        idem::internal::Culprit::Database => Culprit::Database,
+        idem::internal::Culprit::MissingRow => Culprit::MissingRow,
+        idem::internal::Culprit::Other => Culprit::Other,
     }
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use idem::Received;
-use idem::coalescing::{Admission, Link, Position, Stage};
+use idem::internal::{Admission, Link, Position, Stage};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;

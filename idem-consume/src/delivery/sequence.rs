@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use idem::Backend;
-use idem::inbox::FirstCopy;
+use idem::internal::FirstCopy;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::delivery::call::{AdmittedCall, Called};

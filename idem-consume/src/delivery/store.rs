@@ -5,9 +5,9 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
 use idem::Received;
-use idem::decode::exact_header;
 use idem::failures::ID_HEADER;
-use idem::inbox::FirstCopy;
+use idem::internal::FirstCopy;
+use idem::internal::decode::exact_header;
 
 use crate::delivery::replicas::Recipient;
 use crate::delivery::result::LaggingCall;

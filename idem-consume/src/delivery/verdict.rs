@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use idem::error::Marked;
-use idem::expansion::internal::timeout_error;
 use idem::failures::Reason;
+use idem::internal::timeout_error;
 use idem::{Backend, Received, Verdict};
 use tokio::time::Instant;
 

@@ -5,9 +5,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use idem::expansion::internal::LockWaits;
 use idem::health::Attention;
 use idem::health::thresholds::MOMENT;
+use idem::internal::LockWaits;
 use idem::retention::Handler as Declared;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};

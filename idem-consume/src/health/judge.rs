@@ -6,10 +6,10 @@ mod tests;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use idem::duration::write;
-use idem::expansion::internal::timeout_remedy;
 use idem::health::thresholds::OUTAGE;
 use idem::health::{Attention, Condition};
+use idem::internal::duration::write;
+use idem::internal::timeout_remedy;
 use tokio::time::Instant;
 
 use crate::health::wait::{Wait, Why, system_time};

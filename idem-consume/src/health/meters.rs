@@ -5,7 +5,7 @@
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
 #[cfg(feature = "metrics")]
-use idem::expansion::internal::Share;
+use idem::internal::Share;
 #[cfg(feature = "metrics")]
 use parking_lot::RwLock;
 
@@ -144,8 +144,8 @@ impl Meters {
 
     /// The gauges that one tenant would otherwise overwrite for the others. `unsettled` and `held` add up by themselves,
     /// and the last loss is the latest.
-    fn combined(&self) -> [(&Gauge, idem::expansion::internal::Combine); 6] {
-        use idem::expansion::internal::Combine::{Highest, Lowest, Sum};
+    fn combined(&self) -> [(&Gauge, idem::internal::Combine); 6] {
+        use idem::internal::Combine::{Highest, Lowest, Sum};
         [
             (&self.connected, Lowest),
             (&self.stalled, Highest),

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
-use idem::inbox::TypeGroup;
+use idem::internal::TypeGroup;
 use tokio::time::Instant;
 
 use crate::brokers::TypeGroups;

@@ -2,7 +2,7 @@
 //! running, because it has to hold their leases from the start.
 
 use idem::Backend;
-use idem::inbox::{NewRow, Settled, Subscription, Taken};
+use idem::internal::{NewRow, Settled, Subscription, Taken};
 use tokio::sync::oneshot;
 
 use crate::delivery::result::LaggingCall;

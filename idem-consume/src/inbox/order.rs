@@ -18,7 +18,8 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use idem::inbox::{FirstCopy, Queue, Taken, lane};
+use idem::inbox::Queue;
+use idem::internal::{FirstCopy, Taken, lane};
 use idem::{Backend, Received};
 use parking_lot::Mutex;
 

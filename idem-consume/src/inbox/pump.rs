@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use idem::decode::exact_header;
-use idem::inbox::{Settled, State, Subscription, Taken, Wait};
+use idem::inbox::State;
+use idem::internal::decode::exact_header;
+use idem::internal::{Settled, Subscription, Taken, Wait};
 use idem::{Backend, Received};
 use tokio::sync::{OwnedMutexGuard, mpsc};
 use tokio::time::{Instant, sleep_until, timeout};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use idem::backoff::{IDLE_AFTER, poll_interval};
+use idem::internal::backoff::{IDLE_AFTER, poll_interval};
 use tokio::time::Instant;
 
 const SHORTEST_PAUSE: Duration = Duration::from_millis(2);

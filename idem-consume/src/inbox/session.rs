@@ -7,7 +7,8 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join, try_join};
 use idem::Backend;
-use idem::inbox::{Queue, Subscription};
+use idem::inbox::Queue;
+use idem::internal::Subscription;
 use tokio::sync::{Mutex, mpsc};
 use tokio::task::JoinSet;
 

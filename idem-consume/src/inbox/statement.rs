@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use idem::Backend;
-use idem::inbox::{NewRow, Queue};
+use idem::inbox::Queue;
+use idem::internal::NewRow;
 use tokio::time::timeout;
 
 use crate::delivery::entrance::Limit;

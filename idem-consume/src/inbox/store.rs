@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use idem::failures::ID_HEADER;
-use idem::inbox::{FirstCopy, NewRow, Queue, lane};
+use idem::inbox::Queue;
+use idem::internal::{FirstCopy, NewRow, lane};
 use idem::{Backend, DeadLetters, Received};
 use sqlx::Pool;
 
@@ -35,7 +36,7 @@ pub(crate) struct DatabaseStore<DB: Backend> {
 
 impl<DB: Backend> DatabaseStore<DB> {
     /// Builds the inbox row that holds the message for this handler.
-    fn copy(&self, parcel: &Parcel<'_>, handler: &str, headers: &Headers, wait: idem::inbox::Wait) -> NewRow {
+    fn copy(&self, parcel: &Parcel<'_>, handler: &str, headers: &Headers, wait: idem::internal::Wait) -> NewRow {
         let shown = [ID_HEADER, origin::TOPIC].map(|name| origin::text(parcel.message, name).unwrap_or_default());
         let content = (parcel.message.payload(), headers, parcel.sent);
         let lane = lane(&self.consumer, handler, &parcel.lane_key());
@@ -43,7 +44,7 @@ impl<DB: Backend> DatabaseStore<DB> {
     }
 
     /// Like [`copy`](Self::copy), for one of this consumer's own handlers. Fails if the row is too large.
-    fn own_copy(&self, parcel: &Parcel<'_>, handler: &str, wait: idem::inbox::Wait) -> Result<NewRow, String> {
+    fn own_copy(&self, parcel: &Parcel<'_>, handler: &str, wait: idem::internal::Wait) -> Result<NewRow, String> {
         let copy = self.copy(parcel, handler, parcel.message.headers(), wait);
         if !self.fits(&copy) {
             return Err("the message is too large to wait in the inbox".to_owned());

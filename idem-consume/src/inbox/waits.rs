@@ -8,8 +8,8 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use idem::inbox::HandlerOrder;
-use idem::inbox::{NewRow, Queue, State};
+use idem::inbox::{Queue, State};
+use idem::internal::{HandlerOrder, NewRow};
 use idem::{Backend, Policy};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -361,8 +361,8 @@ impl<DB: Backend> Waits<DB> {
 }
 
 /// Converts a wait to the form that the table stores.
-pub(crate) fn stored_form(wait: Wait, error: Option<&str>) -> idem::inbox::Wait {
-    idem::inbox::Wait {
+pub(crate) fn stored_form(wait: Wait, error: Option<&str>) -> idem::internal::Wait {
+    idem::internal::Wait {
         state: match wait.reason {
             WaitReason::Ready | WaitReason::Busy => State::Ready,
             WaitReason::Behind | WaitReason::Sibling => State::Behind,

@@ -7,7 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use idem::Received;
-use idem::decode::{self, exact_header};
+use idem::internal::decode::{self, exact_header};
 use serde_json::Value;
 
 use crate::brokers::Capabilities;

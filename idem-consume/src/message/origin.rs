@@ -4,7 +4,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use idem::Received;
-use idem::decode::{EVENT_KEY, MISSING_FIELD, ORDERED, TOMBSTONE, exact_header};
+use idem::internal::decode::{EVENT_KEY, MISSING_FIELD, ORDERED, TOMBSTONE, exact_header};
 
 use crate::brokers::Incoming;
 
@@ -80,7 +80,7 @@ macro_rules! getters {
         /// several such spellings have different values.
         #[must_use]
         pub fn header(&self, name: &str) -> Option<&[u8]> {
-            idem::decode::header(self.headers(), name)
+            idem::internal::decode::header(self.headers(), name)
         }
 
         /// What [`Order::Key`](crate::Order::Key) goes by: the record's key on Kafka, the routing key on RabbitMQ, the
@@ -88,7 +88,7 @@ macro_rules! getters {
         /// empty.
         #[must_use]
         pub fn key(&self) -> Option<&[u8]> {
-            idem::decode::exact_header(self.headers(), origin::KEY)
+            idem::internal::decode::exact_header(self.headers(), origin::KEY)
         }
 
         /// Where the message was sent: the topic on Kafka, the routing key on RabbitMQ, the subject on NATS, the

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use idem::decode::exact_header;
 use idem::failures::ID_HEADER;
+use idem::internal::decode::exact_header;
 
 use crate::brokers::{Capabilities, INBOX};
 use crate::error::Error;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use idem::Backend;
 use idem::doctor::Severity;
-use idem::duration::write;
+use idem::internal::duration::write;
 
 use crate::health::finding::Finding;
 use crate::service::declarations::overlap;

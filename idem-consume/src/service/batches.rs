@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use idem::coalescing::batches::{Batches, Gathered, Joined};
-use idem::delivery::{Watchdog, Workers};
+use idem::delivery::Workers;
 use idem::error::AsError as _;
+use idem::internal::Watchdog;
 use idem::{Backend, Received};
 use tokio::time::{sleep, timeout};
 

@@ -31,7 +31,7 @@ pub(super) async fn compare<DB: Backend>(pool: &Pool<DB>, monitor: &Monitor) {
         let what = format!(
             "the clocks of this process and the database are {} apart, so delayed messages and ticks may come at the \
              wrong time, `max_age` may misjudge a message's age, and signed webhooks may be refused",
-            idem::duration::write(Duration::from_secs(difference))
+            idem::internal::duration::write(Duration::from_secs(difference))
         );
         monitor.warn(&Finding::warning("clock", what, "synchronise both machines by NTP"));
     }

@@ -6,7 +6,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use idem::Received;
-use idem::decode::exact_header;
+use idem::internal::decode::exact_header;
 
 use crate::error::Error;
 use crate::inbox::resends::ResendWatch;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use idem::declarations::{Address, DeclareError, Program, Route, Switch};
+use idem::declarations::DeclareError;
 use idem::doctor::{Finding, Severity};
-use idem::message::Pattern;
+use idem::internal::{Address, Pattern, Program, Route, Switch};
 use idem::retention::{Handler as Declared, handlers};
 use idem::{Backend, replicas};
 

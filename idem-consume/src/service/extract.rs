@@ -200,7 +200,7 @@ impl Headers {
     /// The last header with this name, which is found as for [`Id::Header`](crate::Id::Header).
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&[u8]> {
-        idem::decode::header(&self.0, name)
+        idem::internal::decode::header(&self.0, name)
     }
 }
 

@@ -3,7 +3,7 @@
 //! A copy that is woken checks the order for itself, so an order that is missing here only costs work.
 
 use idem::Backend;
-use idem::inbox::HandlerOrder;
+use idem::internal::HandlerOrder;
 
 use crate::service::declarations::overlap;
 use crate::service::routes::{RouteEntry, Routes};

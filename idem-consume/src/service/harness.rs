@@ -16,9 +16,10 @@ use axum::extract::ConnectInfo;
 use axum::http::{Request, Response};
 use futures_util::future::BoxFuture;
 use idem::failures::{self, Letter, On};
-use idem::inbox::{NewRow, Queue};
+use idem::inbox::Queue;
+use idem::internal::{NewRow, test_support};
 use idem::outbox::{self, Outgoing, Publisher};
-use idem::{Backend, DeadLetters, Event, Outbox, Received, test_support};
+use idem::{Backend, DeadLetters, Event, Outbox, Received};
 use sqlx::Pool;
 use tokio::time::{Instant, sleep};
 

@@ -206,7 +206,7 @@ impl Monitor {
     /// because they have no login.
     #[cfg(feature = "admin")]
     pub(super) fn hides_data(&self) -> bool {
-        self.0.lock().hides_data || !idem::observe::shows_keys()
+        self.0.lock().hides_data || !idem::internal::shows_keys()
     }
 
     /// The handle of the part with this name, if that is a consumer.

@@ -9,7 +9,8 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use idem::Received;
 use idem::error::{AsError as _, Marked};
-use idem::failures::{Handled as _, panic_message};
+use idem::failures::Handled as _;
+use idem::internal::panic_message;
 
 use crate::error::describe;
 use crate::service::content::Content;

@@ -7,9 +7,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use idem::delivery::Watchdog;
 use idem::error::{AsError as _, Marked};
-use idem::failures::{Holds, Replayer, Replaying};
+use idem::failures::{Replayer, Replaying};
+use idem::internal::{Holds, Watchdog};
 use idem::{Backend, DeadLetters, Pruner};
 use tokio::time::timeout_at;
 
@@ -237,7 +237,7 @@ pub(super) async fn measure<DB: Backend>(pool: sqlx::Pool<DB>, monitor: super::h
     // Wait before the first query. A shutdown cancels this task even in the middle of a query, which can cost the pool
     // a connection. A service that runs only briefly should not risk that for a gauge.
     sleep(Duration::from_secs(3)).await;
-    let mut pacing = idem::backoff::Pacing::new(200, 10 * MINUTE);
+    let mut pacing = idem::internal::backoff::Pacing::new(200, 10 * MINUTE);
     loop {
         let began = Instant::now();
         // Ignore errors, because the other loops report a failing database.

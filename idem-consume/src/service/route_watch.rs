@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 use std::time::SystemTime;
 
-use idem::declarations::{FormerRoute, split_sender};
-use idem::message::Pattern;
+use idem::internal::{FormerRoute, Pattern, split_sender};
 use idem::replicas::{IgnoredType, Report};
 use parking_lot::Mutex;
 

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use idem::Backend;
-use idem::message::Pattern;
+use idem::internal::Pattern;
 
 use crate::consumer::Consumer;
 use crate::delivery::workload::Workload;

@@ -9,9 +9,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use futures_util::FutureExt as _;
 use idem::coalescing::batches::Batches;
 use idem::delivery::Workers;
-use idem::expansion::internal::{QueueName, unrouted_error};
 use idem::failures::Replaying;
-use idem::message::Pattern;
+use idem::internal::{Pattern, QueueName, unrouted_error};
 use idem::retention::Handler as Declared;
 use idem::{Backend, Policy, Received, replicas};
 

@@ -6,8 +6,8 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use idem::Backend;
 use idem::doctor::one_line;
-use idem::duration::write;
-use idem::expansion::compiled::entry;
+use idem::internal::compiled::entry;
+use idem::internal::duration::write;
 
 use crate::error::{Error, describe};
 use crate::log::announce;

@@ -8,7 +8,8 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
 use idem::health::Condition;
-use idem::inbox::{NewRow, Queue, Ticks};
+use idem::inbox::Queue;
+use idem::internal::{NewRow, Ticks};
 use idem::replicas::Schedule as Reported;
 use idem::{Backend, Event};
 use jiff::Timestamp;

@@ -105,7 +105,7 @@ struct RunningRequest {
     _counted: watch::Receiver<()>,
 }
 
-impl idem::failures::Deadline for RunningRequest {
+impl idem::internal::Deadline for RunningRequest {
     fn time_left(&self) -> Option<Duration> {
         self.deadline.time_left()
     }
@@ -234,7 +234,7 @@ async fn admit(State(requests): State<Requests>, mut request: Request, next: Nex
     }
 
     // A shutdown waits for as long as this extension exists, and handlers read its deadline from it.
-    let running: Arc<dyn idem::failures::Deadline> = Arc::new(RunningRequest {
+    let running: Arc<dyn idem::internal::Deadline> = Arc::new(RunningRequest {
         deadline: Arc::clone(&requests.deadline),
         _counted: requests.running.subscribe(),
     });

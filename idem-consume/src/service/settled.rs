@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use idem::Backend;
-use idem::test_support::{self, Agenda};
+use idem::internal::test_support::{self, Agenda};
 use sqlx::{Connection as _, Pool};
 use tokio::time::sleep;
 

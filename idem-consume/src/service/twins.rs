@@ -6,8 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use idem::Backend;
-use idem::declarations::split_sender;
-use idem::message::Pattern;
+use idem::internal::{Pattern, split_sender};
 use idem::operator::{Operator, Table};
 use idem::retention::Handler as Declared;
 use sqlx::Pool;

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use idem::expansion::internal::routes_of_newer_web_processes;
 use idem::health::thresholds::STALL;
-use idem::replicas::{LEASE, Warning};
+use idem::internal::{LEASE, routes_of_newer_web_processes};
+use idem::replicas::Warning;
 use idem::{Backend, Received};
 use parking_lot::Mutex;
 use sqlx::Pool;

@@ -6,9 +6,9 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
 use idem::Backend;
-use idem::expansion::internal::QueueName;
 use idem::health::Condition;
 use idem::inbox::{Filter, Queue, State};
+use idem::internal::QueueName;
 use idem::replicas::Replicas;
 use sqlx::Pool;
 use tokio::sync::watch;
@@ -38,7 +38,7 @@ pub struct TenantId(pub String);
 
 impl<S> FromMessage<S> for TenantId {
     fn from_message(message: &Content, _: &S) -> Result<Self, Box<dyn std::error::Error + Send + Sync>> {
-        let tenant = idem::decode::exact_header(message.headers(), TENANT_HEADER);
+        let tenant = idem::internal::decode::exact_header(message.headers(), TENANT_HEADER);
         let tenant = tenant.ok_or("the message has no tenant; set it with `Verified::tenant` in `Webhook::from_fn`")?;
         Ok(Self(str::from_utf8(tenant)?.to_owned()))
     }

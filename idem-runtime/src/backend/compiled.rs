@@ -79,24 +79,24 @@ macro_rules! __entry {
 
             // A program would compile the instances itself if it could inline the functions that name them.
             struct Instances;
-            impl $crate::expansion::compiled::Entry for Instances {
+            impl $crate::internal::compiled::Entry for Instances {
                 type Function<$DB: $Backend> = for<$($lifetime),*> fn($($type),*) $(-> $result)?;
 
-                $crate::expansion::compiled::if_postgres! {
+                $crate::internal::compiled::if_postgres! {
                     #[inline(never)]
-                    fn postgres() -> Self::Function<$crate::expansion::compiled::Postgres> {
+                    fn postgres() -> Self::Function<$crate::internal::compiled::Postgres> {
                         generic
                     }
                 }
-                $crate::expansion::compiled::if_mysql! {
+                $crate::internal::compiled::if_mysql! {
                     #[inline(never)]
-                    fn mysql() -> Self::Function<$crate::expansion::compiled::MySql> {
+                    fn mysql() -> Self::Function<$crate::internal::compiled::MySql> {
                         generic
                     }
                 }
-                $crate::expansion::compiled::if_sqlite! {
+                $crate::internal::compiled::if_sqlite! {
                     #[inline(never)]
-                    fn sqlite() -> Self::Function<$crate::expansion::compiled::Sqlite> {
+                    fn sqlite() -> Self::Function<$crate::internal::compiled::Sqlite> {
                         generic
                     }
                 }

@@ -92,7 +92,5 @@ pub(crate) mod seat;
 mod sizing;
 pub(crate) mod ticket;
 
-#[doc(hidden)]
-pub use crate::verdict::admission::{Admission, Link, Position, Stage};
 pub use queues::{DEFAULT_TURN_LIMIT, set_turn_limit};
 pub use sizing::MAX_GROUP_SIZE;

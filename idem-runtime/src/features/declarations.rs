@@ -100,7 +100,7 @@ pub(crate) mod declaration;
 mod facts;
 pub(crate) mod hazard;
 mod history;
-mod lost_routes;
+pub(crate) mod lost_routes;
 mod plan;
 mod prefixes;
 pub(crate) mod program;
@@ -114,12 +114,3 @@ pub(crate) mod table;
 pub use crate::features::declarations::record::{Change, Owner};
 pub use crate::features::declarations::refusal::{DeclareError, Refusal};
 pub use crate::features::declarations::survey::{Records, Summary};
-#[doc(hidden)]
-pub use crate::features::declarations::{
-    declaration::{Address, Route, Switch},
-    lost_routes::FormerRoute,
-    program::Program,
-    start::Started,
-};
-#[doc(hidden)]
-pub use crate::message::pattern::split_sender;

@@ -10,33 +10,20 @@ mod counts;
 mod entry;
 mod ids;
 pub(crate) mod notifications;
-mod order;
+pub(crate) mod order;
 pub(crate) mod queue;
 mod ranges;
 pub(crate) mod readers;
-mod row;
+pub(crate) mod row;
 mod search;
-mod siblings;
+pub(crate) mod siblings;
 mod sleepers;
 mod statements;
 mod store;
-mod subscription;
-mod ticks;
-mod type_search;
-mod wait;
+pub(crate) mod subscription;
+pub(crate) mod ticks;
+pub(crate) mod type_search;
+pub(crate) mod wait;
 
 pub use crate::features::inbox::entry::{Entry, Filter, Group, State};
 pub use crate::features::inbox::queue::Queue;
-#[doc(hidden)]
-pub use crate::features::inbox::{
-    announcements::listen,
-    order::Occupied,
-    row::{NewRow, Taken, lane},
-    siblings::{HandlerOrder, Siblings},
-    subscription::{Leased, Settled, Subscription},
-    ticks::{Expression, Ticks},
-    type_search::TypeGroup,
-    wait::Wait,
-};
-#[doc(hidden)]
-pub use crate::util::copies::{FirstCopy, held_up_by};

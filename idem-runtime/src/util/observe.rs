@@ -32,9 +32,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub use crate::telemetry::catalog::{Instrument, METRICS, Metric, describe};
 #[cfg(feature = "tracing")]
 pub use crate::telemetry::log::hide_keys;
-#[cfg(feature = "tracing")]
-#[doc(hidden)]
-pub use crate::telemetry::log::shows_keys;
 #[cfg(feature = "metrics")]
 pub use crate::telemetry::series::MAX_CONSUMERS;
 

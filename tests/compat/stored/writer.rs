@@ -10,7 +10,7 @@ mod release {
     #[cfg(feature = "side-tables")]
     pub(crate) use idem::retention::{Archive, Days};
     #[cfg(not(feature = "side-tables"))]
-    pub(crate) use idem::{Archive, Days};
+    pub(crate) use idem::retention::{Archive, Days};
 }
 
 async fn write<DB: program::Db>(url: &str, folder: &str) {

@@ -105,7 +105,7 @@ impl Walk {
 async fn each_warning_or_error_about_declarations_disappears_after_its_suggested_fix() {
     let fixture = Fixture::<Sqlite>::new().await;
     let pool = fixture.pool(2).await;
-    let start = async |program: &idem::declarations::Program| match program.start(&pool).await {
+    let start = async |program: &idem::internal::Program| match program.start(&pool).await {
         Ok(started) => started.findings,
         Err(DeclareError::Refused(refusal)) => refusal.report.findings,
         Err(error) => panic!("{error:?}"),
@@ -215,7 +215,7 @@ async fn each_warning_or_error_about_declarations_disappears_after_its_suggested
     let task = Event::new("task", &());
     Inbox::new(&pool, "jobs").send(&mut tx, "2", task).await.unwrap();
     tx.commit().await.unwrap();
-    let web_process = |types| idem::declarations::Program {
+    let web_process = |types| idem::internal::Program {
         consumes: false,
         ..jobs(types)
     };

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use idem::__private::{EffectFacts, Handler};
-use idem::declarations::{Address, Program, Route, Switch};
+use idem::internal::{Address, Program, Route, Switch};
 use idem::retention::Retain;
 
 /// A handler, as the attribute and a router would describe it.

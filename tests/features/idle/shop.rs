@@ -164,7 +164,7 @@ impl Shop {
             .pause(&address, None, "")
             .await
             .unwrap();
-        tokio::time::sleep(idem::replicas::LEASE).await;
+        tokio::time::sleep(idem::internal::LEASE).await;
         let mut tx = idem::begin(&self.pool).await.unwrap();
         let inbox = Inbox::new(&self.pool, "shop");
         inbox.send(&mut tx, "paused", Event::new("exports", &())).await.unwrap();

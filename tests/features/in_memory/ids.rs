@@ -172,7 +172,7 @@ fn p17_a_json_pointer_finds_the_same_value_as_in_earlier_releases() {
         for first in STEPS {
             let pointers = STEPS.map(|second| format!("/{first}/{second}"));
             for pointer in pointers.into_iter().chain([format!("/{first}")]) {
-                let field = idem::decode::field(text.as_bytes(), &[], &pointer).unwrap();
+                let field = idem::internal::decode::field(text.as_bytes(), &[], &pointer).unwrap();
                 assert_eq!(field.as_ref(), whole.pointer(&pointer), "{pointer} in {text}");
                 found += usize::from(field.is_some());
             }

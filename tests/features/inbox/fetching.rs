@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::join_all;
-use idem::inbox::{Filter, Queue, State as Waits, Subscription, TypeGroup};
+use idem::inbox::{Filter, Queue, State as Waits};
+use idem::internal::{Subscription, TypeGroup};
 use idem::{Event, Pruner, Tenant};
 use idem_consume::inbox::Waiting;
 use idem_consume::{Inbox, Limit, Service};

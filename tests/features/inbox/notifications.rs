@@ -5,7 +5,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 use futures_util::FutureExt as _;
 use futures_util::future::try_join_all;
-use idem::inbox::{NewRow, Queue, Subscription};
+use idem::inbox::Queue;
+use idem::internal::{NewRow, Subscription};
 use idem::{Event, Outbox, Tenant};
 use idem_consume::Inbox;
 use idem_tests::consuming::until;

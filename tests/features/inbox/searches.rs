@@ -4,7 +4,8 @@
 use std::time::{Duration, Instant};
 
 use idem::Event;
-use idem::inbox::{NewRow, Queue, Subscription};
+use idem::inbox::Queue;
+use idem::internal::{NewRow, Subscription};
 use idem_consume::Inbox;
 use idem_tests::consuming::until;
 use idem_tests::{Proxy, Wire};

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use idem::Event;
-use idem::inbox::{NewRow, Queue};
+use idem::inbox::Queue;
+use idem::internal::NewRow;
 use idem_tests::consuming::until;
 use idem_tests::{Proxy, Wire};
 

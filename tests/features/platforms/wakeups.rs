@@ -4,7 +4,8 @@ use std::future::pending;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use idem::inbox::{NewRow, Queue, Subscription};
+use idem::inbox::Queue;
+use idem::internal::{NewRow, Subscription};
 use idem::{Claimed, Event, Outbox, Tenant};
 use idem_consume::testing::InMemory;
 use idem_tests::consuming::until;

@@ -2,7 +2,7 @@
 
 use idem::DeadLetters;
 use idem::failures::{Filter, State};
-use idem::replicas::LEASE;
+use idem::internal::LEASE;
 use idem_tests::consuming::until;
 
 use super::world::{World, is_in_order, stop};

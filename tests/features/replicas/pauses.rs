@@ -2,8 +2,8 @@
 
 use idem::DeadLetters;
 use idem::failures::Filter;
+use idem::internal::LEASE;
 use idem::operator::{ActionError, ObjectionKind};
-use idem::replicas::LEASE;
 use idem_tests::consuming::until;
 use tokio::time::sleep;
 

@@ -1,6 +1,7 @@
 //! What the processes' reports tell an operator.
 
-use idem::replicas::{Member, Presence, Report};
+use idem::internal::Member;
+use idem::replicas::{Presence, Report};
 use idem_tests::consuming::until;
 
 use super::world::{World, stop};

@@ -1,6 +1,7 @@
 //! The web process has the webhooks and the workers have the routes, and they do not use the same name for a sender.
 
-use idem::replicas::{Member, Presence, Report};
+use idem::internal::Member;
+use idem::replicas::{Presence, Report};
 use idem_tests::examples::Process;
 use tokio::task::block_in_place;
 

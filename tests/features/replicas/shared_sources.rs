@@ -1,6 +1,7 @@
 //! Processes that split the handlers of one source between them are warned while both still run.
 
-use idem::replicas::{Consumer, Handler, Member, Presence, Report};
+use idem::internal::Member;
+use idem::replicas::{Consumer, Handler, Presence, Report};
 use idem_tests::consuming::until;
 use idem_tests::examples::Process;
 use tokio::task::block_in_place;

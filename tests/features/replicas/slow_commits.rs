@@ -1,6 +1,6 @@
 //! A service whose reports take long to commit. On SQLite, a slow commit holds up every other write anyway.
 
-use idem::replicas::LEASE;
+use idem::internal::LEASE;
 
 use super::world::World;
 

@@ -1,7 +1,8 @@
 //! Two services with different handlers that share a database, and relay its outbox to the same destination.
 
+use idem::internal::Member;
 use idem::operator::Actions;
-use idem::replicas::{Member, Part, Presence, Report};
+use idem::replicas::{Part, Presence, Report};
 use idem::{Tx, idempotent};
 use idem_consume::service::{MessageId, Router};
 use idem_consume::testing::InMemory;

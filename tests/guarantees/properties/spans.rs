@@ -55,7 +55,7 @@ proptest! {
 
     #[test]
     fn a_duration_parses_as_documented_or_fails_with_usable_advice(text in prop_oneof![nearly(), text(20)]) {
-        let parsed = idem::duration::parse(&text);
+        let parsed = idem::internal::duration::parse(&text);
         prop_assert_eq!(parsed.as_ref().ok().copied(), accepted(&text));
         if let Err(fault) = parsed {
             prop_assert!(fault.advise("retain", "7d").contains("write `retain = \""));
@@ -69,14 +69,14 @@ proptest! {
     #[test]
     fn a_formatted_duration_parses_back_to_the_same_milliseconds(millis in prop_oneof![any::<u64>(), 0_u64..100_000_000], nanos in 0_u32..1_000_000) {
         let whole = Duration::from_millis(millis);
-        let text = idem::duration::write(whole + Duration::from_nanos(nanos.into()));
-        prop_assert_eq!(idem::duration::parse(&text), Ok(whole));
+        let text = idem::internal::duration::write(whole + Duration::from_nanos(nanos.into()));
+        prop_assert_eq!(idem::internal::duration::parse(&text), Ok(whole));
         prop_assert_eq!(accepted(&text), Some(whole));
     }
 
     #[test]
     fn a_larger_number_or_unit_never_gives_a_shorter_duration(number in any::<u64>(), more in any::<u64>()) {
-        let parse = |number: u64, unit| idem::duration::parse(&format!("{number}{unit}")).unwrap();
+        let parse = |number: u64, unit| idem::internal::duration::parse(&format!("{number}{unit}")).unwrap();
         for (unit, length) in UNITS {
             let span = parse(number, unit);
             prop_assert_eq!(span, Duration::from_millis(number.saturating_mul(length)));

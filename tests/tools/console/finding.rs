@@ -31,7 +31,7 @@ async fn p21_search_finds_a_webhook_by_its_senders_id_and_the_overview_lists_ign
     ignored.count = 3;
     let mut report = idem::replicas::Report::default();
     report.ignored.push(ignored);
-    let process = idem::replicas::Member::new(&store.pool, "shop", Vec::new());
+    let process = idem::internal::Member::new(&store.pool, "shop", Vec::new());
     process
         .report(idem::replicas::Presence::Running, &report)
         .await

@@ -87,7 +87,8 @@ async fn inbox_messages_can_be_run_or_dropped_unless_a_worker_has_taken_them(sto
 }
 
 async fn p19_the_inbox_shows_which_handler_blocks_a_waiting_message(store: &Store<Db>, front: &Front) {
-    use idem::inbox::{NewRow, Queue, State, Wait, held_up_by};
+    use idem::inbox::{Queue, State};
+    use idem::internal::{NewRow, Wait, held_up_by};
     let inbox = Queue::new(&store.pool, "billing");
     inbox.migrate().await.unwrap();
     let wait = Wait {

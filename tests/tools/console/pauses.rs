@@ -1,8 +1,9 @@
 //! Pausing a handler that has several sources.
 
 use idem::Backend;
+use idem::internal::{LEASE, Member};
 use idem::prelude::*;
-use idem::replicas::{self, LEASE, Member, Presence, Replicas, Report};
+use idem::replicas::{self, Presence, Replicas, Report};
 use idem_console::Console;
 use idem_consume::testing::InMemory;
 use idem_consume::{Consumer, Id};

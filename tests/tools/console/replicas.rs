@@ -3,7 +3,8 @@
 use std::time::Instant;
 
 use idem::DeadLetters;
-use idem::replicas::{Consumer, Handler, Load, Member, Note, Part, Presence, Report, Requests, WebhookRoute};
+use idem::internal::Member;
+use idem::replicas::{Consumer, Handler, Load, Note, Part, Presence, Report, Requests, WebhookRoute};
 use idem_console::Console;
 use idem_tests::Fixture;
 use sqlx::{PgPool, Postgres};

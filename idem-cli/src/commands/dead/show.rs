@@ -3,9 +3,9 @@
 use std::fmt::Write as _;
 
 use idem::Backend;
-use idem::decode::{EVENT_KEY, ORDERED, exact_header};
 use idem::effects::Entry;
 use idem::failures::{Contents, Filter, State};
+use idem::internal::decode::{EVENT_KEY, ORDERED, exact_header};
 use idem::operator::Record;
 use serde::Serialize;
 

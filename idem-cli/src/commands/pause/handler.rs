@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use idem::Backend;
-use idem::expansion::internal::HandlerSources;
+use idem::internal::HandlerSources;
 use idem::operator::{Applied, Disposition};
 use idem::replicas::{Address, Replicas};
 use serde_json::{Value, json};

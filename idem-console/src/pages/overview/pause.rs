@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use idem::Backend;
-use idem::expansion::internal::HandlerSources;
+use idem::internal::HandlerSources;
 use idem::operator::Applied;
 use idem::replicas::{Address, Replicas};
 use maud::{Markup, html};

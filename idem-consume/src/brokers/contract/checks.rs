@@ -28,7 +28,7 @@ fn require_intact(calls: &[ClosureCall]) -> CheckResult {
         let is_same = received.payload() == sent.payload;
         require(is_same, format!("the payload of `{}` has changed", sent.id))?;
         for (name, value) in &sent.headers {
-            let is_same = idem::decode::header(received.headers(), name) == Some(value.as_bytes());
+            let is_same = idem::internal::decode::header(received.headers(), name) == Some(value.as_bytes());
             require(is_same, format!("the header `{name}` is missing or has changed"))?;
         }
     }

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use idem::duration::write;
+use idem::internal::duration::write;
 use idem_connect::kafka::Context;
 use parking_lot::Mutex;
 use rdkafka::client::{DefaultClientContext, OAuthToken};

@@ -10,7 +10,7 @@ use async_nats::Client;
 use async_nats::jetstream::consumer::{self, AckPolicy};
 use async_nats::jetstream::context::CreateStreamErrorKind;
 use async_nats::jetstream::{Context, ErrorCode, stream};
-use idem::duration::write;
+use idem::internal::duration::write;
 use serde_json::{Value, json};
 
 use super::topology::{Topology, ask, max_deliver};

@@ -4,7 +4,7 @@
 use async_nats::jetstream::consumer;
 use async_nats::jetstream::stream::{self, DiscardPolicy, RetentionPolicy, StorageType};
 use idem::doctor::Severity;
-use idem::duration::write;
+use idem::internal::duration::write;
 
 use super::gaps::{self, Gap};
 use super::topology::{Topology, max_deliver};

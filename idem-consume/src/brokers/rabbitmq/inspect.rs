@@ -4,7 +4,7 @@
 use std::convert::identity;
 
 use idem::doctor::Severity;
-use idem::duration::write;
+use idem::internal::duration::write;
 use lapin::Connection;
 
 use super::topology::{BROKERS_LIMIT, Topology, channel, find, is_missing};

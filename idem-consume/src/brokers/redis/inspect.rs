@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use idem::doctor::Severity;
-use idem::duration::write;
+use idem::internal::duration::write;
 use redis::{FromRedisValue, InfoDict, Value, cmd};
 
 use super::topology::{ConsumerGroup, added, connection};

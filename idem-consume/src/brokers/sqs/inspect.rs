@@ -1,6 +1,6 @@
 //! Reads a queue's attributes, so that `Consumer::doctor` can warn of settings that lose or repeat messages.
 
-use idem::duration::write;
+use idem::internal::duration::write;
 
 use super::topology::{RETENTION, Topology};
 use crate::consumer::doctor::RedeliveryInfo;

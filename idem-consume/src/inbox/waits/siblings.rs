@@ -4,8 +4,8 @@
 //! long delay, and one query finds those that may go. A copy that is woken still checks for itself whether it has to wait.
 
 use idem::Backend;
-use idem::backoff::Pacing;
-use idem::inbox::Siblings;
+use idem::internal::Siblings;
+use idem::internal::backoff::Pacing;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 

@@ -4,7 +4,7 @@ use axum::body::Bytes;
 use axum::http::HeaderMap;
 use axum::http::header::CONTENT_TYPE;
 use idem::Event;
-use idem::inbox::NewRow;
+use idem::internal::NewRow;
 use idem::message::InvalidEvent;
 use sha2::{Digest as _, Sha256};
 

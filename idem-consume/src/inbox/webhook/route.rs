@@ -13,8 +13,8 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::{MethodRouter, post};
 use futures_util::future::BoxFuture;
 use idem::Backend;
-use idem::expansion::compiled::entry;
-use idem::inbox::NewRow;
+use idem::internal::NewRow;
+use idem::internal::compiled::entry;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 

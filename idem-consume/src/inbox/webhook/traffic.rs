@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use axum::http::HeaderMap;
 use idem::Backend;
-use idem::delivery::shared_by_pool;
+use idem::internal::shared_by_pool;
 use idem::replicas::{Requests, WebhookRoute};
 use parking_lot::Mutex;
 use sqlx::Pool;

@@ -3,7 +3,8 @@
 //! Such a body gets the same type as one that names none. It misses the route of its real type, and a pattern such as
 //! `ignore("standard:#")` then drops it.
 
-use idem::{Received, decode};
+use idem::Received;
+use idem::internal::decode;
 
 use crate::inbox::webhook::senders::UNKNOWN_TYPE;
 use crate::log::{Limiter, announce, shown};

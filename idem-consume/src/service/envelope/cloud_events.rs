@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use idem::decode::header;
+use idem::internal::decode::header;
 
 use crate::message::id::{CLOUD_EVENTS_PREFIXES, Headers};
 use crate::message::reader::OpenEnvelope;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
-use idem::duration::write;
+use idem::internal::duration::write;
 use idem::replicas::{Activity, Call, Minute, RunningCall, Warning};
 
 use crate::delivery::history::{Failure, Tally};

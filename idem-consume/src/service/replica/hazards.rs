@@ -1,6 +1,6 @@
 //! Warnings about guarantees that a process cannot keep, because it lacks tables or because of how its replicas differ.
 
-use idem::replicas::Knowledge;
+use idem::internal::Knowledge;
 use idem::retention::handlers;
 
 use crate::health::finding::Finding;

@@ -7,10 +7,9 @@ use std::future::pending;
 use std::time::{Duration, Instant};
 
 use idem::Backend;
-use idem::declarations::split_sender;
-use idem::expansion::internal::{QueueName, UnroutedSender};
 use idem::health::thresholds::DEPLOY;
-use idem::replicas::{LEASE, Replicas};
+use idem::internal::{LEASE, QueueName, UnroutedSender, split_sender};
+use idem::replicas::Replicas;
 use tokio::time::{sleep, timeout};
 
 use crate::health::finding::Finding;

@@ -7,7 +7,8 @@ use std::time::Instant;
 
 use idem::Backend;
 use idem::health::thresholds::DEPLOY;
-use idem::replicas::{LEASE, Replicas};
+use idem::internal::LEASE;
+use idem::replicas::Replicas;
 use idem::retention::handlers;
 use tokio::time::{sleep, timeout};
 

@@ -7,7 +7,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use idem::inbox::{Expression, Ticks};
+use idem::internal::{Expression, Ticks};
 
 use crate::service::schedule::times::Times;
 

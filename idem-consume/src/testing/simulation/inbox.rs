@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 use futures_util::future::BoxFuture;
 use idem::Received;
 use idem::failures::ID_HEADER;
-use idem::inbox::{FirstCopy, held_up_by};
+use idem::internal::{FirstCopy, held_up_by};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
@@ -56,7 +56,7 @@ impl Inbox {
     /// Puts messages into the inbox for a handler to which this version does not route them, as an earlier version of
     /// the service may have left them.
     pub(super) fn add_strays(world: &World) {
-        let mut state = world.state.lock();
+        let mut state = world.state();
         let ledger = state.ledger();
         for topic in [Topic::Ignored, Topic::Viewed] {
             if let Some(number) = ledger.topics.iter().position(|own| *own == topic) {
@@ -80,11 +80,11 @@ impl Inbox {
     /// inbox's statements.
     async fn round_trip(&self) -> Result<(), String> {
         sleep(Duration::from_millis(20)).await;
-        if self.world.state.lock().has(Fault::DatabaseSilent) {
+        if self.world.state().has(Fault::DatabaseSilent) {
             sleep(Duration::from_secs(15)).await;
             return Err("the database did not respond in time".to_owned());
         }
-        if self.world.state.lock().has(Fault::DatabaseDown) {
+        if self.world.state().has(Fault::DatabaseDown) {
             return Err("the database is away".to_owned());
         }
         Ok(())
@@ -112,7 +112,7 @@ impl Inbox {
             running_call: None,
             holder: None,
         };
-        let mut state = self.world.state.lock();
+        let mut state = self.world.state();
         match &parcel.purpose {
             Purpose::Wait(copies) => {
                 for copy in copies {
@@ -154,16 +154,15 @@ impl Store for Inbox {
         Box::pin(async move {
             let number = number_of(parcel.message);
             self.world
-                .state
-                .lock()
+                .state()
                 .record(format!("park {number} {}", describe(&parcel)));
             match parcel.purpose {
-                Purpose::Wait(_) | Purpose::Running { .. } if self.world.state.lock().has(Fault::InboxFull) => {
+                Purpose::Wait(_) | Purpose::Running { .. } if self.world.state().has(Fault::InboxFull) => {
                     return Err("the inbox is full".to_owned());
                 }
                 // While the database is unresponsive, storing a message for another version hangs forever. That tests
                 // that the consumer's own deadline ends the wait.
-                Purpose::HandOver(_) if self.world.state.lock().has(Fault::DatabaseSilent) => pending().await,
+                Purpose::HandOver(_) if self.world.state().has(Fault::DatabaseSilent) => pending().await,
                 _ => self.round_trip().await?,
             }
 
@@ -173,7 +172,7 @@ impl Store for Inbox {
             }
 
             // The row is stored, but the caller does not learn that.
-            if self.world.state.lock().has(Fault::AnswersLost) {
+            if self.world.state().has(Fault::AnswersLost) {
                 return Err("the connection was lost".to_owned());
             }
             Ok(())
@@ -191,7 +190,7 @@ impl Store for Inbox {
     ) -> BoxFuture<'a, Result<Vec<Option<FirstCopy>>, String>> {
         Box::pin(async move {
             self.round_trip().await?;
-            let mut state = self.world.state.lock();
+            let mut state = self.world.state();
             let mut firsts = vec![None; handlers.len()];
             if self.safeguards.finds_copies && (self.safeguards.finds_siblings || key.len() == 1) {
                 firsts = handlers
@@ -209,7 +208,7 @@ impl Store for Inbox {
         Box::pin(async move {
             self.round_trip().await?;
             let numbers: Vec<usize> = {
-                let mut state = self.world.state.lock();
+                let mut state = self.world.state();
                 let earlier = state.ledger().copies.range(..search.before.unwrap_or(i64::MAX));
                 let in_lane = earlier.filter(|(_, copy)| copy.is_in_lane(search.key, search.lane_of));
                 in_lane.map(|(_, copy)| copy.number).collect()
@@ -229,8 +228,7 @@ impl Store for Inbox {
         let time = from..from + Duration::from_secs(5);
         self.state.lock().left_to_others.insert(handler.to_owned(), time);
         self.world
-            .state
-            .lock()
+            .state()
             .record(format!("leave {handler} to the other version"));
     }
 }
@@ -239,7 +237,7 @@ impl Broker for Inbox {
     fn connect(&self, options: SessionOptions) -> BoxFuture<'_, Result<Box<dyn Session>, Error>> {
         Box::pin(async {
             self.round_trip().await.map_err(Error::cannot("read the inbox"))?;
-            let mut state = self.world.state.lock();
+            let mut state = self.world.state();
             state.connections += 1;
             self.state.lock().session = Some(state.connections);
             Ok(Box::new(Subscription {
@@ -272,7 +270,7 @@ impl Subscription {
     fn take(&self) -> Option<Incoming> {
         let mut handlers = vec![BILL, MAIL, STATS];
         handlers.retain(|handler| self.inbox.takes_copies_of(handler));
-        let mut state = self.inbox.world.state.lock();
+        let mut state = self.inbox.world.state();
         let copies = &mut state.ledger().copies;
         let has_copies = |handler: &str| copies.values().any(|copy| copy.handler == handler);
         self.inbox.outages.end_idle(has_copies);
@@ -322,7 +320,7 @@ impl Session for Subscription {
     fn next(&mut self) -> BoxFuture<'_, Result<Incoming, Error>> {
         Box::pin(async {
             loop {
-                if self.inbox.world.state.lock().has_had(Fault::DatabaseDown, self.opened) {
+                if self.inbox.world.state().has_had(Fault::DatabaseDown, self.opened) {
                     return Err(Error::cannot("read the inbox")("the database is away"));
                 }
                 if let Some(incoming) = self.take() {
@@ -347,7 +345,7 @@ impl Drop for Subscription {
         self.inbox.state.lock().session = None;
         // Drop the calls outside the lock, because they record their end.
         let mut calls = Vec::new();
-        for copy in self.inbox.world.state.lock().ledger().copies.values_mut() {
+        for copy in self.inbox.world.state().ledger().copies.values_mut() {
             copy.holder.take_if(|holder| *holder == self.number);
             calls.push(copy.running_call.take());
         }
@@ -363,7 +361,7 @@ struct Lease {
 
 impl Lease {
     fn take_row(&self) -> Option<CopyRow> {
-        let mut state = self.world.state.lock();
+        let mut state = self.world.state();
         let copies = &mut state.ledger().copies;
         if copies.get(&self.position)?.holder != Some(self.session) {
             return None;
@@ -376,7 +374,7 @@ impl Settle for Lease {
     fn acknowledge(&self) -> BoxFuture<'_, bool> {
         Box::pin(async {
             let Some(copy) = self.take_row() else { return false };
-            let mut state = self.world.state.lock();
+            let mut state = self.world.state();
             state.record(format!("remove copy {}", self.position));
             let is_finished = state.ledger().is_finished(copy.number, copy.handler);
             state.require(is_finished, || format!("a copy of message {} is lost", copy.number));
@@ -393,7 +391,7 @@ impl Settle for Lease {
         if !wait.holds_key {
             copy.key = None;
         }
-        let mut state = self.world.state.lock();
+        let mut state = self.world.state();
         // Check that a message waiting for `mail` never blocks `bill`, because every message for `mail` is for `bill`
         // too. If `mail` is routed with `on_lagging`, it must block no handler at all.
         let is_independent = copy.handler == BILL || state.ledger().lagging.contains(&MAIL);

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use idem::Verdict;
-use idem::failures::{Culprit, Reason};
-use idem::inbox::FirstCopy;
+use idem::failures::Reason;
+use idem::internal::{Culprit, FirstCopy};
 use tokio::time::Instant;
 
 use crate::delivery::result::LaggingCall;

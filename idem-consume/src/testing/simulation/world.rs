@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use idem::failures::{Culprit, Reason};
+use idem::failures::Reason;
+use idem::internal::Culprit;
 use idem::{Received, Verdict};
 use parking_lot::{Mutex, MutexGuard};
 use sqlx::Postgres;

@@ -1,6 +1,6 @@
 //! A handler that already has claims moves into a service.
 
-use idem::declarations::Program;
+use idem::internal::Program;
 
 use super::store::Store;
 use crate::assert_has;

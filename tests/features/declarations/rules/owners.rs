@@ -1,7 +1,8 @@
 //! Namespaces that meet on one database, and the upgrade of a database that has no records yet.
 
-use idem::declarations::{Program, Records};
-use idem::replicas::{Address, Consumer, Handler, Member, Presence, Replicas, Report};
+use idem::declarations::Records;
+use idem::internal::{Member, Program};
+use idem::replicas::{Address, Consumer, Handler, Presence, Replicas, Report};
 use idem::{Event, Outbox};
 
 use super::store::Store;

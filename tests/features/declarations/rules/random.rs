@@ -7,7 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use fastrand::Rng;
-use idem::declarations::{DeclareError, Program};
+use idem::declarations::DeclareError;
+use idem::internal::Program;
 use idem::replicas::Presence;
 use idem_tests::consuming::setting;
 

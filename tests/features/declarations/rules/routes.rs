@@ -1,8 +1,8 @@
 //! A handler gets one type in place of another, or a further source.
 
 use idem::Event;
-use idem::declarations::Program;
-use idem::inbox::{NewRow, Queue};
+use idem::inbox::Queue;
+use idem::internal::{NewRow, Program};
 
 use super::store::Store;
 use crate::assert_has;

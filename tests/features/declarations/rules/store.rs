@@ -1,9 +1,10 @@
 //! A database, and the starts of sketched programs on it.
 
-use idem::declarations::{DeclareError, Program, Refusal};
+use idem::declarations::{DeclareError, Refusal};
 use idem::doctor::Finding;
+use idem::internal::{Member, Program};
 use idem::operator::Actions;
-use idem::replicas::{Member, Presence, Report};
+use idem::replicas::{Presence, Report};
 use idem::{Claimed, DeadLetters};
 use idem_tests::Fixture;
 use sqlx::{AssertSqlSafe, Pool};

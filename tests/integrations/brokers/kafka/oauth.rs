@@ -83,7 +83,7 @@ async fn a_failed_token_fetch_and_a_missing_topic_give_distinct_errors() {
     let refusal = async |topic| {
         let consumer = Consumer::new("billing", topic, Id::Event);
         let ran = consumer.run(&world.pool, std::future::pending::<()>(), async |_| anyhow::Ok(()));
-        idem::failures::describe(&ran.await.unwrap_err())
+        idem::internal::describe(&ran.await.unwrap_err())
     };
     let event = world.outgoing(world.event(0)).await;
     let publisher = publisher(&world).set("message.timeout.ms", "5000").oauth(failing);

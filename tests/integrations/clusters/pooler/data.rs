@@ -2,7 +2,8 @@
 
 use futures_util::future::join_all;
 use idem::effects::{Effect, Failed, Provider};
-use idem::inbox::{NewRow, Queue};
+use idem::inbox::Queue;
+use idem::internal::NewRow;
 use idem::{Claimed, DeadLetters, Delivery, Event, Outbox, Worker};
 
 use crate::setup::Setup;

@@ -7,15 +7,15 @@ use idem_runtime::{message::Time, retention::Retain};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|text: &str| {
-    match idem_runtime::duration::parse(text) {
+    match idem_runtime::internal::duration::parse(text) {
         Ok(span) => {
-            let written = idem_runtime::duration::write(span);
-            assert_eq!(idem_runtime::duration::parse(&written), Ok(span), "{written}");
+            let written = idem_runtime::internal::duration::write(span);
+            assert_eq!(idem_runtime::internal::duration::parse(&written), Ok(span), "{written}");
         }
         Err(fault) => {
             assert!(!fault.advise("retain", "7d").is_empty());
             if let Some(meant) = fault.meant() {
-                let meant = idem_runtime::duration::parse(meant).expect("the advice can be taken");
+                let meant = idem_runtime::internal::duration::parse(meant).expect("the advice can be taken");
                 assert!(!meant.is_zero());
             }
         }

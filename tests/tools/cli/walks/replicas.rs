@@ -1,6 +1,7 @@
 //! The mistakes that can be made with `idem pause` and `idem resume`.
 
-use idem::replicas::{Consumer, Handler, Member, Presence, Report};
+use idem::internal::Member;
+use idem::replicas::{Consumer, Handler, Presence, Report};
 
 use super::operator::Operator;
 use crate::db::Db;

@@ -1,7 +1,7 @@
 //! The alert rules use the thresholds of the health, the console and the doctor.
 
-use idem::duration::write;
 use idem::health::thresholds::{ALERT, LAG};
+use idem::internal::duration::write;
 
 #[test]
 fn the_alerts_for_stalls_outages_and_lag_have_the_librarys_thresholds() {

@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use idem::failures::{Culprit, Reason};
+use idem::failures::Reason;
+use idem::internal::Culprit;
 
 use super::{BILL, MAIL, STATS, Topic};
 use crate::testing::simulation::world::{Fault, WorldState};

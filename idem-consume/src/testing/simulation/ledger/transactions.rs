@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use idem::Verdict;
-use idem::failures::{Culprit, Reason};
+use idem::failures::Reason;
+use idem::internal::Culprit;
 use tokio::time::Instant;
 
 use super::{BILL, DONE, Ledger, MAIL, STATS, Script, Topic, again};

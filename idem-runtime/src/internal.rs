@@ -1,0 +1,67 @@
+//! What idem's other crates use of the runtime. It is not part of the API, and may change in any release.
+
+pub use crate::backend::compiled;
+pub use crate::backend::pool::shared_by_pool;
+pub use crate::backend::probe::Blocker;
+pub use crate::error::mark::panic_message;
+pub use crate::features::dead_letters::replayer::Holds;
+#[cfg(feature = "declarations")]
+pub use crate::features::declarations::{
+    declaration::{Address, Route, Switch},
+    lost_routes::FormerRoute,
+    program::Program,
+    start::Started,
+};
+pub use crate::features::health::timeouts::{timeout_error, timeout_remedy};
+pub use crate::features::http::{
+    exchange::{Conclusion, Ending, Exchange},
+    gate::Gate,
+    source::HttpSource,
+};
+#[cfg(feature = "outbox")]
+pub use crate::features::inbox::{
+    announcements::listen,
+    order::Occupied,
+    row::{NewRow, Taken, lane},
+    siblings::{HandlerOrder, Siblings},
+    subscription::{Leased, Settled, Subscription},
+    ticks::{Expression, Ticks},
+    type_search::TypeGroup,
+    wait::Wait,
+};
+#[cfg(feature = "outbox")]
+pub use crate::features::replicas::{
+    handler_sources::HandlerSources,
+    member::{Knowledge, LEASE, Member},
+    senders::UnroutedSender,
+    shared_sources::SharedSource,
+    web_routes::routes_of_newer_web_processes,
+};
+#[cfg(feature = "outbox")]
+pub use crate::features::test_support;
+pub use crate::message::fingerprint::CompareStored;
+pub use crate::message::pattern::{Pattern, split_sender};
+pub use crate::message::placeholder::is_placeholder;
+pub use crate::message::tombstone::Tombstone;
+pub use crate::protocol::watchdog::{Abandoned, LockWaits, Watchdog};
+#[cfg(feature = "tracing")]
+pub use crate::telemetry::log::shows_keys;
+#[cfg(feature = "metrics")]
+pub use crate::telemetry::shares::{Combine, PoolGauges, Share};
+pub use crate::util::copies::{FirstCopy, held_up_by};
+pub use crate::util::queue_name::{INBOX, QueueName};
+pub use crate::util::{backoff, decode, duration};
+pub use crate::verdict::admission::{Admission, Deadline, Link, Position, Stage};
+pub use crate::verdict::blame::{Culprit, asks_for_delay};
+pub use crate::verdict::group::{describe, describe_failure};
+pub use crate::verdict::unrouted::unrouted_error;
+
+/// The items at this crate's root that a feature of `idem-consume` or `idem-axum` can turn on.
+pub mod optional {
+    #[cfg(feature = "testing")]
+    pub use crate::testing;
+    #[cfg(feature = "declarations")]
+    pub use crate::{Declare, declarations, declare};
+    #[cfg(feature = "outbox")]
+    pub use crate::{Event, Outbox, publish};
+}
