@@ -195,13 +195,17 @@ fn by_day(span: Span, transaction: &Type, runtime: &RuntimePath) -> Option<Token
 }
 
 impl DeliveryPrinter<'_> {
-    /// Returns the variables of these parameters that the body may change or take. One that may run again only reads them.
+    /// Returns the variables of these parameters that the body's block borrows with `&mut`. A body that may run again only
+    /// reads them.
     fn variables<'p>(&self, parameters: impl IntoIterator<Item = &'p FnArg>) -> Vec<Variable> {
         if self.runs_again().is_some() {
             return Vec::new();
         }
+        let borrowed = captures::capture(self.handler, self.args).variables;
         let used = |parameter| variables::used(parameter, &self.item.block);
-        parameters.into_iter().flat_map(used).collect()
+        let mut variables: Vec<Variable> = parameters.into_iter().flat_map(used).collect();
+        variables.retain(|variable| borrowed.iter().any(|other| other.name == variable.name));
+        variables
     }
 
     /// Returns the spans of `retries` or `coalesce`, which let the body run again, or `None` if it runs only once.

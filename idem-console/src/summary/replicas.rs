@@ -138,12 +138,12 @@ pub(crate) fn awaits_replay(replicas: &Replicas) -> bool {
     })
 }
 
-/// Returns the `consumer` of the handler that is stuck. Releases before 0.1.6 only report its function's name.
+/// Returns the `consumer` of the handler that is stuck.
 fn stuck_handler(stall: &Note) -> Option<&str> {
     if stall.is_outage {
         None
     } else {
-        stall.consumer.as_deref().or(stall.handler.as_deref())
+        stall.consumer.as_deref()
     }
 }
 

@@ -29,8 +29,7 @@ use crate::inbox::order::CopyOrder;
 use crate::inbox::statement::SharedStatement;
 use crate::replicas::Peers;
 
-/// The delay of a copy that waits for an earlier handler. It only decides if no process makes the check in `siblings.rs`, as
-/// after a rollback to 0.1.3.
+/// The delay of a copy that waits for an earlier handler. It only decides if no process makes the check in `siblings.rs`.
 const SIBLING_DELAY: Duration = Duration::from_mins(10);
 
 /// How a consumer's messages wait in the inbox: see [`Consumer::wait_in_inbox`](crate::Consumer::wait_in_inbox).

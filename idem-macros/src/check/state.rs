@@ -1,6 +1,6 @@
 //! Finds the places where a body may reach a pool through its parameters, and where it consumes a parameter.
 //!
-//! Such a pool only causes a warning, because an error would break programs that compiled with earlier releases.
+//! Such a pool only causes a warning, because the body may only read through it.
 //!
 //! The expansion repeats each suspect expression outside the body, where the type checker examines it. That copy must
 //! always compile. So this skips a name that the body may have rebound, and code under an attribute such as `cfg`.

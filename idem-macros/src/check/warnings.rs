@@ -1,4 +1,4 @@
-//! Finds code that is probably wrong, but only gets a warning: it may be meant, and it compiled with earlier releases.
+//! Finds code that is probably wrong, but only gets a warning because it may be meant.
 
 use crate::args::Args;
 use crate::handler::Handler;

@@ -26,8 +26,6 @@ pub(super) fn captures(capture: &Capture) -> TokenStream {
 }
 
 /// Generates the statements that bind variables again with `mut`, so that the block can borrow them that way.
-///
-/// That includes those which it does not borrow, because programs for 0.1.3 may change a parameter that is not `mut`.
 pub(super) fn rebindings(variables: impl IntoIterator<Item = Variable>) -> TokenStream {
     let mut statements = TokenStream::new();
     for variable in variables {

@@ -41,8 +41,7 @@
 //! On your own database, `idem accept` without a name shows the last refusal, and asks whether to accept it.
 //!
 //! A change's name stands for the new declaration, so it also fits a database that skipped a version. For a split or a
-//! merge, it also stands for the new bodies, so it accepts no later change. A name from release 0.1.1 only counts for
-//! the first version that starts with it.
+//! merge, it also stands for the new bodies, so it accepts no later change.
 //!
 //! Accepting a change also accepts its rollback: the earlier declaration starts again, with a warning. The record keeps
 //! the last 20 declarations that accepted changes have replaced, and 20 others. A change that started because there was

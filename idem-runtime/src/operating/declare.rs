@@ -8,7 +8,8 @@ use sqlx::Pool;
 
 use crate::backend::Backend;
 use crate::backend::route::Route;
-use crate::features::declarations::{DeclareError, Program};
+use crate::features::declarations::DeclareError;
+use crate::features::declarations::program::Program;
 use crate::operating::schema::create_declaration_tables;
 use crate::registry::handlers;
 use crate::util::finding::Report;

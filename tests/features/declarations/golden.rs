@@ -118,14 +118,4 @@ async fn p17_the_ids_by_which_operators_accept_unsafe_changes_are_stable_across_
         "purchases:7ce761ba0395",
     ];
     assert_eq!(names, golden);
-
-    // Release 0.1.1 has other names for an arrival and a merge, which programs may carry.
-    for (changed, name) in [
-        (vec![book(), handler("no tify/é")], "no_tify__:896efb86339a"),
-        (vec![book().with("body", "merged")], "book:95c208b6dcaa"),
-    ] {
-        let mut program = service(&changed);
-        program.accepted.push(name.to_owned());
-        program.check(&pool).await.unwrap();
-    }
 }

@@ -233,7 +233,7 @@ async fn a_retry_includes_serde_skipped_fields_unless_the_request_has_changed() 
     assert_eq!(world.amounts(), [51, 51, 1]);
 }
 
-/// The chapter "Upgrading" gives this remedy to programs of `d53229e`.
+/// This is the remedy if `find` consumes the value that `request` borrows.
 #[tokio::test]
 async fn p17_a_handler_that_builds_its_provider_request_with_clone_still_compiles() {
     programs! {

@@ -1,11 +1,8 @@
 //! The web process has the webhooks and the workers have the routes, and they do not use the same name for a sender.
 
-use idem::internal::Member;
-use idem::replicas::{Presence, Report};
 use idem_tests::examples::Process;
 use tokio::task::block_in_place;
 
-use super::Db;
 use super::web::Web;
 use super::world::{World, stop};
 
@@ -99,7 +96,7 @@ async fn p21_a_new_sender_whose_workers_go_first_and_two_web_binaries_get_no_war
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_that_warning_is_silent_if_it_is_waived_and_beside_a_process_that_reports_no_senders() {
+async fn p21_that_warning_is_silent_if_it_is_waived() {
     let mut world = World::in_short_form().await;
     let _worker = world.start("billing:push=first");
     let _web = start_web(&mut world, "github", "");
@@ -110,12 +107,4 @@ async fn p21_that_warning_is_silent_if_it_is_waived_and_beside_a_process_that_re
     assert_eq!(concerns(&world), [""; 0]);
     stop(waiving);
     assert_eq!(concerns(&world).len(), 1);
-
-    // This is what a web process of 0.1.6 writes. It stays live however long the test takes.
-    let member = Member::<Db>::new(&world.pool, "test", Vec::new());
-    member.report(Presence::Running, &Report::default()).await.unwrap();
-    let id = member.id();
-    let update = format!("UPDATE idem_processes SET seen_at = seen_at + 3600000, report = '{{}}' WHERE id = {id}");
-    world.execute(&update).await;
-    assert_eq!(concerns(&world), [""; 0]);
 }

@@ -295,7 +295,7 @@ async fn dead_letters_without_a_route_have_a_group_for_each_type_and_stored_ones
         format!("no route of `shop` matches the type `{kind}`; add one and replay this letter, or `ignore` the type")
     };
     store.give_up("earlier", b"{}", &error("orders.paid")).await;
-    // This is the id that 0.1.5 gives the group.
+    // Stored letters have this group, which mixes types.
     store
         .execute("UPDATE idem_dead_letters SET error_group = 'cad155432f'")
         .await;

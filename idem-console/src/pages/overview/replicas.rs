@@ -151,7 +151,7 @@ pub(super) fn processes(visit: &Visit, replicas: &Replicas) -> Markup {
                     ul.rows { @for process in collapsed { (self::process(visit, process)) } }
                 }
             }
-            p.pad.faint.small { "Only services report here. Earlier releases of idem, and loops that you run yourself, do not." }
+            p.pad.faint.small { "Only services report here. Loops that you run yourself do not." }
         }
     }
 }

@@ -360,7 +360,7 @@ impl Fleet {
             };
             fleet.processes.insert(process.id, liveness);
             if process.silence < DEPLOY {
-                for (inbox, names) in process.report.senders.iter().flatten() {
+                for (inbox, names) in &process.report.senders {
                     let key = (process.service.clone(), inbox.clone());
                     fleet.senders.entry(key).or_default().extend(names.iter().cloned());
                 }

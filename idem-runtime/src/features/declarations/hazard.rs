@@ -12,9 +12,6 @@ const DIGITS: usize = 12;
 pub(super) struct Hazard<'a> {
     /// The name under which the user accepts the change. Hazards that come from the same edit share this name.
     pub(super) change: String,
-    /// The name that release 0.1.1 gave this change, if it differs. That name also fitted later changes, so it only
-    /// counts for the first program that is deployed with it.
-    pub(super) former_name: Option<String>,
     /// What changed, and what would happen to messages.
     pub(super) what: String,
     /// The safe way to get what the user probably wants.

@@ -70,7 +70,7 @@ fn losses<'s>(program: &Program, stored: &'s Snapshot, fleet: &Fleet) -> Vec<Los
 impl Loss<'_> {
     /// Whether no handler has the pattern any more, and the record does not say all about that yet.
     fn has_to_be_recorded(&self, program: &Program, stored: &Snapshot) -> bool {
-        // Release 0.1.2 has not recorded which rows were delayed.
+        // An older record does not say which rows were delayed.
         let is_complete = |lost: &LostRoute| lost.last_row.is_some() || lost.until <= stored.now;
         let records = stored.records.get(self.consumer).into_iter();
         let mut recorded = records.flat_map(|record| &record.lost_routes);

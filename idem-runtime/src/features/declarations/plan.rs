@@ -206,14 +206,10 @@ impl Decisions {
             return;
         };
 
-        let is_accepted = |name: &String| program.accepted.contains(name) || stored.is_accepted(name);
-        let former_name = hazard.former_name.as_ref();
-        let former_name = former_name.filter(|name| is_accepted(name) && is_for_this_change(name, comparison, stored));
-        if is_accepted(&hazard.change) || former_name.is_some() {
+        if program.accepted.contains(&hazard.change) || stored.is_accepted(&hazard.change) {
             // The change is accepted, in the program's code or by an operator.
-            for name in former_name.into_iter().chain([&hazard.change]) {
-                self.accepted.entry(name.clone()).or_insert(hazard.description());
-            }
+            let name = hazard.change.clone();
+            self.accepted.entry(name).or_insert(hazard.description());
 
             // A renamed `Consumer` inherits the pauses of its old name.
             if hazard.kind == HazardKind::Renames {
@@ -297,20 +293,6 @@ impl Decisions {
             adopted: Vec::new(),
         }
     }
-}
-
-/// Whether an acceptance under a name from release 0.1.1 was given for this program: either no program has used it yet,
-/// or this one has no body that has not run before, for any tenant.
-fn is_for_this_change(name: &str, comparison: &Comparison<'_>, stored: &Snapshot) -> bool {
-    let has_run = |new: &NewDeclaration| {
-        let mut entries = stored
-            .records
-            .get(new.consumer)
-            .into_iter()
-            .flat_map(|record| &record.entries);
-        entries.any(|entry| entry.declaration.body == new.declaration.body)
-    };
-    !stored.changes.get(name).is_some_and(Change::is_deployed) || comparison.declared.iter().all(has_run)
 }
 
 fn error(hazard: &Hazard<'_>, stake: Stake, now: i64) -> Finding {

@@ -101,7 +101,7 @@ pub(crate) struct RecordEntry {
     pub(super) last_start: i64,
     /// The time of the last start, in milliseconds since 1970.
     pub(super) started_at: i64,
-    /// When another declaration took over from this one. Releases before 0.1.3 do not store it.
+    /// When another declaration took over from this one. Older records lack it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) ended_at: Option<i64>,
     /// The ids of the processes that started with this declaration, and may still be running.
@@ -109,7 +109,7 @@ pub(crate) struct RecordEntry {
     /// The version of the program that last started with this declaration, if it has named one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) version: Option<String>,
-    /// A hash of the body that formatting does not change. Release 0.1.1 does not store it, or the fields below.
+    /// A hash of the body that formatting does not change. Older records lack it, and the fields below.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) shape: Option<String>,
     /// The names of the webhooks' senders that have written to the route's inbox. An unnamed one has the empty name.
@@ -160,10 +160,3 @@ pub struct Change {
 
 /// Who has accepted a change, if a program's own code has.
 pub(super) const THE_PROGRAM: &str = "the program";
-
-impl Change {
-    /// Whether a program has started with this change since it was accepted.
-    pub(super) fn is_deployed(&self) -> bool {
-        self.accepted_by.as_deref() == Some(THE_PROGRAM) || self.accepted.is_some_and(|accepted| self.seen > accepted)
-    }
-}

@@ -13,7 +13,7 @@ use crate::features::replicas::activity::{Activity, Call, Minute, Schedule};
 use crate::features::replicas::pause::{Address, Pause};
 use crate::features::replicas::report::Process;
 use crate::features::replicas::survey::Replicas;
-use crate::message::Pattern;
+use crate::message::pattern::Pattern;
 
 /// The most running calls and the most errors that a status lists.
 const MOST_LISTED: usize = 20;
@@ -77,7 +77,7 @@ impl Replicas {
         latest_schedules(self.live())
     }
 
-    /// Describes the handler with this `consumer`. Processes of releases before 0.1.2 only report its routes.
+    /// Describes the handler with this `consumer`.
     ///
     /// # Errors
     ///

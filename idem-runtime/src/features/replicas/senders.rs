@@ -33,18 +33,17 @@ struct Name<'r> {
 
 impl Replicas {
     /// Finds the inboxes whose routes and senders miss each other. It skips a service if one of its live processes waives that
-    /// check, or does not report its senders.
+    /// check.
     #[doc(hidden)]
     #[must_use]
     pub fn unrouted_senders(&self) -> Vec<UnroutedSender> {
         let mut found = Vec::new();
         for processes in self.processes.chunk_by(|one, other| one.service == other.service) {
             let reports = || live(processes).map(|process| &process.report);
-            if reports().any(|report| report.senders.is_none() || report.waives_unrouted_sender) {
+            if reports().any(|report| report.waives_unrouted_sender) {
                 continue;
             }
-            let senders = reports().filter_map(|report| report.senders.as_ref());
-            let inboxes: BTreeSet<&String> = senders.flat_map(|senders| senders.keys()).collect();
+            let inboxes: BTreeSet<&String> = reports().flat_map(|report| report.senders.keys()).collect();
             found.extend(inboxes.into_iter().filter_map(|inbox| compare(processes, inbox)));
         }
         found
@@ -123,6 +122,6 @@ fn routes_of<'r>(process: &'r Process, inbox: &'r str) -> impl Iterator<Item = N
 }
 
 fn senders_of<'r>(process: &'r Process, inbox: &str) -> impl Iterator<Item = Name<'r>> + use<'r> {
-    let names = process.report.senders.as_ref().and_then(|senders| senders.get(inbox));
+    let names = process.report.senders.get(inbox);
     names.into_iter().flatten().map(move |text| Name { text, process })
 }

@@ -4,9 +4,6 @@ use super::store::Store;
 use crate::assert_has;
 use crate::sketch::{Sketch, days, handler, service};
 
-/// The name that release 0.1.1 gives a merge of `mail` into `book`.
-const FORMER_NAME: &str = "book:95c208b6dcaa";
-
 fn book(body: &str) -> Sketch {
     handler("book").with("body", body)
 }
@@ -18,22 +15,15 @@ fn mail() -> Sketch {
 #[tokio::test]
 async fn p21_accepting_the_removal_of_a_handler_does_not_accept_a_later_merge() {
     let store = Store::new().await;
-    for (is_former, is_in_code) in [(false, false), (false, true), (true, false), (true, true)] {
+    for is_in_code in [false, true] {
         store.begin_with(&[book("books"), mail()]).await;
         let mut switched_off = service(&[book("books, logs")]);
-        let mut names = store.refusal(&switched_off).await.changes;
-        if is_former {
-            names = vec![FORMER_NAME.to_owned()];
-        }
+        let names = store.refusal(&switched_off).await.changes;
         if is_in_code {
             switched_off.accepted = names;
         } else {
             store.actions().accept(&names).await.unwrap();
         }
-        // An operator's acceptance has to be older than the start, by the database's clock.
-        store
-            .execute("UPDATE idem_changes SET accepted_at = accepted_at - 1, seen_at = seen_at - 1")
-            .await;
         store.start(&switched_off).await;
 
         store.start(&service(&[book("books, logs"), mail()])).await;
@@ -42,29 +32,6 @@ async fn p21_accepting_the_removal_of_a_handler_does_not_accept_a_later_merge() 
         assert_has(&store.refusal(&merged).await.to_string(), &["were merged"]);
         store.start(&switched_off).await;
     }
-}
-
-#[tokio::test]
-async fn p17_a_name_that_was_used_for_one_tenant_still_accepts_the_same_change_for_another() {
-    let store = Store::new().await;
-    let version = |tenant: &str, handlers: &[Sketch]| {
-        let mut program = service(handlers);
-        program.tenant = Some(tenant.to_owned());
-        program.accepted.push(FORMER_NAME.to_owned());
-        program
-    };
-    for tenant in ["acme", "globex"] {
-        store.start(&version(tenant, &[book("books"), mail()])).await;
-    }
-    store.claim("mail", "1").await;
-    store.start(&version("acme", &[book("books, logs")])).await;
-
-    // Release 0.1.1 only stores its own name.
-    store
-        .execute(&format!("DELETE FROM idem_changes WHERE name <> '{FORMER_NAME}'"))
-        .await;
-    store.refusal(&version("globex", &[book("books, mails")])).await;
-    store.start(&version("globex", &[book("books, logs")])).await;
 }
 
 #[tokio::test]

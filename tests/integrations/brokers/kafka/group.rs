@@ -28,7 +28,7 @@ async fn p16_a_rebalance_waiting_for_a_dead_member_is_reported_as_a_stall() {
     assert_eq!(timeouts, [15_000]);
 }
 
-/// Release 763310c left the timeout at the client's 45 seconds, which suits a higher `group.min.session.timeout.ms`.
+/// The client's own timeout of 45 seconds suits a higher `group.min.session.timeout.ms`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p17_a_consumer_joins_with_a_longer_session_timeout_if_the_broker_refuses_the_default() {
     let kafka = MockKafka::new(1, 1).await;

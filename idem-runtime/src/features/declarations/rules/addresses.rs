@@ -49,7 +49,6 @@ pub(crate) fn hazards<'a>(comparison: &Comparison<'a>, findings: &mut Vec<Findin
                 // The `Consumer` was renamed, and would leave a pause or waiting messages behind.
                 hazards.push(Hazard {
                     change: name("rename", address),
-                    former_name: None,
                     what: format!(
                         "the consumer `{}` on `{}` is new, and `{}` on `{}` has gone; {waiting}",
                         address.name, address.queue, old_address.name, old_address.queue
@@ -178,7 +177,6 @@ fn left_behind(comparison: &Comparison<'_>, other: &Address, own: &Address) -> O
 fn second_program<'a>(new: &NewDeclaration, address: &Address, old: OldDeclaration<'a>) -> Hazard<'a> {
     Hazard {
         change: name("share", address),
-        former_name: None,
         what: format!(
             "another program in this namespace has a handler `{}` too, so each would skip as a duplicate what the other has \
              processed",

@@ -335,11 +335,7 @@ pub(super) fn arrival<'a>(
     let effects = new.declaration.effects.iter().map(|effect| effect.name.as_str());
     let parts = ["arrival"].into_iter().chain(patterns).chain([""]).chain(effects);
     Hazard {
-        change: change_name(
-            new.consumer,
-            parts.clone().chain([""]).chain(comparison.shapes_beside(new)),
-        ),
-        former_name: Some(change_name(new.consumer, parts)),
+        change: change_name(new.consumer, parts.chain([""]).chain(comparison.shapes_beside(new))),
         what,
         remedy,
         old,

@@ -72,7 +72,6 @@ pub(crate) fn hazards<'a>(comparison: &Comparison<'a>) -> Vec<Hazard<'a>> {
             };
             hazards.push(Hazard {
                 change,
-former_name: None,
                 what: format!(
                     "the consumer `{}` has {what}, so a message that is delivered again could get another key, and take \
                      effect twice",

@@ -50,7 +50,6 @@ pub(crate) fn hazards<'a>(comparison: &Comparison<'a>) -> Vec<Hazard<'a>> {
             }
             hazards.push(Hazard {
                 change: name(comparison, new),
-                former_name: None,
                 what: format!("the handler `{}` {}", new.consumer, difference.what),
                 remedy: difference.remedy,
                 old,

@@ -57,7 +57,6 @@ pub(crate) fn hazards<'a>(comparison: &Comparison<'a>, findings: &mut Vec<Findin
             let mut own = comparison.recorded_for(new.consumer);
             hazards.push(Hazard {
                 change: change_name(new.consumer, ["route", lost, gained]),
-                former_name: None,
                 what,
                 remedy: SHARE_A_KEY,
                 old,

@@ -69,7 +69,6 @@ fn merges<'a>(comparison: &Comparison<'a>, new: &NewDeclaration) -> Vec<Hazard<'
             if has_left(comparison, old, &new.declaration) && was_in_same_version(comparison, old, before) {
                 hazards.push(Hazard {
                     change: change_name(new.consumer, ["merge", old.consumer, &new.shape]),
-                    former_name: Some(change_name(new.consumer, ["merge", old.consumer])),
                     what: format!(
                         "the handler `{}` has gone, and {}, which gets the same messages, has changed; if the two were \
                          merged, work would be done twice, or never",

@@ -61,7 +61,7 @@ impl<DB: Backend> Actions<DB> {
             return Err(ObjectionKind::Missing.because(what, HANDLER_NAMES).into());
         };
 
-        // Write a row for each source, because processes of earlier releases obey only such rows.
+        // A pause always belongs to one source, so write a row for each.
         let addresses = sources.paused.iter().chain(&sources.unpaused);
         let upsert = insert_pause::<DB>(addresses, Some(handler), &self.who, why);
         self.change_replicas(upsert, Action::Pause, Some(handler), why).await
