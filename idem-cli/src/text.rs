@@ -2,9 +2,10 @@
 
 mod table;
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use chrono::DateTime;
+use idem::internal::duration::approximate;
 use indicatif::HumanCount;
 
 use crate::terminal;
@@ -31,24 +32,12 @@ pub(crate) fn key(key: String) -> String {
     }
 }
 
-/// An age in its two largest units: `3d 4h`.
+/// Formats an age in seconds, which is negative if a clock is wrong.
 pub(crate) fn age(seconds: i64) -> String {
-    let Ok(seconds) = u64::try_from(seconds) else {
-        return "in the future".to_owned();
-    };
-
-    let units = [("d", 86_400), ("h", 3_600), ("m", 60), ("s", 1)];
-    let first = units.iter().position(|(_, length)| seconds >= *length);
-    let mut rest = seconds;
-    let mut parts = Vec::new();
-    for (unit, length) in units.iter().skip(first.unwrap_or(units.len() - 1)).take(2) {
-        if rest >= *length || parts.is_empty() {
-            parts.push(format!("{}{unit}", rest / length));
-        }
-        rest %= length;
+    match u64::try_from(seconds) {
+        Ok(seconds) => approximate(Duration::from_secs(seconds)),
+        Err(_) => "in the future".to_owned(),
     }
-
-    parts.join(" ")
 }
 
 /// Formats a time from the database (RFC 3339, UTC) to the second.
@@ -105,7 +94,7 @@ mod tests {
         assert_eq!(age(0), "0s");
         assert_eq!(age(59), "59s");
         assert_eq!(age(3_600), "1h");
-        assert_eq!(age(90_061), "1d 1h");
+        assert_eq!(age(90_061), "1d1h");
         assert_eq!(age(86_401), "1d");
         assert_eq!(age(-5), "in the future");
         assert_eq!(time("2026-11-30T09:00:01.123456Z"), "2026-11-30 09:00:01 UTC");

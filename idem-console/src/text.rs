@@ -3,6 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use chrono::{DateTime, Datelike as _, Timelike as _};
+pub(crate) use idem::internal::duration::approximate as duration;
 
 /// Counts stop here, so that no page reads a whole table.
 pub const MOST_COUNTED: u32 = 10_000;
@@ -27,17 +28,7 @@ pub(crate) fn at_least(count: u64, may_be_more: bool, noun: &str) -> String {
     format!("{}{plus} {noun}{}", number(count), if plural { "s" } else { "" })
 }
 
-/// A duration in its largest unit.
-pub(crate) fn duration(duration: Duration) -> String {
-    match duration.as_secs() {
-        seconds @ 0..60 => format!("{seconds} s"),
-        seconds @ 60..3600 => format!("{} min", seconds / 60),
-        seconds @ 3600..172_800 => format!("{} h", seconds / 3600),
-        seconds => format!("{} days", seconds / 86_400),
-    }
-}
-
-/// The duration of a call, such as `2.5 ms` or `40 s`.
+/// The duration of a call, such as `2.5 ms` or `40s`.
 pub(crate) fn microseconds(microseconds: u64) -> String {
     match microseconds {
         0..10_000 => format!("{}.{} ms", microseconds / 1000, microseconds / 100 % 10),

@@ -5,8 +5,6 @@ use proc_macro::TokenStream;
 
 mod args;
 mod check;
-#[expect(unreachable_pub, reason = "a copy of the runtime's file, which exports them")]
-mod duration;
 mod errors;
 mod expand;
 mod handler;

@@ -10,7 +10,6 @@ pub(crate) mod copies;
 #[doc(hidden)]
 pub mod decode;
 #[doc(hidden)]
-pub mod duration;
 pub(crate) mod finding;
 pub mod observe;
 pub(crate) mod queue_name;
@@ -18,3 +17,5 @@ pub(crate) mod sqlx_internals;
 #[cfg(feature = "tls")]
 pub(crate) mod tls;
 pub(crate) mod warn;
+
+pub use idem_duration as duration;

@@ -13,7 +13,7 @@ use crate::source::{assert_none, root, tree};
 #[rustfmt::skip]
 const LAYERS: [(&str, &[&str]); 9] = [
     ("idem-runtime", &[
-        "util/duration util/decode message util/sqlx_internals util/codes util/copies util/queue_name util/tls util/warn",
+        "util/decode message util/sqlx_internals util/codes util/copies util/queue_name util/tls util/warn",
         "util/backoff util/finding registry",
         "backend",
         "error",
@@ -47,7 +47,7 @@ const LAYERS: [(&str, &[&str]); 9] = [
         "util features operating databases internal",
     ]),
     ("idem-macros", &[
-        "duration errors page types",
+        "errors page types",
         "args",
         "handler",
         "check normal_form",

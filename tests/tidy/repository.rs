@@ -49,22 +49,13 @@ fn package<'p>(packages: &'p [Value], name: &str) -> &'p Value {
         .unwrap_or_else(|| panic!("{name} is among the packages"))
 }
 
-/// The macro crate cannot depend on the runtime, and a symbolic link would not build from a checkout on Windows.
-#[test]
-fn the_macro_and_runtime_crates_have_identical_duration_parsers() {
-    let copies = ["idem-macros/src/duration.rs", "idem-runtime/src/util/duration.rs"].map(read);
-    assert!(
-        copies[0] == copies[1],
-        "copy idem-runtime/src/util/duration.rs to idem-macros/src"
-    );
-}
-
 #[test]
 fn the_minimum_rust_version_equals_sqlxs() {
     let packages = packages();
     let sqlx = &package(&packages, "sqlx")["rust_version"];
     for ours in [
         "idem-sqlx",
+        "idem-duration",
         "idem-macros",
         "idem-runtime",
         "idem-connect",
@@ -86,6 +77,7 @@ fn all_crates_and_the_changelog_have_the_same_version() {
     let packages = packages();
     let version = package(&packages, "idem-sqlx")["version"].as_str().unwrap();
     for ours in [
+        "idem-duration",
         "idem-macros",
         "idem-runtime",
         "idem-connect",
@@ -241,6 +233,7 @@ fn the_library_adds_only_the_listed_dependencies_to_sqlx() {
     ]);
     let allowed = [
         "idem-sqlx",
+        "idem-duration",
         "idem-macros",
         "idem-runtime",
         // Has no dependencies, and lists the program's handlers.
@@ -255,6 +248,14 @@ fn the_library_adds_only_the_listed_dependencies_to_sqlx() {
         "futures-util",
         "hex",
         "memchr",
+        "parking_lot",
+        "parking_lot_core",
+        "lock_api",
+        "cfg-if",
+        "libc",
+        "scopeguard",
+        "smallvec",
+        "percent-encoding",
         "pin-project-lite",
         "slab",
         "sqlx",

@@ -5,7 +5,6 @@ use std::time::Duration;
 use syn::Expr;
 
 use crate::args::reader::{Reader, integer};
-use crate::duration;
 use crate::errors::nearest;
 use crate::types::text;
 
@@ -33,7 +32,7 @@ pub(super) fn read(reader: &mut Reader<'_, '_>) -> Option<InFlight> {
     let fault = match written.as_str() {
         "wait" => return Some(InFlight::Wait),
         "fail" => return Some(InFlight::Fail),
-        time if time.starts_with(|c: char| c.is_ascii_digit()) => match duration::parse(time) {
+        time if time.starts_with(|c: char| c.is_ascii_digit()) => match idem_duration::parse(time) {
             Ok(Duration::ZERO) => {
                 "a wait of zero fails at once; write `in_flight = \"fail\"`".to_owned()
             }

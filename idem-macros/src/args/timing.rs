@@ -6,7 +6,6 @@ use std::time::Duration;
 use syn::{Expr, LitStr};
 
 use crate::args::reader::{Reader, integer};
-use crate::duration;
 
 /// The argument `backoff = "1s..5m"`.
 pub(crate) struct Backoff {
@@ -22,7 +21,7 @@ const BACKOFF: &str = "1s..5m";
 /// Reads the value of `timeout`. Reports any other value than a duration with a suggestion, and returns `None`.
 pub(super) fn timeout(reader: &mut Reader<'_, '_>) -> Option<Duration> {
     let value = reader.string("the value of `timeout` goes in quotes", quoted)?;
-    let fault = match duration::parse(&value.value()) {
+    let fault = match idem_duration::parse(&value.value()) {
         Ok(Duration::ZERO) => "a timeout of zero would cancel every call; write `timeout = \"30s\"`".to_owned(),
         Ok(time) if time <= YEAR => return Some(time),
         Ok(_) => "a timeout can be at most a year; leave `timeout` out to have none".to_owned(),
@@ -43,7 +42,7 @@ pub(super) fn backoff(reader: &mut Reader<'_, '_>) -> Option<Backoff> {
 fn delays(value: &LitStr) -> Result<Backoff, String> {
     let written = value.value();
     let Some((first, longest)) = written.split_once("..") else {
-        let constant = match duration::parse(&written) {
+        let constant = match idem_duration::parse(&written) {
             Ok(delay) if !delay.is_zero() => format!(", or `backoff = \"{written}..{written}\"` for a constant one"),
             _ => String::new(),
         };
@@ -52,7 +51,8 @@ fn delays(value: &LitStr) -> Result<Backoff, String> {
         ));
     };
 
-    let parse = |delay| duration::parse(delay).map_err(|fault| format!("{fault}; write `backoff = \"{BACKOFF}\"`"));
+    let parse =
+        |delay| idem_duration::parse(delay).map_err(|fault| format!("{fault}; write `backoff = \"{BACKOFF}\"`"));
     let backoff = Backoff {
         first: parse(first.trim())?,
         longest: parse(longest.trim_start_matches('=').trim())?,

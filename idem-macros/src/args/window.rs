@@ -6,7 +6,6 @@ use std::time::Duration;
 use syn::{Expr, LitStr};
 
 use crate::args::reader::{Reader, integer};
-use crate::duration;
 use crate::errors::nearest;
 use crate::types::text;
 
@@ -80,7 +79,7 @@ pub(super) fn redelivery(reader: &mut Reader<'_, '_>) -> Option<Window> {
 /// `endless` for one over a century.
 fn bounded(reader: &mut Reader<'_, '_>, value: LitStr, example: &str, zero: String, endless: String) -> Option<Window> {
     let written = value.value();
-    let fault = match duration::parse(&written) {
+    let fault = match idem_duration::parse(&written) {
         Ok(Duration::ZERO) => zero,
         Ok(length) if length <= CENTURY => {
             let length = Some(length);
@@ -108,7 +107,7 @@ fn quoted(value: &Expr) -> Option<String> {
             return with_unit(number.base10_digits());
         }
         let number = number.to_string();
-        return match duration::parse(&number) {
+        return match idem_duration::parse(&number) {
             Ok(_) => Some(number),
             Err(fault) => fault.meant().map(str::to_owned),
         };
@@ -124,5 +123,5 @@ fn with_unit(number: &str) -> Option<String> {
     let means_days = number <= 366;
     let unit = if means_days { 24 * 60 * 60 } else { 1 };
     let length = Duration::from_secs(number.saturating_mul(unit));
-    Some(duration::write(length))
+    Some(idem_duration::write(length))
 }

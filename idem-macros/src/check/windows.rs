@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use crate::args::{Args, CENTURY, Window};
-use crate::duration;
 use crate::errors::Errors;
 
 const FOUR_DAYS: Duration = Duration::from_hours(4 * 24);
@@ -47,7 +46,7 @@ fn missing_redelivery(noun: &str, retain: Duration) -> String {
     format!(
         "`redelivery` is missing, so {noun} may not be kept long enough: a message redelivered after its claim is \
          gone runs a second time; add your broker's limit, as in `redelivery = \"{}\"`",
-        duration::write(example)
+        idem_duration::write(example)
     )
 }
 
@@ -55,12 +54,12 @@ fn missing_redelivery(noun: &str, retain: Duration) -> String {
 fn too_short(argument: &str, noun: &str, retain: Duration, redelivery: Duration) -> String {
     let twice = redelivery.saturating_mul(2);
     let longer = if twice <= CENTURY {
-        duration::write(twice)
+        idem_duration::write(twice)
     } else {
         "forever".to_owned()
     };
-    let retain = duration::write(retain);
-    let redelivery = duration::write(redelivery);
+    let retain = idem_duration::write(retain);
+    let redelivery = idem_duration::write(redelivery);
     format!(
         "{noun} are gone after {retain}, but the broker may redeliver for {redelivery}: a message redelivered after its claim is gone runs a second time; keep them longer, as in `{argument} = \"{longer}\"`"
     )

@@ -159,10 +159,10 @@ async fn p20_every_replica_shows_the_last_error_of_a_failing_message() {
         let error = format!("the warehouse has no &lt;pallet&gt; for {order}");
         for search in [id, order] {
             let page = format!("{PREFIX}/message?id={search}");
-            balancer.site.wait_for(&page, ">in 59 min<").await;
+            balancer.site.wait_for(&page, ">in 59m").await;
             for _ in 0..3 {
                 let answer = balancer.site.get(&page).await;
-                answer.has(200, &["failed 4 times", &error, "Next attempt", ">in 59 min<"]);
+                answer.has(200, &["failed 4 times", &error, "Next attempt", ">in 59m"]);
             }
         }
     }

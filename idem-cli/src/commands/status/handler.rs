@@ -5,6 +5,7 @@ use std::fmt::{self, Write as _};
 use std::time::Duration;
 
 use idem::Backend;
+use idem::internal::duration::approximate;
 use idem::replicas::{HandlerCall, HandlerStatus, Minute, Replicas};
 use serde_json::{Value, json};
 
@@ -80,7 +81,7 @@ fn write(out: &mut String, name: &str, status: &HandlerStatus) -> fmt::Result {
         writeln!(
             out,
             "in the inbox: {more}{messages} in the state {state}, the oldest for {}",
-            age(group.oldest)
+            approximate(group.oldest)
         )?;
     }
     write_minutes(out, status)?;
@@ -104,7 +105,7 @@ fn write_calls(out: &mut String, age_title: &'static str, calls: &[HandlerCall])
             Some(error) => format!("{}: {error}", call.message_id),
             None => call.message_id.clone(),
         };
-        table.row([age(call.age), text::shown(&call.host), text::shown(&message)]);
+        table.row([approximate(call.age), text::shown(&call.host), text::shown(&message)]);
     }
     table.clip_last_column();
     write!(out, "{table}")
@@ -180,8 +181,4 @@ fn busy_minutes(status: &HandlerStatus) -> impl Iterator<Item = &Minute> {
 
 fn start(minute: &Minute) -> Option<String> {
     schedules::rfc3339(minute.number * 60_000)
-}
-
-fn age(age: Duration) -> String {
-    text::age(age.as_secs().cast_signed())
 }

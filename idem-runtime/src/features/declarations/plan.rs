@@ -12,7 +12,7 @@ use crate::features::declarations::history::{self, Fate};
 use crate::features::declarations::lost_routes;
 use crate::features::declarations::prefixes::NewPrefix;
 use crate::features::declarations::program::{NewDeclaration, Program};
-use crate::features::declarations::record::{Change, EntryStatus, THE_PROGRAM};
+use crate::features::declarations::record::{EntryStatus, THE_PROGRAM};
 use crate::features::declarations::refusal::{Refusal, how_to_accept};
 use crate::features::declarations::rules::{addresses, arrivals, ids, keys, owners, routes, transfers, windows};
 use crate::features::declarations::table::Snapshot;
@@ -306,11 +306,10 @@ fn error(hazard: &Hazard<'_>, stake: Stake, now: i64) -> Finding {
     };
     let Hazard { what, old, new, .. } = hazard;
     let seconds = now.saturating_sub(old.entry.started_at).max(0).unsigned_abs() / 1000;
-    let unit = if seconds < 3600 { 1 } else { 3600 };
     let what = format!(
         "{what}\n  recorded, with {stake}: {}\n  last started: {} ago{}\n  this program: {new}",
         old.declaration,
-        duration::write(Duration::from_secs((seconds / unit * unit).max(1))),
+        duration::approximate(Duration::from_secs(seconds.max(1))),
         old.origin()
     );
     Finding::error(check, what, hazard.remedy)

@@ -9,7 +9,6 @@ extern crate proc_macro;
 mod source {
     pub(crate) mod args;
     pub(crate) mod check;
-    pub(crate) mod duration;
     pub(crate) mod errors;
     pub(crate) mod expand;
     pub(crate) mod handler;
@@ -18,7 +17,7 @@ mod source {
     pub(crate) mod types;
 }
 use source::{
-    args, check, duration, errors, expand, handler, normal_form, render, types,
+    args, check, errors, expand, handler, normal_form, render, types,
 };
 
 use libfuzzer_sys::fuzz_target;

@@ -1,7 +1,4 @@
 //! Durations as the attribute and the command line write them: `500ms`, `5s`, `1m30s`, `7d`.
-//!
-//! The macro crate has a copy of this file, since it cannot depend on the runtime. A test checks that the two files are
-//! equal, so that both accept the same durations and give the same errors.
 
 use std::error::Error;
 use std::fmt;
@@ -89,6 +86,17 @@ pub fn write(duration: Duration) -> String {
         }
     }
     parts.concat()
+}
+
+/// Writes a measured duration for people, in whole seconds and at most two adjacent units: `3d4h`, `5m12s`.
+#[must_use]
+pub fn approximate(duration: Duration) -> String {
+    let step = match duration.as_secs() {
+        0..3600 => 1,
+        3600..86_400 => 60,
+        _ => 3600,
+    };
+    write(Duration::from_secs(duration.as_secs() / step * step))
 }
 
 /// Why a text is not a duration. Its message only says what is wrong, because what to write instead depends on the
@@ -194,6 +202,19 @@ mod tests {
         }
         assert_eq!(parse(&write(Duration::MAX)), Ok(Duration::from_millis(u64::MAX)));
         assert_eq!(write(Duration::from_micros(1_999)), "1ms");
+    }
+
+    #[test]
+    fn a_measured_duration_is_written_in_its_two_largest_units() {
+        for (millis, text) in [
+            (999, "0s"),
+            (59_999, "59s"),
+            (312_000, "5m12s"),
+            (3_659_000, "1h"),
+            (90_061_000, "1d1h"),
+        ] {
+            assert_eq!(approximate(Duration::from_millis(millis)), text);
+        }
     }
 
     #[test]
