@@ -32,7 +32,8 @@ use crate::service::schedule::times::Times;
 impl<DB: Backend, S> Service<DB, S> {
     /// Adds a message of this type to the service's inbox at each tick of a cron expression, such as `0 3 * * *`. A sixth
     /// field at the front gives seconds. Times are in UTC, unless the expression begins with a zone, as in
-    /// `CRON_TZ=Europe/Berlin 0 3 * * *`.
+    /// `CRON_TZ=Europe/Berlin 0 3 * * *`. The zones are compiled into your program, so that all replicas agree. When a
+    /// country changes its rules, `cargo update` brings the new ones.
     ///
     /// All processes together make one message for each tick, by the database's clock. After downtime, only the latest
     /// missed tick gets one. The payload is the tick's time as a JSON string in RFC 3339, and the id is `TYPE@TIME`. The

@@ -24,7 +24,7 @@ impl Times {
         let parser = CronParser::builder().fixed_time_rule(FixedTimeRule::NoWildcard).build();
         let times = Self {
             cron: parser.parse(cron.trim())?,
-            zone: find_zone(jiff::tz::db(), zone)?,
+            zone: TimeZoneDatabase::bundled().get(zone)?,
         };
         // Refuse an expression that has no future tick.
         times.next(SystemTime::now())?;
@@ -52,11 +52,6 @@ impl Times {
     }
 }
 
-/// Looks a zone up in the system's database, and then in the bundled one. Debian 13 lacks old names such as `US/Eastern`.
-fn find_zone(system: &TimeZoneDatabase, name: &str) -> Result<TimeZone, jiff::Error> {
-    system.get(name).or_else(|_| TimeZoneDatabase::bundled().get(name))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -68,11 +63,14 @@ mod tests {
     }
 
     #[test]
-    fn a_zone_that_the_system_lacks_is_taken_from_the_bundled_ones() -> Result<(), BoxedError> {
-        let system = TimeZoneDatabase::none();
-        let offset = find_zone(&system, "US/Eastern")?.to_offset("2030-01-01T00:00:00Z".parse()?);
-        assert_eq!(offset.seconds(), -5 * 3600);
-        assert!(find_zone(&system, "US/Nowhere").is_err());
+    fn a_zone_comes_from_the_bundled_database_even_under_an_old_name() -> Result<(), BoxedError> {
+        let tick = due(
+            "CRON_TZ=US/Eastern 0 3 * * *",
+            "2030-01-01T00:00:00Z",
+            "2030-01-01T12:00:00Z",
+        )?;
+        assert_eq!(tick.as_deref(), Some("2030-01-01T08:00:00Z"));
+        assert!(Times::parse("CRON_TZ=US/Nowhere 0 3 * * *").is_err());
         Ok(())
     }
 
