@@ -33,14 +33,13 @@ use crate::message::reader::{OpenEnvelope, Opening, Reader};
 /// | The payload | What to do |
 /// |---|---|
 /// | is gzip, and the feature `gzip` is off | Enable it, and replay the letters. |
-/// | is UTF-16, UTF-32, or not valid UTF-8 | Have the producer send UTF-8, or convert `payload()`. |
-/// | has `NaN`, `Infinity` or a comment | Have the producer send standard JSON. |
+/// | is not JSON in UTF-8 | Have the producer send that, or decode `payload()` yourself. The error has the position. |
 /// | is empty | Check `payload()` before you decode. |
 /// | is a Kafka tombstone | Check `is_tombstone()` before you decode, or take `Option<Json<T>>` in a service. Do not use `Id::Field`. |
 /// | is missing from a Redis entry | Name its field with `payload_field`. The letter has the entry's fields as headers. |
 /// | has the five-byte prefix of Confluent's Schema Registry | Decode what follows the prefix by its schema, as [the recipe](https://docs.rs/crate/idem-examples/latest/source/recipes/payloads.rs) does. |
 /// | is in an SNS envelope | Turn on the subscription's `RawMessageDelivery`, or use the service's `Envelope::Sns`. |
-/// | is JSON inside a JSON string, XML, an Avro file, zlib, Zstandard, LZ4, gzip in Base64, or other text | Decode `payload()` yourself. |
+/// | is JSON inside a JSON string | Have the producer encode it once, or decode it twice. |
 ///
 /// `payload()` and a dead letter always have the bytes that arrived. The inflated copy of a gzip payload lives only
 /// while your closure has the message, and the consumer's `max_bytes` does not count it.

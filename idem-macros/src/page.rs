@@ -6,6 +6,8 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::{fs, io};
 
+use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
+
 const EXAMPLES: &str = "https://docs.rs/crate/idem-examples/latest/source";
 const LIBRARY: &str = "https://docs.rs/crate/idem-sqlx/latest/source";
 
@@ -126,15 +128,8 @@ fn item(file: &str) -> io::Result<&'static str> {
 /// Encodes an image as a `data:` URL. rustdoc does not copy images, so the page has to embed them.
 fn data_url(name: &str, image: &[u8]) -> String {
     let extension = name.rsplit('.').next().unwrap_or_default();
-    let mut url = format!("data:image/{},", extension.replace("svg", "svg+xml"));
-    for &byte in image {
-        if byte.is_ascii_alphanumeric() {
-            url.push(byte.into());
-        } else {
-            let _ = write!(url, "%{byte:02X}");
-        }
-    }
-    url
+    let data = percent_encode(image, NON_ALPHANUMERIC);
+    format!("data:image/{},{data}", extension.replace("svg", "svg+xml"))
 }
 
 #[cfg(test)]

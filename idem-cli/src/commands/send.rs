@@ -95,7 +95,7 @@ fn message(args: &SendArgs) -> Result<NewRow, String> {
 
     // Catch invalid JSON now, before it becomes a dead letter. A leading byte order mark is allowed.
     if args.content_type == "application/json" {
-        let json = payload.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&payload);
+        let json = idem::internal::decode::without_byte_order_mark(&payload);
         let parsed = serde_json::from_slice::<serde::de::IgnoredAny>(json);
         parsed
             .map_err(|error| format!("the payload is not JSON ({error}); for another format, pass `--content-type`"))?;

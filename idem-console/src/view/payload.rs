@@ -1,12 +1,12 @@
 //! Shows a payload as formatted JSON, as text or in hexadecimal, and shows how two payloads differ.
 
 use std::borrow::Cow;
-use std::io::{Read as _, Write as _};
+use std::io::Write as _;
 use std::time::Duration;
 
 use flate2::Compression;
-use flate2::bufread::MultiGzDecoder;
 use flate2::write::GzEncoder;
+use idem::internal::decode;
 use maud::{Markup, html};
 use serde_json::value::RawValue;
 use similar::{ChangeTag, TextDiff};
@@ -147,9 +147,10 @@ fn label(form: Form, is_gzip: bool) -> String {
 /// kilobytes may expand to gigabytes.
 #[must_use]
 pub fn inflated(payload: &[u8]) -> Option<Vec<u8>> {
-    let mut reader = MultiGzDecoder::new(payload).take(MOST_FORMATTED as u64 + 1);
-    let mut inflated = Vec::new();
-    let is_gzip = payload.starts_with(b"\x1f\x8b") && reader.read_to_end(&mut inflated).is_ok();
+    if !decode::is_gzip(payload) {
+        return None;
+    }
+    let mut inflated = decode::inflate(payload, MOST_FORMATTED).ok()?;
     // Blank out a character that the limit cut in half, which would make the text look binary.
     if inflated.len() > MOST_FORMATTED
         && let Err(error) = str::from_utf8(&inflated)
@@ -157,7 +158,7 @@ pub fn inflated(payload: &[u8]) -> Option<Vec<u8>> {
     {
         inflated[error.valid_up_to()..].fill(b' ');
     }
-    if is_gzip { Some(inflated) } else { None }
+    Some(inflated)
 }
 
 fn plain(payload: &[u8]) -> Cow<'_, [u8]> {

@@ -1,14 +1,16 @@
 //! Shows the state of a service's background tasks in the web console, and serves the console on the admin port.
 
-use std::fmt::Write as _;
-
 use idem::Backend;
 use idem_console::{Access, Console, Loop, Loops};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::error::Error;
 use crate::service::admin::Membership;
 use crate::service::builder::{Service, Settings};
 use crate::service::health::Monitor;
+
+/// What is percent-encoded in a tenant's name.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
 
 impl<DB: Backend, S> Service<DB, S> {
     /// Serves this console on the [admin](Self::admin) port, which also shows this process's loops while the
@@ -33,20 +35,10 @@ pub(super) fn mount<DB: Backend>(settings: &Settings<DB>, admin: Option<&Members
     };
     let admin = admin.zip(settings.monitor.admin_address());
     let (admin, address) = admin.ok_or_else(|| Error::Settings(NO_ADMIN.to_owned()))?;
-    let mut path = "/console".to_owned();
-    // Append the tenant's name, percent-encoded.
-    let suffix = settings
-        .tenant
-        .as_ref()
-        .map(|tenant| format!("-{tenant}"))
-        .unwrap_or_default();
-    for byte in suffix.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-_.".contains(&byte) {
-            path.push(byte.into());
-        } else {
-            write!(path, "%{byte:02X}").ok();
-        }
-    }
+    let path = match &settings.tenant {
+        Some(tenant) => format!("/console-{}", utf8_percent_encode(&tenant.to_string(), ESCAPED)),
+        None => "/console".to_owned(),
+    };
     let link = access
         .link(address, &path)
         .map_err(|error| Error::Settings(error.to_string()))?;

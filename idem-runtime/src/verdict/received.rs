@@ -294,7 +294,7 @@ impl Received {
     /// # Errors
     ///
     /// [`LetterError::Decode`](crate::error::LetterError::Decode), which is permanent. It names the field at fault, or
-    /// the format that the payload has instead.
+    /// the position at which the payload is not JSON.
     #[cfg(feature = "json")]
     pub fn json<'a, T: serde::Deserialize<'a>>(&'a self) -> Result<T, crate::error::Error> {
         let decoded = decode::json::decode(self.payload(), self.headers(), &self.1);

@@ -83,7 +83,7 @@ fn a_json_decoding_error_names_the_field_at_fault() {
 }
 
 #[tokio::test]
-async fn the_dead_letter_of_an_undecodable_payload_names_its_format_and_keeps_its_bytes() {
+async fn the_dead_letter_of_an_undecodable_payload_names_the_cause_and_keeps_its_bytes() {
     let marked = format!("\u{FEFF}{ORDER}");
     let sns = serde_json::json!({"Type": "Notification", "TopicArn": "arn", "Message": ORDER});
     let mut cases = vec![
@@ -94,12 +94,18 @@ async fn the_dead_letter_of_an_undecodable_payload_names_its_format_and_keeps_it
         (b"\0\0\x01\x86\xA1\x06o-1".to_vec(), "Registry (schema 100001)"),
         (sns.to_string().into(), "RawMessageDelivery"),
         (serde_json::to_vec(ORDER).unwrap(), "encode it only once"),
-        (b"{\"id\": \"Zo\xEB\"}".to_vec(), "not valid UTF-8"),
-        (b"H4sIAAAAAAAA".to_vec(), "gzip in Base64"),
-        (b"{\n\"id\": \"o-1\", \"rate\": NaN}".to_vec(), "NaN or Infinity"),
-        (br#"{"id": "o-1", "rate": -Infinity}"#.to_vec(), "NaN or Infinity"),
-        (format!("// An order.\n{ORDER}").into(), "has a comment"),
-        (b"id=o-1".to_vec(), "it is not JSON"),
+        (b"{\"id\": \"Zo\xEB\"}".to_vec(), "it is not JSON in UTF-8"),
+        (b"H4sIAAAAAAAA".to_vec(), "it is not JSON in UTF-8"),
+        (
+            b"{\n\"id\": \"o-1\", \"rate\": NaN}".to_vec(),
+            "it is not JSON in UTF-8",
+        ),
+        (
+            br#"{"id": "o-1", "rate": -Infinity}"#.to_vec(),
+            "it is not JSON in UTF-8",
+        ),
+        (format!("// An order.\n{ORDER}").into(), "it is not JSON in UTF-8"),
+        (b"id=o-1".to_vec(), "it is not JSON in UTF-8"),
     ];
     for text in [ORDER, &marked] {
         let encodings: [Vec<u8>; 4] = [
@@ -108,7 +114,7 @@ async fn the_dead_letter_of_an_undecodable_payload_names_its_format_and_keeps_it
             text.chars().map(u32::from).flat_map(u32::to_le_bytes).collect(),
             text.chars().map(u32::from).flat_map(u32::to_be_bytes).collect(),
         ];
-        cases.extend(encodings.map(|payload| (payload, "UTF-16 or UTF-32; have")));
+        cases.extend(encodings.map(|payload| (payload, "it is not JSON in UTF-8")));
     }
     for id in [Id::Producer, Id::Field("/id")] {
         let (_database, pool) = database().await;

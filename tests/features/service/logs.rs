@@ -374,7 +374,7 @@ fn p18_an_ignored_webhook_whose_json_does_not_parse_is_logged_at_a_bounded_rate(
     assert!((1..25).contains(&lines.len()), "{lines:?}");
     for line in lines {
         assert_has(&line, r#"id="standard:nan-"#);
-        assert_has(&line, "NaN or Infinity");
+        assert_has(&line, "not JSON in UTF-8");
     }
     assert_eq!(warnings("routed"), [""; 0]);
 }

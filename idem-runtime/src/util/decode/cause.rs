@@ -7,44 +7,22 @@ use serde_json::Error;
 
 use crate::util::decode::headers::{Headers, MISSING_FIELD, TOMBSTONE, exact_header};
 
-/// The first bytes of formats that are often sent instead of JSON, with a description of each. No JSON text starts with
-/// any of these.
-const SIGNATURES: [(&[u8], &str); 8] = [
-    (b"H4sI", "gzip in Base64"),
-    (b"\x28\xB5\x2F\xFD", "compressed with Zstandard"),
-    (b"\x04\x22\x4D\x18", "compressed with LZ4"),
-    (b"\x78\x01", "compressed with zlib"),
-    (b"\x78\x9C", "compressed with zlib"),
-    (b"\x78\xDA", "compressed with zlib"),
-    (b"Obj\x01", "an Avro file"),
-    (b"<", "XML or HTML"),
-];
-
-/// Builds the message for a payload that failed to decode, with the likely cause and a remedy. The parser's own error
-/// is left out where it would only say "expected value".
+/// Builds the message for a payload that failed to decode. It names the causes that are particular to brokers.
 pub(super) fn explain(text: &[u8], headers: &Headers, error: &Error, path: &str) -> String {
     let details = with_path(error, path);
     if text.trim_ascii().is_empty() {
         absence(headers)
-    } else if is_wide(text) {
-        "it is text in a wide encoding, UTF-16 or UTF-32; have its producer send UTF-8, or convert `payload()` yourself"
-            .to_owned()
     } else if let [0, 0, a, b, c, ..] = *text {
         // Confluent's prefix is the byte 0, followed by the schema's id in four bytes. Registries count ids from 1, so
         // the id's first byte is 0 as well.
         format!(
-            "it starts with the five-byte prefix of Confluent's Schema Registry (schema {}); decode what follows the \
-             prefix in `payload()` by that schema, or have its producer send plain JSON",
+            "it is not JSON in UTF-8, and starts like the five-byte prefix of Confluent's Schema Registry (schema {}); \
+             decode what follows the prefix in `payload()` by that schema, or have its producer send plain JSON",
             u32::from_be_bytes([0, a, b, c])
         )
-    } else if let Some((_, format)) = SIGNATURES.iter().find(|(start, _)| text.starts_with(start)) {
-        format!("it is {format}; decode `payload()` yourself, or have its producer send plain JSON")
-    } else if error.is_syntax() && str::from_utf8(text).is_err() {
-        format!(
-            "it is not valid UTF-8, so it is binary or in another character set; decode `payload()` yourself, or have \
-             its producer send JSON in UTF-8 ({details})"
-        )
-    } else if let Some(cause) = stray_text(text, error).or_else(|| envelope(text)) {
+    } else if error.is_syntax() {
+        format!("it is not JSON in UTF-8; decode `payload()` yourself, or have its producer send that ({details})")
+    } else if let Some(cause) = envelope(text) {
         format!("{cause} ({details})")
     } else {
         details
@@ -59,24 +37,6 @@ fn with_path(error: &Error, path: &str) -> String {
     match path.trim_end_matches(['.', '?']) {
         "" => error.to_string(),
         path => format!("{error}, in the field {path}"),
-    }
-}
-
-/// Explains a syntax error if it has a common cause: NaN, Infinity or a comment, which lenient programs write, or a
-/// text that is not JSON at all.
-fn stray_text(text: &[u8], error: &Error) -> Option<&'static str> {
-    let line = text.split(|byte| *byte == b'\n').nth(error.line().checked_sub(1)?)?;
-    let found = line.get(error.column().checked_sub(1)?..)?;
-    if !error.is_syntax() {
-        None
-    } else if found.starts_with(b"NaN") || found.starts_with(b"Infinity") {
-        Some("it has NaN or Infinity, which JSON does not allow; have its producer send null or a string instead")
-    } else if found.starts_with(b"//") || found.starts_with(b"/*") {
-        Some("it has a comment, which JSON does not allow; have its producer leave that out")
-    } else if !matches!(text.trim_ascii_start(), [b'{' | b'[' | b'"', ..]) {
-        Some("it is not JSON; read `payload()` yourself, or have its producer send plain JSON")
-    } else {
-        None
     }
 }
 
@@ -122,23 +82,4 @@ fn absence(headers: &Headers) -> String {
     } else {
         "it is empty; have its producer send a body, or check `payload()` before decoding".to_owned()
     }
-}
-
-/// Whether the text starts with a byte order mark of UTF-16 or UTF-32, or with two ASCII characters in one of those.
-fn is_wide(text: &[u8]) -> bool {
-    const MARKS: [&[u8]; 3] = [b"\xFF\xFE", b"\xFE\xFF", b"\0\0\xFE\xFF"];
-    // For UTF-16 and UTF-32 in both byte orders: the width of a code unit, and the offset of its low byte.
-    const LAYOUTS: [(usize, usize); 4] = [(2, 0), (2, 1), (4, 0), (4, 3)];
-    let fits = |&(width, low): &(usize, usize)| {
-        let mut start = text.iter().take(2 * width).enumerate();
-        text.len().is_multiple_of(width)
-            && start.all(|(place, byte)| {
-                if place % width == low {
-                    byte.is_ascii_graphic() || byte.is_ascii_whitespace()
-                } else {
-                    *byte == 0
-                }
-            })
-    };
-    MARKS.iter().any(|mark| text.starts_with(mark)) || LAYOUTS.iter().any(fits)
 }

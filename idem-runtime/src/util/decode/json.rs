@@ -5,12 +5,9 @@ use std::sync::OnceLock;
 use serde::Deserialize;
 use serde_json::Deserializer;
 
+use crate::util::decode::bytes::{is_gzip, without_byte_order_mark};
 use crate::util::decode::cause;
 use crate::util::decode::headers::Headers;
-
-const BYTE_ORDER_MARK: &[u8] = b"\xEF\xBB\xBF";
-/// The first two bytes of gzip data. See <https://www.rfc-editor.org/rfc/rfc1952#section-2.3.1>.
-const GZIP: &[u8] = b"\x1F\x8B";
 
 /// Caches the decompressed bytes of a gzipped payload, so that decoded values can borrow from them.
 #[derive(Default)]
@@ -41,31 +38,26 @@ pub(crate) fn decode<'a, T: Deserialize<'a>>(
 
 /// Returns a payload's JSON text: decompressed if it is gzip, and without a byte order mark.
 pub(super) fn text<'a>(payload: &'a [u8], inflated: &'a InflateCache) -> Result<&'a [u8], String> {
-    let text = if payload.starts_with(GZIP) {
+    let text = if is_gzip(payload) {
         inflated.0.get_or_init(|| Box::new(inflate(payload))).as_deref()?
     } else {
         payload
     };
-    Ok(text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text))
+    Ok(without_byte_order_mark(text))
 }
 
 #[cfg(feature = "gzip")]
 fn inflate(payload: &[u8]) -> Result<Vec<u8>, String> {
-    use std::io::Read as _;
+    const MAX_MEBIBYTES: usize = 16;
 
-    // Limit the decompressed size, because a few kilobytes of gzip can expand to many megabytes.
-    const MAX_MEBIBYTES: u64 = 16;
-
-    let mut reader = flate2::bufread::MultiGzDecoder::new(payload).take((MAX_MEBIBYTES << 20) + 1);
-    let mut inflated = Vec::new();
-    match reader.read_to_end(&mut inflated) {
+    match crate::util::decode::bytes::inflate(payload, MAX_MEBIBYTES << 20) {
         Err(error) => Err(format!(
             "it is gzip, but damaged or cut short ({error}); publish it again"
         )),
-        Ok(_) if reader.limit() == 0 => Err(format!(
+        Ok(inflated) if inflated.len() > MAX_MEBIBYTES << 20 => Err(format!(
             "it is gzip, and inflates to more than {MAX_MEBIBYTES} MiB; send smaller messages, or inflate `payload()` yourself"
         )),
-        Ok(_) => Ok(inflated),
+        Ok(inflated) => Ok(inflated),
     }
 }
 

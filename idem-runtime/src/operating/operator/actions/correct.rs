@@ -22,6 +22,7 @@ use crate::operating::operator::actions::outcome::{
 };
 use crate::protocol::autonomous::Transaction;
 use crate::protocol::letter::locked::fill;
+use crate::util::decode::without_byte_order_mark;
 
 /// The most earlier corrections, of the same length, that a new payload is compared with to detect a mix-up.
 const MOST_COMPARED: u32 = 100;
@@ -241,17 +242,12 @@ async fn correct<DB: Backend>(
 /// Whether a payload is valid JSON, or at least starts with `{`. The second test is needed because a dead letter's JSON
 /// is often broken.
 fn is_meant_as_json(payload: &[u8]) -> bool {
-    without_mark(payload).trim_ascii_start().starts_with(b"{") || parse(payload).is_ok()
+    without_byte_order_mark(payload).trim_ascii_start().starts_with(b"{") || parse(payload).is_ok()
 }
 
 fn parse(payload: &[u8]) -> Result<(), String> {
-    let text = str::from_utf8(without_mark(payload)).map_err(|error| error.to_string())?;
+    let text = str::from_utf8(without_byte_order_mark(payload)).map_err(|error| error.to_string())?;
     serde_json::from_str::<IgnoredAny>(text)
         .map(drop)
         .map_err(|error| error.to_string())
-}
-
-/// Strips a byte order mark from the payload, because handlers ignore that mark too.
-fn without_mark(payload: &[u8]) -> &[u8] {
-    payload.strip_prefix("\u{feff}".as_bytes()).unwrap_or(payload)
 }
