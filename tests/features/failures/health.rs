@@ -61,11 +61,10 @@ impl World {
     }
 
     /// A pool of one connection, so that a silent one has to be replaced.
-    async fn muted(&self) -> Option<(Mute, Pool<Db>)> {
-        WIRE?;
+    async fn muted(&self) -> (Mute, Pool<Db>) {
         let mute = Mute::before(&self.fixture.url).await;
         let pool = self.fixture.options(1).connect(&mute.url).await.unwrap();
-        Some((mute, pool))
+        (mute, pool)
     }
 
     /// Takes the pruners' lock, until the connection is dropped.
@@ -99,12 +98,11 @@ async fn p16_the_pruner_is_unhealthy_while_it_is_not_running_or_keeps_failing() 
     stalls(&monitor, "the pruner is not running").await;
 }
 
+#[super::only_on(postgres, mysql)]
 #[tokio::test]
 async fn p16_the_pruner_replaces_a_connection_that_stops_responding() {
     let world = World::new().await;
-    let Some((mute, pool)) = world.muted().await else {
-        return;
-    };
+    let (mute, pool) = world.muted().await;
     world.old_claim().await;
     mute.at("idem_attempts");
     let once = tokio::time::timeout(Duration::from_secs(40), pruner(&pool).timeout(TIMEOUT * 10).run_once()).await;
@@ -261,12 +259,11 @@ async fn p16_a_hanging_replay_is_reported_without_blocking_other_replays() {
     assert_eq!(world.effects().await, ["m1", "m2"]);
 }
 
+#[super::only_on(postgres, mysql)]
 #[tokio::test]
 async fn p16_the_replayer_replaces_a_connection_that_stops_responding() {
     let world = World::new().await;
-    let Some((mute, pool)) = world.muted().await else {
-        return;
-    };
+    let (mute, pool) = world.muted().await;
     world.bury("m1").await;
     world.mark().await;
     mute.at("DELETE FROM idem_dead_letters");

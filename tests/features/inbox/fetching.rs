@@ -116,11 +116,9 @@ impl Meter {
     }
 }
 
+#[super::only_on(postgres, mysql)]
 #[tokio::test]
 async fn p19_an_uncommitted_send_does_not_block_other_messages() {
-    if has_one_writer() {
-        return;
-    }
     let world = World::new().await;
     let running = world.start();
     let mut open = world.begin_elsewhere().await;
@@ -137,11 +135,9 @@ async fn p19_an_uncommitted_send_does_not_block_other_messages() {
     assert_eq!(world.applied("book late").await.len(), 1);
 }
 
+#[super::only_on(postgres, mysql)]
 #[tokio::test]
 async fn p19_delayed_messages_with_an_uncommitted_cancel_do_not_block_other_messages() {
-    if has_one_writer() {
-        return;
-    }
     let world = World::new().await;
     // These are more rows than one search returns.
     let cancelled = numbered("cancelled-", 60);
@@ -170,11 +166,9 @@ async fn p19_delayed_messages_with_an_uncommitted_cancel_do_not_block_other_mess
 }
 
 /// The health check reports the lock.
+#[super::only_on(postgres, mysql)]
 #[tokio::test]
 async fn p19_a_locked_inbox_row_blocks_only_the_messages_with_its_key() {
-    if has_one_writer() {
-        return;
-    }
     let world = World::new().await;
     world.script.fail("book k/0", Fault::Hang);
     world.send("book", ["k/0", "k/1"]).await;
@@ -202,11 +196,9 @@ async fn p19_a_locked_inbox_row_blocks_only_the_messages_with_its_key() {
     assert_eq!(world.applied("book k/").await, ["book k/0", "book k/1"]);
 }
 
+#[super::only_on(postgres, mysql)]
 #[tokio::test]
 async fn concurrent_transactions_that_cancel_and_resend_different_ids_do_not_deadlock() {
-    if has_one_writer() {
-        return;
-    }
     let world = World::new().await;
     let pool = world.fixture.pool(8).await;
     let have_cancelled = Barrier::new(8);
@@ -223,11 +215,9 @@ async fn concurrent_transactions_that_cancel_and_resend_different_ids_do_not_dea
     assert_eq!(world.entries().await.len(), 8);
 }
 
+#[super::only_on(postgres, mysql)]
 #[tokio::test]
 async fn cancel_removes_a_message_even_if_another_transaction_has_just_replaced_it() {
-    if has_one_writer() {
-        return;
-    }
     let world = World::new().await;
     world.send_reminders(&["remind".to_owned()]).await;
     let mut slow = world.begin_elsewhere().await;
@@ -437,11 +427,9 @@ async fn a_send_error_does_not_suggest_migrating_when_the_table_exists() {
 }
 
 /// Following that advice works, also with concurrent callers.
+#[super::only_on(sqlite)]
 #[tokio::test]
 async fn a_sqlite_lock_error_on_send_recommends_idem_begin() {
-    if !has_one_writer() {
-        return;
-    }
     let world = World::new().await;
     let pool = Pool::<Db>::connect(&world.fixture.url).await.unwrap();
     let read = || sqlx::raw_sql("SELECT count(*) FROM applied");

@@ -68,11 +68,9 @@ async fn p14_publishing_fails_in_a_sqlx_transaction_that_the_database_has_ended(
     }
 }
 
+#[super::only_on(mysql)]
 #[tokio::test]
 async fn p14_with_autocommit_off_publishing_succeeds_until_the_database_ends_the_transaction() {
-    if !matches!(WIRE, Some(Wire::MySql)) {
-        return;
-    }
     let world = shop().await;
     for ending in ENDINGS {
         let mut conn = world.pool.acquire().await.unwrap().detach();

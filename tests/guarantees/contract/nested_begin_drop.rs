@@ -8,7 +8,7 @@ use idem_tests::poll_times;
 use sqlx::Connection;
 
 use super::nested_begin::Step::{self, Cancels, CancelsAndCommits, RollsBack, Writes};
-use super::nested_begin::{loses_two_levels, take_steps};
+use super::nested_begin::take_steps;
 use super::*;
 
 /// What the body is doing when the delivery ends.
@@ -115,12 +115,10 @@ async fn enclosing(outer: &mut Transaction<'_, Db>, name: &str, case: Case) -> R
     Ok(())
 }
 
+/// On PostgreSQL, sqlx 0.9.0 loses two levels, and so ends the outer transaction, which nothing can prevent.
+#[db::only_on(newest_sqlx, mysql, sqlite)]
 #[tokio::test]
 async fn p5_a_joined_delivery_that_is_dropped_after_a_cancelled_begin_leaves_nothing_behind() {
-    // With two levels lost, sqlx has already ended the outer transaction, which nothing can prevent.
-    if loses_two_levels() {
-        return;
-    }
     let test = Test::slow(1).await;
     let all_steps: [&[Step]; 3] = [
         &[Cancels, Writes],
@@ -144,11 +142,9 @@ async fn p5_a_joined_delivery_that_is_dropped_after_a_cancelled_begin_leaves_not
     }
 }
 
+#[db::only_on(newest_sqlx, mysql, sqlite)]
 #[tokio::test]
 async fn p5_the_outer_transaction_commits_if_a_joined_delivery_is_dropped_during_a_nested_begin() {
-    if loses_two_levels() {
-        return;
-    }
     let test = Test::slow(1).await;
     for owner in OWNERS {
         let case = Case {

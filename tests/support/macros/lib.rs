@@ -4,6 +4,8 @@ use proc_macro::{Literal, TokenStream, TokenTree};
 
 /// `#[only_on(postgres, mysql)]`, for a module that is compiled for PostgreSQL and imports this under that name. It goes
 /// above `#[tokio::test]`. On a database that it does not list, the function is no test, and no code is generated for it.
+///
+/// `newest_sqlx` in the list stands for every database, except under `.ci/oldest`.
 #[proc_macro_attribute]
 pub fn postgres(databases: TokenStream, test: TokenStream) -> TokenStream {
     only_on("postgres", databases, test)
@@ -22,7 +24,9 @@ pub fn sqlite(databases: TokenStream, test: TokenStream) -> TokenStream {
 }
 
 fn only_on(database: &str, listed: TokenStream, test: TokenStream) -> TokenStream {
-    if listed.into_iter().any(|token| token.to_string() == database) {
+    let is_on_oldest_sqlx = option_env!("IDEM_TEST_SQLX").is_some();
+    let applies = |name: String| name == database || (name == "newest_sqlx" && !is_on_oldest_sqlx);
+    if listed.into_iter().any(|token| applies(token.to_string())) {
         return test;
     }
     // Keep the function without its attributes, or what only it uses would be reported as unused.
