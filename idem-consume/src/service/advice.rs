@@ -10,7 +10,7 @@ use crate::health::finding::Finding;
 use crate::service::declarations::overlap;
 use crate::service::health::Monitor;
 use crate::service::routes::{RouteEntry, Routes};
-use crate::service::start::Judge;
+use crate::service::start::judge::Judge;
 
 pub(super) fn check_routes<DB: Backend>(routes: &Routes<DB>, judge: &Judge) {
     for entry in &routes.entries {

@@ -25,7 +25,7 @@ use crate::service::handler::HandlerError;
 use crate::service::health::Probe;
 use crate::service::lifecycle::{Loop, LoopError, Stage, Stop};
 use crate::service::routes::{RouteEntry, Routes, UNROUTED};
-use crate::service::start::CheckedLoop;
+use crate::service::start::broker::CheckedLoop;
 
 impl<DB: Backend> Loop for CheckedLoop<DB> {
     fn name(&self) -> String {

@@ -8,7 +8,7 @@ use crate::health::finding::Finding;
 use crate::service::builder::Service;
 use crate::service::router::Router;
 #[cfg(feature = "schedule")]
-use crate::service::{builder::Settings, start::Judge};
+use crate::service::{builder::Settings, start::judge::Judge};
 
 impl<DB: Backend, S> Service<DB, S> {
     /// Says that this process takes no messages, because other processes of the service do. Use it for a web process that

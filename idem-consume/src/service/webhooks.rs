@@ -27,7 +27,7 @@ use crate::service::extract::FromMessage;
 use crate::service::health::Probe;
 use crate::service::lifecycle::{Loop, LoopError, Stop};
 use crate::service::routes::Routes;
-use crate::service::start::Judge;
+use crate::service::start::judge::Judge;
 
 const EVERY: Duration = Duration::from_secs(2);
 

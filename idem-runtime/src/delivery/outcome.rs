@@ -4,7 +4,7 @@ use crate::error::Error;
 use crate::message::replay::Codec;
 use crate::protocol::decide::{Decision, Earlier};
 use crate::protocol::trace::Trace;
-use crate::verdict::received::Handled;
+use crate::verdict::received::results::Handled;
 
 /// The result of a delivery. Every variant is safe to acknowledge: the message's effect is committed. If the delivery
 /// joined your own transaction, it is safe once [`commit`](crate::commit) has returned `Ok`.

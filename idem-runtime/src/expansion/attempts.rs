@@ -23,7 +23,7 @@ use crate::protocol::source::Source;
 use crate::verdict::blame::Failure;
 use crate::verdict::group::describe;
 use crate::verdict::kind::{Reason, Verdict};
-use crate::verdict::received::hash;
+use crate::verdict::received::results::hash;
 use futures_util::future::BoxFuture;
 
 /// Borrows a handler's error as a `dyn Error`.

@@ -14,4 +14,4 @@ pub use crate::verdict::breaker::Outage;
 pub use crate::verdict::kind::Reason;
 pub use crate::verdict::new_group::FirstLetter;
 pub use crate::verdict::policy::Rule;
-pub use crate::verdict::received::Handled;
+pub use crate::verdict::received::results::Handled;

@@ -16,7 +16,8 @@ use crate::protocol::source::{Cached, Connecting, EffectSource, Sharing, Source,
 use crate::verdict::admission::{Admission, Deadline};
 use crate::verdict::group::HOLDS_UP;
 use crate::verdict::kind::Reason;
-use crate::verdict::received::{Received, hash};
+use crate::verdict::received::Received;
+use crate::verdict::received::results::hash;
 
 impl Received {
     /// Attaches this message to a source. Pass the result to a handler in place of `&pool`, `&mut worker` or `&memory`.

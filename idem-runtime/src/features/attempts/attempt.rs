@@ -31,7 +31,9 @@ use crate::verdict::blame::Failure;
 use crate::verdict::circuit::{Charge, Symptom};
 use crate::verdict::judge::Standing;
 use crate::verdict::kind::{Reason, Verdict};
-use crate::verdict::received::{Moment, Received, hash};
+use crate::verdict::moment::Moment;
+use crate::verdict::received::Received;
+use crate::verdict::received::results::hash;
 use crate::verdict::timeout::{Abort, Cancellation};
 
 /// One delivery of a message whose attempts are counted.

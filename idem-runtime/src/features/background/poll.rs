@@ -20,7 +20,7 @@ use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::mailbox::Mailbox;
 use crate::util::sqlx_internals::{sleep, spawn, timeout};
-use crate::verdict::received::Moment;
+use crate::verdict::moment::Moment;
 
 pub(crate) const TICK: Duration = Duration::from_secs(1);
 

@@ -26,8 +26,9 @@ use crate::registry::retain::Retain;
 use crate::registry::{Handler, handlers};
 use crate::verdict::group;
 use crate::verdict::kind::Reason;
+use crate::verdict::moment::Moment;
 use crate::verdict::new_group::FirstLetter;
-use crate::verdict::received::{Moment, Received};
+use crate::verdict::received::Received;
 
 /// The result of [`DeadLetters::put`](crate::DeadLetters::put). Every variant is safe to acknowledge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -38,7 +38,7 @@ use crate::protocol::slot::ConnectionSlot;
 use crate::protocol::steps::Steps;
 use crate::util::backoff::Retries;
 use crate::util::sqlx_internals::timeout;
-use crate::verdict::received::Moment;
+use crate::verdict::moment::Moment;
 
 /// What a delivery has after it resolved an effect.
 pub(crate) enum Resolution {

@@ -17,7 +17,7 @@ use crate::protocol::failpoints::{self, Stage};
 use crate::util::backoff::Retries;
 use crate::util::sqlx_internals::timeout;
 use crate::verdict::group::describe;
-use crate::verdict::received::Moment;
+use crate::verdict::moment::Moment;
 
 impl<DB: Backend> Resolver<'_, '_, DB> {
     /// Calls the provider, while this delivery holds the lease on the effect's row. `requested` is when it asked for

@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use crate::error::mark::Marked;
 use crate::features::effects::effect::{Answer, Failed};
 use crate::util::sqlx_internals::sleep;
-use crate::verdict::received::Moment;
+use crate::verdict::moment::Moment;
 
 /// A deadline, as a start and a duration. For a lease, the start is taken before the database grants it, so this
 /// deadline is never later than the real one.

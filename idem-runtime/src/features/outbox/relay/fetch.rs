@@ -11,7 +11,7 @@ use crate::features::outbox::outgoing::Outgoing;
 use crate::features::outbox::queries::by_index;
 use crate::features::outbox::relay::send::{Fate, QueuedEvent};
 use crate::features::outbox::relay::settings::{Settings, WINDOW};
-use crate::verdict::received::Moment;
+use crate::verdict::moment::Moment;
 
 /// How much one read asks for. Reads start small, double while they succeed, and halve when they fail.
 #[derive(Clone, Copy)]

@@ -1,0 +1,94 @@
+//! Checks a consumer's broker before its loop runs.
+
+use idem::Backend;
+use idem::retention::Handler as Declared;
+use tokio::sync::OnceCell;
+
+use crate::consumer::run::Runner;
+use crate::consumer::{doctor, examine};
+use crate::error::{Error, describe};
+use crate::service::id_change::IdChange;
+use crate::service::lifecycle::LoopError;
+use crate::service::start::judge::{Judge, at_start};
+
+/// A consumer's loop, and the checks of its broker that have to pass before it runs.
+pub(in crate::service) struct CheckedLoop<DB: Backend> {
+    pub(in crate::service) runner: Runner<DB>,
+    handlers: Vec<&'static Declared>,
+    judge: Judge,
+    declared: OnceCell<()>,
+    checked: OnceCell<()>,
+}
+
+impl<DB: Backend> CheckedLoop<DB> {
+    pub(in crate::service) fn new(runner: Runner<DB>, handlers: Vec<&'static Declared>, judge: Judge) -> Self {
+        Self {
+            runner,
+            handlers,
+            judge,
+            declared: OnceCell::new(),
+            checked: OnceCell::new(),
+        }
+    }
+
+    pub(super) fn id_changes(&self) -> impl Iterator<Item = IdChange> {
+        let name = &self.runner.shared.settlement.status.consumer;
+        self.handlers
+            .iter()
+            .filter_map(|handler| IdChange::new(name, &self.runner.reader, handler.consumer))
+    }
+
+    /// Compares the broker's settings with the handlers', unless that has passed already.
+    pub(in crate::service) async fn check(&self) -> Result<(), LoopError> {
+        self.checked.get_or_try_init(|| self.examine()).await?;
+        Ok(())
+    }
+
+    /// Reads the broker's settings, and compares them with the handlers'. Fails on a finding that is an error and is
+    /// not waived, and shows the others in the health.
+    async fn examine(&self) -> Result<(), Error> {
+        let Runner {
+            broker, reader, shared, ..
+        } = &self.runner;
+        let order = &reader.order;
+        let mut info = examine(&**broker, order).await;
+        if !info.as_ref().is_ok_and(|info| !info.is_undeclared) {
+            // Show now why the broker is unreachable, because the next step may wait long for it.
+            if let Err(error @ Error::Broker { .. }) = &info {
+                shared.settlement.status.note_error(describe(error));
+            }
+
+            // The queue may not exist yet, so declare it and examine it again. Declare it only once, even if this check
+            // is retried: declaring opens and closes a connection, and the broker counts a delivery for each message
+            // that it had prefetched.
+            self.declared.get_or_try_init(|| self.runner.declare()).await?;
+            info = examine(&**broker, order).await;
+        }
+
+        // If the settings cannot be read, fail, unless the user has waived this check.
+        let info = match info {
+            Err(error) if self.judge.waives("broker") => {
+                self.judge.monitor.add_finding(describe(&error), false);
+                return Ok(());
+            }
+            Err(Error::Broker { action, source }) => {
+                let action = format!("{action} (to start anyway: `waive(\"broker\")`)");
+                return Err(Error::Broker { action, source });
+            }
+            info => info?,
+        };
+
+        // One handler's retry redelivers the message to all, so the comparison needs the highest `attempts` among them.
+        let name = &shared.settlement.status.consumer;
+        let attempts = self
+            .handlers
+            .iter()
+            .map(|handler| handler.attempts.unwrap_or(shared.policy.bounds().0));
+        let findings = doctor::findings(name, &self.handlers, attempts.max().unwrap_or(0), &shared.policy, &info);
+        self.judge.judge(
+            findings
+                .iter()
+                .map(|finding| (finding.check, at_start(finding.severity, finding.is_past), finding)),
+        )
+    }
+}
