@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use super::acks::RawDelivery;
 use super::buffer::ReceiveBuffer;
 use super::publisher::Publisher;
-use super::topology::{BROKERS_LIMIT, Topology, channel, find, is_missing, limit};
+use super::topology::{BROKERS_LIMIT, Topology, channel, find, is_missing, is_refused, limit};
 use crate::brokers::{Incoming, Session, SessionOptions};
 use crate::error::{Error, Resubscribe};
 use crate::health::status::Impairment;
@@ -79,9 +79,8 @@ pub(super) async fn open(
     } else {
         wanted
     };
-    let channel = channel(&connection).await?;
+    let mut channel = channel(&connection).await?;
     topology.bind(&channel).await?;
-    limit(&channel, prefetch).await?;
     // Make all other requests before subscribing. Afterwards, deliveries could fill the buffer, and a reply would be
     // stuck behind them.
     if !topology.declares && find(&channel, topology.queue("")?).await?.consumer_count() == 0 {
@@ -90,17 +89,20 @@ pub(super) async fn open(
         topology.refuse_stream(&connection).await?;
     }
 
-    let queue = topology.queue("")?;
-    let flags = BasicConsumeOptions::default();
     let mut arguments = FieldTable::default();
     if options.is_ordered || topology.declares {
         arguments.insert("x-consumer-timeout".into(), CONSUMER_TIMEOUT_MS.into());
     }
-    let deliveries = channel.basic_consume(queue, "".into(), flags, arguments).await;
+    let mut deliveries = subscribe(&topology, &channel, prefetch, arguments).await;
+    if is_refused(&deliveries) {
+        // From RabbitMQ 4.3 on, a classic queue has no such timeout, and refuses the argument. That closes the channel.
+        channel = super::topology::channel(&connection).await?;
+        deliveries = subscribe(&topology, &channel, prefetch, FieldTable::default()).await;
+    }
     let frame_max = connection.configuration().frame_max();
     let publisher = Publisher::new(Arc::clone(&topology), Arc::clone(&options.status), frame_max);
     Ok(Box::new(Subscription {
-        deliveries: deliveries.map_err(Error::cannot("subscribe to the queue"))?,
+        deliveries: deliveries?,
         channel,
         connection,
         buffer,
@@ -114,6 +116,18 @@ pub(super) async fn open(
         has_received: false,
         has_warned: false,
     }))
+}
+
+async fn subscribe(
+    topology: &Topology,
+    channel: &Channel,
+    prefetch: u16,
+    arguments: FieldTable,
+) -> Result<Consumer, Error> {
+    limit(channel, prefetch).await?;
+    let flags = BasicConsumeOptions::default();
+    let deliveries = channel.basic_consume(topology.queue("")?, "".into(), flags, arguments);
+    deliveries.await.map_err(Error::cannot("subscribe to the queue"))
 }
 
 /// Declares or finds the queues, and reports a queue that has disappeared since the last connection.

@@ -72,12 +72,11 @@ impl Topology {
         let mut arguments = quorum();
         // Use `i32::MAX` instead of -1, which means "no limit" only since RabbitMQ 4.
         arguments.insert("x-delivery-limit".into(), i32::MAX.into());
-        match declare(connection, self.dead()?, arguments).await {
-            Err(error) if is_reply(&error, &AMQPSoftError::PRECONDITIONFAILED) => {
-                declare(connection, self.dead()?, quorum()).await.map(|()| false)
-            }
-            declared => declared.map(|()| true),
+        let declared = declare(connection, self.dead()?, arguments).await;
+        if is_refused(&declared) {
+            return declare(connection, self.dead()?, quorum()).await.map(|()| false);
         }
+        declared.map(|()| true)
     }
 
     /// Declares the main queue. The broker refuses if the queue exists with other arguments.
@@ -177,6 +176,13 @@ pub(super) fn is_missing(found: &Result<Queue, Error>) -> bool {
     found
         .as_ref()
         .is_err_and(|error| is_reply(error, &AMQPSoftError::NOTFOUND))
+}
+
+/// Whether the broker has refused a request because of its arguments.
+pub(super) fn is_refused<T>(reply: &Result<T, Error>) -> bool {
+    reply
+        .as_ref()
+        .is_err_and(|error| is_reply(error, &AMQPSoftError::PRECONDITIONFAILED))
 }
 
 /// Whether the error is the broker's refusal with this code.

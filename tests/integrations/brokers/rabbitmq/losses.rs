@@ -146,6 +146,25 @@ async fn doctor_reports_a_quorum_queues_delivery_limit_for_an_ordered_consumer()
     assert_eq!(errors(queue(), Order::Key).await, 0);
 }
 
+/// From RabbitMQ 4.3 on, a classic queue refuses the consumer timeout that an ordered consumer asks for.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_ordered_consumer_reads_a_classic_queue() {
+    let mut world = World::new(Kind::Rabbit).await;
+    world.setup.declares = false;
+    world.setup.is_ordered = true;
+    let arguments = [
+        ("x-queue-type", text("classic")),
+        ("x-single-active-consumer", AMQPValue::from(true)),
+    ];
+    world.rabbit().create("", &arguments).await;
+    world.publish(&many("m", 20, Act::Pay)).await;
+
+    Watched::run(&world, world.setup.consumer(), async |watched| {
+        watched.until_handled(20).await;
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn doctor_accepts_a_queue_that_will_be_declared_but_does_not_create_it() {
     let mut world = World::new(Kind::Rabbit).await;
