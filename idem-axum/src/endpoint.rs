@@ -76,7 +76,7 @@ pub(crate) async fn run<DB: Backend>(
         other => {
             // Finish the rollback before responding. Otherwise an immediate retry could find the key still locked by
             // this transaction, and be refused as a concurrent request.
-            loan.open.roll_back().await;
+            loan.open.roll_back().await?;
 
             // If the endpoint failed because it waited for the pool's only connection, say so in place of its response.
             explain_starvation(layer, started, other.map(|(response, _)| response))

@@ -48,6 +48,7 @@ impl From<idem::Error> for Problem {
         match error {
             idem::Error::InFlight(_) => Self::InFlight,
             idem::Error::Mismatch => Self::Mismatch,
+            idem::Error::ClaimCommitted { .. } => Self::NeedsOperator,
             other => Self::Delivery(other),
         }
     }

@@ -21,10 +21,14 @@ pub(crate) enum OpenTransaction<DB: Backend> {
 }
 
 impl<DB: Backend> OpenTransaction<DB> {
-    pub(crate) async fn roll_back(self) {
+    /// Fails if the endpoint has committed its claim.
+    pub(crate) async fn roll_back(self) -> Result<(), idem::Error> {
         match self {
-            Self::Claim(claim) => claim.rollback().await,
-            Self::Plain(outer) => outer.rollback().await,
+            Self::Claim(claim) => claim.try_rollback().await,
+            Self::Plain(outer) => {
+                outer.rollback().await;
+                Ok(())
+            }
         }
     }
 }

@@ -350,17 +350,17 @@ pub enum Error {
         source: sqlx::Error,
     },
 
-    /// On MySQL and MariaDB, one of the handler's statements committed the claim, and the server then refused a write
-    /// (error 1792). What the handler wrote before that commit stays, and a redelivery would be a duplicate. Permanent.
+    /// On MySQL and MariaDB, one of the handler's statements committed the claim, and the delivery then failed.
+    /// What the handler wrote before that commit stays, and a redelivery would be a duplicate. Permanent.
     ///
     /// With `attempts`, and in a consumer, the message becomes a dead letter without a key. A replay keeps that letter
     /// until the claim is forgotten or pruned. In a [`batch`](crate::batch()), every message gets this error, including
     /// those that were duplicates.
     ///
-    /// This replaces the handler's own error only if that keeps the server's error as a source. A
-    /// [`Claim`](crate::delivery::Claim) never returns it, because it does not see your errors.
+    /// This replaces the handler's own error. A body that ends in a COMMIT of its own gets it too, because it cannot be
+    /// told from one that has swallowed an error.
     #[error(
-        "the handler of `{consumer}` failed after it had committed its own claim, as a stored procedure with START TRANSACTION or COMMIT does, or DDL such as TRUNCATE. Part of its work may be committed. Fix the handler and check what it has written; then run `idem forget` for {} and replay it, which repeats the committed part",
+        "the handler of `{consumer}` failed after it had committed its own claim, as a stored procedure with START TRANSACTION or COMMIT does, LOCK TABLES, or DDL such as TRUNCATE. Part of its work may be committed. Fix the handler and check what it has written. If all its writes are there, drop the dead letter. Otherwise run `idem forget` for {} and replay it, which repeats the committed part",
         key.as_ref().map_or_else(|| "the message".to_owned(), |key| format!("the message `{key}`"))
     )]
     #[non_exhaustive]

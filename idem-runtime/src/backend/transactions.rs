@@ -9,7 +9,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use futures_util::future::BoxFuture;
-use sqlx::{Connection as _, Pool, SqlSafeStr, SqlStr, Transaction};
+use sqlx::{Connection as _, SqlSafeStr, SqlStr, Transaction};
 
 use crate::backend::claims::{ClaimOptions, Claims};
 #[cfg(feature = "outbox")]
@@ -17,17 +17,10 @@ use crate::backend::events::EventRow;
 use crate::backend::options::{InFlight, Isolation};
 use crate::backend::query::Query;
 use crate::backend::shortcut::Shortcut;
+use crate::error::committed::OwnClaim;
 use crate::util::codes::{self, ErrorClass};
 use crate::util::sqlx_internals::detached::LeakOnDrop;
 use crate::util::sqlx_internals::nesting;
-
-/// Why a body that has failed may have committed its claim.
-pub enum Suspicion<'a, DB: sqlx::Database> {
-    /// Its error is a refused write. Holds the pool that its connection came from, if any.
-    RefusedWrite(Option<&'a Pool<DB>>),
-    /// Its error's type reveals nothing, so only the server knows whether it has refused a write.
-    UnknownError,
-}
 
 /// How each database begins, seals and ends a delivery's transaction. The *seal* checks before COMMIT that the
 /// transaction is still the one that holds the claim. `protocol/driver.rs` calls these methods in order. The default
@@ -114,15 +107,28 @@ pub trait Transactions: Claims + Query {
     /// database where the statement that stores the body's value makes this check itself.
     fn prove(conn: &mut Self::Connection, tx_state: &Self::TxState) -> impl Future<Output = sqlx::Result<()>> + Send;
 
-    /// Whether a failed body was refused a write because it had committed its claim. Only needed where a common statement
-    /// commits without saying so. [`Transactions::undo`] follows with the same `outer`, so this may send its statements.
-    fn has_committed_claim(
+    /// Returns how to find the claim if the body has committed it. Only needed where a common statement commits without
+    /// saying so. `outer` is sqlx's depth before the delivery.
+    fn own_claim(_tx_state: &Self::TxState, _outer: usize) -> Option<OwnClaim> {
+        None
+    }
+
+    /// Whether the transaction of an [`OwnClaim`] is still open. If so, this may already send the statements of
+    /// [`Transactions::undo`], which follows with the same `outer`.
+    fn roll_back_if_open(
         _conn: &mut Self::Connection,
         _tx_state: &mut Self::TxState,
         _outer: usize,
-        _suspicion: Suspicion<'_, Self>,
     ) -> impl Future<Output = bool> + Send {
-        ready(false)
+        ready(true)
+    }
+
+    /// Whether the claim is committed. The connection must not be in the transaction that has made it.
+    fn is_committed(
+        _conn: &mut Self::Connection,
+        _claim: &OwnClaim,
+    ) -> impl Future<Output = sqlx::Result<bool>> + Send {
+        ready(Ok(false))
     }
 
     /// Inserts the delivery's events into the outbox, or keeps the INSERT to be sent in the round trip of the COMMIT.

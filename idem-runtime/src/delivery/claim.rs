@@ -17,8 +17,8 @@ use crate::protocol::decide::{Decision, Earlier};
 use crate::protocol::driver::{Begin, Driver, EarlyExit, Hold, SourceAnswer};
 use crate::protocol::request::{MessageRequest, Request};
 use crate::protocol::source::Source;
-use crate::protocol::steps::failure::FailedBody;
-use crate::protocol::steps::{Nesting, Steps};
+use crate::protocol::steps::failure::Claimant;
+use crate::protocol::steps::{Body, Nesting, Steps};
 use crate::protocol::trace::Trace;
 
 /// Claims a message without the attribute: begins a transaction and inserts the claim as its first statement.
@@ -124,6 +124,7 @@ pub(crate) async fn start_with<'c, DB: Backend>(
         level,
         trace,
         consumer: request.consumer().to_owned(),
+        key: request.message_name().map(str::to_owned),
         keys: keys.map(|claim| (claim.day, claim.key.to_owned())).collect(),
         #[cfg(feature = "outbox")]
         events: request.pending(&fresh, guard.route.clone()),
@@ -177,6 +178,8 @@ pub struct Claim<'c, DB: Backend> {
     level: Nesting,
     pub(crate) trace: Trace,
     pub(super) consumer: String,
+    /// The message's name in errors, or `None` for a batch.
+    key: Option<String>,
     /// The claims in whose rows the handler's result can be stored: for each, its day if the table is partitioned by
     /// day, and its key.
     keys: Vec<(Option<Day>, String)>,
@@ -190,13 +193,10 @@ impl<DB: Backend> Claim<'_, DB> {
     /// # Errors
     ///
     /// [`Error::Aborted`] and [`Error::TransactionLost`] when the transaction is dead, [`Error::CommitUnknown`] when
-    /// the connection fails, [`Error::Database`] when the database refuses. The claim is never kept without the work.
-    pub async fn commit(mut self) -> Result<(), Error> {
-        let mut steps = Steps::on(&mut self.guard, self.level);
-        #[cfg(feature = "outbox")]
-        steps.publishes(&self.events);
-        self.trace.committing();
-        steps.succeed(&mut self.trace).await
+    /// the connection fails, [`Error::Database`] when the database refuses. The claim is never kept without the work,
+    /// unless one of your own statements has committed it, which [`Error::ClaimCommitted`] reports.
+    pub async fn commit(self) -> Result<(), Error> {
+        self.end(Body::Succeeded(None)).await
     }
 
     /// Like [`commit`](Claim::commit), but also stores a value with the claim, for duplicates that ask for it: see
@@ -210,39 +210,48 @@ impl<DB: Backend> Claim<'_, DB> {
         self.commit_json(value.encode()).await
     }
 
-    pub(crate) async fn commit_json(mut self, json: Result<String, InvalidValue>) -> Result<(), Error> {
-        let keys: Vec<_> = self.keys.iter().map(|(day, key)| ClaimKey { day: *day, key }).collect();
-        let mut steps = Steps::on(&mut self.guard, self.level);
-        #[cfg(feature = "outbox")]
-        steps.publishes(&self.events);
-        self.trace.committing();
-        steps.finish(Some(json), &self.consumer, &keys, &mut self.trace).await
+    pub(crate) async fn commit_json(self, json: Result<String, InvalidValue>) -> Result<(), Error> {
+        self.end(Body::Succeeded(Some(json))).await
     }
 
     /// Rolls the claim back: the message counts as not processed, and its next delivery is fresh. If the connection
     /// fails here, it is closed, and the database rolls back.
+    ///
+    /// If one of your statements has committed the claim, this logs [`Error::ClaimCommitted`]. If the claim came from a
+    /// [`Received`](crate::Received), the verdict on your error is then a dead letter.
     pub async fn rollback(self) {
-        self.fail(BodyError::default()).await;
+        self.try_rollback().await.ok();
     }
 
-    /// Rolls back after a body's error.
-    pub(crate) async fn fail(mut self, error: BodyError) {
-        let mut steps = Steps::on(&mut self.guard, self.level);
-        steps.fail(error, &mut self.trace).await;
+    /// Like [`rollback`](Self::rollback), but returns the error to use in place of the body's own, if that is misleading.
+    #[doc(hidden)]
+    pub async fn try_rollback(self) -> Result<(), Error> {
+        self.end(Body::Failed(BodyError::default())).await
     }
 
-    /// Rolls back after an error whose type reveals nothing. Returns an error to use in its place, if it is misleading.
-    pub(super) async fn fail_and_explain(mut self, message: &MessageRequest<'_>) -> Option<Error> {
+    /// Commits or rolls back, depending on how the body has ended.
+    pub(crate) async fn end(mut self, body: Body) -> Result<(), Error> {
         let received = self.guard.received.clone();
-        let body = FailedBody {
-            error: BodyError::default(),
-            request: Request::Message(message),
+        let pool = self.guard.pool().cloned();
+        let claimant = Claimant {
+            consumer: &self.consumer,
+            key: self.key.as_deref(),
             fresh: &[],
+            fresh_keys: &[],
             received: received.as_ref(),
-            pool: None,
+            pool: pool.as_ref(),
         };
-        let mut steps = Steps::on(&mut self.guard, self.level);
-        Box::pin(steps.fail_and_explain(body, &mut self.trace)).await
+        let mut steps = Steps::on(&mut self.guard, self.level).claimed_by(&claimant);
+        match body {
+            Body::Succeeded(value) => {
+                let keys: Vec<_> = self.keys.iter().map(|(day, key)| ClaimKey { day: *day, key }).collect();
+                #[cfg(feature = "outbox")]
+                steps.publishes(&self.events);
+                self.trace.committing();
+                Box::pin(steps.finish(value, &self.consumer, &keys, &mut self.trace)).await
+            }
+            Body::Failed(error) => Box::pin(steps.fail(error, &mut self.trace)).await.map_or(Ok(()), Err),
+        }
     }
 }
 

@@ -75,8 +75,8 @@ where
             Ok(Outcome::Processed(value))
         }
         Err(error) => {
-            let explanation = claim.fail_and_explain(message).await;
-            Err(explanation.map_or(error, E::from))
+            claim.try_rollback().await?;
+            Err(error)
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::error::Error as StdError;
 
 use crate::error::advice;
-use crate::error::transient::{is_transient, is_write_refused, stale};
+use crate::error::transient::{is_transient, stale};
 use crate::util::codes::Stale;
 
 /// The fields are `None` if the error's type reveals nothing.
@@ -14,7 +14,6 @@ pub struct BodyError {
         allow(dead_code, reason = "only they read it")
     )]
     pub(crate) is_transient: Option<bool>,
-    pub(crate) is_write_refused: Option<bool>,
     pub(crate) stale: Option<Stale>,
     pub(crate) advice: Option<&'static str>,
 }
@@ -32,7 +31,6 @@ impl BodyError {
     pub(crate) fn from_error(error: &(dyn StdError + 'static)) -> Self {
         Self {
             is_transient: Some(is_transient(error)),
-            is_write_refused: Some(is_write_refused(error)),
             // Blame the connection only for an outdated prepared statement or column list. Other errors of the handler,
             // such as a broken connection, may come from another server that it uses. If they do come from this
             // connection, the next delivery fails on it in the same way, and detects the problem.

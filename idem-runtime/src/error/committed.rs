@@ -3,7 +3,10 @@
 use std::error::Error as StdError;
 
 use crate::error::Error;
-use crate::error::find::RefusedWrite;
+use crate::error::find::EndedEarly;
+
+/// A database's query for a delivery's own claim, which finds no other delivery's claim with the same key.
+pub struct OwnClaim(pub(crate) String);
 
 /// A claim that stands for work which is not done, or only in part.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,6 +34,6 @@ impl CommittedClaim {
             key: self.key.clone(),
             source,
         };
-        with_source(Some(Box::new(RefusedWrite(with_source(None)))))
+        with_source(Some(Box::new(EndedEarly(with_source(None)))))
     }
 }

@@ -52,7 +52,7 @@ impl Error {
 
     /// Returns the library's error if this one error of a source chain is that error, or carries it.
     pub(crate) fn from_link<'e>(link: &'e (dyn StdError + 'static)) -> Option<&'e Error> {
-        if let Some(RefusedWrite(error)) = link.downcast_ref() {
+        if let Some(EndedEarly(error)) = link.downcast_ref() {
             return Some(error);
         }
         downcast(link).or_else(|| within(link))
@@ -65,10 +65,10 @@ impl Error {
 struct Carrier(Error);
 
 /// The source of [`Error::ClaimCommitted`]. It holds a copy of that error, which `#[error(transparent)]` would hide. The
-/// server's own error cannot be the source, because it is transient.
+/// handler's own error cannot be the source, because it may be transient.
 #[derive(Debug, thiserror::Error)]
-#[error("the server refused a write after that commit")]
-pub(super) struct RefusedWrite(pub(super) Error);
+#[error("the transaction ended before the handler did")]
+pub(super) struct EndedEarly(pub(super) Error);
 
 /// Builds a library error with `make`, and embeds a second one in its sqlx `source`, so that [`Error::find`] still
 /// finds it after a conversion to `sqlx::Error`. Only database and I/O errors have room for that.

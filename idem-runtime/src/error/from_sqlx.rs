@@ -18,6 +18,15 @@ impl Error {
         matches!(self, Error::Database { source, .. } if codes::classify(source) == ErrorClass::Disconnected)
     }
 
+    /// Whether a commit that has failed with this error has certainly not run its COMMIT.
+    pub(crate) fn is_before_commit(&self) -> bool {
+        let is_at_commit = matches!(
+            self,
+            Error::CommitUnknown(_) | Error::Database { step: Step::Commit, .. }
+        );
+        !is_at_commit && !self.is_disconnected()
+    }
+
     pub(crate) fn transaction_lost() -> Error {
         Error::TransactionLost(Cause::no_transaction())
     }

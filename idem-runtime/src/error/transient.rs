@@ -228,16 +228,6 @@ pub(crate) fn stale(error: &(dyn StdError + 'static)) -> Option<Stale> {
     }
 }
 
-/// Whether the error may come from the write guard, which refuses a body's writes once its transaction has ended. That
-/// includes the error of another handler that the body has called, whose commit may have ended both.
-pub(crate) fn is_write_refused(error: &(dyn StdError + 'static)) -> bool {
-    match in_the_database(error) {
-        Some(Origin::Sqlx(sqlx::Error::Database(error))) => codes::is_write_refused(&**error),
-        Some(Origin::Database(error)) => codes::is_write_refused(error),
-        _ => matches!(Error::find_certain(error), Some(Error::ClaimCommitted { .. })),
-    }
-}
-
 /// Whether nothing in the chain of sources says what kind of failure this is, so that it counts as permanent.
 pub(crate) fn has_no_known_cause(error: &(dyn StdError + 'static)) -> bool {
     matches!(origin(error), Origin::Own) && hidden_class(error).is_none()

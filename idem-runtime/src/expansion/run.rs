@@ -28,12 +28,11 @@ use crate::features::coalescing::seat::Work;
 #[cfg(feature = "effects")]
 use crate::features::effects::read::Fence;
 use crate::message::replay::Codec;
-use crate::message::value::InvalidValue;
 use crate::protocol::connection::{Cleanup, TransactionHandle};
 use crate::protocol::driver::{Begin, Driver, EarlyExit, Fresh, Hold, SourceAnswer};
 use crate::protocol::request::Request;
 use crate::protocol::source::Source;
-use crate::protocol::steps::failure::FailedBody;
+use crate::protocol::steps::failure::Claimant;
 use crate::protocol::steps::{Body, Nesting, Steps};
 use crate::protocol::trace::{SharedSpan, Trace};
 use crate::verdict::received::Received;
@@ -363,9 +362,8 @@ impl<'l, DB: Backend, T, E> Running<'l, DB, T, E> {
 
     /// Ends the transaction as [`close`](Self::close) does, unless that was called, and returns the run's result.
     pub fn finish(mut self, result: Result<T, E>, classify: Classify<E>) -> Finishing<'l, T, E> {
-        // A body that has failed still needs to know its messages when its transaction ends.
         let fresh = if result.is_ok() {
-            std::mem::take(&mut self.open.fresh)
+            self.open.fresh.clone()
         } else {
             Vec::new()
         };
@@ -498,48 +496,43 @@ impl<'l, DB: Backend> Open<'l, DB> {
     }
 
     async fn end_transaction(&mut self, body: Body) -> CloseResult {
-        let error = match body {
-            Body::Succeeded(value) => self.commit(value).await.err(),
-            Body::Failed(error) => Box::pin(self.roll_back(error)).await,
-        };
-        CloseResult {
-            error,
-            may_run_again: self.level.may_run_again(self.cleanup),
-        }
-    }
-
-    async fn commit(&mut self, value: Option<Result<String, InvalidValue>>) -> Result<(), Error> {
         // Let the consumer start its next message now, so that a claim is waiting when the next COMMIT is sent.
-        if self.cleanup.may_chain()
+        if matches!(body, Body::Succeeded(_))
+            && self.cleanup.may_chain()
             && let Some(admission) = self.tx.received.as_ref().and_then(Received::admission)
         {
             admission.commit_starts();
         }
 
-        // If the body has a value to store, list the claims that get it.
-        let keys = match value {
-            Some(_) => self.request.keys_with_value(),
-            None => Vec::new(),
-        };
-        let mut steps = Steps::new(self.tx.transaction.connection(), self.cleanup, self.level);
-        #[cfg(feature = "outbox")]
-        steps.publishes(&self.tx.events);
-        steps
-            .finish(value, self.request.consumer(), &keys, &mut self.trace)
-            .await
-    }
-
-    /// Returns an error to use in place of the body's own, if that is misleading.
-    async fn roll_back(&mut self, error: BodyError) -> Option<Error> {
-        let body = FailedBody {
-            error,
-            request: self.request,
+        let claimant = Claimant {
+            consumer: self.request.consumer(),
+            key: self.request.message_name(),
             fresh: &self.fresh,
+            fresh_keys: &self.tx.keys,
             received: self.tx.received.as_ref(),
             pool: self.pool.as_ref(),
         };
-        let mut steps = Steps::new(self.tx.transaction.connection(), self.cleanup, self.level);
-        steps.fail_and_explain(body, &mut self.trace).await
+        let mut steps = Steps::new(self.tx.transaction.connection(), self.cleanup, self.level).claimed_by(&claimant);
+        let error = match body {
+            Body::Succeeded(value) => {
+                // If the body has a value to store, list the claims that get it.
+                let keys = match value {
+                    Some(_) => self.request.keys_with_value(),
+                    None => Vec::new(),
+                };
+                #[cfg(feature = "outbox")]
+                steps.publishes(&self.tx.events);
+                steps
+                    .finish(value, claimant.consumer, &keys, &mut self.trace)
+                    .await
+                    .err()
+            }
+            Body::Failed(error) => Box::pin(steps.fail(error, &mut self.trace)).await,
+        };
+        CloseResult {
+            error,
+            may_run_again: self.level.may_run_again(self.cleanup),
+        }
     }
 }
 

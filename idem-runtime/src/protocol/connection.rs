@@ -126,6 +126,11 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
     /// Cleans up when the guard is dropped in the middle of a delivery, or after an error. It cannot wait, so it either
     /// marks the connection to be closed, or queues statements that sqlx sends with the connection's next use.
     fn clean_up(&mut self) {
+        // A body that times out or panics may have committed its claim. Let the call that counts this failure find out.
+        if let (Some(received), Some(_)) = (&self.received, &self.cleanup.interruption) {
+            received.trail().dropped_claim = DB::own_claim(&self.cleanup.tx_state, 0);
+        }
+
         // Close a connection that was borrowed from a shared worker: it may be set up to send BEGIN with the claim,
         // which only that worker can undo. Also close a *stale* connection, on which an error has shown that it needs
         // replacing.

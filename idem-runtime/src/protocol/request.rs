@@ -87,6 +87,14 @@ impl<'a> Request<'a> {
         }
     }
 
+    /// A readable name for the message, or `None` for a batch.
+    pub(crate) fn message_name(self) -> Option<&'a str> {
+        match self {
+            Self::Message(request) => Some(request.name()),
+            Self::Batch(_) => None,
+        }
+    }
+
     /// A readable name for the message or the batch.
     pub(crate) fn name(self) -> Cow<'a, str> {
         match self {

@@ -26,10 +26,11 @@ use crate::protocol::decide::{self, Decision};
 use crate::protocol::failpoints::{self, Point};
 use crate::protocol::letter::replay::{self, Replay};
 use crate::protocol::request::Request;
+use crate::protocol::steps::failure::{Claimant, RolledBack};
 use crate::protocol::trace::Trace;
 use crate::protocol::watchdog::Watch;
 use crate::util::backoff::Retries;
-use crate::util::sqlx_internals::{nesting, timeout};
+use crate::util::sqlx_internals::nesting;
 
 /// How often a claim is tried again after it lost a conflict with another transaction.
 const CLAIM_RETRIES: u32 = 5;
@@ -102,6 +103,8 @@ pub(crate) enum Body {
 pub(crate) struct Steps<'s, DB: Backend> {
     pub(super) armed: Armed<'s, DB>,
     level: Nesting,
+    /// `None` unless a body has run in the transaction.
+    claimant: Option<&'s Claimant<'s, DB>>,
     /// `None` unless the body has published something.
     #[cfg(feature = "outbox")]
     events: Option<&'s Pending>,
@@ -112,6 +115,7 @@ impl<'s, DB: Backend> Steps<'s, DB> {
         Self {
             armed: Armed::new(conn, cleanup, level.outer, level.returns_to_pool),
             level,
+            claimant: None,
             #[cfg(feature = "outbox")]
             events: None,
         }
@@ -237,28 +241,19 @@ impl<'s, DB: Backend> Steps<'s, DB> {
         if let Some(json) = value
             && let Err(error) = trace.within(self.store(consumer, keys, json)).await
         {
-            trace.within(self.roll_back()).await;
+            let error = match trace.within(Box::pin(self.roll_back_and_check())).await {
+                RolledBack::Committed(committed) => committed,
+                RolledBack::Done | RolledBack::Failed(_) => error,
+            };
             trace.failed(&error);
             return Err(error);
         }
-        self.succeed(trace).await
-    }
-
-    /// The part of [`finish`](Self::finish) that commits, for a caller that stores no value and wants a small future.
-    pub(crate) async fn succeed(&mut self, trace: &mut Trace) -> Result<(), Error> {
         let result = trace.within(self.commit()).await;
         match &result {
             Ok(()) => trace.processed(),
             Err(error) => trace.failed(error),
         }
         result
-    }
-
-    /// Rolls back after a body's error, for a caller that cannot return another error in its place.
-    pub(crate) async fn fail(&mut self, error: BodyError, trace: &mut Trace) {
-        self.armed.note_failure(error.stale);
-        trace.within(self.roll_back()).await;
-        trace.body_failed(error);
     }
 
     /// Writes the body's value into the claims with these keys, so that a duplicate can return it (`replay`).
@@ -327,14 +322,19 @@ impl<'s, DB: Backend> Steps<'s, DB> {
             Err(error @ Error::CommitUnknown(_)) if !is_conflict(error) => {
                 self.armed.abandon(error.is_out_of_step()).await;
             }
-            Err(_) => {
-                // Roll back. If that fails with a protocol error, the connection is returning the results of earlier
-                // statements. The error above may then have been an earlier statement's too, and the COMMIT may have
-                // succeeded, so report its outcome as unknown.
-                if let Some(error @ sqlx::Error::Protocol(_)) = self.armed.roll_back_body().await
-                    && self.level.is_outermost()
-                {
-                    return Err(Error::CommitUnknown(error));
+            Err(error) => {
+                // If idem's own COMMIT may have run, a committed claim says nothing about the body.
+                if self.level.is_outermost() && !error.is_before_commit() {
+                    self.claimant = None;
+                }
+                match Box::pin(self.roll_back_and_check()).await {
+                    // The connection is returning the results of earlier statements. The error above may then have been
+                    // an earlier statement's too, and the COMMIT may have succeeded, so report its outcome as unknown.
+                    RolledBack::Failed(error @ sqlx::Error::Protocol(_)) if self.level.is_outermost() => {
+                        return Err(Error::CommitUnknown(error));
+                    }
+                    RolledBack::Committed(committed) => return Err(committed),
+                    RolledBack::Done | RolledBack::Failed(_) => {}
                 }
             }
         }
@@ -398,21 +398,5 @@ impl<'s, DB: Backend> Steps<'s, DB> {
             return Err(Error::transaction_lost());
         }
         Ok(())
-    }
-
-    /// Rolls back and waits for the result, since a rollback left to the guard's drop needs an async runtime to be
-    /// sent. If the rollback fails, the connection is abandoned.
-    pub(crate) async fn roll_back(&mut self) {
-        #[cfg(feature = "testing")]
-        failpoints::ends();
-        let _watch = Watch::statement(self.level.pool);
-        if !self.level.has_rollback_deadline() {
-            self.armed.roll_back_body().await;
-        } else if Box::pin(timeout(ROLLBACK_DEADLINE, self.armed.roll_back_body()))
-            .await
-            .is_err()
-        {
-            self.armed.leave_running();
-        }
     }
 }

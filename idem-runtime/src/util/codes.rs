@@ -190,16 +190,6 @@ pub(crate) fn waited_for_a_worker(error: &sqlx::Error) -> bool {
     false
 }
 
-/// Whether MySQL or MariaDB refused a write because its transaction is read-only.
-pub(crate) fn is_write_refused(error: &dyn DatabaseError) -> bool {
-    #[cfg(feature = "mysql")]
-    if let Some(error) = error.try_downcast_ref::<sqlx::mysql::MySqlDatabaseError>() {
-        return error.number() == 1792;
-    }
-    let _ = error;
-    false
-}
-
 /// Whether a write failed because another connection was writing, on a database that has one writer at a time.
 pub(crate) fn is_busy(error: &sqlx::Error) -> bool {
     #[cfg(feature = "sqlite")]

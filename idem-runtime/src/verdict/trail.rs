@@ -4,7 +4,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
-use crate::error::committed::CommittedClaim;
+use crate::error::committed::{CommittedClaim, OwnClaim};
 use crate::message::fingerprint;
 use crate::verdict::admission::{Admission, Deadline};
 use crate::verdict::http_trail::HttpTrail;
@@ -32,6 +32,8 @@ pub(crate) struct Trail {
     pub(crate) given_up: Vec<(String, String)>,
     /// The claims that handlers have committed themselves before they failed.
     pub(crate) committed_claims: Vec<CommittedClaim>,
+    /// The claim of a delivery that was dropped before it sent its COMMIT.
+    pub(crate) dropped_claim: Option<OwnClaim>,
     pub(crate) has_published: bool,
     /// Whether a batch refused the message, because it failed before or may have crashed a process.
     pub(crate) runs_alone: bool,

@@ -100,7 +100,7 @@ async fn p3_a_body_that_fails_after_committing_its_claim_gets_a_permanent_error(
 
 /// MariaDB refuses the procedure's write. MySQL lets it pass, so the body returns `Ok` after a final COMMIT.
 #[tokio::test]
-async fn p3_a_procedure_with_one_transaction_either_takes_effect_or_fails_permanently() {
+async fn p3_a_procedure_with_one_transaction_fails_permanently_whether_or_not_it_has_written() {
     let test = Test::new(1).await;
     let procedure = format!("CREATE PROCEDURE book() BEGIN START TRANSACTION; {WRITE}; COMMIT; END");
     sqlx::raw_sql(AssertSqlSafe(procedure))
@@ -108,14 +108,93 @@ async fn p3_a_procedure_with_one_transaction_either_takes_effect_or_fails_perman
         .await
         .unwrap();
     let error = runs(&test.pool, "evt-1", CALL).await.unwrap_err();
-    if test.number("SELECT version() LIKE '%MariaDB%'").await == 1 {
-        assert_committed(&error);
-        assert_eq!(test.effects_of("booked").await, 0);
-    } else {
-        assert!(matches!(error, Fail::Delivery(Error::TransactionLost(_))), "{error:?}");
-        assert_eq!(test.effects_of("booked").await, 1);
+    assert_committed(&error);
+    assert!(error.to_string().contains("drop the dead letter"), "{error}");
+    let is_mysql = test.number("SELECT version() NOT LIKE '%MariaDB%'").await;
+    assert_eq!(test.effects_of("booked").await, is_mysql);
+}
+
+#[tokio::test]
+async fn p3_a_committed_claim_is_found_whatever_fails_afterwards() {
+    let test = with_procedure().await;
+    let endings = [
+        ("signals", "SIGNAL SQLSTATE '45000'"),
+        ("times_out", "SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1205"),
+        ("deadlocks", "SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213"),
+        (
+            "is_interrupted",
+            "KILL QUERY CONNECTION_ID(); DO SLEEP(1); SIGNAL SQLSTATE '45000'",
+        ),
+        ("is_disconnected", "KILL CONNECTION_ID()"),
+        (
+            "swallows",
+            "BEGIN DECLARE CONTINUE HANDLER FOR SQLEXCEPTION DO 0; SIGNAL SQLSTATE '45000'; END",
+        ),
+    ];
+    for (name, ending) in endings {
+        let procedure = format!("CREATE PROCEDURE {name}() BEGIN START TRANSACTION; {ending}; END");
+        sqlx::raw_sql(AssertSqlSafe(procedure))
+            .execute(&test.pool)
+            .await
+            .unwrap();
+        let sql = &format!("CALL {name}()");
+        let id = |form| format!("{form} {name}");
+
+        assert_committed(&runs(&test.pool, &id("pool"), sql).await.unwrap_err());
+        assert_committed(&retried(&test.pool, &id("retries"), sql).await.unwrap_err());
+        assert_committed(&*versioned(&test.pool, &id("version"), sql).await.unwrap_err());
+        let batch: Result<BatchOutcome<()>, _> = batched(&test.pool, vec![&id("pool"), &id("batch")], sql).await;
+        assert_committed(&batch.unwrap_err());
+        let replaces = async |tx: &mut Conn| run(tx, sql).await.map_err(|_| Fail::Refused);
+        let once = idem::once(&test.pool, "procedures", id("once"), replaces).await;
+        assert_committed(&once.unwrap_err());
     }
-    assert_eq!(runs(&test.pool, "evt-1", CALL).await.unwrap(), Outcome::Duplicate);
+}
+
+#[tokio::test]
+async fn p3_a_claim_reports_that_a_statement_has_committed_it() {
+    let test = with_procedure().await;
+    let committed = async |received: &Received, key| {
+        let idem::Claimed::Fresh(mut claim) = idem::claim(received.on(&test.pool), "procedures", key).await.unwrap()
+        else {
+            panic!("{key} is new");
+        };
+        run(&mut claim, CALL).await.unwrap_err();
+        claim
+    };
+    let received = Received::new("");
+    assert_committed(&committed(&received, "commit").await.commit().await.unwrap_err());
+    let claim = committed(&received, "value").await;
+    assert_committed(&claim.commit_with(&7_u32).await.unwrap_err());
+    assert_committed(&committed(&received, "rollback").await.try_rollback().await.unwrap_err());
+    test.assert_pool_is_clean("claim").await;
+}
+
+#[tokio::test]
+async fn p3_a_call_that_times_out_after_committing_its_claim_becomes_a_dead_letter() {
+    let test = with_procedure().await;
+    for (message, sql, is_committed) in [("open", WRITE, false), ("ended", "START TRANSACTION", true)] {
+        let received = Received::new(message);
+        let (has_run, runs) = tokio::sync::oneshot::channel();
+        let hangs = async |tx: &mut Conn| {
+            run(tx, sql).await?;
+            has_run.send(()).unwrap();
+            std::future::pending::<Result<(), Fail>>().await
+        };
+        tokio::select! {
+            _ = Delivery::of("procedures", message).attempt(5, received.on(&test.pool), hangs) => panic!("it hangs"),
+            _ = runs => {}
+        }
+
+        assert!(received.time_out("timed out"));
+        let result = counted(received.on(&test.pool), message, WRITE).await;
+        let is_given_up = matches!(received.verdict(&result), Verdict::Acknowledge { .. });
+        assert_eq!(is_given_up, is_committed, "{result:?}");
+        assert_eq!(
+            test.number("SELECT count(*) FROM idem_dead_letters").await,
+            i64::from(is_committed)
+        );
+    }
 }
 
 #[tokio::test]
@@ -136,7 +215,7 @@ async fn p3_a_committed_claim_is_found_although_the_error_of_a_closure_cannot_be
         Err::<(), _>(Fail::Refused)
     };
     let error = idem::once(&test.pool, "procedures", "refused", refuses).await;
-    assert!(matches!(error, Err(Fail::Refused)), "{error:?}");
+    assert_committed(&error.unwrap_err());
     test.assert_pool_is_clean("once").await;
 }
 
@@ -196,6 +275,20 @@ async fn p4_a_deadlock_stays_transient_although_another_delivery_has_committed_t
 }
 
 #[tokio::test]
+async fn p4_a_rivals_claim_is_not_taken_for_the_deliverys_own() {
+    let test = with_procedure().await;
+    for (message, ending) in [("rolled back", "ROLLBACK"), ("disconnected", "KILL CONNECTION_ID()")] {
+        let overtaken = async |tx: &mut Conn| {
+            run(tx, ending).await.ok();
+            assert!(runs(&test.pool, message, WRITE).await?.is_processed());
+            Ok::<_, Fail>(run(tx, WRITE).await?)
+        };
+        let result = Box::pin(idem::once(&test.pool, "procedures", message, overtaken)).await;
+        assert_unchanged(&result.unwrap_err());
+    }
+}
+
+#[tokio::test]
 async fn a_body_that_fails_with_another_error_is_rolled_back_in_one_round_trip() {
     let test = with_procedure().await;
     let url = &test.fixture.url;
@@ -205,7 +298,10 @@ async fn a_body_that_fails_with_another_error_is_rolled_back_in_one_round_trip()
     let (_, sent) = proxy.take();
     let after_body: Vec<_> = sent.iter().skip_while(|sql| *sql != "SELECT missing").skip(1).collect();
     assert!(after_body[0].contains("; ROLLBACK; "), "{sent:?}");
-    assert!(!after_body[0].contains("SAVEPOINT"), "{sent:?}");
+    assert!(
+        !after_body.iter().any(|sql| sql.contains("processed_messages")),
+        "{sent:?}"
+    );
 }
 
 #[tokio::test]

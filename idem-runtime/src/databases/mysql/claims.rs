@@ -8,11 +8,10 @@ use sqlx::mysql::{MySqlQueryResult, MySqlRow};
 use sqlx::{MySql, MySqlConnection, QueryBuilder, Row as _};
 
 use crate::backend::claims::{ClaimKey, ClaimOptions, Claims, Engine, InsertOutcome, Row, StoredClaim, keys};
-use crate::databases::mysql::claims::statements::{
-    VersionNonces, insert, insert_rows, insert_version, proof, update_version,
-};
+use crate::databases::mysql::claims::statements::{insert, insert_rows, insert_version, proof, update_version};
+use crate::databases::mysql::committed_claim::Receipt;
 use crate::databases::mysql::primaries;
-use crate::databases::mysql::query::{affects_rows, desynced, has_number, is_first, next_nonce, query};
+use crate::databases::mysql::query::{affects_rows, desynced, has_number, next_nonce, query};
 use crate::databases::mysql::tx_state::{ClaimResult, Mark, TxState, after_claim, before_claim};
 use crate::message::version::ClaimedVersion;
 
@@ -55,26 +54,25 @@ impl Claims for MySql {
         tx_state: &mut TxState,
         key: &str,
     ) -> sqlx::Result<bool> {
-        // The INSERT sets its "last insert id" to one of these two unique numbers. That tells whether the claim is new,
-        // and proves that the result is not left over from a cancelled statement.
-        let fresh = next_nonce();
+        // The INSERT's "last insert id" tells whether the claim is new, and proves that the result is not left over from
+        // a cancelled statement.
+        let fresh = Receipt::new();
         let duplicate = next_nonce();
         let insert = insert(options, key, fresh, duplicate);
-        let is_fresh = format!("LAST_INSERT_ID() = {fresh}");
-        let (row, done) = claim(conn, options, tx_state, &insert, &is_fresh, true).await?;
-        let is_fresh = is_first(&done, fresh, duplicate)?;
+        let (row, done) = claim(conn, options, tx_state, &insert, &fresh.is_last(), true).await?;
+        let stamp = stamp_unless(&done, fresh, duplicate)?;
 
         let claimed = ClaimResult {
             mark: Mark::on(conn),
-            is_fresh,
+            is_fresh: stamp.is_some(),
             is_one: true,
             proof: Some(proof(options, key, None)),
         };
         tx_state.capture(&row, options, claimed)?;
-        if is_fresh {
-            note_fresh(tx_state, options, key, None);
+        if let Some(stamp) = stamp {
+            note_fresh(tx_state, options, key, None, stamp);
         }
-        Ok(is_fresh)
+        Ok(stamp.is_some())
     }
 
     async fn insert_many(
@@ -88,9 +86,6 @@ impl Claims for MySql {
         } else {
             insert_chunks(conn, options, tx_state, rows).await?
         };
-        if let Some((row, _)) = rows.iter().zip(&fresh).find(|(_, is_fresh)| **is_fresh) {
-            note_fresh(tx_state, options, row.place.key, None);
-        }
         Ok(InsertOutcome::New(fresh))
     }
 
@@ -103,41 +98,34 @@ impl Claims for MySql {
         key: &str,
         version: ClaimedVersion,
     ) -> sqlx::Result<bool> {
-        let is_fresh;
-        let row = if version.may_be_first() {
-            // The upsert reports what it did by setting its "last insert id" to one of these unique numbers.
-            let nonces = VersionNonces {
-                inserted: next_nonce(),
-                updated: next_nonce(),
-                refused: next_nonce(),
-            };
-            let insert = insert_version(options, key, version, nonces);
-            let condition = format!("LAST_INSERT_ID() IN ({}, {})", nonces.inserted, nonces.updated);
-            let (row, done) = claim(conn, options, tx_state, &insert, &condition, true).await?;
-            is_fresh = done.last_insert_id() == nonces.inserted || is_first(&done, nonces.updated, nonces.refused)?;
-            row
+        let applied = Receipt::new();
+        let (row, stamp) = if version.may_be_first() {
+            let refused = next_nonce();
+            let insert = insert_version(options, key, version, applied, refused);
+            let (row, done) = claim(conn, options, tx_state, &insert, &applied.is_last(), true).await?;
+            (row, stamp_unless(&done, applied, refused)?)
         } else {
-            let applied = next_nonce();
             let update = update_version(options, key, version, applied);
             // Decide by the row count whether the version was applied. The "last insert id", which the UPDATE's WHERE
-            // clause sets to `applied`, cannot tell: the server may set it for a row that another condition then
-            // rejects.
+            // clause sets, cannot tell: the server may set it for a row that another condition then rejects.
             let (row, done) = claim(conn, options, tx_state, &update, "ROW_COUNT() > 0", true).await?;
-            is_fresh = affects_rows(&done, applied)? > 0;
-            row
+            match done.rows_affected() {
+                0 => (row, None),
+                _ => (row, Some(applied.stamp_in(done.last_insert_id()).ok_or_else(desynced)?)),
+            }
         };
 
         let claimed = ClaimResult {
             mark: Mark::on(conn),
-            is_fresh,
+            is_fresh: stamp.is_some(),
             is_one: true,
             proof: Some(proof(options, key, Some(version))),
         };
         tx_state.capture(&row, options, claimed)?;
-        if is_fresh {
-            note_fresh(tx_state, options, key, Some(version));
+        if let Some(stamp) = stamp {
+            note_fresh(tx_state, options, key, Some(version), stamp);
         }
-        Ok(is_fresh)
+        Ok(stamp.is_some())
     }
 
     /// Uses a locking read, which sees committed claims even if the transaction has an older snapshot. Only the claims
@@ -186,13 +174,37 @@ impl Claims for MySql {
     }
 }
 
-/// Remembers the first new claim in a caller's transaction or a batch, to look for it after a failure. A delivery's claims
-/// are all committed or all undone, so one is enough.
-fn note_fresh(tx_state: &mut TxState, options: ClaimOptions<'_>, key: &str, version: Option<ClaimedVersion>) {
-    if (options.joins || options.is_batch)
-        && let Some(captured) = &mut tx_state.captured
-    {
-        captured.fresh_claim.get_or_insert_with(|| proof(options, key, version));
+/// Returns the stamp of a statement that has made its claim, or `None` if it has reported the nonce `refused`. Any other
+/// result is left over from a cancelled statement.
+fn stamp_unless(done: &MySqlQueryResult, receipt: Receipt, refused: u64) -> sqlx::Result<Option<u64>> {
+    match done.last_insert_id() {
+        id if id == refused => Ok(None),
+        id => receipt.stamp_in(id).map(Some).ok_or_else(desynced),
+    }
+}
+
+/// Remembers the delivery's first new claim, to look for it after a failure. Outside a caller's transaction and a batch, the
+/// `proof` of its commit already finds it.
+fn note_fresh(
+    tx_state: &mut TxState,
+    options: ClaimOptions<'_>,
+    key: &str,
+    version: Option<ClaimedVersion>,
+    stamp: u64,
+) {
+    let Some(captured) = tx_state.captured.as_mut().filter(|captured| captured.stamp.is_none()) else {
+        return;
+    };
+    captured.stamp = Some(stamp);
+    if options.joins || options.is_batch {
+        captured.fresh_claim = Some(proof(options, key, version));
+    }
+}
+
+/// Like [`note_fresh`], for the first new one of these rows.
+fn note_first_fresh(tx_state: &mut TxState, options: ClaimOptions<'_>, rows: &[Row<'_>], fresh: &[bool], stamp: u64) {
+    if let Some((row, _)) = rows.iter().zip(fresh).find(|(_, is_fresh)| **is_fresh) {
+        note_fresh(tx_state, options, row.place.key, None, stamp);
     }
 }
 
@@ -226,7 +238,7 @@ fn rows_of_a_statement(rows: &[Row<'_>]) -> usize {
 }
 
 /// Inserts the claims of one message, and returns whether each is new. The statement reports this through its "last
-/// insert id", which is a unique number (a nonce) followed by one bit for each claim. The bit is set if the claim
+/// insert id", which is a [`Receipt`] followed by one bit for each claim. The bit is set if the claim
 /// already existed.
 async fn insert_few(
     conn: &mut MySqlConnection,
@@ -236,22 +248,20 @@ async fn insert_few(
 ) -> sqlx::Result<Vec<bool>> {
     // Each row shifts the id left by one bit. If the row exists, the `ON DUPLICATE KEY UPDATE` clause sets that bit,
     // and changes nothing else.
-    let first = next_nonce();
+    let receipt = Receipt::new();
     let head = insert_rows(options, rows, |index| match index {
-        0 => format!("{first} << 1"),
+        0 => format!("{} << 1", receipt.id()),
         _ => "LAST_INSERT_ID() << 1".to_owned(),
     });
     let insert = format!(
         "{head} consumer = IF(LAST_INSERT_ID(LAST_INSERT_ID() | 1) > 0, processed_messages.consumer, processed_messages.consumer)"
     );
-    let all_are_new = format!("LAST_INSERT_ID() = {first} << {}", rows.len());
+    let all_are_new = format!("(LAST_INSERT_ID() & {}) = 0", (1 << rows.len()) - 1);
     let (row, done) = claim(conn, options, tx_state, &insert, &all_are_new, false).await?;
 
-    // If the id does not start with the nonce, this result is left over from a cancelled statement.
+    // If the id does not start with the receipt, this result is left over from a cancelled statement.
     let bits = done.last_insert_id();
-    if bits >> rows.len() != first {
-        return Err(desynced());
-    }
+    let stamp = receipt.stamp_in(bits >> rows.len()).ok_or_else(desynced)?;
     let fresh: Vec<bool> = (1..=rows.len())
         .map(|position| bits >> (rows.len() - position) & 1 == 0)
         .collect();
@@ -263,6 +273,7 @@ async fn insert_few(
         proof: rows.first().map(|row| proof(options, row.place.key, None)),
     };
     tx_state.capture(&row, options, claimed)?;
+    note_first_fresh(tx_state, options, rows, &fresh, stamp);
     Ok(fresh)
 }
 
@@ -274,16 +285,16 @@ async fn insert_chunk(
     tx_state: &mut TxState,
     rows: &[Row<'_>],
 ) -> sqlx::Result<Vec<bool>> {
-    let inserted = next_nonce();
-    let existed = next_nonce();
-    let head = insert_rows(options, rows, |_| inserted.to_string());
-    let insert =
-        format!("{head} repeats = IF(LAST_INSERT_ID({existed}) > 0, COALESCE(processed_messages.repeats, 0) + 1, 0)");
+    let receipt = Receipt::new();
+    let head = insert_rows(options, rows, |index| match index {
+        0 => receipt.id(),
+        _ => "LAST_INSERT_ID()".to_owned(),
+    });
+    let insert = format!("{head} repeats = COALESCE(processed_messages.repeats, 0) + 1");
     let all_are_new = format!("ROW_COUNT() = {}", rows.len());
     let (row, done) = claim(conn, options, tx_state, &insert, &all_are_new, false).await?;
-    // Check that the result belongs to this INSERT, and is not left over from a cancelled statement. Its "last insert
-    // id" must be one of the two unique numbers that the INSERT sets.
-    is_first(&done, inserted, existed)?;
+    // Check that the result belongs to this INSERT, and is not left over from a cancelled statement.
+    let stamp = receipt.stamp_in(done.last_insert_id()).ok_or_else(desynced)?;
     // MySQL counts an updated row twice, so the count equals the number of rows only if all were inserted.
     let are_new = usize::try_from(done.rows_affected()).ok() == Some(rows.len());
 
@@ -294,11 +305,21 @@ async fn insert_chunk(
         proof: None,
     };
     tx_state.capture(&row, options, claimed)?;
-    if are_new {
-        return Ok(vec![true; rows.len()]);
-    }
+    let fresh = if are_new {
+        vec![true; rows.len()]
+    } else {
+        find_fresh(conn, options, rows).await?
+    };
+    note_first_fresh(tx_state, options, rows, &fresh, stamp);
+    Ok(fresh)
+}
 
-    // Some claims already existed, so read `repeats` to find out which.
+/// Reads `repeats` to find out which claims of a batch are new.
+async fn find_fresh(
+    conn: &mut MySqlConnection,
+    options: ClaimOptions<'_>,
+    rows: &[Row<'_>],
+) -> sqlx::Result<Vec<bool>> {
     let keys: Vec<&str> = rows.iter().map(|row| row.place.key).collect();
     let persistent = options.persistent && rows.len() <= KEYS_OF_A_QUERY;
     let if_fresh = |row: &MySqlRow| match row.try_get::<Option<u32>, _>("repeats")? {

@@ -1,107 +1,94 @@
-//! Finds out whether a failed body has committed its own claim, on MySQL and MariaDB.
+//! Finds out whether a failed delivery's own claim is committed, on MySQL and MariaDB.
 //!
-//! START TRANSACTION in a stored procedure commits the open transaction, and so does DDL. The write guard then refuses
-//! the next write. But that refusal also follows a rollback, or may come from another server. So the claim counts as
-//! committed only if its transaction has ended, and it exists all the same.
-//!
-//! If the transaction was rolled back instead, and another delivery has processed the message since, its claim looks the
-//! same. That costs a needless dead letter, whereas the opposite mistake would lose the message.
+//! START TRANSACTION in a stored procedure commits the open transaction, and so do DDL and LOCK TABLES. But a deadlock ends
+//! that transaction too, and another delivery may then commit a claim with the same key. The two differ in `processed_at`,
+//! which is the microsecond at which the claiming statement began. That statement reports it in its [`Receipt`].
 
-use sqlx::{Connection as _, MySql, MySqlConnection, Pool, Row as _};
+use sqlx::{MySqlConnection, Row as _};
 
-use crate::backend::transactions::Suspicion;
-use crate::databases::mysql::query::{QueryResult, READ_ONLY_TRANSACTION, next_nonce, query};
-use crate::databases::mysql::tx_state::{CapturedState, Settings, TxState, select_settings};
-use crate::message::tombstone::PINNED;
+use crate::databases::mysql::query::{next_nonce, query};
+use crate::databases::mysql::tx_state::{Settings, TxState, select_settings};
 use crate::util::codes::{self, ErrorClass};
 
-/// How many statements precede the seal in the packet of [`exists`].
-const BEFORE_SEAL: usize = 2;
+/// One more than the largest [`stamp`].
+const STAMPS: u64 = 100_000_000;
 
-/// Whether the claim is committed. Any doubt counts as no, which leaves the body's own error in place.
-///
-/// If the claim's transaction is still open, the same round trip rolls the delivery back to sqlx's depth `outer`. So an
-/// ordinary error of an unknown type takes no longer than any other.
-pub(super) async fn exists(
-    conn: &mut MySqlConnection,
-    tx_state: &mut TxState,
-    outer: usize,
-    suspicion: Suspicion<'_, MySql>,
-) -> bool {
-    let Some(captured) = &tx_state.captured else {
-        return false;
-    };
+/// Returns the SQL for the second and the microsecond of a time, which are the same in every time zone.
+fn stamp(time: &str) -> String {
+    format!("EXTRACT(SECOND_MICROSECOND FROM {time})")
+}
 
-    // The seal fails if the claim's transaction has ended. SHOW ERRORS has to come first, because MySQL forgets the errors
-    // at the next statement of any other kind.
+/// The "last insert id" of a statement that makes a claim: a nonce, followed by the stamp of the statement's start.
+#[derive(Clone, Copy)]
+pub(super) struct Receipt {
+    nonce: u64,
+}
+
+impl Receipt {
+    pub(super) fn new() -> Self {
+        // Leave room for the stamp, and for the two bits that a message with a business key adds.
+        let nonce = next_nonce() % (1 << 32) + 1;
+        Self { nonce }
+    }
+
+    /// Returns the SQL for the id.
+    pub(super) fn id(self) -> String {
+        format!("({} + {})", self.nonce * STAMPS, stamp("NOW(6)"))
+    }
+
+    /// Returns the SQL condition, for a later statement, that this was the last id.
+    pub(super) fn is_last(self) -> String {
+        format!("LAST_INSERT_ID() DIV {STAMPS} = {}", self.nonce)
+    }
+
+    /// Returns the stamp in an id, or `None` if the id is not this receipt's.
+    pub(super) fn stamp_in(self, id: u64) -> Option<u64> {
+        (id / STAMPS == self.nonce).then_some(id % STAMPS)
+    }
+}
+
+/// Returns a query for one of the delivery's new claims. They are all committed or all undone, so one is enough.
+pub(super) fn lookup(tx_state: &TxState, outer: usize) -> Option<String> {
+    // A group has an XA transaction, in which the server refuses every statement that would commit.
+    let captured = tx_state.captured.as_ref().filter(|_| tx_state.group.is_none())?;
+    let own_stamp = captured.stamp?;
+    let claim = captured.fresh_claim.as_ref().or(captured.proof.as_ref())?;
+    // The query begins a transaction if the session has `autocommit` off.
+    let end = if outer == 0 { "; ROLLBACK" } else { "" };
+    Some(format!(
+        "EXISTS (SELECT 1 FROM {}processed_messages WHERE {claim} AND {} = {own_stamp}){end}",
+        captured.session.schema(),
+        stamp("processed_at"),
+    ))
+}
+
+/// Runs a [`lookup`] outside the claim's transaction.
+pub(super) async fn exists(conn: &mut MySqlConnection, lookup: &str) -> sqlx::Result<bool> {
+    let nonce = next_nonce();
+    let mut result = query(conn, format!("SELECT CAST({nonce} AS UNSIGNED), {lookup}")).await;
+    match result.error.take() {
+        Some(error) => Err(error),
+        None => Ok(result.first(nonce)?.try_get::<i64, _>(1)? == 1),
+    }
+}
+
+/// Rolls the delivery back to sqlx's depth `outer` if its transaction is still open, and returns whether it was. So an
+/// ordinary failure takes no further round trip.
+pub(super) async fn roll_back_if_open(conn: &mut MySqlConnection, tx_state: &mut TxState, outer: usize) -> bool {
+    // The seal fails if the claim's transaction has ended.
     let nonce = next_nonce();
     let rollback = tx_state.back(&tx_state.rollback_to(outer));
-    let text = format!(
-        "SHOW ERRORS; {}; {}{rollback}",
-        select_settings(nonce, ""),
-        tx_state.seal()
-    );
+    let text = format!("{}; {}{rollback}", select_settings(nonce, ""), tx_state.seal());
     let mut result = query(conn, text.clone()).await;
     // sqlx first reports the failed rollback of each nested transaction that the body has dropped, and sends nothing.
-    while result.done.is_empty() && class(&result) == Some(ErrorClass::NoTransaction) {
+    while result.done.is_empty() && result.error.as_ref().map(codes::classify) == Some(ErrorClass::NoTransaction) {
         result = query(conn, text.clone()).await;
     }
 
-    let Some(settings) = result.rows.pop_if(|row| row.try_get(0).ok() == Some(nonce)) else {
-        return match (suspicion, class(&result)) {
-            // `idem::savepoint` closes its connection if the transaction has ended under it.
-            (Suspicion::RefusedWrite(Some(pool)), Some(ErrorClass::Disconnected)) => {
-                finds_on_new_connection(pool, captured).await
-            }
-            _ => false,
-        };
-    };
-
-    // Every statement has run, so the transaction was still open, and is now rolled back.
-    if result.error.is_none() && result.done.len() == 1 + text.matches(';').count() {
-        if let Ok(now) = Settings::new(&settings) {
-            tx_state.is_undone = tx_state.restore(conn, &now).await.is_ok();
-        }
-        return false;
-    }
-
-    let has_ended = result.done.len() == BEFORE_SEAL && class(&result) == Some(ErrorClass::NoTransaction);
-    let was_refused = matches!(suspicion, Suspicion::RefusedWrite(_)) || shows_refused_write(&result);
-    has_ended && was_refused && finds(conn, captured).await
-}
-
-fn class(result: &QueryResult) -> Option<ErrorClass> {
-    result.error.as_ref().map(codes::classify)
-}
-
-fn shows_refused_write(errors: &QueryResult) -> bool {
-    let mut rows = errors.rows.iter();
-    rows.any(|row| row.try_get("Code").ok() == Some(READ_ONLY_TRANSACTION))
-}
-
-/// Whether the table has one of the delivery's new claims. A dead letter's claim does not count, since a replay that is
-/// rolled back leaves that in place.
-async fn finds(conn: &mut MySqlConnection, captured: &CapturedState) -> bool {
-    let Some(claim) = captured.fresh_claim.as_ref().or(captured.proof.as_ref()) else {
+    let result = result.whole(nonce, 1 + text.matches(';').count());
+    let Ok(now) = result.and_then(|result| Settings::new(result.first(nonce)?)) else {
         return false;
     };
-    let schema = captured.session.schema();
-    let nonce = next_nonce();
-    // After the body's LOCK TABLES, the session could read no other table.
-    let text = format!(
-        "UNLOCK TABLES; SELECT CAST({nonce} AS UNSIGNED), \
-         EXISTS (SELECT 1 FROM {schema}processed_messages WHERE {claim} AND NOT (version <=> {PINNED}))"
-    );
-    let result = query(conn, text).await;
-    result.first(nonce).is_ok_and(|row| row.try_get(1).ok() == Some(1_i64))
-}
-
-/// Connects outside the pool, whose other connections may all be in use.
-async fn finds_on_new_connection(pool: &Pool<MySql>, captured: &CapturedState) -> bool {
-    let Ok(mut conn) = MySqlConnection::connect_with(&pool.connect_options()).await else {
-        return false;
-    };
-    let is_found = finds(&mut conn, captured).await;
-    conn.close().await.ok();
-    is_found
+    tx_state.is_undone = tx_state.restore(conn, &now).await.is_ok();
+    true
 }

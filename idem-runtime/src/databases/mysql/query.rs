@@ -64,16 +64,6 @@ pub(crate) async fn query(conn: &mut MySqlConnection, text: String) -> QueryResu
     result
 }
 
-/// Whether the "last insert id" is the unique number `first`, rather than `second`. Fails if it is neither, since the
-/// result then belongs to another statement.
-pub(crate) fn is_first(done: &MySqlQueryResult, first: u64, second: u64) -> sqlx::Result<bool> {
-    match done.last_insert_id() {
-        id if id == first => Ok(true),
-        id if id == second => Ok(false),
-        _ => Err(desynced()),
-    }
-}
-
 /// Returns how many rows were affected, and fails unless the "last insert id" is `nonce`, the unique number that the
 /// statement sets. If no row was affected, the server returns no id, so `nonce` is not checked.
 pub(crate) fn affects_rows(done: &MySqlQueryResult, nonce: u64) -> sqlx::Result<u64> {

@@ -15,7 +15,7 @@ use crate::backend::claims::ClaimOptions;
 use crate::backend::events::EventRow;
 use crate::backend::options::Isolation;
 use crate::backend::shortcut::Shortcut;
-use crate::backend::transactions::{self, CommitFailure, CommitOptions, Suspicion, Transactions, Wait};
+use crate::backend::transactions::{self, CommitFailure, CommitOptions, Transactions, Wait};
 use crate::databases::mysql::commit::commit;
 use crate::databases::mysql::committed_claim;
 #[cfg(feature = "outbox")]
@@ -24,6 +24,7 @@ use crate::databases::mysql::data::stage;
 use crate::databases::mysql::query::{READ_ONLY_TRANSACTION, TRANSACTION_IN_PROGRESS, has_number};
 use crate::databases::mysql::query::{next_nonce, query};
 use crate::databases::mysql::tx_state::TxState;
+use crate::error::committed::OwnClaim;
 use crate::util::codes::{self, ErrorClass};
 use crate::util::sqlx_internals::detached::start;
 use crate::util::sqlx_internals::{SQLX_SAVEPOINT, nesting, sleep};
@@ -128,13 +129,16 @@ impl Transactions for MySql {
         tx_state.prove(conn).await
     }
 
-    async fn has_committed_claim(
-        conn: &mut MySqlConnection,
-        tx_state: &mut TxState,
-        outer: usize,
-        suspicion: Suspicion<'_, Self>,
-    ) -> bool {
-        committed_claim::exists(conn, tx_state, outer, suspicion).await
+    fn own_claim(tx_state: &TxState, outer: usize) -> Option<OwnClaim> {
+        committed_claim::lookup(tx_state, outer).map(OwnClaim)
+    }
+
+    async fn roll_back_if_open(conn: &mut MySqlConnection, tx_state: &mut TxState, outer: usize) -> bool {
+        committed_claim::roll_back_if_open(conn, tx_state, outer).await
+    }
+
+    async fn is_committed(conn: &mut MySqlConnection, claim: &OwnClaim) -> sqlx::Result<bool> {
+        committed_claim::exists(conn, &claim.0).await
     }
 
     /// Commits the caller's own transaction, after checking that it is still open. The check sets and releases a

@@ -46,7 +46,7 @@ pub struct TxState {
     /// If set, the claim also checks whether the server is in a cluster, because a standalone MariaDB can commit with
     /// fewer statements.
     pub(super) shortcut: Option<Shortcut>,
-    /// Whether the rollback has already run, in the round trip that looked for a committed claim.
+    /// Whether the rollback has already run, in the round trip that checked whether the transaction was still open.
     pub(super) is_undone: bool,
 }
 
@@ -64,6 +64,8 @@ pub(super) struct CapturedState {
     pub(super) proof: Option<String>,
     /// In a caller's transaction or a batch, an SQL condition that finds one of the claims that this delivery has made.
     pub(super) fresh_claim: Option<String>,
+    /// The stamp of the first statement that made a new claim: see [`Receipt`](super::committed_claim::Receipt).
+    pub(super) stamp: Option<u64>,
     /// Whether the server is known to be a MariaDB outside any cluster.
     pub(super) is_standalone: bool,
     pub(super) identity: Option<Arc<Session>>,
@@ -209,6 +211,7 @@ impl TxState {
                     is_manual: !options.joins && (is_fresh || !claimed.is_one),
                     proof: claimed.proof,
                     fresh_claim: None,
+                    stamp: None,
                     is_standalone: about_server(row).next() == Some("1"),
                     identity: identity(row),
                 });
@@ -232,6 +235,7 @@ impl TxState {
             is_manual: true,
             proof: None,
             fresh_claim: None,
+            stamp: None,
             is_standalone: false,
             identity: identity(result.first(nonce)?),
         });

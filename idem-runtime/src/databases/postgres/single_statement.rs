@@ -21,6 +21,7 @@ use crate::protocol::failpoints;
 use crate::protocol::placeholders;
 use crate::protocol::request::{MessageRequest, Request};
 use crate::protocol::source::Source;
+use crate::protocol::steps::Body;
 use crate::protocol::trace::Trace;
 use crate::util::codes::{self, ErrorClass};
 use crate::util::sqlx_internals::nesting;
@@ -221,7 +222,7 @@ impl Effect {
                 Ok(Outcome::Processed(done.rows_affected()))
             }
             Err(error) => {
-                claim.fail(BodyError::from_error(&error)).await;
+                claim.end(Body::Failed(BodyError::from_error(&error))).await?;
                 Err(error)
             }
         }

@@ -10,6 +10,7 @@ use crate::backend::Backend;
 use crate::backend::tables::ATTEMPTS;
 use crate::error::Error;
 use crate::error::cause::Cause;
+use crate::error::committed::CommittedClaim;
 use crate::error::letter::LetterError;
 use crate::error::step::Step;
 use crate::features::attempts::alone::{self, Permit, Solitude};
@@ -25,6 +26,7 @@ use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::driver::SourceAnswer;
 use crate::protocol::request::{MessageRequest, Request};
 use crate::protocol::source::Connecting;
+use crate::protocol::steps::failure::is_committed;
 use crate::protocol::{autonomous, failpoints};
 use crate::util::sqlx_internals::timeout;
 use crate::verdict::blame::Failure;
@@ -315,6 +317,10 @@ impl<DB: Backend> Attempt<DB> {
         if let Some(abort) = &self.abort {
             failure = Failure::from_error(&abort.error(), &self.received.0.policy);
         }
+        let committed = self.find_dropped_claim(message).await;
+        if let Some(error) = &committed {
+            failure = Failure::from_error(error, &self.received.0.policy);
+        }
         self.received.trail().failure = Some(failure.text.clone());
 
         if self.received.has_committed_claim(message.consumer) {
@@ -327,7 +333,7 @@ impl<DB: Backend> Attempt<DB> {
                     reason: Reason::Permanent,
                 },
             };
-            return (verdict, None);
+            return (verdict, committed);
         }
 
         // A failure before the body is not counted, and an HTTP request is never redelivered.
@@ -375,6 +381,21 @@ impl<DB: Backend> Attempt<DB> {
         let is_more_useful = matches!(error, Error::Letter(_)) || failure.reason == Reason::Permanent;
         let replacement = if is_more_useful { Some(error) } else { None };
         (verdict, replacement)
+    }
+
+    /// Returns [`Error::ClaimCommitted`] if the call that has timed out or panicked had committed its claim.
+    async fn find_dropped_claim(&self, message: &MessageRequest<'_>) -> Option<Error> {
+        self.abort.as_ref()?;
+        let dropped = self.received.trail().dropped_claim.take()?;
+        if !Box::pin(is_committed(&self.pool, &dropped)).await {
+            return None;
+        }
+        let claim = CommittedClaim {
+            consumer: message.consumer.to_owned(),
+            key: Some(message.name().to_owned()),
+        };
+        self.received.note_committed_claim(claim.clone());
+        Some(claim.error())
     }
 
     /// Adds the failure to the message's count and returns the verdict. Returns `Err(GivenUp)` if it stored a dead

@@ -5,6 +5,7 @@ use std::error::Error as StdError;
 use crate::backend::Backend;
 use crate::backend::transactions::{CommitFailure, CommitOptions};
 use crate::error::Error;
+use crate::error::committed::OwnClaim;
 use crate::error::transient::stale;
 use crate::protocol::connection::{Cleanup, OnCommit};
 use crate::protocol::watchdog::Watch;
@@ -116,6 +117,14 @@ impl<'s, DB: Backend> Armed<'s, DB> {
             Err(error) => self.abandon(!matches!(error, sqlx::Error::Io(_))).await,
         }
         undone.err()
+    }
+
+    /// Asks whether the claim is committed, after a rollback that has succeeded.
+    pub(crate) async fn is_committed(&mut self, claim: &OwnClaim) -> sqlx::Result<bool> {
+        self.cleanup.close = DB::CLOSES;
+        let is_committed = DB::is_committed(self.conn, claim).await?;
+        self.cleanup.close = false;
+        Ok(is_committed)
     }
 
     /// Gives up on a rollback that waits behind one of the body's statements. The guard's drop then ends that statement.

@@ -1,50 +1,92 @@
-//! The rollback after a body's error, and the two cases in which that error would mislead the caller.
+//! The rollback of a failed delivery, and the two cases in which its error would mislead the caller.
 
-use sqlx::Pool;
+use sqlx::{Connection as _, Pool};
 
 use crate::backend::Backend;
-use crate::backend::transactions::Suspicion;
 use crate::error::Error;
 use crate::error::body::BodyError;
-use crate::error::committed::CommittedClaim;
+use crate::error::committed::{CommittedClaim, OwnClaim};
 use crate::error::step::Step;
 #[cfg(feature = "testing")]
 use crate::protocol::failpoints;
-use crate::protocol::request::Request;
 use crate::protocol::steps::{ROLLBACK_DEADLINE, Steps};
 use crate::protocol::trace::Trace;
 use crate::protocol::watchdog::Watch;
 use crate::util::sqlx_internals::timeout;
 use crate::verdict::received::Received;
 
-/// A delivery whose body has returned an error.
-pub(crate) struct FailedBody<'a, DB: Backend> {
-    pub(crate) error: BodyError,
-    pub(crate) request: Request<'a>,
+/// The delivery whose body runs in a transaction, as far as it is needed to report a claim that the body has committed.
+pub(crate) struct Claimant<'a, DB: Backend> {
+    pub(crate) consumer: &'a str,
+    /// `None` for a batch.
+    pub(crate) key: Option<&'a str>,
     /// For a batch, whether each message is new.
     pub(crate) fresh: &'a [bool],
+    /// For a batch, the keys of the new messages.
+    pub(crate) fresh_keys: &'a [&'a str],
     pub(crate) received: Option<&'a Received>,
     /// The pool that the connection came from, unless the caller holds the connection.
     pub(crate) pool: Option<&'a Pool<DB>>,
 }
 
-impl<DB: Backend> Steps<'_, DB> {
-    /// Like [`fail`](Self::fail), but returns an error to use in place of the body's own if that is misleading. It looks
-    /// transient if the body has committed its claim, and may look permanent if the connection has crashed under it.
-    pub(crate) async fn fail_and_explain(&mut self, body: FailedBody<'_, DB>, trace: &mut Trace) -> Option<Error> {
+/// How a rollback has ended.
+pub(super) enum RolledBack {
+    Done,
+    Failed(sqlx::Error),
+    /// The rollback came too late. Holds the error to return in place of the delivery's own.
+    Committed(Error),
+}
+
+impl<'s, DB: Backend> Steps<'s, DB> {
+    /// Makes a failure check whether this delivery's body has committed its claim.
+    pub(crate) fn claimed_by(mut self, claimant: &'s Claimant<'s, DB>) -> Self {
+        self.claimant = Some(claimant);
+        self
+    }
+
+    /// Rolls back after a body's error. Returns an error to use in its place if it is misleading: it may look transient
+    /// if the body has committed its claim, and permanent if the connection has crashed under it.
+    pub(crate) async fn fail(&mut self, error: BodyError, trace: &mut Trace) -> Option<Error> {
+        self.armed.note_failure(error.stale);
+        let explanation = match trace.within(self.roll_back_and_check()).await {
+            RolledBack::Committed(committed) => Some(committed),
+            RolledBack::Failed(crash @ sqlx::Error::WorkerCrashed) => Some(Error::database(Step::Commit)(crash)),
+            RolledBack::Failed(_) | RolledBack::Done => None,
+        };
+        match &explanation {
+            Some(explanation) => trace.failed(explanation),
+            None => trace.body_failed(error),
+        }
+        explanation
+    }
+
+    /// Rolls back and waits for the result, since a rollback left to the guard's drop needs an async runtime to be
+    /// sent. If the rollback fails, the connection is abandoned.
+    pub(crate) async fn roll_back(&mut self) {
+        self.roll_back_and_check().await;
+    }
+
+    /// Like [`roll_back`](Self::roll_back), before idem has sent a COMMIT. If the transaction has ended all the same, finds
+    /// out whether the body has committed its claim.
+    pub(super) async fn roll_back_and_check(&mut self) -> RolledBack {
         #[cfg(feature = "testing")]
         failpoints::ends();
-        self.armed.note_failure(body.error.stale);
         let _watch = Watch::statement(self.level.pool);
+        let outer = self.level.outer;
+        let mut suspect = self.claimant.and_then(|_| DB::own_claim(self.armed.parts().1, outer));
+        let mut answer = None;
 
-        // The check shares the rollback's deadline, because it would wait behind the same abandoned query.
-        let mut is_committed = false;
-        let rollback = trace.within(async {
-            if let Some(suspicion) = body.suspicion() {
-                let (conn, tx_state) = self.armed.parts();
-                is_committed = DB::has_committed_claim(conn, tx_state, self.level.outer, suspicion).await;
+        // The checks share the rollback's deadline, because they would wait behind the same abandoned query.
+        let rollback = Box::pin(async {
+            let (conn, tx_state) = self.armed.parts();
+            if suspect.is_some() && DB::roll_back_if_open(conn, tx_state, outer).await {
+                suspect = None;
             }
-            self.armed.roll_back_body().await
+            let error = self.armed.roll_back_body().await;
+            if let (Some(claim), None) = (&suspect, &error) {
+                answer = self.armed.is_committed(claim).await.ok();
+            }
+            error
         });
         let ended = if self.level.has_rollback_deadline() {
             timeout(ROLLBACK_DEADLINE, rollback).await
@@ -55,44 +97,46 @@ impl<DB: Backend> Steps<'_, DB> {
             self.armed.leave_running();
         }
 
-        let explanation = match ended {
-            _ if is_committed => Some(body.note_committed_claims()),
-            Ok(Some(crash @ sqlx::Error::WorkerCrashed)) => Some(Error::database(Step::Commit)(crash)),
-            _ => None,
-        };
-        match &explanation {
-            Some(error) => trace.failed(error),
-            None => trace.body_failed(body.error),
+        if let (Some(claimant), Some(claim)) = (self.claimant, &suspect) {
+            if let (None, Some(pool)) = (answer, claimant.pool) {
+                answer = Some(Box::pin(is_committed(pool, claim)).await);
+            }
+            if answer == Some(true) {
+                return RolledBack::Committed(claimant.note_committed_claims());
+            }
         }
-        explanation
+        match ended {
+            Ok(Some(error)) => RolledBack::Failed(error),
+            _ => RolledBack::Done,
+        }
     }
 }
 
-impl<'a, DB: Backend> FailedBody<'a, DB> {
-    fn suspicion(&self) -> Option<Suspicion<'a, DB>> {
-        match self.error.is_write_refused {
-            Some(true) => Some(Suspicion::RefusedWrite(self.pool)),
-            Some(false) => None,
-            None => Some(Suspicion::UnknownError),
-        }
-    }
+/// Asks on a new connection, because the pool's may all be in use. Any doubt counts as no.
+pub(crate) async fn is_committed<DB: Backend>(pool: &Pool<DB>, claim: &OwnClaim) -> bool {
+    let asking = async {
+        let mut conn = DB::Connection::connect_with(&pool.connect_options()).await?;
+        let is_committed = DB::is_committed(&mut conn, claim).await;
+        conn.close().await.ok();
+        is_committed
+    };
+    matches!(timeout(ROLLBACK_DEADLINE, asking).await, Ok(Ok(true)))
+}
 
+impl<DB: Backend> Claimant<'_, DB> {
     /// Notes the committed claims with the messages that they belong to, for their dead letters. Returns the error that
     /// reports them.
     fn note_committed_claims(&self) -> Error {
         let with_key = |key: Option<&str>| CommittedClaim {
-            consumer: self.request.consumer().to_owned(),
+            consumer: self.consumer.to_owned(),
             key: key.map(str::to_owned),
         };
-        let claim = match self.request {
-            Request::Message(message) => with_key(Some(message.name())),
-            Request::Batch(_) => with_key(None),
-        };
+        let claim = with_key(self.key);
         if let Some(received) = self.received {
             received.note_committed_claim(claim.clone());
             let members = received.0.members.iter().zip(self.fresh);
             let fresh_members = members.filter(|(_, is_fresh)| **is_fresh);
-            for ((member, _), key) in fresh_members.zip(self.request.names(self.fresh)) {
+            for ((member, _), key) in fresh_members.zip(self.fresh_keys) {
                 member.note_committed_claim(with_key(Some(key)));
             }
         }

@@ -2,6 +2,7 @@
 
 use crate::backend::claims::{ClaimOptions, Row};
 use crate::backend::options::InFlight;
+use crate::databases::mysql::committed_claim::Receipt;
 use crate::databases::mysql::query::constant;
 use crate::databases::mysql::tx_state::GUARD_OF_CLAIM;
 use crate::message::version::ClaimedVersion;
@@ -36,13 +37,14 @@ fn bounded(keyword: &str, options: ClaimOptions<'_>, claims: usize) -> String {
     )
 }
 
-/// Returns the statement that inserts one claim. The "last insert id" becomes the unique number `fresh` if the claim is
-/// new, and `duplicate` if it already existed. The row count cannot distinguish these, because sqlx makes the server
+/// Returns the statement that inserts one claim. The "last insert id" becomes `fresh` if the claim is
+/// new, and the nonce `duplicate` if it already existed. The row count cannot distinguish these, because sqlx makes the server
 /// count the rows found instead of the rows changed.
 ///
 /// When a transaction with the claim rolls back, all but one of its waiters deadlock, as with a plain INSERT, and try
 /// again.
-pub(super) fn insert(options: ClaimOptions<'_>, key: &str, fresh: u64, duplicate: u64) -> String {
+pub(super) fn insert(options: ClaimOptions<'_>, key: &str, fresh: Receipt, duplicate: u64) -> String {
+    let fresh = fresh.id();
     let insert = bounded("INSERT", options, 1);
     let consumer = constant(options.consumer.as_bytes());
     let key = constant(key.as_bytes());
@@ -65,30 +67,18 @@ fn may_follow(version: ClaimedVersion) -> String {
     )
 }
 
-/// The unique numbers that [`insert_version`] leaves as the "last insert id" to report its outcome, one for each
-/// outcome.
-#[derive(Clone, Copy)]
-pub(super) struct VersionNonces {
-    pub(super) inserted: u64,
-    pub(super) updated: u64,
-    pub(super) refused: u64,
-}
-
 /// Returns the statement that inserts a key's first version, or raises its stored version. MySQL runs assignments from
 /// left to right, so `version` is assigned last, and both conditions see the stored version.
 ///
-/// The statement reports what it did by setting its "last insert id" to one of the unique numbers in `nonces`.
+/// Its "last insert id" becomes `applied`, or the nonce `refused` if the version may not follow the stored one.
 pub(super) fn insert_version(
     options: ClaimOptions<'_>,
     key: &str,
     version: ClaimedVersion,
-    nonces: VersionNonces,
+    applied: Receipt,
+    refused: u64,
 ) -> String {
-    let VersionNonces {
-        inserted,
-        updated,
-        refused,
-    } = nonces;
+    let applied = applied.id();
     let insert = bounded("INSERT", options, 1);
     let consumer = constant(options.consumer.as_bytes());
     let key = constant(key.as_bytes());
@@ -98,15 +88,21 @@ pub(super) fn insert_version(
     let follows = may_follow(version);
     format!(
         "{insert}INTO processed_messages (consumer, message_id, version) \
-         SELECT {consumer}, {key}, {new} FROM DUAL WHERE LAST_INSERT_ID({inserted}) > 0 \
-         ON DUPLICATE KEY UPDATE processed_at = IF(LAST_INSERT_ID(IF({follows}, {updated}, {refused})) = {updated}, \
+         SELECT {consumer}, {key}, {new} FROM DUAL WHERE LAST_INSERT_ID({applied}) > 0 \
+         ON DUPLICATE KEY UPDATE processed_at = IF(LAST_INSERT_ID(IF({follows}, {applied}, {refused})) <> {refused}, \
            CURRENT_TIMESTAMP(6), processed_messages.processed_at), \
          version = IF({follows}, {new}, processed_messages.version)"
     )
 }
 
-/// Returns the statement that raises a key's stored version. The unique number `applied` becomes the "last insert id".
-pub(super) fn update_version(options: ClaimOptions<'_>, key: &str, version: ClaimedVersion, applied: u64) -> String {
+/// Returns the statement that raises a key's stored version. `applied` becomes the "last insert id".
+pub(super) fn update_version(
+    options: ClaimOptions<'_>,
+    key: &str,
+    version: ClaimedVersion,
+    applied: Receipt,
+) -> String {
+    let applied = applied.id();
     let update = bounded("UPDATE", options, 1);
     let consumer = constant(options.consumer.as_bytes());
     let key = constant(key.as_bytes());
