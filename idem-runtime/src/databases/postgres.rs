@@ -14,6 +14,7 @@ mod inbox;
 #[cfg(feature = "testing")]
 pub(crate) mod inject;
 mod inspect;
+mod joined_settings;
 mod kept_session;
 pub(crate) mod operations;
 #[cfg(feature = "outbox")]

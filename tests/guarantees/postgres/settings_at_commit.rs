@@ -221,3 +221,55 @@ async fn p18_a_deferred_trigger_sees_the_settings_of_a_transaction_that_a_delive
     assert_eq!(schemas.journal("balanced").await, ["postgres"]);
     assert_eq!(schemas.test.number("SELECT count(*) FROM journal").await, 0);
 }
+
+#[idempotent(key = "booking.message", consumer = "enclosing")]
+async fn book_through_another_handler(tx: &mut Conn, booking: &Booking<'_>) -> Result<(), Fail> {
+    booking.deliver(tx).await.map(drop)
+}
+
+#[tokio::test]
+async fn p18_a_deferred_trigger_sees_the_settings_of_a_joined_handler_wherever_idem_commits() {
+    let schemas = Schemas::new().await;
+    let pool = &schemas.test.pool;
+    let choice = format!(
+        "SET LOCAL search_path = {}; SET LOCAL ROLE pg_monitor",
+        schemas.tenant.name()
+    );
+    let deliver = async |way: &str, booking: &Booking<'_>| match way {
+        "outer" => {
+            let mut outer = idem::begin(pool).await?;
+            assert!(booking.deliver(&mut outer).await?.is_processed());
+            // The caller has its own settings back, and finds the claim.
+            assert!(booking.deliver(&mut outer).await?.is_duplicate());
+            Ok(outer.commit().await?)
+        }
+        "sqlx" => {
+            let mut tx = pool.begin().await?;
+            assert!(booking.deliver(&mut tx).await?.is_processed());
+            Ok(idem::commit(tx).await?)
+        }
+        "worker" => book_through_another_handler(&mut idem::Worker::new(pool), booking)
+            .await
+            .map(drop),
+        _ => book_through_another_handler(pool, booking).await.map(drop),
+    };
+
+    for way in ["outer", "sqlx", "handler", "worker"] {
+        for after in [After::Nothing, After::Event, After::ValueAndEvent] {
+            let message = &format!("{way} {after:?}");
+            let booking = |cents| Booking {
+                message,
+                choice: &choice,
+                cents,
+                after,
+            };
+            let Err(Fail::Delivery(refused)) = deliver(way, &booking(5)).await else {
+                panic!("{message}: an unbalanced booking was not refused at its commit");
+            };
+            assert_refused_at_commit(&refused);
+            deliver(way, &booking(0)).await.unwrap();
+            assert_eq!(schemas.journal(message).await, ["pg_monitor"]);
+        }
+    }
+    assert_eq!(schemas.test.number("SELECT count(*) FROM journal").await, 0);
+}

@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 use sqlx::{PgConnection, Row as _, postgres::PgRow};
 
 use crate::backend::transactions::next_nonce;
+use crate::databases::postgres::joined_settings;
 use crate::databases::postgres::query::{BoundQuery, Template, fetch_own, quote};
 use crate::databases::postgres::wait::STOP_WATCHING;
 
@@ -16,8 +17,10 @@ static REPORT: LazyLock<String> = LazyLock::new(|| {
   pg_catalog.set_config('role', pg_catalog.current_setting('role'), false),
   pg_catalog.set_config('search_path', pg_catalog.current_setting('search_path'), false),
   pg_catalog.txid_current_if_assigned(),
+  {has_joined_settings},
   pg_catalog.set_config('client_encoding', 'UTF8', false),
-  {STOP_WATCHING}"
+  {STOP_WATCHING}",
+        has_joined_settings = joined_settings::exist()
     )
 });
 
@@ -48,7 +51,8 @@ impl Expected<'_> {
         let nonce = next_nonce();
         let row = fetch_own(conn, sqlx::query(REPORT.as_str()).bind(nonce), nonce).await?;
         let is_open = row.try_get::<Option<i64>, _>(4)? == Some(self.xid);
-        if is_open && Settings::read(&row)? != *self.settings {
+        let has_joined_settings: bool = row.try_get(5)?;
+        if is_open && (has_joined_settings || Settings::read(&row)? != *self.settings) {
             Box::pin(fetch_own(conn, self.bind(&RESTORE.sql, nonce), nonce)).await?;
         }
         Ok(is_open)
@@ -93,7 +97,7 @@ impl Settings {
         })
     }
 
-    fn quoted(&self) -> [String; 3] {
+    pub(super) fn quoted(&self) -> [String; 3] {
         [&self.user, &self.role, &self.search_path].map(|text| quote(text))
     }
 
@@ -161,12 +165,12 @@ fn bound_settings() -> [String; 3] {
 
 /// Returns a query that reads the settings into `body`, evaluates `changes`, and checks the transaction's id.
 fn select(changes: &str, more_columns: &str) -> String {
+    let [user, role, path] = joined_settings::NAMES.map(joined_settings::at_commit);
     format!(
         "SELECT CASE WHEN pg_catalog.concat({changes}, {STOP_WATCHING}) IS NOT NULL \
            THEN $1::pg_catalog.int8 OPERATOR(pg_catalog./) \
              (coalesce(pg_catalog.txid_current_if_assigned(), '0') OPERATOR(pg_catalog.=) $2)::pg_catalog.int4 END{more_columns} \
-         FROM (SELECT pg_catalog.current_setting('session_authorization') AS user, \
-           pg_catalog.current_setting('role') AS role, pg_catalog.current_setting('search_path') AS path OFFSET 0) AS body"
+         FROM (SELECT {user} AS user, {role} AS role, {path} AS path OFFSET 0) AS body"
     )
 }
 
@@ -185,7 +189,7 @@ fn set_all([user, role, search_path]: [String; 3]) -> String {
     .join(", ")
 }
 
-fn set_if_changed(name: &str, value: &str, is_local: &str) -> String {
+pub(super) fn set_if_changed(name: &str, value: &str, is_local: &str) -> String {
     let set = set(name, value, is_local);
     format!("CASE WHEN pg_catalog.current_setting('{name}') OPERATOR(pg_catalog.<>) {value} THEN {set} END")
 }

@@ -10,6 +10,7 @@ use crate::backend::shortcut::Shortcut;
 use crate::backend::transactions::kept_sessions::{NextClaim, PipelinedBegin};
 use crate::backend::transactions::next_nonce;
 use crate::databases::postgres::events::EventInsert;
+use crate::databases::postgres::joined_settings;
 use crate::databases::postgres::kept_session::{KeptSession, KnownSession};
 use crate::databases::postgres::query::{check, desynced, query, quote};
 use crate::databases::postgres::seal::{Expected, Settings, is_the_callers, never_local};
@@ -216,8 +217,9 @@ impl TxState {
             return "1 OPERATOR(pg_catalog./) 0".to_owned();
         };
         format!(
-            "1 OPERATOR(pg_catalog./) (coalesce(pg_catalog.current_setting('idem.mark', true), '') OPERATOR(pg_catalog.=) '{}')::pg_catalog.int4, {}",
+            "1 OPERATOR(pg_catalog./) (coalesce(pg_catalog.current_setting('idem.mark', true), '') OPERATOR(pg_catalog.=) '{}')::pg_catalog.int4, {}, {}",
             captured.nonce,
+            joined_settings::save(&captured.settings),
             captured.settings.restore_columns(is_the_callers),
         )
     }
