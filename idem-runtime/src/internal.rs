@@ -50,11 +50,12 @@ pub use crate::telemetry::log::shows_keys;
 pub use crate::telemetry::shares::{Combine, PoolGauges, Share};
 pub use crate::util::copies::{FirstCopy, held_up_by};
 pub use crate::util::queue_name::{INBOX, QueueName};
-pub use crate::util::{backoff, decode, duration};
+pub use crate::util::{backoff, decode};
 pub use crate::verdict::admission::{Admission, Deadline, Link, Position, Stage};
 pub use crate::verdict::blame::{Culprit, asks_for_delay};
 pub use crate::verdict::group::{describe, describe_failure};
 pub use crate::verdict::unrouted::unrouted_error;
+pub use idem_duration as duration;
 
 /// The items at this crate's root that a feature of `idem-consume` or `idem-axum` can turn on.
 pub mod optional {

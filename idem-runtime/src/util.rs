@@ -17,5 +17,3 @@ pub(crate) mod sqlx_internals;
 #[cfg(feature = "tls")]
 pub(crate) mod tls;
 pub(crate) mod warn;
-
-pub use idem_duration as duration;

@@ -13,8 +13,8 @@ use std::time::{Duration, Instant, SystemTime};
 use futures_util::future::select;
 use parking_lot::Mutex;
 
-use crate::util::duration::write;
 use crate::util::sqlx_internals::sleep;
+use idem_duration::write;
 
 /// A condition that prevents progress.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use crate::util::duration;
+use idem_duration as duration;
 
 /// How long claims are kept: the retention window. It must exceed the redelivery window, because a message that is
 /// redelivered after its claim is gone runs a second time.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::registry::handlers;
 use crate::registry::recorded::{RecordedWindows, decode};
 use crate::registry::retain::Retain;
-use crate::util::duration;
+use idem_duration as duration;
 
 /// How long the claims of each consumer are kept, and how long its broker may redeliver.
 ///

@@ -15,8 +15,8 @@ use crate::error::Error;
 use crate::error::step::Step;
 use crate::features::health::Monitor;
 use crate::features::health::thresholds::STALL;
-use crate::util::duration::write;
 use crate::util::sqlx_internals::{sleep, timeout};
+use idem_duration::write;
 
 /// After a timeout, the next try may take this many times as long.
 pub(crate) const GROWTH: u32 = 4;

@@ -9,8 +9,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::registry::Handler;
-use crate::util::duration;
 use crate::util::queue_name::QueueName;
+use idem_duration as duration;
 
 /// The keys, effects and route of one handler function. A function that several `Consumer`s route has one declaration
 /// for each of them.

@@ -18,8 +18,8 @@ use crate::features::declarations::rules::{addresses, arrivals, ids, keys, owner
 use crate::features::declarations::table::Snapshot;
 use crate::message::tombstone::time_of;
 use crate::registry::calls;
-use crate::util::duration;
 use crate::util::finding::{Finding, Report, Severity};
+use idem_duration as duration;
 
 /// How long a change that nobody accepted stays in the table after a program last tried it.
 const KEEP_REFUSED: Duration = Duration::from_hours(7 * 24);

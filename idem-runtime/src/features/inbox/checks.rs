@@ -10,8 +10,8 @@ use crate::backend::inbox::indexed;
 use crate::features::health::thresholds::LAG;
 use crate::features::inbox::entry::{Group, State};
 use crate::features::inbox::ranges;
-use crate::util::duration::write;
 use crate::util::finding::{Finding, counted};
+use idem_duration::write;
 
 /// How many rows are read for a handler, of each of three kinds: due, not due yet, and waiting behind an earlier row.
 const MOST_ROWS: u32 = 400;

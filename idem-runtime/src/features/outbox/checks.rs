@@ -12,8 +12,8 @@ use crate::features::outbox::status::{RANGES, Status};
 use crate::registry::handlers;
 use crate::registry::retain::Retain;
 use crate::registry::windows::Windows;
-use crate::util::duration;
 use crate::util::finding::{Finding, Severity, counted};
+use idem_duration as duration;
 
 /// Warns if a consumer prunes its claims while an event may still arrive again. The consumer may process the event at
 /// once, while the relay sends it for the last time at `max_age`, and the broker then redelivers it for a while longer.

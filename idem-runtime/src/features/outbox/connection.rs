@@ -15,7 +15,7 @@ use crate::backend::query::Row;
 use crate::error::Error;
 use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::{autonomous, checkout};
-use crate::util::duration;
+use idem_duration as duration;
 
 /// How long a wait on the database may take at first, unless the relay is told otherwise.
 pub(super) const DEADLINE: Duration = Duration::from_secs(10);

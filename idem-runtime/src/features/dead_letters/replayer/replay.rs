@@ -15,12 +15,12 @@ use crate::protocol::autonomous;
 use crate::protocol::letter::progress::Progress;
 use crate::registry::handlers;
 use crate::registry::retain::Retain;
-use crate::util::duration::write;
 use crate::util::sqlx_internals::{sleep, timeout};
 use crate::verdict::circuit::Symptom;
 use crate::verdict::group;
 use crate::verdict::kind::Reason;
 use crate::verdict::received::Received;
+use idem_duration::write;
 
 /// After this many crashed replays in a row, a dead letter is no longer replayed automatically, so that it cannot keep
 /// killing the process.

@@ -16,9 +16,9 @@ use crate::features::outbox::relay::calls::Calls;
 use crate::features::outbox::relay::outages::Outages;
 use crate::features::outbox::relay::settings::{STAY, Settings, WINDOW};
 use crate::features::outbox::telemetry;
-use crate::util::duration;
 use crate::verdict::group;
 use crate::verdict::moment::Moment;
+use idem_duration as duration;
 
 /// The pauses between an event's calls while the broker is unavailable.
 const OUTAGE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));

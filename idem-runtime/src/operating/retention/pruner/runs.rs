@@ -13,8 +13,8 @@ use crate::features::pruning::PruneError;
 use crate::operating::retention::pruner::Pruner;
 use crate::operating::retention::telemetry;
 use crate::protocol::autonomous;
-use crate::util::duration::write;
 use crate::util::sqlx_internals::sleep;
+use idem_duration::write;
 
 /// How many times `run_once` starts again after a timeout. Each try waits longer: by default, the last one waits four
 /// hours.
