@@ -37,11 +37,11 @@ pub(crate) fn check(args: &Args, handler: &Handler, errors: &mut Errors) -> Opti
     if batch.is_some() || !args.has("each") {
         expression::check(args, &scope, errors);
     }
+    warnings::keys::refuse(args, errors);
     // Refuse mutable parameters if `coalesce` or `retries` may run the body again, because the second run would see the
     // first run's changes. Skip `coalesce` with `each`, since `combinations::check` refuses that pair.
     if args.has("coalesce") && !args.has("each") {
         handler.refuse_mutable("coalesce", errors);
-        handler.refuse_mutable_references(errors);
     } else if args.has("retries") {
         handler.refuse_mutable("retries", errors);
     }

@@ -159,7 +159,7 @@ impl Handler {
         })
     }
 
-    /// Refuses `mut` parameters. `argument` lets the body run again, and the second run would see the first run's
+    /// Refuses `mut` and `&mut` parameters. `argument` lets the body run again, and the second run would see the first run's
     /// changes.
     pub(crate) fn refuse_mutable(&self, argument: &str, errors: &mut Errors) {
         for (mutability, name) in self.names().filter(|(mutability, _)| mutability.is_some()) {
@@ -168,11 +168,6 @@ impl Handler {
             );
             errors.at(mutability, text);
         }
-    }
-
-    /// Refuses `&mut` parameters under `coalesce`. If the shared transaction is rolled back, the body runs again, but
-    /// its changes through the reference remain.
-    pub(crate) fn refuse_mutable_references(&self, errors: &mut Errors) {
         for input in self.parameters() {
             let is_mutable = match input {
                 FnArg::Receiver(receiver) => text(receiver).contains("mut ") && receiver.mutability.is_none(),
@@ -181,7 +176,9 @@ impl Handler {
                 }
             };
             if is_mutable {
-                let fault = "with `coalesce` the body may run again because of another message, and what it has changed through this `&mut` would not be rolled back; take a `&`, and return the change as the handler's value";
+                let fault = format!(
+                    "with `{argument}` the body may run again, and what it has changed through this `&mut` would not be rolled back; take a `&`, and return the change as the handler's value"
+                );
                 errors.at(input, fault);
             }
         }

@@ -5,7 +5,7 @@ use crate::handler::Handler;
 
 pub(crate) mod fallbacks;
 mod isolation;
-mod keys;
+pub(super) mod keys;
 mod locks;
 mod transaction;
 mod warning;

@@ -1,4 +1,5 @@
-//! Warns of a key that merges different messages, or differs between the deliveries of one message.
+//! Finds a key that merges different messages, or differs between the deliveries of one message. That is an error where it
+//! is certain, and a warning otherwise.
 
 use quote::ToTokens;
 use syn::punctuated::Punctuated;
@@ -10,6 +11,7 @@ use crate::args::Args;
 use crate::check::arrival::CLOCKS;
 use crate::check::variables::is_place;
 use crate::check::warnings::warning::Warning;
+use crate::errors::Errors;
 use crate::types::text;
 
 /// The functions and macros of well-known crates that return something random, whatever their path is.
@@ -35,6 +37,36 @@ const RANDOM_IN: [(&str, &str); 6] = [
     ("xid", "new"),
 ];
 
+/// Refuses a `key` or a `business_key` that is a template, or nothing but a clock or a random value.
+pub(crate) fn refuse(args: &Args, errors: &mut Errors) {
+    let key = args.key.as_ref().map(|key| &key.expression);
+    for (argument, expression) in [("key", key), ("business_key", args.business_key.as_ref())] {
+        let Some(expression) = expression else { continue };
+        for template in templates(expression).iter().filter(|template| template.has_braces) {
+            errors.at(template.expression, template.describe(argument));
+        }
+        if let Some(source) = only_source(expression) {
+            errors.at(expression, format!(
+                "`{source}` makes `{argument}` differ in each delivery, so a redelivery is not recognised, and is applied again; take it from the message, as in `{argument} = \"event.id\"`, and mind that messages which were already processed then count as new"
+            ));
+        }
+    }
+}
+
+/// Returns the source of randomness or time in an expression such as `Uuid::new_v4().to_string()`, which uses nothing else.
+fn only_source(expression: &Expr) -> Option<String> {
+    match expression {
+        Expr::Group(group) => only_source(&group.expr),
+        Expr::MethodCall(call) if call.args.is_empty() => only_source(&call.receiver),
+        Expr::Call(call) if call.args.is_empty() => {
+            let mut sources = Sources::default();
+            sources.visit_expr_call(call);
+            sources.first.map(text)
+        }
+        _ => None,
+    }
+}
+
 pub(super) fn check(args: &Args, warnings: &mut Vec<Warning>) {
     let key = args.key.as_ref().map(|key| &key.expression);
     let again = "a redelivery is not recognised, and is applied again";
@@ -50,9 +82,20 @@ pub(super) fn check(args: &Args, warnings: &mut Vec<Warning>) {
     ];
     for (argument, expression, consequence) in subjects {
         let Some(expression) = expression else { continue };
-        // A version is a number, so arithmetic is ordinary there.
-        if argument != "version" {
-            check_template(argument, expression, warnings);
+        let is_key = matches!(argument, "key" | "business_key");
+        if is_key && only_source(expression).is_some() {
+            continue;
+        }
+        for template in templates(expression) {
+            // A version is a number, so arithmetic is ordinary there.
+            let is_refused = is_key && template.has_braces;
+            if argument != "version" && !is_refused {
+                warnings.push(Warning {
+                    name: "arithmetic_is_not_a_template",
+                    span: template.expression.span(),
+                    text: template.describe(argument),
+                });
+            }
         }
         let mut sources = Sources::default();
         sources.visit_expr(expression);
@@ -69,28 +112,40 @@ pub(super) fn check(args: &Args, warnings: &mut Vec<Warning>) {
     }
 }
 
-/// Warns of `{partition}-{offset}`, which Rust reads as a subtraction.
-fn check_template(argument: &str, expression: &Expr, warnings: &mut Vec<Warning>) {
+/// An expression such as `{partition}-{offset}`, which Rust reads as a subtraction.
+struct Template<'e> {
+    expression: &'e Expr,
+    parts: Vec<String>,
+    has_braces: bool,
+}
+
+impl Template<'_> {
+    fn describe(&self, argument: &str) -> String {
+        let tuple = self.parts.join(", ");
+        format!(
+            "`{argument}` is a Rust expression, not a template, so this computes one number, which different messages share; write the tuple `({tuple})`, and mind that messages which were already processed then count as new"
+        )
+    }
+}
+
+/// Returns the expression if it is a template, or else the templates among the parts of a tuple.
+fn templates(expression: &Expr) -> Vec<Template<'_>> {
     if let Expr::Tuple(tuple) = expression {
-        for part in &tuple.elems {
-            check_template(argument, part, warnings);
-        }
+        return tuple.elems.iter().flat_map(templates).collect();
     }
     let mut chain = Chain::default();
     chain.add(expression);
     // Nobody puts braces around an operand of real arithmetic. Without them, only a plain `a-b` is taken for a template,
     // because `a * 1000 + b` is a sound key.
     let is_template = chain.has_braces || !chain.has_arithmetic;
-    if is_template && chain.parts.len() > 1 {
-        let tuple = chain.parts.join(", ");
-        warnings.push(Warning {
-            name: "arithmetic_is_not_a_template",
-            span: expression.span(),
-            text: format!(
-                "`{argument}` is a Rust expression, not a template, so this computes one number, which different messages share; write the tuple `({tuple})`, and mind that messages which were already processed then count as new"
-            ),
-        });
+    if !is_template || chain.parts.len() < 2 {
+        return Vec::new();
     }
+    vec![Template {
+        expression,
+        parts: chain.parts,
+        has_braces: chain.has_braces,
+    }]
 }
 
 /// The operands of an expression such as `{a}-{b}/{c}`.

@@ -24,6 +24,7 @@ pub(super) fn check(handler: &Handler, warnings: &mut Vec<Warning>) {
         let mut finder = Finder {
             transaction: &binding.ident,
             parameters: handler.names().map(|(_, name)| name).collect(),
+            names_advisory_lock: handler.item.to_token_stream().to_string().contains("PgAdvisoryLock"),
             warnings,
         };
         finder.visit_block(&handler.item.block);
@@ -62,6 +63,8 @@ fn check_moved_guards(handler: &Handler, warnings: &mut Vec<Warning>) {
 struct Finder<'a> {
     transaction: &'a Ident,
     parameters: Vec<Ident>,
+    /// Whether the handler mentions sqlx's `PgAdvisoryLock`.
+    names_advisory_lock: bool,
     warnings: &'a mut Vec<Warning>,
 }
 
@@ -127,6 +130,20 @@ impl Visit<'_> for Finder<'_> {
             }
         }
         visit::visit_block(self, block);
+    }
+
+    /// Finds sqlx's advisory lock, which belongs to the session, and which its guard releases.
+    fn visit_expr_method_call(&mut self, call: &ExprMethodCall) {
+        let is_acquire = (call.method == "acquire" || call.method == "try_acquire") && call.args.len() == 1;
+        let is_named_lock = text(&call.receiver).to_lowercase().ends_with("lock");
+        if is_acquire && (self.names_advisory_lock || is_named_lock && is_mentioned(&call.args, self.transaction)) {
+            self.warnings.push(Warning {
+                name: "lock_is_released_before_commit",
+                span: call.method.span(),
+                text: "a `PgAdvisoryLock` is released when the body ends, before the transaction commits, so its next holder can read the old rows and overwrite this update; run `SELECT pg_advisory_xact_lock($1)`, whose lock lasts until the commit".to_owned(),
+            });
+        }
+        visit::visit_expr_method_call(self, call);
     }
 
     /// Skips nested items, which cannot see the transaction.

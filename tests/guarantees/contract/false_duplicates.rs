@@ -1,0 +1,99 @@
+//! P18: a message that only looks like a duplicate is not acknowledged as one.
+
+use idem::error::InvalidKey;
+use idem::{BatchOutcome, Delivery};
+
+use super::*;
+
+#[idempotent(key = "id", consumer = "order-service")]
+async fn bill(#[tx] tx: &mut Conn, id: &str) -> Result<(), Fail> {
+    Ok(run(tx, "SELECT 1").await?)
+}
+
+#[idempotent(key = "id", consumer = "order-service")]
+async fn ship(#[tx] tx: &mut Conn, id: &str) -> Result<(), Fail> {
+    Ok(run(tx, "SELECT 1").await?)
+}
+
+#[idempotent(key = "id", each = "id in ids", consumer = "order-service")]
+async fn ship_all(#[tx] tx: &mut Conn, ids: Vec<&str>) -> Result<usize, Fail> {
+    run(tx, "SELECT 1").await?;
+    Ok(ids.len())
+}
+
+#[idempotent(key = "id", consumer = "missing-ids", allow_shared_consumer)]
+async fn import(#[tx] tx: &mut Conn, id: &str) -> Result<(), Fail> {
+    Ok(run(tx, "SELECT 1").await?)
+}
+
+#[idempotent(key = "id", each = "id in ids", consumer = "missing-ids", allow_shared_consumer)]
+async fn import_all(#[tx] tx: &mut Conn, ids: Vec<&str>) -> Result<usize, Fail> {
+    run(tx, "SELECT 1").await?;
+    Ok(ids.len())
+}
+
+#[track_caller]
+fn assert_shared(error: &Fail, other: &str) {
+    let Fail::Delivery(error @ Error::SharedConsumer { .. }) = error else {
+        panic!("{error:?}");
+    };
+    assert!(error.is_transient());
+    for part in ["`bill`", other, "false_duplicates.rs", "`allow_shared_consumer`"] {
+        assert!(error.to_string().contains(part), "{part}: {error}");
+    }
+}
+
+#[tokio::test]
+async fn p18_a_duplicate_is_an_error_once_two_handlers_of_one_consumer_have_used_the_table() {
+    let test = Test::new(1).await;
+    let elsewhere = Test::new(1).await;
+    assert!(bill(&test.pool, "1").await.unwrap().is_processed());
+    assert!(ship(&elsewhere.pool, "1").await.unwrap().is_processed());
+    assert!(bill(&test.pool, "1").await.unwrap().is_duplicate());
+
+    let mut conn = test.pool.acquire().await.unwrap();
+    assert_shared(&ship(&mut conn, "1").await.unwrap_err(), "`ship`");
+    drop(conn);
+    let batch: Result<BatchOutcome<usize>, _> = ship_all(&test.pool, vec!["1", "2"]).await;
+    assert_shared(&batch.unwrap_err(), "`ship_all`");
+
+    assert!(ship(&test.pool, "2").await.unwrap().is_processed());
+    assert!(ship(&elsewhere.pool, "1").await.unwrap().is_duplicate());
+    test.assert_pool_is_clean("shared").await;
+}
+
+#[track_caller]
+fn assert_placeholder(error: &Fail) {
+    let is_placeholder = matches!(error, Fail::Delivery(Error::InvalidKey(InvalidKey::Placeholder { .. })));
+    assert!(is_placeholder && !idem::is_transient(error), "{error:?}");
+}
+
+#[tokio::test]
+async fn p18_a_second_message_without_an_id_is_a_permanent_error() {
+    let test = Test::new(1).await;
+    for id in ["null", "undefined", "None", "[object Object]", "\"null\""] {
+        assert!(import(&test.pool, id).await.unwrap().is_processed());
+        assert_placeholder(&import(&test.pool, id).await.unwrap_err());
+    }
+
+    let results = idem::batch(vec!["1", "null", "2"], |ids| import_all(&test.pool, ids)).await;
+    assert!(results[0].as_ref().unwrap().is_processed() && results[2].as_ref().unwrap().is_processed());
+    assert_placeholder(results[1].as_ref().unwrap_err());
+    test.assert_pool_is_clean("placeholders").await;
+}
+
+#[tokio::test]
+async fn p18_a_placeholder_in_a_tuple_or_a_business_key_and_the_nil_uuid_still_make_duplicates() {
+    let test = Test::new(1).await;
+    for is_first in [true, false] {
+        let deliveries = [
+            Delivery::of("missing-ids", ("acme", "null")),
+            Delivery::of("missing-ids", "00000000-0000-0000-0000-000000000000"),
+            Delivery::with_business_key("missing-ids", u8::from(is_first), "null"),
+        ];
+        for delivery in deliveries {
+            let outcome = delivery.once(&test.pool, async |_: &mut Conn| Ok::<_, Fail>(())).await;
+            assert_eq!(outcome.unwrap().is_processed(), is_first);
+        }
+    }
+}
