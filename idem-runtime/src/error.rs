@@ -292,6 +292,17 @@ pub enum Error {
         source: Cause,
     },
 
+    /// The message has a claim, but another handler with the same `consumer` may have made it. Both have been called on this
+    /// table of claims, and not both have `allow_shared_consumer`. Transient: no message is at fault.
+    #[error("the message may not be a duplicate, because {finding}")]
+    #[non_exhaustive]
+    SharedConsumer {
+        /// The handlers, and how to keep them apart.
+        finding: String,
+        /// Marks the error as transient.
+        source: Cause,
+    },
+
     /// Another worker was still processing this message when the database's lock timeout ended the wait. Transient: the
     /// redelivery finds the other worker's verdict. A lock on the whole table that outlasts the wait has the same error
     /// code. PostgreSQL can tell the two apart, and the message then says so.

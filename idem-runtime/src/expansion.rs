@@ -70,7 +70,7 @@ pub use crate::expansion::ended::{Ended, Failed, Retries, Unit, clone_for_run, r
 pub use crate::expansion::kept::cloner;
 pub use crate::expansion::probe::{Opaque, opaque, probe};
 pub use crate::expansion::run::{DatabaseOf, Runs, TransactionParameter};
-pub use crate::expansion::site::{Site, leave_shared_consumers_to_service};
+pub use crate::expansion::site::Site;
 pub use crate::expansion::spawn_hint::{ToSpawnAddSendAndSyncToThisError, spawn_hint};
 pub use crate::expansion::viewer::viewer;
 pub use crate::features::attempts::alone::running_alone;

@@ -41,7 +41,6 @@ pub use crate::features::replicas::{
 pub use crate::features::test_support;
 pub use crate::message::fingerprint::CompareStored;
 pub use crate::message::pattern::{Pattern, split_sender};
-pub use crate::message::placeholder::is_placeholder;
 pub use crate::message::tombstone::Tombstone;
 pub use crate::protocol::watchdog::{Abandoned, LockWaits, Watchdog};
 #[cfg(feature = "tracing")]

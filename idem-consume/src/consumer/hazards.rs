@@ -4,7 +4,7 @@
 use std::error::Error as StdError;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use idem::internal::{decode, is_placeholder};
+use idem::internal::decode;
 use sqlx::error::DatabaseError;
 
 use crate::health::finding::Finding;
@@ -54,18 +54,6 @@ pub(crate) fn without_source(consumer: &str, id: &Id) -> Finding {
 
 fn id_warning(consumer: &str, id: &Id, fault: &str, remedy: &str) -> Finding {
     Finding::warning("id", format!("`Id::{id:?}` of `{consumer}` {fault}"), remedy)
-}
-
-/// Returns a warning if a message's id is a placeholder such as `null`, which many messages may share.
-pub(crate) fn placeholder(consumer: &str, id: &str) -> Option<Finding> {
-    if !is_placeholder(id) {
-        return None;
-    }
-
-    let what =
-        format!("a message of `{consumer}` has the id `{id}`; all further ones with that id count as duplicates");
-    let remedy = "have the producer give each message its own id, and send these again";
-    Some(Finding::warning("id", what, remedy))
 }
 
 /// Returns a warning if the consumer switches its `Id` at a certain time, but this envelope has no time to compare.

@@ -143,7 +143,6 @@ impl<DB: Backend> Service<DB> {
     /// Creates a service on this pool. The namespace names the deployment, such as `shop-production`, and goes into the
     /// keys of effects: see [`set_namespace`](idem::effects::set_namespace).
     pub fn new(pool: &Pool<DB>, namespace: impl Into<String>) -> Self {
-        idem::expansion::leave_shared_consumers_to_service();
         let namespace = namespace.into();
         let settings = Settings {
             pool: pool.clone(),

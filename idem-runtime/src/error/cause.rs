@@ -75,6 +75,10 @@ impl Cause {
         Self(Why::Said("the database is not set up as required"))
     }
 
+    pub(crate) fn shared_consumer() -> Self {
+        Self(Why::Said("another handler may have made the claim"))
+    }
+
     pub(crate) fn out_of_reach() -> Self {
         Self(Why::Said("the database could not be reached"))
     }

@@ -167,6 +167,7 @@ impl Error {
             | Error::NotTried(_)
             | Error::Schema(_)
             | Error::Unfit { .. }
+            | Error::SharedConsumer { .. }
             | Error::InFlight(_)
             | Error::TransactionLost(_)
             | Error::OuterTransaction(_)

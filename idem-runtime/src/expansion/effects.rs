@@ -135,6 +135,14 @@ impl<'c, DB: Backend> Runs<'c, DB> {
         let read = read.as_deref();
         let result = connect_and_resolve(self, taken, message, calls, read, is_first, PhantomData).await;
 
+        let result = match result {
+            Ok(EffectOutcome::Decided(decision)) => {
+                let checked = placeholders::check(request, Ok(decision));
+                self.check_sharing().and(checked).map(EffectOutcome::Decided)
+            }
+            other => other,
+        };
+
         // A fence is a check that the handler's transaction runs later, to confirm that a skip or a result still holds.
         let error = match result {
             Ok(EffectOutcome::Skipped(fence)) => {
@@ -154,7 +162,6 @@ impl<'c, DB: Backend> Runs<'c, DB> {
             },
             // The message is a duplicate or stale, so the delivery ends here.
             Ok(EffectOutcome::Decided(decision)) => {
-                placeholders::check(request, &decision);
                 if let Some(received) = &self.driver.slot.received {
                     received.note_duplicate(&decision);
                 }

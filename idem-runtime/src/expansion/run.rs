@@ -22,7 +22,7 @@ use crate::error::body::BodyError;
 use crate::expansion::coalesce::{GroupResult, Member, Placement, Turn, Watch};
 use crate::expansion::ended::{Ended, Failed, Origin};
 use crate::expansion::kept::{CloneFn, Kept};
-use crate::expansion::site::Site;
+use crate::expansion::site::{SharingCall, Site};
 use crate::features::attempts::attempt::Attempt;
 use crate::features::coalescing::seat::Work;
 #[cfg(feature = "effects")]
@@ -55,6 +55,8 @@ pub struct Runs<'c, DB: Backend> {
     pipelines: bool,
     is_logged_by_service: bool,
     site: Option<&'static Site>,
+    /// Set if the handler shares its consumer by accident.
+    sharing_call: Option<Arc<SharingCall>>,
     /// Set for a handler with `timeout` or `backoff`.
     settings: Option<&'static HandlerSettings>,
     /// The conditions to check inside the transaction: one for each effect that was skipped, or whose result another
@@ -74,6 +76,7 @@ impl<'c, DB: Backend> Runs<'c, DB> {
             pipelines: TypeId::of::<P>() != TypeId::of::<Transaction<'static, DB>>(),
             is_logged_by_service: false,
             site: None,
+            sharing_call: None,
             settings: None,
             #[cfg(feature = "effects")]
             fences: Vec::new(),
@@ -82,7 +85,6 @@ impl<'c, DB: Backend> Runs<'c, DB> {
 
     /// Notes that this handler is called.
     pub fn called_at(&mut self, site: &'static Site) {
-        site.note_call(DB::NAME);
         self.site = Some(site);
     }
 
@@ -186,7 +188,12 @@ impl<'c, DB: Backend> Runs<'c, DB> {
     ) -> Result<Open<'l, DB>, EarlyExit> {
         #[cfg(feature = "effects")]
         let fences = self.fences.clone();
-        let open = self.claim(taken, request).await?;
+        let sharing_call = self.sharing_call.clone();
+        let claimed = self.claim(taken, request).await;
+        let open = match sharing_call {
+            Some(call) => Box::pin(refuse_duplicates(&call, claimed)).await?,
+            None => claimed?,
+        };
         #[cfg(feature = "effects")]
         if !fences.is_empty() {
             return open.pass(fences).await;
@@ -267,9 +274,19 @@ impl<'c, DB: Backend> Runs<'c, DB> {
             self.meet_caller(source.received());
             if let Some(member) = &mut self.member {
                 member.sharing = source.sharing();
+                member.runs_alone |= self.sharing_call.is_some();
             }
-            self.driver.look_up(source, request, begin)
+            match &self.sharing_call {
+                // The source's cache does not know which handler has made a claim.
+                Some(call) => SourceAnswer::Connecting(Arc::clone(call).connect(source.connect())),
+                None => self.driver.look_up(source, request, begin),
+            }
         })
+    }
+
+    /// Fails if a message that has a claim may not be a duplicate, because another handler has the same consumer.
+    pub(super) fn check_sharing(&self) -> Result<(), Error> {
+        self.sharing_call.as_ref().map_or(Ok(()), |call| call.check())
     }
 
     /// Notes who has called the handler, and passes the handler's own settings on to that caller.
@@ -288,7 +305,7 @@ impl<'c, DB: Backend> Runs<'c, DB> {
         if let Some(site) = self.site
             && !self.is_logged_by_service
         {
-            site.note_call_without_service();
+            self.sharing_call = site.note_call_without_service();
         }
         if let Some(settings) = self.settings {
             settings.warn_if_ignored(caller);
@@ -534,6 +551,25 @@ impl<'l, DB: Backend> Open<'l, DB> {
             may_run_again: self.level.may_run_again(self.cleanup),
         }
     }
+}
+
+/// Turns a duplicate into an error if its claim may be another handler's. A batch that has one is rolled back.
+async fn refuse_duplicates<'l, DB: Backend>(
+    call: &SharingCall,
+    claimed: Result<Open<'l, DB>, EarlyExit>,
+) -> Result<Open<'l, DB>, EarlyExit> {
+    let Err(error) = call.check() else {
+        return claimed;
+    };
+    match claimed {
+        Ok(open) if open.fresh.contains(&false) => {
+            open.close(Body::Failed(BodyError::from_error(&error))).await;
+        }
+        Err(EarlyExit::Skipped(_, mut trace)) => trace.failed(&error),
+        other => return other,
+    }
+    let may_run_again = false;
+    Err(EarlyExit::Failed { error, may_run_again })
 }
 
 entry! {

@@ -1,20 +1,28 @@
-//! Warns once two handlers that share a consumer's name have both been called, since each skips the other's messages.
+//! Finds out when two handlers that share a consumer by accident have both been called on one table of claims. Each would
+//! skip the other's messages, so their duplicates become errors.
 //!
-//! The doctor has the same finding, but a program that only uses the attribute may never run it.
+//! A service finds such handlers at startup, among its routes. This is for those that a program calls by itself.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
+use crate::backend::Backend;
+use crate::error::Error;
+use crate::error::cause::Cause;
+use crate::error::step::Step;
 use crate::operating::doctor::program::handlers_that_share;
+use crate::protocol::source::Connecting;
+use crate::protocol::stores::Store;
 use crate::registry::{Handler, calls, handlers};
-use crate::util::finding::Finding;
 
-/// The handlers that have been called, each with its database's name.
-static CALLED: Mutex<Vec<(&str, &Handler)>> = Mutex::new(Vec::new());
+/// A table of claims, with its database's name.
+type Table = (&'static str, Store);
 
-/// Whether the program has a service, whose startup reports the finding unless it is waived.
-static HAS_SERVICE: AtomicBool = AtomicBool::new(false);
+/// The handlers that have been called on each table, if the program has another with the same consumer.
+static CALLED: Mutex<BTreeMap<Table, Vec<&Handler>>> = Mutex::new(BTreeMap::new());
 
 /// The place of one handler in the source.
 pub struct Site {
@@ -22,8 +30,9 @@ pub struct Site {
     name: &'static str,
     file: &'static str,
     line: u32,
-    is_called: AtomicBool,
     is_called_without_service: AtomicBool,
+    /// The handler, if it shares its consumer by accident.
+    sharing: OnceLock<Option<&'static Handler>>,
 }
 
 /// Declares a handler's [`Site`]. A macro is needed so that the file and line are those of the user's attribute.
@@ -37,11 +46,6 @@ macro_rules! __site {
     }};
 }
 
-/// Turns the warning off, because a service reports the finding itself.
-pub fn leave_shared_consumers_to_service() {
-    HAS_SERVICE.store(true, Relaxed);
-}
-
 impl Site {
     pub const fn new(consumer: &'static str, name: &'static str, file: &'static str, line: u32) -> Self {
         Self {
@@ -49,50 +53,23 @@ impl Site {
             name,
             file,
             line,
-            is_called: AtomicBool::new(false),
             is_called_without_service: AtomicBool::new(false),
+            sharing: OnceLock::new(),
         }
     }
 
-    /// Notes a call of this handler on this kind of database. Only the first call does any work.
-    pub(super) fn note_call(&self, database: &'static str) {
-        // Read before writing, so that later calls leave the cache line shared.
-        if self.is_called.load(Relaxed) || self.is_called.swap(true, Relaxed) || HAS_SERVICE.load(Relaxed) {
-            return;
-        }
-        if let Some(finding) = self.first_call(database) {
-            finding.announce("handlers share a consumer");
-        }
-    }
-
-    /// Notes that the program has called this handler by itself. Only the first such call does any work.
-    pub(super) fn note_call_without_service(&self) {
+    /// Notes that the program has called this handler by itself. Returns `None` unless the handler shares its consumer.
+    pub(super) fn note_call_without_service(&self) -> Option<Arc<SharingCall>> {
         if !self.is_called_without_service.load(Relaxed) {
             calls::note(self.consumer);
             self.is_called_without_service.store(true, Relaxed);
         }
-    }
-
-    /// Adds the handler to those that have been called, and returns the finding if that makes it a new one.
-    fn first_call(&self, database: &'static str) -> Option<Finding> {
-        let handler = handlers().find(|handler| self.is_of(handler))?;
-        let mut called = CALLED.lock();
-        // Handlers on different kinds of database cannot share a table of claims.
-        let mut rivals: Vec<&Handler> = called
-            .iter()
-            .filter(|(its_database, other)| *its_database == database && other.consumer == self.consumer)
-            .map(|(_, other)| *other)
-            .collect();
-        // A file that is compiled twice has two sites for each of its handlers.
-        if rivals.iter().any(|rival| self.is_of(rival)) {
-            return None;
-        }
-        called.push((database, handler));
-        rivals.push(handler);
-
-        let mut findings = Vec::new();
-        handlers_that_share(rivals.into_iter(), &mut findings);
-        findings.pop()
+        let handler = (*self.sharing.get_or_init(|| {
+            let own = handlers().find(|handler| self.is_of(handler))?;
+            conflict(own, handlers()).map(|_| own)
+        }))?;
+        let table = OnceLock::new();
+        Some(Arc::new(SharingCall { handler, table }))
     }
 
     fn is_of(&self, handler: &Handler) -> bool {
@@ -101,4 +78,50 @@ impl Site {
             && handler.file == self.file
             && handler.line == self.line
     }
+}
+
+/// One call of a handler that shares its consumer by accident.
+pub(super) struct SharingCall {
+    handler: &'static Handler,
+    table: OnceLock<Table>,
+}
+
+impl SharingCall {
+    /// Connects, and notes which table of claims the connection uses. That costs a round trip.
+    pub(super) fn connect<DB: Backend>(self: Arc<Self>, connecting: Connecting<'_, DB>) -> Connecting<'_, DB> {
+        Box::pin(async move {
+            let mut guard = connecting.await?;
+            let store = guard.run(|conn| Store::find::<DB>(conn, "")).await;
+            if let Some(store) = store.map_err(Error::database(Step::Begin))? {
+                let table = self.table.get_or_init(|| (DB::NAME, store));
+                let mut called = CALLED.lock();
+                let called = called.entry(table.clone()).or_default();
+                if !called.iter().any(|other| std::ptr::eq(*other, self.handler)) {
+                    called.push(self.handler);
+                }
+            }
+            Ok(guard)
+        })
+    }
+
+    /// Fails if a claim that exists may be another handler's.
+    pub(super) fn check(&self) -> Result<(), Error> {
+        let called = CALLED.lock();
+        let others = self.table.get().and_then(|table| called.get(table));
+        match conflict(self.handler, others.into_iter().flatten().copied()) {
+            Some(finding) => Err(Error::SharedConsumer {
+                finding,
+                source: Cause::shared_consumer(),
+            }),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Describes those of the handlers that share this one's consumer by accident, if any do.
+fn conflict<'h>(own: &Handler, handlers: impl Iterator<Item = &'h Handler>) -> Option<String> {
+    let mut findings = Vec::new();
+    handlers_that_share(handlers.filter(|other| other.consumer == own.consumer), &mut findings);
+    let finding = findings.pop()?;
+    Some(format!("{}; {}", finding.what, finding.remedy))
 }

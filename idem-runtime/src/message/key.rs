@@ -340,6 +340,15 @@ pub enum InvalidKey {
         /// The character's byte offset within the part.
         at: usize,
     },
+    /// The key is what producers send for a missing id, such as `null` or `undefined`, and an earlier message had it too. The two
+    /// are probably different messages.
+    #[error(
+        "the message's key is `{placeholder}`, which stands for a missing id, and an earlier message had it too; have the producer give each message its own id, and send this one again"
+    )]
+    Placeholder {
+        /// The key.
+        placeholder: &'static str,
+    },
 }
 
 fn part_of(part: usize) -> String {

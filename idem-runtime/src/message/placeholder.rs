@@ -4,10 +4,10 @@ const WORDS: [&str; 4] = ["null", "None", "undefined", "[object Object]"];
 
 const NIL_UUID: &str = "00000000-0000-0000-0000-000000000000";
 
-/// Whether this id stands for a missing one, so that many messages may share it.
-#[must_use]
-pub fn is_placeholder(id: &str) -> bool {
-    WORDS.contains(&id) || id == NIL_UUID
+/// Returns the placeholder that a key's whole stored form is, if any. The nil UUID is left out, because a real message may have it.
+pub(crate) fn whole(key: &str) -> Option<&'static str> {
+    let word = WORDS.into_iter().find(|word| *word == unquoted(key));
+    word.or((key == "\"\"").then_some("\"\""))
 }
 
 /// Finds a placeholder in a key's stored form: the whole key, a part of a tuple, or an id after its sender's name. The nil

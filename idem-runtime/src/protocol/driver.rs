@@ -143,8 +143,14 @@ impl<'c, DB: Backend> Driver<'c, DB> {
     ) -> Result<Fresh<'l, DB>, EarlyExit> {
         // The source's in-memory cache already knows the message, so no connection is needed.
         if let SourceAnswer::Known(decision) = taken {
-            placeholders::check(request, &decision);
-            return Err(EarlyExit::Skipped(decision, trace));
+            return Err(match placeholders::check(request, Ok(decision)) {
+                Ok(decision) => EarlyExit::Skipped(decision, trace),
+                Err(error) => {
+                    trace.failed(&error);
+                    let may_run_again = false;
+                    EarlyExit::Failed { error, may_run_again }
+                }
+            });
         }
 
         // Whether `retries` may repeat the delivery after an error. It may not inside the caller's transaction, or if
@@ -167,8 +173,6 @@ impl<'c, DB: Backend> Driver<'c, DB> {
                 return Err(EarlyExit::Failed { error, may_run_again });
             }
         };
-
-        placeholders::check(request, &decision);
 
         // Run the body if the message is new, or if any message of a batch is. For a batch, `messages` says which.
         let messages = match decision {

@@ -1,11 +1,13 @@
-//! Warns if a duplicate's key is a placeholder such as `null`. Different messages then share the key, and all but the first
-//! are lost.
+//! Finds duplicates whose key is a placeholder such as `null`. Different messages then share the key, and all but the first
+//! would be lost. That is an error if the placeholder is the whole key. Anywhere else it may be meant, and gets a warning.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use crate::error::Error;
+use crate::message::key::InvalidKey;
 use crate::message::placeholder;
 use crate::protocol::decide::Decision;
 use crate::protocol::request::Request;
@@ -15,27 +17,44 @@ use crate::util::warn::warn_or_print;
 /// The shortest time between two warnings for one consumer.
 const INTERVAL: Duration = Duration::from_mins(1);
 
-/// Checks the keys of the messages that have turned out to be duplicates.
-pub(crate) fn check(request: Request<'_>, decision: &Decision) {
-    match (request, decision) {
-        // With a version, the key names an entity, and messages are meant to share it.
-        (Request::Message(message), Decision::Duplicate(_)) if message.version.is_none() => {
-            for key in message.key.iter().chain(&message.business_key) {
-                check_key(message.consumer, key.unmarked());
+/// Checks the keys of the messages that have turned out to be duplicates, and passes on the claim's result otherwise.
+pub(crate) fn check(request: Request<'_>, decided: Result<Decision, Error>) -> Result<Decision, Error> {
+    match (request, &decided) {
+        // With a version, the key names an entity, and messages are meant to share it. A message that meets another's dead
+        // letter would be acknowledged like a duplicate.
+        (Request::Message(message), Ok(Decision::Duplicate(_)) | Err(Error::GivenUp { .. }))
+            if message.version.is_none() =>
+        {
+            if let Some(key) = &message.key
+                && !decided.as_ref().is_ok_and(Decision::is_kept)
+            {
+                check_key(message.consumer, key.as_str())?;
+            }
+            if let Some(business_key) = &message.business_key {
+                warn(message.consumer, business_key.unmarked());
             }
         }
-        (Request::Batch(batch), Decision::FreshOf(are_fresh)) => {
+        (Request::Batch(batch), Ok(Decision::FreshOf(are_fresh))) => {
             for (message, is_fresh) in batch.messages.iter().zip(are_fresh) {
                 if !is_fresh {
-                    check_key(batch.consumer, message.key.as_str());
+                    check_key(batch.consumer, message.key.as_str())?;
                 }
             }
         }
         _ => {}
     }
+    decided
 }
 
-fn check_key(consumer: &str, key: &str) {
+fn check_key(consumer: &str, key: &str) -> Result<(), InvalidKey> {
+    if let Some(placeholder) = placeholder::whole(key) {
+        return Err(InvalidKey::Placeholder { placeholder });
+    }
+    warn(consumer, key);
+    Ok(())
+}
+
+fn warn(consumer: &str, key: &str) {
     let Some(placeholder) = placeholder::find(key) else {
         return;
     };

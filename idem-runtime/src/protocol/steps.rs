@@ -25,6 +25,7 @@ use crate::protocol::decide::{self, Decision};
 #[cfg(feature = "testing")]
 use crate::protocol::failpoints::{self, Point};
 use crate::protocol::letter::replay::{self, Replay};
+use crate::protocol::placeholders;
 use crate::protocol::request::Request;
 use crate::protocol::steps::failure::{Claimant, RolledBack};
 use crate::protocol::trace::Trace;
@@ -132,7 +133,7 @@ impl<'s, DB: Backend> Steps<'s, DB> {
     pub(crate) async fn claim(&mut self, request: Request<'_>) -> Result<Decision, Error> {
         // Until `_watch` is dropped, the pool's watchdog gives up on a server that does not answer.
         let _watch = Watch::claim(self.level.pool, request.wait());
-        let decision = self.decide(request).await;
+        let decision = placeholders::check(request, self.decide(request).await);
 
         // Restore the session's own lock timeout, which was replaced for the claim.
         let restored = self.armed.lift_limit().await;

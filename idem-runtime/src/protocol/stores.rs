@@ -203,7 +203,7 @@ fn stores() -> MutexGuard<'static, Stores> {
 
 /// Where a connection finds its table of claims.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Store {
+pub(crate) struct Store {
     name: String,
     /// An id that a primary shares with its standbys. Empty if the database has none.
     cluster: String,
@@ -219,7 +219,7 @@ impl Store {
     /// `path` is not empty and the session now has another search path or database.
     ///
     /// Raises no error for a missing table or right, which would abort a transaction on PostgreSQL.
-    async fn find<DB: Backend>(conn: &mut DB::Connection, path: &str) -> sqlx::Result<Option<Self>> {
+    pub(crate) async fn find<DB: Backend>(conn: &mut DB::Connection, path: &str) -> sqlx::Result<Option<Self>> {
         let row = DB::query(conn, DB::SYNTAX.store.to_owned()).await?.rows.pop();
         // Return `None` instead of an error if the text cannot be decoded. A handler may have changed the session's
         // encoding, and this lookup must not fail its delivery.

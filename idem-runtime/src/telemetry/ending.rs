@@ -88,6 +88,7 @@ impl<'e> ErrorFields<'e> {
             Error::NotTried(_) => "not_tried",
             Error::Schema(_) => "schema",
             Error::Unfit { .. } => "unfit",
+            Error::SharedConsumer { .. } => "shared_consumer",
             Error::InFlight(_) => "in_flight",
             Error::Aborted(_) => "aborted",
             Error::TransactionLost(_) => "transaction_lost",

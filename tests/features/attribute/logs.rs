@@ -7,7 +7,6 @@ use std::process::Command;
 use std::time::Duration;
 
 use idem::idempotent;
-use idem_tests::{Fixture, Server};
 use sqlx::PgConnection;
 
 use crate::{database, increment};
@@ -30,71 +29,6 @@ fn subscribe_if_asked() {
         let subscriber = tracing_subscriber::fmt().with_ansi(false);
         subscriber.with_writer(std::io::stderr).init();
     }
-}
-
-#[idempotent(key = "id", consumer = "order-service")]
-async fn bill(tx: &mut PgConnection, id: u32) -> sqlx::Result<()> {
-    increment(tx).await
-}
-
-#[idempotent(key = "id", consumer = "order-service")]
-async fn ship(tx: &mut PgConnection, id: u32) -> sqlx::Result<()> {
-    increment(tx).await
-}
-
-#[idempotent(key = "id", consumer = "imports", allow_shared_consumer)]
-async fn import_one(tx: &mut PgConnection, id: u32) -> sqlx::Result<()> {
-    increment(tx).await
-}
-
-#[idempotent(key = "id", consumer = "imports", allow_shared_consumer)]
-async fn import_again(tx: &mut PgConnection, id: u32) -> sqlx::Result<()> {
-    increment(tx).await
-}
-
-#[tokio::test]
-async fn scenario_two_handlers_of_one_consumer_get_the_same_events() {
-    subscribe_if_asked();
-    let (_fixture, pool) = database().await;
-    for id in 0..3 {
-        assert!(bill(&pool, id).await.unwrap().is_processed());
-        assert!(ship(&pool, id).await.unwrap().is_duplicate());
-    }
-}
-
-#[test]
-fn handlers_that_share_a_consumer_are_named_in_one_warning_with_or_without_a_subscriber() {
-    for has_subscriber in [false, true] {
-        let log = stderr_of(
-            "scenario_two_handlers_of_one_consumer_get_the_same_events",
-            has_subscriber,
-        );
-        assert_eq!(log.matches("`order-service` has 2 handlers").count(), 1, "{log}");
-        for text in ["`bill`", "`ship`", "attribute/logs.rs", "`allow_shared_consumer`"] {
-            assert!(log.contains(text), "{text}: {log}");
-        }
-        assert_eq!(log.contains("WARN"), has_subscriber, "{log}");
-    }
-}
-
-#[tokio::test]
-async fn scenario_one_handler_is_never_called_and_two_share_on_purpose() {
-    let (_fixture, pool) = database().await;
-    assert!(bill(&pool, 1).await.unwrap().is_processed());
-    assert!(
-        bill(&mut pool.acquire().await.unwrap(), 1)
-            .await
-            .unwrap()
-            .is_duplicate()
-    );
-    assert!(import_one(&pool, 1).await.unwrap().is_processed());
-    assert!(import_again(&pool, 1).await.unwrap().is_duplicate());
-}
-
-#[test]
-fn there_is_no_warning_for_a_single_called_handler_or_for_allowed_sharing() {
-    let log = stderr_of("scenario_one_handler_is_never_called_and_two_share_on_purpose", false);
-    assert_eq!(log, "");
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -135,11 +69,6 @@ fn the_log_says_how_to_keep_the_cause_only_of_errors_that_have_none() {
     assert_eq!(has_advice, [false, true, true], "{log}");
 }
 
-#[idempotent(key = r#"event["id"].to_string()"#, consumer = "untyped")]
-async fn untyped(tx: &mut PgConnection, event: &serde_json::Value) -> sqlx::Result<()> {
-    increment(tx).await
-}
-
 #[idempotent(key = "(tenant, id)", consumer = "batched", each = "id in ids")]
 async fn batched(tx: &mut PgConnection, tenant: &str, ids: Vec<&str>) -> sqlx::Result<usize> {
     increment(tx).await?;
@@ -151,43 +80,19 @@ async fn versioned(tx: &mut PgConnection, id: &str, version: i64) -> sqlx::Resul
     increment(tx).await
 }
 
-async fn deliver_undefined_twice<DB: idem::Backend + Server<Db = DB>>(consumer: &str) {
-    let fixture = Fixture::<DB>::new().await;
-    let pool = fixture.pool(1).await;
-    idem::migrate(&pool).await.unwrap();
-    for _ in 0..2 {
-        if let idem::Claimed::Fresh(claim) = idem::claim(&pool, consumer, "undefined").await.unwrap() {
-            claim.commit().await.unwrap();
-        }
-    }
-}
-
 #[tokio::test]
 async fn scenario_messages_lack_their_ids() {
     subscribe_if_asked();
     let (_fixture, pool) = database().await;
-    for amount in 0..5 {
-        let outcome = untyped(&pool, &serde_json::json!({ "amount": amount })).await.unwrap();
-        assert_eq!(outcome.is_processed(), amount == 0);
-    }
     drop(batched(&pool, "acme", vec!["None", "7", "None"]).await.unwrap());
-    deliver_undefined_twice::<sqlx::MySql>("on-mysql").await;
-    deliver_undefined_twice::<sqlx::Sqlite>("on-sqlite").await;
 }
 
 #[test]
-fn p18_duplicates_with_a_placeholder_for_a_key_get_one_warning_for_each_consumer() {
+fn p18_duplicates_with_a_placeholder_in_a_part_of_their_key_get_one_warning() {
     for has_subscriber in [false, true] {
         let log = stderr_of("scenario_messages_lack_their_ids", has_subscriber);
-        for (consumer, key) in [
-            ("untyped", "null"),
-            ("batched", "acme|None"),
-            ("on-mysql", "undefined"),
-            ("on-sqlite", "undefined"),
-        ] {
-            let warning = format!("`{consumer}` has skipped a message with the key `{key}`");
-            assert_eq!(log.matches(&warning).count(), 1, "{warning}: {log}");
-        }
+        let warning = "`batched` has skipped a message with the key `acme|None`";
+        assert_eq!(log.matches(warning).count(), 1, "{log}");
         assert_eq!(log.contains("WARN"), has_subscriber, "{log}");
     }
 }
@@ -195,7 +100,6 @@ fn p18_duplicates_with_a_placeholder_for_a_key_get_one_warning_for_each_consumer
 #[tokio::test]
 async fn scenario_keys_only_resemble_missing_ids() {
     let (_fixture, pool) = database().await;
-    assert!(untyped(&pool, &serde_json::json!({})).await.unwrap().is_processed());
     let default_tenant = uuid::Uuid::nil().to_string();
     drop(batched(&pool, &default_tenant, vec!["7", "7"]).await.unwrap());
     assert!(versioned(&pool, "None", 1).await.unwrap().is_processed());
@@ -203,7 +107,7 @@ async fn scenario_keys_only_resemble_missing_ids() {
 }
 
 #[test]
-fn p18_a_first_delivery_a_nil_tenant_and_a_versioned_entity_get_no_warning_about_placeholders() {
+fn p18_a_nil_tenant_and_a_versioned_entity_get_no_warning_about_placeholders() {
     assert_eq!(stderr_of("scenario_keys_only_resemble_missing_ids", false), "");
 }
 

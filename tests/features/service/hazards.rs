@@ -96,12 +96,21 @@ async fn p18_the_service_warns_if_different_messages_get_the_same_id() {
     let test = Test::new().await;
     let consumer = test.consumer_by(Id::Field("/order")).order(Order::Field("/order"));
     assert_has(&test.settle(consumer.on("#", bill)).await, "both the id and the order");
-    for id in ["undefined", "00000000-0000-0000-0000-000000000000"] {
-        test.send("queue", id, "");
-        assert_has(
-            &test.settle(test.consumer().on("#", bill)).await,
-            &format!("has the id `{id}`"),
-        );
+}
+
+#[tokio::test]
+async fn p18_each_further_message_without_an_id_gets_a_dead_letter_of_its_own() {
+    let test = Test::new().await;
+    for payload in ["1", "2", "3"] {
+        test.send("queue", "undefined", payload);
+        test.settle(test.consumer().on("#", bill)).await;
+    }
+    let letters = idem::DeadLetters::new(&test.pool);
+    let letters = letters.list(&idem::failures::Filter::all(), 10).await.unwrap();
+    assert_eq!(letters.len(), 2);
+    for letter in letters {
+        assert_has(&letter.error, "stands for a missing id");
+        assert_eq!(letter.key, None);
     }
 }
 

@@ -1,6 +1,6 @@
 //! P18: a message that only looks like a duplicate is not acknowledged as one.
 
-use idem::error::InvalidKey;
+use idem::message::InvalidKey;
 use idem::{BatchOutcome, Delivery};
 
 use super::*;

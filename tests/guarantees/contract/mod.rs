@@ -10,6 +10,7 @@ pub(crate) mod by_hand;
 pub(crate) mod cancel;
 pub(crate) mod claim_time;
 mod deliver;
+mod false_duplicates;
 mod fingerprint;
 mod further;
 pub(crate) mod in_flight;

@@ -223,7 +223,7 @@ async fn p18_a_deferred_trigger_sees_the_settings_of_a_transaction_that_a_delive
 }
 
 #[idempotent(key = "booking.message", consumer = "enclosing")]
-async fn book_through_another_handler(tx: &mut Conn, booking: &Booking<'_>) -> Result<(), Fail> {
+async fn book_through_another_handler(#[tx] tx: &mut Conn, booking: &Booking<'_>) -> Result<(), Fail> {
     booking.deliver(tx).await.map(drop)
 }
 

@@ -83,7 +83,7 @@ impl Delivery<'_> {
         // The source's in-memory cache may already know the message, so that no connection is needed.
         let taken = driver.look_up(source, request, Begin::Separate);
         if let SourceAnswer::Known(decision) = taken {
-            placeholders::check(request, &decision);
+            let decision = placeholders::check(request, Ok(decision)).inspect_err(|error| trace.failed(error))?;
             return Ok(Outcome::from_decision(&decision, None, trace)?);
         }
 
@@ -104,7 +104,7 @@ impl Delivery<'_> {
             }
             Ok((StatementResult::Duplicate, _)) => {
                 let decision = Decision::Duplicate(Earlier::default());
-                placeholders::check(request, &decision);
+                let decision = placeholders::check(request, Ok(decision)).inspect_err(|error| trace.failed(error))?;
                 Ok(Outcome::from_decision(&decision, None, trace)?)
             }
             // The statement could not be used, or has changed nothing. Run an ordinary transaction instead.
