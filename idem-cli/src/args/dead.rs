@@ -44,7 +44,8 @@ pub(crate) enum DeadAction {
     ///
     /// Only your program has the handlers, so nothing happens until it runs a `Service` or `idem::DeadLetters::worker`. A
     /// dead letter whose replay succeeds is removed. If the replay fails, the dead letter is kept with its new error. A
-    /// dead letter with an effect that was undone is skipped, unless it is the only one that you name.
+    /// dead letter with an effect that was undone is skipped, unless it is the only one that you name. Asks for
+    /// confirmation if a dead letter has an ordering key, because later messages of that key may have been applied.
     Replay(ReplayArgs),
 
     /// Delete dead letters, so that their messages never take effect
@@ -117,6 +118,10 @@ pub(crate) struct ReplayArgs {
     /// Use the payload even if it is invalid JSON, or another dead letter was given the same one
     #[arg(long, requires = "payload")]
     pub(crate) force: bool,
+
+    /// Do not ask before a replay that may overwrite newer data (required without a terminal)
+    #[arg(long, short)]
+    pub(crate) yes: bool,
 
     #[command(flatten)]
     pub(crate) change: ChangeArgs,

@@ -526,6 +526,9 @@ async fn p18_a_replay_warns_of_later_messages_only_if_its_dead_letter_has_an_ord
         &store.idem("dead replay --all --dry-run").done(),
         &["ordering key: 1, 2.", warning],
     );
+    let unasked = store.idem("dead replay --all");
+    has(&unasked.stderr, &["overwrite newer data", "`--yes`"]);
+    assert_eq!(store.states().await, ["1 dead", "2 dead", "3 dead"]);
     front.make(Change::Replay(1)).await.done(&[warning]);
     front.make(Change::Correct(2, "[]")).await.done(&[warning]);
     let keyless = front.make(Change::Replay(3)).await;

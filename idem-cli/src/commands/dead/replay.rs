@@ -14,6 +14,7 @@ use super::letters::{Letters, count, note_unmatched};
 use super::list::{self, GroupJson};
 use crate::args::ReplayArgs;
 use crate::commands::action::{self, Hints, Outcome, actions, explain};
+use crate::commands::shared::confirm;
 use crate::failure::{Code, Failure};
 use crate::report::Report;
 use crate::{terminal, text};
@@ -73,8 +74,13 @@ pub(super) async fn run<DB: Backend>(letters: &Letters<'_, DB>, args: &ReplayArg
     if !change.dry_run
         && let Some(warning) = plan.order_warning()
     {
-        // Print this warning at once, because the summary only appears after the letters are marked.
+        // Show this warning at once, because the summary only appears after the letters are marked.
         terminal::note(format!("warning: {warning}"));
+        if !args.yes {
+            let asks = "a replay that may overwrite newer data asks for confirmation";
+            let question = format!("Replay {}?", count(document.selected));
+            confirm(asks, &list::summary(&groups), &question, "marked")?;
+        }
         warnings.retain(|other| *other != warning);
     }
     let summary = format!("{}\n\n{}", list::summary(&groups), action::sentences(&[], &warnings));
