@@ -82,7 +82,7 @@ impl<DB: Backend> MessageContext<DB> {
             handler: handler.unwrap_or_default(),
             id: origin::text(&self.received, ID_HEADER).unwrap_or_default(),
             key: &received.claimed_key().unwrap_or_default(),
-            error,
+            error: &received.text_for_log(error),
         };
         match sequel {
             Sequel::Retry { next, after } => failures.write(failure, next, self.count.attempt, after),

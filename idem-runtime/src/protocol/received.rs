@@ -120,6 +120,30 @@ impl Received {
         }
     }
 
+    /// Whether one of the handler's effects has succeeded for this message.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_done_effect(&self) -> bool {
+        self.trail().has_done_effect
+    }
+
+    /// Whether the delivery is only retried because its error is not marked as permanent.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_unmarked_error(&self) -> bool {
+        self.trail().has_unmarked_error
+    }
+
+    /// Returns an error's text without the values that a failed [`json`](Self::json) has quoted from the payload.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn text_for_log(&self, error: &str) -> String {
+        match &self.trail().undecoded {
+            Some(undecoded) => undecoded.without_values(error),
+            None => error.to_owned(),
+        }
+    }
+
     /// Says that the caller logs this delivery's failure. The runtime then logs its own events about it at INFO.
     #[doc(hidden)]
     pub fn mark_as_logged(&self) {

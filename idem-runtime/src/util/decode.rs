@@ -8,6 +8,7 @@ mod field;
 mod headers;
 #[cfg(feature = "json")]
 pub(crate) mod json;
+pub(crate) mod undecoded;
 
 #[cfg(feature = "inflate")]
 pub use crate::util::decode::bytes::inflate;

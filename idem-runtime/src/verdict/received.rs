@@ -226,7 +226,10 @@ impl Received {
     #[cfg(feature = "json")]
     pub fn json<'a, T: serde::Deserialize<'a>>(&'a self) -> Result<T, crate::error::Error> {
         let decoded = decode::json::decode(self.payload(), self.headers(), &self.1);
-        decoded.map_err(|cause| crate::error::letter::LetterError::Decode(cause).into())
+        decoded.map_err(|undecoded| {
+            self.trail().undecoded = Some(undecoded.clone());
+            crate::error::letter::LetterError::Decode(undecoded.text).into()
+        })
     }
 
     /// The headers, in the order in which they were added.

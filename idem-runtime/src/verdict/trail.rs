@@ -6,6 +6,7 @@ use parking_lot::Mutex;
 
 use crate::error::committed::{CommittedClaim, OwnClaim};
 use crate::message::fingerprint;
+use crate::util::decode::undecoded::Undecoded;
 use crate::verdict::admission::{Admission, Deadline};
 use crate::verdict::http_trail::HttpTrail;
 use crate::verdict::kind::Verdict;
@@ -35,6 +36,12 @@ pub(crate) struct Trail {
     /// The claim of a delivery that was dropped before it sent its COMMIT.
     pub(crate) dropped_claim: Option<OwnClaim>,
     pub(crate) has_published: bool,
+    /// Whether an effect has succeeded, in this delivery or in an earlier one.
+    pub(crate) has_done_effect: bool,
+    /// Whether the delivery is only retried because its error is not marked as permanent.
+    pub(crate) has_unmarked_error: bool,
+    /// The last payload that could not be decoded.
+    pub(crate) undecoded: Option<Undecoded>,
     /// Whether a batch refused the message, because it failed before or may have crashed a process.
     pub(crate) runs_alone: bool,
     pub(super) is_whole_batch: bool,

@@ -47,6 +47,43 @@ async fn scenario_a_service_recovers_from_an_outage() {
     refusal(test.service(routes()).consume(routes())).await;
 }
 
+#[idempotent(key = "id", consumer = "amounts", attempts = 3, retain = "forever")]
+async fn sum(
+    tx: &mut PgConnection,
+    MessageId(id): MessageId,
+    Json(amounts): Json<HashMap<String, u32>>,
+) -> anyhow::Result<()> {
+    write(tx, &amounts.len().to_string()).await
+}
+
+#[tokio::test]
+async fn scenario_payloads_with_a_token_do_not_decode_and_are_replayed() {
+    if std::env::var_os("IDEM_TEST_LOG").is_some() {
+        tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+    }
+    let test = Test::new().await;
+    let long = format!("\"{}\"", "sk_live ".repeat(5000));
+    let payloads = [r#"{"total": "sk_live"}"#, r#""{\"token\": \"sk_live\"}""#, &long];
+    for (id, payload) in payloads.iter().enumerate() {
+        test.send("paid", &id.to_string(), payload);
+    }
+    test.settle(test.consumer().on("#", sum)).await;
+    test.replay_all().await;
+    test.settle(test.consumer().on("#", sum)).await;
+
+    let letters = test.letters().await;
+    assert_eq!(letters.iter().filter(|letter| letter.contains("sk_live")).count(), 3);
+}
+
+#[test]
+fn p18_the_log_has_the_field_and_the_position_of_a_decoding_error_but_no_value() {
+    let scenario = "logs::scenario_payloads_with_a_token_do_not_decode_and_are_replayed";
+    let log = stderr_of(scenario, "subscriber");
+    assert_has(&log, "an unexpected value at line 1 column 19, in the field total");
+    assert_has(&log, "replay ended");
+    assert!(!log.contains("sk_live"), "{log}");
+}
+
 fn stderr_with(listener: &str) -> String {
     stderr_of("logs::scenario_a_service_recovers_from_an_outage", listener)
 }

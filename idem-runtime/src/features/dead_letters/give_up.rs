@@ -400,9 +400,11 @@ impl<'a> GiveUp<'a> {
 
         // A `Service` logs the dead letter itself, and these events then get a lower level.
         let is_detail = self.received.trail().is_logged_by_service;
-        telemetry::given_up(self.message, &letter, reason, attempts, is_detail);
+        let error = &self.received.text_for_log(self.error);
+        let logged = FirstLetter { error, ..letter };
+        telemetry::given_up(self.message, &logged, reason, attempts, is_detail);
         if is_first {
-            telemetry::new_group(&letter, is_detail);
+            telemetry::new_group(&logged, is_detail);
             if let Some(hook) = &self.received.0.policy.on_new_group {
                 hook.call(&letter);
             }

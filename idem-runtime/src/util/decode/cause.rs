@@ -6,10 +6,24 @@ use serde::de::IgnoredAny;
 use serde_json::Error;
 
 use crate::util::decode::headers::{Headers, MISSING_FIELD, TOMBSTONE, exact_header};
+use crate::util::decode::undecoded::Undecoded;
 
 /// Builds the message for a payload that failed to decode. It names the causes that are particular to brokers.
-pub(super) fn explain(text: &[u8], headers: &Headers, error: &Error, path: &str) -> String {
-    let details = with_path(error, path);
+pub(super) fn explain(text: &[u8], headers: &Headers, error: &Error, path: &str) -> Undecoded {
+    let message = error.to_string();
+    let explained = explain_with(text, headers, error, with_path(&message, path));
+    // Only an error about the data quotes values. One about a missing field has just that field's name.
+    if !error.is_data() || message.starts_with("missing field `") {
+        return Undecoded::plain(explained);
+    }
+    let position = format!("an unexpected value at line {} column {}", error.line(), error.column());
+    Undecoded {
+        text: explained,
+        for_log: explain_with(text, headers, error, with_path(&position, path)),
+    }
+}
+
+fn explain_with(text: &[u8], headers: &Headers, error: &Error, details: String) -> String {
     if text.trim_ascii().is_empty() {
         absence(headers)
     } else if let [0, 0, a, b, c, ..] = *text {
@@ -31,11 +45,11 @@ pub(super) fn explain(text: &[u8], headers: &Headers, error: &Error, path: &str)
 
 /// Formats the parser's error with the path of the field at fault. The path is not quoted, so that dead letters whose
 /// errors differ only in an array index are grouped together.
-fn with_path(error: &Error, path: &str) -> String {
+fn with_path(error: &str, path: &str) -> String {
     // Trim the placeholders from the path: `serde_path_to_error` writes the root as `.`, and a key that it could not
     // read as `?`.
     match path.trim_end_matches(['.', '?']) {
-        "" => error.to_string(),
+        "" => error.to_owned(),
         path => format!("{error}, in the field {path}"),
     }
 }

@@ -27,7 +27,7 @@ pub fn field(payload: &[u8], headers: &Headers, pointer: &str) -> Result<Option<
     match found.and_then(|found| parser.end().map(|()| found)) {
         Ok(None) => cause::envelope(text).map_or(Ok(None), |envelope| Err(envelope.to_owned())),
         Ok(found) => Ok(found),
-        Err(error) => Err(cause::explain(text, headers, &error, "")),
+        Err(error) => Err(cause::explain(text, headers, &error, "").for_log),
     }
 }
 

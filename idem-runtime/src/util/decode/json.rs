@@ -8,6 +8,7 @@ use serde_json::Deserializer;
 use crate::util::decode::bytes::{is_gzip, without_byte_order_mark};
 use crate::util::decode::cause;
 use crate::util::decode::headers::Headers;
+use crate::util::decode::undecoded::Undecoded;
 
 /// Caches the decompressed bytes of a gzipped payload, so that decoded values can borrow from them.
 #[derive(Default)]
@@ -25,8 +26,8 @@ pub(crate) fn decode<'a, T: Deserialize<'a>>(
     payload: &'a [u8],
     headers: &Headers,
     inflated: &'a InflateCache,
-) -> Result<T, String> {
-    let text = text(payload, inflated)?;
+) -> Result<T, Undecoded> {
+    let text = text(payload, inflated).map_err(Undecoded::plain)?;
     serde_json::from_slice(text).map_err(|error| {
         // Decode again with path tracking, to name the field at fault. Tracking is slow, so it is only used after a
         // failure.

@@ -165,6 +165,11 @@ impl<DB: Backend> Replayer<'_, DB> {
             End::Hung(_) | End::Interrupted(_) => true,
         };
 
+        // From here on, the error is only logged.
+        if let End::Failed(error) = &mut end {
+            *error = received.text_for_log(error);
+        }
+
         // Sleep for as long as the limit on replays per second requires.
         self.keep_rate(handler, rate, began).await;
         if is_ours { Ok(Some((consumer, end))) } else { Ok(None) }
