@@ -41,5 +41,5 @@ fn redis(service: Service<Postgres>, url: &str) -> Service<Postgres> {
 fn in_order(service: Service<Postgres>, queue: impl idem::consumer::Broker) -> Service<Postgres> {
     use idem::consumer::{Consumer, Order};
 
-    service.broker_with(Consumer::new("orders", queue, Id::Event).order(Order::EventKey))
+    service.broker_with(Consumer::new("orders", queue, Id::Producer).order(Order::Header("customer")))
 }

@@ -86,6 +86,22 @@ pub(crate) fn unordered(consumer: &str, order: &Order, lane: Option<&[u8]>) -> O
     Some(Finding::warning("order", what, remedy))
 }
 
+/// Returns the warning about events with keys on a queue that cannot keep their order among several processes.
+pub(crate) fn unordered_replicas(consumer: &str, system: &str) -> Option<Finding> {
+    let remedy = match system {
+        "rabbitmq" => "move to a new queue with `declare()` and `single_active_consumer()`",
+        "aws_sqs" => "move to a new FIFO queue",
+        // idem cannot tell what any other broker does with several processes.
+        _ => return None,
+    };
+    let what = format!(
+        "the events from the source `{consumer}` have keys, but its queue only keeps their order within one process"
+    );
+    let remedy =
+        format!("if several replicas read it, {remedy}. If the order does not matter, call `order(Order::Any)`");
+    Some(Finding::warning("order", what, &remedy))
+}
+
 /// Returns a warning if this message shows that `id` reads an ambiguous value. This parses the payload several times,
 /// so call it only for a sample of the messages.
 pub(crate) fn check_payload(

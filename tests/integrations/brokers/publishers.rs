@@ -5,6 +5,7 @@ mod blame;
 mod contract;
 pub(crate) mod example;
 mod full_queue;
+mod order;
 mod soak;
 mod traps;
 

@@ -2,6 +2,7 @@
 
 use idem::Backend;
 use idem::retention::Handler as Declared;
+use std::sync::atomic::Ordering::Relaxed;
 use tokio::sync::OnceCell;
 
 use crate::consumer::run::Runner;
@@ -47,11 +48,9 @@ impl<DB: Backend> CheckedLoop<DB> {
     /// Reads the broker's settings, and compares them with the handlers'. Fails on a finding that is an error and is
     /// not waived, and shows the others in the health.
     async fn examine(&self) -> Result<(), Error> {
-        let Runner {
-            broker, reader, shared, ..
-        } = &self.runner;
-        let order = &reader.order;
-        let mut info = examine(&**broker, order).await;
+        let Runner { broker, shared, .. } = &self.runner;
+        let is_ordered = self.runner.is_ordered.load(Relaxed);
+        let mut info = examine(&**broker, is_ordered).await;
         if !info.as_ref().is_ok_and(|info| !info.is_undeclared) {
             // Show now why the broker is unreachable, because the next step may wait long for it.
             if let Err(error @ Error::Broker { .. }) = &info {
@@ -62,7 +61,7 @@ impl<DB: Backend> CheckedLoop<DB> {
             // is retried: declaring opens and closes a connection, and the broker counts a delivery for each message
             // that it had prefetched.
             self.declared.get_or_try_init(|| self.runner.declare()).await?;
-            info = examine(&**broker, order).await;
+            info = examine(&**broker, is_ordered).await;
         }
 
         // If the settings cannot be read, fail, unless the user has waived this check.
