@@ -12,6 +12,7 @@ pub use crate::features::declarations::{
     program::Program,
     start::Started,
 };
+pub use crate::features::health::HealthText;
 pub use crate::features::health::timeouts::{timeout_error, timeout_remedy};
 pub use crate::features::http::{
     exchange::{Conclusion, Ending, Exchange},

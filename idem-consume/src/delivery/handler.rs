@@ -8,6 +8,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use idem::error::{AsError, Marked};
 use idem::failures::{Handled, Reason};
+use idem::internal::HealthText;
 use idem::internal::{Abandoned, Admission as _, Culprit, Watchdog, asks_for_delay, panic_message};
 use idem::{Backend, BatchOutcome, Received, Verdict};
 
@@ -44,11 +45,45 @@ pub(crate) struct Judgement {
     pub(crate) verdict: Verdict,
     /// The text of the handler's error. Empty after a success.
     pub(crate) error: String,
+    /// What the routes without a login show in place of that text, unless it is idem's own.
+    pub(crate) open_error: Option<String>,
     pub(crate) culprit: Culprit,
     /// Whether the error itself has chosen the retry delay.
     pub(crate) asks_for_delay: bool,
     /// Whether a routed handler has skipped the message.
     pub(crate) is_duplicate: bool,
+}
+
+/// Returns what the routes without a login may show of a handler's error. That is only an error of connecting, or one of
+/// idem's that comes before the body, and so quotes no data.
+fn open_text(error: &(dyn std::error::Error + 'static)) -> String {
+    use idem::Error::{Database, EffectFailed, InFlight, OutOfTurn, Schema, SharedConsumer, Suspended, Unfit};
+    use idem::error::Step::{Acquire, Begin};
+
+    match idem::Error::find(error) {
+        Some(
+            own @ (Database {
+                step: Acquire | Begin, ..
+            }
+            | InFlight(_)
+            | OutOfTurn { .. }
+            | Schema(_)
+            | SharedConsumer { .. }
+            | Suspended(_)
+            | Unfit { .. }),
+        ) => return own.to_string(),
+        Some(EffectFailed { effect, .. }) => {
+            return format!("the effect `{effect}` has failed, and `idem status` shows its error");
+        }
+        _ => {}
+    }
+    let mut sources = std::iter::successors(Some(error), |error| (*error).source());
+    match sources.find_map(<dyn std::error::Error>::downcast_ref) {
+        Some(
+            own @ (sqlx::Error::Io(_) | sqlx::Error::Tls(_) | sqlx::Error::PoolTimedOut | sqlx::Error::PoolClosed),
+        ) => own.to_string(),
+        _ => HealthText::WITHHELD.to_owned(),
+    }
 }
 
 impl Judgement {
@@ -68,6 +103,7 @@ impl Judgement {
         Self {
             verdict,
             error: error.map(describe_failure).unwrap_or_default(),
+            open_error: error.map(open_text),
             culprit: error.map(|error| received.culprit(error)).unwrap_or_default(),
             asks_for_delay: error.is_some_and(asks_for_delay),
             is_duplicate: false,
@@ -78,6 +114,9 @@ impl Judgement {
     pub(crate) fn of_aborted_call(mut self, received: &Received) -> Self {
         if let Some(failure) = received.last_failure() {
             self.error = failure;
+            if !received.has_panicked() {
+                self.open_error = None;
+            }
             if self.verdict.reason() != Reason::Outage {
                 self.culprit = Culprit::Other;
             }
@@ -85,8 +124,12 @@ impl Judgement {
         self
     }
 
+    /// Judges a call that the consumer has ended for a reason of its own.
     pub(crate) fn failed(received: &Received, error: Marked) -> Self {
-        Self::from_result(received, &Err::<(), _>(error))
+        Self {
+            open_error: None,
+            ..Self::from_result(received, &Err::<(), _>(error))
+        }
     }
 }
 

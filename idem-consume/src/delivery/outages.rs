@@ -9,10 +9,12 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
 use idem::health::thresholds::{ISOLATED_OUTAGE, OUTAGE, STALL};
+use idem::internal::HealthText;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::delivery::decide::{LONGEST_PAUSE, RECHECK};
+use crate::delivery::error_run::ErrorRun;
 use crate::delivery::result::CallResult;
 use crate::delivery::state::{Blocker, CallState, Culprit, FailureKind};
 use crate::health::wait::{Source, Wait, Why};
@@ -49,6 +51,8 @@ struct History {
     /// The failures that have used up no attempt. The circuit breaker may report them as an outage.
     failures: Option<Wait>,
     doubt: Option<Wait>,
+    /// The failures that have used up an attempt.
+    errors: Option<ErrorRun>,
     outage: Option<Outage>,
 }
 
@@ -145,20 +149,32 @@ impl Outages {
             history.last_success = Some(Instant::now());
             history.failures = None;
             history.doubt = None;
+            // Neither a duplicate nor a dead letter shows that the handler works.
+            if result.state == CallState::Done && !result.did_nothing {
+                history.errors = None;
+            }
             return;
         };
         if failure.kind != FailureKind::Undecided {
             history.doubt = None;
         }
-        if matches!(failure.kind, FailureKind::Outage | FailureKind::Undecided) {
-            // The next call is likely to take as long as this one.
-            let time = failure.after.saturating_add(probe.started.elapsed());
-            add_failure(&mut history.failures, Why::Failures, probe.handler, &result.error, time);
+        // The next call is likely to take as long as this one.
+        let time = failure.after.saturating_add(probe.started.elapsed());
+        match failure.kind {
+            FailureKind::Outage | FailureKind::Undecided => {
+                add_failure(&mut history.failures, Why::Failures, probe.handler, &result.error, time);
+            }
+            FailureKind::Error => {
+                history.errors.take_if(|run| has_lapsed(&run.wait));
+                let run = history.errors.get_or_insert_with(|| ErrorRun::new(probe.handler));
+                run.add(probe.hash(), failure, result, time);
+            }
+            FailureKind::InFlight | FailureKind::Early => {}
         }
     }
 
     /// Records that a message has left the process for `time`, after a failure that may be an outage.
-    pub(super) fn note_doubt(&self, handler: &'static str, error: &str, time: Duration) {
+    pub(super) fn note_doubt(&self, handler: &'static str, error: &HealthText, time: Duration) {
         let mut handlers = self.by_handler.lock();
         let doubt = &mut handlers.entry(handler).or_default().doubt;
         add_failure(doubt, Why::Doubt, handler, error, time);
@@ -197,6 +213,7 @@ impl Outages {
         for (&handler, history) in self.by_handler.lock().iter_mut() {
             if handler != ANY_HANDLER && !has_copies(handler) {
                 history.doubt = None;
+                history.errors.take_if(|run| run.wait.until <= Instant::now());
                 history.outage.take_if(|outage| outage.retry_at <= Instant::now());
                 if history.outage.is_none() && history.failures.take().is_some() {
                     recovered.push(handler);
@@ -213,6 +230,13 @@ impl Source for Outages {
         for history in self.by_handler.lock().values() {
             let failures = history.failures.iter().chain(&history.doubt);
             waits.extend(failures.filter(|wait| !has_lapsed(wait)).cloned());
+            waits.extend(
+                history
+                    .errors
+                    .iter()
+                    .filter_map(ErrorRun::report)
+                    .filter(|wait| !has_lapsed(wait)),
+            );
             if let Some(Outage { wait, .. }) = &history.outage {
                 let until = history.works_until().unwrap_or(wait.since);
                 waits.push(Wait { until, ..wait.clone() });
@@ -223,7 +247,7 @@ impl Source for Outages {
 }
 
 /// Begins or continues a run of failures, whose next result is due after `time`.
-fn add_failure(run: &mut Option<Wait>, why: Why, handler: &'static str, error: &str, time: Duration) {
+fn add_failure(run: &mut Option<Wait>, why: Why, handler: &'static str, error: &HealthText, time: Duration) {
     run.take_if(|wait| has_lapsed(wait));
     let wait = run.get_or_insert(Wait::new(Some(handler), why, Instant::now()));
     wait.set_error(error);
@@ -320,7 +344,7 @@ mod tests {
     #[test]
     fn a_suspected_outage_ends_when_its_messages_have_left_the_inbox_but_not_while_one_is_at_the_broker() {
         let outages = Outages::default();
-        let give_back = |handler| outages.note_doubt(handler, "refused", Duration::from_hours(1));
+        let give_back = |handler| outages.note_doubt(handler, &"refused".into(), Duration::from_hours(1));
         give_back("mails");
         give_back("payments");
         outages.end_idle(|handler| handler == "payments");

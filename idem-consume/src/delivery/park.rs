@@ -173,7 +173,7 @@ impl<DB: Backend> Delivery<'_, DB> {
                 Err(StoreError::Interrupted(interruption)) => return Err(interruption),
                 Err(StoreError::Failed(error)) => error,
             };
-            hold.get_or_insert_with(|| self.status().hold(Why::Fault, &error));
+            hold.get_or_insert_with(|| self.status().hold(Why::Fault, &error.as_str().into()));
             self.status().report_text(error);
             self.unless_cancelled(sleep(next_pause(&mut pauses))).await?;
         }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use idem::failures::Reason;
 use idem::internal::FirstCopy;
+use idem::internal::HealthText;
 use idem::{Backend, Received, Verdict};
 use tokio::time::Instant;
 
@@ -18,7 +19,7 @@ pub(super) struct HandlerCall<DB: Backend> {
     pub(super) target: Arc<Target<DB>>,
     state: CallState,
     /// Why the call failed, or is blocked.
-    error: String,
+    error: HealthText,
     /// When the elapsed time was last subtracted from a failed call's retry delay.
     counted_at: Instant,
     /// The message as the handler received it. Set only if the handler failed permanently without storing a dead
@@ -38,6 +39,7 @@ impl CallResult {
     pub(super) fn judged(judgement: Judgement, received: Received) -> Self {
         let mut error = judgement.error;
         let mut letter = None;
+        let has_done_effect = !error.is_empty() && received.has_done_effect();
         let state = match judgement.verdict {
             Verdict::Acknowledge { reason: Reason::Done } => CallState::Done,
             Verdict::Acknowledge { .. } => CallState::Dead { is_stored: true },
@@ -54,9 +56,13 @@ impl CallResult {
         };
         Self {
             state,
-            error,
+            error: HealthText {
+                full: error,
+                open: judgement.open_error,
+            },
             did_nothing: judgement.is_duplicate,
             asks_for_delay: judgement.asks_for_delay,
+            has_done_effect,
             letter,
         }
     }
@@ -67,7 +73,7 @@ impl<DB: Backend> HandlerCall<DB> {
         Self {
             target,
             state: CallState::Due,
-            error: String::new(),
+            error: HealthText::default(),
             counted_at: Instant::now(),
             letter: None,
             holds_up: None,
@@ -81,18 +87,22 @@ impl<DB: Backend> HandlerCall<DB> {
     }
 
     pub(super) fn error(&self) -> &str {
+        &self.error.full
+    }
+
+    pub(super) fn error_for_health(&self) -> &HealthText {
         &self.error
     }
 
     /// The error that the handler itself returned. `None` unless the call failed, so also for a blocked call.
     pub(super) fn failure(&self) -> Option<&str> {
         match self.state {
-            CallState::Failed(_) => Some(&self.error),
+            CallState::Failed(_) => Some(self.error()),
             _ => None,
         }
     }
 
-    pub(super) fn block(&mut self, blocker: Blocker, why: impl Into<String>) {
+    pub(super) fn block(&mut self, blocker: Blocker, why: impl Into<HealthText>) {
         self.state = CallState::Blocked(blocker);
         self.error = why.into();
     }
@@ -147,7 +157,7 @@ impl<DB: Backend> HandlerCall<DB> {
         Some(PendingLetter {
             received: self.letter.clone()?,
             consumer: self.target.consumer().map(str::to_owned),
-            reason: self.error.clone(),
+            reason: self.error.full.clone(),
         })
     }
 }

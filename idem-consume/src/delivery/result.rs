@@ -2,6 +2,7 @@
 
 use futures_util::future::{BoxFuture, Shared};
 use idem::Received;
+use idem::internal::HealthText;
 use idem::retention::Handler as Declared;
 
 use crate::delivery::state::{Blocker, CallState};
@@ -27,17 +28,19 @@ pub(crate) struct LaggingCall {
 #[derive(Clone)]
 pub(super) struct CallResult {
     pub(super) state: CallState,
-    pub(super) error: String,
+    pub(super) error: HealthText,
     /// Whether the handler's body did not run, because the call was blocked or the message is a duplicate.
     pub(super) did_nothing: bool,
     /// Whether the error itself has chosen the retry delay.
     pub(super) asks_for_delay: bool,
+    /// Whether one of the handler's effects has succeeded for this message.
+    pub(super) has_done_effect: bool,
     /// The message, if the consumer has to store its dead letter.
     pub(super) letter: Option<Received>,
 }
 
 impl CallResult {
-    pub(super) fn blocked(blocker: Blocker, why: impl Into<String>) -> Self {
+    pub(super) fn blocked(blocker: Blocker, why: impl Into<HealthText>) -> Self {
         Self {
             state: CallState::Blocked(blocker),
             error: why.into(),
@@ -50,9 +53,10 @@ impl CallResult {
     pub(super) fn parked() -> Self {
         Self {
             state: CallState::Parked,
-            error: String::new(),
+            error: HealthText::default(),
             did_nothing: false,
             asks_for_delay: false,
+            has_done_effect: false,
             letter: None,
         }
     }

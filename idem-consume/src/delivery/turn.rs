@@ -154,7 +154,7 @@ impl<DB: Backend> Delivery<'_, DB> {
             let error = error.as_deref().unwrap_or("the database did not respond");
             let _hold = self.status().hold(
                 Why::Fault,
-                &format!("the process cannot report to its replicas: {error}"),
+                &format!("the process cannot report to its replicas: {error}").into(),
             );
             replicas.until_known(need).await;
         })

@@ -84,6 +84,14 @@ impl<DB: Backend> MessageContext<DB> {
             message.mark_as_holding_up(&handler);
         }
         self.note_call(target, &judgement, &message);
+        if let Some((unmarked, handler)) = self.status().unmarked.get().zip(target.consumer()) {
+            let call = (handler, Arc::clone(&self.id));
+            if matches!(judgement.verdict, Verdict::Redeliver { .. }) && message.has_unmarked_error() {
+                unmarked.lock().insert(call, judgement.error.clone());
+            } else {
+                unmarked.lock().remove(&call);
+            }
+        }
         CallResult::judged(judgement, message.received)
     }
 
@@ -160,7 +168,7 @@ impl<DB: Backend> MessageContext<DB> {
         {
             return recorded.of_aborted_call(message);
         }
-        Judgement::failed(message, Marked::panicked_with(&panic))
+        Judgement::from_result(message, &Err::<(), _>(Marked::panicked_with(&panic)))
     }
 
     /// Decides whether to retry or dead-letter a message whose handler the consumer has cancelled, for example after a

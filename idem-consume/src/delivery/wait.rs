@@ -35,10 +35,10 @@ impl<DB: Backend> Delivery<'_, DB> {
         }
 
         // Give the health check the handler's error, and the inbox's if it has refused the message.
-        let own_error = self.calls[delay.call].error();
+        let own_error = self.calls[delay.call].error_for_health();
         let error = match self.inbox_error.take() {
-            Some(inbox_error) if inbox_error != own_error => format!("{own_error}; {inbox_error}"),
-            _ => own_error.to_owned(),
+            Some(inbox_error) if inbox_error != own_error.full => own_error.map(|own| format!("{own}; {inbox_error}")),
+            _ => own_error.clone(),
         };
         // Another delivery's call may take as long as the handler's timeout allows.
         let timeout = if delay.cause == Cause::InFlight {
@@ -90,7 +90,7 @@ impl<DB: Backend> Delivery<'_, DB> {
             best,
         );
         let Some(time) = postponing.await else { return false };
-        let error = self.calls[delay.call].error();
+        let error = self.calls[delay.call].error_for_health();
         self.tracked.returned(error, time);
         if matches!(delay.cause, Cause::Outage | Cause::Undecided) {
             self.shared.outages().note_doubt(ANY_HANDLER, error, time);
@@ -103,7 +103,7 @@ impl<DB: Backend> Delivery<'_, DB> {
     /// only `settled` counts as progress.
     pub(super) fn return_to_inbox(&self, call: usize, wait: Wait, is_in_doubt: bool) {
         let call = &self.calls[call];
-        self.tracked.returned(call.error(), wait.after);
+        self.tracked.returned(call.error_for_health(), wait.after);
         if let CallState::Blocked(Blocker::OtherHandler | Blocker::Sibling) = call.state() {
             // The message only waits for another handler. Do not call `settled`, or the health
             // check would miss that the other handler is stuck.
@@ -116,7 +116,7 @@ impl<DB: Backend> Delivery<'_, DB> {
         if is_in_doubt && (call.failure().is_none() || !outages.works(handler)) {
             // The failure may be an outage, so do not call `settled`. The consumer then becomes unhealthy if no
             // other message succeeds.
-            outages.note_doubt(handler, call.error(), wait.after);
+            outages.note_doubt(handler, call.error_for_health(), wait.after);
         } else {
             // This is an ordinary wait for a retry, so the consumer is working as it should.
             self.tracked.settled();

@@ -34,6 +34,26 @@ pub(super) struct Verdict {
     pub(super) wait: Option<Condition>,
 }
 
+/// Like [`judge`], but also gives each condition its reason without the errors of handlers.
+pub(super) fn judge_for_all(mut facts: Snapshot) -> Verdict {
+    let mut verdict = judge(&facts);
+    if verdict.stall.is_none() && verdict.wait.is_none() {
+        return verdict;
+    }
+    for wait in facts.messages.iter_mut().chain(&mut facts.others) {
+        if let Some(open) = wait.open_error.take() {
+            wait.error = open;
+        }
+    }
+    let open = judge(&facts);
+    for (condition, open) in [(&mut verdict.stall, open.stall), (&mut verdict.wait, open.wait)] {
+        if let Some(condition) = condition {
+            condition.set_open_reason(open.map(|open| open.reason).unwrap_or_default());
+        }
+    }
+    verdict
+}
+
 /// Finds the most basic reason why the consumer is unhealthy, and the most important wait that leaves it healthy.
 pub(super) fn judge(facts: &Snapshot) -> Verdict {
     let mut found = Vec::new();
@@ -50,7 +70,8 @@ pub(super) fn judge(facts: &Snapshot) -> Verdict {
     found.extend(facts.all(Why::Backlog).filter_map(|wait| facts.backlog(wait)));
     found.extend(facts.all(Why::Place).filter_map(|wait| facts.crowded_handler(wait)));
     // Failures are no second problem beside a stall of their handler or of the whole consumer, which is usually their outage.
-    for failures in facts.all(Why::Failures).filter_map(|wait| facts.failures(wait)) {
+    let failures = facts.all(Why::Failures).filter_map(|wait| facts.failures(wait));
+    for failures in failures.chain(facts.all(Why::Errors).filter_map(errors)) {
         if found
             .iter()
             .all(|other| other.handler.is_some() && other.consumer != failures.consumer)
@@ -259,6 +280,14 @@ impl Snapshot {
         let reason = format!("{subject} {doing}{label}{}", wait.error);
         condition(&reason, since, handler.and(Some(wait)))
     }
+}
+
+/// Names a handler whose messages keep failing, and use up their attempts.
+fn errors(wait: &Wait) -> Option<Condition> {
+    let what = format!("`{}` gets nothing done", wait.handler?);
+    let remedy = "Its messages become dead letters when their attempts are used up. Fix its error, and pause it meanwhile \
+        with `idem pause --handler`.";
+    Some(named(wait, &what, &wait.error, remedy))
 }
 
 /// `wait` is given if the condition only concerns its handler.

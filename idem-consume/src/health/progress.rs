@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use idem::health::thresholds::MOMENT;
+use idem::internal::HealthText;
 use idem::retention::Handler as Declared;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -203,7 +204,7 @@ impl ProgressHandle {
     }
 
     /// Records the error of the message's last call. Repeated failures are expected for `time` after the first.
-    pub(crate) fn failed(&self, error: &str, time: Option<Duration>) {
+    pub(crate) fn failed(&self, error: &HealthText, time: Option<Duration>) {
         self.change(|entry| {
             entry.wait.set_error(error);
             if !std::mem::replace(&mut entry.is_repeating, true) {
@@ -233,7 +234,7 @@ impl ProgressHandle {
     }
 
     /// Notes that the message was returned to the broker or the inbox for `time`. This does not count as progress.
-    pub(crate) fn returned(&self, error: &str, time: Duration) {
+    pub(crate) fn returned(&self, error: &HealthText, time: Duration) {
         let now = Instant::now();
         let returned = &mut self.progress.0.lock().returned;
         returned.take_if(|earlier| earlier.until <= now);

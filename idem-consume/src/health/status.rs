@@ -1,17 +1,19 @@
 //! The health that a running consumer reports, and the state behind it.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, SystemTime};
 
 use idem::health::Condition;
+use idem::internal::HealthText;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::error::{Error, describe};
 use crate::health::finding::Finding;
-use crate::health::judge::{Verdict, judge};
+use crate::health::judge::{Verdict, judge_for_all};
 use crate::health::meters::{GaugeGuard, Meters};
 use crate::health::progress::Progress;
 use crate::health::wait::{Source, Wait, Why};
@@ -80,8 +82,13 @@ pub(crate) struct Status {
     pub(crate) deadline: Arc<Deadline>,
     /// The log for handlers' failures, which a service sets. Without a service, the user's closure has to log them.
     pub(crate) failures: OnceLock<FailureLog>,
+    /// Set by a test's harness.
+    pub(crate) unmarked: OnceLock<Arc<UnmarkedErrors>>,
     notes: Mutex<Notes>,
 }
+
+/// The unmarked errors after which messages wait for a retry, by the handler's `consumer` and the message's id.
+pub(crate) type UnmarkedErrors = Mutex<BTreeMap<(&'static str, Arc<str>), String>>;
 
 /// Who has paused the consumer.
 #[derive(Clone, Copy, Default)]
@@ -132,6 +139,7 @@ impl Status {
             progress: Progress::default(),
             deadline: Arc::default(),
             failures: OnceLock::new(),
+            unmarked: OnceLock::new(),
             notes: Mutex::new(Notes {
                 stall_after: None,
                 changed: SystemTime::now(),
@@ -152,6 +160,7 @@ impl Status {
         let status = Self {
             paused: self.paused.clone(),
             consumer: self.consumer.clone(),
+            unmarked: self.unmarked.clone(),
             ..Self::new(format!("{}/inbox", self.consumer))
         };
         status.failures.get_or_init(FailureLog::default);
@@ -171,7 +180,7 @@ impl Status {
             let mut snapshot = self.progress.snapshot(stall_after, notes.is_inbox);
             let sources = notes.sources.iter().filter_map(Weak::upgrade);
             snapshot.others.extend(sources.flat_map(|source| source.waits()));
-            verdict = judge(&snapshot);
+            verdict = judge_for_all(snapshot);
         }
         let stall = if notes.stall_after.is_none() {
             Some(notes.with_cause("the consumer is not running"))
@@ -267,20 +276,21 @@ impl Status {
     /// Makes the consumer unhealthy for this reason, until the returned guard is dropped. The guard may be kept across
     /// reconnections.
     pub(crate) fn impair(&self, reason: impl Into<String>) -> Impairment {
-        self.add_wait(Why::Fault, reason.into())
+        self.add_wait(Why::Fault, HealthText::from(reason.into()))
     }
 
     /// Records that a fault or an outage keeps a message in the process, and counts it in the `held` gauge, until the
     /// returned guards are dropped.
-    pub(crate) fn hold(&self, why: Why, error: &str) -> (GaugeGuard<'_>, Impairment) {
-        let reason = format!("a message is held: {}", &error[..error.floor_char_boundary(500)]);
+    pub(crate) fn hold(&self, why: Why, error: &HealthText) -> (GaugeGuard<'_>, Impairment) {
+        let reason = error.map(|error| format!("a message is held: {}", &error[..error.floor_char_boundary(500)]));
         let impairment = self.add_wait(why, reason);
         (self.meters.held.count(), impairment)
     }
 
-    fn add_wait(&self, why: Why, error: String) -> Impairment {
+    fn add_wait(&self, why: Why, error: HealthText) -> Impairment {
         let mut wait = Wait::new(None, why, Instant::now());
-        wait.error = error;
+        wait.error = error.full;
+        wait.open_error = error.open;
         let wait = Arc::new(wait);
         self.observe(&wait);
         Impairment { _wait: wait }

@@ -1,5 +1,6 @@
 //! The one form in which waiting work is described.
 
+use idem::internal::HealthText;
 use std::sync::LazyLock;
 use std::time::{Duration, SystemTime};
 
@@ -18,6 +19,8 @@ pub(crate) struct Wait {
     pub(crate) until: Instant,
     /// The last error, or empty.
     pub(crate) error: String,
+    /// What the routes without a login show in place of that error, if it is a handler's.
+    pub(crate) open_error: Option<String>,
     /// What keeps a call from ending, if that is known.
     pub(crate) obstacle: Option<String>,
     /// A message's ordering key.
@@ -42,6 +45,8 @@ pub(crate) enum Why {
     Backlog,
     /// A handler's calls fail without using up attempts, so that may never end.
     Failures,
+    /// Several of a handler's messages have failed, and none has succeeded since.
+    Errors,
     /// Messages have left the process after failures that may be an outage.
     Doubt,
     Outage,
@@ -70,6 +75,7 @@ impl Wait {
             since,
             until: since,
             error: String::new(),
+            open_error: None,
             obstacle: None,
             key: None,
         }
@@ -83,8 +89,10 @@ impl Wait {
         }
     }
 
-    pub(crate) fn set_error(&mut self, error: &str) {
-        error[..error.floor_char_boundary(500)].clone_into(&mut self.error);
+    pub(crate) fn set_error(&mut self, error: &HealthText) {
+        let HealthText { full, open } = error.map(|text| text[..text.floor_char_boundary(500)].to_owned());
+        self.error = full;
+        self.open_error = open;
     }
 
     /// Expects the wait to last for at least this much longer.

@@ -7,9 +7,9 @@
 //! | `/livez` | 200 for as long as the process answers |
 //! | `/metrics` | the metrics, for Prometheus |
 //!
-//! The routes have no login, and a reason may quote a handler's error, so keep them on an internal address, or hide the
-//! reasons with [`idem::observe::hide_data`]. They are also hidden after [`hide_keys`](idem::observe::hide_keys), if the
-//! service's console hides data, and with [`Options::hide_data`].
+//! The routes have no login, so they leave out the errors of handlers and providers, which `idem status` shows. A reason may
+//! still have a message's id or key, or an error of connecting. To hide all reasons, call [`idem::observe::hide_data`] or
+//! [`hide_keys`](idem::observe::hide_keys), hide the data in the service's console, or use [`Options::hide_data`].
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -77,8 +77,8 @@ impl Options {
         self
     }
 
-    /// Replaces each reason and finding with the word `hidden`, because they can quote a handler's error or a message's
-    /// id. The names of services, tenants and parts remain, and so do the times.
+    /// Replaces each reason and finding with the word `hidden`, because they can quote a message's
+    /// id or key. The names of services, tenants and parts remain, and so do the times.
     ///
     /// This only covers these routes. [`idem::observe::hide_data`] also covers the logs and the console.
     pub fn hide_data(mut self) -> Self {
@@ -188,15 +188,10 @@ fn health(monitors: &Monitors, question: Question) -> Response {
 
 fn part(part: &Part, options: Options) -> Value {
     let condition = |condition: &Option<Condition>| {
-        let Condition {
-            reason,
-            since,
-            attention,
-            ..
-        } = condition.as_ref()?;
-        let since = since.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-        let mut json = json!({"reason": options.show(reason), "since": since});
-        if let Some(attention) = attention {
+        let condition = condition.as_ref()?;
+        let since = condition.since.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        let mut json = json!({"reason": options.show(condition.open_reason()), "since": since});
+        if let Some(attention) = &condition.attention {
             json["attention"] = json!({"what": attention.what, "remedy": attention.remedy});
         }
         Some(json)

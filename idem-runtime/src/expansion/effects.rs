@@ -152,6 +152,9 @@ impl<'c, DB: Backend> Runs<'c, DB> {
             Ok(EffectOutcome::Done(key, json, fence)) => match json.and_then(|json| decode(&json).map_err(unfit)) {
                 Ok(value) => {
                     self.fences.extend(fence);
+                    if let Some(received) = &self.driver.slot.received {
+                        received.trail().has_done_effect = true;
+                    }
                     return Ok(Some(value));
                 }
                 Err(reason) => Error::EffectResult {

@@ -32,6 +32,45 @@ pub struct Condition {
     pub is_outage: bool,
     /// Set for a wait that needs a person, although it is no stall.
     pub attention: Option<Attention>,
+    /// The `reason` for the routes without a login, if that differs.
+    open_reason: Option<String>,
+}
+
+/// A text for the health that may quote the error of a handler or a provider.
+#[doc(hidden)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct HealthText {
+    pub full: String,
+    /// The text without that error, for the routes without a login. `None` if it quotes none.
+    pub open: Option<String>,
+}
+
+impl HealthText {
+    /// What the routes without a login say in place of a handler's error.
+    pub const WITHHELD: &str = "the handler has failed, and `idem status` shows its error";
+
+    #[must_use]
+    pub fn open(&self) -> &str {
+        self.open.as_deref().unwrap_or(&self.full)
+    }
+
+    /// Changes both forms of the text in the same way.
+    #[must_use]
+    pub fn map(&self, change: impl Fn(&str) -> String) -> Self {
+        Self {
+            full: change(&self.full),
+            open: self.open.as_deref().map(change),
+        }
+    }
+}
+
+impl<T: Into<String>> From<T> for HealthText {
+    fn from(own: T) -> Self {
+        Self {
+            full: own.into(),
+            open: None,
+        }
+    }
 }
 
 /// Why a wait needs a person. Its texts quote no message, and their wording may change.
@@ -54,15 +93,29 @@ impl Attention {
 
 impl Condition {
     #[doc(hidden)]
-    pub fn new(reason: impl Into<String>, since: SystemTime) -> Self {
+    pub fn new(reason: impl Into<HealthText>, since: SystemTime) -> Self {
+        let HealthText { full, open } = reason.into();
         Self {
-            reason: reason.into(),
+            reason: full,
+            open_reason: open,
             since,
             handler: None,
             consumer: None,
             is_outage: false,
             attention: None,
         }
+    }
+
+    /// The `reason` without the errors of handlers and providers, for the routes that have no login.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn open_reason(&self) -> &str {
+        self.open_reason.as_deref().unwrap_or(&self.reason)
+    }
+
+    #[doc(hidden)]
+    pub fn set_open_reason(&mut self, reason: String) {
+        self.open_reason = Some(reason);
     }
 }
 
@@ -170,19 +223,25 @@ impl Monitor {
 
     /// Records that work waits because of `cause`. That is a stall once it has lasted for `tolerance` without a call of
     /// [`clear`](Self::clear). A further call changes the reason, but not when it began.
-    pub(crate) fn obstruct(&self, cause: &'static str, reason: String, tolerance: Duration) {
+    pub(crate) fn obstruct(&self, cause: &'static str, reason: impl Into<HealthText>, tolerance: Duration) {
         self.obstruct_one(cause, 0, reason, tolerance);
     }
 
     /// Like [`obstruct`](Self::obstruct), for one of several obstacles with the same cause.
-    pub(crate) fn obstruct_one(&self, cause: &'static str, number: u64, reason: String, tolerance: Duration) {
+    pub(crate) fn obstruct_one(
+        &self,
+        cause: &'static str,
+        number: u64,
+        reason: impl Into<HealthText>,
+        tolerance: Duration,
+    ) {
         let mut state = self.state.lock();
         let obstacle = state.obstacles.entry((cause, number)).or_insert_with(|| Obstacle {
             condition: Condition::new("", SystemTime::now()),
             began: Instant::now(),
             tolerance,
         });
-        obstacle.condition.reason = reason;
+        obstacle.condition = Condition::new(reason, obstacle.condition.since);
         obstacle.tolerance = tolerance;
     }
 
@@ -195,7 +254,7 @@ impl Monitor {
     }
 
     /// Records the reason for a deliberate wait, or its end.
-    pub(crate) fn set_wait(&self, reason: Option<String>) {
+    pub(crate) fn set_wait(&self, reason: Option<impl Into<HealthText>>) {
         let mut state = self.state.lock();
         let since = state.wait.as_ref().map_or_else(SystemTime::now, |wait| wait.since);
         state.wait = reason.map(|reason| Condition::new(reason, since));

@@ -208,6 +208,58 @@ async fn get(monitor: &Monitor, path: &str) -> String {
 }
 
 #[tokio::test]
+async fn p18_the_open_routes_leave_out_a_handlers_error() {
+    let test = Test::new().await;
+    test.script.fail("bill a", Fault::Outage);
+    test.send("paid", "a", "");
+    let running = Running::start(test.service(test.consumer().on("#", bill)).admin("127.0.0.1:0"));
+    running.until_health_says("the provider is away").await;
+    for path in ["/healthz", "/readyz"] {
+        let answer = get(&running.monitor, path).await;
+        assert!(answer.contains(" 503 ") && answer.contains("`idem status`"), "{answer}");
+        assert!(!answer.contains("the provider is away"), "{answer}");
+    }
+    running.stop().await;
+}
+
+#[tokio::test]
+async fn p16_a_handler_is_named_once_three_messages_have_failed_without_a_success() {
+    let test = Test::new().await;
+    let hour = Duration::from_hours(1);
+    let routes = test.consumer().wait_in_inbox(idem_consume::inbox::Waiting::new());
+    let routes = routes.policy(&Policy::new().backoff(hour, hour).immediate(0));
+    let running = Running::start(test.service(routes.on("#", bill)).admin("127.0.0.1:0"));
+    let named = || {
+        let waits = running.monitor.health().parts.into_iter().filter_map(|part| part.wait);
+        waits
+            .filter(|wait| wait.attention.is_some())
+            .map(|wait| wait.reason)
+            .collect::<Vec<_>>()
+    };
+    for id in ["a", "b", "c"] {
+        assert_eq!(named(), [""; 0]);
+        test.script.fail(&format!("bill {id}"), Fault::Special);
+        test.send("paid", id, "");
+        test.broker.settled().await;
+    }
+
+    let error = std::fmt::Error.to_string();
+    let reason = format!("`billing` gets nothing done: 3 messages have failed in 3 calls; last error: {error}");
+    assert_eq!(named(), [reason]);
+    let answer = get(&running.monitor, "/healthz").await;
+    assert!(
+        answer.contains(" 200 ") && answer.contains("`billing` gets nothing done"),
+        "{answer}"
+    );
+    assert!(!answer.contains(&error), "{answer}");
+
+    test.send("paid", "d", "");
+    test.broker.settled().await;
+    assert_eq!(named(), [""; 0]);
+    running.stop().await;
+}
+
+#[tokio::test]
 async fn p16_an_admin_port_that_tenants_share_reports_the_failure_of_any_tenant() {
     let first = Test::new().await;
     let second = Test::new().await;

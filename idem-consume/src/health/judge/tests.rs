@@ -11,7 +11,7 @@ fn wait(handler: &'static str, why: Why, until: u64) -> Wait {
     wait.prolong(Duration::from_secs(until));
     wait.key = Some(b"ann\n".to_vec());
     if matches!(why, Retry | Failures | Doubt | Outage | Fault) {
-        wait.set_error("503");
+        wait.set_error(&"503".into());
     }
     wait
 }

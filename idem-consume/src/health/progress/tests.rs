@@ -59,7 +59,7 @@ async fn a_wait_for_another_process_is_a_stall_after_one_timeout_however_often_i
     let timeout = Some(5 * MINUTE);
     let message = long_call(&progress, timeout);
     for minute in 1..=6 {
-        message.failed("in flight", timeout);
+        message.failed(&"in flight".into(), timeout);
         message.enter(Why::Retry);
         message.is_with(&REPORT, timeout);
         message.enter(Why::Call);

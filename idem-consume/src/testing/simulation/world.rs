@@ -248,6 +248,7 @@ impl World {
             error,
             culprit: Culprit::Other,
             asks_for_delay: false,
+            open_error: None,
             is_duplicate: false,
         })
     }

@@ -13,6 +13,7 @@ use sqlx::{Database, Pool};
 
 use crate::error::Error;
 use crate::error::step::Step;
+use crate::features::health::HealthText;
 use crate::features::health::Monitor;
 use crate::features::health::thresholds::STALL;
 use crate::util::sqlx_internals::{sleep, timeout};
@@ -126,7 +127,7 @@ impl Supervisor {
     }
 
     /// Notes a run that left work undone. The monitor reports a stall once runs have kept doing so for the timeout.
-    pub(crate) fn failed(&self, reason: String) {
+    pub(crate) fn failed(&self, reason: impl Into<HealthText>) {
         let since = *self.state.lock().failing_since.get_or_insert_with(Instant::now);
         let is_overdue = since.elapsed() >= self.timeout;
         let tolerance = if is_overdue { Duration::ZERO } else { self.timeout };

@@ -128,6 +128,7 @@ impl WorldState {
             error: format!("{} in {handler}", verdict.reason()),
             culprit,
             asks_for_delay: false,
+            open_error: None,
             is_duplicate: false,
         }
     }

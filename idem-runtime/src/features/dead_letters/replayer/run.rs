@@ -22,6 +22,7 @@ use crate::features::dead_letters::replayer::replay::End;
 use crate::features::dead_letters::replayer::untried::PAGE;
 use crate::features::dead_letters::replayer::{ReplayHandler, Replayer, Replays};
 use crate::features::dead_letters::telemetry;
+use crate::features::health::HealthText;
 use crate::features::{format, reach};
 use crate::util::sqlx_internals::timeout;
 use crate::verdict::group;
@@ -49,9 +50,9 @@ pub(super) struct RunTally {
     pub(super) replays: Replays,
     /// For each dead letter that should have been replayed and was not, the reason, by id. Any entry makes the replayer
     /// unhealthy.
-    pub(super) stuck: BTreeMap<i64, String>,
+    pub(super) stuck: BTreeMap<i64, HealthText>,
     /// By id, why a dead letter waits on purpose, such as for an earlier version. These leave the replayer healthy.
-    waiting: BTreeMap<i64, String>,
+    waiting: BTreeMap<i64, HealthText>,
     /// How many dead letters the handlers have, if they were counted for the metrics.
     letters: Option<u64>,
 }
@@ -70,20 +71,19 @@ impl RunTally {
         self.stuck.remove(&id);
         self.waiting.remove(&id);
 
-        // Keep only the error's pattern, without ids and quoted values. A handler's error may hold personal data, and
-        // health is often served without a login.
+        // Keep only the error's pattern, without ids and quoted values, because a handler's error may hold personal data.
+        let of_handler = |error| HealthText {
+            full: group::pattern(error),
+            open: Some(HealthText::WITHHELD.to_owned()),
+        };
         let (letters, why) = match end {
-            End::Early(State::Replay, error) | End::Postponed(error) => (&mut self.waiting, group::pattern(error)),
-            End::Blocked(error) | End::Outage(error) | End::Interrupted(error) => {
-                (&mut self.stuck, group::pattern(error))
-            }
-            End::Hung(why) => (&mut self.stuck, why.clone()),
+            End::Early(State::Replay, error) | End::Postponed(error) => (&mut self.waiting, of_handler(error)),
+            End::Blocked(error) | End::Outage(error) | End::Interrupted(error) => (&mut self.stuck, of_handler(error)),
+            End::Hung(why) => (&mut self.stuck, why.into()),
             End::Done | End::Failed(_) | End::Early(..) => return,
         };
-        letters.insert(
-            id,
-            format!("dead letter {id} of `{consumer}` is still marked for replay: {why}"),
-        );
+        let reason = why.map(|why| format!("dead letter {id} of `{consumer}` is still marked for replay: {why}"));
+        letters.insert(id, reason);
     }
 }
 
@@ -195,7 +195,7 @@ impl<DB: Backend> Replayer<'_, DB> {
         }
 
         // An error or a stuck dead letter makes the run count as failed. Until that is a stall, it is only a wait.
-        let error = result.as_ref().err().map(ToString::to_string);
+        let error = result.as_ref().err().map(|error| error.to_string().into());
         match error.or(run.stuck.values().next().cloned()) {
             Some(reason) => self.supervisor.failed(reason),
             None => self.supervisor.completed(),
