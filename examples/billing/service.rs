@@ -21,7 +21,6 @@ pub(crate) fn billing(pool: &Pool<Db>, config: &Config) -> anyhow::Result<Servic
         .on("reminder.due", handlers::remind)
         .on("night", handlers::report)
         .schedule("night", "0 3 * * *")
-        .retry_unmarked_errors()
         .admin(&config.admin);
     if config.role == Role::Worker {
         return Ok(service);

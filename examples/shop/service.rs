@@ -71,6 +71,5 @@ pub(crate) fn shop(pool: &Pool<Db>, orders: Consumer) -> Service<Db, Payments> {
     Service::new(pool, "shop-example")
         .state(Payments::default())
         .consume(orders)
-        .retry_unmarked_errors()
         .admin(crate::setting("ADMIN", "127.0.0.1:9090"))
 }

@@ -22,11 +22,11 @@ impl Rates {
 }
 
 fn routes(pool: &sqlx::PgPool, rates: Rates) -> Service<Postgres, Rates> {
-    Service::new(pool, "shop").state(rates).on("rates.changed", reprice).retry_unmarked_errors()
+    Service::new(pool, "shop").state(rates).on("rates.changed", reprice)
 }
 
 fn with_a_pager(service: Service<Postgres>) -> Service<Postgres> {
-    let policy = idem::Policy::patient().on_new_group(|letter| page(letter.consumer, letter.error));
+    let policy = idem::Policy::new().on_new_group(|letter| page(letter.consumer, letter.error));
     service.policy(&policy)
 }
 

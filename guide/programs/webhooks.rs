@@ -25,5 +25,5 @@ fn with_one_handler(pool: &sqlx::PgPool, secret: &str) -> anyhow::Result<Service
     let stripe = Webhook::stripe(secret)?.name("stripe")?.key("/data/object/customer")?;
     let routes = inbox.consumer().wait_in_inbox(Waiting::new().overtake_missing_rows()).on("stripe:#", mirror);
     let app = axum::Router::new().route("/stripe", inbox.webhook(stripe));
-    Ok(Service::new(pool, "shop").consume(routes).publish_to(inbox).retry_unmarked_errors().serve("0.0.0.0:8080", app))
+    Ok(Service::new(pool, "shop").consume(routes).publish_to(inbox).serve("0.0.0.0:8080", app))
 }

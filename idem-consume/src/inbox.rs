@@ -126,7 +126,7 @@ use crate::message::id::Id;
 /// | that message was routed to both handlers | A handler that fails lets the next one go. A failed mail about one payment does not hold up the booking of the next. |
 /// | the other handler was added with `on_lagging` | You have said that nothing depends on it. The lagging handler itself still waits for the others. |
 /// | the other handler is paused, or no running process has it | It might never get to its message. |
-/// | the other handler's first message has failed with `sqlx::Error::RowNotFound`, or has violated a foreign key under `retry_unmarked_errors` | The later message may be the one that writes the row. |
+/// | the other handler's first message has failed with `sqlx::Error::RowNotFound`, or has violated a foreign key | The later message may be the one that writes the row. |
 ///
 /// A message that waits holds up the ones after it. Its first warning and its dead letter name the handler that it
 /// holds up. After you pause its handler or drop it, the key goes on within 30 seconds.

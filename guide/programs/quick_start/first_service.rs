@@ -27,7 +27,6 @@ async fn main() -> anyhow::Result<()> {
     Service::new(&pool, "shop")
         .webhook("/stripe", Webhook::stripe(&secret)?)
         .on("stripe:payment_intent.succeeded", credit)
-        .retry_unmarked_errors()
         .serve("0.0.0.0:8080", ()) // or your axum router
         .run().await?;
     Ok(())

@@ -15,7 +15,6 @@ fn service(pool: &sqlx::Pool<Db>, secret: &str) -> anyhow::Result<Service<Db>> {
         .webhook("/webhooks", Webhook::standard(secret)?.name("bank")?)
         .on("bank:payment.received", handlers::credit)
         .on("payment.credited", handlers::receipt)
-        .retry_unmarked_errors()
         .serve("127.0.0.1:8080", app))
 }
 

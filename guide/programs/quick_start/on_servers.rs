@@ -22,7 +22,6 @@ async fn main() -> anyhow::Result<()> {
         .webhook("/webhooks", Webhook::standard(&secret)?.name("bank")?)
         .on("bank:payment.received", handlers::credit)
         .on("payment.credited", handlers::receipt)
-        .retry_unmarked_errors()
         .publish_to(Nats::new(&nats))
         .broker(Stream::new(&nats, "payments", "tutorial").declare(["payment.>"]), Id::Event)
         .serve("127.0.0.1:8080", app);

@@ -9,6 +9,7 @@ use std::any::Any;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use axum::body::{Body, Bytes};
@@ -24,6 +25,7 @@ use sqlx::Pool;
 use tokio::time::{Instant, sleep};
 
 use crate::error::describe;
+use crate::health::status::UnmarkedErrors;
 use crate::inbox::Waiting;
 use crate::service::builder::{Events, Service};
 use crate::service::router::refusal_or;
@@ -104,6 +106,7 @@ pub struct Harness<DB: Backend, S = ()> {
     now: SystemTime,
     /// The warnings that earlier runs of the service have logged, so that the next run does not repeat them.
     findings: Vec<String>,
+    unmarked: Arc<UnmarkedErrors>,
     allowed_letters: usize,
     /// The dead letters that were already counted. Those of messages are listed by their id, and those of outbox events
     /// by their negated position, so that the two cannot collide.
@@ -180,6 +183,7 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
             pool,
             now: SystemTime::now(),
             findings: Vec::new(),
+            unmarked: Arc::default(),
             allowed_letters: 0,
             seen_letters: BTreeSet::new(),
             _keeper: keeper,
@@ -231,8 +235,19 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
     }
 
     /// Runs the service until nothing is due: every message, event and marked dead letter is done, or waits for a later
-    /// time.
+    /// time. Prints each unmarked error after which a message waits, because that usually shows a broken handler.
     pub async fn settle(&mut self) {
+        self.run_while_busy().await;
+        for ((handler, id), error) in self.unmarked.lock().iter() {
+            // Unlike a write to `stderr()`, this is captured with the test's output.
+            #[allow(clippy::print_stderr, reason = "a test shows it")]
+            {
+                eprintln!("idem: the message {id:?} of `{handler}` has failed, and waits for a retry: {error}");
+            }
+        }
+    }
+
+    async fn run_while_busy(&mut self) {
         while require("be observed", self.workload.agenda().await).is_busy {
             self.run().await;
         }
@@ -300,9 +315,23 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
     }
 
     /// Settles, and returns the messages' dead letters. [`DeadLetters::replay`] marks them for the next `settle`.
+    ///
+    /// A message that has failed with an unmarked error first gets its remaining attempts, while no time passes. So a broken
+    /// handler has its dead letter.
     pub async fn letters(&mut self) -> Vec<Letter> {
-        self.settle().await;
-        self.stored_letters().await
+        loop {
+            self.run_while_busy().await;
+            let waiting = std::mem::take(&mut *self.unmarked.lock());
+            if waiting.is_empty() {
+                return self.stored_letters().await;
+            }
+            for (handler, id) in waiting.keys() {
+                require(
+                    "retry a message",
+                    test_support::retry_now(&self.pool, handler, id).await,
+                );
+            }
+        }
     }
 
     /// What to pass to a handler in place of its transaction, to call it yourself. It also fits one with `attempts`.
@@ -362,6 +391,11 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
         // Let retries wait in the inbox, where `advance` can move their times.
         for (router, (_, broker)) in service.routers.iter_mut().zip(&self.consumers) {
             router.consumer.waiting.get_or_insert_with(Waiting::new);
+            router
+                .consumer
+                .status
+                .unmarked
+                .get_or_init(|| Arc::clone(&self.unmarked));
             if let Some(broker) = broker {
                 router.consumer.broker = Box::new(broker.clone());
             }

@@ -30,15 +30,14 @@ impl<DB: Backend, S> Service<DB, S> {
     /// a [`Consumer`](crate::Consumer) keeps its own policy. Default: [`Policy::patient`] for the routes of
     /// [`on`](Self::on).
     ///
-    /// This replaces the whole policy, so start from [`Policy::patient`]. With [`Policy::new`], a message would use up
-    /// its ten attempts in about four minutes instead of an hour.
+    /// Where retries wait in the inbox, a policy that sets no delays keeps the service's.
     ///
     /// ```
     /// use idem::Policy;
     /// use idem::prelude::*;
     ///
     /// fn report_new_errors(service: Service<Postgres>) -> Service<Postgres> {
-    ///     let policy = Policy::patient().on_new_group(|letter| eprintln!("{}: {}", letter.consumer, letter.error));
+    ///     let policy = Policy::new().on_new_group(|letter| eprintln!("{}: {}", letter.consumer, letter.error));
     ///     service.policy(&policy)
     /// }
     /// ```
@@ -47,10 +46,8 @@ impl<DB: Backend, S> Service<DB, S> {
         self
     }
 
-    /// Retries every error that is not known to be permanent, until the message's attempts are used up. Return
-    /// [`Marked::permanent`](idem::error::Marked::permanent) to give a message up at once.
-    ///
-    /// This adds [`Policy::retry_unmarked_errors`] to the policy of each of the service's consumers, also if it has its own.
+    /// Adds [`Policy::retry_unmarked_errors`] to the policy of each of the service's consumers. Only a
+    /// [`Consumer`](crate::Consumer) whose retries wait at its broker needs this. All others already retry such errors.
     pub fn retry_unmarked_errors(mut self) -> Self {
         self.settings.quotas.retries_unmarked = true;
         self

@@ -29,7 +29,8 @@ impl<DB: Backend, S> Service<DB, S> {
     /// with a [`Consumer`] that you build yourself, these routes have safer defaults:
     ///
     /// - A message that has failed waits in the inbox, under [`Policy::patient`](idem::Policy::patient). So an outage or
-    ///   a late migration holds up no other handler, and makes no dead letter.
+    ///   a late migration holds up no other handler, and makes no dead letter. Every error is retried, unless it is
+    ///   [marked as permanent](idem::error::Marked::permanent).
     /// - A handler without `attempts` gets ten, which are counted in the database. So a message that kills its process
     ///   becomes a dead letter too. This does not apply with `time` or `no_ledger`, or if `each` goes through the parts
     ///   of one message.

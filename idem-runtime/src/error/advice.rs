@@ -8,9 +8,8 @@ use crate::error::chain::{downcast, links};
 use crate::error::pool;
 use crate::error::transient::has_no_known_cause;
 
-pub(crate) const NO_CAUSE: &str = "idem sees no cause behind this error, so it is permanent unless the service or the policy \
-    has `retry_unmarked_errors()`; if a database error has caused it, keep the `sqlx::Error` as its source (with thiserror: \
-    `#[from]`), so that conflicts and outages are retried";
+pub(crate) const NO_CAUSE: &str = "idem sees no cause behind this error; if a database error has caused it, keep the \
+    `sqlx::Error` as its source (with thiserror: `#[from]`), so that idem recognises conflicts and outages";
 
 const LEVEL: &str = "the handler already runs in a transaction, whose first statement is the claim; to choose its level, \
     add `isolation = \"serializable\"` or another level to `#[idempotent(..)]`";

@@ -99,6 +99,20 @@ pub async fn advance<DB: Backend>(pool: &Pool<DB>, time: Duration) -> Result<(),
     autonomous::run_on(pool, &updates.join("; ")).await.map(drop)
 }
 
+/// Makes a message due that waits in the inbox after a failure of this handler.
+#[cfg(feature = "testing")]
+pub async fn retry_now<DB: Backend>(pool: &Pool<DB>, handler: &str, id: &str) -> Result<(), Error> {
+    let sql = DB::SYNTAX;
+    let update = format!(
+        "UPDATE idem_inbox SET due_at = {} WHERE message_id = {} AND handler IN ({}, {}) AND owner = 0 AND due_at IS NOT NULL",
+        sql.now,
+        sql.text(id),
+        sql.text(handler),
+        sql.text(""),
+    );
+    autonomous::run_on(pool, &update).await.map(drop)
+}
+
 /// An event with this id, as a publisher would get it.
 #[cfg(feature = "testing")]
 pub fn outgoing(id: &str, event: crate::event::draft::Event) -> Result<crate::features::outbox::Outgoing, Error> {

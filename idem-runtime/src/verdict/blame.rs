@@ -17,6 +17,7 @@ use crate::verdict::circuit::Symptom;
 use crate::verdict::group;
 use crate::verdict::kind::Reason;
 use crate::verdict::policy::{Policy, Rule};
+use crate::verdict::received::Received;
 
 /// The classification of a failure, which can be kept after the error itself is dropped.
 #[allow(clippy::struct_excessive_bools, reason = "they are independent")]
@@ -122,8 +123,9 @@ impl Failure {
     }
 
     /// Applies [`Policy::retry_unmarked_errors`]. Call this only if the failure is going to be counted.
-    pub(crate) fn retry_if_unmarked(&mut self) {
+    pub(crate) fn retry_if_unmarked(&mut self, received: &Received) {
         if self.may_use_attempts {
+            received.trail().has_unmarked_error = true;
             self.reason = Reason::Failed;
             self.symptom = Symptom::Unmarked;
         }

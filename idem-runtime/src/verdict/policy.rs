@@ -85,6 +85,7 @@ use crate::verdict::new_group::{FirstLetter, NewGroupHook};
 /// | Bad messages keep new ones out: they fill the prefetch twice over, or once on Kafka or under an `Order`. | The consumer reports an outage, and waits for 12 hours. A longer run of them takes that long several times. |
 #[derive(Clone)]
 #[must_use]
+#[allow(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct Policy {
     pub(crate) attempts: u32,
     pub(crate) max_age: Option<Duration>,
@@ -96,6 +97,9 @@ pub struct Policy {
     pub(crate) first_delay: Duration,
     pub(crate) longest_delay: Duration,
     jitter: u8,
+    /// Whether the user has chosen the delays.
+    has_own_delays: bool,
+    has_own_jitter: bool,
     rules: Vec<FindRule>,
     is_patient: bool,
     pub(crate) retries_unmarked: bool,
@@ -123,8 +127,7 @@ impl Policy {
     /// Creates the policy for a loop of your own, whose delays are short: ten attempts take about four minutes. Each
     /// method states its default, and [`Policy`] has an example. Each new policy has its own circuit breaker.
     ///
-    /// **A service has [`patient`](Self::patient) instead**, whose ten attempts take about an hour. Start from that one
-    /// to change a service's policy.
+    /// Where retries wait in a service's inbox, a policy that sets no delays gets those of [`patient`](Self::patient).
     pub fn new() -> Self {
         Self {
             attempts: 10,
@@ -139,6 +142,8 @@ impl Policy {
             first_delay: Duration::from_secs(1),
             longest_delay: Duration::from_mins(5),
             jitter: 50,
+            has_own_delays: false,
+            has_own_jitter: false,
             rules: Vec::new(),
             is_patient: false,
             retries_unmarked: false,
@@ -155,12 +160,22 @@ impl Policy {
     /// - `sqlx::Error::RowNotFound` is retried, because the message may have overtaken the one that writes the row.
     /// - A missing table or column is an outage, because a migration may be late.
     pub fn patient() -> Self {
-        let policy = Self::new().backoff(Duration::from_secs(2), Duration::from_mins(10));
-        Self {
-            doublings: 3,
-            is_patient: true,
-            ..policy.immediate(0).jitter(10)
+        Self::new().with_patience()
+    }
+
+    /// Adds the rules of [`patient`](Self::patient), and its delays unless the user has chosen others.
+    fn with_patience(mut self) -> Self {
+        self.is_patient = true;
+        if !self.has_own_delays {
+            self.immediate = 0;
+            self.first_delay = Duration::from_secs(2);
+            self.longest_delay = Duration::from_mins(10);
+            self.doublings = 3;
+            if !self.has_own_jitter {
+                self.jitter = 10;
+            }
         }
+        self
     }
 
     /// The limit for handlers without their own `attempts`, compared with the broker's count
@@ -170,8 +185,9 @@ impl Policy {
         self
     }
 
-    /// Retries every error that is not known to be permanent, until the message's attempts are used up. By default, an
-    /// error that idem does not recognise as transient makes a dead letter at once.
+    /// Retries every error that is not known to be permanent, until the message's attempts are used up. That is the default
+    /// wherever retries wait in a service's inbox. Anywhere else, an error that idem does not recognise as transient makes a
+    /// dead letter at once, because a broker's delivery limit could lose a message that is retried.
     ///
     /// ```
     /// # extern crate idem_runtime as idem;
@@ -212,6 +228,7 @@ impl Policy {
     /// How many redeliveries happen without a delay. Default: 1.
     pub fn immediate(mut self, redeliveries: u32) -> Self {
         self.immediate = redeliveries;
+        self.has_own_delays = true;
         self
     }
 
@@ -222,6 +239,7 @@ impl Policy {
         self.first_delay = first;
         self.longest_delay = longest;
         self.doublings = 1;
+        self.has_own_delays = true;
         self
     }
 
@@ -229,6 +247,7 @@ impl Policy {
     /// together do not return together. Default: 50.
     pub fn jitter(mut self, percent: u8) -> Self {
         self.jitter = percent.min(100);
+        self.has_own_jitter = true;
         self
     }
 
@@ -280,8 +299,6 @@ impl Policy {
     ///
     /// Each type of message that has no route is a group of its own. In an hour, a process calls the hook for at most ten
     /// such types from one source. Tenants that share a policy also share that limit.
-    ///
-    /// For a service, call this on [`patient`](Self::patient), so that the service keeps its delays.
     pub fn on_new_group(mut self, hook: impl Fn(&FirstLetter<'_>) + Send + Sync + 'static) -> Self {
         self.on_new_group = Some(Arc::new(NewGroupHook::new(hook)));
         self
@@ -301,11 +318,10 @@ impl Policy {
         self.breaker.end_outage(consumer);
     }
 
-    /// Adds the rules of [`patient`](Self::patient) for missing rows and tables, and keeps the delays.
+    /// Adapts the policy to a consumer whose retries wait in the inbox.
     #[doc(hidden)]
-    pub fn with_patient_rules(mut self) -> Self {
-        self.is_patient = true;
-        self
+    pub fn for_inbox(self) -> Self {
+        self.with_patience().retry_unmarked_errors()
     }
 
     /// Returns the limit of attempts and the longest delay, from which `idem-consume` computes a redelivery window.
@@ -386,5 +402,13 @@ mod tests {
         let delays = [1, 2, 3, 4].map(|failures| policy.delay(failures).as_secs());
         assert_eq!(delays, [2, 16, 128, 600]);
         assert!(delays.iter().sum::<u64>() * u64::from(100 - policy.jitter) / 100 >= 600);
+    }
+
+    #[test]
+    fn p15_a_policy_for_an_inbox_gets_the_patient_delays_unless_it_has_its_own() {
+        let delays = |policy: Policy| [1, 2, 3].map(|failures| policy.clone().for_inbox().delay(failures).as_secs());
+        assert_eq!(delays(Policy::new().on_new_group(|_| {})), [2, 16, 128]);
+        let minute = Duration::from_mins(1);
+        assert_eq!(delays(Policy::new().backoff(minute, minute)), [0, 60, 60]);
     }
 }

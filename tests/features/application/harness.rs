@@ -189,3 +189,25 @@ async fn run_until_settled_waits_for_retries_in_the_inbox_but_not_for_delayed_me
         assert_eq!(world.applied().await, ["now"]);
     }
 }
+
+#[idempotent(key = "id", consumer = "broken", attempts = 4, retain = "forever")]
+async fn broken(_: &mut Tx<'_, Db>, MessageId(id): MessageId) -> anyhow::Result<()> {
+    anyhow::bail!("503 Service Unavailable")
+}
+
+#[tokio::test]
+async fn p15_the_harness_runs_out_the_retries_of_an_unmarked_error_before_it_lists_the_dead_letters() {
+    let world = World::new().await;
+    let service = |world: &World| world.service(world.inbox.consumer().on("paid", broken).on("count", count_down));
+    let mut app = world.harness(service).await;
+    app.send("a", Event::new("paid", &())).await;
+    app.send("b", Event::new("count", &0).not_before(SystemTime::now() + 10 * MINUTE))
+        .await;
+    app.settle().await;
+
+    assert!(failure(app.letters()).await.contains("503 Service Unavailable"));
+    app.allow_letters(1);
+    assert_eq!(app.letters().await[0].attempts, 4);
+    // No time has passed.
+    assert_eq!(world.applied().await, [""; 0]);
+}

@@ -1,4 +1,4 @@
-//! `Service::retry_unmarked_errors`.
+//! A service retries unmarked errors.
 
 use std::time::Duration;
 
@@ -32,10 +32,7 @@ async fn p15_a_batch_is_split_and_only_its_bad_message_uses_all_attempts() {
         world.script.fail("mail", Fault::Permanent);
         world.send("book", numbered("m", 10)).await;
         world.send("mail", ["refused"]).await;
-        let service = world
-            .short_form()
-            .retry_unmarked_errors()
-            .policy(&with_delay(Duration::from_millis(10)));
+        let service = world.short_form().policy(&with_delay(Duration::from_millis(10)));
         let running = Running::start(service.on("book", book_all).on("mail", mail));
         world.until_applied("book", 9).await;
         until("both dead letters", async || world.letters().await.len() == 2).await;
@@ -61,11 +58,7 @@ async fn p19_other_handlers_pass_a_violated_foreign_key_and_its_own_handler_only
         create_family(&world).await;
         world.script.fail("book k/child", ORPHAN);
         let routes = world.consumer(waiting).policy(&with_delay(Duration::from_hours(1)));
-        let running = Running::start(
-            world
-                .service(routes.on("book", book).on("mail", mail))
-                .retry_unmarked_errors(),
-        );
+        let running = Running::start(world.service(routes.on("book", book).on("mail", mail)));
         world.send("book", ["k/child", "k/parent"]).await;
         world.send("mail", ["k/parent-mail"]).await;
         world.until_applied("mail", 1).await;
@@ -89,10 +82,7 @@ async fn with_empty_key(_: &mut Tx<'_, Db>, id: MessageId) -> Result<(), Hiding>
 async fn p15_an_invalid_key_is_given_up_at_once_even_behind_a_transparent_error() {
     let world = World::new().await;
     world.send("paid", ["x"]).await;
-    let service = world
-        .short_form()
-        .policy(&with_delay(Duration::from_hours(1)))
-        .retry_unmarked_errors();
+    let service = world.short_form().policy(&with_delay(Duration::from_hours(1)));
     let running = Running::start(service.on("paid", with_empty_key));
     until("the dead letter", async || world.letters().await.len() == 1).await;
     running.stop().await;

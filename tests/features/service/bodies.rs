@@ -49,7 +49,7 @@ async fn the_dead_letter_of_a_database_error_that_was_kept_as_text_says_how_to_k
     assert_has(&letters[0], "serialization_failure");
     assert_has(&letters[0], "; idem sees no cause behind this error");
     assert_has(&letters[0], "keep the `sqlx::Error` as its source");
-    assert_has(&letters[0], "`retry_unmarked_errors()`");
+    assert_has(&letters[0], "keep the `sqlx::Error` as its source");
 }
 
 #[idempotent(key = "id", consumer = "level", retain = "forever")]

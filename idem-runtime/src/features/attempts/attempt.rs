@@ -338,7 +338,7 @@ impl<DB: Backend> Attempt<DB> {
 
         // A failure before the body is not counted, and an HTTP request is never redelivered.
         if self.has_run_body && self.received.trail().http.is_none() {
-            failure.retry_if_unmarked();
+            failure.retry_if_unmarked(&self.received);
         }
 
         // Treat a failure that the testing kit injected as `InFlight`, which costs no attempt. It must neither

@@ -87,7 +87,7 @@ impl Received {
                     // Nobody has judged this failure yet. Count the message's failures by the broker's deliveries,
                     // unless the circuit breaker knows that fewer of them were attempts.
                     if self.0.attempt.is_some() && may_be_unmarked(error.as_error()) {
-                        failure.retry_if_unmarked();
+                        failure.retry_if_unmarked(self);
                     }
                     let charge = policy.charge(&consumer, message, &mut failure, Instant::now());
                     let failures = self.delivery_count().min(charge.counted.unwrap_or(u32::MAX));
