@@ -134,5 +134,5 @@ pub(super) fn inner(outer: &Received, opened: Option<&OpenEnvelope>) -> Arrival 
         return Arrival(outer.clone());
     };
     let inner = Arrival::new(opened.payload(outer.payload()), &opened.headers(outer.headers()));
-    Arrival(inner.0.attempt(outer.delivery_count()))
+    Arrival(inner.0.attempt(outer.delivery_count()).inside(outer))
 }

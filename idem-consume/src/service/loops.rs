@@ -140,6 +140,7 @@ impl<DB: Backend> Replays<DB> {
 
                 // This calls the function `replay`, and not this closure. Log a failure under the letter's key or id.
                 replay(&letter, routes, context, watchdog).await.inspect_err(|error| {
+                    let error = letter.text_for_log(&describe(error.as_error()));
                     let letter = letter.letter();
                     let id = letter
                         .key
@@ -151,7 +152,7 @@ impl<DB: Backend> Replays<DB> {
                         handler: &letter.consumer,
                         id,
                         key: letter.key.as_deref().unwrap_or_default(),
-                        error: &describe(error.as_error()),
+                        error: &error,
                     };
                     failures.write_letter(failure, "stays a dead letter", Some(letter.id), None);
                 })

@@ -94,6 +94,12 @@ impl Received {
         Self::with_payload(Arc::clone(&self.0.payload))
     }
 
+    /// For a service: makes this, the content of an envelope, keep its records with those of the message that has arrived.
+    #[doc(hidden)]
+    pub fn inside(self, outer: &Self) -> Self {
+        self.with(|inner| inner.records = Arc::clone(&outer.0.records))
+    }
+
     fn with_payload(payload: Arc<Vec<u8>>) -> Self {
         static DEFAULT: LazyLock<Policy> = LazyLock::new(Policy::new);
         let inner = Arc::new(Inner {
