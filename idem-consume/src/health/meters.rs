@@ -1,7 +1,6 @@
 //! A consumer's gauges and counters. The health check reads them, and with the feature `metrics` they are also
 //! exported.
 
-#[cfg(feature = "metrics")]
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
 #[cfg(feature = "metrics")]
