@@ -55,7 +55,7 @@ fn json_with_a_byte_order_mark_or_gzip_decodes_without_changing_the_raw_payload(
 fn a_gzip_payload_that_inflates_beyond_sixteen_mebibytes_is_refused() {
     // The first byte is no JSON, so the parser does not have to read the rest.
     let largest = gzip(vec![b'<'; 1 << 20]).repeat(16);
-    assert!(error(largest.clone()).contains("XML"));
+    assert!(error(largest.clone()).contains("not JSON in UTF-8"));
     assert!(error([largest, gzip(" ")].concat()).contains("more than 16 MiB"));
 }
 

@@ -34,7 +34,7 @@ fn explain_with(text: &[u8], headers: &Headers, error: &Error, details: String) 
              decode what follows the prefix in `payload()` by that schema, or have its producer send plain JSON",
             u32::from_be_bytes([0, a, b, c])
         )
-    } else if error.is_syntax() {
+    } else if error.is_syntax() && serde_json::from_slice::<serde::de::IgnoredAny>(text).is_err() {
         format!("it is not JSON in UTF-8; decode `payload()` yourself, or have its producer send that ({details})")
     } else if let Some(cause) = envelope(text) {
         format!("{cause} ({details})")
