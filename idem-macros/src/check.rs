@@ -37,7 +37,10 @@ pub(crate) fn check(args: &Args, handler: &Handler, errors: &mut Errors) -> Opti
     if batch.is_some() || !args.has("each") {
         expression::check(args, &scope, errors);
     }
-    warnings::keys::refuse(args, errors);
+    // A key that is only a random value mentions no parameter either, and one error for it is enough.
+    if errors.is_empty() {
+        warnings::keys::refuse(args, errors);
+    }
     // Refuse mutable parameters if `coalesce` or `retries` may run the body again, because the second run would see the
     // first run's changes. Skip `coalesce` with `each`, since `combinations::check` refuses that pair.
     if args.has("coalesce") && !args.has("each") {

@@ -126,7 +126,11 @@ fn retries_accepts_only_a_number_from_1_to_10() {
         "would find `self` as the previous run left it",
     );
     let handler = HANDLER.replace("&self, tx", "&mut self, mut tx");
-    assert_eq!(faults_of(&handler, "key = event.id, retries = 3"), [""; 0]);
+    let [fault] = faults_of(&handler, "key = event.id, retries = 3").try_into().unwrap();
+    assert!(
+        fault.contains("through this `&mut` would not be rolled back"),
+        "{fault}"
+    );
 }
 
 #[test]
