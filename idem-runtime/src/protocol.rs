@@ -5,6 +5,7 @@
 
 pub(crate) mod autonomous;
 pub(crate) mod checkout;
+pub(crate) mod claimant;
 pub(crate) mod connection;
 mod cut_off;
 pub(crate) mod decide;

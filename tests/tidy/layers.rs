@@ -62,7 +62,7 @@ const LAYERS: [(&str, &[&str]); 9] = [
         "error log stop brokers/budget delivery/state",
         "health",
         "delivery/decide delivery/history delivery/obstacle delivery/pace delivery/places delivery/result",
-        "delivery/outages delivery/workload",
+        "delivery/error_run delivery/outages delivery/workload",
         "delivery/entrance delivery/lanes",
         "gather",
         "consumer/doctor delivery/running",

@@ -17,7 +17,6 @@ use crate::backend::events::EventRow;
 use crate::backend::options::{InFlight, Isolation};
 use crate::backend::query::Query;
 use crate::backend::shortcut::Shortcut;
-use crate::error::committed::OwnClaim;
 use crate::util::codes::{self, ErrorClass};
 use crate::util::sqlx_internals::detached::LeakOnDrop;
 use crate::util::sqlx_internals::nesting;
@@ -370,3 +369,6 @@ pub(crate) fn next_nonce() -> i64 {
 pub(crate) fn random_number() -> i64 {
     (RandomState::new().hash_one(next_nonce()) >> 1).cast_signed()
 }
+
+/// A database's query for a delivery's own claim, which finds no other delivery's claim with the same key.
+pub struct OwnClaim(pub(crate) String);

@@ -12,12 +12,12 @@ use crate::message::key::Key;
 use crate::message::replay::Replay;
 use crate::message::time::day::Day;
 use crate::message::value::InvalidValue;
+use crate::protocol::claimant::Claimant;
 use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::decide::{Decision, Earlier};
 use crate::protocol::driver::{Begin, Driver, EarlyExit, Hold, SourceAnswer};
 use crate::protocol::request::{MessageRequest, Request};
 use crate::protocol::source::Source;
-use crate::protocol::steps::failure::Claimant;
 use crate::protocol::steps::{Body, Nesting, Steps};
 use crate::protocol::trace::Trace;
 

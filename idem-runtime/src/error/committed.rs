@@ -5,9 +5,6 @@ use std::error::Error as StdError;
 use crate::error::Error;
 use crate::error::find::EndedEarly;
 
-/// A database's query for a delivery's own claim, which finds no other delivery's claim with the same key.
-pub struct OwnClaim(pub(crate) String);
-
 /// A claim that stands for work which is not done, or only in part.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct CommittedClaim {

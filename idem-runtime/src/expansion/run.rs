@@ -28,11 +28,11 @@ use crate::features::coalescing::seat::Work;
 #[cfg(feature = "effects")]
 use crate::features::effects::read::Fence;
 use crate::message::replay::Codec;
+use crate::protocol::claimant::Claimant;
 use crate::protocol::connection::{Cleanup, TransactionHandle};
 use crate::protocol::driver::{Begin, Driver, EarlyExit, Fresh, Hold, SourceAnswer};
 use crate::protocol::request::Request;
 use crate::protocol::source::Source;
-use crate::protocol::steps::failure::Claimant;
 use crate::protocol::steps::{Body, Nesting, Steps};
 use crate::protocol::trace::{SharedSpan, Trace};
 use crate::verdict::received::Received;

@@ -19,6 +19,7 @@ use crate::error::transient::is_conflict;
 #[cfg(feature = "outbox")]
 use crate::event::{pending::Pending, wakeup};
 use crate::message::value::InvalidValue;
+use crate::protocol::claimant::{Claimant, RolledBack};
 use crate::protocol::connection::armed::Armed;
 use crate::protocol::connection::{Cleanup, ConnectionGuard};
 use crate::protocol::decide::{self, Decision};
@@ -27,7 +28,6 @@ use crate::protocol::failpoints::{self, Point};
 use crate::protocol::letter::replay::{self, Replay};
 use crate::protocol::placeholders;
 use crate::protocol::request::Request;
-use crate::protocol::steps::failure::{Claimant, RolledBack};
 use crate::protocol::trace::Trace;
 use crate::protocol::watchdog::Watch;
 use crate::util::backoff::Retries;

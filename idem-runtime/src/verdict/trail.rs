@@ -4,7 +4,8 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
-use crate::error::committed::{CommittedClaim, OwnClaim};
+use crate::backend::transactions::OwnClaim;
+use crate::error::committed::CommittedClaim;
 use crate::message::fingerprint;
 use crate::util::decode::undecoded::Undecoded;
 use crate::verdict::admission::{Admission, Deadline};

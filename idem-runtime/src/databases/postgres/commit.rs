@@ -8,10 +8,9 @@ use crate::backend::transactions::kept_sessions::{NextClaim, PipelinedBegin};
 use crate::backend::transactions::{CommitFailure, next_nonce};
 use crate::databases::postgres::bare_claim::{BareClaim, CHAINED_WAIT_MS};
 use crate::databases::postgres::group;
-use crate::databases::postgres::joined_settings;
 use crate::databases::postgres::packet::Packet;
 use crate::databases::postgres::query::{QueryResult, desynced, is_disagreement, keeps_statements, query};
-use crate::databases::postgres::seal::SEAL;
+use crate::databases::postgres::seal::{SEAL, put_back_joined_settings};
 use crate::databases::postgres::tx_state::{Sealing, TxState};
 use crate::databases::postgres::wait::Keepalives;
 use crate::util::sqlx_internals::detached::start;
@@ -170,7 +169,7 @@ fn failed_seal(error: sqlx::Error) -> CommitFailure {
 /// fails if that transaction has ended or is aborted.
 pub(crate) async fn commit_foreign(conn: &mut PgConnection) -> Result<(), CommitFailure> {
     let nonce = next_nonce();
-    let settings = joined_settings::put_back();
+    let settings = put_back_joined_settings();
     let text =
         format!("SELECT {nonce}::pg_catalog.int8, {settings}; SAVEPOINT idem_commit; RELEASE SAVEPOINT idem_commit");
     query(conn, text).await.whole(nonce).map_err(CommitFailure::Seal)?;

@@ -4,13 +4,12 @@
 //! plain sqlx, the body's values would last until COMMIT. So the delivery saves them in settings of its own, which end with the
 //! transaction or a rollback to a savepoint, and idem puts them back just before it commits.
 
-use crate::databases::postgres::seal::{Settings, set_if_changed};
-
 /// The order is the one in which they can be set.
 pub(super) const NAMES: [&str; 3] = ["session_authorization", "role", "search_path"];
 
 /// Returns columns that save each setting which differs from the caller's, together with the caller's value.
-pub(super) fn save(callers: &Settings) -> String {
+/// `callers` are SQL constants.
+pub(super) fn save(callers: [String; 3]) -> String {
     let save = |(name, callers): (&&str, String)| {
         format!(
             "CASE WHEN pg_catalog.current_setting('{name}') OPERATOR(pg_catalog.<>) {callers} THEN pg_catalog.concat(\
@@ -18,7 +17,7 @@ pub(super) fn save(callers: &Settings) -> String {
              pg_catalog.set_config('idem.caller_{name}', {callers}, true)) END"
         )
     };
-    let columns: Vec<String> = NAMES.iter().zip(callers.quoted()).map(save).collect();
+    let columns: Vec<String> = NAMES.iter().zip(callers).map(save).collect();
     columns.join(", ")
 }
 
@@ -35,11 +34,4 @@ pub(super) fn at_commit(name: &str) -> String {
         "CASE WHEN pg_catalog.current_setting('idem.caller_{name}', true) OPERATOR(pg_catalog.=) {current} \
          THEN pg_catalog.current_setting('idem.body_{name}') ELSE {current} END"
     )
-}
-
-/// Returns columns that give these values to the rest of the transaction.
-pub(super) fn put_back() -> String {
-    NAMES
-        .map(|name| set_if_changed(name, &at_commit(name), "true"))
-        .join(", ")
 }

@@ -189,7 +189,7 @@ fn set_all([user, role, search_path]: [String; 3]) -> String {
     .join(", ")
 }
 
-pub(super) fn set_if_changed(name: &str, value: &str, is_local: &str) -> String {
+fn set_if_changed(name: &str, value: &str, is_local: &str) -> String {
     let set = set(name, value, is_local);
     format!("CASE WHEN pg_catalog.current_setting('{name}') OPERATOR(pg_catalog.<>) {value} THEN {set} END")
 }
@@ -218,4 +218,10 @@ pub(crate) fn is_the_callers(name: &str, value: &str) -> String {
         _ => format!("reset_val FROM pg_catalog.pg_settings WHERE name OPERATOR(pg_catalog.=) '{name}'"),
     };
     format!("(SELECT {default}) OPERATOR(pg_catalog.<>) {value}")
+}
+
+/// Returns columns that give the settings of [joined bodies](joined_settings) to the rest of the transaction.
+pub(super) fn put_back_joined_settings() -> String {
+    let set = |name| set_if_changed(name, &joined_settings::at_commit(name), "true");
+    joined_settings::NAMES.map(set).join(", ")
 }

@@ -219,7 +219,7 @@ impl TxState {
         format!(
             "1 OPERATOR(pg_catalog./) (coalesce(pg_catalog.current_setting('idem.mark', true), '') OPERATOR(pg_catalog.=) '{}')::pg_catalog.int4, {}, {}",
             captured.nonce,
-            joined_settings::save(&captured.settings),
+            joined_settings::save(captured.settings.quoted()),
             captured.settings.restore_columns(is_the_callers),
         )
     }

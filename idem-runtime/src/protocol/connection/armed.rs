@@ -3,9 +3,9 @@
 use std::error::Error as StdError;
 
 use crate::backend::Backend;
+use crate::backend::transactions::OwnClaim;
 use crate::backend::transactions::{CommitFailure, CommitOptions};
 use crate::error::Error;
-use crate::error::committed::OwnClaim;
 use crate::error::transient::stale;
 use crate::protocol::connection::{Cleanup, OnCommit};
 use crate::protocol::watchdog::Watch;

@@ -3,39 +3,17 @@
 use sqlx::{Connection as _, Pool};
 
 use crate::backend::Backend;
+use crate::backend::transactions::OwnClaim;
 use crate::error::Error;
 use crate::error::body::BodyError;
-use crate::error::committed::{CommittedClaim, OwnClaim};
 use crate::error::step::Step;
+use crate::protocol::claimant::{Claimant, RolledBack};
 #[cfg(feature = "testing")]
 use crate::protocol::failpoints;
 use crate::protocol::steps::{ROLLBACK_DEADLINE, Steps};
 use crate::protocol::trace::Trace;
 use crate::protocol::watchdog::Watch;
 use crate::util::sqlx_internals::timeout;
-use crate::verdict::received::Received;
-
-/// The delivery whose body runs in a transaction, as far as it is needed to report a claim that the body has committed.
-pub(crate) struct Claimant<'a, DB: Backend> {
-    pub(crate) consumer: &'a str,
-    /// `None` for a batch.
-    pub(crate) key: Option<&'a str>,
-    /// For a batch, whether each message is new.
-    pub(crate) fresh: &'a [bool],
-    /// For a batch, the keys of the new messages.
-    pub(crate) fresh_keys: &'a [&'a str],
-    pub(crate) received: Option<&'a Received>,
-    /// The pool that the connection came from, unless the caller holds the connection.
-    pub(crate) pool: Option<&'a Pool<DB>>,
-}
-
-/// How a rollback has ended.
-pub(super) enum RolledBack {
-    Done,
-    Failed(sqlx::Error),
-    /// The rollback came too late. Holds the error to return in place of the delivery's own.
-    Committed(Error),
-}
 
 impl<'s, DB: Backend> Steps<'s, DB> {
     /// Makes a failure check whether this delivery's body has committed its claim.
@@ -121,25 +99,4 @@ pub(crate) async fn is_committed<DB: Backend>(pool: &Pool<DB>, claim: &OwnClaim)
         is_committed
     };
     matches!(timeout(ROLLBACK_DEADLINE, asking).await, Ok(Ok(true)))
-}
-
-impl<DB: Backend> Claimant<'_, DB> {
-    /// Notes the committed claims with the messages that they belong to, for their dead letters. Returns the error that
-    /// reports them.
-    fn note_committed_claims(&self) -> Error {
-        let with_key = |key: Option<&str>| CommittedClaim {
-            consumer: self.consumer.to_owned(),
-            key: key.map(str::to_owned),
-        };
-        let claim = with_key(self.key);
-        if let Some(received) = self.received {
-            received.note_committed_claim(claim.clone());
-            let members = received.0.members.iter().zip(self.fresh);
-            let fresh_members = members.filter(|(_, is_fresh)| **is_fresh);
-            for ((member, _), key) in fresh_members.zip(self.fresh_keys) {
-                member.note_committed_claim(with_key(Some(key)));
-            }
-        }
-        claim.error()
-    }
 }
