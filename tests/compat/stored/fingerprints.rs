@@ -20,14 +20,25 @@ on_each_database! {
     p17_an_external_call_is_not_made_if_its_stored_fingerprint_has_an_unknown_format
 }
 
-#[idempotent(key = "id", consumer = "payments", fingerprint = "(cents, \"EUR\")", attempts = 1)]
+#[idempotent(
+    key = "id",
+    consumer = "payments",
+    allow_shared_consumer,
+    fingerprint = "(cents, \"EUR\")",
+    attempts = 1
+)]
 async fn with_attempts<DB: Db>(_: &mut Tx<'_, DB>, id: &str, cents: i64) -> Result<(), Transparent> {
     Ok(())
 }
 
 const ONCE: Provider = Provider::once();
 
-#[idempotent(key = "id", consumer = "payments", fingerprint = "(cents, \"EUR\")")]
+#[idempotent(
+    key = "id",
+    consumer = "payments",
+    allow_shared_consumer,
+    fingerprint = "(cents, \"EUR\")"
+)]
 async fn with_effect<DB: Db>(
     _: &mut Tx<'_, DB>,
     id: &str,

@@ -56,7 +56,7 @@ async fn a_service_starts_if_its_pool_fills_the_limit_of_a_safe_pooler() {
     let server = Postgres::start(Settings::default());
     let pooler = PgBouncer::start(&server, &Settings::default().set("max_client_conn", 3));
     let pool = full_pool(&(pooler.url("postgres") + "&statement-cache-capacity=0"), 3).await;
-    process_one(&pool, "safe-pooler").await.unwrap();
+    process_one(&pool, "full-safe-pooler").await.unwrap();
 }
 
 #[tokio::test]
@@ -64,6 +64,6 @@ async fn p18_a_service_is_refused_if_its_pool_fills_the_limit_of_an_unsafe_poole
     let server = Postgres::start(Settings::default());
     let pooler = PgBouncer::start(&server, &Settings::default().set("max_client_conn", 3));
     let pool = full_pool(&pooler.url("postgres"), 3).await;
-    let refusal = process_one(&pool, "unsafe-pooler").await.unwrap_err().to_string();
+    let refusal = process_one(&pool, "full-unsafe-pooler").await.unwrap_err().to_string();
     assert!(refusal.contains("statement-cache-capacity=0"), "{refusal}");
 }

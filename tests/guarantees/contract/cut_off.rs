@@ -25,17 +25,24 @@ async fn work(tx: &mut Conn, blocker: Option<&str>) -> Result<(), Fail> {
     Ok(())
 }
 
-#[idempotent(key = "id", consumer = "plain")]
+#[idempotent(key = "id", consumer = "plain", allow_shared_consumer)]
 async fn plain(#[tx] tx: &mut Conn, id: &str, blocker: Option<&str>) -> Result<(), Fail> {
     work(tx, blocker).await
 }
 
-#[idempotent(key = "id", consumer = "transaction")]
+#[idempotent(key = "id", consumer = "transaction", allow_shared_consumer)]
 async fn in_transaction(tx: &mut Transaction<'_, Db>, id: &str, blocker: Option<&str>) -> Result<(), Fail> {
     work(tx, blocker).await
 }
 
-#[idempotent(key = "id", consumer = "replay", replay, retries = 2, isolation = "read committed")]
+#[idempotent(
+    key = "id",
+    consumer = "replay",
+    allow_shared_consumer,
+    replay,
+    retries = 2,
+    isolation = "read committed"
+)]
 async fn replayed(#[tx] tx: &mut Conn, id: &str, blocker: Option<&str>) -> Result<(), Fail> {
     work(tx, blocker).await
 }
@@ -45,13 +52,13 @@ async fn versioned(#[tx] tx: &mut Conn, id: &str, version: i64, blocker: Option<
     work(tx, blocker).await
 }
 
-#[idempotent(key = "id", consumer = "batch", each = "id in ids")]
+#[idempotent(key = "id", consumer = "batch", allow_shared_consumer, each = "id in ids")]
 async fn batched(#[tx] tx: &mut Conn, ids: Vec<&str>, blocker: Option<&str>) -> Result<(), Fail> {
     assert_eq!(ids.len(), 1);
     work(tx, blocker).await
 }
 
-#[idempotent(key = "id", consumer = "group", coalesce)]
+#[idempotent(key = "id", consumer = "group", allow_shared_consumer, coalesce)]
 async fn coalesced(#[tx] tx: &mut Conn, id: &str, blocker: Option<&str>) -> Result<(), Fail> {
     work(tx, blocker).await
 }

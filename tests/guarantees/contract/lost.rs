@@ -94,7 +94,7 @@ async fn deliver<'c>(
     (result, *did)
 }
 
-/// From each kind of source, the delivery with the misdeed must fail with a transient error. Then the message is
+/// From each kind of source, the delivery with the misdeed must fail, with a transient error if a retry may help. Then the message is
 /// redelivered.
 async fn assert_lost(test: &Test, misdeed: Misdeed, redelivered: Outcome<u64>) {
     for form in FORMS {
@@ -117,11 +117,14 @@ async fn assert_lost(test: &Test, misdeed: Misdeed, redelivered: Outcome<u64>) {
             let Err(error) = result else {
                 panic!("{message}: {result:?}");
             };
-            assert!(
-                matches!(error, Fail::Delivery(Error::TransactionLost(_))),
-                "{message}: {error:?}"
-            );
-            assert!(error.is_transient(), "{message}");
+            // MySQL can find a claim that its body has committed.
+            let finds_claim = <db::Db as sqlx::Database>::NAME == "MySQL" && redelivered == Outcome::Duplicate;
+            match &error {
+                Fail::Delivery(Error::ClaimCommitted { .. }) if finds_claim => {}
+                Fail::Delivery(Error::TransactionLost(_)) if !finds_claim => {}
+                error => panic!("{message}: {error:?}"),
+            }
+            assert_eq!(error.is_transient(), !finds_claim, "{message}");
             test.assert_pool_is_clean(&message).await;
             let (again, _) = deliver(form, &test.pool, &message, Misdeed::None).await;
             assert_eq!(again.unwrap(), redelivered, "{message}");

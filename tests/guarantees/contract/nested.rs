@@ -117,7 +117,7 @@ async fn p11_a_handler_can_use_savepoints_with_or_without_an_outer_transaction()
 }
 
 /// One handler calls another within its transaction.
-#[idempotent(key = "message", consumer = "outer")]
+#[idempotent(key = "message", consumer = "outer", allow_shared_consumer)]
 async fn calls_another(#[tx] tx: &mut Conn, message: &str, body: Body) -> Result<u64, Fail> {
     let mut savepoint = tx.begin().await?;
     let inner = on_connection(&mut savepoint, message, Body::Succeeds).await?;

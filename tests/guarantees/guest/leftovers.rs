@@ -49,7 +49,7 @@ async fn p1_a_thousand_deliveries_in_one_transaction_commit_exactly_those_that_s
     assert_eq!(committed(&fixture).await, (750, 750));
 }
 
-#[idempotent(key = "id", consumer = "outer")]
+#[idempotent(key = "id", consumer = "outer", allow_shared_consumer)]
 async fn swallows_deadlock(#[tx] tx: &mut Conn, id: u32, both: &Barrier) -> sqlx::Result<()> {
     let update = |id: u32| sqlx::raw_sql(AssertSqlSafe(format!("UPDATE accounts SET n = n + 1 WHERE id = {id}")));
     update(id).execute(&mut *tx).await?;

@@ -28,17 +28,17 @@ fn charge(_: &EffectKey) -> std::future::Ready<std::io::Result<u32>> {
     std::future::ready(Ok(1))
 }
 
-#[idempotent(key = "id", consumer = "plain")]
+#[idempotent(key = "id", consumer = "plain", allow_shared_consumer)]
 async fn plain(#[tx] tx: &mut Conn, id: &str) -> sqlx::Result<()> {
     work(tx).await
 }
 
-#[idempotent(key = "id", consumer = "transaction", business_key = "id")]
+#[idempotent(key = "id", consumer = "transaction", allow_shared_consumer, business_key = "id")]
 async fn in_transaction(tx: &mut Transaction<'_, Db>, id: &str) -> sqlx::Result<()> {
     work(tx).await
 }
 
-#[idempotent(key = "id", consumer = "batch", each = "id in ids")]
+#[idempotent(key = "id", consumer = "batch", allow_shared_consumer, each = "id in ids")]
 async fn batched(#[tx] tx: &mut Conn, ids: Vec<String>) -> sqlx::Result<()> {
     for _ in ids {
         work(tx).await?;
@@ -46,12 +46,12 @@ async fn batched(#[tx] tx: &mut Conn, ids: Vec<String>) -> sqlx::Result<()> {
     Ok(())
 }
 
-#[idempotent(key = "id", consumer = "replay", replay)]
+#[idempotent(key = "id", consumer = "replay", allow_shared_consumer, replay)]
 async fn replayed(#[tx] tx: &mut Conn, id: &str) -> sqlx::Result<u32> {
     work(tx).await.map(|()| 7)
 }
 
-#[idempotent(key = "id", consumer = "group", coalesce = "id.is_empty()")]
+#[idempotent(key = "id", consumer = "group", allow_shared_consumer, coalesce = "id.is_empty()")]
 async fn coalesced(#[tx] tx: &mut Conn, id: &str) -> sqlx::Result<()> {
     work(tx).await
 }

@@ -102,7 +102,12 @@ pub(crate) const MESSAGE_AT_FAULT: &[&str] = &[
     "SELEC 1",
 ];
 
-#[idempotent(key = "message", consumer = "billing", each = "message in messages")]
+#[idempotent(
+    key = "message",
+    consumer = "billing",
+    allow_shared_consumer,
+    each = "message in messages"
+)]
 async fn large(#[tx] tx: &mut Conn, messages: Vec<String>) -> Result<(), sqlx::Error> {
     let limit = number(tx, "SELECT CAST(@@max_allowed_packet AS SIGNED)").await?;
     for message in messages {

@@ -9,7 +9,7 @@ use tokio::task::JoinHandle;
 
 use crate::contract::*;
 
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn runs(#[tx] tx: &mut Conn, message: &str, sql: &'static str) -> Result<u64, Fail> {
     effect(tx, message).await?;
     sqlx::raw_sql(sql).execute(tx).await?;
@@ -43,17 +43,18 @@ async fn p3_ddl_in_a_handler_fails_after_implicitly_committing_the_claim() {
 
 /// The seal is a savepoint, and disappears with its transaction.
 #[tokio::test]
-async fn p3_a_handler_that_replaces_its_transaction_fails_with_transaction_lost() {
+async fn p3_a_handler_that_replaces_its_transaction_fails_and_says_whether_its_claim_is_committed() {
     let test = Test::new(1).await;
     for (sql, redelivered) in [
         ("ROLLBACK; BEGIN", Outcome::Processed(7)),
         ("COMMIT; BEGIN", Outcome::Duplicate),
     ] {
         let error = runs(&test.pool, sql, sql).await.unwrap_err();
-        assert!(
-            matches!(error, Fail::Delivery(Error::TransactionLost(_))),
-            "{sql}: {error:?}"
-        );
+        match (&error, &redelivered) {
+            (Fail::Delivery(Error::TransactionLost(_)), Outcome::Processed(_))
+            | (Fail::Delivery(Error::ClaimCommitted { .. }), Outcome::Duplicate) => {}
+            _ => panic!("{sql}: {error:?}"),
+        }
         test.assert_pool_is_clean(sql).await;
         let again = runs(&test.pool, sql, "SELECT 1").await.unwrap();
         assert_eq!(again, redelivered, "{sql}");
@@ -100,7 +101,7 @@ pub(crate) async fn deadlock(tx: &mut Conn, barrier: &Barrier) -> Result<(), sql
         .map(drop)
 }
 
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn swallows_a_deadlock(
     #[tx] tx: &mut Conn,
     message: &str,
@@ -141,7 +142,7 @@ async fn p3_a_delivery_fails_if_its_handler_ignores_a_deadlock_error() {
     test.assert_pool_is_clean("deadlocks").await;
 }
 
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn deadlocks(#[tx] tx: &mut Conn, message: &str, barrier: &Barrier) -> Result<u64, Fail> {
     effect(tx, message).await?;
     deadlock(tx, barrier).await?;

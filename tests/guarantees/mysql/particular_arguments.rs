@@ -147,6 +147,7 @@ async fn p2_a_batch_finds_claims_that_were_committed_after_its_snapshot() {
 #[idempotent(
     key = "message",
     consumer = "billing",
+    allow_shared_consumer,
     in_flight = "fail",
     isolation = "serializable"
 )]

@@ -63,22 +63,27 @@ impl Swallowing<'_> {
     }
 }
 
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn on_connection(#[tx] tx: &mut Conn, message: &str, body: Swallowing<'_>) -> Result<u64, Fail> {
     body.run(tx, message).await
 }
 
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn on_transaction(tx: &mut Transaction<'_, Db>, message: &str, body: Swallowing<'_>) -> Result<u64, Fail> {
     body.run(tx, message).await
 }
 
-#[idempotent(key = "message", consumer = "billing", replay)]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer, replay)]
 async fn replay(#[tx] tx: &mut Conn, message: &str, body: Swallowing<'_>) -> Result<u64, Fail> {
     body.run(tx, message).await
 }
 
-#[idempotent(key = "message", consumer = "billing", each = "message in messages")]
+#[idempotent(
+    key = "message",
+    consumer = "billing",
+    allow_shared_consumer,
+    each = "message in messages"
+)]
 async fn batch(
     #[tx] tx: &mut Conn,
     messages: Vec<&'static str>,

@@ -3,6 +3,7 @@
 
 use crate::contract::kinds::{Act, From, Kind, SOURCES};
 use crate::contract::*;
+use idem::Error;
 
 const KINDS: [Kind; 5] = [Kind::Plain, Kind::Replay, Kind::BusinessKey, Kind::Batch, Kind::Part];
 
@@ -162,7 +163,8 @@ async fn p3_turning_autocommit_on_in_a_handler_counts_as_a_manual_commit() {
             assert_eq!(test.effects_of(&message).await, 2);
         } else {
             let error = result.unwrap_err();
-            assert!(error.is_transient(), "{from:?}: {error:?}");
+            let is_committed = matches!(error, Fail::Delivery(Error::ClaimCommitted { .. }));
+            assert!(is_committed, "{from:?}: {error:?}");
         }
         test.assert_pool_is_clean(&message).await;
     }

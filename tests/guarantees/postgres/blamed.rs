@@ -143,7 +143,7 @@ macro_rules! value {
 value!(Missing, "missing_type", "one");
 value!(Glad, "mood", "glad");
 
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn binds(#[tx] tx: &mut Conn, message: &str, is_there: bool) -> Result<(), Kept> {
     effect(tx, message).await?;
     let query = sqlx::query("INSERT INTO people (id, mood, level) VALUES (1, $1, 1)");
@@ -231,7 +231,7 @@ async fn p9_a_table_lock_timeout_is_not_blamed_on_another_worker() {
         .unwrap();
 }
 
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn refers(#[tx] tx: &mut Conn, message: &str) -> Result<(), sqlx::Error> {
     effect(tx, message).await?;
     run(tx, "INSERT INTO items VALUES (7)").await
@@ -271,7 +271,12 @@ async fn p4_a_deferred_constraint_violation_reaches_the_caller_as_the_original_d
     assert!(printed.contains(postgres.message()), "{printed}");
 }
 
-#[idempotent(key = "message", consumer = "billing", each = "message in messages")]
+#[idempotent(
+    key = "message",
+    consumer = "billing",
+    allow_shared_consumer,
+    each = "message in messages"
+)]
 async fn large(#[tx] tx: &mut Conn, messages: Vec<String>) -> Result<(), sqlx::Error> {
     for message in messages {
         effect(tx, &message).await?;

@@ -149,7 +149,7 @@ async fn p3_a_commit_succeeds_even_if_the_claim_pipelined_behind_it_fails() {
 }
 
 /// Has an effect, and then runs statements whose errors it ignores.
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn misbehaves(#[tx] tx: &mut Conn, message: &str, statements: &str) -> Result<(), Fail> {
     effect(tx, message).await?;
     run(tx, statements).await.ok();
@@ -228,7 +228,12 @@ async fn p4_losing_the_response_to_a_pipelined_commit_and_claim_still_applies_bo
     chain.until_chained(scenario).await;
 }
 
-#[idempotent(key = "message", consumer = "billing", isolation = "repeatable_read")]
+#[idempotent(
+    key = "message",
+    consumer = "billing",
+    allow_shared_consumer,
+    isolation = "repeatable_read"
+)]
 async fn settings(#[tx] tx: &mut Conn, message: &str) -> Result<String, Fail> {
     let select = "SELECT concat_ws(', ', current_setting('transaction_isolation'), current_setting('lock_timeout'), \
         current_setting('tcp_keepalives_idle'), to_regclass('effects'))";
@@ -283,7 +288,7 @@ async fn p11_workers_restore_tcp_keepalive_settings_before_returning_connections
 }
 
 /// Keeps its connection until the token is cancelled.
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn occupies(#[tx] _: &mut Conn, message: &str, started: &Notify, end: &CancellationToken) -> Result<(), Fail> {
     started.notify_one();
     end.cancelled().await;

@@ -13,13 +13,13 @@ async fn swallow(tx: &mut Conn) -> Result<u64, Fail> {
     Ok(7)
 }
 
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn swallows_on_connection(#[tx] tx: &mut Conn, message: &str) -> Result<u64, Fail> {
     effect(tx, message).await?;
     swallow(tx).await
 }
 
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn swallows_on_transaction(tx: &mut Transaction<'_, Db>, message: &str) -> Result<u64, Fail> {
     effect(tx, message).await?;
     swallow(tx).await
@@ -112,7 +112,7 @@ async fn p3_commit_fails_if_the_outer_transaction_was_aborted() {
     assert_eq!(test.claims().await, 0);
 }
 
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn references(#[tx] tx: &mut Conn, message: &str, parent: i32) -> Result<u64, Fail> {
     effect(tx, message).await?;
     sqlx::query("INSERT INTO child VALUES ($1)")
@@ -148,7 +148,7 @@ async fn p1_a_deferred_constraint_violation_at_commit_rolls_back_the_delivery() 
     }
 }
 
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn reads_lock_timeout(#[tx] tx: &mut Conn, message: &str) -> Result<String, Fail> {
     let _ = message;
     Ok(sqlx::query_scalar("SELECT current_setting('lock_timeout')")

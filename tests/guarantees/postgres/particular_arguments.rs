@@ -12,7 +12,7 @@ async fn swallow(tx: &mut Conn) -> Result<u64, Fail> {
     Ok(7)
 }
 
-#[idempotent(key = "message", consumer = "billing", replay)]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer, replay)]
 async fn replays(#[tx] tx: &mut Conn, message: &str, swallows: bool) -> Result<u64, Fail> {
     effect(tx, message).await?;
     if swallows { swallow(tx).await } else { Ok(7) }

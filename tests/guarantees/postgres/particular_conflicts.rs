@@ -24,7 +24,7 @@ async fn tries(test: &Test) -> i64 {
     test.number("SELECT last_value FROM tries").await
 }
 
-#[idempotent(key = "message", consumer = "billing", retries = 2)]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer, retries = 2)]
 async fn tries_again(#[tx] tx: &mut Conn, message: &str) -> Result<u64, Fail> {
     effect(tx, message).await?;
     Ok(7)

@@ -121,21 +121,21 @@ impl Copying {
     }
 }
 
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn on_connection(#[tx] tx: &mut Conn, message: &str, copying: Copying) -> Result<u64, Fail> {
     effect(tx, message).await?;
     copying.run(tx).await?;
     Ok(7)
 }
 
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn on_transaction(tx: &mut Transaction<'_, Db>, message: &str, copying: Copying) -> Result<u64, Fail> {
     effect(tx, message).await?;
     copying.run(tx).await?;
     Ok(7)
 }
 
-#[idempotent(key = "message", consumer = "billing", replay)]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer, replay)]
 async fn replay(#[tx] tx: &mut Conn, message: &str, copying: Copying) -> Result<u64, Fail> {
     effect(tx, message).await?;
     copying.run(tx).await?;
@@ -143,7 +143,7 @@ async fn replay(#[tx] tx: &mut Conn, message: &str, copying: Copying) -> Result<
 }
 
 /// Runs the COPY in a savepoint, whose end is the first to meet its outstanding answer.
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn part(#[tx] tx: &mut Conn, message: &str, copying: Copying) -> Result<u64, Fail> {
     effect(tx, message).await?;
     let part = idem::savepoint(tx, async |conn: &mut Conn| copying.run(conn).await).await;

@@ -68,12 +68,12 @@ impl Booking<'_> {
     }
 }
 
-#[idempotent(key = "booking.message", consumer = "billing")]
+#[idempotent(key = "booking.message", consumer = "billing", allow_shared_consumer)]
 async fn book(tx: &mut Tx<'_, Db>, booking: &Booking<'_>) -> Result<(), Fail> {
     booking.write(tx).await
 }
 
-#[idempotent(key = "booking.message", consumer = "billing", replay)]
+#[idempotent(key = "booking.message", consumer = "billing", allow_shared_consumer, replay)]
 async fn book_and_store(tx: &mut Tx<'_, Db>, booking: &Booking<'_>) -> Result<(), Fail> {
     booking.write(tx).await
 }

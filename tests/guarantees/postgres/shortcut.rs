@@ -63,7 +63,7 @@ async fn a_plain_delivery_sends_no_statement_that_needs_query_planning() {
 /// The server plans a prepared statement five times, and goes on doing so if its parameters make those plans cheaper.
 #[tokio::test]
 async fn the_server_reuses_the_plans_of_prepared_claims() {
-    #[idempotent(key = "message", consumer = "billing")]
+    #[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
     async fn most_plans(#[tx] tx: &mut Conn, message: u32) -> Result<i64, Fail> {
         Ok(number(tx, "SELECT max(custom_plans) FROM pg_prepared_statements").await?)
     }
@@ -122,7 +122,7 @@ async fn a_search_path_containing_a_line_break_is_preserved() {
     assert_eq!((test.claims().await, test.effects_of("evt-1").await), (1, 1));
 }
 
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn changes_path(#[tx] tx: &mut Conn, message: u32) -> Result<String, Fail> {
     let path = sqlx::query_scalar("SHOW search_path").fetch_one(&mut *tx).await?;
     run(tx, "SET search_path = pg_catalog").await?;
@@ -143,7 +143,7 @@ async fn a_worker_restores_a_search_path_that_looks_like_sql_after_each_handler(
 /// Such a program is probably behind a pooler, which may change the session between any two transactions.
 #[tokio::test]
 async fn a_worker_rechecks_its_session_for_every_message_if_no_query_is_prepared() {
-    #[idempotent(key = "message", consumer = "billing")]
+    #[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
     async fn unprepared(#[tx] tx: &mut Conn, message: u32) -> Result<(), Fail> {
         Ok(run(tx, "SELECT").await?)
     }
@@ -169,7 +169,12 @@ async fn a_worker_rechecks_its_session_for_every_message_once_the_backend_pid_ch
     assert_eq!((test.claims().await, test.effects_of("prepares").await), (3, 1));
 }
 
-#[idempotent(key = "message", consumer = "billing", isolation = "repeatable_read")]
+#[idempotent(
+    key = "message",
+    consumer = "billing",
+    allow_shared_consumer,
+    isolation = "repeatable_read"
+)]
 async fn settings(#[tx] tx: &mut Conn, message: &str) -> Result<String, Fail> {
     effect(tx, message).await?;
     let select = "SELECT concat_ws(', ', current_setting('transaction_isolation'), current_setting('lock_timeout'), \
@@ -294,7 +299,7 @@ async fn p11_deliveries_succeed_after_deallocate_all_even_if_the_first_one_is_a_
     process(&test.pool, "evt-3").await;
 }
 
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn deallocates(#[tx] tx: &mut Conn, message: &str) -> Result<(), Fail> {
     effect(tx, message).await?;
     tx.clear_cached_statements().await?;

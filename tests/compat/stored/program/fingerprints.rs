@@ -58,7 +58,12 @@ fn order(cents: i64) -> Order {
     }
 }
 
-#[idempotent(key = "id", consumer = "payments", fingerprint = "(cents, \"EUR\")")]
+#[idempotent(
+    key = "id",
+    consumer = "payments",
+    allow_shared_consumer,
+    fingerprint = "(cents, \"EUR\")"
+)]
 pub(crate) async fn pay<DB: Db>(_: &mut Tx<'_, DB>, id: &str, cents: i64) -> Result<(), Error> {
     Ok(())
 }

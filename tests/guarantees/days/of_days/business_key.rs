@@ -3,7 +3,13 @@
 use super::*;
 use crate::contract::by_hand::WAYS;
 
-#[idem::idempotent(key = "event.id", consumer = "billing", business_key = "action", time = "event.time")]
+#[idem::idempotent(
+    key = "event.id",
+    consumer = "billing",
+    allow_shared_consumer,
+    business_key = "action",
+    time = "event.time"
+)]
 async fn charge(#[tx] tx: &mut Conn, event: &Event, action: &str, body: Body) -> Result<u64, Fail> {
     effect(tx, action).await?;
     let _ = event;

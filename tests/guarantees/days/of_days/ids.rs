@@ -2,12 +2,12 @@
 
 use super::*;
 
-#[idem::idempotent(key = "id", consumer = "billing", time = "id")]
+#[idem::idempotent(key = "id", consumer = "billing", allow_shared_consumer, time = "id")]
 async fn by_text(#[tx] tx: &mut Conn, id: &str) -> Result<(), Fail> {
     Ok(effect(tx, id).await?)
 }
 
-#[idem::idempotent(key = "id", consumer = "billing", time = "id")]
+#[idem::idempotent(key = "id", consumer = "billing", allow_shared_consumer, time = "id")]
 async fn by_uuid(#[tx] tx: &mut Conn, id: uuid::Uuid) -> Result<(), Fail> {
     Ok(effect(tx, &id.to_string()).await?)
 }

@@ -32,7 +32,7 @@ struct Event {
     time: SystemTime,
 }
 
-#[idem::idempotent(key = "event.id", consumer = "billing", time = "event.time")]
+#[idem::idempotent(key = "event.id", consumer = "billing", allow_shared_consumer, time = "event.time")]
 async fn pay(#[tx] tx: &mut Conn, event: &Event, body: Body) -> Result<u64, Fail> {
     effect(tx, &event.id).await?;
     body.end()

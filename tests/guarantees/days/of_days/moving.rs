@@ -18,13 +18,19 @@ enum Program {
     ByDay,
 }
 
-#[idem::idempotent(key = "event.id", consumer = "billing")]
+#[idem::idempotent(key = "event.id", consumer = "billing", allow_shared_consumer)]
 async fn plain(#[tx] tx: &mut Conn, event: &Event, body: Body) -> Result<u64, Fail> {
     effect(tx, &event.id).await?;
     body.end()
 }
 
-#[idem::idempotent(key = "event.id", consumer = "billing", time = "event.time", from_plain)]
+#[idem::idempotent(
+    key = "event.id",
+    consumer = "billing",
+    allow_shared_consumer,
+    time = "event.time",
+    from_plain
+)]
 async fn moving(#[tx] tx: &mut Conn, event: &Event, body: Body) -> Result<u64, Fail> {
     effect(tx, &event.id).await?;
     body.end()

@@ -81,7 +81,7 @@ async fn p12_refusing_an_expired_message_leaves_the_outer_transaction_usable() {
 }
 
 /// A handler's own error type may be `sqlx::Error`.
-#[idem::idempotent(key = "event.id", consumer = "billing", time = "event.time")]
+#[idem::idempotent(key = "event.id", consumer = "billing", allow_shared_consumer, time = "event.time")]
 async fn returns_sqlx(#[tx] tx: &mut Conn, event: &Event) -> Result<(), sqlx::Error> {
     effect(tx, &event.id).await
 }
@@ -131,6 +131,7 @@ async fn p12_an_expired_message_is_refused_whatever_the_delivery_options() {
 #[idem::idempotent(
     key = "event.id",
     consumer = "billing",
+    allow_shared_consumer,
     time = "event.time",
     each = "event in events"
 )]

@@ -52,7 +52,8 @@ impl WorldState {
     /// Fails if a loop reports anything, other than being down during a restart.
     pub(in crate::testing::simulation) fn check_quiet(&self, loops: &[Health]) -> Result<(), String> {
         let is_up = |health: &&Health| health.is_connected || !self.has(Fault::Restart);
-        match loops.iter().filter(is_up).flat_map(alarms).next() {
+        let mut all = loops.iter().filter(is_up).flat_map(alarms);
+        match all.find(|alarm| !is_about_failures(alarm)) {
             Some(alarm) => Err(format!("a false alarm: {}", alarm.reason)),
             None => Ok(()),
         }
@@ -61,7 +62,8 @@ impl WorldState {
     /// Fails if another handler is blamed, or if `mail` is stuck past its threshold and no alarm says so.
     pub(in crate::testing::simulation) fn check_named(&self, loops: &[Health]) -> Result<(), String> {
         let all = || loops.iter().flat_map(alarms);
-        if let Some(alarm) = all().find(|alarm| alarm.handler.as_ref().is_some_and(|name| name != MAIL)) {
+        let is_about_another = |alarm: &&Condition| alarm.handler.as_ref().is_some_and(|name| name != MAIL);
+        if let Some(alarm) = all().filter(is_about_another).find(|alarm| !is_about_failures(alarm)) {
             return Err(format!("the wrong handler is named: {}", alarm.reason));
         }
         match self.due_alarm() {
@@ -101,4 +103,9 @@ impl WorldState {
 fn alarms(health: &Health) -> impl Iterator<Item = &Condition> {
     let named = health.wait.iter().filter(|wait| wait.attention.is_some());
     health.stall.iter().chain(named)
+}
+
+/// Whether the alarm names a handler for which three messages have failed in a row, as flaky ones do now and then.
+fn is_about_failures(alarm: &Condition) -> bool {
+    alarm.attention.is_some() && alarm.reason.contains("messages have failed in")
 }
