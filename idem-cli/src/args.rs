@@ -176,6 +176,10 @@ pub(crate) enum Command {
         /// Only the processes of this service
         #[arg(long, value_name = "NAME")]
         service: Option<String>,
+
+        /// Only those of the program with this handler. If several programs are away from one source, each has to be named
+        #[arg(long, value_name = "NAME")]
+        handler: Option<String>,
     },
 
     /// Accept a change to a handler that startup has refused, or a shorter retention window

@@ -96,7 +96,7 @@ async fn dispatch<DB: Backend>(database: &Database<DB>, command: Command, is_jso
         Command::Status { exact, estimate, .. } => status::run(database, exact, estimate).await,
         Command::Pause { target, why } => pause::pause(database, &target, &why).await,
         Command::Resume(target) => pause::resume(database, &target).await,
-        Command::Dismiss { service } => pause::dismiss(database, service.as_deref()).await,
+        Command::Dismiss { service, handler } => pause::dismiss(database, service.as_deref(), handler.as_deref()).await,
         Command::Accept(args) => declarations::accept(database, &args).await,
         Command::Adopt(args) => declarations::adopt(database, &args).await,
         Command::Show(args) => claim::show(database, &args).await,

@@ -4,6 +4,7 @@ pub use crate::backend::compiled;
 pub use crate::backend::pool::shared_by_pool;
 pub use crate::backend::probe::Blocker;
 pub use crate::error::mark::panic_message;
+pub use crate::features::background::lease::LeaseCheck;
 pub use crate::features::dead_letters::replayer::Holds;
 #[cfg(feature = "declarations")]
 pub use crate::features::declarations::{
@@ -19,6 +20,8 @@ pub use crate::features::http::{
     gate::Gate,
     source::HttpSource,
 };
+#[cfg(feature = "outbox")]
+pub use crate::features::inbox::row::JOB;
 #[cfg(feature = "outbox")]
 pub use crate::features::inbox::{
     announcements::listen,
@@ -36,7 +39,6 @@ pub use crate::features::replicas::{
     member::{Knowledge, LEASE, Member},
     senders::UnroutedSender,
     shared_sources::SharedSource,
-    web_routes::routes_of_newer_web_processes,
 };
 #[cfg(feature = "outbox")]
 pub use crate::features::test_support;

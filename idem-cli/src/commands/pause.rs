@@ -62,19 +62,29 @@ pub(super) async fn resume<DB: Backend>(database: &Database<DB>, args: &PauseArg
     Ok(report(args, NOT_PAUSED, &applied)?.yes_if(false))
 }
 
-pub(super) async fn dismiss<DB: Backend>(database: &Database<DB>, service: Option<&str>) -> Result<Report, Failure> {
-    let applied = actions(database).dismiss_processes(service).await;
+pub(super) async fn dismiss<DB: Backend>(
+    database: &Database<DB>,
+    service: Option<&str>,
+    handler: Option<&str>,
+) -> Result<Report, Failure> {
+    let applied = match handler {
+        Some(handler) => actions(database).dismiss_program(service, handler).await,
+        None => actions(database).dismiss_processes(service).await,
+    };
     let applied = applied.map_err(explain(database.explain(RIGHTS), &[]))?;
     let processes = applied.count(Disposition::Done);
-    let text = format!(
-        "{}: dismissed{}",
-        text::count(processes, "process", "processes"),
-        unrecorded(&applied)
-    );
-    Report::new(
-        text,
-        &json!({ "processes": processes, "recorded": applied.is_recorded }),
-    )
+    let kept = applied.count(Disposition::Away);
+    let count = |number| text::count(number, "process", "processes");
+    let mut text = format!("{}: dismissed{}", count(processes), unrecorded(&applied));
+    if kept > 0 {
+        text = format!(
+            "{text}\n{}: kept, because a program that is merely away would lose messages. Name the one that is gone for good \
+             with `idem dismiss --handler NAME`",
+            count(kept)
+        );
+    }
+    let document = json!({ "processes": processes, "kept": kept, "recorded": applied.is_recorded });
+    Ok(Report::new(text, &document)?.yes_if(kept == 0))
 }
 
 fn report(args: &PauseArgs, result: &str, applied: &Applied) -> Result<Report, Failure> {

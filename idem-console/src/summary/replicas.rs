@@ -243,9 +243,12 @@ pub(super) fn unhandled_concern(unhandled: &Unhandled) -> Concern {
         unhandled.handler,
         count(unhandled.messages, "message")
     );
-    let next_step =
-        "They are delivered once a version with that handler runs. If it was removed permanently, drop them.";
-    let concern = Concern::new("unhandled", what, next_step).counting(unhandled.messages, false);
+    let next_step = format!(
+        "They are delivered once a version with that handler runs. If it was removed permanently, run `idem dismiss --handler \
+         {}`, so that no more are kept for it, and drop them.",
+        unhandled.handler
+    );
+    let concern = Concern::new("unhandled", what, &next_step).counting(unhandled.messages, false);
     if unhandled.is_in_inbox {
         concern.shown_by("idem inbox status", "/inbox", "See the inbox")
     } else {

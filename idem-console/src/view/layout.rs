@@ -102,6 +102,11 @@ fn notice(visit: &Visit) -> Option<String> {
         "resumed" => "The source is resumed.".to_owned(),
         "all-paused" => "Every replica pauses within five seconds. Running deliveries still finish.".to_owned(),
         "all-resumed" => "Every replica resumes within a few seconds.".to_owned(),
+        "some-dismissed" => {
+            "The processes of a program that may merely be away were kept, because it would lose messages. If \
+            it is gone for good, run `idem dismiss --handler` with one of its handlers."
+                .to_owned()
+        }
         "all-dismissed" => "The stopped and silent processes were dismissed.".to_owned(),
         "settled" => "The effect is settled.".to_owned(),
         "erased" => "The data is erased.".to_owned(),

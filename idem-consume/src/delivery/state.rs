@@ -59,6 +59,8 @@ pub(crate) enum Standing {
 pub(crate) enum Turn {
     Ours,
     Theirs,
+    /// Another version should, but it is not running.
+    Absent,
     /// No version should. A version that could not tell whether the message is for the handler stored it just in case,
     /// and it has turned out not to be.
     Nobodys,

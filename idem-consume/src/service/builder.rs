@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use idem::doctor::Report;
+use idem::internal::LeaseCheck;
 use idem::outbox::{Publisher, Relay};
 use idem::{Backend, Outbox, Pruner, Tenant};
 use sqlx::Pool;
@@ -94,6 +95,8 @@ pub(super) struct Settings<DB: Backend> {
     #[cfg(feature = "webhooks")]
     pub(super) sender_names: std::collections::BTreeSet<String>,
     pub(super) pruner: Option<Pruner<DB>>,
+    /// Whether the user has called `pruner`.
+    pub(super) has_own_pruner: bool,
     pub(super) quotas: Quotas,
     pub(super) workers: Option<u32>,
     pub(super) reserve: Option<u32>,
@@ -159,6 +162,7 @@ impl<DB: Backend> Service<DB> {
             #[cfg(feature = "webhooks")]
             sender_names: std::collections::BTreeSet::new(),
             pruner: Some(Pruner::new(pool)),
+            has_own_pruner: false,
             quotas: Quotas::default(),
             workers: None,
             reserve: None,
@@ -275,6 +279,7 @@ impl<DB: Backend, S> Service<DB, S> {
     /// Runs this pruner instead of the default one, or none if another program prunes.
     pub fn pruner(mut self, pruner: impl Into<Option<Pruner<DB>>>) -> Self {
         self.settings.pruner = pruner.into();
+        self.settings.has_own_pruner = true;
         self
     }
 
@@ -498,6 +503,7 @@ pub(super) trait AnyRelay: Send + Sync {
     fn flush(&self) -> BoxFuture<'_, Result<u64, idem::Error>>;
     fn doctor(&self) -> BoxFuture<'_, Result<Report, idem::Error>>;
     fn monitor(&self) -> idem::health::Monitor;
+    fn check_leases(&self, check: LeaseCheck);
     fn is_in_memory(&self) -> bool;
     fn check_settings(&self) -> Result<(), idem::Error>;
     #[cfg(feature = "webhooks")]
@@ -523,6 +529,10 @@ impl<DB: Backend, P: Publisher + 'static> AnyRelay for Relay<DB, P> {
 
     fn monitor(&self) -> idem::health::Monitor {
         self.monitor()
+    }
+
+    fn check_leases(&self, check: LeaseCheck) {
+        self.check_leases(check);
     }
 
     fn is_in_memory(&self) -> bool {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use idem::declarations::DeclareError;
 use idem::doctor::{Finding, Severity};
+use idem::internal::LeaseCheck;
 use idem::internal::{Address, Pattern, Program, Route, Switch};
 use idem::retention::{Handler as Declared, handlers};
 use idem::{Backend, replicas};
@@ -11,8 +12,11 @@ use idem::{Backend, replicas};
 use crate::error::Error;
 use crate::service::builder::{Events, Service, Settings};
 use crate::service::envelope::Envelope;
+use crate::service::lifecycle::Loops;
 use crate::service::router::Router;
 use crate::service::routes::queue;
+
+const FAILED_START: &str = "the service failed to start";
 
 /// What startup found in the tables in which services record their handlers' keys and routes.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -103,13 +107,19 @@ pub(super) fn program<DB: Backend, S>(routers: &[Router<DB, S>], settings: &Sett
 /// service's health. Returns whether the tables could be used.
 pub(super) async fn record<DB: Backend>(program: &Program, settings: &Settings<DB>) -> Result<bool, Error> {
     let started = program.start(&settings.pool).await;
-    let started = started.map_err(|error| explain(error, "the service failed to start"))?;
+    let started = started.map_err(|error| explain(error, FAILED_START))?;
     settings.routes.set_former_routes(started.former_routes);
     for finding in started.findings {
         let is_warning = finding.severity == Severity::Warning;
         settings.monitor.add_finding(finding.to_string(), is_warning);
     }
     Ok(started.is_recorded)
+}
+
+/// Returns the check that ends the service, with the error of a start, once its database belongs to another namespace.
+pub(super) fn owner_check<DB: Backend>(program: Program, pool: &sqlx::Pool<DB>, loops: &mut Loops) -> LeaseCheck {
+    let refuse = loops.refuser();
+    program.owner_check(pool.clone(), move |error| refuse(explain(error, FAILED_START)))
 }
 
 fn explain(error: DeclareError, result: &str) -> Error {

@@ -140,7 +140,19 @@ impl Loops {
         self.intake.running.spawn(until_stopped.map(|_| Ok(())));
     }
 
-    /// Completes if a broker that was unavailable at the start turns out to have settings that cannot work.
+    /// Returns a function that makes [`refusal`](Self::refusal) complete with its error.
+    pub(super) fn refuser(&mut self) -> impl Fn(Error) + Send + Sync + use<> {
+        let (error_tx, mut error_rx) = tokio::sync::mpsc::channel(1);
+        let token = self.intake.stop.token.clone();
+        self.intake.running.spawn(async move {
+            let error = token.run_until_cancelled(error_rx.recv()).await.flatten();
+            error.map_or(Ok(()), Err)
+        });
+        move |error| drop(error_tx.try_send(error))
+    }
+
+    /// Completes if the service turns out to be one that its start would have refused, as when a broker that was unavailable
+    /// then has settings that cannot work.
     pub(super) async fn refusal(&mut self) -> Error {
         while let Some(ended) = self.intake.running.join_next().await {
             if let Ok(Err(error)) = ended {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use idem::error::{AsError as _, Marked};
 use idem::failures::{Replayer, Replaying};
-use idem::internal::{Holds, Watchdog};
+use idem::internal::{Holds, LeaseCheck, Watchdog};
 use idem::{Backend, DeadLetters, Pruner};
 use tokio::time::timeout_at;
 
@@ -105,6 +105,7 @@ impl<DB: Backend> Replays<DB> {
         peers: Vec<Arc<Peers>>,
         context: Arc<Context>,
         watchdog: Watchdog,
+        owner_check: Option<LeaseCheck>,
     ) -> Self {
         let consumers: BTreeSet<&str> = routes.iter().flat_map(|routes| routes.consumers()).collect();
         let consumers = consumers.into_iter().map(str::to_owned).collect();
@@ -162,6 +163,7 @@ impl<DB: Backend> Replays<DB> {
         let replayer = DeadLetters::worker(&settings.pool)
             .timeout(longest_call)
             .every(settings.replay_every)
+            .check_leases(owner_check)
             .holding(holds);
         Self {
             replayer: replayer.on_all(consumers, policy_and_lane, replay),
@@ -214,13 +216,17 @@ impl<DB: Backend> Holds<DB> for ReplayHolds<DB> {
         let is_full =
             |entry: &RouteEntry<DB>| entry.workload.is_full() && is_called(&entry.declared.consumer.to_owned());
 
+        let offered_to = origin::text(letter, origin::OFFERED_TO);
         let why = if !view.is_current() {
             "the process cannot tell whether it is paused"
         } else if view.is_paused || view.paused_handlers.iter().any(is_called) {
             "it is paused"
         } else if routes.entries.iter().any(is_full) {
             "it waits for its handler's limit or rate"
-        } else if peers.turn(&view, letter, handler, origin::text(letter, origin::OFFERED_TO)) == Turn::Theirs {
+        } else if matches!(
+            peers.turn(&view, letter, handler, offered_to),
+            Turn::Theirs | Turn::Absent
+        ) {
             THEIRS
         } else {
             return None;

@@ -10,6 +10,7 @@ use futures_util::FutureExt as _;
 use idem::coalescing::batches::Batches;
 use idem::delivery::Workers;
 use idem::failures::Replaying;
+use idem::internal::JOB;
 use idem::internal::{Pattern, QueueName, unrouted_error};
 use idem::retention::Handler as Declared;
 use idem::{Backend, Policy, Received, replicas};
@@ -218,11 +219,19 @@ impl<DB: Backend, S> Routes<DB, S> {
     fn find(&self, received: &Received, opened: Option<&OpenEnvelope>) -> Result<Vec<usize>, String> {
         let types = self.by.types(received, opened)?;
         let matching = self.matching(&types);
-        if matching.is_empty() && !any_match(&self.ignored, &types) {
+        if matching.is_empty() && !self.ignores(received, &types) {
             return Err(unrouted_error(&self.name, &types));
         }
         self.check_consumers(&matching)?;
         Ok(matching)
+    }
+
+    /// Whether an `ignore` matches the message. A bare wildcard matches no job, since the program has sent that to be done.
+    fn ignores(&self, received: &Received, types: &[String]) -> bool {
+        let is_job = self.reader.system == INBOX && origin::text(received, JOB).is_some();
+        let applies = |pattern: &&Pattern| !is_job || !matches!(pattern.text.as_str(), "#" | ">");
+        let mut patterns = self.ignored.iter().filter(applies);
+        patterns.any(|pattern| types.iter().any(|kind| pattern.matches(kind)))
     }
 
     /// The names under which this consumer and its handlers store dead letters.
@@ -454,12 +463,13 @@ impl<DB: Backend> Routes<DB> {
     }
 
     /// Creates the consumer's view of its replicas.
-    pub(super) fn peers(self: &Arc<Self>, service: &str, consumer: &Consumer) -> Peers {
+    pub(super) fn peers(self: &Arc<Self>, service: &str, consumer: &Consumer, has_deploys: bool) -> Peers {
         let routes = Arc::clone(self);
         Peers::new(
             service,
             self.describe(consumer),
             Box::new(move |message| routes.types(message)),
+            has_deploys,
         )
     }
 
@@ -487,10 +497,4 @@ impl<DB: Backend> Routes<DB> {
 pub(super) fn queue(consumer: &Consumer) -> String {
     let Capabilities { system, queue, .. } = consumer.broker.capabilities();
     QueueName { system, name: &queue }.to_string()
-}
-
-fn any_match(patterns: &[Pattern], types: &[String]) -> bool {
-    patterns
-        .iter()
-        .any(|pattern| types.iter().any(|kind| pattern.matches(kind)))
 }

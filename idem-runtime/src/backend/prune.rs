@@ -154,7 +154,7 @@ impl Bounds {
 
     /// Replaces `{unless_waiting}` in a statement with the condition that no message in the inbox has the claim's `key`
     /// as its id. This keeps the claim of a delayed message, which may turn out to be a duplicate when it becomes due.
-    /// Messages that are already due are protected differently: their waiting time extends the retention periods.
+    /// Copies, and messages that are already due, are protected differently: their waiting time extends the retention periods.
     pub(crate) fn unless_waiting(&self, sql: &Syntax, statement: &str, key: &str) -> AssertSqlSafe<String> {
         let mut condition = String::new();
         if self.has_inbox {
@@ -165,7 +165,9 @@ impl Bounds {
             });
             // Count the matching rows, because with NOT EXISTS or a LIMIT, a planner might scan the inbox instead of
             // using its index.
-            condition = format!("AND (SELECT count(*) FROM idem_inbox AS waiting WHERE waiting.message_id = {id}) = 0");
+            condition = format!(
+                "AND (SELECT count(*) FROM idem_inbox AS waiting WHERE waiting.message_id = {id} AND waiting.handler = '') = 0"
+            );
         }
         AssertSqlSafe(statement.replace("{unless_waiting}", &condition))
     }

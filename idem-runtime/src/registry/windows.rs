@@ -65,6 +65,14 @@ struct Window {
 }
 
 impl Window {
+    fn lengthen(&mut self, time: Duration) {
+        for retain in [&mut self.retain, &mut self.business] {
+            if let Some(Retain::For(retain)) = retain {
+                *retain = retain.saturating_add(time);
+            }
+        }
+    }
+
     fn for_kind(&mut self, kind: WindowKind) -> &mut Option<Retain> {
         match kind {
             WindowKind::Claims => &mut self.retain,
@@ -250,13 +258,26 @@ impl Windows {
         let mut windows = self.clone();
         windows.has_inbox = true;
         for window in windows.of_consumers.values_mut().chain([&mut windows.default]) {
-            for retain in [&mut window.retain, &mut window.business] {
-                if let Some(Retain::For(retain)) = retain {
-                    *retain = retain.saturating_add(time);
-                }
-            }
+            window.lengthen(time);
         }
         windows
+    }
+
+    /// Adds `time` to one consumer's retention periods for claims and business keys.
+    pub(crate) fn lengthen(&mut self, consumer: &str, time: Duration) {
+        let retain = self.retain_of(consumer);
+        let window = self.window_mut(consumer);
+        window.retain = retain;
+        window.lengthen(time);
+    }
+
+    /// Keeps everything of this consumer forever.
+    #[cfg(feature = "declarations")]
+    pub(crate) fn keep(&mut self, consumer: &str) {
+        let window = self.window_mut(consumer);
+        for kind in [WindowKind::Claims, WindowKind::BusinessKeys, WindowKind::Letters] {
+            *window.for_kind(kind) = Some(Retain::Forever);
+        }
     }
 
     /// Raises a consumer's retention periods to at least those stored in the database (`recorded`). A period that the

@@ -13,9 +13,11 @@ mod postgres {
 
     type Db = sqlx::Postgres;
     const SERIAL: &str = "bigserial PRIMARY KEY";
+    mod absences;
     mod deploys;
     mod pauses;
     mod reports;
+    mod restores;
     mod roles;
     mod senders;
     mod shared_sources;
@@ -31,9 +33,11 @@ mod mysql {
 
     type Db = sqlx::MySql;
     const SERIAL: &str = "bigint AUTO_INCREMENT PRIMARY KEY";
+    mod absences;
     mod deploys;
     mod pauses;
     mod reports;
+    mod restores;
     mod roles;
     mod senders;
     mod shared_sources;
@@ -48,9 +52,11 @@ mod sqlite {
 
     type Db = sqlx::Sqlite;
     const SERIAL: &str = "integer PRIMARY KEY";
+    mod absences;
     mod deploys;
     mod pauses;
     mod reports;
+    mod restores;
     mod roles;
     mod senders;
     mod shared_sources;

@@ -294,3 +294,25 @@ async fn p19_a_web_process_notifies_the_workers_of_its_jobs_and_events() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p12_a_web_process_prunes_its_own_claims_and_none_that_a_worker_has_recorded() {
+    for routes in ["job=second", "job=first"] {
+        let mut world = World::in_short_form().await;
+        stop(world.start(routes));
+        // The workers' binary would lack the endpoint.
+        world
+            .execute("DELETE FROM idem_declarations WHERE consumer = 'endpoint'")
+            .await;
+        stop(Web::start(&mut world, "").process);
+        let claims = "INSERT INTO processed_messages (consumer, message_id, processed_at) \
+            VALUES ('second', '1', '2020-01-01 00:00:00'), ('endpoint', '1', '2020-01-01 00:00:00')";
+        world.execute(claims).await;
+
+        let web = Web::start(&mut world, "");
+        let own = "processed_messages WHERE consumer = 'endpoint'";
+        until("the pruner", async || count(&world, own).await == 0).await;
+        stop(web.process);
+        assert_eq!(count(&world, "processed_messages").await, 1, "{routes}");
+    }
+}

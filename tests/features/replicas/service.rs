@@ -34,6 +34,13 @@ pub(super) async fn mail(tx: &mut Tx<'_, Db>, MessageId(id): MessageId) -> anyho
     log(tx, "mail", &id).await
 }
 
+/// Stands for a web process's endpoint.
+#[allow(dead_code, reason = "only its retention period matters")]
+#[idempotent(key = "id", consumer = "endpoint", redelivery = "1d", retain = "3d")]
+async fn endpoint(tx: &mut Tx<'_, Db>, id: &str) -> anyhow::Result<()> {
+    log(tx, "endpoint", id).await
+}
+
 /// `ROUTES` has words such as `paid:first`, and `ignore`, `ordered`, `by-field` or `web`.
 pub(crate) async fn run() -> anyhow::Result<()> {
     let options = sqlx::pool::PoolOptions::<Db>::new().max_connections(3);

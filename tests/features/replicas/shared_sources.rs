@@ -42,72 +42,20 @@ async fn report(world: &World, namespace: &str, queue: &str, handlers: &[&str]) 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p20_two_processes_on_one_inbox_that_share_no_handler_are_both_warned_until_one_stops() {
-    for routes in [
-        ["github:push=first", "github:dummy=second ignore serve"],
-        ["mail=first", "bill=second"],
-        ["paid=first", "paid=second"],
-    ] {
-        let world = World::in_short_form().await;
-        let mut processes = routes.map(|routes| world.start(routes));
-        for process in &mut processes {
-            assert!(wait_for_warning(process).contains("share no handler"));
-        }
-        let [concern] = concerns(&world).try_into().unwrap();
-        for part in [
-            "`first`",
-            "`second`",
-            "are lost",
-            "ten minutes",
-            "consume_elsewhere",
-            "of its own",
-        ] {
-            assert!(concern.contains(part), "{concern}");
-        }
-
-        let [mut first, second] = processes;
-        stop(second);
-        assert_eq!(concerns(&world), [""; 0]);
-        let lines = first.kill().join("\n");
-        assert!(!lines.contains("give it the `consumer`"), "{lines}");
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn p20_two_such_processes_that_read_one_broker_are_warned_too() {
-    let world = World::new(false).await;
-    report(&world, "test", "nats orders/billing", &["mail"]).await;
-    report(&world, "test", "nats orders/billing", &["bill"]).await;
-    assert!(concerns(&world)[0].contains("share no handler"));
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn p17_two_roles_with_a_queue_each_get_no_warning_about_their_inbox_until_a_message_is_sent_there() {
-    for kind in ["mail", "ignored"] {
-        let world = World::in_short_form().await;
-        let _first = world.start("mail=first broker ignore");
-        let lines = stop(world.start("bill=second broker ignore")).join("\n");
-        assert!(!lines.contains("[shared-source]"), "{lines}");
-        let _second = world.start("bill=second broker ignore");
-        assert_eq!(concerns(&world), [""; 0]);
+    let world = World::in_short_form().await;
+    let _first = world.start("mail=first broker");
+    let _second = world.start("mail=first bill=second broker");
+    until("the report of the missing route", async || {
+        world.replicas().await.processes[0].report.unrouted_handlers == ["second"]
+    })
+    .await;
+    world.execute(TEN_MINUTES_PASS).await;
+    assert_eq!(concerns(&world), [""; 0]);
 
-        world.send(kind, 0..1).await;
-        until("the warning", async || !concerns(&world).is_empty()).await;
-        assert!(concerns(&world)[0].contains("share no handler"));
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn p20_two_roles_on_one_inbox_are_warned_if_one_has_a_webhook_a_schedule_or_no_broker() {
-    for routes in [
-        "github:push=second broker serve",
-        "yearly=second broker schedule",
-        "bill=second",
-    ] {
-        let world = World::in_short_form().await;
-        let _first = world.start("mail=first broker");
-        assert!(wait_for_warning(&mut world.start(routes)).contains("share no handler"));
-    }
+    world.send("mail", 0..1).await;
+    until("the warning", async || !concerns(&world).is_empty()).await;
+    assert!(concerns(&world)[0].contains("both contain (`second`)"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -178,8 +126,8 @@ async fn p20_two_namespaces_on_a_brokers_queue_need_no_attention_and_only_a_name
 #[tokio::test(flavor = "multi_thread")]
 async fn p20_a_message_that_is_handed_over_to_another_version_is_not_counted_as_ignored() {
     let world = World::in_short_form().await;
-    let old = world.start("paid=first ignore");
-    stop(world.start("paid=first sent=second ignore"));
+    let old = world.start("paid=first ignore-spam");
+    stop(world.start("paid=first sent=second ignore-spam"));
     world.send("sent", 0..5).await;
     world.send("spam", 5..7).await;
     world.until_acknowledged().await;

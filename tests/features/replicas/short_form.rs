@@ -13,7 +13,7 @@ use super::Db;
 use super::service::{first, mail, second};
 use crate::setting;
 
-/// `ROUTES` has words such as `paid=first`, and `ignore`, `serve`, `web`, `waive`, `schedule`, `broker` or `check`.
+/// `ROUTES` has words such as `paid=first`, and `ignore`, `ignore-spam`, `serve`, `web`, `waive`, `schedule`, `broker` or `check`.
 /// `SENDER` names the webhook.
 pub(crate) async fn run() -> anyhow::Result<()> {
     let options = sqlx::pool::PoolOptions::<Db>::new().max_connections(3);
@@ -29,6 +29,7 @@ pub(crate) async fn run() -> anyhow::Result<()> {
             Some((kind, "second")) => service.on(kind, second),
             Some((kind, _)) => service.on(kind, mail),
             None if word == "ignore" => service.ignore("#"),
+            None if word == "ignore-spam" => service.ignore("sent").ignore("spam"),
             None if word == "serve" => serve(service, &pool).await?,
             None if word == "web" => service.schedule("tick", "* * * * *").consume_elsewhere(),
             None if word == "schedule" => service.schedule("yearly", "0 0 1 1 *"),
@@ -66,7 +67,10 @@ pub(crate) async fn run() -> anyhow::Result<()> {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     });
-    Ok(service.run().await?)
+    Ok(service
+        .run()
+        .await
+        .inspect_err(|error| println!("error {:?}", error.to_string()))?)
 }
 
 /// Receives GitHub's webhooks, and sends a job or publishes an event with the id in a request's path.

@@ -1,6 +1,5 @@
 //! A release adds a job and the endpoint that sends it, and the web process is deployed before the workers.
 
-use idem::inbox::{Entry, Filter};
 use idem_tests::consuming::until;
 use tokio::task::block_in_place;
 
@@ -13,17 +12,11 @@ const NEW: &str = "job=first new=second";
 /// Saves the time until the workers look at the waiting messages again.
 const WAITS_END: &str = "UPDATE idem_inbox SET due_at = waits_from WHERE owner = 0 AND due_at IS NOT NULL";
 
-/// Waits until a worker has put this many messages back into the inbox, and returns them.
-async fn until_waiting(world: &World, messages: i64) -> Vec<Entry> {
-    until("the waiting messages", async || {
-        let has_letters = !world.letters().await.is_empty();
-        has_letters || count(world, "idem_inbox WHERE owner = 0 AND error IS NOT NULL").await == messages
-    })
-    .await;
+/// Waits until this many messages are stored for the handler `second`.
+async fn until_kept(world: &World, messages: i64) {
+    world.until_acknowledged().await;
     assert_eq!(world.letters().await, []);
-    let mut entries = Filter::all().list(&world.pool, 1000).await.unwrap();
-    entries.retain(|entry| entry.error.is_some());
-    entries
+    assert_eq!(count(world, "idem_inbox WHERE handler = 'second'").await, messages);
 }
 
 async fn until_letters(world: &World, letters: usize) {
@@ -40,33 +33,65 @@ async fn p19_a_job_that_only_a_newer_web_process_routes_waits_in_its_keys_order_
     let web = Web::start(&mut world, NEW);
     world.send("new", 0..20).await;
     world.send("job", 20..23).await;
+    until_kept(&world, 20).await;
 
-    // The first message of each key waits, and all others wait behind it.
-    for entry in until_waiting(&world, 3).await {
-        assert_eq!(entry.attempt, 1);
-        assert!(entry.error.unwrap().contains("no running worker has a route"));
-    }
+    // The later jobs wait behind them.
     assert_eq!(count(&world, "effects").await, 0);
-    // So a message is taken at most twice in a minute.
-    assert_eq!(count(&world, "idem_inbox WHERE due_at > sent_at + 30000").await, 3);
-
-    until("the concern", async || !world.attention().is_empty()).await;
-    let [concern] = world.attention().try_into().unwrap();
-    assert!(concern.contains("wait for the handler `second`"), "{concern}");
+    let concerns = world.attention().join("\n");
+    assert!(
+        concerns.contains("No running process has the handler `second`"),
+        "{concerns}"
+    );
     assert_healthy(ready.strip_prefix("ready ").unwrap()).await;
     web.assert_healthy().await;
 
     let _new_worker = world.start(NEW);
-    until("the end of the concern", async || world.attention().is_empty()).await;
-    let lines = stop(old_worker);
-    let warnings = lines.iter().filter(|line| line.contains("wait for the handler"));
-    assert_eq!(warnings.count(), 1, "{lines:#?}");
-
-    world.execute(WAITS_END).await;
+    stop(old_worker);
     world.ends_with("second", 0..20).await;
     world.ends_with("first", 20..23).await;
     assert!(is_in_order(&world.applied("second").await));
     assert_eq!(world.letters().await, []);
+    assert_eq!(world.attention(), [""; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p19_a_new_handler_gets_its_messages_although_the_old_worker_ignores_or_routes_them_or_has_restarted() {
+    for (old, restarts) in [("job=first ignore", false), ("#=first", false), (OLD, true)] {
+        let mut world = World::in_short_form().await;
+        let new = format!("{old} new=second");
+        let mut old_worker = world.start(old);
+        let _web = Web::start(&mut world, &new);
+        if restarts {
+            stop(old_worker);
+            old_worker = world.start(old);
+        }
+        world.send("new", 0..20).await;
+        until_kept(&world, 20).await;
+        stop(old_worker);
+
+        let _new_worker = world.start(&new);
+        world.ends_with("second", 0..20).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p19_a_job_from_a_web_binary_without_routes_waits_for_the_new_worker_also_beside_a_wildcard() {
+    let mut world = World::in_short_form().await;
+    let old_worker = world.start(&format!("{OLD} ignore"));
+    let _web = Web::start(&mut world, "");
+    world.send("new", 0..20).await;
+    until("the concern", async || {
+        world.attention().join("\n").contains("wait for a route")
+    })
+    .await;
+    let lines = stop(old_worker).join("\n");
+    assert!(lines.contains("wait for a route"), "{lines}");
+
+    let _new_worker = world.start(NEW);
+    world.execute(WAITS_END).await;
+    world.ends_with("second", 0..20).await;
+    assert!(is_in_order(&world.applied("second").await));
+    assert_eq!(world.attention(), [""; 0]);
 }
 
 /// This test lets the waits end by themselves.
@@ -91,22 +116,27 @@ async fn p19_if_both_roles_start_at_once_every_new_job_runs_and_those_of_one_key
 #[tokio::test(flavor = "multi_thread")]
 async fn p19_a_job_waits_for_ten_minutes_also_after_its_web_process_has_stopped_and_then_is_a_dead_letter() {
     let mut world = World::in_short_form().await;
+    stop(Web::start(&mut world, "").process);
     let _worker = world.start(OLD);
-    stop(Web::start(&mut world, NEW).process);
     world.send("new", 0..1).await;
-    until_waiting(&world, 1).await;
+    world.execute("UPDATE idem_inbox SET sent_at = sent_at - 60000").await;
+    until("a long wait", async || {
+        count(
+            &world,
+            "idem_inbox WHERE owner = 0 AND error IS NOT NULL AND due_at > sent_at + 90000",
+        )
+        .await
+            == 1
+    })
+    .await;
 
     world.execute("UPDATE idem_inbox SET sent_at = sent_at - 600000").await;
     world.execute(WAITS_END).await;
     until_letters(&world, 1).await;
-    until("the end of the concern", async || {
-        !world.attention().join("\n").contains("wait for the handler")
-    })
-    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p19_a_mistyped_type_and_a_route_that_the_worker_has_removed_are_dead_letters_at_once() {
+async fn p19_a_mistyped_type_and_a_route_that_the_worker_has_removed_are_dead_letters_within_seconds() {
     let mut world = World::in_short_form().await;
     let _old_web = Web::start(&mut world, "job=first removed=mail");
     let _worker = world.start(OLD);
@@ -117,12 +147,14 @@ async fn p19_a_mistyped_type_and_a_route_that_the_worker_has_removed_are_dead_le
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p19_a_job_that_the_old_worker_ignores_does_not_wait() {
+async fn p19_an_old_web_process_that_restarts_with_a_removed_route_is_owed_nothing() {
     let mut world = World::in_short_form().await;
-    let worker = world.start(&format!("{OLD} ignore"));
-    let _web = Web::start(&mut world, NEW);
-    world.send("new", 0..1).await;
-    world.ends_with("second", []).await;
-    stop(worker);
-    assert_eq!(world.replicas().await.ignored()[0].count, 1);
+    let old_web = Web::start(&mut world, NEW);
+    let _worker = world.start(OLD);
+    stop(old_web.process);
+    let _old_web = Web::start(&mut world, NEW);
+    world.send("new", 0..3).await;
+    world.send("job", 3..6).await;
+    world.ends_with("first", 3..6).await;
+    until_letters(&world, 3).await;
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use idem::Backend;
 use idem::internal::HandlerSources;
 use idem::operator::Applied;
+use idem::operator::Disposition;
 use idem::replicas::{Address, Replicas};
 use maud::{Markup, html};
 
@@ -179,6 +180,11 @@ fn addresses_of(replicas: &Replicas, name: &str) -> Vec<Address> {
 
 pub(crate) async fn dismiss<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     let applied = app.actions(visit).dismiss_processes(None).await?;
+    if applied.count(Disposition::Away) > 0 {
+        app.changed(visit, "dismissed some of the processes that were gone".to_owned());
+        let notice = Params::after("some-dismissed", &applied);
+        return Ok(Reply::Redirect(visit.url_with("/", &notice)));
+    }
     Ok(done(app, visit, "dismissed", "the processes that were gone", &applied))
 }
 

@@ -42,7 +42,7 @@ async fn p19_the_real_inbox_passes_the_contract() {
     let pool = pool.connect("sqlite::memory:").await.unwrap();
     let queue = Queue::new(&pool, "billing");
     queue.migrate().await.unwrap();
-    let peers = Peers::new("", idem::replicas::Consumer::default(), Box::new(|_| None));
+    let peers = Peers::new("", idem::replicas::Consumer::default(), Box::new(|_| None), true);
     let handlers = vec![BILL, MAIL, STATS];
     let waits = Arc::new(Waits::new(
         queue.clone(),

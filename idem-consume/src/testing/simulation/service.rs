@@ -262,6 +262,13 @@ impl Replicas for World {
         self.topic(message).handlers().is_empty()
     }
 
+    /// The simulated source is a broker, where no message waits for a route.
+    fn wait_for_route(&self, _: &Received) -> Duration {
+        Duration::ZERO
+    }
+
+    fn note_wait_for_route(&self, _: &Received) {}
+
     /// Decides which version delivers a message from the inbox. During a deploy, the other version has a second
     /// function for `mail`, so only that version can deliver `mail`'s messages.
     fn turn_of_copy(&self, message: &Received, handler: &str) -> Turn {

@@ -7,7 +7,7 @@ use crate::backend::tables::{REQUIRED, SideTable};
 /// processes. They are optional: without them, each process only knows itself, and warns.
 pub const REPLICA_TABLES: &[SideTable] = &[PROCESSES, PAUSES];
 
-const PROCESSES: SideTable = SideTable {
+pub(crate) const PROCESSES: SideTable = SideTable {
     name: "idem_processes",
     columns: &[
         ("id", Type::Number, REQUIRED),

@@ -1,7 +1,10 @@
 //! Leases in `idem_leases`, which let one process at a time do a piece of background work.
 
+use std::fmt;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::future::BoxFuture;
 use sqlx::Pool;
 
 use crate::backend::Backend;
@@ -9,6 +12,28 @@ use crate::backend::syntax::Syntax;
 use crate::backend::transactions::random_number;
 use crate::error::Error;
 use crate::protocol::autonomous::{self, ErrorMapper};
+
+/// What a service has to confirm each time that one of its loops has taken a lease, before the loop acts on it.
+#[derive(Clone)]
+pub struct LeaseCheck(Arc<dyn Fn() -> BoxFuture<'static, Result<(), Error>> + Send + Sync>);
+
+impl LeaseCheck {
+    #[cfg(feature = "declarations")]
+    pub(crate) fn new(check: impl Fn() -> BoxFuture<'static, Result<(), Error>> + Send + Sync + 'static) -> Self {
+        Self(Arc::new(check))
+    }
+
+    /// Takes a connection of its own from the pool.
+    pub(crate) async fn run(&self) -> Result<(), Error> {
+        self.0().await
+    }
+}
+
+impl fmt::Debug for LeaseCheck {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LeaseCheck").finish_non_exhaustive()
+    }
+}
 
 /// The right to do some work until a time on the database's clock.
 ///

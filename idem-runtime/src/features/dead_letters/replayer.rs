@@ -19,6 +19,7 @@ use crate::error::Error;
 use crate::error::convert::AsError;
 use crate::error::step::Step;
 use crate::error::transient::is_conflict;
+use crate::features::background::lease::LeaseCheck;
 use crate::features::background::supervisor::Supervisor;
 use crate::features::dead_letters::entry::Letter;
 use crate::features::health::Monitor;
@@ -60,6 +61,7 @@ pub struct Replayer<'h, DB: Backend> {
     lease: Duration,
     on_error: Box<dyn Fn(&Error) + Send + Sync + 'h>,
     holds: Option<Box<dyn Holds<DB> + 'h>>,
+    lease_check: Option<LeaseCheck>,
     supervisor: Supervisor,
 }
 
@@ -115,6 +117,7 @@ impl<'h, DB: Backend> Replayer<'h, DB> {
             lease: Duration::from_secs(30),
             on_error: Box::new(|_| {}),
             holds: None,
+            lease_check: None,
             supervisor: Supervisor::new("replayer"),
         }
     }
@@ -168,6 +171,13 @@ impl<'h, DB: Backend> Replayer<'h, DB> {
             rate_used_until: Mutex::new(Instant::now()),
         };
         self.handlers.insert(name, handler);
+        self
+    }
+
+    /// For a service: runs this check each time that the replayer has taken a lease.
+    #[doc(hidden)]
+    pub fn check_leases(mut self, check: Option<LeaseCheck>) -> Self {
+        self.lease_check = check;
         self
     }
 

@@ -137,6 +137,7 @@ pub(super) fn record_start(
     // Make each of the program's declarations the newest entry, reusing its entry from an earlier start if it has one.
     for new in declared {
         let record = stored.records.entry(new.consumer.to_owned()).or_default();
+        record.is_inside_worker |= program.consumes && program.routes.is_some() && new.declaration.route.is_none();
         let is_same = |entry: &RecordEntry| entry.belongs_to(program) && entry.declaration == new.declaration;
         let mut entry = match record.entries.iter().position(is_same) {
             Some(index) => record.entries.remove(index),

@@ -32,9 +32,17 @@ pub(crate) struct ConsumerRecord {
     /// The routes that the handler has lost.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) lost_routes: Vec<LostRoute>,
+    /// Whether a worker contains the handler without routing to it, and so may call it from another one.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_inside_worker: bool,
 }
 
 impl ConsumerRecord {
+    /// Whether workers run the handler, and so prune its claims.
+    pub(crate) fn is_of_workers(&self) -> bool {
+        self.is_inside_worker || self.entries.iter().any(|entry| entry.declaration.route.is_some())
+    }
+
     /// Returns since when the handler has been running with other declarations in place of this one, if it has.
     pub(super) fn end_of(&self, entry: &RecordEntry) -> Option<i64> {
         let is_later = |other: &&RecordEntry| {

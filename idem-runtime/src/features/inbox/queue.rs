@@ -98,7 +98,7 @@ impl<DB: Backend> Queue<DB> {
     }
 
     async fn write(&self, transaction: &mut DB::Connection, id: &str, event: Event) -> Result<(), Error> {
-        let row = NewRow::message(&self.name, id, event)?;
+        let row = NewRow::job(&self.name, id, event)?;
         let not_before = row.not_before();
         let insert = self.insert(&[row])?;
         let written = DB::write_if_open(transaction, insert).await;

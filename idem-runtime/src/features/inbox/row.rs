@@ -19,6 +19,9 @@ use crate::protocol::letter::progress::{Headers, decode_headers, encode_headers}
 /// The layout of the rows that this release writes and takes.
 pub(super) const VERSION: u32 = 1;
 
+/// The header that tells a job from an event and a webhook.
+pub const JOB: &str = "idem-job";
+
 /// Returns a row's lane: the hash that rows share if they have to run one after the other. If two keys collide, they
 /// merely wait for each other.
 #[must_use]
@@ -64,10 +67,23 @@ impl NewRow {
     ///
     /// If the id or the event is invalid.
     pub fn message(queue: &str, id: &str, event: Event) -> Result<Self, InvalidEvent> {
+        Self::with_id(queue, id, event, None)
+    }
+
+    /// Like [`message`](Self::message), for a message that the program sends to itself. It gets the header [`JOB`].
+    ///
+    /// # Errors
+    ///
+    /// If the id or the event is invalid.
+    pub fn job(queue: &str, id: &str, event: Event) -> Result<Self, InvalidEvent> {
+        Self::with_id(queue, id, event, Some((JOB, "true")))
+    }
+
+    fn with_id(queue: &str, id: &str, event: Event, mark: Option<(&str, &str)>) -> Result<Self, InvalidEvent> {
         label("inbox", queue.to_owned())?;
         let row = event.0?.into_row(&label("id", id.to_owned())?)?;
         let not_before = row.not_before;
-        let mut message = Self::of_event(queue, &Outgoing::from_row(row));
+        let mut message = Self::marked(queue, &Outgoing::from_row(row), mark);
         if let Some(time) = not_before {
             message.timing = Timing::At(time);
             message.lane = None;
@@ -78,8 +94,13 @@ impl NewRow {
     /// A message for an event from the outbox.
     #[must_use]
     pub fn of_event(queue: &str, event: &Outgoing) -> Self {
+        Self::marked(queue, event, None)
+    }
+
+    fn marked(queue: &str, event: &Outgoing, mark: Option<(&str, &str)>) -> Self {
         let headers: Headers = event
             .headers()
+            .chain(mark)
             .map(|(name, value)| (name.into(), value.into()))
             .collect();
         Self {

@@ -38,6 +38,7 @@ use std::time::Duration;
 use crate::backend::Backend;
 use crate::backend::pool::PoolState;
 use crate::error::Error;
+use crate::features::background::lease::LeaseCheck;
 use crate::features::health::Monitor;
 use crate::features::outbox::publisher::Publisher;
 use crate::features::outbox::relay::settings::{Settings, WINDOW};
@@ -331,6 +332,12 @@ impl<DB: Backend, P: Publisher> Relay<DB, P> {
 }
 
 impl<DB: Backend, P> Relay<DB, P> {
+    /// For a service: runs this check each time that the relay has taken a lease.
+    #[doc(hidden)]
+    pub fn check_leases(&self, check: LeaseCheck) {
+        self.settings.lease_check.get_or_init(|| check);
+    }
+
     pub(crate) fn age_limit(&self) -> Duration {
         self.settings.max_age
     }

@@ -6,12 +6,14 @@ use std::time::Duration;
 use sqlx::Pool;
 
 use crate::backend::Backend;
+use crate::backend::tables::replicas::PROCESSES;
 use crate::error::Error;
 use crate::features::dead_letters::backlog::Backlog;
 use crate::features::inbox::{Group, State};
 use crate::features::replicas::pause::{Address, Pause};
 use crate::features::replicas::report::{IgnoredType, Load, Process};
 use crate::features::replicas::statements::{exist, read, run};
+use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
 use crate::util::codes;
 
@@ -108,6 +110,18 @@ impl Replicas {
             replicas.processes.push(Process::read(&*row)?);
         }
         Ok(replicas)
+    }
+
+    /// Reads only the reports. There are none if their table is missing, or this user may not read it.
+    pub(crate) async fn read_reports_if_possible<DB: Backend>(
+        guard: &mut ConnectionGuard<'_, DB>,
+    ) -> Result<Self, Error> {
+        let select = Process::select(DB::SYNTAX, "NULL", "1 = 1");
+        let result = autonomous::run_if_possible(guard, &PROCESSES, &select).await?;
+        Ok(Self {
+            processes: read(&result.unwrap_or_default(), Process::TAG, Process::read)?,
+            pauses: Vec::new(),
+        })
     }
 
     async fn read_if_present<DB: Backend>(pool: &Pool<DB>) -> Result<Option<Self>, Error> {

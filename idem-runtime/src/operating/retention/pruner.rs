@@ -115,7 +115,8 @@ pub(crate) const DAYS_AHEAD: u16 = 7;
 /// handler in a note, which becomes a warning once the table has a million claims.
 ///
 /// A message in the inbox may be a duplicate, so the pruner extends all retention by the age of the oldest waiting
-/// message. It needs SELECT on `idem_inbox` for that. A delayed message only counts once it is due. Until then, the
+/// message. It needs SELECT on `idem_inbox` for that. Messages for a handler that no running process has only extend its own.
+/// A delayed message only counts once it is due. Until then, the
 /// pruner keeps the claims whose key is that message's id. **A handler with another key has no such protection**, so
 /// give it a `retain` longer than your longest delay. The doctor warns once a message has waited for a day.
 #[must_use = "a pruner does nothing until it is run"]
@@ -128,6 +129,8 @@ pub struct Pruner<DB: Backend> {
     every: Duration,
     days_ahead: u16,
     archive: Archive,
+    /// Whether it leaves what workers have recorded, and the tables that all consumers share, to their pruners.
+    is_beside_workers: bool,
     on_progress: Option<OnProgress>,
     on_error: Option<OnError>,
     memory: Arc<ResumePoints>,
@@ -150,6 +153,7 @@ impl<DB: Backend> Pruner<DB> {
             every: Duration::from_mins(10),
             days_ahead: DAYS_AHEAD,
             archive: Archive::none(),
+            is_beside_workers: false,
             on_progress: None,
             on_error: None,
             memory: Arc::default(),
@@ -235,6 +239,13 @@ impl<DB: Backend> Pruner<DB> {
         self
     }
 
+    /// For a web process: leaves alone the consumers that a worker has recorded, the history, and the daily partitions.
+    #[doc(hidden)]
+    pub fn beside_workers(mut self) -> Self {
+        self.is_beside_workers = true;
+        self
+    }
+
     /// Calls `report` after each chunk, with the totals of the run so far.
     pub fn on_progress(mut self, report: impl Fn(&Pruned) + Send + Sync + 'static) -> Self {
         self.on_progress = Some(Arc::new(report));
@@ -272,6 +283,7 @@ impl<DB: Backend> Clone for Pruner<DB> {
             every: self.every,
             days_ahead: self.days_ahead,
             archive: self.archive.clone(),
+            is_beside_workers: self.is_beside_workers,
             on_progress: self.on_progress.clone(),
             on_error: self.on_error.clone(),
             memory: Arc::clone(&self.memory),

@@ -35,3 +35,20 @@ pub(crate) async fn windows<DB: Backend>(
     }
     Ok(windows)
 }
+
+/// Returns the retention periods with none for the consumers that a worker has recorded. Its pruner may archive their claims,
+/// or keep them for longer.
+#[cfg(feature = "declarations")]
+pub(crate) async fn without_workers<DB: Backend>(
+    guard: &mut ConnectionGuard<'_, DB>,
+    mut windows: Windows,
+) -> Result<Windows, Error> {
+    use crate::features::declarations::table::Snapshot;
+
+    let stored = Snapshot::read(guard).await?.unwrap_or_default();
+    let of_workers = stored.records.iter().filter(|(_, record)| record.is_of_workers());
+    for consumer in of_workers.map(|(consumer, _)| consumer).chain(&stored.unreadable) {
+        windows.keep(consumer);
+    }
+    Ok(windows)
+}

@@ -222,7 +222,13 @@ impl<DB: Backend> Replayer<'_, DB> {
             let taken = self.bounded(Lease::take(&self.pool, &name, self.lease, Error::at_letters));
             if let Some(mut lease) = taken.await? {
                 shutdown.has_lease.store(true, Relaxed);
-                let drained = self.drain(handler, &mut lease, run, shutdown).await;
+                let drained = async {
+                    if let Some(check) = &self.lease_check {
+                        self.bounded(check.run()).await?;
+                    }
+                    self.drain(handler, &mut lease, run, shutdown).await
+                };
+                let drained = drained.await;
                 // Ignore a failure to release: the lease then expires by itself.
                 self.supervisor.bounded(Duration::ZERO, lease.release()).await.ok();
                 shutdown.has_lease.store(false, Relaxed);

@@ -4,17 +4,21 @@
 //! The leases use the same SQL as a [`Lease`](crate::features::background::lease::Lease), but one round trip renews all of them.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
 use crate::backend::Backend;
 use crate::backend::query::Row;
 use crate::backend::syntax::one_of;
 use crate::backend::transactions::random_number;
-use crate::error::Error;
+use crate::error::{Error, Step};
+use crate::features::background::lease::LeaseCheck;
 use crate::features::background::lease::{end_statement, is_held_by, take_statements};
 use crate::features::background::poll::{Question, TICK};
 use crate::features::outbox::connection::RelayConnection;
+use crate::features::outbox::relay::settings::Settings;
 use crate::features::outbox::status::{RANGE_LEASE, RANGES, RELAY_LEASE};
+use crate::util::sqlx_internals::timeout;
 
 /// A relay that cannot reach the broker leaves its keys to other relays for this many times the length of a lease.
 const ABSENCE: u32 = 4;
@@ -23,6 +27,9 @@ const ABSENCE: u32 = 4;
 pub(super) struct Ranges<'r, DB: Backend> {
     connection: &'r RelayConnection<'r, DB>,
     length: Duration,
+    check: Option<&'r LeaseCheck>,
+    /// Whether a lease was taken since `check` last passed.
+    is_unchecked: bool,
     owner: i64,
     /// The name of this relay's own row in `idem_leases`. Relays count these rows to divide the key ranges equally.
     presence: String,
@@ -54,11 +61,13 @@ struct LeaseRow {
 }
 
 impl<'r, DB: Backend> Ranges<'r, DB> {
-    pub(super) fn new(connection: &'r RelayConnection<'r, DB>, length: Duration) -> Self {
+    pub(super) fn new(connection: &'r RelayConnection<'r, DB>, settings: &'r Settings) -> Self {
         let owner = random_number();
         Self {
             connection,
-            length,
+            length: settings.lease,
+            check: settings.lease_check.get(),
+            is_unchecked: false,
             owner,
             presence: format!("{RELAY_LEASE}{owner}"),
             held: BTreeMap::new(),
@@ -83,7 +92,7 @@ impl<'r, DB: Backend> Ranges<'r, DB> {
         let started = Instant::now();
 
         // Do nothing if the leases were checked a moment ago.
-        if self.looked.is_some_and(|at| started - at < self.interval()) {
+        if !self.is_unchecked && self.looked.is_some_and(|at| started - at < self.interval()) {
             return Ok(());
         }
 
@@ -136,6 +145,13 @@ impl<'r, DB: Backend> Ranges<'r, DB> {
             self.take_free(&listed).await?;
             self.looked = Some(started);
         }
+        if let Some(check) = self.check.filter(|_| self.is_unchecked) {
+            // The check needs a connection, and the relay's may be the pool's only one.
+            self.connection.rest();
+            let checked = timeout(self.length, check.run()).await;
+            checked.map_err(|_| Error::database(Step::Declarations)(sqlx::Error::Io(ErrorKind::TimedOut.into())))??;
+        }
+        self.is_unchecked = false;
         Ok(())
     }
 
@@ -185,6 +201,7 @@ impl<'r, DB: Backend> Ranges<'r, DB> {
             {
                 self.held.insert(range, lease.token);
                 self.has_gained = true;
+                self.is_unchecked = true;
             }
         }
     }

@@ -78,7 +78,7 @@ impl<'r, DB: Backend> Run<'r, DB> {
         Self {
             connection,
             settings,
-            ranges: Ranges::new(connection, settings.lease),
+            ranges: Ranges::new(connection, settings),
             reader: Reader::new(connection, settings),
             lanes: Lanes::new(publisher, settings),
             next_sweep: Instant::now(),

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::error::Error;
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use crate::features::background::lease::LeaseCheck;
 use crate::features::outbox::connection::DEADLINE;
 use crate::features::outbox::publisher::PublishError;
 use crate::features::outbox::telemetry;
@@ -41,6 +43,7 @@ pub(super) struct Settings {
     pub(super) notifications: bool,
     pub(super) lease: Duration,
     pub(super) complain: Complain,
+    pub(super) lease_check: OnceLock<LeaseCheck>,
     outage_reported: Mutex<Option<Instant>>,
 }
 
@@ -63,6 +66,7 @@ impl Settings {
             notifications: true,
             lease: Duration::from_secs(15),
             complain: Box::new(|_| {}),
+            lease_check: OnceLock::new(),
             outage_reported: Mutex::new(None),
         }
     }

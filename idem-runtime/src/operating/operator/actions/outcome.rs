@@ -138,6 +138,8 @@ pub enum Disposition {
     OutOfTurn,
     /// The letter was not marked, because its replay would repeat an effect that was undone.
     Undone,
+    /// The process was not dismissed, because its program may merely be away.
+    Away,
 }
 
 impl Disposition {
@@ -150,6 +152,7 @@ impl Disposition {
             Self::Changed => "changed",
             Self::OutOfTurn => "out_of_turn",
             Self::Undone => "undone",
+            Self::Away => "away",
         }
     }
 }

@@ -6,6 +6,8 @@ use crate::error::Error;
 use crate::error::step::Step;
 use crate::features::history::entry::Action;
 use crate::features::history::recorder::Subject;
+use crate::features::replicas::Process;
+use crate::features::replicas::owed::{gone_with_handler, may_be_merely_away};
 use crate::features::replicas::statements::{VERSION, name};
 use crate::features::replicas::{Address, Replicas};
 use crate::operating::operator::actions::Actions;
@@ -77,9 +79,38 @@ impl<DB: Backend> Actions<DB> {
     /// Forgets the processes that stopped or are silent, of one service or of all services. The other replicas then
     /// stop keeping messages for the handlers of those processes, and the processes are no longer reported as missing.
     /// A process that is still alive reappears with its next report.
+    ///
+    /// If a whole program is away from a source that it shares, and another one has something to dismiss too, the first may
+    /// come back. Its processes stay, as [`Disposition::Away`], until you [name it](Self::dismiss_program).
     pub async fn dismiss_processes(&self, service: Option<&str>) -> Result<Applied, ActionError> {
-        let mut gone = Replicas::read(&self.pool).await?.processes;
-        gone.retain(|process| !process.presence.is_live() && service.is_none_or(|service| process.service == service));
+        let all = self.processes_of(service).await?;
+        let gone = all.iter().filter(|process| !process.presence.is_live());
+        let (away, gone): (Vec<_>, Vec<_>) = gone.partition(|process| may_be_merely_away(process, &all));
+        let mut applied = self.dismiss(&gone).await?;
+        let away = away.iter().map(|process| (process.id, Disposition::Away));
+        applied.items.extend(away);
+        Ok(applied)
+    }
+
+    /// Like [`dismiss_processes`](Self::dismiss_processes), for the one program that has a handler with this `consumer`. It
+    /// objects if none of that program's processes is gone.
+    pub async fn dismiss_program(&self, service: Option<&str>, handler: &str) -> Result<Applied, ActionError> {
+        let all = self.processes_of(service).await?;
+        let gone = gone_with_handler(&all, handler);
+        if gone.is_empty() {
+            let what = format!("no stopped or silent process has the handler `{handler}`");
+            return Err(ObjectionKind::Missing.because(what, HANDLER_NAMES).into());
+        }
+        self.dismiss(&gone).await
+    }
+
+    async fn processes_of(&self, service: Option<&str>) -> Result<Vec<Process>, Error> {
+        let mut all = Replicas::read(&self.pool).await?.processes;
+        all.retain(|process| service.is_none_or(|service| process.service == service));
+        Ok(all)
+    }
+
+    async fn dismiss(&self, gone: &[&Process]) -> Result<Applied, ActionError> {
         if gone.is_empty() {
             return Ok(Applied::new(true));
         }

@@ -13,7 +13,8 @@ use crate::protocol::connection::ConnectionGuard;
 use crate::registry::windows::Windows;
 
 /// Returns the retention periods, lengthened by the age of the inbox's oldest row. That row may be a duplicate of any
-/// claim that existed when it arrived, so all those claims have to stay. Fails if the inbox exists but cannot be read.
+/// claim that existed when it arrived, so all those claims have to stay. The copies for a handler that no process has may wait
+/// for ever, so they only lengthen its own periods. Fails if the inbox exists but cannot be read.
 pub(super) async fn windows<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
     windows: &Windows,
@@ -26,12 +27,63 @@ pub(super) async fn windows<DB: Backend>(
     }
     reach::check(guard, &[INBOX_TABLE.name], Step::Prune).await?;
     let queues = guard.run(|conn| names::<DB>(conn, "queue", "1 = 1")).await;
-    let select = indexed::<DB>(&select_ages::<DB>(&queues.map_err(Error::at_inbox)?));
+    let queues = queues.map_err(Error::at_inbox)?;
+    let queues = one_of("queue", queues.iter().map(|queue| sql.text(queue)));
+    let absent = absent_handlers(guard, &queues).await?;
+    let is_absent = one_of("handler", absent.iter().map(|handler| sql.text(handler)));
+
+    let select = indexed::<DB>(&select_ages::<DB>(&queues, &is_absent));
     let mut age = 0;
     for row in autonomous::send_or(guard, select, Error::at_inbox).await?.rows {
         age = age.max(row.number(0).map_err(failed)?);
     }
-    Ok(windows.lengthened(span(age)))
+    let mut windows = windows.lengthened(span(age));
+
+    // Read these ages last, so that a message which becomes a copy meanwhile is counted in one of the two forms.
+    for handler in absent {
+        let select = indexed::<DB>(&format!(
+            "SELECT {} - min(waits_from) FROM idem_inbox {} WHERE {queues} AND handler = {}",
+            sql.now,
+            DB::INBOX.due_index,
+            sql.text(&handler)
+        ));
+        for row in autonomous::send_or(guard, select, Error::at_inbox).await?.rows {
+            let own_age = row.number(0).map_err(failed)?;
+            windows.lengthen(&handler, span(own_age.saturating_sub(age)));
+        }
+    }
+    Ok(windows)
+}
+
+/// Returns the handlers that have copies in these queues, and that no live process has although others run.
+#[cfg(feature = "outbox")]
+async fn absent_handlers<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, queues: &str) -> Result<Vec<String>, Error> {
+    let select = format!(
+        "SELECT DISTINCT queue, handler FROM idem_inbox {} WHERE {queues} AND handler > ''",
+        DB::INBOX.due_index
+    );
+    let copies = autonomous::send_or(guard, indexed::<DB>(&select), Error::at_inbox)
+        .await?
+        .rows;
+    if copies.is_empty() {
+        return Ok(Vec::new());
+    }
+    let replicas = crate::features::replicas::Replicas::read_reports_if_possible(guard).await?;
+    let mut absent = Vec::new();
+    for row in copies {
+        let queue = row.text(0).map_err(Error::at_inbox)?;
+        let handler = row.text(1).map_err(Error::at_inbox)?;
+        if replicas.lacks_process(&queue, Some(&handler)) && !absent.contains(&handler) {
+            absent.push(handler);
+        }
+    }
+    Ok(absent)
+}
+
+#[cfg(not(feature = "outbox"))]
+#[allow(clippy::unused_async, reason = "it stands in for a query")]
+async fn absent_handlers<DB: Backend>(_: &mut ConnectionGuard<'_, DB>, _: &str) -> Result<Vec<String>, Error> {
+    Ok(Vec::new())
 }
 
 /// Builds a query for the age of the inbox's oldest row, with one lookup in each of four index ranges.
@@ -39,17 +91,17 @@ pub(super) async fn windows<DB: Backend>(
 /// Together, the ranges cover the whole inbox except for delayed messages that are not due yet. Those have no ordering
 /// key, were never delivered, and do not count as waiting. All four ranges are read by one statement, because a row may
 /// move from one to another.
-fn select_ages<DB: Backend>(queues: &[String]) -> String {
+fn select_ages<DB: Backend>(queues: &str, is_absent: &str) -> String {
     let sql = DB::SYNTAX;
     let due_index = DB::INBOX.due_index;
     let now = sql.now;
-    let queues = one_of("queue", queues.iter().map(|queue| sql.text(queue)));
     let ranges = [
         format!("{due_index} WHERE {queues} AND handler > ''"),
         format!("{due_index} WHERE {queues} AND handler = '' AND due_at <= (SELECT {now})"),
         format!("WHERE lane BETWEEN {} AND {}", i64::MIN, i64::MAX),
         "WHERE lane IS NULL AND is_fresh = 0".to_owned(),
     ];
-    let selects = ranges.map(|range| format!("SELECT {now} - min(waits_from) FROM idem_inbox {range}"));
+    let selects =
+        ranges.map(|range| format!("SELECT {now} - min(waits_from) FROM idem_inbox {range} AND NOT ({is_absent})"));
     selects.join(" UNION ALL ")
 }

@@ -81,7 +81,7 @@ impl<DB: Backend> Pruner<DB> {
         // Return the errors from creating partitions and from pruning attempts and dead letters only now, so that they
         // do not keep the claims from being pruned.
         created.and(attempts.and(letters).map_err(PruneError::Database))?;
-        if !pruned.is_busy {
+        if !pruned.is_busy && !self.is_beside_workers {
             let records = Box::pin(history::prune::prune(run, self.history_window, pruned)).await;
             records.map_err(PruneError::Database)?;
             let jobs = Box::pin(dead_letters::jobs::prune(run, pruned)).await;
@@ -128,6 +128,13 @@ impl<DB: Backend> Pruner<DB> {
         }
         let windows = Box::pin(recorded::windows(guard, &self.windows)).await;
         let windows = windows.map_err(PruneError::Database)?;
+        #[cfg(feature = "declarations")]
+        let windows = if self.is_beside_workers {
+            let windows = Box::pin(recorded::without_workers(guard, windows)).await;
+            windows.map_err(PruneError::Database)?
+        } else {
+            windows
+        };
         let windows = Box::pin(hold::windows(guard, &windows)).await;
         windows.map_err(PruneError::Database)
     }
@@ -166,7 +173,7 @@ impl<DB: Backend> Pruner<DB> {
                 // Ignore a failure to maintain the index, because the claims have already been deleted.
                 DB::maintain_index(conn, portions).await.ok();
             }
-            if pruned.is_busy {
+            if pruned.is_busy || self.is_beside_workers {
                 return Ok(());
             }
             let options = self.pool.connect_options();
