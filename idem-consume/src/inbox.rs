@@ -188,6 +188,25 @@ impl<DB: Backend> Inbox<DB> {
         self.queue.send(transaction, id, event).await
     }
 
+    /// Adds many messages in your open transaction, as [`Queue::send_all`] describes.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Queue::send_all`].
+    pub fn send_all<'a, I: IntoIterator<Item = (K, Event)>, K: AsRef<str>>(
+        &'a self,
+        transaction: &'a mut DB::Connection,
+        messages: I,
+    ) -> impl Future<Output = Result<(), idem::Error>> + Send + use<'a, DB, I, K> {
+        let messages: Vec<(K, Event)> = messages.into_iter().collect();
+        if let Some(job) = &self.job {
+            for (id, event) in &messages {
+                job.note_sending(id.as_ref(), event);
+            }
+        }
+        self.queue.send_all(transaction, messages)
+    }
+
     /// Sends no notifications from this inbox's pool, for any of its inboxes. Other processes then find a message when they
     /// next [poll](Self#timing).
     ///

@@ -3,7 +3,6 @@
 
 pub(crate) mod claims;
 pub mod compiled;
-pub(crate) mod data;
 #[cfg(feature = "outbox")]
 pub(crate) mod events;
 pub(crate) mod group;
@@ -25,6 +24,8 @@ pub(crate) mod route;
 pub(crate) mod schema;
 pub(crate) mod shortcut;
 pub(crate) mod side_queries;
+pub(crate) mod staging;
+pub(crate) mod statement;
 pub(crate) mod syntax;
 pub(crate) mod tables;
 pub(crate) mod transactions;

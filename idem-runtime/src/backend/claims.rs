@@ -149,7 +149,7 @@ pub trait Claims: Database {
     fn store(
         conn: &mut Self::Connection,
         options: ClaimOptions<'_>,
-        tx_state: &Self::TxState,
+        tx_state: &mut Self::TxState,
         claim_keys: &[ClaimKey<'_>],
         json: &str,
     ) -> impl Future<Output = sqlx::Result<u64>> + Send;

@@ -1,7 +1,7 @@
 //! The statement that writes events into the outbox.
 
-use crate::backend::data;
-use crate::backend::syntax::{Syntax, or_null};
+use crate::backend::statement::{Statement, Value};
+use crate::backend::syntax::Syntax;
 
 /// A valid event, as the table stores it.
 #[derive(Debug)]
@@ -30,30 +30,37 @@ impl EventRow {
 
 /// Returns the statement that inserts the events in this order. `schema` qualifies the tables: it is empty, or ends
 /// with a dot.
-pub(crate) fn insert(sql: &Syntax, schema: &str, events: &[EventRow]) -> String {
-    let rows = events.iter().enumerate().map(|(index, event)| {
+pub(crate) fn insert(sql: &Syntax, schema: &str, events: &[EventRow]) -> Statement {
+    let values = |event: &EventRow| {
+        vec![
+            Value::number(event.key_hash),
+            Value::key(&*event.id),
+            Value::key(&*event.topic),
+            Value::key(event.key.as_deref()),
+            Value::key(&*event.name),
+            Value::Bytes(event.payload.clone()),
+            Value::text(&*event.headers),
+            Value::Number(event.not_before),
+        ]
+    };
+    let columns = |number, row: &[String]| {
+        let [key_hash, id, content @ .., not_before] = row else {
+            return String::new();
+        };
         // On MySQL, the INSERT also locks a row of `idem_outbox_gates`, which shows the relay that a transaction is
         // still writing events. Only the first event needs to take that lock, since it lasts until the transaction
         // ends.
-        let key_hash = match index {
-            0 => (sql.through_gate)(schema, &event.key_hash.to_string()),
-            _ => event.key_hash.to_string(),
+        let key_hash = match number {
+            0 => (sql.through_gate)(schema, key_hash),
+            _ => key_hash.clone(),
         };
         format!(
-            "({key_hash}, '{}', {}, {}, {}, {}, {}, {}, {})",
-            event.id,
-            sql.text(&event.topic),
-            sql.text_or_null(event.key.as_deref()),
-            sql.text(&event.name),
-            data::bytes(&event.payload),
-            data::text(&event.headers),
-            sql.now,
-            or_null(event.not_before),
+            "{key_hash}, {id}{}, {}, {}, {not_before}",
+            sql.as_uuid,
+            content.join(", "),
+            sql.now
         )
-    });
-    let rows: Vec<String> = rows.collect();
-    format!(
-        "INSERT INTO {schema}outbox ({CONTENT}, not_before) VALUES {}",
-        rows.join(", ")
-    )
+    };
+    let into = format!("{schema}outbox ({CONTENT}, not_before)");
+    (sql.insert)(&into, events.iter().map(values).collect(), &columns)
 }

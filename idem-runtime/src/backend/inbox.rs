@@ -9,49 +9,12 @@
 //! No statement of a consumer's loop waits for a row. Each change names its rows by their ids and skips those that are
 //! locked, and a settlement or a wake-up that was skipped is repeated.
 
-use futures_util::future::BoxFuture;
-use sqlx::database::HasStatementCache;
-use sqlx::{AssertSqlSafe, Connection as _, Database, Encode, Executor, IntoArguments, Type};
-
-use crate::backend::data::Value;
 use crate::backend::query::Query;
 
 /// What the inbox needs from a database.
 pub trait InboxQueries: Query {
     /// The database's own SQL for the inbox.
     const INBOX: &InboxSql;
-
-    /// Runs one statement with these values as its [parameters](InboxSql::parameter).
-    fn execute_with(
-        conn: &mut Self::Connection,
-        statement: String,
-        values: Vec<Value>,
-    ) -> BoxFuture<'_, sqlx::Result<()>>;
-}
-
-/// Implements [`InboxQueries::execute_with`]. Each value is dropped as soon as sqlx has copied it.
-pub(crate) async fn execute_with<DB>(
-    conn: &mut DB::Connection,
-    statement: String,
-    values: Vec<Value>,
-) -> sqlx::Result<()>
-where
-    DB: Database<Arguments: IntoArguments<DB>> + HasStatementCache,
-    for<'c> &'c mut DB::Connection: Executor<'c, Database = DB>,
-    for<'q> Vec<u8>: Encode<'q, DB> + Type<DB>,
-    for<'q> String: Encode<'q, DB> + Type<DB>,
-{
-    let mut query = sqlx::query(AssertSqlSafe(statement)).persistent(false);
-    for value in values {
-        query = if value.is_text {
-            query.bind(String::from_utf8_lossy(&value.bytes).into_owned())
-        } else {
-            query.bind(value.bytes)
-        };
-    }
-    query.execute(&mut *conn).await?;
-    conn.shrink_buffers();
-    Ok(())
 }
 
 /// The parts of the inbox's SQL that each database spells differently. Each condition `rows` names rows by their `id`.
@@ -70,8 +33,6 @@ pub struct InboxSql {
     pub(crate) compare_position: fn(operator: &str, due_at: i64, id: i64) -> String,
     /// Builds the condition that a row has one of these ids.
     pub(crate) has_id: fn(ids: &[i64]) -> String,
-    /// Spells the parameter with this number, which counts from 1.
-    pub(crate) parameter: fn(usize) -> String,
     /// Makes a SELECT pass over locked rows.
     pub(crate) skip_locked: &'static str,
     /// Updates those of the rows that are not locked. It touches no other row.

@@ -1,8 +1,9 @@
 //! Runs portable statements, and reads their rows.
 
 use futures_util::future::BoxFuture;
-use sqlx::Database;
+use sqlx::{Database, Pool};
 
+use crate::backend::statement::Statement;
 use crate::backend::syntax::Syntax;
 
 /// How a database runs the statements that are written once for all.
@@ -10,9 +11,33 @@ pub trait Query: Database {
     /// How the database spells those statements.
     const SYNTAX: &Syntax;
 
-    /// Runs the statements in `sql`, and stops at the first that fails. Statements that contain [users'
-    /// data](crate::backend::data) must run in an open transaction, or be wrapped by [`committed`](Syntax::committed).
-    fn query(conn: &mut Self::Connection, sql: String) -> BoxFuture<'_, sqlx::Result<QueryResult>>;
+    /// Runs the statements in one packet, and stops at the first that fails. Statements that have values must run in an open
+    /// transaction, or be wrapped by [`committed`](Syntax::committed).
+    fn query(conn: &mut Self::Connection, sql: impl Into<Statement>) -> BoxFuture<'_, sqlx::Result<QueryResult>> {
+        Self::query_all(conn, sql.into())
+    }
+
+    /// Implements [`query`](Self::query).
+    fn query_all(conn: &mut Self::Connection, sql: Statement) -> BoxFuture<'_, sqlx::Result<QueryResult>>;
+
+    /// Runs a single statement, with its values as its own parameters.
+    fn execute(conn: &mut Self::Connection, statement: Statement) -> BoxFuture<'_, sqlx::Result<QueryResult>> {
+        Self::query_all(conn, statement)
+    }
+
+    /// Whether [`write`](Self::write) can take a single round trip on this connection of the pool.
+    fn writes_at_once(_: &Self::Connection, _: &Pool<Self>) -> bool {
+        false
+    }
+
+    /// Runs and commits a single write, which must be safe to repeat. `pool` is the connection's, if statements may be prepared.
+    fn write(
+        conn: &mut Self::Connection,
+        statement: Statement,
+        _pool: Option<Pool<Self>>,
+    ) -> BoxFuture<'_, sqlx::Result<QueryResult>> {
+        Self::query_all(conn, statement.wrap(Self::SYNTAX.committed))
+    }
 }
 
 /// What the statements of one query have returned.

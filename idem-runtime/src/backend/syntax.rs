@@ -1,12 +1,14 @@
-//! Lets SQL be written once for all databases. It is used for work outside the hot path of a successful delivery.
+//! Lets SQL be written once for all databases.
 //!
-//! Statements are plain text, which passes through every pooler, even outside a transaction. Logs show that text, so
-//! users' data is written with [`data`].
+//! Most statements are plain text, which passes through every pooler, even outside a transaction. Logs show that text, so
+//! users' data goes into the parameters of a [statement](crate::backend::statement).
 
 use std::time::SystemTime;
 
-use crate::backend::data;
 use crate::backend::side_queries::HeaderSql;
+use crate::backend::statement::storable;
+#[cfg(feature = "outbox")]
+use crate::backend::statement::{Columns, Statement, Value};
 use crate::message::fingerprint;
 
 /// How one database spells what the portable statements need.
@@ -45,6 +47,9 @@ pub struct Syntax {
     /// Begins a transaction that only reads.
     #[cfg(feature = "effects")]
     pub(crate) begin_reading: &'static str,
+    /// A NULL of the type for bytes.
+    #[cfg(feature = "effects")]
+    pub(crate) no_bytes: &'static str,
     /// A query for how many rows the connection has written. It is only set for a database that accepts writes after
     /// `begin_reading`.
     #[cfg(feature = "effects")]
@@ -68,6 +73,12 @@ pub struct Syntax {
     pub(crate) store: &'static str,
     /// Selects an id that a primary shares with its standbys.
     pub(crate) cluster: Option<&'static str>,
+    /// Builds an INSERT of these rows, in their order. `into` names the table and its columns.
+    #[cfg(feature = "outbox")]
+    pub(crate) insert: fn(into: &str, rows: Vec<Vec<Value>>, Columns<'_>) -> Statement,
+    /// What turns a text into an event's id.
+    #[cfg(feature = "outbox")]
+    pub(crate) as_uuid: &'static str,
     /// Wraps one value of an INSERT into the outbox. On MySQL, the wrapper locks a row of `idem_outbox_gates`. The
     /// relay, which sends the events, can tell from that lock whether an open transaction may still commit an event
     /// with a low position.
@@ -78,7 +89,7 @@ pub struct Syntax {
 impl Syntax {
     /// Quotes a key, an id or a name as an SQL constant. A NUL, which PostgreSQL cannot store, is replaced.
     pub(crate) fn text(&self, text: &str) -> String {
-        (self.quote)(&data::storable(text))
+        (self.quote)(&storable(text))
     }
 
     pub(crate) fn text_or_null(&self, text: Option<&str>) -> String {

@@ -17,6 +17,8 @@ use crate::backend::events::EventRow;
 use crate::backend::options::{InFlight, Isolation};
 use crate::backend::query::Query;
 use crate::backend::shortcut::Shortcut;
+#[cfg(feature = "outbox")]
+use crate::backend::statement::Statement;
 use crate::util::codes::{self, ErrorClass};
 use crate::util::sqlx_internals::detached::LeakOnDrop;
 use crate::util::sqlx_internals::nesting;
@@ -144,7 +146,8 @@ pub trait Transactions: Claims + Query {
     ///
     /// The check leaves the caller's savepoints alone. It cannot tell whether another transaction has begun since.
     #[cfg(feature = "outbox")]
-    fn write_if_open(conn: &mut Self::Connection, sql: String) -> impl Future<Output = sqlx::Result<bool>> + Send;
+    fn write_if_open(conn: &mut Self::Connection, insert: Statement)
+    -> impl Future<Output = sqlx::Result<bool>> + Send;
 
     /// Commits a transaction at depth 1 that [`Transactions::begin_with`] did not open, and detects, as far as
     /// possible, whether the database has already ended it.

@@ -2,6 +2,7 @@
 
 pub(crate) mod aborted;
 mod bare_claim;
+mod bound;
 mod citus;
 pub(crate) mod claims;
 mod commit;

@@ -1,11 +1,13 @@
 //! Runs the library's own short transactions, which happen before, after and between deliveries.
 
+use futures_util::future::BoxFuture;
 use sqlx::{AssertSqlSafe, Pool, SqlStr};
 
 use crate::backend::Backend;
 use crate::backend::ledger::LedgerSql;
 use crate::backend::options::Isolation;
 use crate::backend::query::QueryResult;
+use crate::backend::statement::Statement;
 use crate::backend::tables::SideTable;
 use crate::error::Error;
 use crate::error::letter::LetterError;
@@ -15,19 +17,19 @@ use crate::protocol::steps::{Nesting, Steps};
 use crate::util::codes;
 use crate::util::sqlx_internals::nesting;
 
-/// Runs and commits one statement that is written for all databases, in one round trip. If the statement contains
-/// [users' data](crate::backend::data), that data is sent first, as bound parameters.
+/// Runs and commits one statement that is written for all databases, in one round trip. If the statement has users'
+/// data, that is [sent ahead](crate::backend::staging).
 pub(crate) async fn run<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
-    statement: &str,
+    statement: impl Into<Statement>,
 ) -> Result<QueryResult, Error> {
-    send(guard, (DB::SYNTAX.committed)(statement)).await
+    send(guard, statement.into().wrap(DB::SYNTAX.committed)).await
 }
 
 /// Runs SQL text that commits or rolls back its own transactions.
 pub(crate) async fn send<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
-    statements: String,
+    statements: impl Into<Statement>,
 ) -> Result<QueryResult, Error> {
     send_or(guard, statements, Error::at_letters).await
 }
@@ -38,8 +40,37 @@ pub(crate) type ErrorMapper = fn(sqlx::Error) -> Error;
 /// Runs SQL text that commits or rolls back its own transactions, and converts a database error with `failed`.
 pub(crate) async fn send_or<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
-    statements: String,
+    statements: impl Into<Statement>,
     failed: ErrorMapper,
+) -> Result<QueryResult, Error> {
+    let statements = statements.into();
+    outside_transaction(guard, failed, |conn| DB::query_all(conn, statements)).await
+}
+
+/// Whether [`write`] takes a single round trip on this connection.
+#[cfg(feature = "effects")]
+pub(crate) fn writes_at_once<DB: Backend>(guard: &ConnectionGuard<'_, DB>) -> bool {
+    let pool = guard.pool().filter(|_| guard.persistent);
+    pool.is_some_and(|pool| DB::writes_at_once(guard.connection_ref(), pool))
+}
+
+/// Runs and commits a single write with parameters, on a connection of a pool.
+#[cfg(any(feature = "effects", feature = "outbox"))]
+pub(crate) async fn write<DB: Backend>(
+    guard: &mut ConnectionGuard<'_, DB>,
+    statement: Statement,
+    failed: ErrorMapper,
+) -> Result<(), Error> {
+    let pool = guard.pool().filter(|_| guard.persistent).cloned();
+    let written = outside_transaction(guard, failed, |conn| DB::write(conn, statement, pool));
+    written.await.map(drop)
+}
+
+/// Runs work that begins and ends outside a transaction.
+pub(crate) async fn outside_transaction<DB: Backend>(
+    guard: &mut ConnectionGuard<'_, DB>,
+    failed: ErrorMapper,
+    work: impl FnOnce(&mut DB::Connection) -> BoxFuture<'_, sqlx::Result<QueryResult>>,
 ) -> Result<QueryResult, Error> {
     guard.update_depth().await;
     // These statements commit, so refuse a connection that still has an open transaction. Skip the check on a
@@ -57,7 +88,7 @@ pub(crate) async fn send_or<DB: Backend>(
     // connection's state is unknown, and the guard closes it. After the inner `Err`, the server has only refused a
     // statement, and the connection can be used again.
     let result = guard.run(|conn| async move {
-        match DB::query(conn, statements).await {
+        match work(conn).await {
             Err(error @ sqlx::Error::Database(_)) => {
                 // The error has kept the text's own COMMIT from running, so roll back the transaction that it began.
                 if DB::SYNTAX.opens_transaction && DB::run(conn, DB::END_EMPTY).await.is_err() {
@@ -73,7 +104,10 @@ pub(crate) async fn send_or<DB: Backend>(
 }
 
 /// Like [`run`], on any connection of the pool.
-pub(crate) async fn run_on<DB: Backend>(pool: &Pool<DB>, statement: &str) -> Result<QueryResult, Error> {
+pub(crate) async fn run_on<DB: Backend>(
+    pool: &Pool<DB>,
+    statement: impl Into<Statement>,
+) -> Result<QueryResult, Error> {
     run_on_or(pool, statement, Error::at_letters).await
 }
 
@@ -81,11 +115,11 @@ pub(crate) async fn run_on<DB: Backend>(pool: &Pool<DB>, statement: &str) -> Res
 /// tables of attempts, dead letters or effects.
 pub(crate) async fn run_on_or<DB: Backend>(
     pool: &Pool<DB>,
-    statement: &str,
+    statement: impl Into<Statement>,
     failed: ErrorMapper,
 ) -> Result<QueryResult, Error> {
     let mut guard = ConnectionGuard::acquire(pool).await?;
-    send_or(&mut guard, (DB::SYNTAX.committed)(statement), failed).await
+    send_or(&mut guard, statement.into().wrap(DB::SYNTAX.committed), failed).await
 }
 
 pub(crate) async fn exists<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, table: &SideTable) -> Result<bool, Error> {
@@ -96,7 +130,7 @@ pub(crate) async fn exists<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, tab
 pub(crate) async fn run_if_possible<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
     table: &SideTable,
-    statement: &str,
+    statement: impl Into<Statement>,
 ) -> Result<Option<QueryResult>, Error> {
     run_if_all_exist(guard, &[table], statement).await
 }
@@ -105,7 +139,7 @@ pub(crate) async fn run_if_possible<DB: Backend>(
 pub(crate) async fn run_if_all_exist<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
     tables: &[&SideTable],
-    statement: &str,
+    statement: impl Into<Statement>,
 ) -> Result<Option<QueryResult>, Error> {
     let finds: Vec<String> = tables.iter().map(|table| table.find(DB::SYNTAX)).collect();
     if run(guard, &finds.join("; ")).await?.rows.len() < tables.len() {

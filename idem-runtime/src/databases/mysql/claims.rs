@@ -151,7 +151,7 @@ impl Claims for MySql {
     async fn store(
         conn: &mut MySqlConnection,
         options: ClaimOptions<'_>,
-        _: &TxState,
+        _: &mut TxState,
         claim_keys: &[ClaimKey<'_>],
         json: &str,
     ) -> sqlx::Result<u64> {

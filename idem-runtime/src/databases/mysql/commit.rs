@@ -25,7 +25,10 @@ pub(super) async fn commit(conn: &mut MySqlConnection, tx_state: &TxState) -> Re
     let Some(captured) = &tx_state.captured else {
         return Err(CommitFailure::Seal(desynced()));
     };
-    let events = tx_state.events.as_ref().map(|statement| format!("{statement}; "));
+    let events = tx_state
+        .events
+        .as_ref()
+        .map(|statement| format!("{}; ", statement.text));
     // Count the first statements: the SELECT that identifies this result by a nonce, the INSERT of the events if there
     // are any, and the seal, which fails if the claim's transaction was lost.
     let seal_statements = 2 + usize::from(events.is_some());
@@ -80,7 +83,8 @@ pub(super) async fn commit(conn: &mut MySqlConnection, tx_state: &TxState) -> Re
 /// sent ahead, into user variables. Fails if the server refused the INSERT of the events. Any other error is left in
 /// the result.
 async fn send(conn: &mut MySqlConnection, tx_state: &TxState, text: String) -> Result<QueryResult, CommitFailure> {
-    let mut result = data::query(conn, text).await;
+    let statements = tx_state.events.clone().unwrap_or_default().wrap(|_| text);
+    let mut result = data::query(conn, statements).await;
     let is_at_events = tx_state.events.is_some() && result.done.len() == 1;
     let is_refusal = |error: &mut sqlx::Error| is_at_events && error.as_database_error().is_some();
     let Some(error) = result.error.take_if(is_refusal) else {

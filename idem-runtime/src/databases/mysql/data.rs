@@ -1,11 +1,15 @@
-//! Sends [users' data](crate::backend::data) ahead of the statements that use it, as bound parameters, and *stages* it
-//! in user variables. They keep it until the session stages other data.
+//! [Stages](crate::backend::staging) users' data in user variables. They keep it until the session stages other data.
+//!
+//! A prepared statement of MySQL keeps the database in which it was prepared, although a pool's hook may choose another for each
+//! use. So the statements that name a table stay plain text.
 
 use std::sync::LazyLock;
 
-use sqlx::MySqlConnection;
+use sqlx::{MySql, MySqlConnection};
 
-use crate::backend::data::{self, Place};
+use crate::backend::query::Query as _;
+use crate::backend::staging::{self, Place, Staged};
+use crate::backend::statement::Statement;
 use crate::databases::mysql::query::{self, QueryResult, next_nonce};
 
 const SLOTS: usize = 64;
@@ -20,9 +24,9 @@ static STAGE: LazyLock<String> = LazyLock::new(|| {
 
 /// Like [`query::query`], for statements that may contain users' data. That data is first sent as parameters into user
 /// variables, so that it never appears in the SQL text.
-pub(super) async fn query(conn: &mut MySqlConnection, statements: String) -> QueryResult {
-    if !data::is_in(&statements) {
-        return query::query(conn, statements).await;
+pub(super) async fn query(conn: &mut MySqlConnection, statements: Statement) -> QueryResult {
+    if !statements.has_data() {
+        return query::query(conn, pack(&statements).text).await;
     }
     let nonce = next_nonce();
     let statements = match Box::pin(stage(conn, statements, nonce)).await {
@@ -53,18 +57,21 @@ pub(super) async fn query(conn: &mut MySqlConnection, statements: String) -> Que
 /// Storing returns no result, so the caller must check a nonce before sending the returned statements. The caller must
 /// also check that the transaction is open only after this call, because a cluster may drop an error while the storing
 /// statement is prepared.
-pub(super) async fn stage(conn: &mut MySqlConnection, statements: String, nonce: u64) -> sqlx::Result<String> {
-    if !data::is_in(&statements) {
-        return Ok(statements);
-    }
-    let packed = data::pack(&statements, SLOTS, read)?;
+pub(super) async fn stage(conn: &mut MySqlConnection, statements: Statement, nonce: u64) -> sqlx::Result<String> {
+    let packed = pack(&statements);
+    drop(statements);
+
     // Leave this statement prepared, as sqlx does by default, because closing it would delay the next statement.
     let mut query = sqlx::query(STAGE.as_str()).bind(nonce);
     for index in 0..SLOTS {
         query = query.bind(packed.slots.get(index).map(Vec::as_slice));
     }
     query.execute(conn).await?;
-    Ok(packed.statements)
+    Ok(packed.text)
+}
+
+fn pack(statements: &Statement) -> Staged {
+    staging::pack(MySql::SYNTAX, &statements.text, &statements.values, SLOTS, read)
 }
 
 /// Returns the SQL expression that reads one value from the user variable in which [`stage`] stored it.

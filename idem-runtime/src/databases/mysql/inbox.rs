@@ -4,10 +4,7 @@
 //! transaction has inserted. The optimizer would scan a small table, so they force the primary key, and add a condition
 //! on a column outside any index (`size >= 0`).
 
-use futures_util::future::BoxFuture;
-
-use crate::backend::data::Value;
-use crate::backend::inbox::{InboxQueries, InboxSql, execute_with};
+use crate::backend::inbox::{InboxQueries, InboxSql};
 use crate::backend::syntax::one_of;
 
 /// Turns `sql_safe_updates` off for one statement, because MariaDB would refuse these forms of UPDATE and DELETE.
@@ -29,7 +26,6 @@ impl InboxQueries for sqlx::MySql {
             format!("(due_at {strict} {due_at} OR (due_at = {due_at} AND id {operator} {id}))")
         },
         has_id: |ids| one_of("id", ids),
-        parameter: |_| "?".to_owned(),
         skip_locked: "FOR UPDATE SKIP LOCKED",
         update_unlocked: |assignments, rows| {
             format!("{ALLOW} UPDATE {} SET {assignments} WHERE i.size >= 0", unlocked(rows))
@@ -42,14 +38,6 @@ impl InboxQueries for sqlx::MySql {
         // A payload must fit into one packet, and into a `mediumblob` column, which holds 16,777,215 bytes.
         largest_value: Some("SELECT CAST(LEAST(@@max_allowed_packet, 16777215) AS SIGNED) LIMIT 1"),
     };
-
-    fn execute_with(
-        conn: &mut Self::Connection,
-        statement: String,
-        values: Vec<Value>,
-    ) -> BoxFuture<'_, sqlx::Result<()>> {
-        Box::pin(execute_with::<Self>(conn, statement, values))
-    }
 }
 
 /// Removes the hints that name the inbox's indexes. Returns `None` if the statements have none. No user's text can look

@@ -6,6 +6,7 @@ use sqlx::{MySql, MySqlConnection, Row as _};
 
 use crate::backend::query::{Query, QueryResult, Row};
 use crate::backend::side_queries::SideQueries as _;
+use crate::backend::statement::{Statement, Value};
 use crate::backend::syntax::Syntax;
 use crate::databases::mysql::data;
 use crate::databases::mysql::inbox::without_index_names;
@@ -47,6 +48,8 @@ impl Query for MySql {
         #[cfg(feature = "effects")]
         begin_reading: "START TRANSACTION READ ONLY",
         #[cfg(feature = "effects")]
+        no_bytes: "NULL",
+        #[cfg(feature = "effects")]
         count_changes: None,
         tables: &crate::backend::tables::MYSQL,
         opens_transaction: true,
@@ -57,12 +60,36 @@ impl Query for MySql {
         store: "SELECT DATABASE(), DATABASE(), 0",
         cluster: None,
         #[cfg(feature = "outbox")]
+        insert: crate::backend::statement::insert_list,
+        #[cfg(feature = "outbox")]
+        as_uuid: "",
+        #[cfg(feature = "outbox")]
         through_gate,
     };
 
-    fn query(conn: &mut MySqlConnection, sql: String) -> BoxFuture<'_, sqlx::Result<QueryResult>> {
+    /// The statement does not stay prepared, since it would keep its database.
+    fn execute(conn: &mut MySqlConnection, statement: Statement) -> BoxFuture<'_, sqlx::Result<QueryResult>> {
         Box::pin(async move {
-            let unhinted = without_index_names(&sql);
+            let (text, values) = statement.into_positional();
+            let mut query = sqlx::query(sqlx::AssertSqlSafe(text)).persistent(false);
+            for value in values {
+                query = match value {
+                    Value::Number(number) => query.bind(number),
+                    Value::Key(text) | Value::Text(text) => query.bind(text.map(String::into_bytes)),
+                    Value::Bytes(bytes) => query.bind(bytes),
+                    _ => query,
+                };
+            }
+            Ok(QueryResult {
+                changed: query.execute(conn).await?.rows_affected(),
+                ..QueryResult::default()
+            })
+        })
+    }
+
+    fn query_all(conn: &mut MySqlConnection, sql: Statement) -> BoxFuture<'_, sqlx::Result<QueryResult>> {
+        Box::pin(async move {
+            let unhinted = without_index_names(&sql.text).map(|text| sql.clone().wrap(|_| text));
             let mut result = send(conn, sql).await;
 
             // A program's own migration may have given the inbox's indexes other names (ER_KEY_DOES_NOT_EXITS).
@@ -92,21 +119,22 @@ impl Query for MySql {
 /// With `innodb_snapshot_isolation`, MariaDB fails a statement that has a subquery and then meets a row that another
 /// transaction has just committed, even at READ COMMITTED. Other databases read that row again, so a whole transaction is
 /// sent again here. Each such failure means that another transaction has succeeded.
-async fn send(conn: &mut MySqlConnection, statements: String) -> query::QueryResult {
-    if !statements.starts_with(REFUSE_OPEN) {
+async fn send(conn: &mut MySqlConnection, statements: Statement) -> query::QueryResult {
+    if !statements.text.starts_with(REFUSE_OPEN) {
         return data::query(conn, statements).await;
     }
     let has_failed_with =
         |result: &query::QueryResult, number| result.error.as_ref().is_some_and(|error| has_number(error, number));
+    let after_rollback = || statements.clone().wrap(|text| format!("{ROLLBACK}; {text}"));
     let mut result = data::query(conn, statements.clone()).await;
     if has_failed_with(&result, TRANSACTION_IN_PROGRESS) && result.done.is_empty() {
-        result = data::query(conn, format!("{ROLLBACK}; {statements}")).await;
+        result = data::query(conn, after_rollback()).await;
     }
     for _ in 0..MOST_REPEATS {
-        if !has_failed_with(&result, RECORD_CHANGED) || !is_one_transaction(&statements) {
+        if !has_failed_with(&result, RECORD_CHANGED) || !is_one_transaction(&statements.text) {
             break;
         }
-        result = data::query(conn, format!("{ROLLBACK}; {statements}")).await;
+        result = data::query(conn, after_rollback()).await;
     }
     result
 }

@@ -15,6 +15,8 @@ use crate::backend::claims::ClaimOptions;
 use crate::backend::events::EventRow;
 use crate::backend::options::Isolation;
 use crate::backend::shortcut::Shortcut;
+#[cfg(feature = "outbox")]
+use crate::backend::statement::Statement;
 use crate::backend::transactions::OwnClaim;
 use crate::backend::transactions::{self, CommitFailure, CommitOptions, Transactions, Wait};
 use crate::databases::mysql::commit::commit;
@@ -278,7 +280,7 @@ impl Transactions for MySql {
     /// Runs `statement` in the caller's transaction. Returns `false`, and writes nothing, if that transaction has
     /// ended.
     #[cfg(feature = "outbox")]
-    async fn write_if_open(conn: &mut MySqlConnection, statement: String) -> sqlx::Result<bool> {
+    async fn write_if_open(conn: &mut MySqlConnection, statement: Statement) -> sqlx::Result<bool> {
         /// Whether it is safe to write, provided that `CHECK` succeeds. MySQL has no `@@in_transaction`. But with
         /// `autocommit` on, it forgets a savepoint outside a transaction, and in a read-only session, such as idem's
         /// write guard leaves, a new transaction refuses the write.

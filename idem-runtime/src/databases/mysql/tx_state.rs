@@ -24,6 +24,7 @@ use crate::backend::probe::{Session, TransactionId};
 #[cfg(feature = "outbox")]
 use crate::backend::query::Query as _;
 use crate::backend::shortcut::Shortcut;
+use crate::backend::statement::Statement;
 use crate::backend::transactions::Transactions as _;
 use crate::backend::transactions::kept_sessions::PipelinedBegin;
 #[cfg(feature = "outbox")]
@@ -41,7 +42,7 @@ pub struct TxState {
     pub(crate) pipelined: Option<PipelinedBegin>,
     /// The statement that inserts the delivery's events. It is kept here to be sent in the same round trip as the check
     /// before COMMIT.
-    pub(super) events: Option<String>,
+    pub(super) events: Option<Statement>,
     pub(super) group: Option<GroupXid>,
     /// If set, the claim also checks whether the server is in a cluster, because a standalone MariaDB can commit with
     /// fewer statements.

@@ -9,13 +9,12 @@ use sqlx::postgres::PgRow;
 use sqlx::{PgConnection, Postgres, Row as _};
 
 use crate::backend::claims::{ClaimKey, ClaimOptions, Claims, Engine, InsertOutcome, Row, StoredClaim, keys};
-use crate::backend::data;
+use crate::backend::statement::{Statement, Values};
 use crate::backend::transactions::next_nonce;
+use crate::databases::postgres::bound;
 use crate::databases::postgres::claims::by_day::{READ_BY_DAY, insert_by_day};
 use crate::databases::postgres::claims::statement::{Claiming, Value, are_new, require_local};
-use crate::databases::postgres::data::{seal_and_add, stage};
-use crate::databases::postgres::packet::Packet;
-use crate::databases::postgres::query::{check, desynced, query, quote};
+use crate::databases::postgres::query::{check, desynced, query};
 use crate::databases::postgres::shortcut;
 use crate::databases::postgres::tx_state::{COLUMNS, TxState};
 use crate::message::version::ClaimedVersion;
@@ -173,42 +172,56 @@ impl Claims for Postgres {
     async fn store(
         conn: &mut PgConnection,
         options: ClaimOptions<'_>,
-        tx_state: &TxState,
+        tx_state: &mut TxState,
         claim_keys: &[ClaimKey<'_>],
         json: &str,
     ) -> sqlx::Result<u64> {
-        let json = data::text(json);
-        let consumer = quote(options.consumer);
-        let update = if let [claim] = claim_keys
-            && let Some(day) = claim.day_number()
-        {
-            format!(
-                "UPDATE processed_messages_by_day SET result = {json} \
-                     WHERE consumer = {consumer} AND message_id = {} AND day = date '1970-01-01' + {day} AND result IS NULL",
-                quote(claim.key)
-            )
-        } else {
-            let keys: Vec<String> = claim_keys.iter().map(|claim| quote(claim.key)).collect();
-            format!(
-                "UPDATE processed_messages SET result = {json} WHERE consumer = {consumer} AND message_id IN ({}) AND result IS NULL",
-                keys.join(", ")
-            )
-        };
-
-        // Send the value ahead as a parameter, so that users' data never appears in the statement's text. The seal (the
-        // check that this is still the claim's transaction) also precedes the UPDATE, and restores the claim's settings.
+        // The seal (the check that this is still the claim's transaction) also restores the claim's settings.
+        let mut restore = None;
         if options.joins {
-            let update = Box::pin(stage(conn, update)).await?;
             let nonce = next_nonce();
-            let text = format!("SELECT {nonce}::pg_catalog.int8, {}; {update}", tx_state.seal_joined());
-            let result = query(conn, text).await.whole(nonce)?;
-            return result.done.get(1).copied().ok_or_else(desynced);
+            let text = format!("SELECT {nonce}::pg_catalog.int8, {}", tx_state.seal_joined());
+            query(conn, text).await.whole(nonce)?;
+        } else if !tx_state.is_sealed {
+            restore = Box::pin(tx_state.expected()?.before_writing(conn)).await?;
+            tx_state.is_sealed = restore.is_none() && tx_state.group.is_none();
         }
-        let mut packet = Packet::new(None);
-        Box::pin(seal_and_add(conn, tx_state.expected()?, &update, &mut packet)).await?;
-        let result = packet.send(conn).await.complete()?;
-        result.done.first().copied().ok_or_else(desynced)
+
+        let mut rows = 0;
+        for claim in claim_keys {
+            let stored = Box::pin(bound::execute(conn, store_result(options.consumer, claim, json))).await?;
+            for row in stored.rows {
+                rows += u64::from(row.count(0)?);
+            }
+        }
+        if let Some(restore) = restore {
+            query(conn, restore).await.complete()?;
+        }
+        Ok(rows)
     }
+}
+
+/// Returns the statement that writes a value into a claim that has none, and then returns 1.
+fn store_result(consumer: &str, claim: &ClaimKey<'_>, json: &str) -> Statement {
+    let mut values = Values::default();
+    let json = values.text(json);
+    let consumer = values.key(consumer);
+    let key = values.key(claim.key);
+    let text = match claim.day_number() {
+        Some(day) => format!(
+            "UPDATE processed_messages_by_day SET result = {json} WHERE consumer = {consumer} AND message_id = {key} \
+               AND day = date '1970-01-01' + {}::int4 AND result IS NULL RETURNING 1::int8",
+            values.bind(crate::backend::statement::Value::number(day))
+        ),
+        // An upsert always uses the key's index. The kept plan of an UPDATE scans the table if that was small once.
+        None => format!(
+            "INSERT INTO processed_messages AS claim (consumer, message_id, processed_at) \
+             VALUES ({consumer}, {key}, clock_timestamp()) \
+             ON CONFLICT (consumer, message_id) DO UPDATE SET result = {json} WHERE claim.result IS NULL \
+             RETURNING (result IS NOT NULL)::int4::int8"
+        ),
+    };
+    values.fixed_statement(text)
 }
 
 /// Whether the claiming statement inserted or updated its row.

@@ -22,7 +22,7 @@ pub(crate) async fn commit(
     tx_state: &mut TxState,
     persistent: bool,
 ) -> Result<(), CommitFailure> {
-    let is_plain = tx_state.after_seal.is_none() && tx_state.group.is_none();
+    let is_plain = tx_state.after_seal.is_none() && tx_state.group.is_none() && !tx_state.is_sealed;
     if is_plain && persistent && keeps_statements(conn) {
         let expected = tx_state.expected().map_err(failed_seal)?;
         if !expected.verify(conn).await.map_err(failed_seal)? {
@@ -31,9 +31,11 @@ pub(crate) async fn commit(
     } else {
         let mut packet = Packet::new(None);
         let nonce = add_seal(conn, tx_state, &mut packet).await.map_err(failed_seal)?;
-        let result = packet.send(conn).await.complete().map_err(failed_seal)?;
-        if let Some(nonce) = nonce {
-            result.first(nonce).map_err(failed_seal)?;
+        if packet.len() > 0 {
+            let result = packet.send(conn).await.complete().map_err(failed_seal)?;
+            if let Some(nonce) = nonce {
+                result.first(nonce).map_err(failed_seal)?;
+            }
         }
     }
     nesting::commit::<Postgres>(conn).await.map_err(CommitFailure::Commit)
@@ -130,8 +132,8 @@ pub(crate) fn begin(isolation: Option<Isolation>) -> &'static str {
     }
 }
 
-/// Adds the seal and the delivery's events to the packet, and returns the nonce that its first statement selects. Returns
-/// `None` if the seal has already been sent with the events' data, which needs a round trip before the packet.
+/// Writes the delivery's events, adds the seal to the packet, and returns the nonce that its first statement selects. Returns
+/// `None` if the seal has already been sent, ahead of the events or of the stored value.
 async fn add_seal(
     conn: &mut PgConnection,
     tx_state: &mut TxState,
@@ -139,7 +141,15 @@ async fn add_seal(
 ) -> sqlx::Result<Option<i64>> {
     let events = tx_state.after_seal.take();
     let expected = tx_state.expected()?;
-    let nonce = (events.is_none() || tx_state.group.is_some()).then(next_nonce);
+    let is_sealed = tx_state.is_sealed || events.is_some();
+    if let Some(events) = events {
+        let restore = Box::pin(events.write(conn, expected, tx_state.is_sealed, packet)).await?;
+        // A group's own seal follows, and has to come first in the packet.
+        if let Some(restore) = restore.filter(|_| tx_state.group.is_none()) {
+            packet.push(restore);
+        }
+    }
+    let nonce = (!is_sealed || tx_state.group.is_some()).then(next_nonce);
     if let Some(nonce) = nonce {
         match &tx_state.sealing {
             // Closing a group's cursor serves as its seal, because that fails in any other transaction.
@@ -149,9 +159,6 @@ async fn add_seal(
                 packet.execute(&known.seal, &[format!("'{nonce}'"), format!("'{}'", expected.xid)]);
             }
         }
-    }
-    if let Some(events) = events {
-        Box::pin(events.seal_and_add(conn, expected, packet)).await?;
     }
     Ok(nonce)
 }

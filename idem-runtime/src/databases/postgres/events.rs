@@ -1,4 +1,4 @@
-//! Inserts a delivery's events in the round trip of its COMMIT, after their data was [staged](crate::databases::postgres::data).
+//! Inserts a delivery's events after its seal.
 #![cfg_attr(not(feature = "outbox"), allow(dead_code, reason = "no events can be published"))]
 
 use std::sync::LazyLock;
@@ -6,16 +6,17 @@ use std::sync::LazyLock;
 use sqlx::{PgConnection, Postgres};
 
 use crate::backend::query::Query as _;
-use crate::databases::postgres::data::{seal_and_add, seal_and_stage};
+use crate::backend::statement::Statement;
+use crate::databases::postgres::bound;
 use crate::databases::postgres::packet::Packet;
 use crate::databases::postgres::query::Template;
 use crate::databases::postgres::seal::{self, Expected};
 
-/// The seal that stages one event's payload $6 and headers $7. It is faster than one that has to unpack an array. The
+/// The seal that stages one event's payload $6 and headers $7. The
 /// headers have to be ASCII, because a body may have changed the client's encoding.
 static SEAL_AND_STAGE_ONE: LazyLock<String> = LazyLock::new(|| {
-    seal::with_staging(
-        "pg_catalog.set_config('idem.data_1', pg_catalog.encode($6, 'hex'), true) IS NULL, \
+    seal::before_writing(
+        ", pg_catalog.set_config('idem.data_1', pg_catalog.encode($6, 'hex'), true) IS NULL, \
          pg_catalog.set_config('idem.data_2', $7, true) IS NULL",
     )
 });
@@ -33,9 +34,8 @@ static INSERT_ONE: LazyLock<Template> = LazyLock::new(|| {
 /// The INSERT of a delivery's events.
 #[derive(Debug)]
 pub(crate) enum EventInsert {
-    /// A statement for any number of events, which the server has to plan.
-    Text(String),
-    /// A single event, for the prepared statement [`INSERT_ONE`]. Planning would cost more than the INSERT itself.
+    Bound(Statement),
+    /// A worker's single event. Its data travels with the seal, and [`INSERT_ONE`] with the COMMIT, which saves a round trip.
     Prepared {
         constants: Vec<String>,
         payload: Vec<u8>,
@@ -52,7 +52,6 @@ impl EventInsert {
 
         let sql = Postgres::SYNTAX;
         match events {
-            // The prepared INSERT takes a single event. Anything else is sent as text.
             [event] if may_prepare && event.headers.is_ascii() => Self::Prepared {
                 constants: vec![
                     format!("'{}'", event.key_hash),
@@ -65,19 +64,29 @@ impl EventInsert {
                 payload: event.payload.clone(),
                 headers: event.headers.clone(),
             },
-            _ => Self::Text(crate::backend::events::insert(sql, "", events)),
+            _ => Self::Bound(crate::backend::events::insert(sql, "", events)),
         }
     }
 
-    /// Seals the transaction, sends the events' payloads and headers along, and adds the INSERT to the packet.
-    pub(crate) async fn seal_and_add(
+    /// Seals the transaction unless `is_sealed`, and inserts the events or adds that to the packet. Returns the statement
+    /// that brings back the body's settings, if it has changed any.
+    pub(crate) async fn write(
         self,
         conn: &mut PgConnection,
         expected: Expected<'_>,
+        is_sealed: bool,
         packet: &mut Packet<'_>,
-    ) -> sqlx::Result<()> {
+    ) -> sqlx::Result<Option<String>> {
         match self {
-            Self::Text(insert) => seal_and_add(conn, expected, &insert, packet).await,
+            Self::Bound(insert) => {
+                let restore = if is_sealed {
+                    None
+                } else {
+                    expected.before_writing(conn).await?
+                };
+                bound::execute(conn, insert).await?;
+                Ok(restore)
+            }
             Self::Prepared {
                 constants,
                 payload,
@@ -85,7 +94,9 @@ impl EventInsert {
             } => {
                 packet.execute(&INSERT_ONE, &constants);
                 let sql = &SEAL_AND_STAGE_ONE;
-                seal_and_stage(conn, expected, sql, |seal| seal.bind(payload).bind(headers), packet).await
+                expected
+                    .before_writing_with(conn, sql, |seal| seal.bind(payload).bind(headers))
+                    .await
             }
         }
     }

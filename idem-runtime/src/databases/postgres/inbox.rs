@@ -2,10 +2,7 @@
 
 use std::fmt::Write as _;
 
-use futures_util::future::BoxFuture;
-
-use crate::backend::data::Value;
-use crate::backend::inbox::{InboxQueries, InboxSql, execute_with};
+use crate::backend::inbox::{InboxQueries, InboxSql};
 
 /// Forces the planner to use indexes. The statistics of a queue are always out of date, so the planner would otherwise
 /// scan the table.
@@ -31,7 +28,6 @@ impl InboxQueries for sqlx::Postgres {
         order_of_sleepers: "due_at, id",
         compare_position: |operator, due_at, id| format!("(due_at, id) {operator} ({due_at}, {id})"),
         has_id,
-        parameter: |number| format!("${number}"),
         skip_locked: "FOR UPDATE SKIP LOCKED",
         update_unlocked: |assignments, rows| change_unlocked(&format!("UPDATE idem_inbox SET {assignments}"), rows),
         delete_unlocked: |rows| change_unlocked("DELETE FROM idem_inbox", rows),
@@ -39,14 +35,6 @@ impl InboxQueries for sqlx::Postgres {
         oldest_snapshot: Some(OLDEST_SNAPSHOT),
         largest_value: None,
     };
-
-    fn execute_with(
-        conn: &mut Self::Connection,
-        statement: String,
-        values: Vec<Value>,
-    ) -> BoxFuture<'_, sqlx::Result<()>> {
-        Box::pin(execute_with::<Self>(conn, statement, values))
-    }
 }
 
 /// Lists the ids in one array constant, which the server parses much faster than a list of constants.

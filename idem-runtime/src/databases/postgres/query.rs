@@ -10,6 +10,14 @@ use sqlx::{AssertSqlSafe, Connection as _, Either, Executor as _, FromRow, PgCon
 
 pub(crate) type BoundQuery = sqlx::query::Query<'static, Postgres, PgArguments>;
 
+/// Sets a lock timeout and the encoding for one of the library's own transactions. It also ends a session that is idle in
+/// that transaction for ten seconds, or for the session's own
+/// limit if that is shorter. A limit of zero means none.
+pub(super) const BRIEF: &str = "SELECT WHERE set_config('lock_timeout', coalesce(nullif(current_setting('lock_timeout'), '0'), '10s'), true) \
+    || set_config('client_encoding', 'UTF8', true) \
+    || set_config('idle_in_transaction_session_timeout', least(10000, \
+         nullif(1000 * date_part('epoch', current_setting('idle_in_transaction_session_timeout')::interval), 0))::int8::text, true) IS NULL";
+
 /// The result of a packet of statements.
 #[derive(Default)]
 pub(crate) struct QueryResult {
@@ -101,7 +109,7 @@ pub(crate) fn quote(text: &str) -> String {
             '\\' => quoted.push_str("\\\\"),
             '\'' => quoted.push_str("''"),
             // Pass ASCII through, except NUL, which is escaped below so that the server refuses it. In the statement's
-            // text, a raw NUL could be mistaken for the delimiter that `backend::data` puts around users' data.
+            // text, a raw NUL could be mistaken for the start of a reference to a value.
             '\x01'..='\x7f' => quoted.push(character),
             _ => {
                 for byte in character.encode_utf8(&mut [0; 4]).bytes() {

@@ -6,7 +6,7 @@ use sqlx::{PgConnection, Row as _, postgres::PgRow};
 
 use crate::backend::transactions::next_nonce;
 use crate::databases::postgres::joined_settings;
-use crate::databases::postgres::query::{BoundQuery, Template, fetch_own, quote};
+use crate::databases::postgres::query::{BoundQuery, Template, fetch_own, keeps_statements, quote};
 use crate::databases::postgres::wait::STOP_WATCHING;
 
 /// The seal whose answer the client checks. Setting a value to itself undoes a `SET` that a `SET LOCAL` hides.
@@ -38,6 +38,8 @@ pub(crate) static SEAL: LazyLock<Template> = LazyLock::new(|| seal_template(["$3
 /// [`SEAL`] for [`Expected::bind`].
 static RESTORE: LazyLock<Template> = LazyLock::new(|| seal_template(bound_settings()));
 
+static BEFORE_WRITING: LazyLock<String> = LazyLock::new(|| before_writing(""));
+
 /// What the seal expects: the id of the claim's transaction, and the claim's settings.
 #[derive(Clone, Copy)]
 pub(crate) struct Expected<'s> {
@@ -56,6 +58,26 @@ impl Expected<'_> {
             Box::pin(fetch_own(conn, self.bind(&RESTORE.sql, nonce), nonce)).await?;
         }
         Ok(is_open)
+    }
+
+    /// Seals the transaction for the library's own writes. They cannot be a part of this statement, because the server finds
+    /// their tables and checks the rights before it runs anything. If the body has changed its settings, returns a statement
+    /// that brings them back, for whatever runs at COMMIT.
+    pub(super) async fn before_writing(self, conn: &mut PgConnection) -> sqlx::Result<Option<String>> {
+        self.before_writing_with(conn, &BEFORE_WRITING, |seal| seal).await
+    }
+
+    /// The same, for another query of [`before_writing`], whose further parameters `bind` passes.
+    pub(super) async fn before_writing_with(
+        self,
+        conn: &mut PgConnection,
+        sql: &'static str,
+        bind: impl FnOnce(BoundQuery) -> BoundQuery,
+    ) -> sqlx::Result<Option<String>> {
+        let nonce = next_nonce();
+        let seal = bind(self.bind(sql, nonce)).persistent(keeps_statements(conn));
+        let body = Settings::read(&fetch_own(conn, seal, nonce).await?)?;
+        Ok((body != *self.settings).then(|| body.set_locally()))
     }
 
     /// Binds the parameters of [`SEAL`]. The settings are bytes, since the body may have changed the encoding.
@@ -152,10 +174,11 @@ fn seal_template(settings: [String; 3]) -> Template {
     Template::new(select(&format!("{for_the_session}, {until_commit}"), ""))
 }
 
-/// Builds a seal that also evaluates `staging`, for when one of the library's own statements follows the body. That
-/// statement needs the claim's settings, so this seal leaves them in force, and selects the body's after the nonce.
-pub(crate) fn with_staging(staging: &str) -> String {
-    select(&format!("{}, {staging}", set_all(bound_settings())), ", body.*")
+/// Builds a seal for when one of the library's own statements follows the body. That statement needs the claim's settings, so
+/// this seal leaves them in force, and selects the body's after the nonce. It also evaluates `more`, which is empty or has
+/// expressions that each follow a comma.
+pub(super) fn before_writing(more: &str) -> String {
+    select(&format!("{}{more}", set_all(bound_settings())), ", body.*")
 }
 
 /// Returns the expressions for the settings that [`Expected::bind`] passes.

@@ -2,13 +2,14 @@
 
 use futures_util::future::BoxFuture;
 use sqlx::postgres::{PgRow, PgValueFormat};
-use sqlx::{PgConnection, Postgres, Row as _, SqlStr, ValueRef as _};
+use sqlx::{PgConnection, PgPool, Postgres, Row as _, SqlStr, ValueRef as _};
 
-use crate::backend::data;
 use crate::backend::query::{Query, QueryResult, Row};
 use crate::backend::side_queries::SideQueries as _;
+use crate::backend::statement::{Statement, has_references};
 use crate::backend::syntax::Syntax;
-use crate::databases::postgres::data::{IS_OPEN, stage};
+use crate::databases::postgres::bound;
+use crate::databases::postgres::data::stage;
 use crate::databases::postgres::query::{query, quote};
 use crate::util::sqlx_internals::detached::start;
 use crate::util::sqlx_internals::nesting;
@@ -17,14 +18,6 @@ use crate::util::sqlx_internals::nesting;
 /// default, and the encoding, because sqlx only reads UTF-8.
 pub(crate) const BOUND: &str = "SELECT WHERE set_config('lock_timeout', coalesce(nullif(current_setting('lock_timeout'), '0'), '10s'), true) \
     || set_config('client_encoding', 'UTF8', true) IS NULL";
-
-/// Like [`BOUND`], but also ends a session that is idle in this transaction for ten seconds, or for the session's own
-/// limit if that is shorter. A limit of zero means none.
-#[cfg(feature = "declarations")]
-const BRIEF: &str = "SELECT WHERE set_config('lock_timeout', coalesce(nullif(current_setting('lock_timeout'), '0'), '10s'), true) \
-    || set_config('client_encoding', 'UTF8', true) \
-    || set_config('idle_in_transaction_session_timeout', least(10000, \
-         nullif(1000 * date_part('epoch', current_setting('idle_in_transaction_session_timeout')::interval), 0))::int8::text, true) IS NULL";
 
 /// A marker at which the statements are split into separate packets, right after BEGIN. Users' data is then sent
 /// between the two, inside the transaction. The transaction holds no lock and no snapshot until the second packet,
@@ -46,7 +39,7 @@ impl Query for Postgres {
         returning: |columns, _, _| format!("RETURNING {columns}"),
         reading: str::to_owned,
         committed: |statement| {
-            let pause = if data::is_in(statement) { PAUSE } else { "" };
+            let pause = if has_references(statement) { PAUSE } else { "" };
             format!("BEGIN ISOLATION LEVEL READ COMMITTED; {BOUND}; {pause}{statement}; COMMIT")
         },
         poll: |writes, select| {
@@ -63,12 +56,14 @@ impl Query for Postgres {
         #[cfg(feature = "effects")]
         begin_reading: "BEGIN READ ONLY",
         #[cfg(feature = "effects")]
+        no_bytes: "NULL::bytea",
+        #[cfg(feature = "effects")]
         count_changes: None,
         tables: &crate::backend::tables::POSTGRES,
         opens_transaction: true,
         settings: Some(BOUND),
         #[cfg(feature = "declarations")]
-        brief_settings: Some(BRIEF),
+        brief_settings: Some(crate::databases::postgres::query::BRIEF),
         is_embedded: false,
         store: "SELECT current_database() || '.' || coalesce( \
              (SELECT relnamespace::regnamespace::text FROM pg_class WHERE oid = to_regclass('processed_messages')), \
@@ -77,12 +72,38 @@ impl Query for Postgres {
            has_function_privilege(to_regprocedure('pg_control_system()'), 'EXECUTE')::int::int8",
         cluster: Some("SELECT system_identifier::text FROM pg_control_system()"),
         #[cfg(feature = "outbox")]
+        insert: bound::insert,
+        #[cfg(feature = "outbox")]
+        as_uuid: "::pg_catalog.uuid",
+        #[cfg(feature = "outbox")]
         through_gate: |_, value| value.to_owned(),
     };
 
-    fn query(conn: &mut PgConnection, sql: String) -> BoxFuture<'_, sqlx::Result<QueryResult>> {
+    fn execute(conn: &mut PgConnection, statement: Statement) -> BoxFuture<'_, sqlx::Result<QueryResult>> {
+        Box::pin(bound::execute(conn, statement))
+    }
+
+    fn writes_at_once(conn: &PgConnection, pool: &PgPool) -> bool {
+        bound::writes_at_once(conn, pool)
+    }
+
+    fn write(
+        conn: &mut PgConnection,
+        statement: Statement,
+        pool: Option<PgPool>,
+    ) -> BoxFuture<'_, sqlx::Result<QueryResult>> {
         Box::pin(async move {
-            let is_armed = sql.contains(PAUSE);
+            bound::write(conn, statement, pool.as_ref()).await?;
+            Ok(QueryResult::default())
+        })
+    }
+
+    fn query_all(conn: &mut PgConnection, mut sql: Statement) -> BoxFuture<'_, sqlx::Result<QueryResult>> {
+        Box::pin(async move {
+            if !sql.values.is_empty() && !sql.has_data() {
+                sql.text = sql.text.replace(PAUSE, "");
+            }
+            let is_armed = sql.text.contains(PAUSE);
             let mut guard = RollBackOnDrop { conn, is_armed };
             let result = send(guard.conn, &sql).await;
             // Disarm the guard after a database error too, because the caller rolls back in that case.
@@ -96,11 +117,11 @@ impl Query for Postgres {
 
 /// Sends the statements in one packet for each part between [`PAUSE`] markers. If a part contains users' data, that
 /// data is first stored in session settings, from which the part reads it.
-async fn send(conn: &mut PgConnection, statements: &str) -> sqlx::Result<QueryResult> {
+async fn send(conn: &mut PgConnection, statements: &Statement) -> sqlx::Result<QueryResult> {
     let mut all = QueryResult::default();
-    for packet in statements.split(PAUSE) {
-        let packet = if data::is_in(packet) {
-            stage(conn, format!("{IS_OPEN}; {packet}")).await?
+    for packet in statements.text.split(PAUSE) {
+        let packet = if has_references(packet) {
+            stage(conn, packet, &statements.values).await?
         } else {
             packet.to_owned()
         };

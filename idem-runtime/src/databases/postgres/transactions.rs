@@ -11,11 +11,12 @@ use crate::backend::claims::ClaimOptions;
 use crate::backend::events::EventRow;
 use crate::backend::options::Isolation;
 use crate::backend::shortcut::Shortcut;
+#[cfg(feature = "outbox")]
+use crate::backend::statement::Statement;
 use crate::backend::transactions::{self, CommitFailure, CommitOptions, Transactions, Wait, next_nonce};
 use crate::databases::postgres::commit::{self, begin, send_rollback};
 #[cfg(feature = "outbox")]
 use crate::databases::postgres::data::IS_OPEN;
-use crate::databases::postgres::data::stage;
 use crate::databases::postgres::events::EventInsert;
 use crate::databases::postgres::group;
 use crate::databases::postgres::packet::Packet;
@@ -23,7 +24,7 @@ use crate::databases::postgres::query::{code, desynced, query};
 #[cfg(feature = "outbox")]
 use crate::databases::postgres::tx_state::Sealing;
 use crate::databases::postgres::tx_state::{TxState, claim_savepoint, has_restored};
-use crate::databases::postgres::{aborted, shortcut, wait};
+use crate::databases::postgres::{aborted, bound, shortcut, wait};
 use crate::util::codes;
 use crate::util::codes::ErrorClass;
 use crate::util::sqlx_internals::detached::{LeakOnDrop, start};
@@ -88,7 +89,7 @@ impl Transactions for Postgres {
     /// Keeps the INSERT to be sent after the seal, the check before COMMIT, which fails if the transaction is gone.
     #[cfg(feature = "outbox")]
     async fn publish(_: &mut PgConnection, tx_state: &mut TxState, events: &[EventRow]) -> sqlx::Result<()> {
-        let is_own_session = matches!(tx_state.sealing, Sealing::Known(_));
+        let is_own_session = matches!(tx_state.sealing, Sealing::Known(_)) && tx_state.group.is_none();
         tx_state.after_seal = Some(Box::new(EventInsert::new(events, is_own_session)));
         Ok(())
     }
@@ -139,15 +140,18 @@ impl Transactions for Postgres {
             "SELECT {nonce}::pg_catalog.int8, {}",
             tx_state.seal_released()
         ));
-        if let Some(events) = tx_state.after_seal.take() {
-            // The statement in front of the INSERT has restored the settings, which belong to the caller from here on.
-            let EventInsert::Text(insert) = *events else {
-                return Err(desynced());
-            };
-            packet.push(Box::pin(stage(conn, insert)).await?);
-        }
         let outer = nesting::depth::<Self>(conn).saturating_sub(1);
-        release(conn, outer, packet, nonce).await
+        let Some(events) = tx_state.after_seal.take() else {
+            return release(conn, outer, packet, nonce).await;
+        };
+        let EventInsert::Bound(insert) = *events else {
+            return Err(desynced());
+        };
+
+        // The seal restores the settings, which belong to the caller from here on.
+        packet.send(conn).await.whole(nonce)?;
+        Box::pin(bound::execute(conn, insert)).await?;
+        Self::release(conn, outer).await
     }
 
     /// Rolls a delivery back after its body ran. `outer` is sqlx's transaction depth before the delivery began, which
@@ -248,23 +252,19 @@ impl Transactions for Postgres {
     }
 
     #[cfg(feature = "outbox")]
-    async fn write_if_open(conn: &mut PgConnection, statement: String) -> sqlx::Result<bool> {
-        let nonce = next_nonce();
+    async fn write_if_open(conn: &mut PgConnection, insert: Statement) -> sqlx::Result<bool> {
         let written = async {
-            // Check that a transaction is open before sending the statement's data ahead. Sending the data may take two
-            // round trips, and outside a transaction a pooler may send them to different sessions.
+            // Outside a transaction, a pooler may send the Parse and the Bind to different sessions.
             if nesting::depth::<Self>(conn) == 0 {
                 Self::run(conn, IS_OPEN).await?;
             }
-            let statement = stage(conn, statement).await?;
-            let text = format!("SELECT {nonce}::pg_catalog.int8; {IS_OPEN}; {statement}");
-            query(conn, text).await.whole(nonce)
+            bound::insert_if_open(conn, insert).await
         };
         match written.await {
             Err(error) if matches!(codes::classify(&error), ErrorClass::NoTransaction | ErrorClass::Aborted) => {
                 Ok(false)
             }
-            result => result.map(|_| true),
+            result => result,
         }
     }
 

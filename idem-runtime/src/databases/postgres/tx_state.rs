@@ -55,6 +55,8 @@ pub struct TxState {
     /// The INSERT of the delivery's events, which is sent after the check of the transaction and before COMMIT or
     /// RELEASE.
     pub(crate) after_seal: Option<Box<EventInsert>>,
+    /// Whether storing the value has sealed the transaction, and left the body's settings as they were.
+    pub(crate) is_sealed: bool,
     pub(crate) group: Option<GroupState>,
 }
 

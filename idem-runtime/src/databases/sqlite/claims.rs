@@ -214,7 +214,7 @@ impl Claims for Sqlite {
     async fn store(
         conn: &mut SqliteConnection,
         options: ClaimOptions<'_>,
-        _: &TxState,
+        _: &mut TxState,
         claim_keys: &[ClaimKey<'_>],
         json: &str,
     ) -> sqlx::Result<u64> {

@@ -1,9 +1,6 @@
 //! The statements on the inbox on SQLite, which has one writer at a time, and no locks on rows.
 
-use futures_util::future::BoxFuture;
-
-use crate::backend::data::Value;
-use crate::backend::inbox::{InboxQueries, InboxSql, execute_with};
+use crate::backend::inbox::{InboxQueries, InboxSql};
 use crate::backend::syntax::one_of;
 
 impl InboxQueries for sqlx::Sqlite {
@@ -14,7 +11,6 @@ impl InboxQueries for sqlx::Sqlite {
         order_of_sleepers: "due_at, id",
         compare_position: |operator, due_at, id| format!("(due_at, id) {operator} ({due_at}, {id})"),
         has_id: |ids| one_of("id", ids),
-        parameter: |_| "?".to_owned(),
         skip_locked: "",
         update_unlocked: |assignments, rows| format!("UPDATE idem_inbox SET {assignments} WHERE {rows}"),
         delete_unlocked: delete,
@@ -22,14 +18,6 @@ impl InboxQueries for sqlx::Sqlite {
         oldest_snapshot: None,
         largest_value: None,
     };
-
-    fn execute_with(
-        conn: &mut Self::Connection,
-        statement: String,
-        values: Vec<Value>,
-    ) -> BoxFuture<'_, sqlx::Result<()>> {
-        Box::pin(execute_with::<Self>(conn, statement, values))
-    }
 }
 
 fn delete(rows: &str) -> String {

@@ -5,9 +5,9 @@ use futures_util::future::BoxFuture;
 use sqlx::sqlite::SqliteRow;
 use sqlx::{AssertSqlSafe, Either, Executor as _, Row as _, Sqlite, SqliteConnection};
 
-use crate::backend::data;
 use crate::backend::query::{Query, QueryResult, Row};
 use crate::backend::side_queries::SideQueries as _;
+use crate::backend::statement::{Statement, Value};
 use crate::backend::syntax::Syntax;
 
 impl Query for Sqlite {
@@ -30,6 +30,8 @@ impl Query for Sqlite {
         #[cfg(feature = "effects")]
         begin_reading: "BEGIN",
         #[cfg(feature = "effects")]
+        no_bytes: "NULL",
+        #[cfg(feature = "effects")]
         count_changes: Some("SELECT total_changes()"),
         tables: &crate::backend::tables::SQLITE,
         opens_transaction: false,
@@ -40,26 +42,28 @@ impl Query for Sqlite {
         store: "SELECT file, '', 0 FROM pragma_database_list WHERE name = 'main'",
         cluster: None,
         #[cfg(feature = "outbox")]
+        insert: crate::backend::statement::insert_list,
+        #[cfg(feature = "outbox")]
+        as_uuid: "",
+        #[cfg(feature = "outbox")]
         through_gate: |_, value| value.to_owned(),
     };
 
-    /// Runs one or more statements, and returns their rows and how many rows they changed. Users' data that is marked
-    /// in `sql` is taken out and bound as parameters, which SQLite accepts for several statements at once.
-    fn query(conn: &mut SqliteConnection, sql: String) -> BoxFuture<'_, sqlx::Result<QueryResult>> {
+    /// SQLite accepts parameters for several statements at once.
+    fn query_all(conn: &mut SqliteConnection, sql: Statement) -> BoxFuture<'_, sqlx::Result<QueryResult>> {
         Box::pin(async move {
-            let mut values = Vec::new();
-            let sql = data::take(&sql, |value| {
-                values.push(value);
-                "?".to_owned()
-            })?;
-            let mut query = sqlx::query(AssertSqlSafe(sql)).persistent(false);
+            let is_fixed = sql.is_fixed;
+            let (text, values) = sql.into_positional();
+            let mut query = sqlx::query(AssertSqlSafe(text)).persistent(is_fixed);
             for value in values {
-                query = if value.is_text {
-                    query.bind(String::from_utf8_lossy(&value.bytes).into_owned())
-                } else {
-                    query.bind(value.bytes)
+                query = match value {
+                    Value::Number(number) => query.bind(number),
+                    Value::Key(text) | Value::Text(text) => query.bind(text),
+                    Value::Bytes(bytes) => query.bind(bytes),
+                    _ => query,
                 };
             }
+
             let mut result = QueryResult::default();
             let mut stream = conn.fetch_many(query);
             while let Some(next) = stream.try_next().await? {

@@ -12,6 +12,8 @@ use crate::backend::events::{self, EventRow};
 use crate::backend::options::{InFlight, Isolation};
 #[cfg(feature = "outbox")]
 use crate::backend::query::Query as _;
+#[cfg(feature = "outbox")]
+use crate::backend::statement::Statement;
 use crate::backend::transactions::{self, CommitFailure, CommitOptions, Limit, Transactions, Wait};
 use crate::databases::sqlite::query::{busy_timeout, now, savepoint, tell, wait_for};
 use crate::databases::sqlite::tx_state::{self, TxState};
@@ -107,7 +109,7 @@ impl Transactions for Sqlite {
     /// refuses the INSERT's implicit commit.
     #[cfg(feature = "outbox")]
     async fn publish(conn: &mut SqliteConnection, tx_state: &mut TxState, events: &[EventRow]) -> sqlx::Result<()> {
-        /// The most events in one INSERT. A statement accepts 32,766 parameters, and each event needs two.
+        /// The most events in one INSERT. A statement accepts 32,766 parameters, and each event needs eight.
         const EVENTS_OF_A_STATEMENT: usize = 1000;
         for events in events.chunks(EVENTS_OF_A_STATEMENT) {
             let insert = Self::query(conn, events::insert(Self::SYNTAX, "", events));
@@ -274,7 +276,7 @@ impl Transactions for Sqlite {
     }
 
     #[cfg(feature = "outbox")]
-    async fn write_if_open(conn: &mut SqliteConnection, statement: String) -> sqlx::Result<bool> {
+    async fn write_if_open(conn: &mut SqliteConnection, statement: Statement) -> sqlx::Result<bool> {
         if !Self::is_alive(conn).await {
             return Ok(false);
         }

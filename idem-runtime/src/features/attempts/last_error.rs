@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use crate::backend::Backend;
-use crate::backend::data;
 use crate::backend::letters::ID_HEADER;
 use crate::backend::prune::report::Pruned;
 use crate::backend::query::Row;
+use crate::backend::statement::Values;
 use crate::backend::tables::optional::ERRORS_TABLE;
 use crate::error::Error;
 use crate::features::dead_letters::queries::read_all;
@@ -40,7 +40,8 @@ pub(crate) async fn write<DB: Backend>(
     let id = sql.text_or_null(id.and_then(|id| str::from_utf8(id).ok()));
     let version = version.map_or("-".to_owned(), |version| version.to_string());
     let due = format!("{now} + {}", after.min(LONGEST_WAIT).as_millis());
-    let error = data::bytes(group::stored(error).as_bytes());
+    let mut values = Values::default();
+    let error = values.bytes(group::stored(error).as_bytes());
     let upsert = format!(
         "INSERT INTO idem_errors (consumer, message_id, version, received_id, failed_at, due_at, error) \
          VALUES ({}, {}, '{version}', {id}, {now}, {due}, {error}) \
@@ -49,7 +50,7 @@ pub(crate) async fn write<DB: Backend>(
         sql.text(key),
         (sql.or_update)("consumer, message_id, version"),
     );
-    autonomous::run_if_possible(guard, &ERRORS_TABLE, &upsert)
+    autonomous::run_if_possible(guard, &ERRORS_TABLE, values.statement(upsert))
         .await
         .map(drop)
 }

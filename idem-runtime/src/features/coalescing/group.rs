@@ -421,7 +421,8 @@ impl<DB: Backend> Group<DB> {
         autonomous::run(guard, &delete).await?;
         #[cfg(feature = "outbox")]
         if let Some(events) = self.events.as_ref().filter(|events| !events.rows.is_empty()) {
-            autonomous::run(guard, &crate::backend::events::insert(DB::SYNTAX, "", &events.rows)).await?;
+            let insert = crate::backend::events::insert(DB::SYNTAX, "", &events.rows);
+            autonomous::write(guard, insert, Error::at_letters).await?;
         }
         Ok(())
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 use crate::backend::Backend;
-use crate::backend::data;
+use crate::backend::statement::{Statement, Values};
 use crate::backend::syntax::{Syntax, or_null};
 use crate::error::Error;
 use crate::error::cause::Cause;
@@ -347,14 +347,15 @@ impl<'a> GiveUp<'a> {
 
     /// Returns two statements. The first selects a row if the error group already has a dead letter. The second inserts
     /// this letter, and returns its row.
-    fn insert(&self, sql: &Syntax, headers: &[u8]) -> String {
+    fn insert(&self, sql: &Syntax, headers: &[u8]) -> Statement {
         let message = self.message;
         let consumer = sql.text(message.consumer);
         let group = group::id(self.error);
         let now = sql.now;
         let key = sql.text_or_null(message.key.as_ref().map(EncodedKey::as_str));
         let business_key = sql.text_or_null(message.business_key.as_ref().map(EncodedKey::as_str));
-        format!(
+        let mut values = Values::default();
+        let text = format!(
             "SELECT 1 FROM idem_dead_letters WHERE consumer = {consumer} AND error_group = '{group}' AND state <> 'archived' LIMIT 1; \
              INSERT INTO idem_dead_letters \
                (consumer, message_id, business_key, version, is_gapless, state, attempts, first_at, last_at, error_group, \
@@ -370,11 +371,12 @@ impl<'a> GiveUp<'a> {
             },
             self.attempts,
             or_null(self.first_at),
-            data::bytes(group::stored(self.error).as_bytes()),
-            data::bytes(headers),
-            data::bytes(self.received.payload()),
+            values.bytes(group::stored(self.error).as_bytes()),
+            values.bytes(headers),
+            values.bytes(self.received.payload()),
             (sql.returning)("id, attempts, first_at", "idem_dead_letters", "id = LAST_INSERT_ID()"),
-        )
+        );
+        values.statement(text)
     }
 
     /// Logs and counts the new dead letter. If it is the first of its error group, also calls the policy's hook.

@@ -1,13 +1,13 @@
 //! Builds the SQL statements that change an effect's row in `idem_effects`.
 //!
-//! Each change can safely be repeated. The row is read back *after* the commit, in the same packet, because a database
-//! cluster may confirm the COMMIT of a transaction that it has already aborted.
+//! Each change can safely be repeated. The row is read back *after* the commit, because a database cluster may confirm the COMMIT
+//! of a transaction that it has already aborted, and because of two processes that write, one has to see the other.
 
 pub(crate) mod run;
 
-use crate::backend::data;
 use crate::backend::ledger::{NOT_APPLIED, REPLACED, UNDONE, has_undone};
 use crate::backend::letters::MARK;
+use crate::backend::statement::{Statement, Value, Values};
 use crate::backend::syntax::{Syntax, or_null};
 use crate::backend::transactions::random_number;
 use crate::error::Error;
@@ -15,6 +15,7 @@ use crate::features::effects::effect::{Calls, Json, KeyedRequest};
 use crate::features::effects::key::EffectKey;
 use crate::features::effects::record::{Content, LedgerState, Record, SKIPPED, WITH_FIND};
 use crate::message::fingerprint::Digest;
+use crate::message::key::EncodedKey;
 use crate::message::time::day::Day;
 use crate::protocol::failpoints;
 use crate::protocol::request::MessageRequest;
@@ -24,24 +25,24 @@ use crate::verdict::group;
 /// `"{name} {key}"`. This many of the column's 255 bytes remain for the name.
 const NAME_OF_REPLACED: usize = 255 - 27;
 
-/// Builds the SQL that one delivery sends for one effect. Most fields are fragments of SQL.
+/// Builds the SQL that one delivery sends for one effect.
 pub(crate) struct Statements {
     sql: &'static Syntax,
-    /// The SQL values for the columns `consumer`, `message_id`, `effect` and `day`.
-    values: String,
-    /// The condition for all of the message's rows in `idem_effects`.
-    rows: String,
+    consumer: String,
+    /// The key under which the effect's row is stored.
+    key: String,
+    /// The message's own key, if `key` is its business key. A call from before the handler had one is stored under this.
+    own_key: Option<String>,
+    /// The keys of the message's claims. Those in the table that is partitioned by day are not covered.
+    claim_keys: Vec<String>,
+    day: Option<i64>,
+    /// The id and the revision of the dead letter that is replayed.
+    letter: Option<(i64, i64)>,
     /// The condition for this effect's row.
     row: String,
-    /// The condition for the message's other rows whose calls may have acted.
-    others: String,
     name: String,
-    /// The FROM and WHERE clauses that select the message's claims.
-    claims: String,
     fingerprint: Option<Digest>,
     pub(crate) content: Content,
-    /// In a replay, an extra condition that no other worker took over the dead letter. Otherwise empty.
-    letter: String,
     /// A random number that identifies this delivery as the holder of the row's lease.
     owner: i64,
     /// The length of the lease, in milliseconds.
@@ -68,56 +69,36 @@ impl Statements {
     ) -> Self {
         let name = calls.name;
         let provider = calls.provider;
-        let consumer = sql.text(message.consumer);
-        let key = sql.text(message.identity().key);
-        let effect = sql.text(name);
-
-        // Also look for rows under the message's own key, not only under its business key. A call that was made before
-        // the handler had a business key is stored there.
-        let own = sql.text(message.key.as_ref().map_or(message.identity().key, |own| own.as_str()));
-
-        // List the keys of the message's claims. Claims in the table that is partitioned by day are not covered.
-        let plain = message.places().into_iter().filter(|claim| claim.day.is_none());
-        let keys: Vec<String> = plain.map(|claim| sql.text(claim.key)).collect();
-        let keys = or_null(if keys.is_empty() { None } else { Some(keys.join(", ")) });
-
-        // In a replay, statements only apply while no other worker has taken over the dead letter.
-        let is_replay = letter.is_some();
-        let letter = letter.map(|(id, revision)| {
-            format!(" AND EXISTS (SELECT 1 FROM idem_dead_letters WHERE id = {id} AND revision = {revision})")
-        });
-
-        // A claim normally prevents the call. When a dead letter is replayed, ignore the claim that only marks its
-        // message as dead-lettered.
-        let unless = if is_replay {
-            " AND (result IS NULL OR result NOT LIKE '!:given_up:%')"
-        } else {
-            ""
-        };
+        let key = message.identity().key;
+        let own_key = message.key.as_ref().map(EncodedKey::as_str).filter(|own| *own != key);
+        let plain_claims = message.places().into_iter().filter(|claim| claim.day.is_none());
 
         // A random number identifies this delivery as the holder of the lease. 0 would mean that nobody holds it.
         let owner = random_number().max(1);
         failpoints::leases(owner);
         // A replay does not compare fingerprints, because an operator may have corrected the payload on purpose.
-        let fingerprint = if is_replay { None } else { message.fingerprint };
+        let fingerprint = if letter.is_some() { None } else { message.fingerprint };
         Self {
             sql,
-            values: format!("{consumer}, {key}, {effect}, {}", or_null(message.day.map(Day::number))),
-            rows: format!("consumer = {consumer} AND message_id = {key}"),
-            row: format!("consumer = {consumer} AND message_id = {key} AND effect = {effect}"),
-            others: format!(
-                "consumer = {consumer} AND message_id IN ({key}, {own}) AND NOT (message_id = {key} AND effect = {effect}) \
-                 AND state NOT IN ('rejected', 'declined')"
+            consumer: message.consumer.to_owned(),
+            key: key.to_owned(),
+            own_key: own_key.map(str::to_owned),
+            claim_keys: plain_claims.map(|claim| claim.key.to_owned()).collect(),
+            day: message.day.map(|day| Day::number(day).into()),
+            row: format!(
+                "consumer = {} AND message_id = {} AND effect = {}",
+                sql.text(message.consumer),
+                sql.text(key),
+                sql.text(name)
             ),
             name: name.to_owned(),
-            claims: format!("FROM processed_messages WHERE consumer = {consumer} AND message_id IN ({keys}){unless}"),
             fingerprint,
             content: Content {
                 origin: Vec::new(),
                 fingerprint: fingerprint.map(|digest| hex::encode(digest.bytes)),
                 correction: None,
             },
-            letter: letter.unwrap_or_default(),
+            letter,
             owner,
             lease: provider.lease.as_millis(),
             window: provider.usable().map(|usable| usable.as_millis()),
@@ -166,42 +147,86 @@ impl Statements {
         self.sql.text_or_null(self.content.column(None).as_deref())
     }
 
+    /// Returns the FROM and WHERE clauses for each of the message's claims. A statement that stays prepared must not use `IN`:
+    /// a plan that is made while the table is small would read all rows of the consumer.
+    fn claims(&self, values: &mut Values) -> Vec<String> {
+        // A claim normally prevents the call. When a dead letter is replayed, ignore the claim that only marks its
+        // message as dead-lettered.
+        let unless = match self.letter {
+            Some(_) => " AND (result IS NULL OR result NOT LIKE '!:given_up:%')",
+            None => "",
+        };
+        let consumer = values.key(&*self.consumer);
+        let keys = self.claim_keys.iter().map(|key| values.key(&**key));
+        keys.map(|key| format!("FROM processed_messages WHERE consumer = {consumer} AND message_id = {key}{unless}"))
+            .collect()
+    }
+
+    /// Returns the conditions, each after an AND, that the message has no claim.
+    fn is_unclaimed(&self, values: &mut Values) -> String {
+        let mut conditions = String::new();
+        for claim in self.claims(values) {
+            conditions.extend([" AND NOT EXISTS (SELECT 1 ", &claim, ")"]);
+        }
+        conditions
+    }
+
+    /// Like [`is_unclaimed`](Self::is_unclaimed). In a replay, no other worker may have taken over the dead letter either.
+    fn may_call(&self, values: &mut Values) -> String {
+        let is_unclaimed = self.is_unclaimed(values);
+        let Some((id, revision)) = self.letter else {
+            return is_unclaimed;
+        };
+        let id = values.bind(Value::number(id));
+        let revision = values.bind(Value::number(revision));
+        format!("{is_unclaimed} AND EXISTS (SELECT 1 FROM idem_dead_letters WHERE id = {id} AND revision = {revision})")
+    }
+
     /// Returns an INSERT that records the call as started and takes its lease, unless the message has a claim. If the
     /// row exists already, the statement only [updates its age](Self::ageing).
-    pub(crate) fn start(&self, call: &KeyedRequest) -> String {
+    pub(crate) fn start(&self, call: &KeyedRequest) -> Statement {
         let sql = self.sql;
-        let values = &self.values;
-        let claims = &self.claims;
-        let letter = &self.letter;
-        let owner = self.owner;
-        let lease = self.lease;
-        let window = or_null(self.window);
-        let state = self.opening_state.name();
-        let error = sql.text_or_null(self.opening_error);
-
-        // The fencing token starts at a value that shows whether the effect has a `find`.
-        let token = if self.step == WITH_FIND { WITH_FIND } else { 0 };
-        format!(
+        let now = sql.now;
+        let mut values = Values::default();
+        let columns = [
+            Value::key(&*self.consumer),
+            Value::key(&*self.key),
+            Value::key(&*self.name),
+            Value::Number(self.day),
+            Value::key(self.opening_state.name()),
+            Value::key(self.opening_error),
+            Value::key(&*call.key.to_string()),
+            Value::text(&*call.request),
+            Value::key(self.content.column(None).as_deref()),
+            Value::number(self.owner),
+            // The fencing token starts at a value that shows whether the effect has a `find`.
+            Value::number(if self.step == WITH_FIND { WITH_FIND } else { 0 }),
+            self.window.map_or(Value::Number(None), Value::number),
+        ];
+        let text = format!(
             "INSERT INTO idem_effects (consumer, message_id, effect, day, state, error, effect_key, request, fingerprint, \
                owner, token, max_age, ends_at, seen_at, first_at) \
-             SELECT {values}, '{state}', {error}, '{}', {}, {}, {owner}, {token}, {window}, {now} + {lease}, {now}, {now} {} \
-             WHERE NOT EXISTS (SELECT 1 {claims}){letter} {} {}",
-            call.key,
-            data::text(&call.request),
-            self.fingerprint(),
+             SELECT {}, {now} + {}, {now}, {now} {} WHERE {}{} {} {}",
+            columns.map(|value| values.bind(value)).join(", "),
+            values.bind(Value::number(self.lease)),
             sql.no_table,
+            values.bind(Value::Guard),
+            self.may_call(&mut values),
             (sql.or_update)("consumer, message_id, effect"),
-            self.ageing(),
-            now = sql.now,
-        )
+            self.ageing(&mut values),
+        );
+        values.fixed_statement(text)
     }
 
     /// Like [`start`](Self::start), for a delivery that has no request yet, and so inserts nothing.
-    pub(crate) fn touch(&self) -> String {
-        let ageing = self.ageing();
-        let row = &self.row;
-        let claims = &self.claims;
-        format!("UPDATE idem_effects SET {ageing} WHERE {row} AND NOT EXISTS (SELECT 1 {claims})")
+    pub(crate) fn touch(&self) -> Statement {
+        let mut values = Values::default();
+        let ageing = self.ageing(&mut values);
+        let is_unclaimed = self.is_unclaimed(&mut values);
+        values.statement(format!(
+            "UPDATE idem_effects SET {ageing} WHERE {}{is_unclaimed}",
+            self.row
+        ))
     }
 
     /// Returns SQL assignments that add the time since the last delivery to the row's `age`, which is compared with how
@@ -210,9 +235,9 @@ impl Statements {
     ///
     /// The assignments also lower `max_age` to this delivery's limit, so that the status which operators see agrees
     /// with what this delivery decides.
-    fn ageing(&self) -> String {
+    fn ageing(&self, values: &mut Values) -> String {
         let now = self.sql.now;
-        let limit = self.window.unwrap_or(0);
+        let limit = values.bind(Value::number(self.window.unwrap_or(0)));
         format!(
             "age = idem_effects.age + CASE WHEN {now} > idem_effects.seen_at THEN {now} - idem_effects.seen_at ELSE 0 END, \
              max_age = CASE WHEN idem_effects.max_age > {limit} THEN {limit} ELSE idem_effects.max_age END, \
@@ -223,11 +248,11 @@ impl Statements {
     /// Returns an UPDATE that takes the row's lease, unless the row changed since `seen` was read. If `afresh` has a
     /// generation and a request, these replace the stored ones, and the age of the idempotency key starts again at
     /// zero.
-    pub(crate) fn take(&self, seen: &Record, afresh: Option<&(i64, KeyedRequest)>) -> String {
+    pub(crate) fn take(&self, seen: &Record, afresh: Option<&(i64, KeyedRequest)>) -> Statement {
         let sql = self.sql;
         let row = &self.row;
-        let claims = &self.claims;
-        let letter = &self.letter;
+        let mut values = Values::default();
+        let may_call = self.may_call(&mut values);
         let owner = self.owner;
         let lease = self.lease;
         let state = self.opening_state.name();
@@ -245,7 +270,7 @@ impl Statements {
             restart = format!(
                 ", generation = {generation}, effect_key = '{key}', request = {}, fingerprint = {}, error = {error}, \
                  max_age = {}, age = 0, seen_at = {}",
-                data::text(request),
+                values.text(&**request),
                 self.fingerprint(),
                 or_null(self.window),
                 sql.now
@@ -253,19 +278,19 @@ impl Statements {
 
             // Keep the old key in a row of its own, in case a late answer arrives for it.
             if *key != seen.key {
-                keep = format!("; {}", self.keep_replaced(seen));
+                keep = format!("; {}", self.keep_replaced(seen, &mut values));
             }
         }
-        format!(
+        values.statement(format!(
             "UPDATE idem_effects SET state = '{state}', owner = {owner}, token = {token}, ends_at = {} + {lease}{restart} \
-             WHERE {row} AND token = {} AND NOT EXISTS (SELECT 1 {claims}){letter}{keep}",
+             WHERE {row} AND token = {}{may_call}{keep}",
             sql.now, seen.token,
-        )
+        ))
     }
 
     /// Returns an INSERT that keeps the key which this worker just replaced in a row of its own, so that a late success
     /// under that key can still be recorded.
-    fn keep_replaced(&self, old: &Record) -> String {
+    fn keep_replaced(&self, old: &Record, values: &mut Values) -> String {
         let sql = self.sql;
         let row = &self.row;
         let owner = self.owner;
@@ -281,8 +306,8 @@ impl Statements {
              WHERE {row} AND owner = {owner} AND NOT EXISTS (SELECT 1 FROM idem_effects WHERE effect_key = '{key}')",
             sql.text(&format!("{name} {}", old.key)),
             old.generation,
-            data::text(&old.request),
-            data::text_or_null(error.map(String::as_str)),
+            values.text(&*old.request),
+            values.text(error.map(String::as_str)),
             old.age.as_millis(),
             key = old.key.replaced(),
             now = sql.now,
@@ -306,13 +331,14 @@ impl Statements {
     }
 
     /// Returns an UPDATE that stores the state and the error of a call without a result, and ends the lease.
-    pub(crate) fn release(&self, state: LedgerState, error: &str) -> String {
+    pub(crate) fn release(&self, state: LedgerState, error: &str) -> Statement {
         let state = state.name();
-        let error = data::text(&group::stored(error));
+        let mut values = Values::default();
+        let error = values.text(&*group::stored(error));
         let now = self.sql.now;
-        self.fenced(&format!(
+        values.statement(self.fenced(&format!(
             "state = '{state}', error = {error}, owner = 0, ends_at = {now}"
-        ))
+        )))
     }
 
     /// Returns an UPDATE that makes these changes only while this delivery is still the row's owner.
@@ -323,17 +349,26 @@ impl Statements {
 
     /// Returns an UPDATE that stores the result of the call with this key, unless a result is stored already. It does
     /// not check the lease, because the provider acted no matter who holds the lease now.
-    pub(crate) fn finish(&self, key: EffectKey, result: &Json) -> String {
-        let condition = format!("{} AND {} AND result IS NULL", self.rows, key.row());
-        finish(result, "", &condition)
+    pub(crate) fn finish(&self, key: EffectKey, result: &Json) -> Statement {
+        let mut values = Values::default();
+        let condition = format!(
+            "{} AND consumer = {} AND message_id = {} AND effect_key IN ({}, {}) AND result IS NULL",
+            values.bind(Value::Guard),
+            values.key(&*self.consumer),
+            values.key(&*self.key),
+            values.key(&*key.to_string()),
+            values.key(&*key.replaced()),
+        );
+        let text = finish(&mut values, result, "", &condition);
+        values.fixed_statement(text)
     }
 }
 
 /// Returns an UPDATE that marks the effects which meet this condition as done, even if their result cannot be stored.
 /// It skips effects that were undone. `more` has further assignments, each after a comma.
-pub(crate) fn finish(result: &Json, more: &str, condition: &str) -> String {
-    let error = data::text_or_null(result.as_ref().err().map(String::as_str));
-    let result = data::text_or_null(result.as_deref().ok());
+pub(crate) fn finish(values: &mut Values, result: &Json, more: &str, condition: &str) -> String {
+    let error = values.text(result.as_ref().err().map(String::as_str));
+    let result = values.text(result.as_deref().ok());
     format!(
         "UPDATE idem_effects SET state = 'done', result = {result}, error = {error}, owner = 0, token = token + 1, \
            applied = CASE WHEN {REPLACED} THEN {NOT_APPLIED} ELSE applied END{more} \

@@ -83,13 +83,12 @@ pub(crate) struct OtherRow {
 }
 
 impl OtherRow {
-    pub(crate) const COLUMNS: &str = "message_id, effect, effect_key";
-
+    /// Reads a row that begins like a [`Record`]'s, and has the message's key and the effect's name in columns 16 and 17.
     pub(crate) fn read(row: &dyn Row) -> sqlx::Result<Self> {
         Ok(Self {
-            message: row.text(1)?,
-            effect: row.text(2)?,
-            key: EffectKey::read(row, 3)?,
+            message: row.text(16)?,
+            effect: row.text(17)?,
+            key: EffectKey::read(row, 2)?,
         })
     }
 }

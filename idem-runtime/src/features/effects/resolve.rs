@@ -14,6 +14,7 @@ use futures_util::future::BoxFuture;
 
 use crate::backend::Backend;
 use crate::backend::claims::StoredClaim;
+use crate::backend::statement::Statement;
 use crate::error::Error;
 use crate::error::mark::Marked;
 use crate::features::dead_letters::queries::read_all;
@@ -427,8 +428,8 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
     }
 
     /// Commits a statement, and returns the effect's row as it is afterwards.
-    async fn change(&mut self, change: &str) -> Result<Option<Record>, Error> {
-        Ok(self.run(Change::Later(change)).await?.record)
+    async fn change(&mut self, change: impl Into<Statement>) -> Result<Option<Record>, Error> {
+        Ok(self.run(Change::Later(&change.into())).await?.record)
     }
 
     async fn run(&mut self, change: Change<'_>) -> Result<Snapshot, Error> {

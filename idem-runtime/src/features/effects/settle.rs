@@ -2,6 +2,7 @@
 
 use crate::backend::Backend;
 use crate::backend::ledger::{UNDONE, is_replaced};
+use crate::backend::statement::Values;
 use crate::backend::syntax::one_of;
 use crate::features::dead_letters::filter::Filter as LetterFilter;
 use crate::features::effects::entry::Status;
@@ -45,6 +46,7 @@ pub(crate) async fn settle<DB: Backend>(
     finding: Answer,
 ) -> sqlx::Result<Settled> {
     let sql = DB::SYNTAX;
+    let mut values = Values::default();
     let update = match finding {
         Answer::Done(result) => {
             // Skip a row that is done and has no request: an operator erased its data, and a repeated webhook must not
@@ -53,10 +55,10 @@ pub(crate) async fn settle<DB: Backend>(
                 "{} AND result IS NULL AND NOT (state = 'done' AND request IS NULL)",
                 key.row()
             );
-            finish(&Ok(result), "", &condition)
+            finish(&mut values, &Ok(result), "", &condition)
         }
         // Overwrite any stored result, and accept the call for a corrected payload that was refused before.
-        Answer::Replace(result) => finish(&Ok(result), &format!(", {}", accept_refused()), &key.row()),
+        Answer::Replace(result) => finish(&mut values, &Ok(result), &format!(", {}", accept_refused()), &key.row()),
         // Record that the call did not happen. Also clear a leftover "undone" marker in `error`, which earlier releases
         // carry over to the effect's next idempotency key. `error` is assigned before `state`, because on MySQL an
         // assignment sees the ones before it.
@@ -69,7 +71,7 @@ pub(crate) async fn settle<DB: Backend>(
         Answer::Undone(status) => return undo::<DB>(conn, key, &status).await,
     };
 
-    if DB::query(conn, update).await?.changed > 0 {
+    if DB::query(conn, values.statement(update)).await?.changed > 0 {
         DB::query(conn, wake_letter(sql, key)).await?;
         return Ok(Settled::Now);
     }

@@ -1,7 +1,7 @@
 //! Writes changes into the audit table `idem_history`, in the transaction that makes them.
 
 use crate::backend::Backend;
-use crate::backend::data;
+use crate::backend::statement::Values;
 use crate::backend::syntax::{Syntax, or_null};
 use crate::backend::tables::HISTORY_TABLE;
 use crate::error::Error;
@@ -98,13 +98,11 @@ impl<'w> Recorder<'w> {
         contents: [&[u8]; 2],
     ) -> sqlx::Result<()> {
         if self.is_active {
-            let values = self.values(DB::SYNTAX, action, subject);
-            let [replaced, replacement] = contents.map(data::bytes);
-            DB::query(
-                conn,
-                insert(&format!("({values}, {replaced}, {replacement}, {VERSION})")),
-            )
-            .await?;
+            let columns = self.values(DB::SYNTAX, action, subject);
+            let mut values = Values::default();
+            let [replaced, replacement] = contents.map(|content| values.bytes(content));
+            let row = format!("({columns}, {replaced}, {replacement}, {VERSION})");
+            DB::query(conn, values.statement(insert(&row))).await?;
         }
         Ok(())
     }

@@ -8,6 +8,7 @@ use sqlx::Pool;
 
 use crate::backend::Backend;
 use crate::backend::query::QueryResult;
+use crate::backend::statement::Statement;
 use crate::error::Error;
 use crate::features::http::gate::{Gate, GatedPool};
 use crate::features::http::keys::{RequestKeys, scope_of};
@@ -265,7 +266,7 @@ impl<DB: Backend> Exchange<DB> {
         }
     }
 
-    async fn run(&self, statement: &str) -> Result<QueryResult, Error> {
+    async fn run(&self, statement: impl Into<Statement>) -> Result<QueryResult, Error> {
         let mut guard = self.connect().await?;
         autonomous::run(&mut guard, statement).await
     }

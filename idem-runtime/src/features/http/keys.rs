@@ -6,8 +6,8 @@
 //! earlier releases never read the row, and their pruners remove it. If the provider declines the call, the row stays,
 //! and stores the response.
 
-use crate::backend::data;
 use crate::backend::ledger::{CLIENT, NOT_APPLIED, REPLACED, UNDONE};
+use crate::backend::statement::{Statement, Values};
 use crate::backend::syntax::Syntax;
 use crate::message::fingerprint;
 use crate::protocol::request::MessageRequest;
@@ -107,14 +107,15 @@ impl RequestKeys {
 
     /// Stores the answer to a request that a provider declined. Without a business key, nothing is stored if an earlier
     /// call may have taken effect, because only a retry with this key can still finish that call.
-    pub(super) fn decline(&self, content: &fingerprint::Bytes, answer: &str) -> String {
+    pub(super) fn decline(&self, content: &fingerprint::Bytes, answer: &str) -> Statement {
         let condition = match self.business {
             Some(_) => "1 = 1".to_owned(),
             None => format!("NOT EXISTS ({})", self.open_calls()),
         };
-        let answer = data::text(answer);
+        let mut values = Values::default();
+        let answer = values.text(answer);
         let update = format!("result = coalesce(processed_messages.result, {answer})");
-        self.insert_reservation(content, &answer, &condition, &update)
+        values.statement(self.insert_reservation(content, &answer, &condition, &update))
     }
 
     pub(super) fn end_reservation(&self, content: &fingerprint::Bytes) -> String {
@@ -159,17 +160,19 @@ impl RequestKeys {
 
     /// Selects this client's keys that store this response. They all start with the client's prefix and a `|`, so they
     /// sort below that prefix followed by `}`, the next character after `|`.
-    pub(super) fn keys_with_response(&self, response: &str) -> String {
+    pub(super) fn keys_with_response(&self, response: &str) -> Statement {
         let sql = self.sql;
         let scope = self.scope();
-        format!(
+        let mut values = Values::default();
+        let select = format!(
             "SELECT message_id FROM {} WHERE consumer = {} AND message_id > {} AND message_id < {} AND result = {}",
             self.table,
             sql.text(&self.consumer),
             sql.text(&format!("{scope}|")),
             sql.text(&format!("{scope}}}")),
-            data::text(response),
-        )
+            values.text(response),
+        );
+        values.statement(select)
     }
 
     /// Deletes the claim of the request's own key if it stores no response. A request leaves such a claim behind when
@@ -180,13 +183,14 @@ impl RequestKeys {
     }
 
     /// Removes the business key's claim if it still has this response.
-    pub(super) fn free_action(&self, response: Option<&str>) -> String {
+    pub(super) fn free_action(&self, response: Option<&str>) -> Statement {
+        let mut values = Values::default();
         let has_response = match response {
-            Some(response) => format!("result = {}", data::text(response)),
+            Some(response) => format!("result = {}", values.text(response)),
             None => "result IS NULL".to_owned(),
         };
         let row = self.row(self.action());
-        format!("DELETE FROM processed_messages WHERE {row} AND {has_response}")
+        values.statement(format!("DELETE FROM processed_messages WHERE {row} AND {has_response}"))
     }
 
     /// Marks the action's finished calls to providers as undone, so that its next request calls the providers with new

@@ -1,17 +1,24 @@
 //! Writes into one queue of the inbox.
 
+use std::sync::atomic::Ordering;
+
 use futures_util::future::BoxFuture;
 use sqlx::Pool;
 
 use crate::backend::Backend;
 use crate::backend::compiled::entry;
+use crate::backend::pool::PoolState;
 use crate::backend::route::tenant_of;
+use crate::backend::statement::Statement;
 use crate::error::Error;
 use crate::event::draft::{Event, label};
 use crate::features::inbox::announcements::await_commit;
 use crate::features::inbox::row::NewRow;
 use crate::features::inbox::statements::numbers;
 use crate::protocol::autonomous;
+
+/// The most rows in one INSERT. SQLite takes 32,766 parameters, and a delayed message needs 25.
+pub(super) const MOST_ROWS: usize = 1000;
 
 /// Sends messages to an inbox, a durable queue in your database. `idem-consume`'s `Inbox` adds the consumer, webhooks
 /// and the relay's publisher.
@@ -94,31 +101,71 @@ impl<DB: Backend> Queue<DB> {
         id: &str,
         event: Event,
     ) -> Result<(), Error> {
-        send(self, transaction, id, event).await
+        let row = NewRow::job(&self.name, id, event)?;
+        send(self, transaction, vec![row]).await
     }
 
-    async fn write(&self, transaction: &mut DB::Connection, id: &str, event: Event) -> Result<(), Error> {
-        let row = NewRow::job(&self.name, id, event)?;
-        let not_before = row.not_before();
-        let insert = self.insert(&[row])?;
-        let written = DB::write_if_open(transaction, insert).await;
-        await_commit(tenant_of(&self.pool).as_ref(), &self.name, id, not_before);
-        let is_written = written.map_err(Error::at_inbox)?;
-        if !is_written {
+    /// Like [`send`](Self::send) for many messages, each with its id, in as few statements as possible. Messages of one key
+    /// are delivered in this order.
+    ///
+    /// ```no_run
+    /// # extern crate idem_runtime as idem;
+    /// # #[cfg(feature = "sqlite")]
+    /// # async fn example(pool: &sqlx::SqlitePool, queue: idem::inbox::Queue<sqlx::Sqlite>) -> Result<(), idem::Error> {
+    /// let jobs = (1..=1000).map(|user| (format!("digest-{user}"), idem::Event::new("users.digest", &user)));
+    /// let mut tx = idem::begin(pool).await?;
+    /// queue.send_all(&mut tx, jobs).await?;
+    /// tx.commit().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// As for [`send`](Self::send). If any id or event is invalid, nothing is written. After a database error, roll back.
+    pub fn send_all<'a, I: IntoIterator<Item = (Id, Event)>, Id: AsRef<str>>(
+        &'a self,
+        transaction: &'a mut DB::Connection,
+        messages: I,
+    ) -> impl Future<Output = Result<(), Error>> + Send + use<'a, DB, I, Id> {
+        let row = |(id, event): (Id, Event)| NewRow::job(&self.name, id.as_ref(), event);
+        let rows: Result<Vec<NewRow>, _> = messages.into_iter().map(row).collect();
+        async move { send(self, transaction, rows?).await }
+    }
+
+    async fn write(&self, transaction: &mut DB::Connection, rows: Vec<NewRow>) -> Result<(), Error> {
+        // Announce only the message that is due first. A search for it finds the others too.
+        let Some(first) = rows.iter().min_by_key(|row| row.not_before()) else {
+            return Ok(());
+        };
+        let id = first.id.clone();
+        let not_before = first.not_before();
+
+        let mut written = Ok(true);
+        let mut rows = rows.into_iter().peekable();
+        while matches!(written, Ok(true))
+            && let Some(row) = rows.next()
+        {
+            let mut bytes = row.bytes();
+            let mut chunk = vec![row];
+            while let Some(next) =
+                rows.next_if(|next| chunk.len() < MOST_ROWS && bytes + next.bytes() <= NewRow::MAX_BYTES)
+            {
+                bytes += next.bytes();
+                chunk.push(next);
+            }
+            written = DB::write_if_open(transaction, self.insert(chunk)?).await;
+        }
+        await_commit(tenant_of(&self.pool).as_ref(), &self.name, &id, not_before);
+        if !written.map_err(Error::at_inbox)? {
             return Err(Error::outer_transaction());
         }
         self.notify_others(not_before);
         Ok(())
     }
 
-    pub(super) fn insert(&self, rows: &[NewRow]) -> Result<String, Error> {
-        let queue = label("inbox", self.name.clone())?;
-        let values: Vec<String> = rows.iter().map(|row| row.values(DB::SYNTAX, &queue)).collect();
-        Ok(format!(
-            "INSERT INTO idem_inbox ({}) VALUES {}",
-            NewRow::COLUMNS,
-            values.join(", ")
-        ))
+    pub(super) fn insert(&self, rows: Vec<NewRow>) -> Result<Statement, Error> {
+        Ok(NewRow::insert(DB::SYNTAX, &label("inbox", self.name.clone())?, rows))
     }
 
     /// Returns the SQL condition for this queue's rows, for a search by message id. The `coalesce` keeps the planner
@@ -140,10 +187,9 @@ entry! {
     fn send<'a, DB: Backend>(
         queue: &'a Queue<DB>,
         transaction: &'a mut DB::Connection,
-        id: &'a str,
-        event: Event,
+        rows: Vec<NewRow>,
     ) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(queue.write(transaction, id, event))
+        Box::pin(queue.write(transaction, rows))
     }
 }
 
@@ -151,6 +197,13 @@ entry! {
 #[doc(hidden)]
 #[allow(clippy::missing_errors_doc, reason = "each method fails if the database does")]
 impl<DB: Backend> Queue<DB> {
+    /// For a service, which has made sure that no pooler loses the pool's prepared statements.
+    pub fn trust_pool(pool: &Pool<DB>) {
+        PoolState::for_pool(pool)
+            .is_checked_for_poolers
+            .store(true, Ordering::Relaxed);
+    }
+
     /// The pool that the queue writes through.
     #[must_use]
     pub fn pool(&self) -> &Pool<DB> {
@@ -160,8 +213,8 @@ impl<DB: Backend> Queue<DB> {
     /// Returns the size in bytes of the largest message that the database can store in the inbox for a retry, and as a
     /// dead letter.
     pub async fn largest_message(&self) -> Result<usize, Error> {
-        // The limit on a database that sets no lower one. It is far below PostgreSQL's own, because statements carry
-        // their data as hexadecimal text, and the server holds several copies of that.
+        // The limit on a database that sets no lower one. It is far below PostgreSQL's own, because a query's result
+        // carries its data as hexadecimal text, and the server holds several copies of that.
         const MOST_BYTES: usize = 128 << 20;
         /// Room for the headers that a delivery adds, and for an error's text.
         const RESERVE: usize = 32 << 10;

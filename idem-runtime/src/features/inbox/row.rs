@@ -2,9 +2,9 @@
 
 use std::time::{Duration, SystemTime};
 
-use crate::backend::data;
 use crate::backend::query::Row;
-use crate::backend::syntax::{Syntax, milliseconds, or_null};
+use crate::backend::statement::{Statement, Value};
+use crate::backend::syntax::{Syntax, milliseconds};
 use crate::error::letter::MAX_LETTER_BYTES;
 use crate::event::draft::{Event, label};
 use crate::event::id::key_hash;
@@ -30,10 +30,10 @@ pub fn lane(queue: &str, handler: &str, key: &[u8]) -> i64 {
 }
 
 /// A row that is ready to be inserted.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct NewRow {
     handler: String,
-    id: String,
+    pub(super) id: String,
     topic: String,
     pub(super) lane: Option<i64>,
     headers: Vec<u8>,
@@ -46,7 +46,7 @@ pub struct NewRow {
     has_waited: bool,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 enum Timing {
     Now,
     At(i64),
@@ -58,7 +58,7 @@ impl NewRow {
     /// The most bytes in a row that every database takes. Only webhooks and their copies may be larger.
     pub const MAX_BYTES: usize = MAX_LETTER_BYTES - (128 << 10);
 
-    pub(super) const COLUMNS: &str = "version, queue, handler, message_id, topic, lane, is_fresh, owner, state, \
+    const COLUMNS: &str = "version, queue, handler, message_id, topic, lane, is_fresh, owner, state, \
         attempt, is_redelivered, error, sent_at, waits_from, due_at, size, headers, payload";
 
     /// A message with the producer's id.
@@ -178,57 +178,87 @@ impl NewRow {
         self.payload.len() + self.headers.len()
     }
 
-    /// Returns the row's SQL values in parentheses, in the order of [`COLUMNS`](Self::COLUMNS).
-    pub(super) fn values(&self, sql: &Syntax, queue: &str) -> String {
-        self.values_with(sql, queue, &self.payload)
-    }
-
-    /// Like [`values`](Self::values), with an empty payload. Also returns the real one.
-    pub(super) fn into_values_and_payload(self, sql: &Syntax, queue: &str) -> (String, Vec<u8>) {
-        (self.values_with(sql, queue, &[]), self.payload)
-    }
-
-    fn values_with(&self, sql: &Syntax, queue: &str, payload: &[u8]) -> String {
+    /// Returns the INSERT of these rows.
+    pub(super) fn insert(sql: &Syntax, queue: &str, rows: Vec<Self>) -> Statement {
+        let into = format!("idem_inbox ({})", Self::COLUMNS);
         let now = sql.now;
-        // The values of the columns from `state` to `due_at`.
-        let timing = match &self.timing {
-            Timing::Now => format!("'{}', 1, 0, NULL, {now}, {now}, {now}", State::Ready.name()),
-            // A delayed message. A time in the past means now.
-            Timing::At(time) => {
-                let due = format!("CASE WHEN {now} < {time} THEN {time} ELSE {now} END");
-                format!("'{}', 1, 0, NULL, {due}, {due}, {due}", State::Delayed.name())
-            }
-            // A message that is stored for one handler to process later.
+        let ready = State::Ready.name();
+
+        // The server sets up each expression again for each execution, so the usual messages get a shorter statement.
+        let are_due = rows.iter().all(|row| matches!(row.timing, Timing::Now));
+        let columns = |_, row: &[String]| {
+            let [queue, id, topic, lane, size, headers, payload, wait @ ..] = row else {
+                return String::new();
+            };
+            let [
+                handler,
+                owner,
+                state,
+                attempt,
+                is_redelivered,
+                error,
+                at,
+                sent,
+                since,
+                after,
+            ] = wait
+            else {
+                return format!(
+                    "{VERSION}, {queue}, '', {id}, {topic}, {lane}, 1, 0, '{ready}', 1, 0, NULL, {now}, {now}, {now}, \
+                     {size}, {headers}, {payload}"
+                );
+            };
+            // A time in the past means now.
+            let start = format!("CASE WHEN {now} < {at} THEN {at} ELSE {now} END");
+            format!(
+                "{VERSION}, {queue}, {handler}, {id}, {topic}, {lane}, 1, {owner}, {state}, {attempt}, {is_redelivered}, \
+                 {error}, coalesce({sent}, {start}), CASE WHEN {since} < {now} THEN {since} ELSE {start} END, \
+                 {start} + {after}, {size}, {headers}, {payload}"
+            )
+        };
+        let rows = rows.into_iter().map(|row| row.into_values(queue, !are_due));
+        (sql.insert)(&into, rows.collect(), &columns)
+    }
+
+    fn into_values(self, queue: &str, with_wait: bool) -> Vec<Value> {
+        let wait = if with_wait { self.wait_values() } else { Vec::new() };
+        let mut values = vec![
+            Value::key(queue),
+            Value::key(&*self.id),
+            Value::key(&*self.topic),
+            Value::Number(self.lane),
+            Value::number(self.bytes()),
+            Value::Bytes(self.headers),
+            Value::Bytes(self.payload),
+        ];
+        values.extend(wait);
+        values
+    }
+
+    /// Returns the values that say for whom the row waits, why, and until when.
+    fn wait_values(&self) -> Vec<Value> {
+        let (state, at, wait, sent) = match &self.timing {
+            Timing::Now => (State::Ready.name(), 0, None, None),
+            Timing::At(time) => (State::Delayed.name(), *time, None, None),
             Timing::After(wait, sent) => {
                 let sent = milliseconds(*sent).min(LONGEST.as_millis() * 2);
-                // If it has already waited in an inbox, its wait counts from when it was sent.
-                let since = if self.has_waited {
-                    format!("CASE WHEN {sent} < {now} THEN {sent} ELSE {now} END")
-                } else {
-                    now.to_owned()
-                };
-                format!(
-                    "'{}', {}, {}, {}, {sent}, {since}, {}",
-                    wait.stored_state(),
-                    wait.attempt,
-                    u8::from(wait.error.is_some() || self.owner != 0),
-                    wait.error(),
-                    wait.due(sql),
-                )
+                (wait.stored_state(), 0, Some(wait), i64::try_from(sent).ok())
             }
         };
-        format!(
-            "({VERSION}, {}, {}, {}, {}, {}, 1, {}, {timing}, {}, {}, {})",
-            sql.text(queue),
-            sql.text(&self.handler),
-            sql.text(&self.id),
-            sql.text(&self.topic),
-            or_null(self.lane),
-            self.owner,
-            self.bytes(),
-            data::bytes(&self.headers),
-            data::bytes(payload),
-        )
+        let error = wait.and_then(Wait::short_error);
+        vec![
+            Value::key(&*self.handler),
+            Value::number(self.owner),
+            Value::key(state),
+            Value::number(wait.map_or(1, |wait| wait.attempt)),
+            Value::number(error.is_some() || self.owner != 0),
+            Value::text(error),
+            Value::number(at),
+            Value::Number(sent),
+            // If the message has already waited in an inbox, its wait counts from when it was sent.
+            Value::Number(sent.filter(|_| self.has_waited)),
+            Value::number(wait.map_or(0, |wait| wait.after.min(LONGEST).as_millis())),
+        ]
     }
 }
 

@@ -6,6 +6,7 @@ use sqlx::{Connection as _, Pool};
 
 use crate::backend::Backend;
 use crate::backend::query::{QueryResult, Row};
+use crate::backend::statement::Statement;
 use crate::error::Error;
 use crate::error::transient::is_conflict;
 use crate::protocol::autonomous;
@@ -15,7 +16,7 @@ use crate::protocol::connection::ConnectionGuard;
 /// scans the table for a long list.
 pub(super) const MOST_IDS: usize = 400;
 
-/// A row with more bytes than this is written without staging, which would copy it many times. A connection that has
+/// A row with more bytes than this is written in a statement of its own, which does not copy it many times. A connection that has
 /// carried more gives its buffers back, since it would otherwise keep them for as long as it is open.
 pub(super) const LARGE: usize = 256 << 10;
 
@@ -25,7 +26,10 @@ pub(super) async fn run<DB: Backend>(pool: &Pool<DB>, statements: &[String]) -> 
 }
 
 /// Like [`run`], but tells the planner to prefer indexes. The statements must have no join, and return no bytes.
-pub(super) async fn run_by_index<DB: Backend>(pool: &Pool<DB>, statements: &[String]) -> Result<QueryResult, Error> {
+pub(super) async fn run_by_index<DB: Backend>(
+    pool: &Pool<DB>,
+    statements: &[impl Into<Statement> + Clone + Sync],
+) -> Result<QueryResult, Error> {
     send(pool, DB::INBOX.seek, statements, 0).await
 }
 
@@ -42,18 +46,18 @@ pub(super) async fn fetch_by_index<DB: Backend>(
 async fn send<DB: Backend>(
     pool: &Pool<DB>,
     settings: &str,
-    statements: &[String],
+    statements: &[impl Into<Statement> + Clone + Sync],
     bytes: usize,
 ) -> Result<QueryResult, Error> {
     if statements.is_empty() {
         return Ok(QueryResult::default());
     }
-    let committed = |statement: &String| (DB::SYNTAX.committed)(&format!("{settings}{statement}"));
-    let statements: Vec<String> = statements.iter().map(committed).collect();
+    let committed = |statement: Statement| statement.wrap(|text| (DB::SYNTAX.committed)(&format!("{settings}{text}")));
+    let statements = Statement::join(statements.iter().cloned().map(Into::into).map(committed));
     let mut guard = ConnectionGuard::acquire(pool).await?;
     let mut conflicts = 0;
     loop {
-        match autonomous::send_or(&mut guard, statements.join("; "), Error::at_inbox).await {
+        match autonomous::send_or(&mut guard, &statements, Error::at_inbox).await {
             Err(error) if conflicts < 3 && is_conflict(&error) => conflicts += 1,
             Ok(result) if bytes > LARGE => {
                 guard.connection().shrink_buffers();

@@ -21,6 +21,7 @@ use futures_util::future::{BoxFuture, select};
 
 use crate::backend::Backend;
 use crate::backend::route::tenant_of;
+use crate::backend::statement::{Statement, Values};
 use crate::backend::transactions::random_number;
 use crate::error::Error;
 use crate::features::inbox::announcements;
@@ -427,6 +428,7 @@ impl<DB: Backend> Subscription<DB> {
             return Ok(Vec::new());
         }
 
+        let mut values = Values::default();
         let mut changes = Vec::new();
         let mut done = Vec::new();
         let mut lanes = Vec::new();
@@ -437,7 +439,7 @@ impl<DB: Backend> Subscription<DB> {
             }
 
             match wait {
-                Some(wait) => changes.push(self.wait_again(row, wait)),
+                Some(wait) => changes.push(self.wait_again(row, wait, &mut values)),
                 None => done.push(row.id),
             }
         }
@@ -450,8 +452,8 @@ impl<DB: Backend> Subscription<DB> {
 
         // In the same round trip, find the rows that are now first in their lanes but have no due time, to wake them
         // later. That adds one row for each lane to the end of the result.
-        let mut statements = vec![changes.join("; ")];
-        statements.extend(firsts(&lanes, SLEEPER));
+        let mut statements = vec![values.statement(changes.join("; "))];
+        statements.extend(firsts(&lanes, SLEEPER).into_iter().map(Statement::from));
         let rows = run_by_index(&self.queue.pool, &statements).await?.rows;
         let (locked, sleepers) = rows.split_at(rows.len().saturating_sub(lanes.len()));
         self.sleepers.add(sleepers)?;
@@ -475,7 +477,7 @@ impl<DB: Backend> Subscription<DB> {
     }
 
     /// The statement that gives a row its next due time.
-    fn wait_again(&self, row: &DueRow, wait: &Wait) -> String {
+    fn wait_again(&self, row: &DueRow, wait: &Wait, values: &mut Values) -> String {
         let sql = DB::SYNTAX;
         let due = if keeps_its_place(wait) {
             row.since.to_string()
@@ -487,7 +489,7 @@ impl<DB: Backend> Subscription<DB> {
             "owner = 0, due_at = {due}, state = '{}', attempt = {}, error = coalesce({}, error), lane = {}",
             wait.stored_state(),
             wait.attempt,
-            wait.error(),
+            values.text(wait.short_error()),
             if wait.holds_key { "lane" } else { "NULL" },
         );
         (DB::INBOX.update_unlocked)(&assignments, &self.ours(&(DB::INBOX.has_id)(&[row.id])))

@@ -103,12 +103,12 @@ impl<DB: Backend> Queue<DB> {
 
     /// Adds the message of a tick, unless a message was already added for that tick or a later one.
     pub async fn tick(&self, schedule: &str, tick: SystemTime, message: NewRow) -> Result<(), Error> {
-        let insert = self.insert(&[message])?;
+        let insert = self.insert(vec![message])?;
         let advance = self.advance(schedule, tick);
         let mut tx = Transaction::begin_brief(&self.pool).await?;
         let ticked = async {
             if DB::query(tx.connection(), advance).await?.changed > 0 {
-                DB::query(tx.connection(), insert).await?;
+                DB::execute(tx.connection(), insert).await?;
             }
             Ok(())
         };

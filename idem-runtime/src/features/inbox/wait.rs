@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use crate::backend::data;
 use crate::backend::syntax::Syntax;
 use crate::features::inbox::entry::{MISSING_ROW, State};
 
@@ -40,12 +39,9 @@ impl Wait {
         format!("{} + {}", sql.now, self.after.min(LONGEST).as_millis())
     }
 
-    /// Returns the SQL value of the error, cut to 2,000 bytes.
-    pub(super) fn error(&self) -> String {
-        data::text_or_null(
-            self.error
-                .as_deref()
-                .map(|text| &text[..text.floor_char_boundary(2000)]),
-        )
+    /// Returns the error, cut to 2,000 bytes.
+    pub(super) fn short_error(&self) -> Option<&str> {
+        let error = self.error.as_deref()?;
+        Some(&error[..error.floor_char_boundary(2000)])
     }
 }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use crate::backend::statement::Statement;
 use crate::features::outbox::queries::read_rows;
 use crate::util::sqlx_internals::timeout;
 use sqlx::Pool;
@@ -55,7 +56,7 @@ impl<'p, DB: Backend> RelayConnection<'p, DB> {
     pub(super) async fn select<T>(
         &self,
         purpose: &'static str,
-        statements: &str,
+        statements: impl Into<Statement>,
         read: fn(&dyn Row) -> sqlx::Result<T>,
     ) -> Result<Vec<T>, Error> {
         let mut held = self.state.lock().held.take();
@@ -69,7 +70,7 @@ impl<'p, DB: Backend> RelayConnection<'p, DB> {
             Some(held) => held,
             None => self.connect().await?,
         };
-        let statements = (DB::SYNTAX.committed)(statements);
+        let statements = statements.into().wrap(DB::SYNTAX.committed);
         let queried = autonomous::send_or(&mut guard, statements, Error::at_outbox);
         let result = self.in_time(purpose, queried).await;
 

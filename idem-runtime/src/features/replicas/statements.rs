@@ -2,6 +2,7 @@
 
 use crate::backend::Backend;
 use crate::backend::query::{QueryResult, Row};
+use crate::backend::statement::Statement;
 use crate::backend::tables::replicas::REPLICA_TABLES;
 use crate::error::Error;
 use crate::protocol::autonomous;
@@ -14,13 +15,11 @@ pub(crate) const VERSION: u32 = 1;
 /// Sends the statements together, after any data that they refer to. Each commits before the next begins.
 pub(crate) async fn run<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
-    statements: &[String],
+    statements: &[impl Into<Statement> + Clone + Sync],
 ) -> Result<QueryResult, Error> {
-    let statements: Vec<String> = statements
-        .iter()
-        .map(|statement| (DB::SYNTAX.committed)(statement))
-        .collect();
-    autonomous::send_or(guard, statements.join("; "), Error::at_replicas).await
+    let statements = statements.iter().cloned().map(Into::into);
+    let statements = Statement::join(statements.map(|statement: Statement| statement.wrap(DB::SYNTAX.committed)));
+    autonomous::send_or(guard, statements, Error::at_replicas).await
 }
 
 /// Whether the tables exist. Asking first keeps errors out of the server's log.

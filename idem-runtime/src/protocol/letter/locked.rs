@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use crate::backend::Backend;
-use crate::backend::data;
 use crate::backend::letters::{MARK, span};
+use crate::backend::statement::Values;
 use crate::backend::syntax::{Syntax, or_null};
 use crate::message::fingerprint::Digest;
 use crate::message::tombstone::Tombstone;
@@ -114,9 +114,10 @@ pub(crate) async fn fill<DB: Backend>(
     column: &str,
     value: &[u8],
 ) -> sqlx::Result<()> {
-    let value = data::bytes(value);
+    let mut values = Values::default();
+    let value = values.bytes(value);
     let update = format!("UPDATE idem_dead_letters SET {column} = {value} WHERE id = {id}");
-    DB::query(conn, update).await.map(drop)
+    DB::query(conn, values.statement(update)).await.map(drop)
 }
 
 /// A placeholder in the column `result` that identifies a row which this transaction inserted. It is never committed.

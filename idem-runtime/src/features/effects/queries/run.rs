@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::backend::Backend;
 use crate::backend::claims::StoredClaim;
+use crate::backend::statement::{Statement, Value, Values};
 use crate::backend::tables::EFFECTS;
 use crate::backend::transactions::next_nonce;
 use crate::error::Error;
@@ -24,9 +25,9 @@ pub(crate) enum Change<'a> {
     /// Commit nothing. Read the message's claims and its rows in `idem_effects`.
     Look,
     /// Commit the delivery's first statement. No call was made yet, so a lock timeout is returned instead of retried.
-    First(&'a str),
+    First(&'a Statement),
     /// Commit a later statement, such as one that stores a result. It is retried for up to ten minutes.
-    Later(&'a str),
+    Later(&'a Statement),
 }
 
 /// The message's rows in `idem_effects` and its claims, as they were read after a change.
@@ -63,53 +64,93 @@ impl Statements {
         }
     }
 
+    /// Returns the queries for the message's rows in `idem_effects`, unless `only_claims`, and for its claims. All have the same
+    /// columns, which lets PostgreSQL run them as one statement. The first column is `first` for this effect's row, `second` for
+    /// another one, and the negative of `first` for a claim.
+    fn reads(&self, values: &mut Values, [first, second]: [i64; 2], only_claims: bool) -> Vec<String> {
+        let sql = self.sql;
+        let first = values.bind(Value::number(first));
+        let mut queries = Vec::new();
+        if !only_claims {
+            let second = values.bind(Value::number(second));
+            let consumer = values.key(&*self.consumer);
+            let own = (&self.key, format!("effect = {}", values.key(&*self.name)));
+            let earlier = self.own_key.iter().map(|key| (key, "1 = 0".to_owned()));
+            for (key, is_own) in [own].into_iter().chain(earlier) {
+                queries.push(format!(
+                    "SELECT CASE WHEN {is_own} THEN {first} ELSE {second} END, {}, {}, {}, message_id, effect FROM idem_effects \
+                     WHERE consumer = {consumer} AND message_id = {} AND ({is_own} OR state NOT IN ('rejected', 'declined'))",
+                    Record::COLUMNS,
+                    sql.now,
+                    sql.no_bytes,
+                    values.key(&**key),
+                ));
+            }
+        }
+        for claim in self.claims(values) {
+            queries.push(format!(
+                "SELECT -{first}, NULL, NULL, 0, 0, 0, NULL, result, NULL, NULL, 0, 0, 0, 0, 0, fingerprint, message_id, NULL {claim}"
+            ));
+        }
+        queries
+    }
+
     /// Makes one attempt of [`run`](Self::run): commits `change`, if it has a statement, and reads the message's rows
-    /// in `idem_effects` (the ledger) and its claims, all in one round trip.
+    /// in `idem_effects` (the ledger) and its claims.
     async fn once<DB: Backend>(
         &self,
         slot: &mut ConnectionSlot<'_, DB>,
         change: Change<'_>,
     ) -> Result<Snapshot, Error> {
         let sql = self.sql;
-        let row = &self.row;
-        let others = &self.others;
-        let claims = &self.claims;
 
         // Each query selects a nonce (a number used only once) or its negative as its first column. That shows which
         // query a row answers, and that the row is not left over from an earlier, cancelled statement.
         let first = next_nonce();
         let second = next_nonce();
-        let ledger = match (change, DB::MAY_READ_LEDGER) {
-            // With `None`, only ask whether the ledger can be used.
-            (Change::None, Some(may_read)) => format!("SELECT -{second} WHERE {may_read}"),
-            (Change::None, None) => format!("SELECT -{second} FROM ({}) AS ledger", EFFECTS.find(sql)),
-            // Otherwise read this effect's row, and the message's other rows.
-            _ => format!(
-                "SELECT {first}, {}, {} FROM idem_effects WHERE {row}; SELECT {second}, {} FROM idem_effects WHERE {others}",
-                Record::COLUMNS,
-                sql.now,
-                OtherRow::COLUMNS
-            ),
-        };
-
+        let mut values = Values::default();
+        let mut queries = self.reads(&mut values, [first, second], matches!(change, Change::None));
+        if matches!(change, Change::None) {
+            // Only ask whether the ledger can be used.
+            queries.push(match DB::MAY_READ_LEDGER {
+                Some(may_read) => format!("SELECT -{second} WHERE {may_read}"),
+                None => format!("SELECT -{second} FROM ({}) AS ledger", EFFECTS.find(sql)),
+            });
+        }
         let change = match change {
-            Change::None | Change::Look => String::new(),
-            Change::First(change) | Change::Later(change) => (sql.committed)(change) + "; ",
+            Change::None | Change::Look => None,
+            Change::First(change) | Change::Later(change) => Some(change.clone()),
         };
 
-        let queries = format!("{ledger}; SELECT -{first}, message_id, fingerprint, result {claims}");
-        let statements = change + &sql.read(&queries);
-        let result = failpoints::spared(autonomous::send(slot.outside_transaction().await?, statements)).await?;
+        let guard = slot.outside_transaction().await?;
+        let exchange = async {
+            match change {
+                Some(change) if change.is_fixed && autonomous::writes_at_once(guard) => {
+                    autonomous::write(guard, change, Error::at_letters).await?;
+                    let read = values.fixed_statement(queries.join(" UNION ALL "));
+                    autonomous::outside_transaction(guard, Error::at_letters, |conn| DB::execute(conn, read)).await
+                }
+                change => {
+                    let change = change.map(|change| change.wrap(sql.committed));
+                    let read = Statement {
+                        is_fixed: change.is_some(),
+                        ..values.statement(sql.read(&queries.join("; ")))
+                    };
+                    autonomous::send(guard, Statement::join(change.into_iter().chain([read]))).await
+                }
+            }
+        };
+        let result = failpoints::spared(Box::pin(exchange)).await?;
 
         // Sort the rows by the query that they answer.
         let seen = result.rows.iter().try_fold(Snapshot::default(), |mut seen, row| {
             match row.number(0)? {
                 found if found == first => seen.record = Some(Record::read(&**row)?),
                 found if found == -first => seen.claims.push(StoredClaim {
-                    key: row.text(1)?,
+                    key: row.text(16)?,
                     version: None,
-                    fingerprint: row.optional_bytes(2)?,
-                    result: row.optional_text(3)?.map(String::into_bytes),
+                    fingerprint: row.optional_bytes(15)?,
+                    result: row.optional_text(7)?.map(String::into_bytes),
                 }),
                 found if found == second => seen.others.push(OtherRow::read(&**row)?),
                 found if found == -second => seen.has_ledger = true,

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::backend::Backend;
+use crate::backend::statement::Statement;
 use crate::error::Error;
 use crate::features::effects::effect::{Answer, Failed, Invoke, Json, KeyedRequest, Kind};
 use crate::features::effects::key::EffectKey;
@@ -45,7 +46,8 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         // Release the lease, and keep that row from being pruned.
         if let Some((rival, error)) = self.rival() {
             let release = self.statements.release(unchanged, &error.to_string());
-            self.change(&format!("{release}; {}", queries::reopen(rival))).await?;
+            self.change(Statement::join([release, queries::reopen(rival).into()]))
+                .await?;
             return Err(error);
         }
         failpoints::stage(Stage::Started).await;

@@ -147,7 +147,7 @@ impl<'r, DB: Backend> Ranges<'r, DB> {
         }
         if let Some(check) = self.check.filter(|_| self.is_unchecked) {
             // The check needs a connection, and the relay's may be the pool's only one.
-            self.connection.rest();
+            self.connection.release();
             let checked = timeout(self.length, check.run()).await;
             checked.map_err(|_| Error::database(Step::Declarations)(sqlx::Error::Io(ErrorKind::TimedOut.into())))??;
         }

@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 
 use crate::backend::Backend;
-use crate::backend::data;
 use crate::backend::events::CONTENT;
+use crate::backend::statement::{Statement, Values};
 use crate::backend::syntax::{one_of, or_null};
 use crate::error::Error;
 use crate::features::outbox::queries::{PAGE, by_index, millis};
@@ -56,7 +56,7 @@ pub(super) async fn record<DB: Backend>(
         let ours = ranges.lease_of(key_hash)?;
         Some((key_hash, change_blocks::<DB>(settings, &ours, &ended)))
     });
-    let changes: Vec<(i64, String)> = changes.collect();
+    let changes: Vec<(i64, Statement)> = changes.collect();
 
     // Delete the confirmed events first, and only then their rows in `idem_outbox_blocks`. In the other order, an event
     // could be read and sent again in between.
@@ -67,7 +67,7 @@ pub(super) async fn record<DB: Backend>(
 
     // The statements end by selecting 1 if the lease is still this relay's. Otherwise they have changed nothing.
     for (key_hash, statements) in changes {
-        let changing = connection.select("change blocks", &statements, |row| row.number(0));
+        let changing = connection.select("change blocks", statements, |row| row.number(0));
         let is_ours = lanes.during(changing).await?;
         if is_ours.last() != Some(&1) {
             ranges.lose(key_hash);
@@ -124,7 +124,8 @@ fn remove<DB: Backend>(settings: &Settings, confirmed: &[&QueuedEvent]) -> Strin
 /// Returns statements that replace these events' rows in `idem_outbox_blocks`. All their keys are covered by the one
 /// lease that `ours` selects. The last row of the result is 1 if this relay still holds that lease. The first statement
 /// locks the lease, so no other relay can take it over and read before the changes are committed.
-fn change_blocks<DB: Backend>(settings: &Settings, ours: &str, ended: &[&EndedEvent]) -> String {
+fn change_blocks<DB: Backend>(settings: &Settings, ours: &str, ended: &[&EndedEvent]) -> Statement {
+    let mut values = Values::default();
     let lease = format!("FROM idem_leases WHERE {ours}");
     let mut statements = vec![format!("SELECT 0 {lease} {}", DB::SYNTAX.for_update)];
 
@@ -162,11 +163,11 @@ fn change_blocks<DB: Backend>(settings: &Settings, ours: &str, ended: &[&EndedEv
             queued.attempts,
             or_null(due_at),
             queued.retried_at,
-            data::text_or_null(error),
+            values.text(error),
         ));
     }
     statements.push(format!("SELECT count(*) {lease}"));
-    statements.join("; ")
+    values.statement(statements.join("; "))
 }
 
 /// Whether the later events of this event's key have to wait for it, given the outcome of sending it.

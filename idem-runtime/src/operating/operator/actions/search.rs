@@ -1,8 +1,8 @@
 //! Searches dead letters, waiting messages and events for a text. No index can help, so only the newest rows are read.
 
 use crate::backend::Backend;
-use crate::backend::data;
 use crate::backend::letters::id_header;
+use crate::backend::statement::Values;
 use crate::backend::syntax::Syntax;
 use crate::backend::tables::{INBOX_TABLE, LETTERS, OUTBOX, SENT, SideTable};
 use crate::error::Error;
@@ -50,25 +50,35 @@ impl<DB: Backend> Actions<DB> {
     /// unreadable, and does not inflate compressed payloads.
     pub async fn mentions(&self, text: &str, scope: Scope) -> Result<Mentions, Error> {
         let sql = DB::SYNTAX;
-        let text = data::text(text);
+        let mut values = Values::default();
+        let text = values.text(text);
         let has_id = (sql.headers.contains)("headers", &id_header(sql, &text));
         let of_letters = or_within(sql, scope, has_id, &text, &["headers", "payload", "corrected"]);
         let of_letters = format!("state <> 'archived' AND ({of_letters})");
         let of_inbox = or_within(sql, scope, "1 = 0".to_owned(), &text, &["headers", "payload"]);
         let of_events = or_within(sql, scope, format!("aggregateid = {text}"), &text, &["payload"]);
         Ok(Mentions {
-            letters: self.newest(&LETTERS, LETTERS.name, "id", &of_letters).await?,
-            waiting: self.newest(&INBOX_TABLE, INBOX_TABLE.name, "id", &of_inbox).await?,
+            letters: self.newest(&LETTERS, LETTERS.name, "id", &of_letters, &values).await?,
+            waiting: self
+                .newest(&INBOX_TABLE, INBOX_TABLE.name, "id", &of_inbox, &values)
+                .await?,
             // Search `outbox` only if idem's table of sent events exists too. Without it, `outbox` may belong to
             // another program.
-            events: self.newest(&SENT, OUTBOX.name, "position", &of_events).await?,
-            sent: self.newest(&SENT, SENT.name, "position", &of_events).await?,
+            events: self.newest(&SENT, OUTBOX.name, "position", &of_events, &values).await?,
+            sent: self.newest(&SENT, SENT.name, "position", &of_events, &values).await?,
         })
     }
 
     /// Returns the `key` column of the matching rows among the newest rows of `table`. Finds nothing if the table
     /// `needed` is missing, or the user may not run the query.
-    async fn newest(&self, needed: &SideTable, table: &str, key: &str, condition: &str) -> Result<Vec<i64>, Error> {
+    async fn newest(
+        &self,
+        needed: &SideTable,
+        table: &str,
+        key: &str,
+        condition: &str,
+        values: &Values,
+    ) -> Result<Vec<i64>, Error> {
         let select = format!(
             "SELECT {key} FROM {table} WHERE {key} > coalesce((SELECT {key} FROM {table} ORDER BY {key} DESC LIMIT 1 OFFSET {}), 0) \
              AND ({condition}) ORDER BY {key} DESC LIMIT {}",
@@ -76,7 +86,7 @@ impl<DB: Backend> Actions<DB> {
             Mentions::MOST
         );
         let mut guard = ConnectionGuard::acquire(&self.pool).await?;
-        let result = autonomous::run_if_possible(&mut guard, needed, &select).await?;
+        let result = autonomous::run_if_possible(&mut guard, needed, values.clone().statement(select)).await?;
         read_all(&result.unwrap_or_default(), |row| row.number(0))
     }
 }

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use crate::backend::Backend;
-use crate::backend::data;
 use crate::backend::query::Row;
+use crate::backend::statement::{Statement, Values};
 use crate::backend::syntax::{one_of, or_null};
 use crate::backend::tables::optional::JOBS;
 use crate::error::Error;
@@ -70,11 +70,13 @@ impl JobRun {
     }
 
     /// Builds the statement that marks the job as applied, or stores the error that interrupted it.
-    pub(crate) fn end(self, error: Option<&Error>) -> String {
-        self.update(&match error {
+    pub(crate) fn end(self, error: Option<&Error>) -> Statement {
+        let mut values = Values::default();
+        let update = self.update(&match error {
             None => "state = 'applied'".to_owned(),
-            Some(error) => format!("error = {}", data::text(&error.to_string())),
-        })
+            Some(error) => format!("error = {}", values.text(&*error.to_string())),
+        });
+        values.statement(update)
     }
 
     /// Builds an UPDATE of the job's row that takes effect only while this run still owns the job.

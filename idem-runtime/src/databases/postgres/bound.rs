@@ -1,0 +1,180 @@
+//! Runs a single [statement](crate::backend::statement) with its values as its own parameters.
+
+use std::io::ErrorKind;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use futures_util::TryStreamExt as _;
+use sqlx::{AssertSqlSafe, Either, Executor as _, PgConnection, PgPool};
+
+use crate::backend::pool::PoolState;
+use crate::backend::query::QueryResult;
+#[cfg(feature = "outbox")]
+use crate::backend::statement::{Columns, Values};
+use crate::backend::statement::{Statement, Value, replace_references};
+use crate::databases::postgres::kept_session::KeptSession;
+use crate::databases::postgres::query::{BRIEF, BoundQuery, keeps_statements, run};
+use crate::util::sqlx_internals::timeout;
+
+/// The condition under which a write may commit by itself. It bounds the write's waits for rows, and is false under another
+/// isolation level than READ COMMITTED, or if the client may have stopped waiting for the table's lock.
+const MAY_COMMIT: &str = "current_setting('transaction_isolation') = 'read committed' AND clock_timestamp() < now() + '10s' \
+    AND set_config('lock_timeout', coalesce(nullif(current_setting('lock_timeout'), '0'), '10s'), true) IS NOT NULL";
+
+/// How long the client waits for such a write. The server takes the table's lock before [`MAY_COMMIT`] can bound that wait.
+const PATIENCE: Duration = Duration::from_secs(11);
+
+/// Runs the statement, and keeps it prepared if the connection keeps others.
+pub(super) async fn execute(conn: &mut PgConnection, statement: Statement) -> sqlx::Result<QueryResult> {
+    let keeps = statement.is_fixed && keeps_statements(conn);
+    let text = spell(&statement, "true");
+    fetch(conn, bind(text, statement.values).persistent(keeps)).await
+}
+
+/// Runs an [`insert`] if a transaction is open, and returns whether one was.
+#[cfg(feature = "outbox")]
+pub(super) async fn insert_if_open(conn: &mut PgConnection, insert: Statement) -> sqlx::Result<bool> {
+    /// A statement outside a transaction begins without a transaction id. This condition is true if there is one, and
+    /// otherwise assigns one, so that a second try succeeds in a transaction that had not written yet.
+    const HAS_ID: &str = "(SELECT CASE WHEN pg_catalog.txid_current_if_assigned() IS NULL \
+        THEN pg_catalog.txid_current() IS NULL ELSE true END)";
+    let text = spell(&insert, HAS_ID);
+    for _ in 0..2 {
+        let query = bind(text.clone(), &insert.values).persistent(keeps_statements(conn));
+        if fetch(conn, query).await?.changed > 0 {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Whether a write may be prepared, and run outside a transaction. A pooler that loses prepared statements could send its
+/// Parse and its Bind to different sessions.
+pub(super) fn writes_at_once(conn: &PgConnection, pool: &PgPool) -> bool {
+    let state = PoolState::for_pool(pool);
+    let is_safe = || state.is_checked_for_poolers.load(Relaxed) && !KeptSession::new(Some(pool)).is_abandoned();
+    !state.has_stuck_write.load(Relaxed) && (keeps_statements(conn) || is_safe())
+}
+
+/// Runs and commits a write that has a [guard](Value::Guard).
+///
+/// If it can, it lets the write commit by itself, in one round trip, so that a frozen process holds no lock. A write that
+/// has waited too long for its table leaves a session behind until that lock is free. The pool's next writes therefore get a
+/// transaction, in which the server bounds the wait.
+pub(super) async fn write(conn: &mut PgConnection, statement: Statement, pool: Option<&PgPool>) -> sqlx::Result<()> {
+    if let Some(pool) = pool.filter(|pool| statement.is_fixed && writes_at_once(conn, pool)) {
+        let text = format!(
+            "WITH guard AS (SELECT {MAY_COMMIT} AS passes), change AS ({}) SELECT FROM guard WHERE passes",
+            spell(&statement, "(SELECT passes FROM guard)")
+        );
+        let Ok(result) = timeout(PATIENCE, fetch(conn, bind(text, &statement.values))).await else {
+            PoolState::for_pool(pool).has_stuck_write.store(true, Relaxed);
+            return Err(sqlx::Error::Io(ErrorKind::TimedOut.into()));
+        };
+        if !result?.rows.is_empty() {
+            return Ok(());
+        }
+    }
+
+    run(conn, format!("BEGIN ISOLATION LEVEL READ COMMITTED; {BRIEF}")).await?;
+    execute(conn, statement).await?;
+    run(conn, "COMMIT".to_owned()).await?;
+    if let Some(pool) = pool {
+        PoolState::for_pool(pool).has_stuck_write.store(false, Relaxed);
+    }
+    Ok(())
+}
+
+/// Returns an INSERT of these rows. It has one text for a single row, and one with an array for each column.
+#[cfg(feature = "outbox")]
+pub(super) fn insert(into: &str, mut rows: Vec<Vec<Value>>, columns: Columns<'_>) -> Statement {
+    let mut values = Values::default();
+    let guard = values.bind(Value::Guard);
+    if rows.len() == 1 {
+        let row = rows.pop().unwrap_or_default();
+        let references: Vec<String> = row.into_iter().map(|value| values.bind(value)).collect();
+        let columns = columns(0, &references);
+        return values.fixed_statement(format!("INSERT INTO {into} SELECT {columns} WHERE {guard}"));
+    }
+
+    let first = rows.first().into_iter().flatten().enumerate();
+    let references: Vec<String> = first.map(|(index, value)| read(value, &format!("c{index}"))).collect();
+    let mut arrays = vec![Vec::new(); references.len()];
+    for row in rows {
+        for (array, value) in arrays.iter_mut().zip(row) {
+            array.push(value);
+        }
+    }
+    let unnest = |(index, array)| format!("pg_catalog.unnest({}) AS c{index}", values.bind(Value::Column(array)));
+    let arrays: Vec<String> = arrays.into_iter().enumerate().map(unnest).collect();
+    values.fixed_statement(format!(
+        "INSERT INTO {into} SELECT {} FROM (SELECT {}) AS rows WHERE {guard}",
+        columns(0, &references),
+        arrays.join(", ")
+    ))
+}
+
+/// Returns the statement's text with PostgreSQL's parameters, and with this condition as its guard.
+fn spell(statement: &Statement, guard: &str) -> String {
+    replace_references(&statement.text, |index| match statement.values.get(index) {
+        None | Some(Value::Guard) => guard.to_owned(),
+        Some(value) => read(value, &format!("${}", index + 1)),
+    })
+}
+
+/// Returns the expression that reads a value from a parameter or a column. A text is sent as bytes, because a body may have
+/// changed the client's encoding. The casts of a key remove the collation that `convert_from` gives it.
+fn read(value: &Value, from: &str) -> String {
+    match value {
+        Value::Key(_) => format!("pg_catalog.convert_from({from}, 'UTF8')::pg_catalog.cstring::pg_catalog.text"),
+        Value::Text(_) => format!("pg_catalog.convert_from({from}, 'UTF8')"),
+        _ => from.to_owned(),
+    }
+}
+
+/// Values that are passed by value are dropped as soon as sqlx has copied them.
+fn bind(text: String, values: impl IntoIterator<Item: std::borrow::Borrow<Value>>) -> BoundQuery {
+    use std::borrow::Borrow as _;
+
+    let mut query = sqlx::query(AssertSqlSafe(text));
+    for value in values {
+        query = match value.borrow() {
+            Value::Column(all) if matches!(all.first(), Some(Value::Number(_))) => {
+                query.bind(all.iter().map(number).collect::<Vec<_>>())
+            }
+            Value::Column(all) => query.bind(all.iter().map(bytes).collect::<Vec<_>>()),
+            value @ Value::Number(_) => query.bind(number(value)),
+            value => query.bind(bytes(value)),
+        };
+    }
+    query
+}
+
+fn number(value: &Value) -> Option<i64> {
+    if let Value::Number(number) = value {
+        *number
+    } else {
+        None
+    }
+}
+
+fn bytes(value: &Value) -> Option<&[u8]> {
+    match value {
+        Value::Key(text) | Value::Text(text) => text.as_deref().map(str::as_bytes),
+        Value::Bytes(bytes) => Some(bytes),
+        _ => None,
+    }
+}
+
+/// Reads to the end: outside a transaction, the error of a statement's commit follows its result.
+async fn fetch(conn: &mut PgConnection, query: BoundQuery) -> sqlx::Result<QueryResult> {
+    let mut result = QueryResult::default();
+    let mut stream = conn.fetch_many(query);
+    while let Some(next) = stream.try_next().await? {
+        match next {
+            Either::Left(done) => result.changed += done.rows_affected(),
+            Either::Right(row) => result.add_row(row),
+        }
+    }
+    Ok(result)
+}
