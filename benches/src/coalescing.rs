@@ -123,18 +123,18 @@ macro_rules! caller {
                 Ok(())
             }
 
-            #[idempotent(key = id, consumer = "bench")]
+            #[idempotent(key = id, consumer = "bench", allow_shared_consumer)]
             async fn single(#[tx] tx: &mut $connection, id: &str, message: Message) -> Result<()> {
                 body(tx, message).await
             }
 
             // No group forms at the default isolation level of MariaDB.
-            #[idempotent(key = id, consumer = "bench", coalesce, isolation = "read committed")]
+            #[idempotent(key = id, consumer = "bench", allow_shared_consumer, coalesce, isolation = "read committed")]
             async fn coalesced(#[tx] tx: &mut $connection, id: &str, message: Message) -> Result<()> {
                 body(tx, message).await
             }
 
-            #[idempotent(key = id, consumer = "bench", coalesce = message.account, isolation = "read committed")]
+            #[idempotent(key = id, consumer = "bench", allow_shared_consumer, coalesce = message.account, isolation = "read committed")]
             async fn by_key(#[tx] tx: &mut $connection, id: &str, message: Message) -> Result<()> {
                 body(tx, message).await
             }

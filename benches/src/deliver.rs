@@ -47,19 +47,19 @@ pub(crate) async fn run(way: Way, sources: Sources, mut task: Task) -> Result<Ta
 macro_rules! ways {
     ($name:ident, $database:ty, $connection:ty, $begin:literal, $claim:expr, $effect:expr, $event:expr) => {
         async fn $name(way: Way, workers: &Workers<$database>, task: &mut Task) -> Result<()> {
-            #[idempotent(key = id, consumer = "bench")]
+            #[idempotent(key = id, consumer = "bench", allow_shared_consumer)]
             async fn handler(#[tx] tx: &mut $connection, id: &str, account: i32) -> sqlx::Result<()> {
                 sqlx::query($effect).bind(account).execute(tx).await.map(drop)
             }
 
-            #[idempotent(key = id, consumer = "bench")]
+            #[idempotent(key = id, consumer = "bench", allow_shared_consumer)]
             async fn publishing(tx: &mut Tx<'_, $database>, id: &str, account: i32) -> sqlx::Result<()> {
                 sqlx::query($effect).bind(account).execute(&mut **tx).await?;
                 tx.publish(Event::new("credited", &(account, id)).key(account))?;
                 Ok(())
             }
 
-            #[idempotent(key = id, consumer = "bench")]
+            #[idempotent(key = id, consumer = "bench", allow_shared_consumer)]
             async fn inserting(#[tx] tx: &mut $connection, id: &str, account: i32) -> sqlx::Result<()> {
                 sqlx::query($effect).bind(account).execute(&mut *tx).await?;
                 let event = sqlx::query($event).bind(account.to_string()).bind(id.as_bytes());

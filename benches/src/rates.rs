@@ -69,13 +69,25 @@ fn note_wait(id: &str) {
     waits().extend(sent.map(|sent| now_in_ms() - sent));
 }
 
-#[idempotent(key = "id", consumer = "rates", attempts = 5, retain = "forever")]
+#[idempotent(
+    key = "id",
+    consumer = "rates",
+    allow_shared_consumer,
+    attempts = 5,
+    retain = "forever"
+)]
 async fn on_postgres(tx: &mut PgConnection, MessageId(id): MessageId) -> sqlx::Result<()> {
     note_wait(&id);
     sqlx::query(CREDIT).execute(tx).await.map(drop)
 }
 
-#[idempotent(key = "id", consumer = "rates", attempts = 5, retain = "forever")]
+#[idempotent(
+    key = "id",
+    consumer = "rates",
+    allow_shared_consumer,
+    attempts = 5,
+    retain = "forever"
+)]
 async fn on_mysql(tx: &mut MySqlConnection, MessageId(id): MessageId) -> sqlx::Result<()> {
     note_wait(&id);
     sqlx::query(CREDIT).execute(tx).await.map(drop)

@@ -71,8 +71,8 @@ async fn checkout(pool: &PgPool, user: i64, token: Option<String>) -> Result<Rec
     }
 }
 
-/// The handler of a rolling deployment, which still uses the old table.
-#[idempotent(key = "(user, token)", consumer = "orders", replay)]
+/// The handler of a rolling deployment, which still uses the old table. In another program, it would have the same consumer.
+#[idempotent(key = "(user, token)", consumer = "meanwhile", replay)]
 async fn place_meanwhile(tx: &mut PgConnection, user: i64, token: &str) -> Result<Receipt, ShopError> {
     if let Some(order) = before::find_request(tx, user, token).await? {
         return Ok(Receipt { order });
@@ -107,6 +107,7 @@ async fn requests_from_before_and_during_a_conversion_get_their_answers_and_plac
     assert_eq!(place_meanwhile(pool, 7, "new").await?, Outcome::Processed(Receipt { order: 5 }));
     assert_eq!(before::checkout(pool, 7, "new").await?, Receipt { order: 5 });
 
+    sqlx::raw_sql("UPDATE processed_messages SET consumer = 'orders'").execute(pool).await?;
     sqlx::raw_sql(copy("PostgreSQL")).execute(pool).await?;
     for (order, token) in (1..).zip(TOKENS.into_iter().chain(["new"])) {
         assert_eq!(checkout(pool, 7, Some(token.to_owned())).await?, Receipt { order });

@@ -75,7 +75,12 @@ async fn apply(tx: &mut PgConnection, messages: &[Message], fresh: Vec<String>) 
     sqlx::query(EFFECTS).bind(accounts).execute(tx).await.map(drop)
 }
 
-#[idempotent(each = "message in messages", key = "message.id", consumer = "bench")]
+#[idempotent(
+    each = "message in messages",
+    key = "message.id",
+    consumer = "bench",
+    allow_shared_consumer
+)]
 async fn batch(tx: &mut PgConnection, messages: Vec<Message>, way: Way) -> Result<()> {
     let accounts: Vec<i32> = messages.iter().map(|message| message.account).collect();
     if way == Way::Batch {

@@ -277,8 +277,11 @@ impl<'c, DB: Backend> Runs<'c, DB> {
                 member.runs_alone |= self.sharing_call.is_some();
             }
             match &self.sharing_call {
-                // The source's cache does not know which handler has made a claim.
-                Some(call) => SourceAnswer::Connecting(Arc::clone(call).connect(source.connect())),
+                // Show the source the request, but ignore its cache, which does not know which handler has made a claim.
+                Some(call) => {
+                    source.look_up(request);
+                    SourceAnswer::Connecting(Arc::clone(call).connect(source.connect()))
+                }
                 None => self.driver.look_up(source, request, begin),
             }
         })

@@ -43,7 +43,7 @@ macro_rules! subject {
 }
 
 subject!(Postgres, sqlx::PgConnection, [79, 39]);
-subject!(MySql, sqlx::MySqlConnection, [165, 111]);
+subject!(MySql, sqlx::MySqlConnection, [179, 117]);
 subject!(Sqlite, sqlx::SqliteConnection, [52, 34]);
 
 /// Delivers a message, waits until the pool has its only connection back, and returns whether the message was new.

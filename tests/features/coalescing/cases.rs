@@ -167,7 +167,7 @@ async fn poll_until(holds: impl Fn() -> bool) {
 /// Also checks that each call adds at most one round trip to the transaction.
 #[tokio::test]
 async fn p4_a_lost_commit_response_gives_commit_unknown_to_every_call_in_the_shared_transaction() {
-    #[idempotent(key = "id", consumer = "billing", coalesce = "lane")]
+    #[idempotent(key = "id", consumer = "billing", allow_shared_consumer, coalesce = "lane")]
     async fn plain(#[tx] tx: &mut Conn, id: usize, lane: u8) -> Result<(), idem::Error> {
         run(tx, format!("INSERT INTO effects VALUES ('{id}')")).await.unwrap();
         Ok(())
@@ -226,7 +226,7 @@ async fn p4_a_lost_commit_response_gives_commit_unknown_to_every_call_in_the_sha
 async fn stored_results_and_fingerprints_work_in_a_shared_transaction() {
     #[idempotent(
         key = "id",
-        consumer = "billing",
+        consumer = "billing", allow_shared_consumer,
         coalesce = "world.lane",
         replay,
         fingerprint = "cents",
@@ -253,7 +253,7 @@ async fn stored_results_and_fingerprints_work_in_a_shared_transaction() {
 /// A redelivered message shares a transaction too, unless it has failed before.
 #[tokio::test]
 async fn p15_a_failed_shared_transaction_does_not_count_as_an_attempt_for_its_messages() {
-    #[idempotent(key = "id", consumer = "billing", coalesce = "world.lane", attempts = 1)]
+    #[idempotent(key = "id", consumer = "billing", allow_shared_consumer, coalesce = "world.lane", attempts = 1)]
     async fn once(#[tx] tx: &mut Conn, world: &World, id: &str, act: Act) -> anyhow::Result<i64> {
         world.body(tx, id, act).await
     }
@@ -304,13 +304,13 @@ async fn tenants_never_share_a_transaction() {
 /// SQLite would make the inner call wait for the outer one's lock, with or without `coalesce`.
 #[tokio::test]
 async fn p16_a_handler_can_call_another_coalescing_handler_without_deadlocking() {
-    #[idempotent(key = "id", consumer = "billing", coalesce = "account")]
+    #[idempotent(key = "id", consumer = "billing", allow_shared_consumer, coalesce = "account")]
     #[allow(deprecated, reason = "with `allow_pool`, the handler would join no group")]
     async fn outer(#[tx] tx: &mut Conn, world: &World, id: &str, account: u8) -> anyhow::Result<bool> {
         run(tx, "SELECT 1").await?;
         Ok(inner(&world.pool, &format!("{id}!"), account).await?.is_processed())
     }
-    #[idempotent(key = "id", consumer = "billing", coalesce = "account")]
+    #[idempotent(key = "id", consumer = "billing", allow_shared_consumer, coalesce = "account")]
     async fn inner(#[tx] tx: &mut Conn, id: &str, account: u8) -> anyhow::Result<()> {
         Ok(run(tx, "SELECT 1").await?)
     }
@@ -324,7 +324,7 @@ async fn p16_a_handler_can_call_another_coalescing_handler_without_deadlocking()
 /// Random acts and repeated ids on several connections. Each lane's messages have to take effect in their order.
 #[tokio::test]
 async fn p1_random_calls_take_effect_once_and_in_order_for_each_coalesce_key() {
-    #[idempotent(key = "id", consumer = "billing", coalesce = "lane")]
+    #[idempotent(key = "id", consumer = "billing", allow_shared_consumer, coalesce = "lane")]
     async fn in_lane(#[tx] tx: &mut Conn, world: &World, id: &str, lane: u8, act: Act) -> anyhow::Result<i64> {
         world.body(tx, id, act).await
     }
@@ -364,7 +364,7 @@ async fn p1_random_calls_take_effect_once_and_in_order_for_each_coalesce_key() {
 #[tokio::test]
 async fn p1_shared_transactions_work_on_the_pipelined_connections_of_workers() {
     // With one lane, no second transaction takes the pool's other connection, or conflicts with the group.
-    #[idempotent(key = "id", consumer = "billing", coalesce = "lane")]
+    #[idempotent(key = "id", consumer = "billing", allow_shared_consumer, coalesce = "lane")]
     async fn in_lane(tx: &mut Tx<'_, Db>, world: &World, id: &str, lane: u8, act: Act) -> anyhow::Result<i64> {
         // On loopback a delivery may end within one poll, before the next has started to wait.
         tokio::task::yield_now().await;
@@ -393,7 +393,7 @@ async fn p1_shared_transactions_work_on_the_pipelined_connections_of_workers() {
 
 #[tokio::test]
 async fn p18_deliveries_rerun_after_their_shared_transaction_times_out_are_not_blocked_by_their_old_claims() {
-    #[idempotent(key = "id", consumer = "billing", coalesce = "id % 3", in_flight = "fail")]
+    #[idempotent(key = "id", consumer = "billing", allow_shared_consumer, coalesce = "id % 3", in_flight = "fail")]
     async fn impatient(#[tx] tx: &mut Conn, world: &World, id: usize) -> anyhow::Result<i64> {
         let act = if id == 0 { Act::Sql(SLOW_QUERY) } else { Act::Pay };
         world.body(tx, &id.to_string(), act).await
@@ -412,7 +412,7 @@ async fn p18_deliveries_rerun_after_their_shared_transaction_times_out_are_not_b
 
 #[tokio::test]
 async fn p18_calls_with_one_coalesce_key_stay_in_order_when_the_password_is_rotated() {
-    #[idempotent(key = "id", consumer = "billing", coalesce = "id / 1000")]
+    #[idempotent(key = "id", consumer = "billing", allow_shared_consumer, coalesce = "id / 1000")]
     async fn append(#[tx] tx: &mut Conn, id: usize, order: &Mutex<Vec<usize>>) -> anyhow::Result<()> {
         {
             // Only a body's last run takes effect.

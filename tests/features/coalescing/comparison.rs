@@ -81,12 +81,12 @@ type BookingHandler = for<'a> fn(BookingSource, &'a World, &'a Booking) -> Booke
 /// A handler with these arguments, first without `coalesce` and then with it.
 macro_rules! twins {
     ($call:ident, $source:expr, $tx:ident: $type:ty, $before:expr; $($argument:tt)*) => {{
-        #[idempotent(key = $call.id, consumer = "seats", $($argument)*)]
+        #[idempotent(key = $call.id, consumer = "seats", allow_shared_consumer, $($argument)*)]
         async fn alone(#[tx] $tx: &mut $type, world: &World, $call: &Booking) -> anyhow::Result<i64> {
             $before;
             world.book($tx, $call).await
         }
-        #[idempotent(key = $call.id, consumer = "seats", coalesce = $call.lane, $($argument)*)]
+        #[idempotent(key = $call.id, consumer = "seats", allow_shared_consumer, coalesce = $call.lane, $($argument)*)]
         async fn grouped(#[tx] $tx: &mut $type, world: &World, $call: &Booking) -> anyhow::Result<i64> {
             $before;
             world.book($tx, $call).await

@@ -94,7 +94,7 @@ mod postgres {
 
     #[tokio::test]
     async fn waiting_calls_are_divided_evenly_among_the_connections() {
-        #[idempotent(key = "id", consumer = "billing", coalesce)]
+        #[idempotent(key = "id", consumer = "billing", allow_shared_consumer, coalesce)]
         async fn transaction_of(#[tx] tx: &mut Conn, id: usize) -> anyhow::Result<i64> {
             Ok(sqlx::query_scalar("SELECT txid_current()").fetch_one(tx).await?)
         }
@@ -112,7 +112,7 @@ mod postgres {
     async fn slow_calls_with_the_same_coalesce_key_fall_back_to_running_concurrently() {
         use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
-        #[idempotent(key = "id", consumer = "billing", coalesce = "world.lane")]
+        #[idempotent(key = "id", consumer = "billing", allow_shared_consumer, coalesce = "world.lane")]
         async fn slow(#[tx] tx: &mut Conn, world: &World, id: usize, open: &AtomicUsize) -> anyhow::Result<usize> {
             let together = open.fetch_add(1, SeqCst) + 1;
             let slept = run(tx, "SELECT pg_sleep(0.2)").await;
@@ -133,7 +133,7 @@ mod postgres {
 
     #[tokio::test]
     async fn queued_calls_run_oldest_first_even_if_they_share_a_coalesce_key() {
-        #[idempotent(key = "id", consumer = "billing", coalesce = "&id[..1]")]
+        #[idempotent(key = "id", consumer = "billing", allow_shared_consumer, coalesce = "&id[..1]")]
         async fn append(#[tx] tx: &mut Conn, id: &str, order: &Mutex<Vec<String>>) -> anyhow::Result<()> {
             order.lock().unwrap().push(id.to_owned());
             Ok(run(tx, "SELECT 1").await?)

@@ -125,7 +125,7 @@ struct Play<'p> {
     ends: Vec<(u8, Option<anyhow::Result<Outcome<usize>>>)>,
 }
 
-#[idempotent(key = "call.id", consumer = "programs", coalesce = "call.lane")]
+#[idempotent(key = "call.id", consumer = "programs", allow_shared_consumer, coalesce = "call.lane")]
 async fn with_lanes(tx: &mut Tx<'_, Db>, play: &Play<'_>, index: usize, call: &Call) -> anyhow::Result<usize> {
     let (number, script) = play.begin(index, call);
     let event = format!("{number}:event");
@@ -133,7 +133,7 @@ async fn with_lanes(tx: &mut Tx<'_, Db>, play: &Play<'_>, index: usize, call: &C
     play.body(tx, number, script, vec![event]).await
 }
 
-#[idempotent(key = "call.id", consumer = "programs", coalesce)]
+#[idempotent(key = "call.id", consumer = "programs", allow_shared_consumer, coalesce)]
 async fn with_savepoints(
     tx: &mut Transaction<'_, Db>,
     play: &Play<'_>,

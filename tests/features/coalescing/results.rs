@@ -1,11 +1,11 @@
 // Fixed cases in which a shared transaction could change a result, and the means to compare them with calls alone.
 
-#[idempotent(key = "id", consumer = "scripts", coalesce = "lane")]
+#[idempotent(key = "id", consumer = "scripts", allow_shared_consumer, coalesce = "lane")]
 async fn script(#[tx] tx: &mut Conn, id: usize, lane: usize, sql: &str) -> anyhow::Result<()> {
     Ok(run(tx, sql).await?)
 }
 
-#[idempotent(key = "id", consumer = "scripts")]
+#[idempotent(key = "id", consumer = "scripts", allow_shared_consumer)]
 async fn script_alone(#[tx] tx: &mut Conn, id: usize, sql: &str) -> anyhow::Result<()> {
     Ok(run(tx, sql).await?)
 }

@@ -89,7 +89,7 @@ async fn p18_a_shared_transaction_does_not_deadlock_with_a_transfer_that_locks_r
 
 #[tokio::test]
 async fn p18_in_a_shared_transaction_a_handler_that_ignores_errors_still_waits_for_a_locked_row() {
-    #[idempotent(key = "id", consumer = "scripts", coalesce = "lane")]
+    #[idempotent(key = "id", consumer = "scripts", allow_shared_consumer, coalesce = "lane")]
     async fn careless(#[tx] tx: &mut Conn, id: u8, lane: u8, sql: &str) -> anyhow::Result<bool> {
         Ok(run(tx, sql).await.is_ok())
     }

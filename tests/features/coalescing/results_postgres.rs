@@ -58,7 +58,7 @@ async fn p18_set_local_in_one_handler_does_not_affect_the_next_in_a_shared_trans
 
 #[tokio::test]
 async fn p18_a_custom_setting_made_with_set_config_does_not_leak_to_the_next_message() {
-    #[idempotent(key = "id", consumer = "scripts", coalesce)]
+    #[idempotent(key = "id", consumer = "scripts", allow_shared_consumer, coalesce)]
     async fn swap(#[tx] tx: &mut Conn, id: &str) -> anyhow::Result<String> {
         let swap = "SELECT concat(current_setting('app.note', true), set_config('app.note', $1, true))";
         Ok(sqlx::query_scalar(swap).bind(id).fetch_one(tx).await?)

@@ -47,7 +47,7 @@ enum Act {
 /// How many claims the body saw. Only in a group does it see those of later deliveries.
 type Delivered = anyhow::Result<Outcome<i64>>;
 
-#[idempotent(key = "id", consumer = "billing", coalesce = "world.lane")]
+#[idempotent(key = "id", consumer = "billing", allow_shared_consumer, coalesce = "world.lane")]
 async fn pay(tx: &mut Tx<'_, Db>, world: &World, id: &str, act: Act) -> anyhow::Result<i64> {
     tx.publish(Event::new("paid", &id).key(id))?;
     world.body(tx, id, act).await

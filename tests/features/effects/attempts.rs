@@ -11,7 +11,7 @@ use super::world::*;
 
 const SETTLING: Provider = ONCE.settles_within(DAY);
 
-#[idempotent(key = "id", consumer = "billing", attempts = 2)]
+#[idempotent(key = "id", consumer = "billing", allow_shared_consumer, attempts = 2)]
 async fn bill(
     #[tx] tx: &mut Conn,
     id: &str,

@@ -8,7 +8,7 @@ use super::world::*;
 /// The amount in the original payload.
 const TOO_MUCH: u32 = 50_000;
 
-#[idempotent(key = "id", consumer = "billing", in_flight = "fail")]
+#[idempotent(key = "id", consumer = "billing", allow_shared_consumer, in_flight = "fail")]
 async fn without_request(
     #[tx] tx: &mut Conn,
     id: &str,
@@ -19,7 +19,7 @@ async fn without_request(
 }
 
 /// Its request is never the same twice, like one with a timestamp.
-#[idempotent(key = "id", consumer = "billing", in_flight = "fail")]
+#[idempotent(key = "id", consumer = "billing", allow_shared_consumer, in_flight = "fail")]
 async fn stamped(
     #[tx] tx: &mut Conn,
     id: &str,

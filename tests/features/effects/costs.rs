@@ -5,12 +5,12 @@ use idem_tests::{Proxy, Wire};
 
 use super::world::*;
 
-#[idempotent(key = "id", consumer = "billing", in_flight = "fail")]
+#[idempotent(key = "id", consumer = "billing", allow_shared_consumer, in_flight = "fail")]
 pub(super) async fn plain(#[tx] tx: &mut Conn, id: &str) -> sqlx::Result<usize> {
     receipt(tx, 0, SUCCEED).await
 }
 
-#[idempotent(key = "id", consumer = "billing", in_flight = "fail")]
+#[idempotent(key = "id", consumer = "billing", allow_shared_consumer, in_flight = "fail")]
 async fn twice(
     #[tx] tx: &mut Conn,
     id: &str,

@@ -8,7 +8,7 @@ use super::world::*;
 /// Handlers of one consumer, as successive programs declare them.
 macro_rules! programs {
     ($($name:ident($($arguments:tt)*) { $($parameters:tt)* })*) => {$(
-        #[idempotent($($arguments)*, consumer = "billing", in_flight = "fail")]
+        #[idempotent($($arguments)*, consumer = "billing", allow_shared_consumer, in_flight = "fail")]
         async fn $name(#[tx] tx: &mut Conn, $($parameters)*) -> sqlx::Result<usize> {
             receipt(tx, 1, SUCCEED).await
         }

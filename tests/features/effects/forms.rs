@@ -11,7 +11,7 @@ async fn an_external_call_can_use_the_result_of_the_handlers_previous_call() {
     struct Shop(World);
 
     impl Shop {
-        #[idempotent(key = id, consumer = "billing", pool = self.0.pool, retries = 2)]
+        #[idempotent(key = id, consumer = "billing", allow_shared_consumer, pool = self.0.pool, retries = 2)]
         async fn order(
             &self,
             #[effect(via = ONCE, call = self.0.bank.charge(key, 5))] first: usize,
@@ -42,7 +42,7 @@ async fn an_external_call_can_use_the_result_of_the_handlers_previous_call() {
 
 #[tokio::test]
 async fn a_transaction_retry_does_not_repeat_the_external_call() {
-    #[idempotent(key = "id", consumer = "billing", retries = 2, allow_pool)]
+    #[idempotent(key = "id", consumer = "billing", allow_shared_consumer, retries = 2, allow_pool)]
     async fn bill(
         tx: &mut idem::Tx<'_, Db>,
         id: &str,
@@ -71,7 +71,7 @@ async fn p13_messages_with_the_same_business_key_call_the_provider_once() {
     #[idempotent(
         key = "id",
         business_key = "id.len()",
-        consumer = "billing",
+        consumer = "billing", allow_shared_consumer,
         replay,
         fingerprint = "amount"
     )]
@@ -111,7 +111,7 @@ async fn p13_messages_with_the_same_business_key_call_the_provider_once() {
     );
 }
 
-#[idempotent(key = "id", consumer = "billing", attempts = 2)]
+#[idempotent(key = "id", consumer = "billing", allow_shared_consumer, attempts = 2)]
 async fn counted(
     #[tx] tx: &mut Conn,
     id: &str,
@@ -249,7 +249,7 @@ async fn the_provider_is_not_called_for_an_expired_or_duplicate_message() {
 
 #[tokio::test]
 async fn p13_a_replay_starts_no_further_external_call_after_its_dead_letter_is_deleted() {
-    #[idempotent(key = "id", consumer = "billing", in_flight = "fail")]
+    #[idempotent(key = "id", consumer = "billing", allow_shared_consumer, in_flight = "fail")]
     async fn bill(
         #[tx] tx: &mut Conn,
         id: &str,

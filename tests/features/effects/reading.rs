@@ -48,7 +48,7 @@ async fn record(tx: &mut Conn, sent: Option<usize>, plan: Plan<'_>) -> sqlx::Res
 
 macro_rules! handlers {
     ($($name:ident $provider:ident ($($more:tt)*) ($($named:tt)*) $($find:ident)?;)*) => {$(
-        #[idempotent(key = "id", consumer = "billing", in_flight = "fail", $($more)*)]
+        #[idempotent(key = "id", consumer = "billing", allow_shared_consumer, in_flight = "fail", $($more)*)]
         async fn $name(
             #[tx] tx: &mut Conn,
             id: &str,
@@ -251,7 +251,7 @@ async fn p13_a_call_is_not_skipped_if_another_delivery_starts_it_while_the_read_
 /// The second effect holds the first delivery up between its skip and its transaction.
 #[tokio::test]
 async fn p13_a_delivery_that_skipped_the_call_fails_if_another_delivery_makes_the_call_first() {
-    #[idempotent(key = "id", consumer = "billing", in_flight = "fail")]
+    #[idempotent(key = "id", consumer = "billing", allow_shared_consumer, in_flight = "fail")]
     async fn both(
         tx: &mut idem::Tx<'_, Db>,
         id: &str,

@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use super::world::*;
 
-#[idempotent(key = "id", consumer = "billing", time = "sent_at", retain = "7d", redelivery = "1d")]
+#[idempotent(key = "id", consumer = "billing", allow_shared_consumer, time = "sent_at", retain = "7d", redelivery = "1d")]
 async fn remind(
     #[tx] tx: &mut Conn,
     (id, sent_at): (&str, SystemTime),

@@ -96,7 +96,7 @@ async fn an_external_call_completes_even_if_the_response_to_a_ledger_write_is_lo
 #[tokio::test]
 async fn a_call_over_the_concurrency_limit_waits_without_a_ledger_row_or_a_connection() {
     const NARROW: Provider = ONCE.concurrency(1);
-    #[idempotent(key = "id", consumer = "billing")]
+    #[idempotent(key = "id", consumer = "billing", allow_shared_consumer)]
     async fn narrow(
         #[tx] tx: &mut Conn,
         id: &str,

@@ -31,7 +31,7 @@ impl Search {
 
 macro_rules! handlers {
     ($($name:ident $(, $attempts:ident)?;)*) => {$(
-        #[idempotent(key = "id", consumer = "billing" $(, $attempts = 3)?)]
+        #[idempotent(key = "id", consumer = "billing", allow_shared_consumer $(, $attempts = 3)?)]
         async fn $name(
             #[tx] tx: &mut Conn,
             id: &str,

@@ -40,7 +40,7 @@ pub(super) const FAIL: &str = "INSERT INTO receipts VALUES (NULL)";
 
 macro_rules! handlers {
     ($($name:ident $provider:ident $($find:ident)?;)*) => {$(
-        #[idempotent(key = "id", consumer = "billing", in_flight = "fail")]
+        #[idempotent(key = "id", consumer = "billing", allow_shared_consumer, in_flight = "fail")]
         pub(super) async fn $name(
             #[tx] tx: &mut Conn,
             id: &str,

@@ -146,7 +146,13 @@ trait Consumer {
 }
 
 impl Consumer for Service {
-    #[idempotent(key = "event.order", consumer = "service", pool = "self.pool", retries = 3)]
+    #[idempotent(
+        key = "event.order",
+        consumer = "service",
+        allow_shared_consumer,
+        pool = "self.pool",
+        retries = 3
+    )]
     async fn consume(&self, tx: &mut SqliteConnection, event: &Event) -> Result<i64, sqlx::Error> {
         add(tx, event.amount).await
     }
@@ -160,7 +166,7 @@ impl Service {
     #[expect(clippy::needless_pass_by_ref_mut, reason = "this receiver has to compile too")]
     #[idempotent(
         key = "event.order",
-        consumer = "service",
+        consumer = "service", allow_shared_consumer,
         pool = self.pool(),
         each = event in events
     )]

@@ -7,7 +7,7 @@ use super::world::*;
 #[idempotent(
     key = "id",
     business_key = "order",
-    consumer = "charge",
+    consumer = "charge", allow_shared_consumer,
     attempts = 3,
     fingerprint = "amount"
 )]

@@ -9,7 +9,7 @@ use super::Db;
 pub(super) type Conn = <Db as sqlx::Database>::Connection;
 
 /// Writes its effect, and then does as it is told.
-#[idempotent(key = "id", consumer = "billing", attempts = 3)]
+#[idempotent(key = "id", consumer = "billing", allow_shared_consumer, attempts = 3)]
 pub(super) async fn bill(#[tx] tx: &mut Conn, id: &str, then: &str) -> anyhow::Result<()> {
     act(tx, id, then).await
 }

@@ -14,12 +14,12 @@ macro_rules! consumers {
 
             type Db = sqlx::$database;
 
-            #[idempotent(key = "id", consumer = "billing", attempts = 3, isolation = "read committed", coalesce = "lane")]
+            #[idempotent(key = "id", consumer = "billing", allow_shared_consumer, attempts = 3, isolation = "read committed", coalesce = "lane")]
             async fn grouped(#[tx] tx: &mut bill::Conn, id: &str, then: &str, lane: u8) -> anyhow::Result<()> {
                 bill::act(tx, id, then).await
             }
 
-            #[idempotent(each = "(id, _) in messages", key = "id", consumer = "billing", attempts = 3)]
+            #[idempotent(each = "(id, _) in messages", key = "id", consumer = "billing", allow_shared_consumer, attempts = 3)]
             async fn batched(#[tx] tx: &mut bill::Conn, messages: Vec<(&str, &str)>) -> anyhow::Result<()> {
                 for (id, then) in messages {
                     bill::act(tx, id, then).await?;

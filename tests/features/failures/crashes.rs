@@ -80,7 +80,7 @@ async fn concurrent_redeliveries_take_effect_once_and_leave_no_attempt_rows() {
 #[tokio::test(flavor = "multi_thread")]
 async fn killing_the_process_repeatedly_during_slow_handlers_creates_no_dead_letter() {
     // Like the other handlers of this consumer, with the limit that six kills cannot reach, whichever they hit.
-    #[idempotent(key = "id", consumer = "billing", attempts = 5)]
+    #[idempotent(key = "id", consumer = "billing", allow_shared_consumer, attempts = 5)]
     async fn patient(#[tx] tx: &mut Conn, id: &str) -> anyhow::Result<()> {
         act(tx, id, "succeed").await
     }

@@ -7,7 +7,7 @@ async fn messages_with_the_same_business_key_share_their_attempts() {
     #[idempotent(
         key = "id",
         business_key = "order",
-        consumer = "charge",
+        consumer = "charge", allow_shared_consumer,
         attempts = 2,
         replay,
         fingerprint = "amount",

@@ -166,7 +166,7 @@ async fn p15_a_declined_call_counts_as_an_attempt_even_during_an_outage() {
         tokio::task::yield_now().await;
         Err(Failed::declined(Marked::transient("insufficient funds")))
     }
-    #[idempotent(key = "id", consumer = "billing", attempts = 5)]
+    #[idempotent(key = "id", consumer = "billing", allow_shared_consumer, attempts = 5)]
     async fn charge(
         #[tx] tx: &mut Conn,
         id: &str,
@@ -285,7 +285,7 @@ async fn a_message_whose_handler_always_kills_its_own_connection_is_dead_lettere
 
 #[tokio::test]
 async fn finding_a_message_in_flight_elsewhere_does_not_count_as_an_attempt() {
-    #[idempotent(key = "id", consumer = "billing", attempts = 1, in_flight = "fail")]
+    #[idempotent(key = "id", consumer = "billing", allow_shared_consumer, attempts = 1, in_flight = "fail")]
     async fn hasty(#[tx] tx: &mut Conn, id: &str) -> anyhow::Result<()> {
         act(tx, id, "succeed").await
     }

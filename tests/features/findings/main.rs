@@ -118,7 +118,8 @@ fn finding_of(error: idem::Error) -> Finding {
 async fn wrong_handlers() -> [Place; 2] {
     let (fixture, pool) = table().await;
     assert!(bill(&pool, "evt-1").await.unwrap().is_processed());
-    assert!(mail(&pool, "evt-1").await.unwrap().is_duplicate());
+    let refusal = mail(&pool, "evt-1").await.unwrap_err().to_string();
+    assert!(refusal.contains("may not be a duplicate"), "{refusal}");
     let shared = find(&pool, "shared-consumer").await;
     assert!(shared.remedy.starts_with("give each its own consumer"), "{shared}");
     let growth = find(&pool, "growth").await;

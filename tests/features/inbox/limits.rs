@@ -1,12 +1,9 @@
-//! Rates, limits and delays keep calls apart, and timeouts have to leave room for a provider's.
+//! Rates, limits and delays keep calls apart.
 
 use std::time::{Duration, Instant};
 
-use idem::effects::Provider;
-use idem::{Tx, idempotent};
 use idem_consume::Limit;
 use idem_consume::inbox::Waiting;
-use idem_consume::service::MessageId;
 use idem_consume::testing::InMemory;
 use idem_tests::consuming::until;
 use tokio::time::sleep;
@@ -113,30 +110,4 @@ async fn two_messages_that_may_have_crashed_a_process_never_run_together() {
 
     world.script.fix();
     world.finish([running]).await;
-}
-
-const POST: Provider = Provider::once().timeout(Duration::from_secs(10));
-
-#[idempotent(key = "id", consumer = "postcards", retain = "forever")]
-async fn post(
-    tx: &mut Tx<'_, super::Db>,
-    id: MessageId,
-    #[effect(via = "POST", call = "std::future::ready(std::io::Result::Ok(1))")] stamp: i32,
-) -> anyhow::Result<()> {
-    sqlx::query("SELECT $1").bind(stamp).execute(tx).await?;
-    Ok(())
-}
-
-#[tokio::test]
-async fn p18_startup_warns_of_a_timeout_that_is_shorter_than_a_providers_own() {
-    for (seconds, is_warned) in [(5, true), (20, false)] {
-        let world = World::new().await;
-        let service = world.short_form().on("post", post);
-        let running = Running::start(service.timeout(Duration::from_secs(seconds)));
-        until("the start", async || running.monitor.health().is_healthy()).await;
-        let findings = running.monitor.health().findings.concat();
-        let warning = "warning [timeout]: `post` calls a provider whose timeout is 10s";
-        assert_eq!(findings.contains(warning), is_warned, "{findings}");
-        running.stop().await;
-    }
 }

@@ -115,7 +115,13 @@ async fn p19_a_delayed_message_can_be_cancelled_until_a_consumer_fetches_it() {
     running.stop().await;
 }
 
-#[idempotent(key = "id", consumer = "orders", attempts = 5, retain = "forever")]
+#[idempotent(
+    key = "id",
+    consumer = "orders",
+    allow_shared_consumer,
+    attempts = 5,
+    retain = "forever"
+)]
 async fn place(tx: &mut Tx<'_, Db>, MessageId(id): MessageId, State(inbox): State<Inbox<Db>>) -> anyhow::Result<()> {
     tx.publish(Event::new("local.placed", &()))?;
     tx.publish(Event::new("public.placed", &()))?;

@@ -42,7 +42,12 @@ async fn by_round(
     script.perform(tx, format!("poll {}", id.0)).await
 }
 
-#[idempotent(key = "id", version = "u32::from(id.0.is_ascii())", consumer = "versions")]
+#[idempotent(
+    key = "id",
+    version = "u32::from(id.0.is_ascii())",
+    consumer = "versions",
+    allow_shared_consumer
+)]
 async fn by_version(
     tx: &mut Tx<'_, Db>,
     id: MessageId,

@@ -14,6 +14,12 @@ use super::Db;
 use super::webhook_edges::{stripe, stripe_event};
 use super::world::{Running, Script, World, book, mail, numbered};
 
+/// Stores a message that is not a job, as a webhook or the relay does.
+async fn post(world: &World, kind: &str, id: &str) {
+    let row = idem::internal::NewRow::message("billing", id, Event::new(kind, &())).unwrap();
+    world.inbox.put(&[row]).await.unwrap();
+}
+
 async fn reports(world: &World) -> Replicas {
     Replicas::read(&world.pool).await.unwrap()
 }
@@ -82,7 +88,7 @@ async fn p21_a_route_without_its_senders_name_is_warned_of_until_the_exact_type_
 async fn ignored_messages_are_counted_for_fifty_types_and_the_others_together() {
     let world = World::new().await;
     for kind in numbered("type-", 60) {
-        world.send(&kind, [&kind]).await;
+        post(&world, &kind, &kind).await;
     }
     let running = Running::start(world.short_form().on("book", book).ignore("#"));
     until_ignored(&world, 60).await;
@@ -97,7 +103,7 @@ async fn p21_a_wildcard_ignores_no_message_that_was_waiting_or_delayed_when_its_
     let routed = || with_stripe(&world).on("stripe:paid", book).ignore("#");
     let old = || routed().on("stripe:succeeded", mail).on("remind", mail);
     world.finish([Running::start(old())]).await;
-    world.send("stripe:succeeded", ["stripe:waiting"]).await;
+    post(&world, "stripe:succeeded", "stripe:waiting").await;
     let reminder = Event::new("remind", &()).not_before(SystemTime::now() + Duration::from_hours(24));
     let mut tx = idem::begin(&world.pool).await.unwrap();
     world.inbox.send(&mut tx, "delayed", reminder).await.unwrap();
@@ -108,7 +114,7 @@ async fn p21_a_wildcard_ignores_no_message_that_was_waiting_or_delayed_when_its_
     running.stop().await;
 
     // A later start still knows of the lost routes. It ignores what has arrived since.
-    world.send("stripe:succeeded", ["stripe:later"]).await;
+    post(&world, "stripe:succeeded", "stripe:later").await;
     world
         .execute("UPDATE idem_inbox SET sent_at = sent_at + 60000, due_at = 0")
         .await;

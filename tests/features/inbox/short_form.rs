@@ -19,7 +19,7 @@ use super::Db;
 use super::webhook_edges::{stripe, stripe_event};
 use super::world::{Fault, Running, Script, World, book, mail, refusal};
 
-#[idempotent(key = "id", consumer = "orders")]
+#[idempotent(key = "id", consumer = "orders", allow_shared_consumer)]
 async fn order(
     tx: &mut Tx<'_, Db>,
     MessageId(id): MessageId,

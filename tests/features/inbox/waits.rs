@@ -179,7 +179,8 @@ async fn p19_a_handler_that_keeps_failing_is_dead_lettered_without_rerunning_oth
     key = "&id[..1]",
     version = "id[2..].parse::<i64>().unwrap()",
     gapless,
-    consumer = "versions"
+    consumer = "versions",
+    allow_shared_consumer
 )]
 async fn project(tx: &mut Tx<'_, Db>, MessageId(id): MessageId, State(script): State<Script>) -> anyhow::Result<()> {
     script.perform(tx, format!("project {id}")).await

@@ -222,9 +222,7 @@ async fn p19_a_very_large_webhook_can_be_retried_dead_lettered_and_replayed() {
     assert_eq!(status(&app, from_github("/", SECRET, "large", &body)).await, 204);
 
     world.script.fail("book", Fault::Later);
-    world
-        .script
-        .fail("mail", Fault::Needs("SELECT 1 FROM applied WHERE no such syntax"));
+    world.script.fail("mail", Fault::Permanent);
     let routes = world.consumer(Waiting::new()).on("push", book).on("push", mail);
     let running = Running::start(world.service(routes));
     world.until_waiting(&[("large", idem::inbox::State::Failed)]).await;

@@ -76,7 +76,7 @@ async fn count(pool: &Pool, query: &'static str) -> i64 {
     sqlx::query_scalar(query).fetch_one(pool).await.unwrap()
 }
 
-#[idempotent(key = "id", consumer = "billing")]
+#[idempotent(key = "id", consumer = "billing", allow_shared_consumer)]
 async fn keyed(
     #[tx] tx: &mut Connection,
     id: &str,
@@ -107,7 +107,7 @@ async fn the_test_kit_passes_a_handler_whose_external_call_sends_its_idempotency
 /// It leaves no dead letter behind.
 #[tokio::test]
 async fn the_test_kit_lists_calls_with_an_unknown_outcome_without_failing_the_handler() {
-    #[idempotent(key = "id", consumer = "billing", attempts = 1)]
+    #[idempotent(key = "id", consumer = "billing", allow_shared_consumer, attempts = 1)]
     async fn once(
         #[tx] tx: &mut Connection,
         id: &str,
@@ -130,7 +130,7 @@ async fn the_test_kit_lists_calls_with_an_unknown_outcome_without_failing_the_ha
 
 #[tokio::test]
 async fn the_test_kit_checks_two_external_calls_without_waiting_for_the_settle_time() {
-    #[idempotent(key = "id", consumer = "billing", business_key = "order")]
+    #[idempotent(key = "id", consumer = "billing", allow_shared_consumer, business_key = "order")]
     async fn both(
         #[tx] tx: &mut Connection,
         (id, order): (&str, &str),
@@ -156,7 +156,7 @@ async fn the_test_kit_checks_two_external_calls_without_waiting_for_the_settle_t
 
 #[tokio::test]
 async fn the_test_kit_detects_an_external_call_that_does_not_send_its_idempotency_key() {
-    #[idempotent(key = "id", consumer = "billing")]
+    #[idempotent(key = "id", consumer = "billing", allow_shared_consumer)]
     async fn with_ledger(
         #[tx] tx: &mut Connection,
         id: &str,
@@ -188,7 +188,7 @@ async fn the_test_kit_detects_an_external_call_that_does_not_send_its_idempotenc
 /// Within the window, the provider's memory hides this fault.
 #[tokio::test]
 async fn the_test_kit_detects_a_lookup_that_formats_the_idempotency_key_differently() {
-    #[idempotent(key = "id", consumer = "billing")]
+    #[idempotent(key = "id", consumer = "billing", allow_shared_consumer)]
     async fn blind(
         #[tx] tx: &mut Connection,
         id: &str,

@@ -9,7 +9,7 @@ use sqlx::AssertSqlSafe;
 use super::db::Connection;
 use super::fixture::{NOTE, PAY, database, lines, proof};
 
-#[idempotent(key = "id", consumer = "billing")]
+#[idempotent(key = "id", consumer = "billing", allow_shared_consumer)]
 async fn counts_in_a_static(#[tx] tx: &mut Connection, id: &str) -> Result<(), sqlx::Error> {
     static CREDITS: AtomicI64 = AtomicI64::new(0);
     let credits = 10 + CREDITS.fetch_add(10, Ordering::SeqCst);
@@ -18,7 +18,7 @@ async fn counts_in_a_static(#[tx] tx: &mut Connection, id: &str) -> Result<(), s
     Ok(())
 }
 
-#[idempotent(key = "id", consumer = "billing")]
+#[idempotent(key = "id", consumer = "billing", allow_shared_consumer)]
 async fn remembers_what_it_has_seen(#[tx] tx: &mut Connection, id: &str) -> Result<(), sqlx::Error> {
     static SEEN: Mutex<Vec<String>> = Mutex::new(Vec::new());
     if SEEN.lock().unwrap().iter().any(|seen| seen == id) {
@@ -51,7 +51,7 @@ async fn the_test_kit_detects_a_handler_that_keeps_state_in_a_static() {
     assert!(report.findings()[0].advice().contains("a `static`"));
 }
 
-#[idempotent(key = "id", consumer = "billing")]
+#[idempotent(key = "id", consumer = "billing", allow_shared_consumer)]
 async fn pays(#[tx] tx: &mut Connection, id: &str) -> Result<(), sqlx::Error> {
     sqlx::query(PAY).execute(&mut *tx).await?;
     sqlx::query(NOTE).execute(&mut *tx).await?;
@@ -83,7 +83,7 @@ impl From<idem::Error> for Text {
     }
 }
 
-#[idempotent(key = "id", consumer = "billing")]
+#[idempotent(key = "id", consumer = "billing", allow_shared_consumer)]
 async fn hides_its_errors(#[tx] tx: &mut Connection, id: &str) -> Result<(), Text> {
     sqlx::query(PAY)
         .execute(&mut *tx)

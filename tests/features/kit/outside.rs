@@ -73,7 +73,7 @@ async fn the_test_kit_detects_a_write_to_another_database() {
     assert!(lines(&report).iter().any(|found| found == expected), "{report}");
 }
 
-#[idempotent(key = "id", consumer = "billing")]
+#[idempotent(key = "id", consumer = "billing", allow_shared_consumer)]
 async fn notes(#[tx] tx: &mut Connection, id: &str) -> Result<(), sqlx::Error> {
     sqlx::query(NOTE).execute(&mut *tx).await?;
     Ok(())
@@ -99,14 +99,14 @@ async fn the_test_kit_detects_a_write_made_before_the_duplicate_check() {
     assert!(report.findings()[0].advice().contains("or before the claim"));
 }
 
-#[idempotent(key = "id", consumer = "payments")]
+#[idempotent(key = "id", consumer = "payments", allow_shared_consumer)]
 async fn charges(tx: &mut idem::Tx<'_, super::db::Db>, id: &str, service: &Service) -> Result<(), sqlx::Error> {
     sqlx::query(NOTE).execute(&mut **tx).await?;
     service.charge(None);
     Ok(())
 }
 
-#[idempotent(key = "id", consumer = "payments")]
+#[idempotent(key = "id", consumer = "payments", allow_shared_consumer)]
 async fn charges_with_a_key(
     tx: &mut idem::Tx<'_, super::db::Db>,
     id: &str,
@@ -118,7 +118,7 @@ async fn charges_with_a_key(
     Ok(())
 }
 
-#[idempotent(key = "id", consumer = "payments", coalesce)]
+#[idempotent(key = "id", consumer = "payments", allow_shared_consumer, coalesce)]
 async fn charges_in_a_group(
     #[tx] tx: &mut Connection,
     id: &str,

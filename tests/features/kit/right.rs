@@ -4,7 +4,7 @@ use idem::{Batch, Claimed, Outcome, idempotent};
 use super::db::{Connection, KILLS, Pool};
 use super::fixture::{NOTE, PAY, database, effect, fresh, proof, slow_database};
 
-#[idempotent(key = "id", consumer = "billing")]
+#[idempotent(key = "id", consumer = "billing", allow_shared_consumer)]
 async fn pay(#[tx] tx: &mut Connection, id: &str) -> Result<i64, sqlx::Error> {
     sqlx::query(PAY).execute(&mut *tx).await?;
     sqlx::query(NOTE).execute(&mut *tx).await?;

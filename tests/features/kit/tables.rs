@@ -5,7 +5,7 @@ use sqlx::{PgConnection, PgPool};
 
 use super::fixture::{NOTE, PAY, database, lines, proof};
 
-#[idempotent(key = "id", consumer = "billing")]
+#[idempotent(key = "id", consumer = "billing", allow_shared_consumer)]
 async fn pays(tx: &mut PgConnection, id: &str) -> Result<(), sqlx::Error> {
     let _ = id;
     sqlx::query(PAY).execute(&mut *tx).await?;
@@ -14,7 +14,7 @@ async fn pays(tx: &mut PgConnection, id: &str) -> Result<(), sqlx::Error> {
 }
 
 /// Finds its table by a search path that it sets itself.
-#[idempotent(key = "id", consumer = "billing")]
+#[idempotent(key = "id", consumer = "billing", allow_shared_consumer)]
 async fn drops_an_error_elsewhere(tx: &mut PgConnection, id: &str, path: &str) -> Result<(), sqlx::Error> {
     let _ = id;
     sqlx::query(PAY).execute(&mut *tx).await?;
@@ -102,7 +102,7 @@ async fn the_test_kit_reports_a_missing_privilege_to_create_triggers() {
 }
 
 /// Takes another tenant's rights for the rest of the transaction.
-#[idempotent(key = "id", consumer = "billing")]
+#[idempotent(key = "id", consumer = "billing", allow_shared_consumer)]
 async fn takes_a_role(tx: &mut PgConnection, id: &str) -> Result<(), sqlx::Error> {
     let _ = id;
     sqlx::raw_sql("SET LOCAL ROLE pg_signal_backend")

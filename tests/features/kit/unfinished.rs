@@ -6,14 +6,14 @@ use sqlx::Connection as _;
 use super::db::{Connection, Pool};
 use super::fixture::{NOTE, PAY, database, lines, proof};
 
-#[idempotent(key = "id", consumer = "billing")]
+#[idempotent(key = "id", consumer = "billing", allow_shared_consumer)]
 async fn drops_the_last_error(#[tx] tx: &mut Connection, id: &str) -> Result<(), sqlx::Error> {
     sqlx::query(PAY).execute(&mut *tx).await?;
     let _ = sqlx::query(NOTE).execute(&mut *tx).await;
     Ok(())
 }
 
-#[idempotent(key = "id", consumer = "billing")]
+#[idempotent(key = "id", consumer = "billing", allow_shared_consumer)]
 async fn drops_the_first_error(#[tx] tx: &mut Connection, id: &str) -> Result<(), sqlx::Error> {
     sqlx::query(PAY).execute(&mut *tx).await.ok();
     sqlx::query(NOTE).execute(&mut *tx).await?;
@@ -52,7 +52,7 @@ async fn the_test_kit_detects_a_handler_that_ignores_a_database_error() {
     }
 }
 
-#[idempotent(key = "id", consumer = "billing")]
+#[idempotent(key = "id", consumer = "billing", allow_shared_consumer)]
 async fn writes_to_no_table(#[tx] tx: &mut Connection, id: &str) -> Result<(), sqlx::Error> {
     sqlx::query(PAY).execute(&mut *tx).await?;
     let _ = sqlx::query("INSERT INTO no_such_table VALUES (1)")
@@ -107,7 +107,7 @@ async fn the_test_kit_detects_a_claim_that_is_dropped_or_leaked_without_a_commit
     assert_eq!(lines(&report), [EXPECTED]);
 }
 
-#[idempotent(key = "id", consumer = "billing")]
+#[idempotent(key = "id", consumer = "billing", allow_shared_consumer)]
 async fn forgets_a_transaction(#[tx] tx: &mut Connection, id: &str) -> Result<(), sqlx::Error> {
     let mut nested = tx.begin().await?;
     sqlx::query(PAY).execute(&mut *nested).await?;
@@ -130,7 +130,7 @@ async fn the_test_kit_detects_a_leaked_transaction() {
     );
 }
 
-#[idempotent(key = "id", consumer = "billing")]
+#[idempotent(key = "id", consumer = "billing", allow_shared_consumer)]
 async fn pays(#[tx] tx: &mut Connection, id: &str) -> Result<(), sqlx::Error> {
     sqlx::query(PAY).execute(&mut *tx).await?;
     Ok(())

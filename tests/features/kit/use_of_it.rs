@@ -8,7 +8,7 @@ use idem::testing::Proof;
 use super::db::{Connection, Pool};
 use super::fixture::{PAY, database, effect, fresh, lines, proof};
 
-#[idempotent(key = "id", consumer = "billing")]
+#[idempotent(key = "id", consumer = "billing", allow_shared_consumer)]
 async fn pays(#[tx] tx: &mut Connection, id: &str) -> Result<(), sqlx::Error> {
     sqlx::query(PAY).execute(&mut *tx).await?;
     Ok(())

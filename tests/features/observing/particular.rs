@@ -87,6 +87,25 @@ async fn a_body_that_commits_its_claim_on_mysql_logs_one_event() {
     watch.failed("claim_committed", idem::once(&pool, "billing", "a", body).await);
 }
 
+#[idem::idempotent(key = "id", consumer = "accidental")]
+async fn bill(_: &mut sqlx::SqliteConnection, id: &str) -> anyhow::Result<()> {
+    Ok(())
+}
+
+#[idem::idempotent(key = "id", consumer = "accidental")]
+async fn ship(_: &mut sqlx::SqliteConnection, id: &str) -> anyhow::Result<()> {
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_duplicate_of_another_handlers_claim_logs_one_event() {
+    let (watch, _fixture, pool) = sqlite::set_up().await;
+    assert!(bill(&pool, "a").await.unwrap().is_processed());
+    watch.take("idem");
+    ship(&pool, "a").await.unwrap_err();
+    watch.failure("shared_consumer", Some(true));
+}
+
 #[test]
 fn every_error_variant_is_covered_by_a_test_of_its_log_event() {
     let tests = [

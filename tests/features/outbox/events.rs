@@ -46,7 +46,7 @@ async fn p14_an_event_id_depends_on_the_business_key_and_not_on_the_message_id()
 
 #[tokio::test]
 async fn p14_an_event_gets_the_same_id_from_a_batch_handler_as_from_a_single_delivery() {
-    #[idempotent(each = "id in ids", key = "id", consumer = "shipping")]
+    #[idempotent(each = "id in ids", key = "id", consumer = "shipping", allow_shared_consumer)]
     async fn ship_all(tx: &mut Tx<'_, Db>, ids: Vec<&str>) -> Result<(), Error> {
         for stranger in [event("x1"), event("x1").caused_by("m1")] {
             let refused = tx.publish(stranger);
@@ -69,7 +69,7 @@ async fn p14_an_event_gets_the_same_id_from_a_batch_handler_as_from_a_single_del
 
 #[tokio::test]
 async fn events_inherit_correlation_id_trace_and_key_through_a_chain_of_handlers() {
-    #[idempotent(key = "id", consumer = "next")]
+    #[idempotent(key = "id", consumer = "next", allow_shared_consumer)]
     async fn pass_on(tx: &mut Tx<'_, Db>, id: &str) -> Result<(), Error> {
         tx.publish(Event::new("passed", &id)).map(drop)
     }
@@ -117,7 +117,7 @@ async fn events_inherit_correlation_id_trace_and_key_through_a_chain_of_handlers
 /// It inherits `tracestate` only if it stays in the same trace.
 #[tokio::test]
 async fn an_event_inherits_its_messages_trace_headers_whatever_their_case() {
-    #[idempotent(key = "id", consumer = "next")]
+    #[idempotent(key = "id", consumer = "next", allow_shared_consumer)]
     async fn pass_on(tx: &mut Tx<'_, Db>, id: usize, event: Event) -> Result<(), Error> {
         tx.publish(event).map(drop)
     }

@@ -100,7 +100,7 @@ async fn p14_events_in_the_callers_transaction_commit_or_roll_back_with_it() {
 
 #[tokio::test]
 async fn p14_rolling_back_a_savepoint_discards_the_events_published_in_it() {
-    #[idempotent(key = "id", consumer = "shipping", replay)]
+    #[idempotent(key = "id", consumer = "shipping", allow_shared_consumer, replay)]
     async fn partly(tx: &mut Tx<'_, Db>, id: &str) -> anyhow::Result<String> {
         tx.publish(event("a1"))?;
         for (word, fails) in [("a2", true), ("a3", false)] {
@@ -127,7 +127,7 @@ async fn p14_rolling_back_a_savepoint_discards_the_events_published_in_it() {
 
 #[tokio::test]
 async fn p14_a_cancelled_savepoint_keeps_or_discards_its_writes_and_events_together() {
-    #[idempotent(key = "polls", consumer = "shipping")]
+    #[idempotent(key = "polls", consumer = "shipping", allow_shared_consumer)]
     async fn dropping(tx: &mut Tx<'_, Db>, polls: u32, has_ended: &mut bool) -> anyhow::Result<()> {
         let part = tx.nested(async |tx: &mut Tx<'_, Db>| {
             tx.publish(event("a1"))?;
@@ -157,7 +157,7 @@ async fn p14_a_cancelled_savepoint_keeps_or_discards_its_writes_and_events_toget
 
 #[tokio::test]
 async fn p14_a_savepoint_that_fails_after_a_cancelled_begin_discards_its_writes_and_events() {
-    #[idempotent(key = "id", consumer = "shipping")]
+    #[idempotent(key = "id", consumer = "shipping", allow_shared_consumer)]
     async fn partly(tx: &mut Tx<'_, Db>, id: &str) -> anyhow::Result<()> {
         let part = tx.nested(async |tx: &mut Tx<'_, Db>| {
             tx.publish(event("a1"))?;

@@ -23,7 +23,7 @@ pub(super) struct World {
 }
 
 /// Publishes each word, and then runs the statement, whose error it drops. Fails if that is `fail`.
-#[idempotent(key = "id", consumer = "shipping")]
+#[idempotent(key = "id", consumer = "shipping", allow_shared_consumer)]
 pub(super) async fn ship(tx: &mut Tx<'_, Db>, id: &str, words: &str, then: &str) -> anyhow::Result<Vec<String>> {
     let mut ids = Vec::new();
     for word in words.split_whitespace() {

@@ -103,3 +103,30 @@ async fn a_dead_letter_stays_marked_for_replay_if_its_call_could_outlast_the_gra
     assert_eq!(test.effects().await, ["sell a"]);
     assert_eq!(["reserve", "charge"].map(|call| test.script.count(call)), [1, 1]);
 }
+
+const POST: Provider = Provider::once().timeout(Duration::from_secs(10));
+
+#[idempotent(key = "id", consumer = "postcards", retain = "forever")]
+async fn post(
+    tx: &mut Tx<'_, sqlx::Postgres>,
+    id: MessageId,
+    #[effect(via = "POST", call = "std::future::ready(std::io::Result::Ok(1))")] stamp: i32,
+) -> anyhow::Result<()> {
+    sqlx::query("SELECT $1").bind(stamp).execute(tx).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn p18_startup_warns_of_a_timeout_that_is_shorter_than_a_providers_own() {
+    for (seconds, is_warned) in [(5, true), (20, false)] {
+        let (fixture, pool) = idem_tests::consuming::database().await;
+        let service = idem_tests::consuming::service_on(&pool, fixture.name()).on("post", post);
+        let service = service.timeout(Duration::from_secs(seconds));
+        let monitor = service.monitor();
+        let started = until("the start", async || monitor.health().is_healthy());
+        service.run_until(started).await.unwrap();
+        let findings = monitor.health().findings.concat();
+        let warning = "warning [timeout]: `post` calls a provider whose timeout is 10s";
+        assert_eq!(findings.contains(warning), is_warned, "{findings}");
+    }
+}

@@ -81,7 +81,7 @@ pub(super) async fn notify(
     Ok(mail)
 }
 
-#[idempotent(key = "id", consumer = "shipping")]
+#[idempotent(key = "id", consumer = "shipping", allow_shared_consumer)]
 pub(super) async fn ship(tx: &mut Tx<'_, Db>, id: &str) -> anyhow::Result<EventId> {
     tx.publish(placed())?;
     Ok(tx.publish(Event::new("shipped", id))?)
@@ -92,7 +92,7 @@ pub(super) async fn ship_nested(tx: &mut Tx<'_, Db>, id: &str) -> anyhow::Result
     Ok(ship(tx, id).await?.value().unwrap())
 }
 
-#[idempotent(key = "id", consumer = "shipping", each = "id in ids")]
+#[idempotent(key = "id", consumer = "shipping", allow_shared_consumer, each = "id in ids")]
 pub(super) async fn ship_all(tx: &mut Tx<'_, Db>, ids: Vec<&str>) -> anyhow::Result<EventId> {
     Ok(tx.publish(Event::new("shipped", &ids).caused_by(ids[0]))?)
 }

@@ -76,7 +76,7 @@ impl Recorder {
     }
 }
 
-#[idempotent(key = "id", consumer = "billing")]
+#[idempotent(key = "id", consumer = "billing", allow_shared_consumer)]
 async fn handler(tx: &mut SqliteConnection, id: u32, fails: bool) -> anyhow::Result<()> {
     let _ = (tx, id);
     // The body runs in the span.
@@ -126,31 +126,36 @@ async fn a_deliverys_span_records_its_outcome() {
     assert_span(&recorder.take_one(), "3", "failed");
 }
 
-#[idempotent(key = "id", consumer = "billing", replay)]
+#[idempotent(key = "id", consumer = "billing", allow_shared_consumer, replay)]
 async fn replays(tx: &mut SqliteConnection, id: u32) -> anyhow::Result<u32> {
     let _ = tx;
     Ok(id)
 }
 
-#[idempotent(key = "id", consumer = "billing", version = "version")]
+#[idempotent(key = "id", consumer = "billing", allow_shared_consumer, version = "version")]
 async fn latest(tx: &mut SqliteConnection, id: u32, version: u32) -> anyhow::Result<()> {
     let _ = (tx, id, version);
     Ok(())
 }
 
-#[idempotent(key = "id", consumer = "billing", business_key = "(order, \"charge\")")]
+#[idempotent(
+    key = "id",
+    consumer = "billing",
+    allow_shared_consumer,
+    business_key = "(order, \"charge\")"
+)]
 async fn charges(tx: &mut SqliteConnection, id: Option<u32>, order: u32) -> anyhow::Result<()> {
     let _ = (tx, id, order);
     Ok(())
 }
 
-#[idempotent(key = "id", consumer = "billing", each = "id in ids")]
+#[idempotent(key = "id", consumer = "billing", allow_shared_consumer, each = "id in ids")]
 async fn each(tx: &mut SqliteConnection, ids: Vec<u32>) -> anyhow::Result<()> {
     let _ = (tx, ids);
     Ok(())
 }
 
-#[idempotent(key = "id", consumer = "billing", retries = 2)]
+#[idempotent(key = "id", consumer = "billing", allow_shared_consumer, retries = 2)]
 async fn retried(tx: &mut SqliteConnection, id: u32) -> anyhow::Result<()> {
     let _ = (tx, id);
     Ok(())

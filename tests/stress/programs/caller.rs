@@ -432,12 +432,12 @@ impl Call<'_> {
     }
 }
 
-#[idempotent(key = "key", consumer = "programs")]
+#[idempotent(key = "key", consumer = "programs", allow_shared_consumer)]
 async fn handler(#[tx] tx: &mut Conn, key: &str, call: Call<'_>) -> Result<usize, Fail> {
     call.body(tx).await
 }
 
-#[idempotent(key = "key", consumer = "programs", replay)]
+#[idempotent(key = "key", consumer = "programs", allow_shared_consumer, replay)]
 async fn replaying(#[tx] tx: &mut Conn, key: &str, call: Call<'_>) -> Result<usize, Fail> {
     call.body(tx).await
 }

@@ -132,7 +132,7 @@ async fn the_health_route_and_console_hide_message_data_according_to_the_hiding_
     during_an_outage(&store, console, async |admin, console| {
         let health = admin.get("/healthz").await;
         health.has(503, &[]);
-        assert_eq!(health.body.contains("ann@"), switch == "none", "{health:?}");
+        assert!(!health.body.contains("ann@"), "{health:?}");
         let inbox = console.get("/inbox").await;
         let shows_data = ["none", "keys"].contains(&switch.as_str());
         assert_eq!(inbox.body.contains("ann@"), shows_data, "{inbox:?}");

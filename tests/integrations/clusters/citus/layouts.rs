@@ -26,7 +26,12 @@ async fn bill(tx: &mut PgConnection, message: i64) -> sqlx::Result<()> {
     pay(tx, message).await
 }
 
-#[idempotent(key = "message", consumer = "batches", each = "message in messages")]
+#[idempotent(
+    key = "message",
+    consumer = "batches",
+    allow_shared_consumer,
+    each = "message in messages"
+)]
 async fn bill_all(tx: &mut PgConnection, messages: Vec<i64>) -> sqlx::Result<()> {
     pay(tx, messages[0]).await
 }

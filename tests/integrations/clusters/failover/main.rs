@@ -25,7 +25,7 @@ enum Failed {
 }
 
 /// Adds a row each time it is applied, and updates the sum.
-#[idempotent(key = "message", consumer = "billing", in_flight = "1s")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer, in_flight = "1s")]
 async fn bill(tx: &mut PgConnection, message: i64) -> Result<(), Failed> {
     sqlx::query("INSERT INTO effects VALUES ($1)")
         .bind(message)

@@ -42,7 +42,7 @@ async fn p2_one_business_key_sent_to_three_nodes_at_once_is_applied_once() {
     assert_eq!(claims, [4 * ORDERS]);
 }
 
-#[idempotent(key = "message", consumer = "receipts", replay)]
+#[idempotent(key = "message", consumer = "receipts", allow_shared_consumer, replay)]
 async fn receipt(tx: &mut MySqlConnection, message: i64, number: i64) -> Result<i64, Failed> {
     record(tx, number).await?;
     Ok(number)
@@ -155,7 +155,12 @@ async fn p2_versions_racing_on_all_nodes_are_applied_only_in_increasing_order() 
     assert_eq!(same_everywhere(&pools, claimed).await, [1]);
 }
 
-#[idempotent(key = "message", consumer = "batches", each = "message in messages")]
+#[idempotent(
+    key = "message",
+    consumer = "batches",
+    allow_shared_consumer,
+    each = "message in messages"
+)]
 async fn all(tx: &mut MySqlConnection, messages: Vec<i64>) -> Result<(), Failed> {
     for message in messages {
         record(tx, message).await?;

@@ -8,7 +8,13 @@ use crate::Failed;
 use crate::cluster::{same_everywhere, turn};
 
 /// Returns whether it sees more claims than effects, as it does only in a group.
-#[idempotent(key = "message", consumer = "groups", coalesce, isolation = "read committed")]
+#[idempotent(
+    key = "message",
+    consumer = "groups",
+    allow_shared_consumer,
+    coalesce,
+    isolation = "read committed"
+)]
 async fn bill(tx: &mut MySqlConnection, message: i64) -> Result<bool, Failed> {
     let insert = sqlx::query("INSERT INTO effects (message) VALUES (?)");
     insert.bind(message).execute(&mut *tx).await?;

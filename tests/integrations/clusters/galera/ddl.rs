@@ -17,13 +17,18 @@ const PREPARED: i64 = 20;
 const TIME: Duration = Duration::from_secs(12);
 
 /// Prepares one statement after the other, and then writes and publishes.
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn prepares(tx: &mut Tx<'_, MySql>, message: i64) -> Result<(), Failed> {
     tx.publish(Event::new("written", &()).key(message))?;
     write(tx, message).await
 }
 
-#[idempotent(key = "message", consumer = "billing", each = "message in messages")]
+#[idempotent(
+    key = "message",
+    consumer = "billing",
+    allow_shared_consumer,
+    each = "message in messages"
+)]
 async fn prepares_all(tx: &mut Tx<'_, MySql>, messages: Vec<i64>) -> Result<(), Failed> {
     for message in messages {
         tx.publish(Event::new("written", &()).key(message).caused_by(message))?;

@@ -33,7 +33,7 @@ const TABLES: &str = "CREATE TABLE effects (id bigint AUTO_INCREMENT PRIMARY KEY
     INSERT INTO accounts VALUES (0, 0), (1, 0), (2, 0), (3, 0), (4, 0), (5, 0), (6, 0), (7, 0), (8, 0), (9, 0)";
 
 /// Adds a row each time it is applied, and updates the sum.
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn bill(tx: &mut MySqlConnection, message: i64) -> Result<(), Failed> {
     sqlx::query("INSERT INTO effects (message) VALUES (?)")
         .bind(message)

@@ -18,13 +18,18 @@ use idem_tests::findings::{self, Suite, steps};
 use idem_tests::own::MySqlGroup;
 use sqlx::{AssertSqlSafe, Connection as _, MySqlConnection, MySqlPool};
 
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 async fn bill(tx: &mut MySqlConnection, message: i64) -> sqlx::Result<()> {
     let insert = sqlx::query("INSERT INTO effects (message) VALUES (?)");
     insert.bind(message).execute(tx).await.map(drop)
 }
 
-#[idempotent(key = "message", consumer = "batches", each = "message in messages")]
+#[idempotent(
+    key = "message",
+    consumer = "batches",
+    allow_shared_consumer,
+    each = "message in messages"
+)]
 async fn bill_all(tx: &mut MySqlConnection, messages: Vec<i64>) -> sqlx::Result<()> {
     let insert = sqlx::query("INSERT INTO effects (message) VALUES (?)");
     insert.bind(messages[0]).execute(tx).await.map(drop)

@@ -13,7 +13,7 @@ use crate::handlers::Failed;
 use crate::setup::Setup;
 
 /// Notes the id of each transaction in which it runs.
-#[idempotent(key = "message", consumer = "groups", coalesce)]
+#[idempotent(key = "message", consumer = "groups", allow_shared_consumer, coalesce)]
 async fn bill(tx: &mut PgConnection, message: i64, transactions: &Mutex<BTreeSet<i64>>) -> Result<(), Failed> {
     let insert = sqlx::query_scalar("INSERT INTO effects VALUES ($1) RETURNING txid_current()").persistent(false);
     let transaction = insert.bind(message).fetch_one(tx).await?;

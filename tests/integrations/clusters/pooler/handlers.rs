@@ -18,17 +18,17 @@ async fn record(tx: &mut PgConnection, message: i64) -> Result<(), Failed> {
     Ok(())
 }
 
-#[idempotent(key = "message", consumer = "billing")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer)]
 pub(crate) async fn bill(tx: &mut PgConnection, message: i64) -> Result<(), Failed> {
     record(tx, message).await
 }
 
-#[idempotent(key = "message", consumer = "billing", in_flight = "5s")]
+#[idempotent(key = "message", consumer = "billing", allow_shared_consumer, in_flight = "5s")]
 pub(crate) async fn bill_soon(tx: &mut PgConnection, message: i64) -> Result<(), Failed> {
     record(tx, message).await
 }
 
-#[idempotent(key = "message", consumer = "receipts", replay)]
+#[idempotent(key = "message", consumer = "receipts", allow_shared_consumer, replay)]
 pub(crate) async fn receipt(tx: &mut PgConnection, message: i64) -> Result<i64, Failed> {
     record(tx, message).await?;
     Ok(message * 7)
@@ -40,7 +40,12 @@ pub(crate) async fn order(tx: &mut PgConnection, order: i64, version: i64) -> Re
     record(tx, version).await
 }
 
-#[idempotent(key = "message", consumer = "batches", each = "message in messages")]
+#[idempotent(
+    key = "message",
+    consumer = "batches",
+    allow_shared_consumer,
+    each = "message in messages"
+)]
 pub(crate) async fn all(tx: &mut PgConnection, messages: Vec<i64>) -> Result<(), Failed> {
     for message in messages {
         record(tx, message).await?;
