@@ -11,7 +11,7 @@ use sqlx::{AssertSqlSafe, MySqlPool, PgPool, SqlitePool};
 use tempfile::TempDir;
 
 /// The rows that effects update. Each task has a hundred of its own.
-const ACCOUNTS: u32 = 3200;
+pub(crate) const ACCOUNTS: u32 = 3200;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Kind {

@@ -7,6 +7,8 @@ mod deliver;
 #[cfg(feature = "service")]
 mod draining;
 mod effects;
+#[cfg(feature = "features")]
+mod features;
 #[cfg(feature = "service")]
 mod inbox;
 mod link;
@@ -32,6 +34,8 @@ use crate::database::Kind;
 
 const SUITES: &[&str] = &[
     "pair",
+    #[cfg(feature = "features")]
+    "features",
     #[cfg(feature = "observe")]
     "observing",
     "coalesce",
@@ -64,6 +68,8 @@ fn parts(suite: &str) -> Vec<&'static str> {
         "service" => service::words().collect(),
         #[cfg(feature = "service")]
         "inbox" => inbox::words().collect(),
+        #[cfg(feature = "features")]
+        "features" => features::words().collect(),
         _ => Vec::new(),
     };
     parts.sort_unstable();

@@ -31,6 +31,8 @@ pub(crate) async fn run(suite: &str, kind: Kind, chosen: &[String]) -> Result<()
         "observing" => crate::observing::run(&scratch).await,
         "coalesce" => Box::pin(crate::coalescing::run(&scratch)).await,
         "pair" => pair(&mut report, &scratch).await,
+        #[cfg(feature = "features")]
+        "features" => Box::pin(crate::features::run(kind, chosen)).await,
         "single" => by_tasks(&mut report, &scratch, &[1, 8], &singles(kind), Ids::Ordered).await,
         "duplicates" => {
             let ways = [Way::ByHand, Way::Pool, Way::Worker, Way::Memory];
