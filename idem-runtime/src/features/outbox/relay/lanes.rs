@@ -255,6 +255,7 @@ impl<'r> Lanes<'r> {
                 } else {
                     // No slot is free for a retry, so drop the event from memory. It is still due in
                     // `idem_outbox_blocks`, and is read again later.
+                    self.share.left_behind.topics.insert(queued.event.topic().to_owned());
                     self.forget(position);
                 }
             } else if self.outages.has(queued.event.topic()) {

@@ -237,11 +237,10 @@ impl<'r, DB: Backend> Reader<'r, DB> {
         // If the memory is full, read nothing now.
         let Some(size) = self.size(lanes) else { return Ok(true) };
 
-        // Slots are free again for retries that earlier reads left in the table, so search from the beginning.
-        if std::mem::take(&mut lanes.share.has_reopened) {
-            self.read_due = None;
-        }
-
+        // Search from the beginning if slots are free again for retries that earlier reads have left in the table.
+        // Otherwise those rows are not scanned again, however many an outage has postponed.
+        let skipped = lanes.share.to_skip();
+        let is_from_start = self.read_due.is_none() || !skipped.covers(&lanes.share.left_behind);
         let now = DB::SYNTAX.now;
         let started = Instant::now();
 
@@ -249,7 +248,8 @@ impl<'r, DB: Backend> Reader<'r, DB> {
         // read is not over. Also skip it while many keys have fallen behind, because a postponed event that is sent
         // adds its key to those.
         let lacks_slots = lanes.share.is_short();
-        let is_recent = self.read_due.is_some_and(|at| at.elapsed() < DUE_INTERVAL);
+        let read_due = self.read_due.filter(|_| !is_from_start);
+        let is_recent = read_due.is_some_and(|at| at.elapsed() < DUE_INTERVAL);
         let should_pause = is_recent && !self.has_more_due || lacks_slots && started < self.rests_until;
         if should_pause || self.lagging.len() > WINDOW / 2 {
             return Ok(false);
@@ -258,21 +258,17 @@ impl<'r, DB: Backend> Reader<'r, DB> {
         // Search only the rows of `idem_outbox_blocks` that became due after the last read, less ten seconds. Older
         // ones have been handled and deleted, and scanning deleted rows is slow. A row that took longer to commit is
         // found by the periodic full search (`Run::sweep`).
-        let look_back = self
-            .read_due
-            .map_or(Duration::MAX, |at| at.elapsed() + Duration::from_secs(10));
+        let look_back = read_due.map_or(Duration::MAX, |at| at.elapsed() + Duration::from_secs(10));
 
-        // Build the SQL condition for the retries to leave out: all if no slot is free, and otherwise those of topics
-        // that have used up their share. A topic that has just freed a slot while none was free (`yielding`) is left
-        // out once, so that other topics get a turn. The next read then starts from the beginning, to find it again.
+        // A topic that has just freed a slot while none was free is left out only once, so that other topics get a turn.
         let yielding = lanes.share.yielding.take();
-        lanes.share.has_reopened = yielding.is_some();
-        let closed = lanes.share.closed_topics().chain(yielding.as_deref());
-        let closed: Vec<String> = closed.map(|topic| DB::SYNTAX.text(topic)).collect();
-        let has_no_permit = if lanes.share.is_full() {
+        let has_no_permit = if skipped.is_all {
             "1 = 1".to_owned()
         } else {
-            one_of("o.aggregatetype", closed)
+            one_of(
+                "o.aggregatetype",
+                skipped.topics.iter().map(|topic| DB::SYNTAX.text(topic)),
+            )
         };
 
         // Read only a few retries at a time. One that gets no slot for a call is dropped from memory, and has to be
@@ -289,11 +285,21 @@ impl<'r, DB: Backend> Reader<'r, DB> {
             ranges.include("b"),
             one_of("b.position + 0", lanes.known_after(0, |known| known.is_blocked)),
         );
-        let EventPage { events, is_cut } = self.fetch("read the events that are due", &select, size, lanes).await?;
+        // Retries that are denied a slot while the query runs are noted apart from the earlier ones.
+        let earlier = std::mem::take(&mut lanes.share.left_behind);
+        let page = self.fetch("read the events that are due", &select, size, lanes).await;
+        let is_complete = page
+            .as_ref()
+            .is_ok_and(|page| !page.is_cut && page.events.len() < limit);
+        lanes
+            .share
+            .left_behind
+            .extend(if is_complete { skipped } else { earlier });
+        let EventPage { events, .. } = page?;
 
         // If the page was not full, all due events are read. While retries lack slots, the query has to skip them and
         // may be slow, so the next read then waits until five times this one's duration has passed.
-        self.has_more_due = is_cut || events.len() == limit;
+        self.has_more_due = !is_complete;
         if !self.has_more_due {
             (self.read_due, self.rests_until) = (Some(started), started + started.elapsed() * 5);
         }

@@ -341,7 +341,10 @@ impl<'r, DB: Backend> Run<'r, DB> {
     async fn sweep(&mut self) -> Result<(), Error> {
         let reader = &mut self.reader;
         let lanes = &mut self.lanes;
-        reader.read_due = None;
+        // While retries lack slots, searching all postponed events would mostly find those again.
+        if !lanes.share.is_short() {
+            reader.read_due = None;
+        }
         reader.look_behind("sweep the table", 0, &self.ranges, lanes).await?;
         let statements = self.tidy();
         self.lanes

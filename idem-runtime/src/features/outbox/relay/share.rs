@@ -5,7 +5,7 @@
 //! Each topic has one count of permits for its retries, and one for its first tries. Neither may hold more permits than
 //! remain free, so a topic that fails for a long time leaves permits for other failing topics.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use crate::features::outbox::relay::send::QueuedEvent;
 use crate::features::outbox::relay::settings::{Settings, WINDOW};
@@ -18,11 +18,29 @@ pub(super) struct Share {
     bytes_per_permit: usize,
     /// The permits in use, by topic and by whether they are for retries (`true`) or for first tries.
     accounts: HashMap<(String, bool), Account>,
-    /// Whether there is room again for retries that were left in the table.
-    pub(super) has_reopened: bool,
+    /// The retries that were due at the last complete read, and may still be in the table.
+    pub(super) left_behind: Skipped,
     /// The topic whose retry just released a permit while none was free. The next read skips this topic, so that other
     /// topics get a turn.
     pub(super) yielding: Option<String>,
+}
+
+/// The retries that a read leaves in the table.
+#[derive(Default)]
+pub(super) struct Skipped {
+    pub(super) is_all: bool,
+    pub(super) topics: BTreeSet<String>,
+}
+
+impl Skipped {
+    pub(super) fn covers(&self, other: &Self) -> bool {
+        self.is_all || !other.is_all && self.topics.is_superset(&other.topics)
+    }
+
+    pub(super) fn extend(&mut self, other: Self) {
+        self.is_all |= other.is_all;
+        self.topics.extend(other.topics);
+    }
 }
 
 #[derive(Default)]
@@ -40,7 +58,7 @@ impl Share {
             free: (permits * 3 / 4).max(1),
             bytes_per_permit: (settings.max_bytes / 2 / permits).max(1),
             accounts: HashMap::new(),
-            has_reopened: false,
+            left_behind: Skipped::default(),
             yielding: None,
         }
     }
@@ -62,8 +80,7 @@ impl Share {
         true
     }
 
-    /// Takes back the permits (slots for concurrent calls) of an event whose call has ended. Sets `has_reopened` if
-    /// there is room again for retries that were left in the table, so that the reader looks for them.
+    /// Takes back the permits (slots for concurrent calls) of an event whose call has ended.
     pub(super) fn release(&mut self, queued: &QueuedEvent) {
         // Only failing events hold permits.
         if queued.permits == 0 {
@@ -71,7 +88,6 @@ impl Share {
         }
 
         // If no permit was free, other retries may be waiting. The next read skips this topic, so that they get a turn.
-        self.has_reopened |= self.is_full();
         if self.is_full() && queued.is_retry {
             self.yielding = Some(queued.event.topic().to_owned());
         }
@@ -87,7 +103,7 @@ impl Share {
         // An account is closed when it is denied a permit. Reopen it only once there is room for several, so that the
         // read is worth its cost.
         if account.permits * 2 <= self.free {
-            self.has_reopened |= std::mem::take(&mut account.is_closed) && queued.is_retry;
+            account.is_closed = false;
         }
 
         if account.permits == 0 {
@@ -99,8 +115,18 @@ impl Share {
         self.free == 0
     }
 
+    /// Returns the retries that the next read has to skip: all if no permit is free, and otherwise those of topics that
+    /// have used up their share or are `yielding`.
+    pub(super) fn to_skip(&self) -> Skipped {
+        let topics = self.closed_topics().chain(self.yielding.as_deref());
+        Skipped {
+            is_all: self.is_full(),
+            topics: topics.map(str::to_owned).collect(),
+        }
+    }
+
     /// The topics whose retries would find no permit.
-    pub(super) fn closed_topics(&self) -> impl Iterator<Item = &str> {
+    fn closed_topics(&self) -> impl Iterator<Item = &str> {
         let accounts = self.accounts.iter();
         let closed = accounts.filter(|((_, is_retry), account)| *is_retry && account.is_closed);
         closed.map(|((topic, _), _)| topic.as_str())
