@@ -203,14 +203,11 @@ pub(crate) enum Command {
     /// Remove the claim of a message, so that its next delivery runs again
     ///
     /// Asks for confirmation. Does not undo the message's effects, and does not redeliver it: only the broker can. Fails
-    /// for a dead-lettered message: replay or drop its dead letter with `idem dead`.
-    Forget {
-        #[command(flatten)]
-        claim: ClaimArgs,
-        /// Do not ask for confirmation (required without a terminal)
-        #[arg(long, short)]
-        yes: bool,
-    },
+    /// for a dead-lettered message: replay or drop its dead letter with `idem dead`. With --since and --until instead of a
+    /// key, it removes the claims of all messages that the handler has processed in that period.
+    #[command(after_help = "Examples:\n  idem forget billing evt-17\n  \
+        idem forget billing --since 2026-11-30T09:15 --until 2026-11-30T10:40 --dry-run")]
+    Forget(ForgetArgs),
 
     /// Erase the payloads, requests and results of finished messages
     ///
@@ -300,8 +297,8 @@ pub(crate) enum Command {
 pub(crate) struct ClaimArgs {
     /// The handler's name, as in `consumer = "billing"`
     // With `--handler NAME KEY`, this field holds the key instead, because clap fills positional arguments in order.
-    #[arg(value_name = "HANDLER")]
-    first: String,
+    #[arg(value_name = "HANDLER", required = true)]
+    first: Option<String>,
 
     /// The key, as it is stored
     ///
@@ -321,12 +318,42 @@ pub(crate) struct ClaimArgs {
 
 impl ClaimArgs {
     pub(crate) fn consumer(&self) -> &str {
-        self.handler.as_ref().unwrap_or(&self.first)
+        self.handler.as_deref().or(self.first.as_deref()).unwrap_or_default()
     }
 
     pub(crate) fn key(&self) -> &str {
-        self.key.as_ref().unwrap_or(&self.first)
+        self.key.as_deref().or(self.first.as_deref()).unwrap_or_default()
     }
+
+    /// Whether a key was given after `--handler NAME`.
+    pub(crate) fn has_key_after_option(&self) -> bool {
+        self.handler.is_some() && self.first.is_some()
+    }
+}
+
+#[derive(Debug, Args)]
+#[command(mut_arg("key", |key| key.required_unless_present("since").conflicts_with("since")))]
+#[command(mut_arg("first", |first| first.required(false).required_unless_present_all(["handler", "since"])))]
+#[command(mut_arg("business", |business| business.help("The key is a business key; with --since, remove business keys too")))]
+pub(crate) struct ForgetArgs {
+    #[command(flatten)]
+    pub(crate) claim: ClaimArgs,
+
+    /// The start of the period: an age such as `2h`, or a time in UTC such as `2026-11-30T09:15`
+    #[arg(long, value_name = "TIME", value_parser = time::moment, requires = "until")]
+    pub(crate) since: Option<Moment>,
+
+    /// The end of the period, which has to be in the past
+    #[arg(long, value_name = "TIME", value_parser = time::moment, requires = "since")]
+    pub(crate) until: Option<Moment>,
+
+    /// List the period's keys, and change nothing
+    #[arg(long, requires = "since")]
+    pub(crate) dry_run: bool,
+
+    /// Do not ask for confirmation (required without a terminal)
+    #[arg(long, short)]
+    pub(crate) yes: bool,
 }
 
 #[derive(Debug, Args)]

@@ -47,7 +47,8 @@ pub(crate) async fn run(cli: Cli) -> Result<Report, Failure> {
         Command::Outbox(action) => outbox::check(action, cli.global.json)?,
         Command::Prune(args) => prune::check(args)?,
         Command::Doctor { windows } => drop(windows.windows()?),
-        Command::Show(args) | Command::Forget { claim: args, .. } => claim::check(args)?,
+        Command::Show(args) => claim::check(args)?,
+        Command::Forget(args) => forget::check(args)?,
         _ => {}
     }
 
@@ -100,7 +101,7 @@ async fn dispatch<DB: Backend>(database: &Database<DB>, command: Command, is_jso
         Command::Accept(args) => declarations::accept(database, &args).await,
         Command::Adopt(args) => declarations::adopt(database, &args).await,
         Command::Show(args) => claim::show(database, &args).await,
-        Command::Forget { claim, yes } => forget::run(database, &claim, yes).await,
+        Command::Forget(args) => forget::run(database, &args).await,
         Command::Erase(args) => erase::run(database, &args).await,
         Command::History { key, limit } => history::run(database, key, limit).await,
         Command::Dead(action) => dead::run(database, action).await,

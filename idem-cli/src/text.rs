@@ -81,6 +81,12 @@ pub(crate) fn nearest<'n>(wrong: &str, names: &'n [String]) -> Option<&'n String
         .filter(|name| distance(name) <= wrong.chars().count().div_ceil(3))
 }
 
+/// Returns a key as it was probably meant, if it has what a file or a copy easily adds: a byte order mark, a line's end, or space.
+pub(crate) fn without_stray_characters(key: &str) -> Option<&str> {
+    let meant = key.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
+    (meant != key).then_some(meant)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -50,7 +50,7 @@ pub(crate) struct Tables {
     concerns: Vec<Concern>,
     /// `None` if the inbox could not be counted.
     pub(crate) inbox: Option<Waiting>,
-    letters: Vec<Backlog>,
+    pub(crate) letters: Vec<Backlog>,
     pub(crate) records: Records,
 }
 
@@ -142,7 +142,8 @@ fn effects_concerns(counts: &[(Status, u64)]) -> Vec<Concern> {
             status: Status::Unanswered,
             kind: "unanswered_effects",
             what: "got no answer, and nobody has repeated the call",
-            next_step: "Repeat the request or replay the message, or ask the provider and settle the effect.",
+            next_step: "Repeat the request or replay the message, or ask the provider and settle the effect. To settle it as not \
+ done, first pause its handler, unless the message is dead or dropped.",
             command: "idem effects list --status unanswered",
             page: "/effects?status=unanswered",
         },

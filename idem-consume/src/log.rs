@@ -113,11 +113,10 @@ impl FailureLog {
         }
     }
 
-    /// Like [`write`](Self::write), for a message that is a dead letter. `letter` is its id, if it has one yet.
-    pub(crate) fn write_letter(&self, failure: Failure<'_>, next: &str, letter: Option<i64>, advice: Option<&str>) {
+    /// Like [`write`](Self::write), for a message that is a dead letter. `show` is the command that shows it.
+    pub(crate) fn write_letter(&self, failure: Failure<'_>, next: &str, show: &str, advice: Option<&str>) {
         if let Some(omitted) = self.letters.admit() {
             let Failure { consumer, handler, .. } = failure;
-            let show = show_command(consumer, failure.id, letter);
             let id = shown(failure.id);
             let key = shown(failure.key);
             let error = shown(failure.error);
@@ -154,30 +153,44 @@ impl FailureLog {
     }
 }
 
-/// The command that shows a message's dead letter.
-fn show_command(consumer: &str, id: &str, letter: Option<i64>) -> String {
-    if let Some(letter) = letter {
-        return format!("idem dead show {letter}");
+impl Failure<'_> {
+    /// The command that shows the message's dead letter. `letter` is its id, if that is known, and `key` finds it otherwise.
+    pub(crate) fn show_letter(&self, letter: Option<i64>, key: &str) -> String {
+        if let Some(letter) = letter {
+            return format!("idem dead show {letter}");
+        }
+        let mut command = "idem dead list".to_owned();
+        command.extend(filter("handler", self.consumer));
+        if shown(key) == key && !key.starts_with('|') {
+            command.extend(filter("key", key));
+        }
+        command
     }
-    let mut command = "idem dead list".to_owned();
-    command.extend(filter("handler", consumer));
-    if shown(id) == id {
-        command.extend(filter("key", id));
+
+    /// The command that shows who dropped the message's dead letter.
+    pub(crate) fn show_drop(&self) -> String {
+        match quoted(self.key).filter(|_| shown(self.key) == self.key && !self.key.starts_with('-')) {
+            Some(key) => format!("idem history {key}"),
+            None => "idem history".to_owned(),
+        }
     }
-    command
 }
 
-/// Formats `--option=value` so that it is safe to paste into a shell. Returns `None` if the value is empty or has
-/// characters that the log would escape, since a producer may have chosen it.
 fn filter(option: &str, value: &str) -> Option<String> {
+    quoted(value).map(|value| format!(" --{option}={value}"))
+}
+
+/// Formats a value so that it is safe to paste into a shell. Returns `None` if the value is empty or has
+/// characters that the log would escape, since a producer may have chosen it.
+fn quoted(value: &str) -> Option<String> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.:/@".contains(c);
     let is_quotable = |c: char| c.escape_debug().len() == 1;
     if value.is_empty() || !value.chars().all(is_quotable) {
         None
     } else if value.chars().all(is_plain) {
-        Some(format!(" --{option}={value}"))
+        Some(value.to_owned())
     } else {
-        Some(format!(" --{option}='{value}'"))
+        Some(format!("'{value}'"))
     }
 }
 

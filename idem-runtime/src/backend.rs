@@ -24,7 +24,6 @@ pub(crate) mod route;
 pub(crate) mod schema;
 pub(crate) mod shortcut;
 pub(crate) mod side_queries;
-pub(crate) mod staging;
 pub(crate) mod statement;
 pub(crate) mod syntax;
 pub(crate) mod tables;

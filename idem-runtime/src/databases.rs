@@ -9,6 +9,8 @@ pub(crate) mod mysql;
 pub(crate) mod postgres;
 #[cfg(feature = "sqlite")]
 pub(crate) mod sqlite;
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+mod staging;
 
 use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::source::{Connecting, EffectSource, Source, ready};

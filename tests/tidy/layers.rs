@@ -43,6 +43,7 @@ const LAYERS: [(&str, &[&str]); 9] = [
         "operating/schema",
         "operating/declare operating/operator",
         "expansion",
+        "databases/staging",
         "databases/postgres databases/mysql databases/sqlite",
         "util features operating databases internal",
     ]),
@@ -62,7 +63,8 @@ const LAYERS: [(&str, &[&str]); 9] = [
         "error log stop brokers/budget delivery/state",
         "health",
         "delivery/decide delivery/history delivery/obstacle delivery/pace delivery/places delivery/result",
-        "delivery/error_run delivery/outages delivery/workload",
+        "delivery/error_run",
+        "delivery/outages delivery/workload",
         "delivery/entrance delivery/lanes",
         "gather",
         "consumer/doctor delivery/running",
@@ -138,7 +140,8 @@ const GROUPS: [&str; 6] = [
 
 /// The database whose module contains this file.
 fn database(file: &Location) -> Option<&str> {
-    file.file.strip_prefix("databases/")?.split(['/', '.']).next()
+    let module = file.file.strip_prefix("databases/")?.split(['/', '.']).next();
+    module.filter(|name| DATABASES.contains(name))
 }
 
 fn group(file: &Location) -> Option<usize> {

@@ -8,7 +8,8 @@ Examples:
   idem effects list --status uncertain
   idem effects show 6K25C3A447HTKAM1RZNWDJ5T4Q
   idem effects settle 6K25C3A447HTKAM1RZNWDJ5T4Q --done '{\"id\": \"ch_17\"}'
-  idem effects settle 6K25C3A447HTKAM1RZNWDJ5T4Q --not-done";
+  idem effects settle 6K25C3A447HTKAM1RZNWDJ5T4Q --not-done
+  idem effects settle --not-done --handler billing --status unanswered";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum EffectsAction {
@@ -49,7 +50,16 @@ pub(crate) struct ListArgs {
 #[derive(Debug, Args)]
 pub(crate) struct SettleArgs {
     /// The idempotency key, as it was sent to the provider
-    pub(crate) key: EffectKey,
+    #[arg(required_unless_present_any = ["consumer", "status"], conflicts_with_all = ["consumer", "status"])]
+    pub(crate) key: Option<EffectKey>,
+
+    /// With --not-done and --status instead of a key, settle all such effects of this handler
+    #[arg(long, visible_alias = "handler", value_name = "NAME", requires = "status", conflicts_with_all = ["done", "undone"])]
+    pub(crate) consumer: Option<String>,
+
+    /// The status of the handler's effects that are to be settled
+    #[arg(long, value_enum, requires = "consumer")]
+    pub(crate) status: Option<EffectStatus>,
 
     #[command(flatten)]
     pub(crate) outcome: OutcomeArgs,
@@ -71,7 +81,7 @@ pub(crate) struct OutcomeArgs {
     #[arg(long, value_name = "JSON", value_parser = json)]
     pub(crate) done: Option<serde_json::Value>,
 
-    /// The effect did not happen and never will: call the provider again, with a new key
+    /// The effect did not happen and never will: call the provider again, with a fresh request and a new key
     #[arg(long)]
     pub(crate) not_done: bool,
 

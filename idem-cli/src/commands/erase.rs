@@ -21,6 +21,8 @@ struct Document {
     dry_run: bool,
     /// How many rows of each kind were erased, or would be.
     erased: BTreeMap<&'static str, u64>,
+    /// The keys under which nothing was stored.
+    unmatched: Vec<String>,
     #[serde(flatten)]
     outcome: Outcome,
 }
@@ -38,25 +40,33 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &EraseArgs) 
     let document = |plan: &ErasurePlan, outcome| Document {
         dry_run: args.dry_run,
         erased: plan.found.iter().copied().collect(),
+        unmatched: plan.unmatched.clone(),
         outcome,
     };
+    let (notes, are_keys_clean) = unmatched_notes(&plan);
+    let report = |text: String, document: &Document| Ok(Report::new(text + &notes, document)?.yes_if(are_keys_clean));
 
     let keys = text::list(&args.keys);
     if plan.found.is_empty() {
         let text = format!("no payload, request or result is stored under {keys}; nothing was changed");
-        return Report::new(text, &document(&plan, Outcome::default()));
+        return report(text, &document(&plan, Outcome::default()));
     }
 
     let consequences = action::sentences(&plan.consequences(), &[]);
     let preface = format!("{keys}: {}\n{consequences}", plan.summary());
     if args.dry_run {
         let text = format!("{preface}\nnothing was changed (--dry-run)");
-        return Report::new(text, &document(&plan, Outcome::default()));
+        return report(text, &document(&plan, Outcome::default()));
     }
 
     if !args.yes {
         let question = format!("Erase this data from {}?", database.target);
-        confirm("this command asks for confirmation", &preface, &question, "erased")?;
+        confirm(
+            "this command asks for confirmation",
+            &(preface + &notes),
+            &question,
+            "erased",
+        )?;
     }
 
     let applied = actions.apply_erasure(&mut plan).await.map_err(&explain)?;
@@ -73,5 +83,24 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &EraseArgs) 
         text = format!("{consequences}\n{text}");
     }
 
-    Report::new(text, &document(&plan, Outcome::from(&applied)))
+    report(text, &document(&plan, Outcome::from(&applied)))
+}
+
+/// Returns notes on the keys that matched nothing, and `false` if one of those was probably meant to be another.
+fn unmatched_notes(plan: &ErasurePlan) -> (String, bool) {
+    let mut notes = String::new();
+    let mut are_keys_clean = true;
+    for key in &plan.unmatched {
+        let shown = text::shown(key);
+        if let Some(meant) = text::without_stray_characters(key) {
+            are_keys_clean = false;
+            notes += &action::note(format_args!(
+                "`{shown}` matched nothing. It has a byte order mark, a line's end or space around it; run this again with `{}`",
+                text::shown(meant)
+            ));
+        } else if !plan.found.is_empty() {
+            notes += &action::note(format_args!("no payload, request or result is stored under `{shown}`"));
+        }
+    }
+    (notes, are_keys_clean)
 }

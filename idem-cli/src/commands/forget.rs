@@ -1,4 +1,6 @@
-//! `idem forget` removes one claim, after saying what follows from that.
+//! `idem forget` removes claims, after saying what follows from that.
+
+mod period;
 
 use idem::Backend;
 use idem::operator::{Claim, Disposition, ObjectionKind};
@@ -7,11 +9,13 @@ use serde::Serialize;
 use super::action::{self, Outcome, actions, explain};
 use super::claim::{self, Lookup};
 use super::shared::confirm;
-use crate::args::ClaimArgs;
+use crate::args::{ClaimArgs, ForgetArgs};
 use crate::database::Database;
 use crate::failure::{Code, Failure};
 use crate::report::Report;
 use crate::{terminal, text};
+
+const RIGHTS: &str = "SELECT and DELETE on processed_messages";
 
 #[derive(Serialize)]
 struct Document<'f> {
@@ -23,9 +27,28 @@ struct Document<'f> {
     outcome: Outcome,
 }
 
-/// Runs `idem forget`, which removes a message's claim, so that its next delivery is processed again. Asks for
+pub(super) fn check(args: &ForgetArgs) -> Result<(), Failure> {
+    if args.since.is_none() {
+        claim::check(&args.claim)
+    } else if args.claim.has_key_after_option() {
+        Err(Failure::usage(
+            "`idem forget` takes either a key, or `--since` and `--until`",
+        ))
+    } else {
+        Ok(())
+    }
+}
+
+pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &ForgetArgs) -> Result<Report, Failure> {
+    match args.since.zip(args.until) {
+        Some((since, until)) => period::run(database, args, since, until).await,
+        None => one(database, &args.claim, args.yes).await,
+    }
+}
+
+/// Removes a message's claim, so that its next delivery is processed again. Asks for
 /// confirmation unless `yes` is set. The exit code is `Code::No` if there is no such claim, or if it was not removed.
-pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &ClaimArgs, yes: bool) -> Result<Report, Failure> {
+async fn one<DB: Backend>(database: &Database<DB>, args: &ClaimArgs, yes: bool) -> Result<Report, Failure> {
     let found = claim::find(database, args).await?;
     if found.claims.is_empty() {
         terminal::note(claim::not_found(&found));
@@ -43,7 +66,7 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &ClaimArgs, 
     let hint =
         format!("find the dead letter with `{letters}`, and then run `idem dead replay ID` or `idem dead drop ID`");
     let hints = [(ObjectionKind::Conflict, &*hint)];
-    let explain = explain(database.explain("SELECT and DELETE on processed_messages"), &hints);
+    let explain = explain(database.explain(RIGHTS), &hints);
 
     let actions = actions(database);
     let plan = actions.plan_forget(&found.claims).await.map_err(&explain)?;

@@ -44,6 +44,7 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, action: InboxActio
             let mut entries = filter.filter().list(&database.pool, limit + 1).await.map_err(explain)?;
             let has_more = entries.len() > limit;
             entries.truncate(limit);
+            Entry::find_keys(&database.pool, &mut entries).await;
             let mut payloads = BTreeMap::new();
             if shows_payloads {
                 for entry in &entries {
@@ -84,6 +85,14 @@ fn state(state: State, obstacle: Option<&str>) -> String {
 
 fn count(messages: u64) -> String {
     text::count(messages, "message", "messages")
+}
+
+/// The message's id, and its handler's key if that is known to differ.
+fn name(entry: &Entry) -> String {
+    match entry.key.as_ref().filter(|key| **key != entry.id) {
+        Some(key) => format!("{} (key {})", text::shown(&entry.id), text::shown(key)),
+        None => text::shown(&entry.id),
+    }
 }
 
 fn handler(consumer: Option<&str>) -> String {
@@ -160,7 +169,7 @@ fn list(
         };
         table.row([
             entry.position.to_string(),
-            text::shown(&entry.id),
+            name(entry),
             text::shown(&entry.topic),
             handler(entry.handler.as_deref()),
             state(entry.state, obstacle),
@@ -172,6 +181,7 @@ fn list(
             "position": entry.position,
             "inbox": entry.queue,
             "id": entry.id,
+            "key": entry.key,
             "type": entry.topic,
             "handler": entry.handler,
             "state": entry.state.name(),
@@ -238,8 +248,18 @@ async fn change<DB: Backend>(
     };
 
     let selected = plan.rows.len() as u64;
+    let line = |entry: &Entry| format!("\n  {} for {}", name(entry), handler(entry.handler.as_deref()));
+    let mut names: String = plan.first.iter().map(line).collect();
+    if plan.rows.len() > plan.first.len() {
+        write!(
+            names,
+            "\n  and {} more",
+            text::number(plan.rows.len() - plan.first.len())
+        )
+        .ok();
+    }
     let preface = format!(
-        "{}\n{}{spared}",
+        "{}{names}\n{}{spared}",
         count(selected),
         action::sentences(&change.consequences(), &[])
     );

@@ -1,6 +1,7 @@
 //! `idem pause` and `idem resume` act on all replicas, and `idem dismiss` forgets those that are gone.
 
 mod handler;
+mod repeats;
 mod texts;
 
 use std::collections::BTreeSet;
@@ -10,6 +11,7 @@ use idem::operator::{Applied, Disposition};
 use idem::replicas::{Address, Replicas};
 use serde_json::json;
 
+use self::repeats::Repeats;
 use super::action::{actions, explain, unrecorded};
 use crate::args::PauseArgs;
 use crate::database::Database;
@@ -35,7 +37,8 @@ pub(super) async fn pause<DB: Backend>(
         .handler
         .as_ref()
         .and_then(|name| handler::still_runs(&replicas, &address, name));
-    report(args, &format!("paused; {DELAY}{}", rest.unwrap_or_default()), &applied)
+    let result = format!("paused; {DELAY}{}", rest.unwrap_or_default());
+    report(database, args, &result, &applied).await
 }
 
 pub(super) async fn resume<DB: Backend>(database: &Database<DB>, args: &PauseArgs) -> Result<Report, Failure> {
@@ -47,19 +50,16 @@ pub(super) async fn resume<DB: Backend>(database: &Database<DB>, args: &PauseArg
     let applied = actions(database).resume(&address, args.handler.as_deref()).await;
     let applied = applied.map_err(explain(database.explain(RIGHTS), &[]))?;
     if applied.count(Disposition::Done) > 0 {
-        return report(args, "resumed", &applied);
+        return report(database, args, "resumed", &applied).await;
     }
 
     // A script may resume each consumer after `idem adopt`, although one that is named after the namespace needs no pause.
     let is_as_adopted = actions(database).is_as_adopted(&address).await;
     if args.handler.is_none() && is_as_adopted.map_err(database.explain(RIGHTS))? {
-        return report(
-            args,
-            "is already running, because `idem adopt` did not pause it",
-            &applied,
-        );
+        let result = "is already running, because `idem adopt` did not pause it";
+        return report(database, args, result, &applied).await;
     }
-    Ok(report(args, NOT_PAUSED, &applied)?.yes_if(false))
+    Ok(report(database, args, NOT_PAUSED, &applied).await?.yes_if(false))
 }
 
 pub(super) async fn dismiss<DB: Backend>(
@@ -87,15 +87,22 @@ pub(super) async fn dismiss<DB: Backend>(
     Ok(Report::new(text, &document)?.yes_if(kept == 0))
 }
 
-fn report(args: &PauseArgs, result: &str, applied: &Applied) -> Result<Report, Failure> {
+async fn report<DB: Backend>(
+    database: &Database<DB>,
+    args: &PauseArgs,
+    result: &str,
+    applied: &Applied,
+) -> Result<Report, Failure> {
+    let repeats = Repeats::count(database, args.handler.as_deref()).await;
     let name = text::shown(args.handler.as_deref().or(args.consumer.as_deref()).unwrap_or_default());
     let document = json!({
         "consumer": args.consumer,
         "handler": args.handler,
+        "calls_to_repeat": repeats.calls,
         "changed": applied.count(Disposition::Done) > 0,
         "recorded": applied.is_recorded,
     });
-    Report::new(format!("`{name}`: {result}{}", unrecorded(applied)), &document)
+    Report::new(format!("`{name}`: {result}{repeats}{}", unrecorded(applied)), &document)
 }
 
 /// Finds the consumer that the arguments name. Fails with a list of choices if none or several match.

@@ -75,6 +75,13 @@ async fn check_sender<DB: Backend>(database: &Database<DB>, args: &SendArgs) -> 
 /// Builds the inbox's row for `idem send`, with the payload from the command line or from a file. The error says what
 /// is wrong with the arguments.
 fn message(args: &SendArgs) -> Result<NewRow, String> {
+    if let Some(meant) = text::without_stray_characters(&args.id) {
+        return Err(format!(
+            "its id has a byte order mark, or space around it, so it would not count as a duplicate of `{meant}`; pass \
+             `--id {meant}`"
+        ));
+    }
+
     let mut payload = args.payload.clone().unwrap_or_default().into_bytes();
     if let Some(path) = &args.file {
         // Stop one byte past the size limit, which is enough to reject the file as too large.

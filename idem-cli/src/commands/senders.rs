@@ -33,7 +33,8 @@ pub(super) async fn note_stored_ids<DB: Backend>(database: &Database<DB>, comman
 fn ids_of(command: &Command) -> Vec<&str> {
     let id = match command {
         Command::Erase(args) => return args.keys.iter().map(String::as_str).collect(),
-        Command::Show(args) | Command::Forget { claim: args, .. } => Some(args.key()),
+        Command::Show(args) => Some(args.key()),
+        Command::Forget(args) if args.since.is_none() => Some(args.claim.key()),
         Command::History { key, .. } => key.as_deref(),
         Command::Effects(EffectsAction::List(args)) => args.message.as_deref(),
         Command::Inbox(InboxAction::List { filter, .. }) => filter.id.as_deref(),

@@ -35,11 +35,23 @@ async function refresh(live) {
   // Replacing the page under the visitor's hand would lose their selection or their click.
   if (live.matches(":active") || getSelection()?.toString()) return;
   for (const open of live.querySelectorAll("details[open]")) fresh.querySelector(`#${open.id}`)?.setAttribute("open", "");
-  const focused = live.contains(document.activeElement) ? identity(document.activeElement) : null;
+  const focused = live.contains(document.activeElement) ? document.activeElement : null;
+  const place = focused ? twins(live, focused).indexOf(focused) : -1;
+  const successor = focused ? twins(fresh, focused)[place] : null;
   live.replaceWith(fresh);
-  for (const control of fresh.querySelectorAll("a, button, summary")) {
-    if (control instanceof HTMLElement && identity(control) === focused) control.focus({ preventScroll: true });
-  }
+  if (successor instanceof HTMLElement) successor.focus({ preventScroll: true });
+}
+
+/**
+ * The controls in the same section that do the same as this one, such as several links to one address.
+ * @param {HTMLElement} live
+ * @param {Element} control
+ * @returns {Element[]}
+ */
+function twins(live, control) {
+  const section = control.closest("[id]")?.id;
+  const all = [...live.querySelectorAll("a, button, summary")];
+  return all.filter((other) => other.closest("[id]")?.id === section && identity(other) === identity(control));
 }
 
 /**
@@ -86,9 +98,10 @@ addEventListener("DOMContentLoaded", () => {
   // A notice is about one change, so it does not belong in an address that may be shared.
   const url = new URL(location.href);
   if (url.searchParams.has("notice")) {
-    for (const name of ["notice", "changed", "spared", "skipped", "already"]) url.searchParams.delete(name);
-    history.replaceState(null, "", url);
+    for (const name of ["notice", "changed", "spared", "skipped", "already", "repeats"]) url.searchParams.delete(name);
   }
+  // This also makes the browser forget a form that led here, so that Back loads the address instead of offering to resend it.
+  history.replaceState(null, "", url);
   keepFresh();
 });
 

@@ -103,8 +103,7 @@ fn waiting(visit: &Visit, replicas: &Replicas, handler: &str, status: &HandlerSt
                     li { div.main { (count(status.waiting, "call")) } (badge(Tone::Info, "waiting for a slot, limit or rate")) }
                 }
                 @for group in &status.inbox {
-                    @let filter = Params::single("state", group.state.name()).with("queue", &group.queue);
-                    @let filter = if group.handler.is_some() { filter.with("handler", handler) } else { filter };
+                    @let filter = super::inbox::fields_of(group);
                     li {
                         div.main {
                             a.title href=(visit.url_with("/inbox", &filter)) { (at_least(group.messages, group.may_be_more, "message")) " in the inbox" }

@@ -17,11 +17,11 @@ use crate::reply::{Answer, Reply};
 use crate::summary::waiting::{Total, first_rows};
 use crate::text::{self, at_least, count, number};
 use crate::view::parts::{
-    Tone, badge, banner, consequences, data, empty, heading, hidden_fields, message_link, name, split_page, time,
+    Tone, badge, banner, consequences, data, empty, heading, hidden_fields, message_link, name, pager, split_page, time,
 };
 use crate::visit::Visit;
 
-const FIELDS: [&str; 4] = ["inbox", "handler", "state", "position"];
+const FIELDS: [&str; 5] = ["inbox", "handler", "for", "state", "position"];
 
 /// The most messages that one confirmation covers. Its form lists each of them, so no other message is ever changed.
 const MOST: usize = 10_000;
@@ -51,16 +51,23 @@ fn filter(params: &Params) -> Result<Filter, Problem> {
     if let Some(handler) = params.get("handler") {
         filter = filter.handler(handler);
     }
+    if params.choice("for", &["all"])?.is_some() {
+        filter = filter.without_handler();
+    }
     Ok(filter)
 }
 
 /// Renders the inbox's page: the number of waiting messages by handler and state, and the first messages that match the
 /// filter.
 pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
-    let filter = filter(&visit.params)?;
+    let mut filter = filter(&visit.params)?;
+    if let Some(position) = visit.params.parsed("after")? {
+        filter = filter.after(position);
+    }
     let limit = visit.params.limit()?;
     let mut entries = filter.list(&app.pool, limit as usize + 1).await?;
-    let has_more = split_page(&mut entries, limit).is_some();
+    let next = split_page(&mut entries, limit).map(|last| last.position.to_string());
+    Entry::find_keys(&app.pool, &mut entries).await;
     let is_filtered = !visit.params.only(&FIELDS).fields().is_empty();
 
     // The processes' status rows only add badges such as "paused", so ignore a failure to read them.
@@ -96,11 +103,12 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
             section.card id="messages" {
                 div.head {
                     h2 { @if is_filtered { "Selected messages" } @else { "Messages" } }
-                    @if has_more { span.faint { "the oldest " (limit) } }
+                    span.faint { "the oldest first" }
                     @if is_filtered { a.end href=(visit.url("/inbox")) { "Show all" } }
                 }
                 @if entries.is_empty() { (empty(Tone::Info, "No message matches", "Your service may have taken them by now.")) }
                 @else { ul.rows { @for item in &entries { (entry(visit, item, &replicas)) } } }
+                (pager(visit, next))
             }
         }
     };
@@ -161,13 +169,19 @@ fn buttons(visit: &Visit, state: State, fields: &Params) -> Markup {
     }
 }
 
+/// Returns the fields that select exactly this group.
+pub(super) fn fields_of(group: &Group) -> Params {
+    let fields = Params::single("inbox", &group.queue).with("state", group.state.name());
+    match &group.handler {
+        Some(handler) => fields.with("handler", handler),
+        None => fields.with("for", "all"),
+    }
+}
+
 /// Renders the row for a group of waiting messages with the same inbox, handler and state. Its link and its buttons
 /// select that group.
 fn group(visit: &Visit, group: &Group, replicas: &Replicas) -> Markup {
-    let mut fields = Params::single("inbox", &group.queue).with("state", group.state.name());
-    if let Some(handler) = &group.handler {
-        fields = fields.with("handler", handler);
-    }
+    let fields = fields_of(group);
 
     html! {
         li.concern {
@@ -191,22 +205,28 @@ fn group(visit: &Visit, group: &Group, replicas: &Replicas) -> Markup {
 pub(super) fn entry(visit: &Visit, entry: &Entry, replicas: &Replicas) -> Markup {
     html! {
         li.concern {
-            div.main {
-                span.title { (message_link(visit, &entry.id)) }
-                @if let Some(error) = &entry.error { p.reason { (data(visit, error, 300)) } }
-                (holder(visit, entry))
-                div.meta {
-                    (badges(entry.state, &entry.queue, entry.handler.as_deref(), replicas))
-                    span { "type " (data(visit, &entry.topic, 200)) }
-                    @if let Some(handler) = &entry.handler { span { "for " (name(handler)) ", attempt " (entry.attempt) } }
-                    // The due time means nothing for a message that is being delivered, or that waits behind an earlier
-                    // one.
-                    @if !matches!(entry.state, State::Taken | State::Behind) {
-                        @if let Some(due) = entry.due { span { "due " (time(due)) } }
-                    }
+            (summary(visit, entry, replicas))
+            (buttons(visit, entry.state, &Params::single("position", entry.position)))
+        }
+    }
+}
+
+fn summary(visit: &Visit, entry: &Entry, replicas: &Replicas) -> Markup {
+    html! {
+        div.main {
+            span.title { (message_link(visit, &entry.id)) }
+            @if let Some(error) = &entry.error { p.reason { (data(visit, error, 300)) } }
+            (holder(visit, entry))
+            div.meta {
+                (badges(entry.state, &entry.queue, entry.handler.as_deref(), replicas))
+                span { "type " (data(visit, &entry.topic, 200)) }
+                @if let Some(handler) = &entry.handler { span { "for " (name(handler)) ", attempt " (entry.attempt) } }
+                @if let Some(key) = entry.key.as_ref().filter(|key| **key != entry.id) { span { "key " (message_link(visit, key)) } }
+                // The due time means nothing for a message that is being delivered, or that waits behind an earlier one.
+                @if !matches!(entry.state, State::Taken | State::Behind) {
+                    @if let Some(due) = entry.due { span { "due " (time(due)) } }
                 }
             }
-            (buttons(visit, entry.state, &Params::single("position", entry.position)))
         }
     }
 }
@@ -226,6 +246,7 @@ pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, action: Inbox
         ));
     }
 
+    let replicas = Replicas::read(&app.pool).await.unwrap_or_default();
     let is_drop = action == InboxAction::Drop;
     let label = format!(
         "{} {}",
@@ -246,12 +267,20 @@ pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, action: Inbox
                 (hidden_fields(&Params::single("rows", rows.join(" "))))
                 div.pad.text {
                     (consequences(&action.consequences(), &[]))
+                    @if !plan.spared.is_empty() {
+                        p { "This leaves out " (count(plan.spared.len() as u64, "message")) " that your service has taken"
+                            @if !is_drop { ", or that need no help to run" } "." }
+                    }
                     // The plan has reached its limit. `spared` has the matches to which the action does not apply.
                     @if plan.rows.len() + plan.spared.len() == MOST {
                         (banner(Tone::Info, &format!("More messages may match. This only applies to the first {}.", number(MOST as u64))))
                     }
                 }
                 div.foot { a.button href=(back) { "Cancel" } button.primary.danger[is_drop] { (label) } }
+            }
+            section.card {
+                h2 { @if plan.rows.len() > plan.first.len() { "The first " (plan.first.len()) } @else { "Selected" } }
+                ul.rows { @for entry in &plan.first { li { (summary(visit, entry, &replicas)) } } }
             }
         }
     };

@@ -94,7 +94,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
             @if let Some(statuses) = statuses { (replicas::consumers(visit, statuses, inbox)) }
             div.columns {
                 div {
-                    (handlers::card(visit, rates.as_deref(), statuses, inbox.unwrap_or_default()))
+                    (handlers::card(visit, rates.as_deref(), statuses, inbox.unwrap_or_default(), tables.map_or(&[], |tables| &tables.letters)))
                     @if let Some(statuses) = statuses { (webhooks::card(statuses)) (ignored::card(statuses)) }
                     @if let Some(tables) = tables { (declarations::card(&tables.records)) }
                     (doctor(report.as_deref()))

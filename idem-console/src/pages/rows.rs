@@ -31,6 +31,14 @@ pub(super) fn letter_state(state: failures::State) -> StateLabel {
     }
 }
 
+pub(super) fn effect_state(entry: &effects::Entry) -> StateLabel {
+    if entry.is_undone() {
+        StateLabel::new(Tone::Plain, "undone")
+    } else {
+        effect_status(entry.status)
+    }
+}
+
 pub(super) fn effect_status(status: effects::Status) -> StateLabel {
     match status {
         effects::Status::InFlight => StateLabel::new(Tone::Info, "in flight"),
@@ -93,7 +101,7 @@ pub(super) fn effect(visit: &Visit, entry: &effects::Entry) -> Markup {
                 (time(entry.first_at))
             }
         }
-        (state(effect_status(entry.status)))
+        (state(effect_state(entry)))
     }
 }
 

@@ -131,6 +131,15 @@ fn notice(visit: &Visit) -> Option<String> {
         _ => return None,
     };
 
+    let notice = match number("repeats") {
+        0 => notice,
+        calls => format!(
+            "{notice} {} will be repeated with the stored request, whatever the release. If that is wrong, settle each as \
+             not done while the handler is paused.",
+            count(calls, "unanswered call")
+        ),
+    };
+
     // Mention the items that were skipped, because they needed no change or had changed in the meantime.
     let notice = match number("already") {
         0 => notice,

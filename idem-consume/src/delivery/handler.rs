@@ -48,6 +48,8 @@ pub(crate) struct Judgement {
     /// What the routes without a login show in place of that text, unless it is idem's own.
     pub(crate) open_error: Option<String>,
     pub(crate) culprit: Culprit,
+    /// Set if the handler has given the message's key up, now or earlier.
+    pub(crate) given_up: Option<GivenUp>,
     /// Whether the error itself has chosen the retry delay.
     pub(crate) asks_for_delay: bool,
     /// Whether a routed handler has skipped the message.
@@ -86,6 +88,13 @@ fn open_text(error: &(dyn std::error::Error + 'static)) -> String {
     }
 }
 
+/// What has become of a key that its handler has given up.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum GivenUp {
+    DeadLetter,
+    Discarded,
+}
+
 impl Judgement {
     /// Whether the handler is retried after an error that keeps later messages of its key waiting, although one of them
     /// may be what it needs.
@@ -105,6 +114,11 @@ impl Judgement {
             error: error.map(describe_failure).unwrap_or_default(),
             open_error: error.map(open_text),
             culprit: error.map(|error| received.culprit(error)).unwrap_or_default(),
+            given_up: match error.and_then(idem::Error::find) {
+                Some(idem::Error::GivenUp { is_discarded: true, .. }) => Some(GivenUp::Discarded),
+                Some(idem::Error::GivenUp { .. }) => Some(GivenUp::DeadLetter),
+                _ => None,
+            },
             asks_for_delay: error.is_some_and(asks_for_delay),
             is_duplicate: false,
         }

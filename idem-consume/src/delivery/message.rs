@@ -7,6 +7,7 @@ use idem::failures::ID_HEADER;
 use idem::{Backend, Received};
 
 use crate::brokers::INBOX;
+use crate::delivery::handler::GivenUp;
 use crate::delivery::shared::ConsumerParts;
 use crate::health::status::Status;
 use crate::log::Failure;
@@ -41,7 +42,9 @@ pub(super) enum Sequel<'a> {
         next: &'a str,
         after: Duration,
     },
+    /// The message becomes a dead letter without a key.
     DeadLetter,
+    GivenUp(GivenUp),
 }
 
 impl DeliveryCount {
@@ -86,8 +89,18 @@ impl<DB: Backend> MessageContext<DB> {
         };
         match sequel {
             Sequel::Retry { next, after } => failures.write(failure, next, self.count.attempt, after),
-            Sequel::DeadLetter => {
-                failures.write_letter(failure, "is a dead letter", received.stored_letter(), received.advice());
+            Sequel::DeadLetter | Sequel::GivenUp(GivenUp::DeadLetter) => {
+                let key = if matches!(sequel, Sequel::DeadLetter) {
+                    failure.id
+                } else {
+                    failure.key
+                };
+                let show = failure.show_letter(received.stored_letter(), key);
+                failures.write_letter(failure, "is a dead letter", &show, received.advice());
+            }
+            Sequel::GivenUp(GivenUp::Discarded) => {
+                let next = "is skipped, because the dead letter with its key was dropped";
+                failures.write_letter(failure, next, &failure.show_drop(), None);
             }
         }
     }

@@ -111,7 +111,7 @@ impl<DB: Backend> MessageContext<DB> {
         };
         let sequel = match judgement.verdict {
             Verdict::Redeliver { after, .. } => Sequel::Retry { next, after },
-            _ => Sequel::DeadLetter,
+            _ => judgement.given_up.map_or(Sequel::DeadLetter, Sequel::GivenUp),
         };
         meters.failed.fetch_add(1, Relaxed);
         let error = message.last_failure();

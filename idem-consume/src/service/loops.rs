@@ -155,7 +155,12 @@ impl<DB: Backend> Replays<DB> {
                         key: letter.key.as_deref().unwrap_or_default(),
                         error: &error,
                     };
-                    failures.write_letter(failure, "stays a dead letter", Some(letter.id), None);
+                    failures.write_letter(
+                        failure,
+                        "stays a dead letter",
+                        &format!("idem dead show {}", letter.id),
+                        None,
+                    );
                 })
             }
         };

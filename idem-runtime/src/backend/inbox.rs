@@ -33,6 +33,8 @@ pub struct InboxSql {
     pub(crate) compare_position: fn(operator: &str, due_at: i64, id: i64) -> String,
     /// Builds the condition that a row has one of these ids.
     pub(crate) has_id: fn(ids: &[i64]) -> String,
+    /// Writes a lane as a column of a derived table, which is then compared with the indexed column.
+    pub(crate) lane: fn(lane: i64) -> String,
     /// Makes a SELECT pass over locked rows.
     pub(crate) skip_locked: &'static str,
     /// Updates those of the rows that are not locked. It touches no other row.

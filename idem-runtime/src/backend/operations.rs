@@ -43,6 +43,8 @@ pub struct OperatorSql {
     pub(crate) within_last: fn(&str) -> String,
     /// The time this many minutes ago, in a form with which an index on `processed_at` can be searched.
     pub(crate) minutes_ago: fn(u16) -> String,
+    /// Writes a time in that form too.
+    pub(crate) time: fn(std::time::SystemTime) -> String,
     /// Writes a name or a key as a constant that means the same text in every encoding of the database.
     pub(crate) text: fn(&str) -> String,
     /// A statement that sets a lock timeout for one transaction, on a database where the session's own timeout may be

@@ -21,17 +21,17 @@ pub trait Query: Database {
     fn query_all(conn: &mut Self::Connection, sql: Statement) -> BoxFuture<'_, sqlx::Result<QueryResult>>;
 
     /// Runs a single statement, with its values as its own parameters.
-    fn execute(conn: &mut Self::Connection, statement: Statement) -> BoxFuture<'_, sqlx::Result<QueryResult>> {
+    fn run_bound(conn: &mut Self::Connection, statement: Statement) -> BoxFuture<'_, sqlx::Result<QueryResult>> {
         Self::query_all(conn, statement)
     }
 
-    /// Whether [`write`](Self::write) can take a single round trip on this connection of the pool.
+    /// Whether [`commit_write`](Self::commit_write) can take a single round trip on this connection of the pool.
     fn writes_at_once(_: &Self::Connection, _: &Pool<Self>) -> bool {
         false
     }
 
     /// Runs and commits a single write, which must be safe to repeat. `pool` is the connection's, if statements may be prepared.
-    fn write(
+    fn commit_write(
         conn: &mut Self::Connection,
         statement: Statement,
         _pool: Option<Pool<Self>>,

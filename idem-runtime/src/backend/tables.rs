@@ -89,7 +89,7 @@ pub(crate) const EFFECTS: SideTable = SideTable {
         ("generation", Type::Number, ZERO),
         ("effect_key", Type::Name, REQUIRED),
         // The next three columns are the lease that lets one delivery at a time make the call: its holder (0 for none),
-        // a fencing token that rises with each change, and the last moment at which the holder may send the call.
+        // a fencing token that rises with each change, and the last moment at which a request may be under way.
         ("owner", Type::Number, ZERO),
         ("token", Type::Number, ZERO),
         ("ends_at", Type::Number, REQUIRED),

@@ -93,7 +93,7 @@ impl<DB: Backend> Claim<'_, DB> {
 /// # }
 /// ```
 ///
-/// It sends the event's data ahead, to keep it out of logs, and then has the server prove that a transaction is still
+/// It has the server prove that a transaction is still
 /// open. With the INSERT, that takes up to three round trips. On MySQL, the proof is a statement that fails with error
 /// 1568, so expect that error in the server's statistics. The proof cannot tell your transaction from one that has
 /// begun since: by a `BEGIN` in your own SQL, by a query on MariaDB or MySQL with `autocommit = 0`, or by a nested

@@ -39,8 +39,7 @@ use crate::util::sqlx_internals::{nesting, timeout};
 ///
 /// On PostgreSQL and MySQL, a delivery adds two round trips to the handler's own: BEGIN with the claim, and the seal
 /// with COMMIT. A handler that declares a `sqlx::Transaction` needs a separate BEGIN, so declare a connection or a
-/// [`Tx`](crate::Tx) instead. Events and a stored value cost more, because their data is sent separately, to stay out
-/// of logs.
+/// [`Tx`](crate::Tx) instead. Events and a stored value take further round trips.
 ///
 /// A worker stays usable after an error, a panic or a dropped delivery. If its connection breaks, one delivery may fail
 /// with a transient error, and the next one reconnects.

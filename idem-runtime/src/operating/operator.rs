@@ -48,6 +48,7 @@ pub use crate::operating::{
     operator::actions::erase::ErasurePlan,
     operator::actions::events::{EventAction, EventGroup, EventPlan},
     operator::actions::forget::ForgetPlan,
+    operator::actions::forget::period::ForgetPeriodPlan,
     operator::actions::inbox::{InboxAction, InboxPlan},
     operator::actions::jobs::entry::{Job, JobProgress, JobState},
     operator::actions::letters::{LetterAction, LetterPlan},

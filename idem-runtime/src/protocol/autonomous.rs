@@ -18,7 +18,7 @@ use crate::util::codes;
 use crate::util::sqlx_internals::nesting;
 
 /// Runs and commits one statement that is written for all databases, in one round trip. If the statement has users'
-/// data, that is [sent ahead](crate::backend::staging).
+/// data, that is sent ahead.
 pub(crate) async fn run<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
     statement: impl Into<Statement>,
@@ -62,7 +62,7 @@ pub(crate) async fn write<DB: Backend>(
     failed: ErrorMapper,
 ) -> Result<(), Error> {
     let pool = guard.pool().filter(|_| guard.persistent).cloned();
-    let written = outside_transaction(guard, failed, |conn| DB::write(conn, statement, pool));
+    let written = outside_transaction(guard, failed, |conn| DB::commit_write(conn, statement, pool));
     written.await.map(drop)
 }
 

@@ -9,16 +9,14 @@
 //! server logs those that fail, and slow ones if you ask it to. That text never has payloads, headers, stored results,
 //! effects' requests and answers, error texts, or what you search for in payloads.
 //!
-//! It does have **keys, message ids, topics, fingerprints and names**, also under `hide_data()`. Binding those would
-//! add round trips to every delivery. If they hold personal data, filter out `sqlx::query`, and restrict access to the
-//! server's log.
+//! It may have **keys, message ids, topics, fingerprints and names**, also under `hide_data()`. If they hold personal
+//! data, filter out `sqlx::query`, and restrict access to the server's log.
 //!
-//! On PostgreSQL and MySQL, the data goes ahead as the parameters of a separate statement, which waits for no lock. The
-//! statement that stores it reads it from the session. These server settings can still log it:
+//! The other data is sent as parameters, so a server that logs the parameters of your own statements logs these too:
 //!
 //! | Server | Setting | What it logs | Remedy |
 //! |---|---|---|---|
-//! | PostgreSQL | `log_statement = all`, or a `log_min_duration_statement` or sampling that catches fast statements | Parameters | `log_parameter_max_length = 0` |
+//! | PostgreSQL | `log_statement`, `log_min_duration_statement` or sampling | Parameters | `log_parameter_max_length = 0` |
 //! | PostgreSQL | `log_parameter_max_length_on_error` other than 0 | The parameters of a statement that fails | Keep the default of 0. |
 //! | PostgreSQL | `log_error_verbosity`, by default | The start of each value in a row that violates a `CHECK` or `NOT NULL` constraint | `log_error_verbosity = terse` |
 //! | MySQL, MariaDB | `general_log`, or a `long_query_time` that catches fast statements | Statements with their parameters filled in | Turn it off, or raise it. |

@@ -19,6 +19,12 @@ pub(crate) const LAST_ERROR: &str = "; the effect's last error: ";
 /// The error's text, followed by those of its sources that it does not already contain.
 pub fn describe(error: &(dyn Error + 'static)) -> String {
     let mut text = error.to_string();
+    // One of the library's errors travels inside `sqlx::Error` as one of these, whose own words would mislead.
+    if let Some(own) = crate::error::Error::find_certain(error).map(ToString::to_string) {
+        for variant in [sqlx::Error::Configuration, sqlx::Error::Encode] {
+            text = text.replace(&variant(own.as_str().into()).to_string(), &own);
+        }
+    }
     for source in links(error).skip(1).filter(|link| !link.is::<Mark>()) {
         let source = source.to_string();
         if !text.contains(&source) {
@@ -149,6 +155,18 @@ fn shortened(text: &str, bytes: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_librarys_error_inside_sqlxs_is_described_without_sqlxs_words() {
+        #[derive(Debug, thiserror::Error)]
+        #[error("billing failed: {0}")]
+        struct Own(#[from] sqlx::Error);
+
+        let error = || crate::error::Error::Combination("no such thing");
+        let wrapped = sqlx::Error::from(error());
+        assert_eq!(describe(&wrapped), error().to_string());
+        assert_eq!(describe(&Own(wrapped)), format!("billing failed: {}", error()));
+    }
 
     #[test]
     fn what_idem_appends_to_an_error_does_not_change_its_group() {

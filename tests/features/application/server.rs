@@ -158,7 +158,7 @@ async fn p16_a_service_with_http_routes_stays_ready_during_a_provider_outage() {
         for (path, expected) in [("/healthz", 503), ("/readyz", ready)] {
             let (status, text) = fetch(address, path).await;
             assert_eq!(status, expected, "{text}");
-            assert_eq!(text.contains("ann@example.org"), shows_data, "{text}");
+            assert!(!text.contains("ann@example.org"), "{text}");
             assert_eq!(text.contains("remedy"), shows_data, "{text}");
         }
         running.end().await;

@@ -7,6 +7,8 @@
 
 mod attribute;
 mod bodies;
+mod features;
+mod growth;
 
 use std::sync::Arc;
 use std::time::Duration;

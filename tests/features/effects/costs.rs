@@ -97,10 +97,12 @@ async fn an_external_call_on_a_pool_costs_two_extra_pings_to_reacquire_the_conne
     trips().await;
     let _ = once(&pool, "warm", (&world.bank, 5, SUCCEED)).await.unwrap();
     trips().await;
+    let _ = once(&pool, "warmer", (&world.bank, 5, SUCCEED)).await.unwrap();
+    trips().await;
     let _ = plain(&pool, "m1").await.unwrap();
     let fresh = trips().await;
     let charged = end(once(&pool, "m2", (&world.bank, 5, SUCCEED)).await);
-    // The claim is prepared on this connection, so PostgreSQL's staging is too.
-    let write = WRITE - usize::from(WIRE == Some(Wire::Postgres));
-    assert_eq!((charged, trips().await), (Charged(1), fresh + 2 * write + 2));
+    // This connection has prepared statements, so on PostgreSQL each write takes one trip, and so does the read between them.
+    let ledger = if WIRE == Some(Wire::Postgres) { 3 } else { 2 * WRITE };
+    assert_eq!((charged, trips().await), (Charged(2), fresh + ledger + 2));
 }

@@ -11,7 +11,7 @@ use idem_consume::{Inbox, Order};
 use idem_tests::consuming::until;
 
 use super::Db;
-use super::world::{Fault, Running, World, assert_in_order, book, mail, refusal};
+use super::world::{Fault, Running, World, assert_in_order, book, mail, numbered, refusal};
 
 #[tokio::test]
 async fn p19_a_sent_message_is_delivered_once_and_only_if_its_transaction_commits() {
@@ -261,7 +261,7 @@ async fn startup_is_refused_for_invalid_inbox_or_schedule_settings() {
         (world.service(elsewhere.on("#", mail)), "on another pool"),
         (service().schedule("nightly", "0 3 * * *"), "needs a route for it"),
         (service().schedule("book", "0 25 * * *"), "write it as in"),
-        (service().schedule("book", "0 3 30 2 *"), "write it as in"),
+        (service().schedule("book", "0 3 30 2 *"), "no time that will ever come"),
         (service().schedule("book", "CRON_TZ=Mars/Base 0 3 * * *"), "Mars/Base"),
     ] {
         let refusal = refusal(service).await;
@@ -273,4 +273,38 @@ async fn startup_is_refused_for_invalid_inbox_or_schedule_settings() {
     let closure = async |_| Ok::<(), idem::Error>(());
     let alone = world.inbox.consumer().run(&world.pool, async {}, closure).await;
     assert!(alone.unwrap_err().to_string().contains("only a service"));
+}
+
+#[tokio::test]
+async fn send_all_keeps_the_order_of_many_and_large_messages() {
+    let world = World::new().await;
+    // The large ones do not fit into one statement together, and neither do the others.
+    let payload = |number: usize| "x".repeat(if number % 500 == 7 { 3 << 20 } else { 1 });
+    let ids = numbered("a/", 2500);
+    let event = |number| Event::new("book", &payload(number)).key("a");
+    let jobs = ids.iter().enumerate().map(|(number, id)| (id, event(number)));
+    let mut tx = idem::begin(&world.pool).await.unwrap();
+    world.inbox.send_all(&mut tx, jobs).await.unwrap();
+    tx.commit().await.unwrap();
+
+    let entries = world.entries().await;
+    assert!(entries.iter().map(|entry| &entry.id).eq(&ids));
+    let large = entries[507].payload(&world.pool).await.unwrap().unwrap();
+    assert_eq!(large.len(), (3 << 20) + 2);
+}
+
+#[tokio::test]
+async fn send_all_writes_nothing_if_one_message_is_invalid() {
+    let world = World::new().await;
+    let jobs = ["a", "b", ""].map(|id| (id, Event::new("book", &())));
+    let mut tx = idem::begin(&world.pool).await.unwrap();
+    let error = world.inbox.send_all(&mut tx, jobs).await.unwrap_err();
+    assert!(error.to_string().contains("id"), "{error}");
+    world
+        .inbox
+        .send_all(&mut tx, [("c", Event::new("book", &()))])
+        .await
+        .unwrap();
+    tx.commit().await.unwrap();
+    world.until_waiting(&[("c", Waits::Ready)]).await;
 }

@@ -16,7 +16,7 @@ async fn p19_adding_a_message_to_the_inbox_takes_the_expected_number_of_round_tr
     let url = &world.fixture.url;
     // The round trips of `send` and of `put`: on a connection without prepared statements, and on one with some.
     let (wire, expected) = if url.starts_with("postgres") {
-        (Wire::Postgres, [[3, 4], [2, 3]])
+        (Wire::Postgres, [[2, 4], [1, 1]])
     } else {
         (Wire::MySql, [[3, 2], [3, 2]])
     };
@@ -38,8 +38,12 @@ async fn p19_adding_a_message_to_the_inbox_takes_the_expected_number_of_round_tr
         queue.put(&[row]).await.unwrap();
         until("the pool's ping", is_idle).await;
         let (put_and_ping, packets) = proxy.take();
+        // MySQL gets the COMMIT together with the INSERT. On PostgreSQL, a prepared INSERT commits by itself.
         let insert = packets.iter().find(|packet| packet.contains("INSERT INTO idem_inbox"));
-        assert!(insert.unwrap().contains("; COMMIT"), "{packets:?}");
+        assert!(
+            wire == Wire::Postgres || insert.unwrap().contains("; COMMIT"),
+            "{packets:?}"
+        );
         [send, put_and_ping - 1]
     };
     for expected in expected {
@@ -47,4 +51,31 @@ async fn p19_adding_a_message_to_the_inbox_takes_the_expected_number_of_round_tr
         assert_eq!(cost().await, expected);
         sqlx::query("SELECT 1").execute(&pool).await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn storing_a_message_gives_up_while_the_table_is_locked() {
+    let world = World::with_connections(2).await;
+    let queue = Queue::new(&world.pool, "billing");
+    let put = async |id| {
+        queue
+            .put(&[NewRow::message("billing", id, Event::new("paid", &1)).unwrap()])
+            .await
+    };
+    Queue::trust_pool(&world.pool);
+    put("before").await.unwrap();
+    let mut locker = world.fixture.pool(1).await.acquire().await.unwrap().detach();
+    let lock = if world.fixture.url.starts_with("postgres") {
+        "BEGIN; LOCK idem_inbox"
+    } else {
+        "LOCK TABLES idem_inbox WRITE"
+    };
+    sqlx::raw_sql(lock).execute(&mut locker).await.unwrap();
+    put("locked").await.unwrap_err();
+
+    // The write that was given up does not commit later.
+    sqlx::Connection::close(locker).await.unwrap();
+    put("after").await.unwrap();
+    let ids: Vec<String> = world.entries().await.into_iter().map(|entry| entry.id).collect();
+    assert_eq!(ids, ["before", "after"]);
 }

@@ -73,12 +73,12 @@ async fn a_delivery_writes_all_its_events_with_one_insert() {
     cost("m0", "a0").await;
     let (trips, statements, inserts) = cost("m1", "").await;
     assert_eq!((trips, inserts), (2, 0));
-    // The events' data is staged first. This connection has no prepared statements, so on PostgreSQL that takes two trips.
-    let staging = if WIRE == Some(Wire::Postgres) { 2 } else { 1 };
-    // On PostgreSQL, the statement that stages the data is also the seal.
-    let added = if WIRE == Some(Wire::Postgres) { 1 } else { 2 };
-    assert_eq!(cost("m2", "a1").await, (trips + staging, statements + added, 1));
-    assert_eq!(cost("m3", "a1 b1 c1").await, (trips + staging, statements + added, 1));
+    // MySQL stages the events' data first. This connection has no prepared statements, so on PostgreSQL the seal and the
+    // INSERT take two trips each.
+    let (more_trips, more_statements) = if WIRE == Some(Wire::Postgres) { (4, 1) } else { (1, 2) };
+    let expected = (trips + more_trips, statements + more_statements, 1);
+    assert_eq!(cost("m2", "a1").await, expected);
+    assert_eq!(cost("m3", "a1 b1 c1").await, expected);
 }
 
 /// The deleted rows stay for as long as the transaction is open, but no read starts before them.

@@ -97,13 +97,15 @@ async fn p20_a_deploy_that_adds_a_handler_loses_nothing_whichever_role_goes_firs
             web = Web::start(&mut world, &new_routes);
         }
         web.send("before").await;
-        assert_applied(&world, 1).await;
+        until("the old handler", async || count(&world, "effects").await == 3).await;
 
+        // A web process that has the new route is enough for the new handler to be owed its job.
         let _new_worker = world.start(&new_routes);
         stop(old_worker);
         web.send("after").await;
-        until("the new handler", async || count(&world, "effects").await == 7).await;
-        assert_eq!(count(&world, "effects WHERE handler = 'second'").await, 1);
+        let owed = if is_web_first { 2 } else { 1 };
+        until("the new handler", async || count(&world, "effects").await == 6 + owed).await;
+        assert_eq!(count(&world, "effects WHERE handler = 'second'").await, owed);
         assert_eq!(world.attention(), [""; 0]);
     }
 }

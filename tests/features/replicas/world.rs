@@ -7,6 +7,7 @@ use std::sync::LazyLock;
 
 use idem::failures::{Filter, Letter};
 use idem::inbox::Queue;
+use idem::internal::NewRow;
 use idem::operator::Actions;
 use idem::replicas::{Address, Replicas, Unhandled};
 use idem::{DeadLetters, Event};
@@ -120,13 +121,13 @@ impl World {
     /// Sends messages of this type, whose ids are their numbers, on three keys.
     pub(super) async fn send(&self, kind: &str, numbers: Range<u32>) {
         let queue = Queue::new(&self.pool, "orders");
-        let mut tx = idem::begin(&self.pool).await.unwrap();
+        let mut rows = Vec::new();
         for number in numbers {
             let payload = serde_json::json!({ "kind": if number % 2 == 0 { "even" } else { "odd" } });
             let event = Event::new(kind, &payload).key(number % 3);
-            queue.send(&mut tx, &number.to_string(), event).await.unwrap();
+            rows.push(NewRow::message("orders", &number.to_string(), event).unwrap());
         }
-        tx.commit().await.unwrap();
+        queue.put(&rows).await.unwrap();
     }
 
     /// The messages that a handler has applied, in that order.

@@ -191,6 +191,28 @@ async fn scenario_a_permanent_failure_creates_a_dead_letter() {
     assert_eq!(letters(&test.pool).await[0].letter.id, 1);
 }
 
+#[tokio::test]
+async fn scenario_a_message_arrives_again_after_its_dead_letter_was_dropped() {
+    let test = Test::new().await;
+    let letters = idem::DeadLetters::new(&test.pool);
+    for id in ["m-1", "m-2"] {
+        test.send("field", id, r#"{"key": "a"}"#);
+        test.settle(test.consumer().on("field", by_field)).await;
+        letters.discard(&idem::failures::Filter::all()).await.unwrap();
+    }
+}
+
+#[test]
+fn a_message_whose_key_was_dropped_is_not_logged_as_a_dead_letter() {
+    let log = stderr_of(
+        "logs::scenario_a_message_arrives_again_after_its_dead_letter_was_dropped",
+        "none",
+    );
+    let line = log.lines().find(|line| line.contains("m-2")).unwrap();
+    assert_has(line, "the dead letter with its key was dropped");
+    assert_has(line, "idem history a");
+}
+
 /// The lines at WARN or above, between the service's start and its stop.
 fn alarms(log: &str) -> Vec<&str> {
     let running = log.lines().skip_while(|line| !line.contains("the service has started"));

@@ -87,9 +87,9 @@ mod db {
     pub(crate) const STATEMENTS_BOTH: usize = 1;
     /// Text that occurs only in the claim of a message with one key.
     pub(crate) const CLAIM: &str = "INSERT INTO processed_messages (consumer, message_id, processed_at) SELECT";
-    /// The round trips that stage a value, prove the seal and store it, for a message with one key and with two.
-    pub(crate) const STORES: usize = 2;
-    pub(crate) const STORES_BOTH: usize = 2;
+    /// The round trips that storing a value adds, for a message with one key and with two.
+    pub(crate) const STORES: usize = 1;
+    pub(crate) const STORES_BOTH: usize = 1;
     /// Sets up a session in which [`conflict`] is possible.
     pub(crate) const SNAPSHOTS: &str = "SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL REPEATABLE READ";
     pub(crate) const CONFLICTS: &str =

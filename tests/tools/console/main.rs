@@ -37,6 +37,7 @@ mod postgres {
     mod finding;
     mod jobs;
     mod operations;
+    mod repairs;
 }
 
 #[path = "."]
@@ -47,6 +48,7 @@ mod mysql {
     mod finding;
     mod jobs;
     mod operations;
+    mod repairs;
 }
 
 #[path = "."]
@@ -57,6 +59,7 @@ mod sqlite {
     mod finding;
     mod jobs;
     mod operations;
+    mod repairs;
 }
 
 /// Waits until the condition holds.

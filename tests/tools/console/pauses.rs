@@ -16,8 +16,12 @@ use crate::store::Store;
 use crate::until;
 
 /// Reports a process whose sources all have the handlers `mail` and `billing`. It stays as it is for an hour.
-async fn report<DB: Backend + Server<Db = DB>>(store: &Store<DB>, service: &str, sources: &[&str], presence: Presence)
-where
+pub(crate) async fn report<DB: Backend + Server<Db = DB>>(
+    store: &Store<DB>,
+    service: &str,
+    sources: &[&str],
+    presence: Presence,
+) where
     for<'c> &'c Pool<DB>: Executor<'c, Database = DB>,
 {
     let handler = |name: &str| {

@@ -8,6 +8,7 @@ use idem::operator::{Applied, Disposition};
 use idem::replicas::{Address, Replicas};
 use serde_json::{Value, json};
 
+use super::repeats::Repeats;
 use super::texts::{DELAY, NOT_PAUSED, RIGHTS, START_FIRST};
 use crate::args::PauseArgs;
 use crate::commands::action::{actions, explain, unrecorded};
@@ -26,7 +27,8 @@ pub(super) async fn pause<DB: Backend>(
     let applied = actions(database).pause_handler(&service, handler, why).await;
     let applied = applied.map_err(explain(database.explain(RIGHTS), &[]))?;
     let all = &sources.paused | &sources.unpaused;
-    report(handler, &format!("paused on {}; {DELAY}", names(&all)), &all, &applied)
+    let result = format!("paused on {}; {DELAY}", names(&all));
+    report(database, handler, &result, &all, &applied).await
 }
 
 pub(super) async fn resume<DB: Backend>(database: &Database<DB>, args: &PauseArgs) -> Result<Report, Failure> {
@@ -35,9 +37,12 @@ pub(super) async fn resume<DB: Backend>(database: &Database<DB>, args: &PauseArg
     let applied = actions(database).resume_handler(&service, handler).await;
     let applied = applied.map_err(explain(database.explain(RIGHTS), &[]))?;
     if applied.count(Disposition::Done) == 0 {
-        return Ok(report(handler, NOT_PAUSED, &paused, &applied)?.yes_if(false));
+        return Ok(report(database, handler, NOT_PAUSED, &paused, &applied)
+            .await?
+            .yes_if(false));
     }
-    report(handler, &format!("resumed on {}", names(&paused)), &paused, &applied)
+    let result = format!("resumed on {}", names(&paused));
+    report(database, handler, &result, &paused, &applied).await
 }
 
 /// Returns a line that names the other sources of a handler that was paused at one address, if it still runs on any.
@@ -59,17 +64,25 @@ fn names(sources: &BTreeSet<Address>) -> String {
     sources.iter().map(name).collect::<Vec<_>>().join(", ")
 }
 
-fn report(handler: &str, result: &str, sources: &BTreeSet<Address>, applied: &Applied) -> Result<Report, Failure> {
+async fn report<DB: Backend>(
+    database: &Database<DB>,
+    handler: &str,
+    result: &str,
+    sources: &BTreeSet<Address>,
+    applied: &Applied,
+) -> Result<Report, Failure> {
+    let repeats = Repeats::count(database, Some(handler)).await;
     let source =
         |source: &Address| json!({ "service": source.service, "consumer": source.consumer, "queue": source.queue });
     let document = json!({
         "consumer": null,
         "handler": handler,
+        "calls_to_repeat": repeats.calls,
         "sources": sources.iter().map(source).collect::<Value>(),
         "changed": applied.count(Disposition::Done) > 0,
         "recorded": applied.is_recorded,
     });
-    let text = format!("`{}`: {result}{}", text::shown(handler), unrecorded(applied));
+    let text = format!("`{}`: {result}{repeats}{}", text::shown(handler), unrecorded(applied));
     Report::new(text, &document)
 }
 

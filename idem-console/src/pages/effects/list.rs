@@ -39,6 +39,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
 
     // Read one extra row, from which `split_page` can tell whether another page follows.
     let (mut entries, counts) = tokio::try_join!(app.ledger.list(&filter, limit + 1), app.ledger.counts())?;
+    super::one::note_replays(app, &mut entries).await?;
     let next = split_page(&mut entries, limit).map(|entry| entry.key.to_string());
 
     // Builds a tab's value in the URL, and its label with a count. A `status` of `None` counts all effects.

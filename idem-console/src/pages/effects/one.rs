@@ -2,7 +2,7 @@
 
 use idem::Backend;
 use idem::effects::{EffectKey, Entry, Status};
-use idem::failures::{Filter, Letter};
+use idem::failures::{Filter, Letter, State};
 use maud::{Markup, html};
 
 use crate::app::App;
@@ -34,12 +34,26 @@ async fn letters<DB: Backend>(app: &App<DB>, entry: &Entry) -> Result<Vec<Letter
     Ok(letters)
 }
 
+/// Shows an effect as in flight, and not as stranded, while a replay is about to finish its message.
+pub(crate) async fn note_replays<DB: Backend>(app: &App<DB>, entries: &mut [Entry]) -> Result<(), Problem> {
+    for entry in entries {
+        if entry.status == Status::Stranded && !entry.is_replaced {
+            let letters = letters(app, entry).await?;
+            if letters.iter().any(|letter| letter.state == State::Replay) {
+                entry.status = Status::InFlight;
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Renders the page of one call to an external API (an effect): its status, request and result, the buttons that record
 /// its outcome, and its message's dead letters.
 pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit, key: EffectKey) -> Answer {
-    let entry = find(app, key).await?;
+    let mut entry = find(app, key).await?;
     let letters = letters(app, &entry).await?;
-    let status = rows::effect_status(entry.status);
+    note_replays(app, std::slice::from_mut(&mut entry)).await?;
+    let status = rows::effect_state(&entry);
     let title = html! { "Effect " (name(&entry.effect)) " " (rows::state(status)) };
 
     let body = html! {
@@ -100,8 +114,14 @@ fn meaning(entry: &Entry) -> &'static str {
         Status::Stranded if entry.is_for_request => {
             "The call went through, but its request was not processed. Repeat the request, or undo the effect."
         }
-        Status::InFlight => "A worker is calling the provider, or has just received the result.",
-        Status::Unanswered => "A call got no response. The next delivery retries it with the same key, which is safe.",
+        Status::InFlight if entry.result.is_some() => {
+            "The call went through, and its message is being processed or replayed."
+        }
+        Status::InFlight => "A worker is calling the provider.",
+        Status::Unanswered => {
+            "A call got no response. The next delivery repeats this request with the same key, which is safe. If the request is \
+             wrong, pause the handler, and settle the effect as not done."
+        }
         Status::TooOld => {
             "The call may have gone through, and the provider may have forgotten its key. Check with the provider."
         }

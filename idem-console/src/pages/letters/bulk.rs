@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use idem::Backend;
-use idem::failures::{Filter, Letter};
+use idem::failures::{Filter, Letter, State};
 use idem::operator::{LetterAction, LetterPlan};
 use maud::{Markup, html};
 
@@ -64,6 +64,8 @@ pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, is_drop: bool
         return Err(Problem::not_found("No dead letter matches", remedy));
     }
 
+    let marked = left_out(app, visit, as_of, is_drop).await?;
+
     // List a few as a sample. The form repeats the filter, and `seen` adds a snapshot of the planned dead letters.
     let letters = app.letters.list(&filter, FEW).await?;
     let fields = visit.params.only(&[&FIELDS[..], &["id"]].concat());
@@ -80,6 +82,7 @@ pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, is_drop: bool
             (heading(Some((back.clone(), "Dead letters")), &html! { (label) "?" }, &html! {}))
             form.card method="post" action=(visit.url(&visit.path)) {
                 (hidden_fields(&fields.with("seen", plan.seen())))
+                (marked)
                 (about(visit, &plan, total))
                 div.foot { a.button href=(back) { "Cancel" } button.primary.danger[is_drop] { (label) } }
             }
@@ -90,6 +93,33 @@ pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, is_drop: bool
         }
     };
     Ok(Reply::page(label, body))
+}
+
+/// Names the selected dead letters that a drop leaves out, because they are marked for replay.
+async fn left_out<DB: Backend>(
+    app: &App<DB>,
+    visit: &Visit,
+    as_of: SystemTime,
+    is_drop: bool,
+) -> Result<Markup, Problem> {
+    if !is_drop || visit.params.get("state").is_some() {
+        return Ok(html! {});
+    }
+    let marked = selection(&visit.params, as_of, false)?
+        .before(as_of)
+        .state(State::Replay);
+    let total = app.letters.count(&marked).await?;
+    let first = app.letters.list(&marked, 20).await?;
+    Ok(html! {
+        @if total > 0 {
+            p.banner.warn {
+                "This leaves out " (count(total, "dead letter")) " marked for replay:"
+                @for letter in &first { " " a href=(visit.url(format!("/letters/{}", letter.id))) { "#" (letter.id) } }
+                @if total > first.len() as u64 { " and more" }
+                ". To drop such letters too, filter by that state first."
+            }
+        }
+    })
 }
 
 /// Counts the matching dead letters. Also returns the filter, narrowed where possible so that a query for the list can

@@ -7,6 +7,7 @@ use idem::operator::{LetterAction, LetterPlan, Record};
 use maud::{Markup, html};
 
 use crate::app::App;
+use crate::pages::effects::one::note_replays;
 use crate::pages::letters::bulk;
 use crate::pages::rows;
 use crate::params::Params;
@@ -35,7 +36,8 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> 
     // Look for the effects (calls to external APIs) of all consumers, because one dead letter may stand for several
     // handlers of the message.
     let messages = effects::Filter::all().messages(bulk::keys(letter));
-    let effects = app.ledger.list(&messages, 20).await?;
+    let mut effects = app.ledger.list(&messages, 20).await?;
+    note_replays(app, &mut effects).await?;
 
     // A copy is another payload that the producer has since sent for the same message.
     let actions = app.actions(visit);

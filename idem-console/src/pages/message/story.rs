@@ -132,6 +132,8 @@ impl Story {
             }
         }
 
+        crate::pages::effects::one::note_replays(app, &mut self.effects).await?;
+
         for filter in &filters {
             self.letters.extend(app.letters_of(filter).await?);
         }

@@ -82,7 +82,7 @@ fn origin(visit: &Visit, entry: &outbox::Entry) -> Step {
 }
 
 fn effect(visit: &Visit, entry: &effects::Entry) -> Step {
-    let status = rows::effect_status(entry.status);
+    let status = rows::effect_state(entry);
     Step {
         at: Some(entry.first_at),
         tone: status.tone,

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use idem::Backend;
+use idem::failures::Backlog;
 use idem::inbox::{Group, State};
 use idem::operator::{Operator, Rate};
 use idem::replicas::Replicas;
@@ -12,7 +13,7 @@ use sqlx::Pool;
 use crate::cache::Reading;
 use crate::problem::Problem;
 use crate::summary::waiting::Total;
-use crate::text::{count, number};
+use crate::text::{MOST_COUNTED, at_least, number};
 use crate::view::chart;
 use crate::view::parts::{Tone, empty, handler_link, loading, name, time};
 use crate::visit::Visit;
@@ -45,6 +46,7 @@ pub(super) fn card(
     rates: Option<&Reading<Vec<Rate>>>,
     replicas: Option<&Replicas>,
     inbox: &[Group],
+    letters: &[Backlog],
 ) -> Markup {
     html! {
         section.card id="rates" {
@@ -56,7 +58,7 @@ pub(super) fn card(
             @match rates.map(|rates| &rates.result) {
                 None => { (loading("Counting claims…")) }
                 Some(Err(problem)) => { p.pad.faint { (problem.title) "." } }
-                Some(Ok(rates)) => { (list(visit, rates, replicas, inbox)) }
+                Some(Ok(rates)) => { (list(visit, rates, replicas, inbox, letters)) }
             }
         }
     }
@@ -64,13 +66,19 @@ pub(super) fn card(
 
 /// Renders a row for each handler, in order of name. `replicas` has what the running processes report about themselves,
 /// and `inbox` counts the waiting messages.
-fn list(visit: &Visit, rates: &[Rate], replicas: Option<&Replicas>, inbox: &[Group]) -> Markup {
+fn list(visit: &Visit, rates: &[Rate], replicas: Option<&Replicas>, inbox: &[Group], letters: &[Backlog]) -> Markup {
     // `rates` only has the handlers that have finished a message. Add those that live processes run, and those that
-    // have messages in the inbox, so that a handler which never succeeded is listed too.
+    // have messages in the inbox or dead letters, so that a handler which never succeeded is listed too.
     let mut handlers: BTreeSet<&String> = rates.iter().map(|rate| &rate.consumer).collect();
     let running = replicas.map(Replicas::handlers).unwrap_or_default();
     handlers.extend(&running);
     handlers.extend(inbox.iter().filter_map(|group| group.handler.as_ref()));
+    handlers.extend(
+        letters
+            .iter()
+            .filter(|backlog| unarchived(backlog) > 0)
+            .map(|backlog| &backlog.consumer),
+    );
 
     html! {
         @if handlers.is_empty() {
@@ -81,7 +89,7 @@ fn list(visit: &Visit, rates: &[Rate], replicas: Option<&Replicas>, inbox: &[Gro
                     @let rate = rates.iter().find(|rate| rate.consumer == **handler);
                     li.rate {
                         strong { @if running.contains(handler) { (handler_link(visit, handler)) } @else { (name(handler)) } }
-                        (figures(handler, rate, inbox))
+                        (figures(handler, rate, inbox, letters))
                     }
                 }
             }
@@ -92,13 +100,16 @@ fn list(visit: &Visit, rates: &[Rate], replicas: Option<&Replicas>, inbox: &[Gro
 
 /// Renders a chart of a handler's messages per minute, their totals, and how many of its
 /// messages wait in the inbox for a retry. `rate` is `None` for a handler without claims.
-fn figures(handler: &str, rate: Option<&Rate>, inbox: &[Group]) -> Markup {
-    // `claims` has a count for each minute, the oldest first. `given_up` counts the dead letters among them.
+fn figures(handler: &str, rate: Option<&Rate>, inbox: &[Group], letters: &[Backlog]) -> Markup {
+    // `claims` has a count for each minute, the oldest first. `given_up` counts those whose messages were not processed.
     let idle = vec![0; MINUTES.into()];
     let claims = rate.map_or(&idle, |rate| &rate.claims);
     let given_up = rate.map_or(&idle, |rate| &rate.given_up);
-    let all: u64 = claims.iter().sum();
-    let dead: u64 = given_up.iter().sum();
+    let applied = claims.iter().sum::<u64>().saturating_sub(given_up.iter().sum());
+    let dead = letters
+        .iter()
+        .find(|backlog| backlog.consumer == handler)
+        .map_or(0, unarchived);
     let to_retry = Total::new(inbox, |group| {
         group.handler.as_deref() == Some(handler) && matches!(group.state, State::Failed | State::Outage)
     });
@@ -106,9 +117,13 @@ fn figures(handler: &str, rate: Option<&Rate>, inbox: &[Group]) -> Markup {
     html! {
         (chart::bars(claims, given_up))
         span.figure {
-            (number(all.saturating_sub(dead))) small { " applied" }
-            @if dead > 0 { br; small.failed { (count(dead, "dead letter")) } }
+            (number(applied)) small { " applied" }
+            @if dead > 0 { br; small.failed { (at_least(dead, dead >= MOST_COUNTED.into(), "dead letter")) } }
             @if to_retry.messages > 0 { br; small.failed { (to_retry) " to retry" } }
         }
     }
+}
+
+fn unarchived(backlog: &Backlog) -> u64 {
+    backlog.dead + backlog.waiting + backlog.marked
 }

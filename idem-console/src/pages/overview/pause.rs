@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use idem::Backend;
+use idem::effects::{Filter, Status};
 use idem::internal::HandlerSources;
 use idem::operator::Applied;
 use idem::operator::Disposition;
@@ -47,6 +48,13 @@ impl<'a> Target<'a> {
                 .with("queue", &address.queue)
                 .with("handler", handler.unwrap_or_default()),
             Self::Handler { service, handler } => Params::single("service", *service).with("handler", *handler),
+        }
+    }
+
+    fn handler(&self) -> Option<&str> {
+        match self {
+            Self::Consumer(_, handler) => *handler,
+            Self::Handler { handler, .. } => Some(handler),
         }
     }
 
@@ -104,7 +112,7 @@ pub(crate) async fn submit<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer 
         Target::Consumer(address, handler) => actions.pause(address, *handler, why).await?,
         Target::Handler { service, handler } => actions.pause_handler(service, handler, why).await?,
     };
-    Ok(done(app, visit, "paused", target.name(), &applied))
+    Ok(switched(app, visit, "paused", &target, &applied).await)
 }
 
 pub(crate) async fn resume<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
@@ -114,7 +122,7 @@ pub(crate) async fn resume<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer 
         Target::Consumer(address, handler) => actions.resume(address, *handler).await?,
         Target::Handler { service, handler } => actions.resume_handler(service, handler).await?,
     };
-    Ok(done(app, visit, "resumed", target.name(), &applied))
+    Ok(switched(app, visit, "resumed", &target, &applied).await)
 }
 
 /// Pauses or resumes a loop of this process. If the loop is listed in the process's status row, the change is stored in
@@ -186,6 +194,26 @@ pub(crate) async fn dismiss<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer
         return Ok(Reply::Redirect(visit.url_with("/", &notice)));
     }
     Ok(done(app, visit, "dismissed", "the processes that were gone", &applied))
+}
+
+/// Like [`done`], and says how many of a handler's calls will be repeated with a stored request.
+async fn switched<DB: Backend>(
+    app: &App<DB>,
+    visit: &Visit,
+    verb: &str,
+    target: &Target<'_>,
+    applied: &Applied,
+) -> Reply {
+    app.changed(visit, format!("{verb} {}", target.name()));
+    let mut notice = Params::after(&format!("all-{verb}"), applied);
+    if let Some(handler) = target.handler() {
+        let unanswered = Filter::all().consumer(handler).status(Status::Unanswered);
+        // The ledger is missing if no handler has effects.
+        if let Ok(calls @ 1..) = app.ledger.count(&unanswered).await {
+            notice = notice.with("repeats", calls);
+        }
+    }
+    Reply::Redirect(visit.url_with("/", &notice))
 }
 
 /// Logs the change, and redirects to the overview with a notice.

@@ -109,9 +109,12 @@ impl Sender {
     /// Reads the message's id and type from a request whose signature is valid.
     fn identify(self, headers: &HeaderMap, body: &[u8]) -> Result<Verified, String> {
         let field = |pointer| {
-            Id::Field(pointer)
-                .value(body, &[])
-                .map_err(|_| format!("the body has no `{pointer}`"))
+            Id::Field(pointer).value(body, &[]).map_err(|_| {
+                match serde_json::from_slice::<serde::de::IgnoredAny>(body) {
+                    Ok(_) => format!("the body has no `{pointer}`"),
+                    Err(error) => format!("the body is not JSON: {error}"),
+                }
+            })
         };
         let named = |name| header(headers, name).ok_or_else(|| format!("the header `{name}` is missing"));
         Ok(match self {
@@ -181,4 +184,20 @@ fn standard_header<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
 
 fn base64(text: &str) -> Option<Vec<u8>> {
     STANDARD_NO_PAD.decode(text.trim_end_matches('=')).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stripe_event_that_cannot_be_read_gets_the_actual_reason() {
+        for (body, reason) in [
+            (r#"{"id": "evt_1", "#, "the body is not JSON"),
+            ("{}", "the body has no `/id`"),
+        ] {
+            let error = Sender::Stripe.identify(&HeaderMap::new(), body.as_bytes()).err();
+            assert!(error.is_some_and(|error| error.starts_with(reason)), "{body}");
+        }
+    }
 }

@@ -3,6 +3,7 @@
 use std::time::SystemTime;
 
 use croner::Cron;
+use croner::errors::CronError;
 use croner::parser::{CronParser, FixedTimeRule};
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use jiff::{Timestamp, ZonedDateTime};
@@ -37,8 +38,12 @@ impl Times {
     }
 
     pub(super) fn next(&self, after: SystemTime) -> Result<SystemTime, BoxedError> {
-        let next = self.cron.find_next_occurrence(&self.zoned(after)?, false)?;
-        Ok(next.timestamp().try_into()?)
+        match self.cron.find_next_occurrence(&self.zoned(after)?, false) {
+            Err(CronError::TimeSearchLimitExceeded) => {
+                Err("it names no time that will ever come; check its day and its month".into())
+            }
+            next => Ok(next?.timestamp().try_into()?),
+        }
     }
 
     /// The latest tick after `last` that has come by `now`.

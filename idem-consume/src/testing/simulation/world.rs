@@ -247,6 +247,7 @@ impl World {
             verdict,
             error,
             culprit: Culprit::Other,
+            given_up: None,
             asks_for_delay: false,
             open_error: None,
             is_duplicate: false,

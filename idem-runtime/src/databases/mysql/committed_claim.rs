@@ -27,7 +27,7 @@ pub(super) struct Receipt {
 impl Receipt {
     pub(super) fn new() -> Self {
         // Leave room for the stamp, and for the two bits that a message with a business key adds.
-        let nonce = next_nonce() % (1 << 32) + 1;
+        let nonce = (1 << 32) + next_nonce() % (1 << 32);
         Self { nonce }
     }
 

@@ -1,4 +1,4 @@
-//! [Stages](crate::backend::staging) users' data in user variables. They keep it until the session stages other data.
+//! [Stages](crate::databases::staging) users' data in user variables. They keep it until the session stages other data.
 //!
 //! A prepared statement of MySQL keeps the database in which it was prepared, although a pool's hook may choose another for each
 //! use. So the statements that name a table stay plain text.
@@ -8,9 +8,9 @@ use std::sync::LazyLock;
 use sqlx::{MySql, MySqlConnection};
 
 use crate::backend::query::Query as _;
-use crate::backend::staging::{self, Place, Staged};
 use crate::backend::statement::Statement;
 use crate::databases::mysql::query::{self, QueryResult, next_nonce};
+use crate::databases::staging::{self, Place, Staged};
 
 const SLOTS: usize = 64;
 

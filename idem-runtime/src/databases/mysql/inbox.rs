@@ -26,6 +26,7 @@ impl InboxQueries for sqlx::MySql {
             format!("(due_at {strict} {due_at} OR (due_at = {due_at} AND id {operator} {id}))")
         },
         has_id: |ids| one_of("id", ids),
+        lane: |lane| lane.to_string(),
         skip_locked: "FOR UPDATE SKIP LOCKED",
         update_unlocked: |assignments, rows| {
             format!("{ALLOW} UPDATE {} SET {assignments} WHERE i.size >= 0", unlocked(rows))

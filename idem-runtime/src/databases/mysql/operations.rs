@@ -4,6 +4,7 @@ use sqlx::{AssertSqlSafe, MySql, MySqlPool, Row as _};
 
 use crate::backend::operations::{Consumer, Operations, OperatorSql, Size, Table};
 use crate::backend::query::Query;
+use crate::backend::syntax::milliseconds;
 use crate::operating::operator::{IS_BUSINESS_KEY, Operator, time};
 
 /// The pruner's index.
@@ -29,6 +30,7 @@ impl Operations for MySql {
         age: |time| format!("TIMESTAMPDIFF(SECOND, {time}, CURRENT_TIMESTAMP(6))"),
         within_last: |unit| format!("processed_at > CURRENT_TIMESTAMP(6) - INTERVAL 1 {unit}"),
         minutes_ago: |minutes| format!("CURRENT_TIMESTAMP(6) - INTERVAL {minutes} MINUTE"),
+        time: |time| format!("FROM_UNIXTIME({} / 1000)", milliseconds(time)),
         text: |text| Self::SYNTAX.text(text),
         limit_wait: None,
         limit_waits: Some(|seconds| {

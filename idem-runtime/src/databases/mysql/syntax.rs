@@ -68,7 +68,7 @@ impl Query for MySql {
     };
 
     /// The statement does not stay prepared, since it would keep its database.
-    fn execute(conn: &mut MySqlConnection, statement: Statement) -> BoxFuture<'_, sqlx::Result<QueryResult>> {
+    fn run_bound(conn: &mut MySqlConnection, statement: Statement) -> BoxFuture<'_, sqlx::Result<QueryResult>> {
         Box::pin(async move {
             let (text, values) = statement.into_positional();
             let mut query = sqlx::query(sqlx::AssertSqlSafe(text)).persistent(false);

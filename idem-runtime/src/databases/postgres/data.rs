@@ -1,13 +1,13 @@
-//! [Stages](crate::backend::staging) users' data in custom settings that last until the transaction ends. A pooler keeps the
+//! [Stages](crate::databases::staging) users' data in custom settings that last until the transaction ends. A pooler keeps the
 //! session for that long.
 
 use sqlx::{PgConnection, Postgres};
 
 use crate::backend::query::Query as _;
-use crate::backend::staging::{self, Place};
 use crate::backend::statement::Value;
 use crate::backend::transactions::next_nonce;
 use crate::databases::postgres::query::{fetch_own, keeps_statements};
+use crate::databases::staging::{self, Place};
 
 /// The maximum number of settings that hold data. A session never forgets a setting's name, and each name makes its
 /// transactions a little slower to end.

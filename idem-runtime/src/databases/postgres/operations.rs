@@ -3,6 +3,7 @@
 use sqlx::PgPool;
 
 use crate::backend::operations::{Consumer, Operations, OperatorSql, Size, Table};
+use crate::backend::syntax::milliseconds;
 use crate::operating::operator::Operator;
 
 /// About how many rows an estimate reads.
@@ -39,6 +40,12 @@ impl Operations for sqlx::Postgres {
         age: |time| format!("extract(epoch FROM now() - {time})::bigint"),
         within_last: |unit| format!("processed_at > now() - interval '1 {unit}'"),
         minutes_ago: |minutes| format!("now() - interval '{minutes} minutes'"),
+        time: |time| {
+            format!(
+                "(timestamptz 'epoch' + {} * interval '1 millisecond')",
+                milliseconds(time)
+            )
+        },
         text: |text| format!("convert_from(decode('{}', 'hex'), 'UTF8')", hex::encode(text)),
         limit_wait: Some(LIMIT_WAIT),
         limit_waits: None,

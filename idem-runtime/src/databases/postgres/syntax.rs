@@ -79,7 +79,7 @@ impl Query for Postgres {
         through_gate: |_, value| value.to_owned(),
     };
 
-    fn execute(conn: &mut PgConnection, statement: Statement) -> BoxFuture<'_, sqlx::Result<QueryResult>> {
+    fn run_bound(conn: &mut PgConnection, statement: Statement) -> BoxFuture<'_, sqlx::Result<QueryResult>> {
         Box::pin(bound::execute(conn, statement))
     }
 
@@ -87,7 +87,7 @@ impl Query for Postgres {
         bound::writes_at_once(conn, pool)
     }
 
-    fn write(
+    fn commit_write(
         conn: &mut PgConnection,
         statement: Statement,
         pool: Option<PgPool>,

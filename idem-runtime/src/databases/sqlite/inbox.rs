@@ -11,6 +11,8 @@ impl InboxQueries for sqlx::Sqlite {
         order_of_sleepers: "due_at, id",
         compare_position: |operator, due_at, id| format!("(due_at, id) {operator} ({due_at}, {id})"),
         has_id: |ids| one_of("id", ids),
+        // Without the cast's affinity, SQLite sorts all rows of the lane to find its first.
+        lane: |lane| format!("CAST({lane} AS integer)"),
         skip_locked: "",
         update_unlocked: |assignments, rows| format!("UPDATE idem_inbox SET {assignments} WHERE {rows}"),
         delete_unlocked: delete,

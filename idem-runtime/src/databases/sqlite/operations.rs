@@ -4,6 +4,7 @@ use sqlx::{AssertSqlSafe, Row as _, Sqlite, SqlitePool};
 
 use crate::backend::operations::{Consumer, Operations, OperatorSql, Size, Table};
 use crate::backend::query::Query as _;
+use crate::backend::syntax::milliseconds;
 use crate::operating::operator::{Operator, consumer};
 
 impl Operations for Sqlite {
@@ -22,6 +23,12 @@ impl Operations for Sqlite {
         age: |time| format!("CAST(round((julianday('now') - julianday({time})) * 86400) AS integer)"),
         within_last: |unit| format!("julianday(processed_at) > julianday('now', '-1 {unit}')"),
         minutes_ago: |minutes| format!("strftime('%Y-%m-%d %H:%M:%f', 'now', '-{minutes} minutes')"),
+        time: |time| {
+            format!(
+                "strftime('%Y-%m-%d %H:%M:%f', {} / 1000.0, 'unixepoch')",
+                milliseconds(time)
+            )
+        },
         text: |text| Self::SYNTAX.text(text),
         limit_wait: None,
         limit_waits: None,

@@ -3,7 +3,7 @@
 use crate::backend::Backend;
 use crate::error::Error;
 use crate::features::dead_letters::entry::State;
-use crate::features::dead_letters::queries::{consumers_in, select};
+use crate::features::dead_letters::queries::{consumers_in, first_in_state, select};
 use crate::features::dead_letters::table::DeadLetters;
 
 /// How many letters one consumer has in each state. Each count stops at the limit that was asked for.
@@ -34,15 +34,9 @@ impl<DB: Backend> DeadLetters<DB> {
     pub async fn backlog(&self, limit: u32) -> Result<Vec<Backlog>, Error> {
         let mut backlogs = Vec::new();
         for consumer in self.consumers().await? {
-            let name = DB::SYNTAX.text(&consumer);
-
-            // Write the condition as `state >= x AND state <= x`, so that PostgreSQL uses the index on the state. With
-            // `state = x`, it would reduce the ORDER BY to `id`, and might scan the whole table in that order.
             let counts = [State::Dead, State::Waiting, State::Replay].map(|state| {
-                format!(
-                    "(SELECT count(*) FROM (SELECT 1 AS one FROM idem_dead_letters WHERE consumer = {name} \
-                       AND state >= '{state}' AND state <= '{state}' ORDER BY state, id LIMIT {limit}) AS bounded)"
-                )
+                let first = first_in_state::<DB>("1 AS one", &consumer, state, limit);
+                format!("(SELECT count(*) FROM ({first}) AS bounded)")
             });
             let query = format!("SELECT {}", counts.join(", "));
             let rows = select(&self.pool, &query, |row| {

@@ -4,12 +4,18 @@ use std::time::Duration;
 
 use crate::backend::Backend;
 use crate::backend::letters::is_passed;
+use crate::features::dead_letters::entry::State;
 use crate::features::dead_letters::prune::past;
+use crate::features::dead_letters::queries::{first_in_state, next_consumer};
 use crate::message::tombstone::PINNED;
 use crate::registry::handlers;
 use crate::registry::retain::Retain;
 use crate::registry::windows::Windows;
 use crate::util::finding::{Finding, counted};
+
+/// How many of a consumer's letters in each state are checked, starting with the oldest. A service runs these checks at
+/// each start, which must not take longer because there are many letters.
+const MOST_CHECKED: u32 = 1000;
 
 /// Adds the doctor's findings about each consumer's dead letters.
 pub(crate) async fn examine<DB: Backend>(
@@ -17,9 +23,14 @@ pub(crate) async fn examine<DB: Backend>(
     windows: &Windows,
     findings: &mut Vec<Finding>,
 ) -> sqlx::Result<()> {
-    let select = "SELECT DISTINCT consumer FROM idem_dead_letters ORDER BY consumer";
-    for row in DB::query(conn, select.to_owned()).await?.rows {
-        let consumer = &row.text(0)?;
+    let mut consumer = String::new();
+    while let Some(row) = DB::query(conn, next_consumer::<DB>("idem_dead_letters", &consumer))
+        .await?
+        .rows
+        .pop()
+    {
+        consumer = row.text(0)?;
+        let consumer = &consumer;
         let mut letters = Letters::<DB> { conn, consumer };
 
         // Report dead letters that have no retention period (window), or are long past it.
@@ -148,15 +159,24 @@ impl<DB: Backend> Letters<'_, DB> {
     /// letters"), or `None` if there are none.
     async fn find(&mut self, condition: &str) -> sqlx::Result<Option<String>> {
         let consumer = self.consumer;
+        let oldest = [State::Dead, State::Waiting, State::Replay, State::Archived].map(|state| {
+            let columns = "id, consumer, state, message_id, business_key, version, last_at, headers";
+            let first = first_in_state::<DB>(columns, consumer, state, MOST_CHECKED);
+            format!("SELECT * FROM ({first}) AS of_state")
+        });
         let select = format!(
-            "SELECT count(*), min(id) FROM idem_dead_letters AS l WHERE consumer = {} AND {condition} GROUP BY consumer",
-            DB::SYNTAX.text(consumer)
+            "SELECT count(*), min(id) FROM ({}) AS l WHERE {condition} GROUP BY consumer",
+            oldest.join(" UNION ALL ")
         );
         let Some(row) = DB::query(self.conn, select).await?.rows.pop() else {
             return Ok(None);
         };
-        let letters = counted(row.number(0)?.unsigned_abs(), "dead letter");
+        let count = row.number(0)?.unsigned_abs();
+        let at_least = if count >= MOST_CHECKED.into() { "at least " } else { "" };
+        let letters = counted(count, "dead letter");
         let id = row.number(1)?;
-        Ok(Some(format!("the consumer `{consumer}` has {letters} (first id {id})")))
+        Ok(Some(format!(
+            "the consumer `{consumer}` has {at_least}{letters} (first id {id})"
+        )))
     }
 }

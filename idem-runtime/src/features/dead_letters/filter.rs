@@ -16,7 +16,7 @@ pub struct Filter {
     pub(crate) state: Option<State>,
     /// Whether the filter names one dead letter by its id.
     pub(crate) names_one: bool,
-    keys: Vec<String>,
+    pub(super) keys: Vec<String>,
     pub(crate) effects: Vec<String>,
     is_settled: bool,
 }

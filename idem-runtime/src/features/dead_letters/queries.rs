@@ -3,10 +3,13 @@
 use sqlx::Pool;
 
 use crate::backend::Backend;
+use crate::backend::letters::has_id;
 use crate::backend::query::{QueryResult, Row};
 use crate::backend::syntax::Syntax;
+use crate::backend::syntax::one_of;
 use crate::error::Error;
 use crate::error::letter::{LetterError, MAX_LETTER_BYTES};
+use crate::features::dead_letters::entry::State;
 use crate::message::key::Identity;
 use crate::protocol::autonomous;
 use crate::protocol::letter::locked::{claim_row, fill};
@@ -62,14 +65,49 @@ pub(crate) const MOST_CONSUMERS: usize = 1000;
 pub(crate) async fn consumers_in<DB: Backend>(pool: &Pool<DB>, table: &str) -> Result<Vec<String>, Error> {
     let mut names: Vec<String> = Vec::new();
     while names.len() < MOST_CONSUMERS {
-        let last = DB::SYNTAX.text(names.last().map_or("", String::as_str));
-        let next = format!("SELECT consumer FROM {table} WHERE consumer > {last} ORDER BY consumer LIMIT 1");
+        let next = next_consumer::<DB>(table, names.last().map_or("", String::as_str));
         match select(pool, &next, |row| row.text(0)).await?.pop() {
             Some(name) => names.push(name),
             None => break,
         }
     }
     Ok(names)
+}
+
+/// Returns the query for the first consumer in a table whose name sorts after this one.
+pub(crate) fn next_consumer<DB: Backend>(table: &str, after: &str) -> String {
+    let after = DB::SYNTAX.text(after);
+    format!("SELECT consumer FROM {table} WHERE consumer > {after} ORDER BY consumer LIMIT 1")
+}
+
+/// Returns the query for a consumer's oldest letters in one state, which reads only that much of an index.
+pub(crate) fn first_in_state<DB: Backend>(columns: &str, consumer: &str, state: State, limit: u32) -> String {
+    // With `state = x`, PostgreSQL would reduce the ORDER BY to `id`, and might scan the whole table in that order.
+    format!(
+        "SELECT {columns} FROM idem_dead_letters WHERE consumer = {} AND state >= '{state}' AND state <= '{state}' \
+         ORDER BY state, id LIMIT {limit}",
+        DB::SYNTAX.text(consumer)
+    )
+}
+
+/// Returns the condition for the letters that have this key, or have none and came with it as their message's id. It
+/// names them by their ids, because no index serves both cases at once. Returns `None` if there are too many to name.
+pub(crate) async fn ids_with_key<DB: Backend>(pool: &Pool<DB>, key: &str) -> Result<Option<String>, Error> {
+    /// MariaDB scans the table for a list of a thousand ids.
+    const MOST_IDS: usize = 500;
+
+    let sql = DB::SYNTAX;
+    let consumers = consumers_in(pool, "idem_dead_letters").await?;
+    let among = one_of("consumer", consumers.iter().map(|name| sql.text(name)));
+    let key = sql.text(key);
+    let query = format!(
+        "SELECT id FROM idem_dead_letters WHERE {among} AND message_id = {key} \
+         UNION ALL SELECT id FROM idem_dead_letters WHERE {among} AND {} LIMIT {MOST_IDS}",
+        has_id(sql, &key)
+    );
+    let ids = select(pool, &query, |row| row.number(0)).await?;
+    let is_whole = consumers.len() < MOST_CONSUMERS && ids.len() < MOST_IDS;
+    Ok(is_whole.then(|| one_of("id", ids)))
 }
 
 /// The condition for a message's row in `idem_attempts`. Dead-lettering the message deletes that row.

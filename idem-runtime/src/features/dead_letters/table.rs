@@ -15,7 +15,7 @@ use crate::features::dead_letters::entry::{self, Contents, Group, Letter};
 use crate::features::dead_letters::filter::Filter;
 use crate::features::dead_letters::give_up::{GiveUp, Put, Why};
 use crate::features::dead_letters::mark;
-use crate::features::dead_letters::queries::{change, check_size, select};
+use crate::features::dead_letters::queries::{change, check_size, ids_with_key, select};
 use crate::features::dead_letters::replayer::Replayer;
 use crate::features::format;
 use crate::message::tombstone::time_of;
@@ -125,7 +125,7 @@ impl<DB: Backend> DeadLetters<DB> {
 
     /// How many dead letters the filter selects.
     pub async fn count(&self, filter: &Filter) -> Result<u64, Error> {
-        let condition = filter.condition(DB::SYNTAX);
+        let condition = self.condition(filter).await?;
         let query = format!("SELECT count(*) FROM idem_dead_letters WHERE {condition}");
         let counts = select(&self.pool, &query, |row| row.number(0)).await?;
         Ok(counts.iter().sum::<i64>().unsigned_abs())
@@ -134,14 +134,14 @@ impl<DB: Backend> DeadLetters<DB> {
     /// At most `limit` dead letters, in the order of their ids. [`Filter::after`] selects the next page.
     pub async fn list(&self, filter: &Filter, limit: u32) -> Result<Vec<Letter>, Error> {
         let columns = Letter::COLUMNS;
-        let condition = filter.condition(DB::SYNTAX);
+        let condition = self.condition(filter).await?;
         let query = format!("SELECT {columns} FROM idem_dead_letters WHERE {condition} ORDER BY id LIMIT {limit}");
         select(&self.pool, &query, Letter::read).await
     }
 
     /// The dead letters by consumer and error, the largest group first.
     pub async fn groups(&self, filter: &Filter) -> Result<Vec<Group>, Error> {
-        self.groups_of(&format!("idem_dead_letters WHERE {}", filter.condition(DB::SYNTAX)))
+        self.groups_of(&format!("idem_dead_letters WHERE {}", self.condition(filter).await?))
             .await
     }
 
@@ -151,7 +151,7 @@ impl<DB: Backend> DeadLetters<DB> {
         let newest = format!(
             "(SELECT id, consumer, error_group, first_at, last_at FROM idem_dead_letters WHERE {} \
               ORDER BY id DESC LIMIT {limit}) AS newest",
-            filter.condition(DB::SYNTAX)
+            self.condition(filter).await?
         );
         self.groups_of(&newest).await
     }
@@ -218,13 +218,13 @@ impl<DB: Backend> DeadLetters<DB> {
     #[doc(alias = "drop")]
     pub async fn discard(&self, filter: &Filter) -> Result<Discarded, Error> {
         format::check(&self.pool, Step::Letters).await?;
-        discard(&self.pool, &filter.condition(DB::SYNTAX), Then::Delete).await
+        discard(&self.pool, &self.condition(filter).await?, Then::Delete).await
     }
 
     /// Like [`discard`](Self::discard), but keeps the dead letters for reference until `letter_retain` ends.
     pub async fn archive(&self, filter: &Filter) -> Result<Discarded, Error> {
         format::check(&self.pool, Step::Letters).await?;
-        discard(&self.pool, &filter.condition(DB::SYNTAX), Then::Archive).await
+        discard(&self.pool, &self.condition(filter).await?, Then::Archive).await
     }
 
     /// Dead-letters a message from outside a handler, for example because its payload cannot be decoded. The delivery must
@@ -278,9 +278,21 @@ impl<DB: Backend> DeadLetters<DB> {
         Ok(put)
     }
 
+    /// Returns the filter's condition, in a form for which the database finds the letters of a key by an index.
+    async fn condition(&self, filter: &Filter) -> Result<String, Error> {
+        let condition = filter.condition(DB::SYNTAX);
+        let Some(key) = filter.keys.first() else {
+            return Ok(condition);
+        };
+        Ok(match ids_with_key(&self.pool, key).await? {
+            Some(ids) => format!("{ids} AND {condition}"),
+            None => condition,
+        })
+    }
+
     async fn mark(&self, filter: &Filter, rate: Option<u32>) -> Result<u64, Error> {
         format::check(&self.pool, Step::Letters).await?;
-        let condition = filter.condition(DB::SYNTAX);
+        let condition = self.condition(filter).await?;
         if !filter.names_one {
             return mark::unless_undone(&self.pool, &condition, rate).await;
         }

@@ -5,6 +5,8 @@
 
 pub(crate) mod run;
 
+use std::time::Duration;
+
 use crate::backend::ledger::{NOT_APPLIED, REPLACED, UNDONE, has_undone};
 use crate::backend::letters::MARK;
 use crate::backend::statement::{Statement, Value, Values};
@@ -278,6 +280,7 @@ impl Statements {
 
             // Keep the old key in a row of its own, in case a late answer arrives for it.
             if *key != seen.key {
+                restart = format!("{restart}, first_at = {}", sql.now);
                 keep = format!("; {}", self.keep_replaced(seen, &mut values));
             }
         }
@@ -330,14 +333,16 @@ impl Statements {
         self.fenced(&format!("ends_at = {} + {}", self.sql.now, self.lease))
     }
 
-    /// Returns an UPDATE that stores the state and the error of a call without a result, and ends the lease.
-    pub(crate) fn release(&self, state: LedgerState, error: &str) -> Statement {
+    /// Returns an UPDATE that stores the state and the error of a call without a result, and ends the lease. The provider
+    /// may go on working on the request for as long as it is `under_way`.
+    pub(crate) fn release(&self, state: LedgerState, error: &str, under_way: Duration) -> Statement {
         let state = state.name();
         let mut values = Values::default();
         let error = values.text(&*group::stored(error));
         let now = self.sql.now;
         values.statement(self.fenced(&format!(
-            "state = '{state}', error = {error}, owner = 0, ends_at = {now}"
+            "state = '{state}', error = {error}, owner = 0, ends_at = {now} + {}",
+            under_way.as_millis()
         )))
     }
 
@@ -359,18 +364,21 @@ impl Statements {
             values.key(&*key.to_string()),
             values.key(&*key.replaced()),
         );
-        let text = finish(&mut values, result, "", &condition);
+        let text = finish(self.sql, &mut values, result, "", &condition);
         values.fixed_statement(text)
     }
 }
 
 /// Returns an UPDATE that marks the effects which meet this condition as done, even if their result cannot be stored.
 /// It skips effects that were undone. `more` has further assignments, each after a comma.
-pub(crate) fn finish(values: &mut Values, result: &Json, more: &str, condition: &str) -> String {
+pub(crate) fn finish(sql: &Syntax, values: &mut Values, result: &Json, more: &str, condition: &str) -> String {
     let error = values.text(result.as_ref().err().map(String::as_str));
     let result = values.text(result.as_deref().ok());
+    let now = sql.now;
+    // No request is under way any more. `ends_at` comes first, because on MySQL an assignment sees the ones before it.
     format!(
-        "UPDATE idem_effects SET state = 'done', result = {result}, error = {error}, owner = 0, token = token + 1, \
+        "UPDATE idem_effects SET ends_at = CASE WHEN owner = 0 AND ends_at > {now} THEN {now} ELSE ends_at END, \
+           state = 'done', result = {result}, error = {error}, owner = 0, token = token + 1, \
            applied = CASE WHEN {REPLACED} THEN {NOT_APPLIED} ELSE applied END{more} \
          WHERE {condition} AND (state <> 'declined' OR error IS NULL OR error <> '{UNDONE}')"
     )

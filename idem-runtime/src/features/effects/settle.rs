@@ -55,10 +55,16 @@ pub(crate) async fn settle<DB: Backend>(
                 "{} AND result IS NULL AND NOT (state = 'done' AND request IS NULL)",
                 key.row()
             );
-            finish(&mut values, &Ok(result), "", &condition)
+            finish(sql, &mut values, &Ok(result), "", &condition)
         }
         // Overwrite any stored result, and accept the call for a corrected payload that was refused before.
-        Answer::Replace(result) => finish(&mut values, &Ok(result), &format!(", {}", accept_refused()), &key.row()),
+        Answer::Replace(result) => finish(
+            sql,
+            &mut values,
+            &Ok(result),
+            &format!(", {}", accept_refused()),
+            &key.row(),
+        ),
         // Record that the call did not happen. Also clear a leftover "undone" marker in `error`, which earlier releases
         // carry over to the effect's next idempotency key. `error` is assigned before `state`, because on MySQL an
         // assignment sees the ones before it.

@@ -67,6 +67,7 @@ use crate::protocol::letter::progress::decode_headers;
 /// | corrects a letter whose call is open, even done | The replay goes on if the effect has a `request`, and the correction leaves it the same. Otherwise refused. |
 /// | forgets a claim | The next delivery gets the stored result, and does not call. |
 /// | drops a letter | An open call stays in the ledger until you settle it. |
+/// | settles an unanswered call as not done | Only allowed while its handler is paused or its message is dead or dropped, and after the provider's timeout. The next delivery builds its request afresh, under a new key. |
 /// | settles as done, after "not done" | The result counts. |
 /// | settles as done, after "undone" | Nothing changes, so a repeated webhook cannot revive a refunded charge. Neither can a late answer. |
 /// | settles as not done, after "done" | Nothing changes. Undo the effect instead. |
@@ -97,7 +98,7 @@ use crate::protocol::letter::progress::decode_headers;
 ///
 /// | The earlier call | Settle it with | The next replay |
 /// |---|---|---|
-/// | did not happen | `--not-done`, once it is uncertain or too old | sends the corrected request |
+/// | did not happen | `--not-done` | sends the corrected request |
 /// | happened, and was refunded | `--done JSON` if it has no result yet, then `--undone` | sends the corrected request |
 /// | is also right for the corrected payload | `--done JSON --replace` | gives the body that result |
 ///
@@ -150,7 +151,7 @@ impl<DB: Backend> Ledger<DB> {
 
     /// Like [`counts`](Self::counts), for the entries that need attention: those that are uncertain, too old or
     /// stranded, and those that have been [unanswered](Status::Unanswered) for two minutes. Stranded and unanswered ones do
-    /// not count while the inbox has their message, since its next delivery finishes them.
+    /// not count while their message waits in the inbox or for a replay, since its next delivery finishes them.
     ///
     /// # Errors
     ///

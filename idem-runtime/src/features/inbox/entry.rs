@@ -1,5 +1,6 @@
 //! The inbox's rows as operators see them.
 
+use std::collections::HashMap;
 use std::time::{Duration, SystemTime};
 
 use sqlx::Pool;
@@ -111,6 +112,8 @@ pub struct Entry {
     pub handler: Option<String>,
     /// The message's id.
     pub id: String,
+    /// The key under which a copy's handler has tried the message, once [`find_keys`](Self::find_keys) has found it.
+    pub key: Option<String>,
     /// The message's topic.
     pub topic: String,
     /// What it waits for.
@@ -135,6 +138,23 @@ impl Entry {
         let query = format!("SELECT payload FROM idem_inbox WHERE id = {}", self.position);
         let mut payloads = select(pool, query, |row| row.optional_bytes(0)).await?;
         Ok(payloads.pop().map(Option::unwrap_or_default))
+    }
+
+    /// Sets the [`key`](Self::key) of each copy whose handler has stored an error for it. The table of errors and the right to read
+    /// it are optional, so a failure leaves the keys unknown.
+    pub async fn find_keys<DB: Backend>(pool: &Pool<DB>, entries: &mut [Self]) {
+        for chunk in entries.chunks_mut(MOST_IDS) {
+            let ids = one_of("received_id", chunk.iter().map(|entry| DB::SYNTAX.text(&entry.id)));
+            let query =
+                format!("SELECT consumer, received_id, message_id FROM idem_errors WHERE {ids} ORDER BY failed_at");
+            let known = select(pool, query, |row| Ok(((row.text(0)?, row.text(1)?), row.text(2)?)));
+            let Ok(known) = known.await else { return };
+            let known = HashMap::<_, _>::from_iter(known);
+            for entry in chunk {
+                let copy = entry.handler.clone().map(|handler| (handler, entry.id.clone()));
+                entry.key = copy.and_then(|copy| known.get(&copy).cloned());
+            }
+        }
     }
 
     pub(crate) fn select(sql: &Syntax, filter: &Filter, limit: usize) -> String {
@@ -166,6 +186,7 @@ impl Entry {
             queue: row.text(1)?,
             handler: Some(row.text(2)?).filter(|name| !name.is_empty()),
             id: row.text(3)?,
+            key: None,
             topic: row.text(4)?,
             state,
             attempt: row.count(6)?,
@@ -262,6 +283,17 @@ impl Filter {
     pub fn positions(mut self, positions: impl IntoIterator<Item = i64>) -> Self {
         self.conditions.and(one_of("id", positions));
         self
+    }
+
+    /// Only the rows after this position, for the next page of a list.
+    pub fn after(mut self, position: i64) -> Self {
+        self.conditions.and(format!("id > {position}"));
+        self
+    }
+
+    /// Only the messages that are for all their handlers, and no copies.
+    pub fn without_handler(self) -> Self {
+        self.handler("")
     }
 
     /// Only the rows in this state.

@@ -6,7 +6,9 @@ use crate::error::Error;
 use crate::features::inbox::entry::{MISSING_ROW, State};
 use crate::features::inbox::queue::Queue;
 use crate::features::inbox::row::Taken;
-use crate::features::inbox::statements::{MOST_IDS, fetch_by_index, id_lists, on_first_row, read, run_by_index};
+use crate::features::inbox::statements::{
+    MOST_IDS, fetch_by_index, id_lists, lane_table, on_first_row, read, run_by_index,
+};
 use crate::util::copies::FirstCopy;
 
 /// The result of `look_up`: which keys and which handlers have messages waiting in the inbox.
@@ -63,12 +65,11 @@ impl<DB: Backend> Queue<DB> {
             State::Failed.name(),
             failed.join("', '")
         );
-        let lanes: Vec<String> = lanes.iter().map(|lane| format!("SELECT {lane} AS lane")).collect();
         format!(
-            "SELECT l.lane, {}, {} FROM ({}) AS l",
+            "SELECT l.lane, {}, {} FROM {}",
             on_first_row("h.id"),
             on_first_row(&trouble),
-            lanes.join(" UNION ALL ")
+            lane_table::<DB>(lanes)
         )
     }
 

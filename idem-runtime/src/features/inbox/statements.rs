@@ -105,14 +105,14 @@ pub(super) const SLEEPER: &str = "CASE WHEN h.due_at IS NULL THEN h.id END";
 
 /// Returns queries with one row for each of these lanes (per-key queues), which holds this expression evaluated on the
 /// lane's first row.
-pub(super) fn firsts(lanes: &[i64], expression: &str) -> Vec<String> {
-    let select = |lanes: &[i64]| {
-        let lanes: Vec<String> = lanes.iter().map(|lane| format!("SELECT {lane} AS lane")).collect();
-        format!(
-            "SELECT {} FROM ({}) AS l",
-            on_first_row(expression),
-            lanes.join(" UNION ALL ")
-        )
-    };
+pub(super) fn firsts<DB: Backend>(lanes: &[i64], expression: &str) -> Vec<String> {
+    let select = |lanes: &[i64]| format!("SELECT {} FROM {}", on_first_row(expression), lane_table::<DB>(lanes));
     lanes.chunks(MOST_IDS).map(select).collect()
+}
+
+/// Returns the table `l`, with a row for each of these lanes.
+pub(super) fn lane_table<DB: Backend>(lanes: &[i64]) -> String {
+    let row = |lane: &i64| format!("SELECT {} AS lane", (DB::INBOX.lane)(*lane));
+    let rows: Vec<String> = lanes.iter().map(row).collect();
+    format!("({}) AS l", rows.join(" UNION ALL "))
 }

@@ -51,7 +51,7 @@ impl<DB: Backend> Queue<DB> {
         while stored.is_ok() && !rows.is_empty() {
             let count = rows.iter().position(is_large).unwrap_or(rows.len());
             let insert = self.insert(rows.drain(..count.clamp(1, MOST_ROWS)).collect())?;
-            stored = DB::execute(tx.connection(), insert).await.map(drop);
+            stored = DB::run_bound(tx.connection(), insert).await.map(drop);
         }
         tx.connection().shrink_buffers();
         tx.end(stored, Error::at_inbox).await
@@ -63,7 +63,7 @@ impl<DB: Backend> Queue<DB> {
         let row = NewRow::message(self.name(), "check", Event::new("check", &()).not_before(later))?;
         let insert = self.insert(vec![row])?;
         let mut tx = Transaction::begin(&self.pool).await?;
-        let inserted = DB::execute(tx.connection(), insert).await;
+        let inserted = DB::run_bound(tx.connection(), insert).await;
         tx.roll_back().await;
         inserted.map(drop).map_err(Error::at_inbox)
     }

@@ -330,7 +330,7 @@ impl<DB: Backend> Subscription<DB> {
         let mut statements = Vec::new();
         if !followers.is_empty() {
             statements.push(update("due_at = NULL, owner = 0", &still_due(followers)));
-            statements.extend(firsts(&lanes, SLEEPER));
+            statements.extend(firsts::<DB>(&lanes, SLEEPER));
         }
 
         if !chosen.is_empty() {
@@ -453,7 +453,7 @@ impl<DB: Backend> Subscription<DB> {
         // In the same round trip, find the rows that are now first in their lanes but have no due time, to wake them
         // later. That adds one row for each lane to the end of the result.
         let mut statements = vec![values.statement(changes.join("; "))];
-        statements.extend(firsts(&lanes, SLEEPER).into_iter().map(Statement::from));
+        statements.extend(firsts::<DB>(&lanes, SLEEPER).into_iter().map(Statement::from));
         let rows = run_by_index(&self.queue.pool, &statements).await?.rows;
         let (locked, sleepers) = rows.split_at(rows.len().saturating_sub(lanes.len()));
         self.sleepers.add(sleepers)?;

@@ -108,7 +108,7 @@ impl<DB: Backend> Queue<DB> {
         let mut tx = Transaction::begin_brief(&self.pool).await?;
         let ticked = async {
             if DB::query(tx.connection(), advance).await?.changed > 0 {
-                DB::execute(tx.connection(), insert).await?;
+                DB::run_bound(tx.connection(), insert).await?;
             }
             Ok(())
         };

@@ -18,6 +18,17 @@ pub struct HandlerSources {
 }
 
 impl Replicas {
+    /// Whether the handler has sources, and is paused on each of them, alone or with the whole source.
+    pub(crate) fn is_paused_everywhere(&self, handler: &str) -> bool {
+        let is_paused_whole = |address: &Address| {
+            let mut pauses = self.pauses.iter();
+            pauses.any(|pause| pause.address == *address && pause.handler.is_none())
+        };
+        let services = self.sources_of(handler);
+        let mut others = services.values().flat_map(|sources| &sources.unpaused);
+        !services.is_empty() && others.all(is_paused_whole)
+    }
+
     /// Returns the sources of the handler with this `consumer`, for each service that has reported or paused it.
     #[doc(hidden)]
     #[must_use]

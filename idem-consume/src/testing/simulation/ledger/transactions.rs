@@ -127,6 +127,7 @@ impl WorldState {
             verdict,
             error: format!("{} in {handler}", verdict.reason()),
             culprit,
+            given_up: None,
             asks_for_delay: false,
             open_error: None,
             is_duplicate: false,

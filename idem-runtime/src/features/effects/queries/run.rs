@@ -128,7 +128,7 @@ impl Statements {
                 Some(change) if change.is_fixed && autonomous::writes_at_once(guard) => {
                     autonomous::write(guard, change, Error::at_letters).await?;
                     let read = values.fixed_statement(queries.join(" UNION ALL "));
-                    autonomous::outside_transaction(guard, Error::at_letters, |conn| DB::execute(conn, read)).await
+                    autonomous::outside_transaction(guard, Error::at_letters, |conn| DB::run_bound(conn, read)).await
                 }
                 change => {
                     let change = change.map(|change| change.wrap(sql.committed));

@@ -45,7 +45,7 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         // Do not call if another row of the message may be this same effect under another key, as after a rename.
         // Release the lease, and keep that row from being pruned.
         if let Some((rival, error)) = self.rival() {
-            let release = self.statements.release(unchanged, &error.to_string());
+            let release = self.statements.release(unchanged, &error.to_string(), Duration::ZERO);
             self.change(Statement::join([release, queries::reopen(rival).into()]))
                 .await?;
             return Err(error);
@@ -84,7 +84,10 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         };
 
         let cause = describe(&*failed.source);
-        let release = self.statements.release(state, &cause);
+        // A gateway's quick error does not stop the provider behind it, so an operator has to wait for the whole timeout.
+        let is_unanswered = state == LedgerState::Started && self.provider.is_keyed();
+        let under_way = if is_unanswered { limit.left() } else { Duration::ZERO };
+        let release = self.statements.release(state, &cause, under_way);
 
         // A call that may have acted cannot be repeated if the provider has stored an error under its key (`Spoiled`),
         // or takes no keys.

@@ -1,3 +1,5 @@
+//! Table tests of the rule for who is owed messages.
+
 use std::time::{Duration, UNIX_EPOCH};
 
 use super::*;

@@ -2,6 +2,8 @@
 
 mod places;
 
+use std::collections::HashSet;
+
 use crate::backend::Backend;
 use crate::error::Error;
 use crate::error::step::Step;
@@ -23,6 +25,8 @@ const MOST_KEYS: usize = 200;
 pub struct ErasurePlan {
     /// How many rows of each kind hold data, as in `("effect", 2)`. Kinds without any are left out.
     pub found: Vec<(&'static str, u64)>,
+    /// The keys under which no data is stored.
+    pub unmatched: Vec<String>,
     search: Search,
     subjects: Vec<Subject>,
 }
@@ -98,19 +102,32 @@ impl<DB: Backend> Actions<DB> {
 
         // Count the rows that the erasure would change in each table.
         let mut found = Vec::new();
+        let mut matched = HashSet::new();
         for place in &search.places {
-            let rows = autonomous::run_on(&self.pool, &place.count()).await?.rows;
-            let count = rows
-                .first()
-                .map_or(Ok(0), |row| row.number(0))
-                .map_err(Error::at_letters)?;
-            if count > 0 {
-                found.push((place.kind, count.unsigned_abs()));
+            let Some(row) = autonomous::run_on(&self.pool, place.count::<DB>(&keys))
+                .await?
+                .rows
+                .pop()
+            else {
+                continue;
+            };
+            let count = |column| row.number(column).map_err(Error::at_letters);
+            if count(0)? > 0 {
+                found.push((place.kind, count(0)?.unsigned_abs()));
+            }
+            for (column, key) in (1..).zip(&keys) {
+                if count(column)? > 0 {
+                    matched.insert(*key);
+                }
             }
         }
+
+        let unmatched = keys.iter().filter(|key| !matched.contains(*key));
+        let unmatched = unmatched.map(|key| (*key).to_owned()).collect();
         let subjects = keys.iter().map(|key| Subject::message(consumer, key)).collect();
         Ok(ErasurePlan {
             found,
+            unmatched,
             search,
             subjects,
         })

@@ -1,5 +1,7 @@
 //! Removes a message's claims, so that its next delivery runs again.
 
+pub(crate) mod period;
+
 use crate::backend::Backend;
 use crate::error::Error;
 use crate::error::step::Step;

@@ -11,7 +11,13 @@ use crate::features::inbox::announcements::wake;
 use crate::features::inbox::{Entry, Filter, State};
 use crate::operating::operator::actions::Actions;
 use crate::operating::operator::actions::outcome::{ActionError, Applied, Disposition};
-use crate::protocol::autonomous::Transaction;
+use crate::protocol::autonomous::{self, Transaction};
+
+/// How many rows one query reads while an action is planned.
+const PAGE: usize = 5000;
+
+/// How many rows of a plan are kept whole, so that a confirmation can name them.
+const NAMED: usize = 20;
 
 /// How many rows one transaction changes.
 const CHUNK: usize = 400;
@@ -58,6 +64,8 @@ pub struct InboxPlan {
     pub action: InboxAction,
     /// The position of each row, and the number of its next attempt.
     pub rows: Vec<(i64, u32)>,
+    /// The first of those rows.
+    pub first: Vec<Entry>,
     /// The positions of the selected rows to which the action does not apply, with their states.
     pub spared: Vec<(i64, State)>,
 }
@@ -66,8 +74,12 @@ impl InboxPlan {
     /// Rebuilds a plan from the fields that a web form carried.
     #[must_use]
     pub fn restore(action: InboxAction, rows: Vec<(i64, u32)>) -> Self {
-        let spared = Vec::new();
-        Self { action, rows, spared }
+        Self {
+            action,
+            rows,
+            first: Vec::new(),
+            spared: Vec::new(),
+        }
     }
 }
 
@@ -81,13 +93,25 @@ impl<DB: Backend> Actions<DB> {
         limit: usize,
     ) -> Result<InboxPlan, ActionError> {
         let mut plan = InboxPlan::restore(action, Vec::new());
-        for entry in filter.list(&self.pool, limit).await? {
-            if action.applies_to(entry.state) {
+        let mut left = limit;
+        let mut after = 0;
+        while left > 0 {
+            let size = left.min(PAGE);
+            let page = filter.clone().after(after).list(&self.pool, size).await?;
+            left = if page.len() < size { 0 } else { left - size };
+            for entry in page {
+                after = entry.position;
+                if !action.applies_to(entry.state) {
+                    plan.spared.push((entry.position, entry.state));
+                    continue;
+                }
                 plan.rows.push((entry.position, entry.attempt));
-            } else {
-                plan.spared.push((entry.position, entry.state));
+                if plan.first.len() < NAMED {
+                    plan.first.push(entry);
+                }
             }
         }
+        Entry::find_keys(&self.pool, &mut plan.first).await;
         Ok(plan)
     }
 
@@ -98,22 +122,55 @@ impl<DB: Backend> Actions<DB> {
         // Work from the last chunk to the first. The messages of one key run in order, so as soon as the first of them
         // is dropped, the later ones would run before they could be dropped.
         for chunk in plan.rows.rchunks(CHUNK) {
+            let mut copies = Vec::new();
+            if plan.action == InboxAction::Drop {
+                let filter = Filter::all().positions(chunk.iter().map(|(position, _)| *position));
+                copies = filter.list(&self.pool, CHUNK).await?;
+                Entry::find_keys(&self.pool, &mut copies).await;
+            }
             let mut tx = Transaction::begin(&self.pool).await?;
-            let changed = change::<DB>(tx.connection(), plan.action, chunk, &recorder).await;
-            applied.items.extend(tx.end(changed, Error::at_inbox).await?);
+            let changed = change::<DB>(tx.connection(), plan.action, chunk, &copies, &recorder).await;
+            let items = tx.end(changed, Error::at_inbox).await?;
+            copies.retain(|copy| items.contains(&(copy.position, Disposition::Done)));
+            self.end_retries(&copies).await;
+            applied.items.extend(items);
         }
         applied.items.sort_by_key(|(position, _)| *position);
         wake(tenant_of(&self.pool).as_ref());
         Ok(applied)
     }
+
+    /// Removes the counts of attempts of dropped copies, which would otherwise show them as being retried. The drop is
+    /// already committed, and the right to do this is optional, so a failure is ignored.
+    async fn end_retries(&self, copies: &[Entry]) {
+        let sql = DB::SYNTAX;
+        for copies in copies.chunk_by(|one, next| one.handler == next.handler) {
+            let keys = copies.iter().filter_map(|copy| Some(sql.text(copy.key.as_deref()?)));
+            let keys: Vec<String> = keys.collect();
+            let Some(handler) = copies[0].handler.as_deref().filter(|_| !keys.is_empty()) else {
+                continue;
+            };
+            // Each version of a key has its own count, and the others may still be retried.
+            let ids = one_of("e.received_id", copies.iter().map(|copy| sql.text(&copy.id)));
+            let delete = format!(
+                "DELETE FROM idem_attempts WHERE consumer = {} AND {} AND EXISTS (SELECT 1 FROM idem_errors AS e \
+                 WHERE e.consumer = idem_attempts.consumer AND e.message_id = idem_attempts.message_id \
+                   AND e.version = idem_attempts.version AND {ids})",
+                sql.text(handler),
+                one_of("message_id", keys)
+            );
+            autonomous::run_on(&self.pool, delete).await.ok();
+        }
+    }
 }
 
 /// Applies the action to the rows of `chunk` that are unchanged, and returns what became of each row. Each element of
-/// `chunk` is a row's position, and the attempt number that the plan saw.
+/// `chunk` is a row's position, and the attempt number that the plan saw. `copies` has their handlers' keys, for a drop.
 async fn change<DB: Backend>(
     conn: &mut DB::Connection,
     action: InboxAction,
     chunk: &[(i64, u32)],
+    copies: &[Entry],
     recorder: &Recorder<'_>,
 ) -> sqlx::Result<Vec<(i64, Disposition)>> {
     let sql = DB::SYNTAX;
@@ -152,7 +209,17 @@ async fn change<DB: Backend>(
         previous_state: Some(entry.state.name().to_owned()),
         ..Subject::default()
     };
-    let subjects: Vec<Subject> = unchanged.iter().map(subject).collect();
+    let mut subjects: Vec<Subject> = unchanged.iter().map(subject).collect();
+    // Record a drop under the handler's key too, by which its effects and claims are known.
+    for copy in copies {
+        let is_dropped = unchanged.iter().any(|entry| entry.position == copy.position);
+        if let Some(key) = copy.key.as_ref().filter(|key| is_dropped && **key != copy.id) {
+            subjects.push(Subject {
+                previous_state: Some(copy.state.name().to_owned()),
+                ..Subject::message(copy.handler.as_deref(), key)
+            });
+        }
+    }
     recorder.write::<DB>(conn, kind, &subjects).await?;
 
     // A row that was skipped has probably run in the meantime. That is what `Run` asked for, but not `Drop`.

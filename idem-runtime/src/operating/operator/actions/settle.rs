@@ -1,5 +1,7 @@
 //! Settles an effect: records the outcome that an operator learned from the effect's provider.
 
+mod unanswered;
+
 use std::fmt;
 
 use serde_json::Value;
@@ -51,7 +53,7 @@ impl Settlement {
         }
     }
 
-    /// Checks whether the entry's status allows this settlement.
+    /// Checks whether the entry's status allows this settlement. [`SettlementPlan::check`] also looks at its message.
     ///
     /// # Errors
     ///
@@ -69,15 +71,11 @@ impl Settlement {
                 "it already has an answer, which you can override",
             ),
             (Self::Done(_) | Self::Replace(_), _)
-            | (Self::NotDone, Status::Uncertain | Status::TooOld)
+            | (Self::NotDone, Status::Unanswered | Status::Uncertain | Status::TooOld)
             | (Self::Undone, Status::Stranded) => return Ok(()),
-            // Also allow "not done" for an unanswered call that was made for an HTTP request. The client may never
-            // repeat that request, so only an operator can close the call.
-            (Self::NotDone, Status::Unanswered) if entry.is_for_request => return Ok(()),
-            // Refuse "not done" in any other status, because a request may still be on its way to the provider.
             (Self::NotDone, _) => (
                 ObjectionKind::Conflict,
-                "only an effect that is uncertain or too old can be settled that way",
+                "only an effect that is unanswered, uncertain or too old can be settled that way",
             ),
             (Self::Undone, _) => (
                 ObjectionKind::Conflict,
@@ -116,8 +114,8 @@ impl Settlement {
                  through after all, the effect never happens."
             }
             Self::NotDone => {
-                "The provider is called again, with a new key. If the earlier call went through after all, or goes \
-                 through later, the effect happens twice."
+                "The provider is called again, with a fresh request and a new key. If the earlier call went through after \
+                 all, or goes through later, the effect happens twice."
             }
             Self::Undone => {
                 "This only records that you have undone it, for example by a refund; it undoes nothing itself. If the \
@@ -153,6 +151,8 @@ pub struct SettlementPlan {
     pub entry: Entry,
     /// The dead letters of its message.
     pub letters: Vec<Letter>,
+    /// For an unanswered call, what has to happen before it may be settled as not done.
+    obstacle: Option<&'static str>,
     stamp: String,
 }
 
@@ -162,9 +162,14 @@ impl SettlementPlan {
     /// # Errors
     ///
     /// Returns an [`Objection`] if the effect's status forbids it, or if the settlement is `Undone` while the message's
-    /// dead letter is marked for replay.
+    /// dead letter is marked for replay. An unanswered call can only be settled as `NotDone` while its handler is paused or its
+    /// message is dead or dropped, and once the provider's timeout has passed since the last request.
     pub fn check(&self, settlement: &Settlement) -> Result<(), Objection> {
         settlement.check(&self.entry)?;
+        if let (Settlement::NotDone, Some(remedy)) = (settlement, self.obstacle) {
+            let what = "the unanswered call cannot be settled as not done yet";
+            return Err(ObjectionKind::Conflict.because(what, remedy));
+        }
         let marked = self.letters.iter().filter(|letter| letter.state == State::Replay);
         check_marked(settlement, &marked.map(|letter| letter.id).collect::<Vec<_>>())
     }
@@ -270,7 +275,16 @@ impl<DB: Backend> Actions<DB> {
         let letters = DeadLetters::new(&self.pool)
             .list(&Filter::all().effect(&key), 1000)
             .await?;
-        Ok(SettlementPlan { entry, letters, stamp })
+        let obstacle = match entry.status {
+            Status::Unanswered => unanswered::obstacle(&self.pool, &entry, &letters).await?,
+            _ => None,
+        };
+        Ok(SettlementPlan {
+            entry,
+            letters,
+            obstacle,
+            stamp,
+        })
     }
 
     /// [Checks](SettlementPlan::check) the settlement, and records it in the ledger.

@@ -58,21 +58,22 @@ pub(super) async fn windows<DB: Backend>(
 /// Returns the handlers that have copies in these queues, and that no live process has although others run.
 #[cfg(feature = "outbox")]
 async fn absent_handlers<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, queues: &str) -> Result<Vec<String>, Error> {
-    let select = format!(
-        "SELECT DISTINCT queue, handler FROM idem_inbox {} WHERE {queues} AND handler > ''",
-        DB::INBOX.due_index
-    );
-    let copies = autonomous::send_or(guard, indexed::<DB>(&select), Error::at_inbox)
-        .await?
-        .rows;
+    let copies = guard.run(|conn| async move {
+        let mut copies = Vec::new();
+        for queue in names::<DB>(conn, "queue", queues).await? {
+            let of_queue = format!("queue = {} AND handler > ''", DB::SYNTAX.text(&queue));
+            let handlers = names::<DB>(conn, "handler", &of_queue).await?;
+            copies.extend(handlers.into_iter().map(|handler| (queue.clone(), handler)));
+        }
+        Ok(copies)
+    });
+    let copies = copies.await.map_err(Error::at_inbox)?;
     if copies.is_empty() {
         return Ok(Vec::new());
     }
     let replicas = crate::features::replicas::Replicas::read_reports_if_possible(guard).await?;
     let mut absent = Vec::new();
-    for row in copies {
-        let queue = row.text(0).map_err(Error::at_inbox)?;
-        let handler = row.text(1).map_err(Error::at_inbox)?;
+    for (queue, handler) in copies {
         if replicas.lacks_process(&queue, Some(&handler)) && !absent.contains(&handler) {
             absent.push(handler);
         }

@@ -7,11 +7,11 @@ use crate::backend::Backend;
 use crate::backend::ledger::{UNDONE, UNSETTLED};
 use crate::backend::letters::has_id;
 use crate::backend::query::{QueryResult, Row};
-use crate::backend::syntax::one_of;
+use crate::backend::syntax::{Syntax, one_of};
 use crate::error::Error;
 use crate::event::headers::{CAUSATION_ID, from_key};
 use crate::event::id::EventId;
-use crate::features::dead_letters::queries::{MOST_CONSUMERS, consumers_in};
+use crate::features::dead_letters::queries::{MOST_CONSUMERS, consumers_in, select};
 use crate::features::effects::table::Ledger;
 use crate::operating::operator::actions::Actions;
 use crate::protocol::autonomous;
@@ -40,8 +40,29 @@ pub(super) struct Place {
 }
 
 impl Place {
-    pub(super) fn count(&self) -> String {
-        format!("SELECT count(*) FROM {} WHERE {}", self.table, self.condition)
+    /// Returns a query for the number of rows, and then for how many of them each of these keys has.
+    pub(super) fn count<DB: Backend>(&self, keys: &[&str]) -> String {
+        let of_key = |key: &&str| format!("count(CASE WHEN {} THEN 1 END)", self.has_key::<DB>(key));
+        let counts: Vec<String> = keys.iter().map(of_key).collect();
+        format!(
+            "SELECT count(*), {} FROM {} WHERE {}",
+            counts.join(", "),
+            self.table,
+            self.condition
+        )
+    }
+
+    fn has_key<DB: Backend>(&self, key: &str) -> String {
+        let sql = DB::SYNTAX;
+        let stored = stored_forms(key);
+        let is_stored = one_of("message_id", stored.iter().map(|form| sql.text(form)));
+        match self.table {
+            "idem_outbox_sent" => events(sql, &[key]),
+            "idem_history" => Actions::<DB>::has_key(&stored),
+            "idem_dead_letters" => format!("{} OR {}", Actions::<DB>::has_key(&stored), has_id(sql, &sql.text(key))),
+            "idem_errors" => format!("{is_stored} OR received_id = {}", sql.text(key)),
+            _ => is_stored,
+        }
     }
 
     pub(super) fn erase(&self) -> String {
@@ -70,8 +91,7 @@ impl BlockerQuery {
 struct ErasureTarget<'a, DB: Backend> {
     pool: &'a Pool<DB>,
     keys: &'a [&'a str],
-    /// The three forms in which each key may be stored: plain, as a business key (`|key`), and as an HTTP request's
-    /// reservation (`key|`), which may hold the response to a declined call.
+    /// All keys in each of their [`stored_forms`].
     stored: Vec<String>,
     consumer: Option<&'a str>,
 }
@@ -110,24 +130,29 @@ impl<DB: Backend> ErasureTarget<'_, DB> {
             .map(|name| format!(" AND consumer = {}", DB::SYNTAX.text(name)));
         format!("({condition}){} AND id > 0", consumer.unwrap_or_default())
     }
+}
 
-    /// Builds the SQL condition for the events that have one of the keys as their key, their id or their causation id.
-    fn events(&self) -> String {
-        let sql = DB::SYNTAX;
-        let ids = self.keys.iter().filter_map(|key| key.parse::<EventId>().ok());
-        let mut conditions = vec![
-            one_of("id", ids.map(|id| format!("'{id}'"))),
-            one_of("aggregateid", self.keys.iter().map(|key| sql.text(key))),
-        ];
-        for key in self.keys {
-            let header = sql.text(&format!(
-                "\"{CAUSATION_ID}\":{}",
-                serde_json::Value::from(from_key(key))
-            ));
-            conditions.push(format!("length(replace(headers, {header}, '')) < length(headers)"));
-        }
-        format!("({}) AND position > 0", conditions.join(" OR "))
+/// Builds the SQL condition for the events that have one of the keys as their key, their id or their causation id.
+fn events(sql: &Syntax, keys: &[&str]) -> String {
+    let ids = keys.iter().filter_map(|key| key.parse::<EventId>().ok());
+    let mut conditions = vec![
+        one_of("id", ids.map(|id| format!("'{id}'"))),
+        one_of("aggregateid", keys.iter().map(|key| sql.text(key))),
+    ];
+    for key in keys {
+        let header = sql.text(&format!(
+            "\"{CAUSATION_ID}\":{}",
+            serde_json::Value::from(from_key(key))
+        ));
+        conditions.push(format!("length(replace(headers, {header}, '')) < length(headers)"));
     }
+    format!("({}) AND position > 0", conditions.join(" OR "))
+}
+
+/// The three forms in which a key may be stored: plain, as a business key (`|key`), and as an HTTP request's reservation (`key|`),
+/// which may hold the response to a declined call.
+fn stored_forms(key: &str) -> [String; 3] {
+    [key.to_owned(), format!("|{key}"), format!("{key}|")]
 }
 
 impl Search {
@@ -138,11 +163,7 @@ impl Search {
         keys: &[&str],
         consumer: Option<&str>,
     ) -> Result<Self, Error> {
-        // Each key may be stored as a message's key, as a business key (`|key`), or as an HTTP request's reservation
-        // (`key|`).
-        let stored = keys
-            .iter()
-            .flat_map(|key| [(*key).to_owned(), format!("|{key}"), format!("{key}|")]);
+        let stored = keys.iter().flat_map(|key| stored_forms(key));
         let wanted = ErasureTarget {
             pool,
             keys,
@@ -231,6 +252,14 @@ impl Search {
         let ids = wanted.keys.iter().map(|key| has_id(DB::SYNTAX, &DB::SYNTAX.text(key)));
         let conditions: Vec<String> = ids.chain([Actions::<DB>::has_key(&wanted.stored)]).collect();
         let letters = wanted.restrict_to_consumer(&conditions.join(" OR "));
+
+        // No index has the business key, so read the table once now. The erasure's own statements then only look at
+        // the letters that were found, and at newer ones.
+        let newest = "SELECT coalesce(max(id), 0) FROM idem_dead_letters";
+        let newest = select(wanted.pool, newest, |row| row.number(0)).await?;
+        let found = format!("SELECT id FROM idem_dead_letters WHERE {letters}");
+        let found = one_of("id", select(wanted.pool, &found, |row| row.number(0)).await?);
+        let letters = format!("({found} OR id > {}) AND {letters}", newest.first().unwrap_or(&0));
         self.unfinished.push(BlockerQuery {
             select: format!(
                 "SELECT id, consumer FROM idem_dead_letters WHERE {letters} AND state <> 'archived' ORDER BY id"
@@ -303,11 +332,11 @@ impl Search {
             self.unfinished.push(BlockerQuery {
                 select: format!(
                     "SELECT position FROM outbox WHERE {} ORDER BY position",
-                    wanted.events()
+                    events(DB::SYNTAX, wanted.keys)
                 ),
                 name: |row| Ok(format!("the unsent event at position {}", row.number(0)?)),
             });
-            self.add("sent event", "idem_outbox_sent", wanted.events(), None);
+            self.add("sent event", "idem_outbox_sent", events(DB::SYNTAX, wanted.keys), None);
         }
         Ok(())
     }

@@ -3,8 +3,6 @@
 //! A server runs only one statement with parameters at a time. Where a change has to travel in one packet with its COMMIT, so
 //! that a frozen process holds no lock, its data is therefore *staged*: an earlier statement, which waits for no lock, puts
 //! it into session variables, called *slots*. The other values become constants.
-#![cfg(any(feature = "mysql", feature = "postgres"))]
-
 use crate::backend::statement::{Value, replace_references};
 use crate::backend::syntax::{Syntax, or_null};
 

@@ -1,0 +1,64 @@
+//! Decides whether an unanswered call is at rest, so that an operator's "not done" cannot be overtaken by a request.
+
+use sqlx::Pool;
+
+use crate::backend::Backend;
+use crate::backend::tables::HISTORY_TABLE;
+use crate::error::Error;
+use crate::features::dead_letters::entry::{Letter, State};
+use crate::features::dead_letters::queries::select;
+use crate::features::effects::entry::Entry;
+use crate::features::history::entry::Action;
+use crate::features::replicas::Replicas;
+use crate::protocol::autonomous;
+use crate::protocol::connection::ConnectionGuard;
+
+/// Returns what to do first, unless the call is at rest. `letters` are those of its message.
+pub(super) async fn obstacle<DB: Backend>(
+    pool: &Pool<DB>,
+    entry: &Entry,
+    letters: &[Letter],
+) -> Result<Option<&'static str>, Error> {
+    let is_stopped = entry.is_for_request
+        || Replicas::read(pool).await?.is_paused_everywhere(&entry.consumer)
+        || !letters.iter().any(|letter| letter.state == State::Replay) && is_given_up(pool, entry).await?;
+    if !is_stopped {
+        return Ok(Some(
+            "its next delivery repeats the request, so first pause the handler, or drop the message",
+        ));
+    }
+
+    let under_way = format!(
+        "SELECT 1 FROM idem_effects WHERE {} AND ends_at > {}",
+        entry.key.row(),
+        DB::SYNTAX.now
+    );
+    let is_under_way = !select(pool, &under_way, |_| Ok(())).await?.is_empty();
+    Ok(
+        is_under_way
+            .then_some("the last request may still go through, so wait until the provider's timeout has passed"),
+    )
+}
+
+/// Whether the message is a dead letter, or was dropped since its last delivery.
+async fn is_given_up<DB: Backend>(pool: &Pool<DB>, entry: &Entry) -> Result<bool, Error> {
+    let mut guard = ConnectionGuard::acquire(pool).await?;
+    let effect = format!("SELECT 1 FROM idem_effects AS e WHERE {}", entry.key.row());
+
+    // An unanswered effect's message is not processed, so any claim is that of a dead or dropped letter.
+    let has_claim = autonomous::ledger(&mut guard).await?.has_claim();
+    let claimed = autonomous::run(&mut guard, format!("{effect} AND {has_claim}")).await?;
+    if !claimed.rows.is_empty() {
+        return Ok(true);
+    }
+
+    // A drop from the inbox leaves no claim, but it is in the history.
+    let dropped = format!(
+        "{effect} AND EXISTS (SELECT 1 FROM idem_history AS h WHERE h.action = '{}' AND h.acted_at >= e.seen_at \
+           AND (h.message_id = e.message_id OR h.business_key = e.message_id) \
+           AND (h.consumer IS NULL OR h.consumer = e.consumer))",
+        Action::DropMessage.name()
+    );
+    let dropped = autonomous::run_if_possible(&mut guard, &HISTORY_TABLE, dropped).await?;
+    Ok(dropped.is_some_and(|dropped| !dropped.rows.is_empty()))
+}

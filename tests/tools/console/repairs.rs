@@ -1,0 +1,318 @@
+//! Repairs after a bad release, through both tools: each changes exactly what it has shown.
+
+use std::sync::Mutex;
+use std::time::{Duration, SystemTime};
+
+use idem::effects::{Call, Effect, EffectKey, Failed, Provider, Settled, Status};
+use idem::failures::Filter;
+use idem::inbox::Queue;
+use idem::replicas::Presence;
+use idem::{Claimed, Delivery, Event};
+use idem_console::Console;
+use serde_json::json;
+
+use super::Db;
+use crate::fronts::has;
+use crate::http::Site;
+use crate::pauses::report;
+use crate::run::Answer;
+use crate::store::Store;
+
+const PAYMENTS: Provider = Provider::keyed(Duration::from_hours(24)).timeout(Duration::from_mins(10));
+
+/// Delivers a message whose release computes this amount, while the provider answers 503. Returns the key of its call.
+async fn charge(store: &Store<Db>, message: &str, amount: u32) -> EffectKey {
+    let sent = Mutex::new(None);
+    let effect = Effect::new("charge", PAYMENTS, &amount, async |call: Call<u32>| {
+        *sent.lock().unwrap() = Some(call.key);
+        Err::<String, _>(Failed::unknown(format!("503 for {message}")))
+    });
+    let delivery = Delivery::of("billing", message);
+    delivery.effect(&store.pool, effect).await.unwrap_err();
+    sent.into_inner().unwrap().unwrap()
+}
+
+async fn let_timeouts_pass(store: &Store<Db>) {
+    let update = "UPDATE idem_effects SET ends_at = ends_at - 600000, first_at = first_at - 600000";
+    store.execute(update).await;
+}
+
+async fn status(store: &Store<Db>, key: EffectKey) -> Status {
+    store.ledger.show(&key).await.unwrap().unwrap().status
+}
+
+async fn process(store: &Store<Db>, delivery: Delivery<'_>) -> bool {
+    match delivery.claim(&store.pool).await {
+        Ok(Claimed::Fresh(claim)) => claim.commit().await.is_ok(),
+        _ => false,
+    }
+}
+
+/// Adds messages to the inbox `shop`. With a handler, they are copies for it.
+async fn add_messages(store: &Store<Db>, prefix: &str, count: u32, handler: &str) {
+    let queue = Queue::new(&store.pool, "shop");
+    queue.migrate().await.unwrap();
+    let jobs = (0..count).map(|number| (format!("{prefix}-{number}"), Event::new("paid", &())));
+    let mut tx = idem::begin(&store.pool).await.unwrap();
+    queue.send_all(&mut tx, jobs).await.unwrap();
+    tx.commit().await.unwrap();
+    let update = format!("UPDATE idem_inbox SET handler = '{handler}' WHERE message_id LIKE '{prefix}-%'");
+    store.execute(&update).await;
+}
+
+/// Makes the message `id` of the inbox look as if `billing` retried it under this key.
+async fn note_retry(store: &Store<Db>, id: &str, key: &str) {
+    let insert = format!(
+        "INSERT INTO idem_attempts (consumer, message_id, version, failures, first_at, last_at) \
+           VALUES ('billing', '{key}', '-', 1, 1, 1); \
+         INSERT INTO idem_errors (consumer, message_id, version, received_id, failed_at, due_at, error) \
+           VALUES ('billing', '{key}', '-', '{id}', 1, 1, '')"
+    );
+    store.execute(&insert).await;
+}
+
+fn run(store: &Store<Db>, arguments: &[&str]) -> Answer {
+    let mut command = crate::run::command(arguments);
+    command.args(["--url", &store.url()]).output().unwrap().into()
+}
+
+#[tokio::test]
+async fn p13_an_unanswered_call_is_settled_as_not_done_only_at_rest_and_is_then_built_afresh() {
+    let store = Store::<Db>::new().await;
+    report(&store, "shop", &["orders"], Presence::Running).await;
+    let console = Site::of(Console::new(&store.pool)).await;
+    let first = charge(&store, "inv-1", 50_000).await;
+    let second = charge(&store, "inv-2", 50_000).await;
+    let settle = format!("effects settle {first} --not-done --yes");
+    let question = format!("/effects/{second}/settle?as=not+done");
+
+    store.idem(&settle).fails(1, &["first pause the handler"]);
+    console.get(&question).await.has(409, &["pause the handler"]);
+    has(
+        &store.idem("pause --handler billing").done(),
+        &["2 unanswered calls will be repeated"],
+    );
+    store.idem(&settle).fails(1, &["the provider's timeout"]);
+    console.get(&question).await.has(409, &["timeout"]);
+
+    let_timeouts_pass(&store).await;
+    store.idem(&settle).done();
+    let resumed = console.post("/resume", "service=shop&handler=billing").await;
+    let notice = console.get(resumed.header("location")).await;
+    notice.has(200, &["1 unanswered call will be repeated"]);
+    console.get(&question).await.has(409, &["pause the handler"]);
+    store.idem("pause orders").done();
+    let form = console.get(&question).await.has(200, &["happens twice"]).form();
+    console
+        .post(&format!("/effects/{second}/settle"), &form)
+        .await
+        .has(303, &[]);
+
+    for (message, old) in [("inv-1", first), ("inv-2", second)] {
+        let new = charge(&store, message, 500).await;
+        let new = store.ledger.show(&new).await.unwrap().unwrap();
+        assert_eq!((&*new.request, status(&store, old).await), ("500", Status::Replaced));
+        let settled = store.ledger.show(&old).await.unwrap().unwrap();
+        assert!(new.first_at >= settled.first_at, "{new:?} is dated before {settled:?}");
+        assert!(new.first_at + Duration::from_mins(5) > SystemTime::now(), "{new:?}");
+    }
+}
+
+#[tokio::test]
+async fn p13_settling_many_calls_takes_only_those_of_dead_or_dropped_messages_while_the_handler_runs() {
+    let store = Store::<Db>::new().await;
+    add_messages(&store, "evt", 2, "billing").await;
+    let mut keys = Vec::new();
+    for (id, key) in [("evt-0", "dropped"), ("evt-1", "waiting"), ("evt-2", "dead")] {
+        keys.push(charge(&store, key, 50_000).await);
+        note_retry(&store, id, key).await;
+    }
+    store.give_up("dead", b"{}", "503").await;
+    has(&store.idem("inbox list").done(), &["evt-0 (key dropped)"]);
+    has(
+        &store.idem("inbox drop --id evt-0 --dry-run").done(),
+        &["evt-0 (key dropped) for billing"],
+    );
+    store.idem("inbox drop --id evt-0 --yes").done();
+    assert!(!store.idem("show billing dropped").stderr.contains("being retried"));
+    assert!(store.idem("show billing waiting").stderr.contains("being retried"));
+    let_timeouts_pass(&store).await;
+
+    let many = "effects settle --not-done --handler billing";
+    store.idem(many).fails(2, &["--status"]);
+    store.idem(&format!("{many} --status unanswered")).fails(2, &["--yes"]);
+    let answer = store.idem(&format!("{many} --status unanswered --yes"));
+    assert_eq!(answer.code, 1, "{answer:?}");
+    let skipped = format!("skipped {}", keys[1]);
+    let parts = [
+        "503 for dropped",
+        "503 for dead",
+        "happens twice",
+        "settled 2 calls",
+        &skipped,
+    ];
+    has(&answer.stdout, &parts);
+    for (key, expected) in keys
+        .into_iter()
+        .zip([Status::NotDone, Status::Unanswered, Status::NotDone])
+    {
+        assert_eq!(status(&store, key).await, expected);
+    }
+}
+
+#[tokio::test]
+async fn forgetting_a_period_removes_only_the_handlers_processed_claims_in_it() {
+    let store = Store::<Db>::new().await;
+    idem::migrate(&store.pool).await.unwrap();
+    let keys: Vec<String> = (0..450).map(|number| format!("lost-{number}")).collect();
+    let rows: Vec<String> = keys.iter().map(|key| format!("('billing', '{key}')")).collect();
+    let insert = "INSERT INTO processed_messages (consumer, message_id) VALUES";
+    let others = "('billing', '|order'), ('mail', 'lost-0'), ('billing', 'before'), ('billing', 'after')";
+    store.execute(&format!("{insert} {}, {others}", rows.join(", "))).await;
+    store.give_up("dropped", b"{}", "no").await;
+    store.letters.discard(&Filter::all()).await.unwrap();
+    store.give_up("dead", b"{}", "no").await;
+    // The days are far enough apart for any time zone.
+    let dates = "UPDATE processed_messages SET processed_at = '2026-03-10 12:00:00'; \
+        UPDATE processed_messages SET processed_at = '2026-03-05 12:00:00' WHERE message_id = 'before'; \
+        UPDATE processed_messages SET processed_at = '2026-03-15 12:00:00' WHERE message_id = 'after'";
+    store.execute(dates).await;
+
+    let forget = "forget billing --since 2026-03-08 --until 2026-03-12";
+    store.idem("forget billing --since 2026-03-08").fails(2, &["--until"]);
+    store
+        .idem("forget billing --since 2h --until 2037-01-01 --yes")
+        .fails(2, &["in the past"]);
+    store.idem(forget).fails(2, &["--yes"]);
+    let listed = store.idem(&format!("{forget} --dry-run")).done();
+    let parts = [
+        "lost-449\n",
+        "450 claims",
+        "processed correctly",
+        "2 claims of dead or dropped",
+        "1 claim of business",
+    ];
+    has(&listed, &parts);
+
+    assert_eq!(store.idem(&format!("{forget} --yes --json")).json()["removed"], 450);
+    let with_option = "forget --handler billing --since 2026-03-08 --until 2026-03-12 --business --yes --json";
+    assert_eq!(store.idem(with_option).json()["keys"], json!(["|order"]));
+    for key in ["before", "after", "dead", "dropped"] {
+        assert!(!process(&store, Delivery::of("billing", key)).await, "{key}");
+    }
+    assert!(!process(&store, Delivery::of("mail", "lost-0")).await);
+    assert!(process(&store, Delivery::of("billing", "lost-0")).await);
+
+    assert!(process(&store, Delivery::of("stock", "sku").version(3)).await);
+    store
+        .idem("forget stock --since 1h --until 0s --yes")
+        .fails(1, &["has a `version`"]);
+}
+
+#[tokio::test]
+async fn the_group_without_a_handler_is_listed_and_dropped_without_other_handlers_copies() {
+    let store = Store::<Db>::new().await;
+    add_messages(&store, "order", 10, "shipping").await;
+    add_messages(&store, "noise", 58, "").await;
+    let console = Site::of(Console::new(&store.pool)).await;
+    let group = "inbox=shop&amp;state=ready&amp;for=all";
+    console.get("/inbox").await.has(200, &[&format!("/inbox/drop?{group}")]);
+    let group = group.replace("&amp;", "&");
+
+    let first_page = console.get(&format!("/inbox?{group}")).await;
+    assert!(
+        !first_page
+            .has(200, &[">noise-49<", "after=60"])
+            .body
+            .contains(">order-")
+    );
+    console
+        .get(&format!("/inbox?{group}&after=60"))
+        .await
+        .has(200, &[">noise-57<"]);
+    let question = console.get(&format!("/inbox/drop?{group}")).await;
+    let form = question.has(200, &["Drop 58 messages?", ">noise-0<"]).form();
+    console.post("/inbox/drop", &form).await.has(303, &[]);
+    assert_eq!(store.idem("inbox status --json").json()["groups"][0]["messages"], 10);
+}
+
+#[tokio::test]
+async fn a_drop_of_dead_letters_names_those_that_it_leaves_out() {
+    let store = Store::<Db>::new().await;
+    for key in ["a", "b", "c"] {
+        store.give_up(key, b"{}", "no").await;
+    }
+    store.letters.replay(&Filter::all().ids([2])).await.unwrap();
+    let console = Site::of(Console::new(&store.pool)).await;
+    let question = console.wait_for("/letters/drop", "Drop 2 dead letters?").await;
+    question.has(200, &["leaves out 1 dead letter marked for replay", ">#2<"]);
+}
+
+#[tokio::test]
+async fn the_overview_counts_a_handlers_dead_letters_and_not_its_claims() {
+    let store = Store::<Db>::new().await;
+    store.give_up("dropped", b"{}", "no").await;
+    store.letters.discard(&Filter::all()).await.unwrap();
+    for _ in 0..4 {
+        let received = idem::Received::new("{");
+        store.letters.put_without_key("orders", &received, "no").await.unwrap();
+    }
+    let console = Site::of(Console::new(&store.pool)).await;
+    let overview = console.wait_for("/", "class=\"failed\">4 dead letters").await;
+    assert!(
+        !overview.body.contains("class=\"failed\">1 dead letter"),
+        "{overview:?}"
+    );
+}
+
+#[tokio::test]
+async fn an_effect_is_not_called_stranded_during_its_replay_or_not_done_after_its_refund() {
+    let store = Store::<Db>::new().await;
+    let key = store.charge("charge", "inv-1", Some("ch_1")).await;
+    store.give_up("inv-1", b"{}", "no").await;
+    store.letters.replay(&Filter::all()).await.unwrap();
+    let console = Site::of(Console::new(&store.pool)).await;
+    let page = format!("/effects/{key}");
+    console.get(&page).await.has(200, &[">in flight<"]);
+    assert_eq!(store.ledger.needing_attention().await.unwrap(), []);
+
+    assert_eq!(store.ledger.settle_undone(&key).await.unwrap(), Settled::Now);
+    console.get(&page).await.has(200, &[">undone<"]);
+}
+
+#[tokio::test]
+async fn erase_and_send_refuse_keys_that_come_with_a_files_stray_characters() {
+    let store = Store::<Db>::new().await;
+    idem::migrate(&store.pool).await.unwrap();
+    let insert = "INSERT INTO processed_messages (consumer, message_id, result) \
+        VALUES ('billing', 'a', '1'), ('billing', 'b', '2'), ('billing', 'c', '3')";
+    store.execute(insert).await;
+    let answer = run(&store, &["erase", "\u{feff}a\r", "b\r", "c", "--yes"]);
+    assert_eq!(answer.code, 1, "{answer:?}");
+    has(
+        &answer.stdout,
+        &["erased 1 stored result", "again with `a`", "again with `b`"],
+    );
+    let rest = store.idem("erase a b unknown --yes").done();
+    has(&rest, &["erased 2 stored results", "stored under `unknown`"]);
+
+    Queue::new(&store.pool, "shop").migrate().await.unwrap();
+    for id in ["\u{feff}evt-1", "evt-1 ", "evt-1\r"] {
+        let sent = run(&store, &["send", "shop", "--id", id, "paid", "{}"]);
+        sent.fails(2, &["`--id evt-1`"]);
+    }
+}
+
+#[tokio::test]
+async fn a_table_called_outbox_that_is_not_idems_is_named_as_the_cause() {
+    let store = Store::<Db>::new().await;
+    let replace = "DROP TABLE outbox; DROP TABLE idem_outbox_blocks; DROP TABLE idem_outbox_sent; \
+        CREATE TABLE outbox (id integer, payload text)";
+    store.execute(replace).await;
+    let error = store.outbox.migrate().await.unwrap_err();
+    has(
+        &idem::internal::describe(&error),
+        &["is not idem's", "a schema of its own"],
+    );
+    store.idem("migrate --outbox").fails(3, &["a schema of its own"]);
+}
