@@ -3,37 +3,20 @@
 mod by_hand;
 mod sql;
 mod with_idem;
+mod work;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI32, Ordering::Relaxed};
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::Result;
-use hmac::{Hmac, KeyInit as _, Mac as _};
 use idem::prelude::Inbox;
-use serde::{Deserialize, Serialize};
-use sha2::Sha256;
 use tokio::task::JoinSet;
 
 use self::sql::Sql;
-use crate::database::{ACCOUNTS, Kind, Pool, Scratch, Setup, on};
+use self::work::{Feature, Order, signature};
+use crate::database::{Kind, Pool, Scratch, Setup, on};
 use crate::report::spread;
 use crate::settings::setting;
-
-const SECRET: &str = "whsec_bench";
-
-#[derive(Clone, Copy, PartialEq)]
-enum Feature {
-    Plain,
-    Replay,
-    Event,
-    Effect,
-    Request,
-    RepeatedRequest,
-    Webhook,
-    Job,
-    ManyJobs,
-}
 
 const FEATURES: [(&str, Feature); 9] = [
     ("plain", Feature::Plain),
@@ -49,40 +32,6 @@ const FEATURES: [(&str, Feature); 9] = [
 
 pub(crate) fn words() -> impl Iterator<Item = &'static str> {
     FEATURES.iter().map(|(name, _)| *name)
-}
-
-/// A message of about 270 bytes.
-#[derive(Clone, Serialize, Deserialize)]
-struct Order {
-    id: String,
-    account: i32,
-    note: String,
-}
-
-impl Order {
-    fn next() -> Self {
-        static NUMBER: AtomicI32 = AtomicI32::new(0);
-        let number = NUMBER.fetch_add(1, Relaxed);
-        Self {
-            id: format!("{number:032x}"),
-            account: number % ACCOUNTS.cast_signed(),
-            note: "x".repeat(200),
-        }
-    }
-
-    fn thousand() -> Vec<Self> {
-        std::iter::repeat_with(Self::next).take(1000).collect()
-    }
-
-    fn json(&self) -> String {
-        serde_json::to_string(self).unwrap_or_default()
-    }
-}
-
-/// Signs a webhook as Stripe does.
-fn signature(time: &str, body: &str) -> Result<String> {
-    let mac = Hmac::<Sha256>::new_from_slice(SECRET.as_bytes())?.chain_update(format!("{time}.{body}"));
-    Ok(hex::encode(mac.finalize().into_bytes()))
 }
 
 /// One of the two contenders, with its own pool and HTTP server.

@@ -297,14 +297,14 @@ pub(crate) enum Command {
 pub(crate) struct ClaimArgs {
     /// The handler's name, as in `consumer = "billing"`
     // With `--handler NAME KEY`, this field holds the key instead, because clap fills positional arguments in order.
-    #[arg(value_name = "HANDLER", required = true)]
+    #[arg(index = 1, value_name = "HANDLER", required = true)]
     first: Option<String>,
 
     /// The key, as it is stored
     ///
     /// Text is stored as it is, with a `\` before each `|` or `\` in it. Numbers are decimal, bytes are lower-case
     /// hexadecimal. The parts of a composite key are joined with `|`, so the shell needs quotes: 'shop|4711'.
-    #[arg(required_unless_present = "handler", conflicts_with = "handler")]
+    #[arg(index = 2, required_unless_present = "handler", conflicts_with = "handler")]
     key: Option<String>,
 
     /// The handler's name, instead of the first argument

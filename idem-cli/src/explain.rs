@@ -199,7 +199,7 @@ fn refused_statement(
         Some(Refusal::NoTable) if step(error) == Some(Step::Outbox) => {
             Failure::new(Code::NoTable, format!("a table or column of the outbox is missing: {why}")).remedy(
                 "run `idem migrate --outbox`; if that fails too, another program already has a table called `outbox`: \
-                 rename it, or use another schema",
+                 rename it, or give idem a schema of its own",
             )
         }
         Some(Refusal::NoTable) if step(error) == Some(Step::Inbox) => {

@@ -11,7 +11,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 use super::sql::Sql;
-use super::{Feature, Order, signature};
+use super::work::{Feature, Order, signature};
 
 const CLAIM: &str = "INSERT INTO own_claims (id, fingerprint) VALUES ($1, $2) ON CONFLICT DO NOTHING";
 const STORE: &str = "UPDATE own_claims SET result = $1 WHERE id = $2";

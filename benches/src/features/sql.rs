@@ -2,7 +2,7 @@
 
 use sqlx::{AssertSqlSafe, MySql, Postgres, Result, Sqlite};
 
-use super::Order;
+use super::work::Order;
 use crate::statements::{EFFECT, MYSQL_EFFECT};
 
 pub(super) trait Sql: idem::Backend {

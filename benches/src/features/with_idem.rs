@@ -12,7 +12,7 @@ use sqlx::Pool;
 use tokio::task::JoinSet;
 
 use super::sql::Sql;
-use super::{Feature, Order, SECRET};
+use super::work::{Feature, Order, SECRET};
 
 pub(super) const SERVICE: &str = "bench";
 

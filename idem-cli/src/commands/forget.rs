@@ -6,6 +6,7 @@ use idem::Backend;
 use idem::operator::{Claim, Disposition, ObjectionKind};
 use serde::Serialize;
 
+use self::period::RIGHTS;
 use super::action::{self, Outcome, actions, explain};
 use super::claim::{self, Lookup};
 use super::shared::confirm;
@@ -14,8 +15,6 @@ use crate::database::Database;
 use crate::failure::{Code, Failure};
 use crate::report::Report;
 use crate::{terminal, text};
-
-const RIGHTS: &str = "SELECT and DELETE on processed_messages";
 
 #[derive(Serialize)]
 struct Document<'f> {

@@ -1,7 +1,7 @@
 //! The step of the work at which the database failed, and what to do about it.
 
 use crate::util::codes;
-use crate::util::codes::refusal::Refusal;
+use crate::util::codes::refusal::{Refusal, is_about_a_column};
 
 /// What the library was doing when the database failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -60,6 +60,10 @@ impl Step {
             Step::Migrate | Step::MigrateLetters if refusal == Some(Refusal::NotAllowed) => {
                 "; this user may not create or change tables, which since PostgreSQL 15 needs `GRANT CREATE ON SCHEMA public \
                  TO <user>`; or create them in your own migrations, with the SQL in `idem::sql`"
+            }
+            Step::Publish | Step::Outbox if is_missing && error.as_database_error().is_some_and(is_about_a_column) => {
+                "; the database has a table called `outbox` that is not idem's. Give idem a schema of its own, or rename \
+                 that table"
             }
             Step::Publish | Step::Outbox if is_missing => "; `Outbox::migrate` creates the tables",
             Step::Inbox if is_missing => "; `idem migrate --inbox` creates the table",

@@ -132,9 +132,7 @@ impl<DB: Backend> crate::features::outbox::table::Outbox<DB> {
         let mut guard = ConnectionGuard::acquire(&self.pool).await?;
         crate::features::format::check_on(&mut guard, Step::Outbox).await?;
         let run = guard.run(|conn| async move {
-            if let Err(error) = create_with_history::<DB>(conn, sql::OUTBOX_TABLES, Step::Outbox).await {
-                return Err(explain_foreign_outbox::<DB>(conn).await.unwrap_or(error));
-            }
+            create_with_history::<DB>(conn, sql::OUTBOX_TABLES, Step::Outbox).await?;
             let restored = DB::restore_outbox_rows(conn).await;
             restored.map_err(Error::database(Step::Outbox))?;
             let atomic = make_commits_atomic::<DB>(conn).await;
@@ -268,17 +266,6 @@ async fn create<DB: Backend>(
         DB::query(conn, statements).await.map_err(failed())?;
     }
     Ok(())
-}
-
-/// Returns the error for a table `outbox` that can be read, but lacks idem's columns.
-#[cfg(feature = "outbox")]
-async fn explain_foreign_outbox<DB: Backend>(conn: &mut DB::Connection) -> Option<Error> {
-    DB::query(conn, "SELECT 1 FROM outbox WHERE 1 = 0").await.ok()?;
-    let probe = DB::query(conn, crate::backend::tables::OUTBOX.probe()).await;
-    probe.err()?.as_database_error()?;
-    let cause = "the database already has a table called `outbox`, which is not idem's. Give idem a schema of its own (a \
-        database of its own on MySQL and SQLite), or rename that table";
-    Some(Error::database(Step::Outbox)(sqlx::Error::Configuration(cause.into())))
 }
 
 /// Creates a feature's tables, and the optional ones that go with them.

@@ -19,16 +19,17 @@ pub(crate) const LAST_ERROR: &str = "; the effect's last error: ";
 /// The error's text, followed by those of its sources that it does not already contain.
 pub fn describe(error: &(dyn Error + 'static)) -> String {
     let mut text = error.to_string();
-    // One of the library's errors travels inside `sqlx::Error` as one of these, whose own words would mislead.
-    if let Some(own) = crate::error::Error::find_certain(error).map(ToString::to_string) {
-        for variant in [sqlx::Error::Configuration, sqlx::Error::Encode] {
-            text = text.replace(&variant(own.as_str().into()).to_string(), &own);
-        }
-    }
     for source in links(error).skip(1).filter(|link| !link.is::<Mark>()) {
         let source = source.to_string();
         if !text.contains(&source) {
             text = format!("{text}: {source}");
+        }
+    }
+
+    // One of the library's errors travels inside `sqlx::Error` as one of these, whose own words would mislead.
+    if let Some(own) = crate::error::Error::find_certain(error).map(ToString::to_string) {
+        for variant in [sqlx::Error::Configuration, sqlx::Error::Encode] {
+            text = text.replace(&variant(own.as_str().into()).to_string(), &own);
         }
     }
     text

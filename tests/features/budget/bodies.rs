@@ -63,7 +63,7 @@ fn a_large_body_costs_at_most_four_times_its_size_to_store_and_to_deliver() {
     });
     let delivering = allocation_counter::measure(|| {
         let service = Service::new(&pool, "budget").tenant(&Tenant::new(fixture.name()).unwrap());
-        let service = service.on("push", measure).waive("durability");
+        let service = service.on("push", measure).waive("durability").waive("tenants");
         let claim = || sqlx::query("SELECT 1 FROM processed_messages WHERE consumer = 'pushes'").fetch_optional(&pool);
         let is_delivered = until("the delivery", async || {
             claim().await.is_ok_and(|claim| claim.is_some())

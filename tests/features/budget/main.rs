@@ -101,6 +101,7 @@ impl Backlog {
             .reserve(2)
             .relay_elsewhere()
             .waive("durability")
+            .waive("tenants")
             .waive("wait-in-inbox")
             .waive("in-memory");
         tokio::spawn(async { service.run_until(std::future::pending::<()>()).await.unwrap() });

@@ -102,7 +102,7 @@ async fn an_external_call_on_a_pool_costs_two_extra_pings_to_reacquire_the_conne
     let _ = plain(&pool, "m1").await.unwrap();
     let fresh = trips().await;
     let charged = end(once(&pool, "m2", (&world.bank, 5, SUCCEED)).await);
-    // This connection has prepared statements, so on PostgreSQL each write takes one trip, and so does the read between them.
-    let ledger = if WIRE == Some(Wire::Postgres) { 3 } else { 2 * WRITE };
+    // This connection has prepared statements, so on PostgreSQL each write takes one trip, and so does the read after it.
+    let ledger = if WIRE == Some(Wire::Postgres) { 4 } else { 2 * WRITE };
     assert_eq!((charged, trips().await), (Charged(2), fresh + ledger + 2));
 }

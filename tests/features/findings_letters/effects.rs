@@ -75,7 +75,8 @@ pub(crate) async fn walk() -> BTreeSet<Place> {
     let lost = Effect::new("charge", keyed, &(), async |call| send(&call.key).await);
     Delivery::of("billing", "c").effect(pool, lost).await.unwrap_err();
     let [] = finds(pool, "effect-unanswered").await;
-    pool.execute("UPDATE idem_effects SET ends_at = ends_at - 120001")
+    // The two minutes count from the end of the call's timeout, which is 20 seconds.
+    pool.execute("UPDATE idem_effects SET ends_at = ends_at - 140001")
         .await
         .unwrap();
     let [unanswered] = finds(pool, "effect-unanswered").await;

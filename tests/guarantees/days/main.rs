@@ -38,9 +38,9 @@ mod db {
     /// How many statements claim a message, and how many one with a business key, which stays in the plain table.
     pub(crate) const STATEMENTS: usize = 1;
     pub(crate) const STATEMENTS_BOTH: usize = 2;
-    /// The statements that stage a value, prove the seal and store it.
-    pub(crate) const STORES: usize = 2;
-    pub(crate) const STORES_BOTH: usize = 4;
+    /// The round trips that storing a value adds.
+    pub(crate) const STORES: usize = 1;
+    pub(crate) const STORES_BOTH: usize = 2;
     /// Text that occurs only in the claim of a message with one key.
     pub(crate) const CLAIM: &str = "INSERT INTO processed_messages_by_day ";
     /// A message's claim in the plain table would not count.

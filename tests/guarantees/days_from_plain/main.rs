@@ -34,9 +34,9 @@ mod db {
     /// How many statements claim a message, and how many one with a business key, which is in one of the tables.
     pub(crate) const STATEMENTS: usize = 2;
     pub(crate) const STATEMENTS_BOTH: usize = 2;
-    /// The statements that stage a value, prove the seal and store it.
-    pub(crate) const STORES: usize = 4;
-    pub(crate) const STORES_BOTH: usize = 4;
+    /// The round trips that storing a value adds.
+    pub(crate) const STORES: usize = 2;
+    pub(crate) const STORES_BOTH: usize = 2;
     /// Text that occurs only in the claim of a message with one key.
     pub(crate) const CLAIM: &str = "INSERT INTO processed_messages (consumer, message_id, processed_at) SELECT";
     /// A message's claim in only one of the tables would not count.

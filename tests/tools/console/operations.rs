@@ -524,7 +524,7 @@ async fn p18_a_replay_warns_of_later_messages_only_if_its_dead_letter_has_an_ord
     let warning = "Later messages with the same key may already have been applied";
     has(
         &store.idem("dead replay --all --dry-run").done(),
-        &["ordering key: 1, 2.", warning],
+        &["ordering key (their ids are 1, 2).", warning],
     );
     let unasked = store.idem("dead replay --all");
     has(&unasked.stderr, &["overwrite newer data", "`--yes`"]);

@@ -314,5 +314,5 @@ async fn a_table_called_outbox_that_is_not_idems_is_named_as_the_cause() {
         &idem::internal::describe(&error),
         &["is not idem's", "a schema of its own"],
     );
-    store.idem("migrate --outbox").fails(3, &["a schema of its own"]);
+    store.idem("migrate --outbox").fails(4, &["a schema of its own"]);
 }

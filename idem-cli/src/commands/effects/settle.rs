@@ -7,6 +7,7 @@ use idem::operator::{ObjectionKind, Settlement};
 use idem::{Backend, DeadLetters};
 use serde::Serialize;
 
+use self::many::RIGHTS;
 use super::entry;
 use crate::args::SettleArgs;
 use crate::commands::action::{self, Outcome, actions, explain, refused};
@@ -14,8 +15,6 @@ use crate::commands::shared::confirm;
 use crate::database::Database;
 use crate::failure::Failure;
 use crate::report::Report;
-
-const RIGHTS: &str = "SELECT and UPDATE on idem_effects and idem_dead_letters";
 
 #[derive(Serialize)]
 struct Document {

@@ -4,7 +4,6 @@ use idem::Backend;
 use idem::operator::Disposition;
 use serde::Serialize;
 
-use super::RIGHTS;
 use crate::args::{ForgetArgs, Moment};
 use crate::commands::action::{self, Outcome, actions, explain};
 use crate::commands::shared::{TableAccess, confirm};
@@ -12,6 +11,8 @@ use crate::database::Database;
 use crate::failure::Failure;
 use crate::report::Report;
 use crate::text;
+
+pub(super) const RIGHTS: &str = "SELECT and DELETE on processed_messages";
 
 #[derive(Serialize)]
 struct Document<'p> {

@@ -109,12 +109,12 @@ impl Sender {
     /// Reads the message's id and type from a request whose signature is valid.
     fn identify(self, headers: &HeaderMap, body: &[u8]) -> Result<Verified, String> {
         let field = |pointer| {
-            Id::Field(pointer).value(body, &[]).map_err(|_| {
-                match serde_json::from_slice::<serde::de::IgnoredAny>(body) {
+            Id::Field(pointer)
+                .value(body, &[])
+                .map_err(|_| match serde_json::from_slice::<serde_json::Value>(body) {
                     Ok(_) => format!("the body has no `{pointer}`"),
                     Err(error) => format!("the body is not JSON: {error}"),
-                }
-            })
+                })
         };
         let named = |name| header(headers, name).ok_or_else(|| format!("the header `{name}` is missing"));
         Ok(match self {

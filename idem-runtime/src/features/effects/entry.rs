@@ -75,7 +75,7 @@ impl Entry {
 pub enum Status {
     /// A worker is calling the provider, or has just got its result.
     InFlight,
-    /// A call got no answer. The next delivery repeats it with the same key. If none comes within two minutes, it
+    /// A call got no answer. The next delivery repeats it with the same key. If none comes within two minutes of its timeout, it
     /// needs attention.
     Unanswered,
     /// The effect may have happened, and cannot safely be called again. Only `find`, a webhook or an operator can tell.

@@ -85,3 +85,10 @@ impl Refusal {
         None
     }
 }
+
+/// Whether an error of the kind [`Refusal::NoTable`] is about a column of a table that exists.
+pub(crate) fn is_about_a_column(error: &dyn DatabaseError) -> bool {
+    // SQLite has one code for both cases.
+    let says = |words| error.message().contains(words);
+    matches!(error.code().as_deref(), Some("42703" | "42S22")) || says("no such column") || says("has no column")
+}

@@ -34,7 +34,9 @@ fn explain_with(text: &[u8], headers: &Headers, error: &Error, details: String) 
              decode what follows the prefix in `payload()` by that schema, or have its producer send plain JSON",
             u32::from_be_bytes([0, a, b, c])
         )
-    } else if error.is_syntax() && serde_json::from_slice::<serde::de::IgnoredAny>(text).is_err() {
+    } else if error.is_syntax()
+        && !str::from_utf8(text).is_ok_and(|text| serde_json::from_str::<IgnoredAny>(text).is_ok())
+    {
         format!("it is not JSON in UTF-8; decode `payload()` yourself, or have its producer send that ({details})")
     } else if let Some(cause) = envelope(text) {
         format!("{cause} ({details})")

@@ -5,13 +5,14 @@ use idem::effects::{EffectKey, Filter, Ledger, Status};
 use idem::operator::{ActionError, Objection, Settlement, SettlementPlan};
 use serde::Serialize;
 
-use super::RIGHTS;
 use crate::commands::action::{self, actions, explain};
 use crate::commands::shared::confirm;
 use crate::database::Database;
 use crate::failure::Failure;
 use crate::report::Report;
 use crate::text::{self, Align};
+
+pub(super) const RIGHTS: &str = "SELECT and UPDATE on idem_effects and idem_dead_letters";
 
 /// The most calls that one command shows and settles.
 const MOST: u32 = 1000;
