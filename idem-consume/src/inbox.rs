@@ -246,7 +246,8 @@ impl<DB: Backend> Inbox<DB> {
 
 entry! {
     fn inserts<DB: Backend>(queue: Queue<DB>) -> SharedStatement<Vec<NewRow>, ()> {
-        SharedStatement::inserting(queue)
+        let connections = queue.concurrent_stores();
+        SharedStatement::inserting(queue, connections)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Batches the inbox queries of many tasks into one statement, so that together they use only one database connection.
+//! Batches the inbox queries of many tasks into one statement, so that together they use few database connections.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,10 +21,11 @@ pub(crate) const MOST_REQUESTS: usize = 500;
 pub(crate) struct SharedStatement<T, R>(Arc<Gatherer<T, Result<R, String>>>);
 
 impl SharedStatement<Vec<NewRow>, ()> {
-    /// Creates a statement that inserts rows into this queue. Those of one request are committed together.
-    pub(crate) fn inserting<DB: Backend>(queue: Queue<DB>) -> Self {
+    /// Creates a statement that inserts rows into this queue. Those of one request are committed together. With more than
+    /// one connection, concurrent requests may be stored in any order.
+    pub(crate) fn inserting<DB: Backend>(queue: Queue<DB>, connections: usize) -> Self {
         let bytes = |rows: &Vec<NewRow>| rows.iter().map(NewRow::bytes).sum();
-        Self::new(bytes, move |requests| {
+        Self::new(connections, bytes, move |requests| {
             let queue = queue.clone();
             async move { queue.store(requests.into_iter().flatten().collect()).await }
         })
@@ -32,7 +33,11 @@ impl SharedStatement<Vec<NewRow>, ()> {
 }
 
 impl<T: Send + 'static, R: Clone + Send + 'static> SharedStatement<T, R> {
-    pub(crate) fn new<F>(bytes: fn(&T) -> usize, run: impl Fn(Vec<T>) -> F + Send + Sync + 'static) -> Self
+    pub(crate) fn new<F>(
+        connections: usize,
+        bytes: fn(&T) -> usize,
+        run: impl Fn(Vec<T>) -> F + Send + Sync + 'static,
+    ) -> Self
     where
         F: Future<Output = Result<R, idem::Error>> + Send + 'static,
     {
@@ -41,8 +46,8 @@ impl<T: Send + 'static, R: Clone + Send + 'static> SharedStatement<T, R> {
             most_bytes: NewRow::MAX_BYTES,
             bytes,
         };
-        let one_at_a_time = Limit::new(1).share("");
-        Self(Gatherer::new(one_at_a_time, bounds, move |requests, callers| {
+        let limit = Limit::new(connections).share("");
+        Self(Gatherer::new(limit, bounds, move |requests, callers| {
             let running = bounded(run(requests));
             async move { callers.answer(std::iter::repeat(running.await)) }
         }))

@@ -130,7 +130,7 @@ impl<DB: Backend> Waits<DB> {
         peers: Arc<Peers>,
     ) -> Self {
         Self {
-            inserts: SharedStatement::inserting(queue.clone()),
+            inserts: SharedStatement::inserting(queue.clone(), 1),
             order: CopyOrder::new(queue.clone()),
             queue,
             settings,

@@ -204,6 +204,18 @@ impl<DB: Backend> Queue<DB> {
             .store(true, Ordering::Relaxed);
     }
 
+    /// On how many connections webhooks are stored at once. With one, each would wait for an earlier commit before its own.
+    /// An embedded database has one writer anyway.
+    #[must_use]
+    pub fn concurrent_stores(&self) -> usize {
+        let half_of_pool = self.pool.options().get_max_connections() as usize / 2;
+        if DB::SYNTAX.is_embedded {
+            1
+        } else {
+            half_of_pool.clamp(1, 5)
+        }
+    }
+
     /// The pool that the queue writes through.
     #[must_use]
     pub fn pool(&self) -> &Pool<DB> {
