@@ -186,7 +186,7 @@ async fn forgetting_a_period_removes_only_the_handlers_processed_claims_in_it() 
     store.idem(forget).fails(2, &["--yes"]);
     let listed = store.idem(&format!("{forget} --dry-run")).done();
     let parts = [
-        "lost-449\n",
+        "lost-449 lost-45",
         "450 claims",
         "processed correctly",
         "2 claims of dead or dropped",

@@ -2,6 +2,7 @@
 
 mod many;
 
+use idem::effects::Status;
 use idem::failures::{Filter, Letter, State};
 use idem::operator::{ObjectionKind, Settlement};
 use idem::{Backend, DeadLetters};
@@ -28,12 +29,12 @@ struct Document {
 /// Runs `idem effects settle`, with which an operator records what became of a call to an external API: it happened, it
 /// did not, or it was undone. Asks for confirmation unless `--yes` is given.
 pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &SettleArgs) -> Result<Report, Failure> {
-    if let Some((handler, status)) = args.consumer.as_deref().zip(args.status) {
-        return many::run(database, handler, status.into(), args.yes).await;
-    }
-    let key = args
-        .key
-        .ok_or_else(|| Failure::usage("name a key, or `--handler` and `--status`"))?;
+    let Some(key) = args.key else {
+        // Without a key, clap has required a handler and a status.
+        let handler = args.consumer.as_deref().unwrap_or_default();
+        let status = args.status.map_or(Status::Unanswered, Status::from);
+        return many::run(database, handler, status, args.yes).await;
+    };
     let settlement = match args.outcome.done.clone() {
         Some(result) if args.replace => Settlement::Replace(result),
         Some(result) => Settlement::Done(result),

@@ -16,6 +16,8 @@ pub(super) async fn prune(operator: &mut Operator, db: &Db) {
         &["claims.csv", "redelivery window is not set"],
     );
     assert_eq!(db.claims().await, 0);
+    let line = "forget --handler billing evt-1 --since 2h --until 1h";
+    operator.fails(line, 2, "either a key", "`--since` and `--until`");
     std::fs::remove_file(operator.file("claims.jsonl.gz")).unwrap();
 
     for (window, what, remedy) in [("3d", "kept for 3d", "longer than 4d"), ("0d", "0d", "write `7d`")] {

@@ -162,7 +162,7 @@ impl SettlementPlan {
     /// # Errors
     ///
     /// Returns an [`Objection`] if the effect's status forbids it, or if the settlement is `Undone` while the message's
-    /// dead letter is marked for replay. An unanswered call can only be settled as `NotDone` while its handler is paused or its
+    /// dead letter is marked for replay. A message's unanswered call can only be settled as `NotDone` while its handler is paused or its
     /// message is dead or dropped, and once the provider's timeout has passed since the last request.
     pub fn check(&self, settlement: &Settlement) -> Result<(), Objection> {
         settlement.check(&self.entry)?;
@@ -276,7 +276,8 @@ impl<DB: Backend> Actions<DB> {
             .list(&Filter::all().effect(&key), 1000)
             .await?;
         let obstacle = match entry.status {
-            Status::Unanswered => unanswered::obstacle(&self.pool, &entry, &letters).await?,
+            // Nothing redelivers an HTTP request, and its client may never repeat it.
+            Status::Unanswered if !entry.is_for_request => unanswered::obstacle(&self.pool, &entry, &letters).await?,
             _ => None,
         };
         Ok(SettlementPlan {

@@ -19,8 +19,7 @@ pub(super) async fn obstacle<DB: Backend>(
     entry: &Entry,
     letters: &[Letter],
 ) -> Result<Option<&'static str>, Error> {
-    let is_stopped = entry.is_for_request
-        || Replicas::read(pool).await?.is_paused_everywhere(&entry.consumer)
+    let is_stopped = Replicas::read(pool).await?.is_paused_everywhere(&entry.consumer)
         || !letters.iter().any(|letter| letter.state == State::Replay) && is_given_up(pool, entry).await?;
     if !is_stopped {
         return Ok(Some(
