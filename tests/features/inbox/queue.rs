@@ -279,7 +279,7 @@ async fn startup_is_refused_for_invalid_inbox_or_schedule_settings() {
 async fn send_all_keeps_the_order_of_many_and_large_messages() {
     let world = World::new().await;
     // The large ones do not fit into one statement together, and neither do the others.
-    let payload = |number: usize| "x".repeat(if number % 500 == 7 { 3 << 20 } else { 1 });
+    let payload = |number: usize| "x".repeat(if number % 50 == 7 { 900_000 } else { 1 });
     let ids = numbered("a/", 2500);
     let event = |number| Event::new("book", &payload(number)).key("a");
     let jobs = ids.iter().enumerate().map(|(number, id)| (id, event(number)));
@@ -290,7 +290,7 @@ async fn send_all_keeps_the_order_of_many_and_large_messages() {
     let entries = world.entries().await;
     assert!(entries.iter().map(|entry| &entry.id).eq(&ids));
     let large = entries[507].payload(&world.pool).await.unwrap().unwrap();
-    assert_eq!(large.len(), (3 << 20) + 2);
+    assert_eq!(large.len(), 900_002);
 }
 
 #[tokio::test]

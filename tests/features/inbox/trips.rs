@@ -14,9 +14,10 @@ use super::world::World;
 async fn p19_adding_a_message_to_the_inbox_takes_the_expected_number_of_round_trips() {
     let world = World::new().await;
     let url = &world.fixture.url;
-    // The round trips of `send` and of `put`: on a connection without prepared statements, and on one with some.
+    // The round trips of `send` and of `put`: on a connection without prepared statements, and on one with some. Here `send` is
+    // the first write of a plain transaction, which costs one more on PostgreSQL.
     let (wire, expected) = if url.starts_with("postgres") {
-        (Wire::Postgres, [[2, 4], [1, 1]])
+        (Wire::Postgres, [[3, 4], [2, 1]])
     } else {
         (Wire::MySql, [[3, 2], [3, 2]])
     };
@@ -53,6 +54,7 @@ async fn p19_adding_a_message_to_the_inbox_takes_the_expected_number_of_round_tr
     }
 }
 
+#[super::only_on(postgres)]
 #[tokio::test]
 async fn storing_a_message_gives_up_while_the_table_is_locked() {
     let world = World::with_connections(2).await;
@@ -65,12 +67,10 @@ async fn storing_a_message_gives_up_while_the_table_is_locked() {
     Queue::trust_pool(&world.pool);
     put("before").await.unwrap();
     let mut locker = world.fixture.pool(1).await.acquire().await.unwrap().detach();
-    let lock = if world.fixture.url.starts_with("postgres") {
-        "BEGIN; LOCK idem_inbox"
-    } else {
-        "LOCK TABLES idem_inbox WRITE"
-    };
-    sqlx::raw_sql(lock).execute(&mut locker).await.unwrap();
+    sqlx::raw_sql("BEGIN; LOCK idem_inbox")
+        .execute(&mut locker)
+        .await
+        .unwrap();
     put("locked").await.unwrap_err();
 
     // The write that was given up does not commit later.

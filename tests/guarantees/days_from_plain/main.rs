@@ -35,7 +35,7 @@ mod db {
     pub(crate) const STATEMENTS: usize = 2;
     pub(crate) const STATEMENTS_BOTH: usize = 2;
     /// The round trips that storing a value adds.
-    pub(crate) const STORES: usize = 3;
+    pub(crate) const STORES: usize = 2;
     pub(crate) const STORES_BOTH: usize = 3;
     /// Text that occurs only in the claim of a message with one key.
     pub(crate) const CLAIM: &str = "INSERT INTO processed_messages (consumer, message_id, processed_at) SELECT";

@@ -89,7 +89,7 @@ mod db {
     pub(crate) const CLAIM: &str = "INSERT INTO processed_messages (consumer, message_id, processed_at) SELECT";
     /// The round trips that storing a value adds, for a message with one key and with two.
     pub(crate) const STORES: usize = 1;
-    pub(crate) const STORES_BOTH: usize = 1;
+    pub(crate) const STORES_BOTH: usize = 2;
     /// Sets up a session in which [`conflict`] is possible.
     pub(crate) const SNAPSHOTS: &str = "SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL REPEATABLE READ";
     pub(crate) const CONFLICTS: &str =

@@ -20,6 +20,8 @@ use crate::databases::postgres::data::IS_OPEN;
 use crate::databases::postgres::events::EventInsert;
 use crate::databases::postgres::group;
 use crate::databases::postgres::packet::Packet;
+#[cfg(feature = "outbox")]
+use crate::databases::postgres::query::keeps_statements;
 use crate::databases::postgres::query::{code, desynced, query};
 #[cfg(feature = "outbox")]
 use crate::databases::postgres::tx_state::Sealing;
@@ -43,6 +45,10 @@ impl Transactions for Postgres {
 
     fn begin_outer(isolation: Option<Isolation>) -> SqlStr {
         begin(isolation).into_sql_str()
+    }
+
+    fn begin_for_user(isolation: Option<Isolation>) -> SqlStr {
+        AssertSqlSafe(format!("{}; {}", begin(isolation), bound::MARK_OPEN)).into_sql_str()
     }
 
     fn take_shortcut(
@@ -255,8 +261,9 @@ impl Transactions for Postgres {
     async fn write_if_open(conn: &mut PgConnection, insert: Statement) -> sqlx::Result<bool> {
         let written = async {
             // Outside a transaction, a pooler may send the Parse and the Bind to different sessions.
-            if nesting::depth::<Self>(conn) == 0 {
+            if nesting::depth::<Self>(conn) == 0 || !keeps_statements(conn) {
                 Self::run(conn, IS_OPEN).await?;
+                return bound::execute(conn, insert).await.map(|_| true);
             }
             bound::insert_if_open(conn, insert).await
         };
