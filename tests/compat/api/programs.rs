@@ -10,7 +10,9 @@ use crate::snapshot::{last_release, root};
 fn p17_the_programs_in_the_last_releases_docs_compile_unchanged() {
     let mut python = Command::new("python3");
     // Without `-B`, Python would leave its caches in the checkout.
-    python.arg("-B").arg(root().join("tests/compat/api/programs.py"));
+    python
+        .arg("-B")
+        .arg(root().join("tests/compat/api/released_programs.py"));
     let output = python.arg(last_release()).env("CARGO", env!("CARGO")).output();
     let output = output.expect("python3, 3.11 or later");
     let compiled: Vec<&str> = succeeded(&output).lines().collect();

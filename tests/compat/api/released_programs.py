@@ -1,6 +1,6 @@
 """Compiles a release's examples and the programs of its guide against today's libraries.
 
-The suite `api` runs it, and it needs that suite's build: python3 tests/compat/api/programs.py COMMIT
+The suite `api` runs it, and it needs that suite's build: python3 tests/compat/api/released_programs.py COMMIT
 """
 
 import io
