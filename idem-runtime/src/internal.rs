@@ -43,7 +43,9 @@ pub use crate::features::replicas::{
 #[cfg(feature = "outbox")]
 pub use crate::features::test_support;
 pub use crate::message::fingerprint::CompareStored;
-pub use crate::message::pattern::{Pattern, split_sender};
+pub use crate::message::pattern::Pattern;
+#[cfg(feature = "declarations")]
+pub use crate::message::pattern::split_sender;
 pub use crate::message::tombstone::Tombstone;
 pub use crate::protocol::watchdog::{Abandoned, LockWaits, Watchdog};
 #[cfg(feature = "tracing")]

@@ -23,7 +23,6 @@ pub(crate) enum Value {
     /// Users' data, as bytes.
     Bytes(Vec<u8>),
     /// One column of several rows, on a database that has arrays.
-    #[cfg(feature = "postgres")]
     Column(Vec<Value>),
     /// A condition that every row of a write has to meet. The way in which the write is run decides what it is.
     Guard,
