@@ -38,12 +38,6 @@ pub trait Transactions: Claims + Query {
     /// Returns the statement that begins an outer transaction, which deliveries then join under savepoints.
     fn begin_outer(isolation: Option<Isolation>) -> SqlStr;
 
-    /// The same, for `idem::begin`.
-    #[must_use]
-    fn begin_for_user(isolation: Option<Isolation>) -> SqlStr {
-        Self::begin_outer(isolation)
-    }
-
     /// Lets a delivery that is about to begin its own transaction use the [`Shortcut`], a cheaper way to set the
     /// claim's timeouts and to check the transaction. Returns the statement to send instead of
     /// [`Transactions::begin_with`], if it differs. `is_plain` means that the delivery claims only one key, and has no

@@ -316,7 +316,7 @@ pub(crate) async fn begin_outer<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
     isolation: Option<Isolation>,
 ) -> Result<Nesting, Error> {
-    begin_outer_with(guard, DB::begin_for_user(isolation)).await
+    begin_outer_with(guard, DB::begin_outer(isolation)).await
 }
 
 /// Begins an outer transaction, which deliveries can then join, with `statement` as its BEGIN. Returns its nesting

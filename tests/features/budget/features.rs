@@ -121,7 +121,7 @@ async fn round_trips<DB: Backend + Server<Db = DB>>(wire: Wire) -> Vec<(&'static
 
 #[tokio::test]
 async fn each_feature_stays_within_its_round_trips_on_postgres() {
-    let expected: Vec<_> = FEATURES.into_iter().zip([5, 6, 6, 10, 6, 5, 2, 5, 5]).collect();
+    let expected: Vec<_> = FEATURES.into_iter().zip([5, 6, 6, 10, 6, 5, 2, 6, 6]).collect();
     assert_eq!(round_trips::<Postgres>(Wire::Postgres).await, expected);
 }
 

@@ -21,9 +21,6 @@ use crate::util::sqlx_internals::timeout;
 const MAY_COMMIT: &str = "current_setting('transaction_isolation') = 'read committed' AND clock_timestamp() < now() + '10s' \
     AND set_config('lock_timeout', coalesce(nullif(current_setting('lock_timeout'), '0'), '10s'), true) IS NOT NULL";
 
-/// Lets a later statement see that it runs in the transaction that `idem::begin` has opened.
-pub(super) const MARK_OPEN: &str = "SET LOCAL idem.open = on";
-
 /// How long the client waits for such a write. The server takes the table's lock before [`MAY_COMMIT`] can bound that wait.
 const PATIENCE: Duration = Duration::from_secs(11);
 
@@ -34,15 +31,14 @@ pub(super) async fn execute(conn: &mut PgConnection, statement: Statement) -> sq
     fetch(conn, bind(text, statement.values).persistent(keeps)).await
 }
 
-/// Runs an [`insert`] if a transaction is open, and returns whether one was.
+/// Prepares and runs an [`insert`] if a transaction is open, and returns whether one was.
 #[cfg(feature = "outbox")]
 pub(super) async fn insert_if_open(conn: &mut PgConnection, insert: Statement) -> sqlx::Result<bool> {
-    /// A statement outside a transaction has neither [`MARK_OPEN`] nor a transaction id. This condition is true if there is
-    /// either, and otherwise assigns an id, so that a second try succeeds in a transaction that had not written yet.
-    const IS_OPEN: &str = "(SELECT CASE WHEN pg_catalog.current_setting('idem.open', true) OPERATOR(pg_catalog.=) 'on' \
-        OR pg_catalog.txid_current_if_assigned() IS NOT NULL THEN true ELSE pg_catalog.txid_current() IS NULL END)";
-
-    let text = spell(&insert, IS_OPEN);
+    /// A statement outside a transaction begins without a transaction id. This condition is true if there is one, and
+    /// otherwise assigns one, so that a second try succeeds in a transaction that had not written yet.
+    const HAS_ID: &str = "(SELECT CASE WHEN pg_catalog.txid_current_if_assigned() IS NULL \
+        THEN pg_catalog.txid_current() IS NULL ELSE true END)";
+    let text = spell(&insert, HAS_ID);
     for _ in 0..2 {
         let query = bind(text.clone(), &insert.values);
         if fetch(conn, query).await?.changed > 0 {

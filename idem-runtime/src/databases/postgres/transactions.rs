@@ -47,10 +47,6 @@ impl Transactions for Postgres {
         begin(isolation).into_sql_str()
     }
 
-    fn begin_for_user(isolation: Option<Isolation>) -> SqlStr {
-        AssertSqlSafe(format!("{}; {}", begin(isolation), bound::MARK_OPEN)).into_sql_str()
-    }
-
     fn take_shortcut(
         tx_state: &mut TxState,
         shortcut: Shortcut,
