@@ -62,7 +62,8 @@ pub(super) async fn serve<DB: Sql>(pool: &Pool<DB>, servers: &mut JoinSet<Result
         .webhook("/stripe", Webhook::stripe(SECRET)?)
         .serve(address.clone(), routes)
         .consume_elsewhere()
-        .waive("durability");
+        .waive("durability")
+        .waive("tenants");
     let monitor = service.monitor();
     servers.spawn(async { Ok(service.run_until(std::future::pending::<()>()).await?) });
     while !monitor.health().is_healthy() {
