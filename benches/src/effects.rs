@@ -94,7 +94,7 @@ impl Bank {
 macro_rules! task {
     ($name:ident, $database:ty, $connection:ty, $credit:literal) => {
         async fn $name(pool: &sqlx::Pool<$database>, call: Call, bank: &Bank, account: i32) -> Result<()> {
-            #[idempotent(key = id, consumer = "inside")]
+            #[idempotent(key = id, consumer = "inside", allow_shared_consumer)]
             async fn inside(#[tx] tx: &mut $connection, id: u32, bank: &Bank, account: i32) -> Result<()> {
                 let charge = bank.charge().await?;
                 sqlx::query($credit)
@@ -105,7 +105,7 @@ macro_rules! task {
                 Ok(())
             }
 
-            #[idempotent(key = id, consumer = "effect")]
+            #[idempotent(key = id, consumer = "effect", allow_shared_consumer)]
             async fn effect(
                 #[tx] tx: &mut $connection,
                 id: u32,

@@ -12,9 +12,12 @@ use tokio::task::JoinSet;
 
 use super::sql::Sql;
 use super::work::{Feature, Order, signature};
+use crate::statements::CLAIM;
 
-const CLAIM: &str = "INSERT INTO own_claims (id, fingerprint) VALUES ($1, $2) ON CONFLICT DO NOTHING";
-const STORE: &str = "UPDATE own_claims SET result = $1 WHERE id = $2";
+const CLAIM_REQUEST: &str = "INSERT INTO processed_messages (consumer, message_id, fingerprint) \
+    VALUES ('bench', $1, CAST($2 AS bytea)) ON CONFLICT DO NOTHING";
+const STORE: &str = "UPDATE processed_messages SET result = $1 WHERE consumer = 'bench' AND message_id = $2";
+const STORED: &str = "SELECT CAST(result AS text) FROM processed_messages WHERE consumer = 'bench' AND message_id = $1";
 const ENQUEUE: &str = "INSERT INTO own_queue (id, kind, payload) VALUES ($1, $2, $3) ON CONFLICT DO NOTHING";
 
 /// Creates the tables, starts the HTTP server, and returns its address.
@@ -22,8 +25,6 @@ pub(super) async fn serve<DB: Sql>(pool: &Pool<DB>, servers: &mut JoinSet<Result
     let at = "at timestamp NOT NULL DEFAULT CURRENT_TIMESTAMP";
     let queue = format!("number {}, id varchar(64) UNIQUE, kind text, payload text", DB::SERIAL);
     for statement in [
-        &format!("CREATE TABLE own_claims (id varchar(64) PRIMARY KEY, fingerprint text, result text, {at})"),
-        "CREATE INDEX own_claims_at ON own_claims (at)",
         &format!("CREATE TABLE own_ledger (id varchar(64) PRIMARY KEY, request text, result text, {at})"),
         &format!("CREATE TABLE own_queue ({queue}, {at})"),
         "CREATE INDEX own_queue_at ON own_queue (at)",
@@ -58,7 +59,7 @@ pub(super) async fn call<DB: Sql>(pool: &Pool<DB>, feature: Feature, order: &Ord
         Feature::Job => enqueue::<DB>(&mut tx, order).await?,
         Feature::ManyJobs => ensure!(DB::insert_jobs(&mut tx, &Order::thousand()).await? == 1000),
         _ => {
-            ensure!(DB::execute(&mut tx, CLAIM, &[&order.id, ""]).await? == 1);
+            ensure!(DB::execute(&mut tx, CLAIM, &[&order.id]).await? == 1);
             let result = DB::credit(&mut tx, order.account).await?;
             if feature == Feature::Replay {
                 DB::execute(&mut tx, STORE, &[&result.to_string(), &order.id]).await?;
@@ -90,8 +91,8 @@ async fn debit<DB: Sql>(pool: Pool<DB>, headers: HeaderMap, body: String) -> Res
     let order: Order = serde_json::from_str(&body)?;
     let fingerprint = hex::encode(Sha256::digest(&body));
     let mut tx = pool.begin().await?;
-    if DB::execute(&mut tx, CLAIM, &[key, &fingerprint]).await? == 0 {
-        return Ok(DB::fetch_text(&mut tx, "SELECT result FROM own_claims WHERE id = $1", key).await?);
+    if DB::execute(&mut tx, CLAIM_REQUEST, &[key, &fingerprint[..32]]).await? == 0 {
+        return Ok(DB::fetch_text(&mut tx, STORED, key).await?);
     }
     let answer = DB::credit(&mut tx, order.account).await?.to_string();
     DB::execute(&mut tx, STORE, &[&answer, key]).await?;

@@ -36,7 +36,12 @@ fn for_mysql(sql: &str) -> String {
         Some(insert) => insert.replacen("INSERT", "INSERT IGNORE", 1),
         None => sql.to_owned(),
     };
+    let sql = sql.replace("AS bytea", "AS binary").replace("AS text", "AS char");
     sql.replace("$1", "?").replace("$2", "?").replace("$3", "?")
+}
+
+fn for_sqlite(sql: &str) -> String {
+    sql.replace("AS bytea", "AS blob")
 }
 
 macro_rules! calls {
@@ -84,5 +89,5 @@ impl Sql for MySql {
 impl Sql for Sqlite {
     const SERIAL: &str = "integer PRIMARY KEY";
 
-    calls!(str::to_owned, EFFECT);
+    calls!(for_sqlite, EFFECT);
 }
