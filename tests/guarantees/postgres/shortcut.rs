@@ -79,6 +79,22 @@ async fn the_server_reuses_the_plans_of_prepared_claims() {
 }
 
 #[tokio::test]
+async fn the_server_reuses_the_plans_of_a_claim_with_a_fingerprint_and_of_its_read() {
+    #[idempotent(key = "message", consumer = "planned", fingerprint = "5", replay)]
+    async fn replayed(#[tx] _: &mut Conn, message: u32) -> Result<u32, Fail> {
+        Ok(message)
+    }
+    let test = Test::new(1).await;
+    assert_eq!(replayed(&test.pool, 1).await.unwrap(), Outcome::Processed(1));
+    for _ in 0..10 {
+        assert_eq!(replayed(&test.pool, 1).await.unwrap(), Outcome::Replayed(1));
+    }
+    let mut conn = test.pool.acquire().await.unwrap();
+    let plans = number(&mut conn, "SELECT max(custom_plans) FROM pg_prepared_statements").await;
+    assert_eq!(plans.unwrap(), 5);
+}
+
+#[tokio::test]
 async fn a_worker_reuses_statements_that_an_earlier_delivery_prepared_on_its_connection() {
     let (test, proxy) = watched("SELECT").await;
     process(&test.pool, "on the pool").await;

@@ -31,6 +31,17 @@ static INSERT: LazyLock<Claiming> = LazyLock::new(|| {
     )
 });
 
+/// Inserts one claim with its fingerprint. The server plans a statement with `unnest` again for each short array.
+static INSERT_FINGERPRINT: LazyLock<Claiming> = LazyLock::new(|| {
+    Claiming::new(
+        "WITH claimed AS (\
+           INSERT INTO processed_messages (consumer, message_id, processed_at, fingerprint) \
+           SELECT $2::text, $3::text, clock_timestamp(), ($4::bytea[])[1] FROM {encoding} \
+           ON CONFLICT (consumer, message_id) DO NOTHING RETURNING 1) \
+         SELECT {columns}, count(*) FROM claimed",
+    )
+});
+
 /// Inserts several claims, in the order of the arrays. $5 is the number of claims.
 static INSERT_MANY: LazyLock<Claiming> = LazyLock::new(|| {
     Claiming::new(
@@ -82,6 +93,11 @@ const READ: &str = "SELECT $1::int8, asked.message_id, claim.message_id IS NOT N
     FROM unnest($3::text[]) AS asked (message_id) \
     LEFT JOIN processed_messages AS claim ON claim.consumer = $2 AND claim.message_id = asked.message_id";
 
+/// Does the same as [`READ`] for a single key, with a plan that the server keeps.
+const READ_ONE: &str = "SELECT $1::int8, asked.message_id, claim.message_id IS NOT NULL, claim.version, claim.fingerprint, claim.result \
+    FROM (SELECT ($3::text[])[1]) AS asked (message_id) \
+    LEFT JOIN processed_messages AS claim ON claim.consumer = $2 AND claim.message_id = asked.message_id";
+
 impl Claims for Postgres {
     const HAS_DAYS: bool = true;
 
@@ -116,6 +132,11 @@ impl Claims for Postgres {
         if let Some(days) = Value::days(rows) {
             values.insert(1, days);
             return insert_by_day(conn, options, tx_state, rows, values).await;
+        }
+        if let [row] = rows {
+            values[0] = Value::Text(row.place.key.to_owned());
+            let inserted = INSERT_FINGERPRINT.run(conn, options, tx_state, 1, values).await?;
+            return Ok(InsertOutcome::New(vec![is_one(&inserted)?]));
         }
         values.push(Value::Number(i64::try_from(rows.len()).unwrap_or(i64::MAX)));
         let row = INSERT_MANY.run(conn, options, tx_state, rows.len(), values);
@@ -157,7 +178,11 @@ impl Claims for Postgres {
     ) -> sqlx::Result<Vec<StoredClaim>> {
         let nonce = next_nonce();
         let days: Vec<i32> = claim_keys.iter().filter_map(ClaimKey::day_number).collect();
-        let sql = if days.is_empty() { READ } else { READ_BY_DAY };
+        let sql = match claim_keys {
+            _ if !days.is_empty() => READ_BY_DAY,
+            [_] => READ_ONE,
+            _ => READ,
+        };
         let query = sqlx::query(sql)
             .persistent(options.persistent)
             .bind(nonce)
