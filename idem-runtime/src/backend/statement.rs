@@ -219,18 +219,3 @@ pub(crate) fn replace_references<T: std::fmt::Display>(text: &str, mut replace: 
 /// Builds the SQL for a row's columns from the row's number, and from the references to its values.
 #[cfg(feature = "outbox")]
 pub(crate) type Columns<'a> = &'a dyn Fn(usize, &[String]) -> String;
-
-/// Returns an INSERT that lists these rows, for a database without arrays.
-#[cfg(all(feature = "outbox", any(feature = "mysql", feature = "sqlite")))]
-pub(crate) fn insert_list(into: &str, rows: Vec<Vec<Value>>, columns: Columns<'_>) -> Statement {
-    let mut values = Values::default();
-    let mut list = Vec::new();
-    for (number, row) in rows.into_iter().enumerate() {
-        let references: Vec<String> = row.into_iter().map(|value| values.bind(value)).collect();
-        list.push(format!("({})", columns(number, &references)));
-    }
-    Statement {
-        is_fixed: list.len() == 1,
-        ..values.statement(format!("INSERT INTO {into} VALUES {}", list.join(", ")))
-    }
-}

@@ -6,6 +6,8 @@ use sqlx::{MySql, MySqlConnection, Row as _};
 
 use crate::backend::query::{Query, QueryResult, Row};
 use crate::backend::side_queries::SideQueries as _;
+#[cfg(feature = "outbox")]
+use crate::backend::statement::{Columns, Values};
 use crate::backend::statement::{Statement, Value};
 use crate::backend::syntax::Syntax;
 use crate::databases::mysql::data;
@@ -60,7 +62,7 @@ impl Query for MySql {
         store: "SELECT DATABASE(), DATABASE(), 0",
         cluster: None,
         #[cfg(feature = "outbox")]
-        insert: crate::backend::statement::insert_list,
+        insert,
         #[cfg(feature = "outbox")]
         as_uuid: "",
         #[cfg(feature = "outbox")]
@@ -144,6 +146,21 @@ fn is_one_transaction(statements: &str) -> bool {
     let body = statements.strip_prefix(&format!("{REFUSE_OPEN} {BEGIN}"));
     let body = body.and_then(|body| body.strip_suffix(COMMIT));
     body.is_some_and(|body| !body.contains("COMMIT"))
+}
+
+/// Returns an INSERT that lists these rows.
+#[cfg(feature = "outbox")]
+fn insert(into: &str, rows: Vec<Vec<Value>>, columns: Columns<'_>) -> Statement {
+    let mut values = Values::default();
+    let mut list = Vec::new();
+    for (number, row) in rows.into_iter().enumerate() {
+        let references: Vec<String> = row.into_iter().map(|value| values.bind(value)).collect();
+        list.push(format!("({})", columns(number, &references)));
+    }
+    Statement {
+        is_fixed: list.len() == 1,
+        ..values.statement(format!("INSERT INTO {into} VALUES {}", list.join(", ")))
+    }
 }
 
 impl Row for MySqlRow {

@@ -7,6 +7,8 @@ use sqlx::{AssertSqlSafe, Either, Executor as _, Row as _, Sqlite, SqliteConnect
 
 use crate::backend::query::{Query, QueryResult, Row};
 use crate::backend::side_queries::SideQueries as _;
+#[cfg(feature = "outbox")]
+use crate::backend::statement::{Columns, Values};
 use crate::backend::statement::{Statement, Value};
 use crate::backend::syntax::Syntax;
 
@@ -42,7 +44,7 @@ impl Query for Sqlite {
         store: "SELECT file, '', 0 FROM pragma_database_list WHERE name = 'main'",
         cluster: None,
         #[cfg(feature = "outbox")]
-        insert: crate::backend::statement::insert_list,
+        insert,
         #[cfg(feature = "outbox")]
         as_uuid: "",
         #[cfg(feature = "outbox")]
@@ -74,6 +76,29 @@ impl Query for Sqlite {
             }
             Ok(result)
         })
+    }
+}
+
+/// Returns an INSERT of these rows. The columns' expressions are written only once, because SQLite compiles each copy.
+#[cfg(feature = "outbox")]
+fn insert(into: &str, rows: Vec<Vec<Value>>, columns: Columns<'_>) -> Statement {
+    let width = rows.first().map_or(0, Vec::len);
+    let names: Vec<String> = (1..=width).map(|number| format!("column{number}")).collect();
+    let columns = columns(0, &names);
+
+    let mut values = Values::default();
+    let mut list = Vec::new();
+    for row in rows {
+        let references: Vec<String> = row.into_iter().map(|value| values.bind(value)).collect();
+        list.push(references.join(", "));
+    }
+    let text = format!(
+        "INSERT INTO {into} SELECT {columns} FROM (VALUES ({}))",
+        list.join("), (")
+    );
+    Statement {
+        is_fixed: list.len() == 1,
+        ..values.statement(text)
     }
 }
 
