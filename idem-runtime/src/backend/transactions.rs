@@ -63,9 +63,11 @@ pub trait Transactions: Claims + Query {
 
     /// Does what a claim does besides its INSERT, in a transaction that [`Transactions::begin_outer`] opened: fills
     /// `tx_state` for the check before COMMIT, and sets the guard that refuses writes if the transaction is lost.
+    /// `persistent` says whether its statement may stay prepared.
     fn capture_state(
         conn: &mut Self::Connection,
         tx_state: &mut Self::TxState,
+        persistent: bool,
     ) -> impl Future<Output = sqlx::Result<()>> + Send;
 
     /// Whether a cancelled delivery must close its connection. Otherwise the result of a statement that is still

@@ -47,8 +47,7 @@ pub(crate) async fn send_or<DB: Backend>(
     outside_transaction(guard, failed, |conn| DB::query_all(conn, statements)).await
 }
 
-/// Whether [`write`] takes a single round trip on this connection.
-#[cfg(feature = "effects")]
+/// Whether statements may stay prepared on this connection, so that a write by itself takes a single round trip.
 pub(crate) fn writes_at_once<DB: Backend>(guard: &ConnectionGuard<'_, DB>) -> bool {
     let pool = guard.pool().filter(|_| guard.persistent);
     pool.is_some_and(|pool| DB::writes_at_once(guard.connection_ref(), pool))
@@ -196,7 +195,7 @@ async fn begin_with<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, statement:
         });
         stopped.await?;
     }
-    begin_outer_with(guard, statement).await
+    begin_outer_with(guard, statement, false).await
 }
 
 /// Commits the transaction if `result` is `Ok`, and rolls it back otherwise.

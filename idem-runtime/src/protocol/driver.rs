@@ -18,13 +18,13 @@ use crate::backend::route::Route;
 use crate::error::Error;
 use crate::protocol::connection::{Cleanup, ConnectionGuard, OnCommit, TransactionHandle};
 use crate::protocol::decide::{Decision, Earlier};
-use crate::protocol::placeholders;
 use crate::protocol::request::Request;
 use crate::protocol::slot::ConnectionSlot;
 use crate::protocol::source::{Cached, Source};
 use crate::protocol::steps::{Nesting, Steps};
 use crate::protocol::trace::Trace;
 use crate::protocol::watchdog::Watch;
+use crate::protocol::{autonomous, placeholders};
 use crate::util::sqlx_internals::nesting;
 use crate::verdict::received::Received;
 
@@ -316,7 +316,8 @@ pub(crate) async fn begin_outer<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
     isolation: Option<Isolation>,
 ) -> Result<Nesting, Error> {
-    begin_outer_with(guard, DB::begin_outer(isolation)).await
+    let persistent = autonomous::writes_at_once(guard);
+    begin_outer_with(guard, DB::begin_outer(isolation), persistent).await
 }
 
 /// Begins an outer transaction, which deliveries can then join, with `statement` as its BEGIN. Returns its nesting
@@ -324,6 +325,7 @@ pub(crate) async fn begin_outer<DB: Backend>(
 pub(crate) async fn begin_outer_with<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
     statement: SqlStr,
+    persistent: bool,
 ) -> Result<Nesting, Error> {
     if settled_depth(guard).await? > 0 || guard.joins {
         return Err(Error::outer_transaction());
@@ -338,7 +340,7 @@ pub(crate) async fn begin_outer_with<DB: Backend>(
     // Record the transaction's identity, so that the check before COMMIT can tell whether it was lost.
     if begun.is_ok() {
         let (conn, tx_state) = armed.parts();
-        begun = DB::capture_state(conn, tx_state).await;
+        begun = DB::capture_state(conn, tx_state, persistent).await;
     }
 
     // Let the watchdog check that the server still has the transaction. After an error, undo whatever was begun.

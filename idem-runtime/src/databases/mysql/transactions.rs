@@ -55,7 +55,7 @@ impl Transactions for MySql {
         None
     }
 
-    async fn capture_state(conn: &mut MySqlConnection, tx_state: &mut TxState) -> sqlx::Result<()> {
+    async fn capture_state(conn: &mut MySqlConnection, tx_state: &mut TxState, _: bool) -> sqlx::Result<()> {
         tx_state.fetch(conn).await
     }
 

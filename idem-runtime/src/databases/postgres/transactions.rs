@@ -68,8 +68,8 @@ impl Transactions for Postgres {
         (tx_state.shortcut.take()).is_some_and(|(shortcut, _)| shortcut::objects(&shortcut, error))
     }
 
-    async fn capture_state(conn: &mut PgConnection, tx_state: &mut TxState) -> sqlx::Result<()> {
-        tx_state.fetch(conn).await
+    async fn capture_state(conn: &mut PgConnection, tx_state: &mut TxState, persistent: bool) -> sqlx::Result<()> {
+        tx_state.fetch(conn, persistent).await
     }
 
     fn path(tx_state: &TxState) -> &str {

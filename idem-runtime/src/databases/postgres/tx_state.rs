@@ -1,7 +1,7 @@
 //! What a claim learns about its transaction and its session, so that statements after the body can prove that they run
 //! in the same ones.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use sqlx::{PgConnection, Row as _, ValueRef as _, postgres::PgRow};
 
@@ -12,7 +12,7 @@ use crate::backend::transactions::next_nonce;
 use crate::databases::postgres::events::EventInsert;
 use crate::databases::postgres::joined_settings;
 use crate::databases::postgres::kept_session::{KeptSession, KnownSession};
-use crate::databases::postgres::query::{check, desynced, query, quote};
+use crate::databases::postgres::query::{Template, check, desynced, fetch_own, query, quote};
 use crate::databases::postgres::seal::{Expected, Settings, is_the_callers, never_local};
 use crate::databases::postgres::wait::STOP_WATCHING;
 
@@ -34,6 +34,15 @@ pub(crate) const KEEPS_KEYS: &str = "CASE WHEN getdatabaseencoding() NOT IN ('UT
      WHEN current_setting('client_encoding') <> 'UTF8' \
        THEN (quote_ident('idem needs client_encoding UTF8, and it is ' || current_setting('client_encoding'))::text)::regconfig IS NULL \
      ELSE true END";
+
+/// Selects the transaction state where there is no claim.
+static CAPTURE: LazyLock<Template> = LazyLock::new(|| {
+    Template::new(
+        "SELECT $1::pg_catalog.int8, pg_catalog.current_setting('session_authorization'), \
+         pg_catalog.current_setting('role'), pg_catalog.current_setting('search_path'), pg_catalog.txid_current(), '', false"
+            .to_owned(),
+    )
+});
 
 /// The state of one delivery's transaction.
 #[derive(Debug, Default)]
@@ -146,12 +155,13 @@ impl TxState {
     }
 
     /// Captures the state without a claim. The query assigns the transaction its id.
-    pub(crate) async fn fetch(&mut self, conn: &mut PgConnection) -> sqlx::Result<()> {
+    pub(crate) async fn fetch(&mut self, conn: &mut PgConnection, persistent: bool) -> sqlx::Result<()> {
         let nonce = next_nonce();
-        let text = format!(
-            "SELECT {nonce}::pg_catalog.int8, pg_catalog.current_setting('session_authorization'), \
-             pg_catalog.current_setting('role'), pg_catalog.current_setting('search_path'), pg_catalog.txid_current(), '', false"
-        );
+        if persistent {
+            let row = fetch_own(conn, sqlx::query(CAPTURE.sql.as_str()).bind(nonce), nonce).await?;
+            return self.capture(&row, nonce);
+        }
+        let text = CAPTURE.with(&[nonce.to_string()]);
         self.capture(query(conn, text).await.whole(nonce)?.first(nonce)?, nonce)
     }
 

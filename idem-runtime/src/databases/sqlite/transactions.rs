@@ -43,7 +43,7 @@ impl Transactions for Sqlite {
         tx_state::BEGIN.into_sql_str()
     }
 
-    async fn capture_state(conn: &mut SqliteConnection, tx_state: &mut TxState) -> sqlx::Result<()> {
+    async fn capture_state(conn: &mut SqliteConnection, tx_state: &mut TxState, _: bool) -> sqlx::Result<()> {
         tx_state.guard_writes(conn).await
     }
 

@@ -80,7 +80,9 @@ pub(crate) async fn claim<DB: Backend>(
 ) -> Result<Decision, Error> {
     // Other statements precede the claim here. Some databases then have to claim as if in a caller's transaction.
     if DB::REPLAY_JOINS {
-        DB::capture_state(conn, tx_state).await.map_err(Error::at_begin)?;
+        DB::capture_state(conn, tx_state, false)
+            .await
+            .map_err(Error::at_begin)?;
         options.joins = true;
     }
 
