@@ -4,6 +4,7 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use axum::body::Bytes;
 use axum::extract::Request;
@@ -123,10 +124,12 @@ async fn answer_once<DB: Backend>(
     let custom = layer.fingerprint.as_ref().map(|custom| custom(&head, &body));
     let meaning = Meaning::new(&head, &body, custom.transpose()?.as_deref());
 
-    // On SQLite, wait for the write lock. Failing at once would refuse this request while any other key is being
-    // processed.
+    // Failing at once would refuse a new key while another one is being processed: on SQLite always, and on MariaDB if
+    // a page split has extended the other key's lock to the gap beside it.
     let in_flight = if has_one_writer::<DB>() {
         InFlight::Wait
+    } else if DB::NAME == "MySQL" {
+        InFlight::Within(Duration::from_millis(250))
     } else {
         InFlight::Fail
     };

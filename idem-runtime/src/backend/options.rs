@@ -28,6 +28,7 @@ pub enum InFlight {
     Wait,
     /// Fails at once. On PostgreSQL this means after a quarter of a second, because a shorter bound would also be hit
     /// by short waits that have nothing to do with the message, such as that for the lock that extends the table.
+    /// MariaDB does not wait at all, so a lock that belongs to a neighboring key can occasionally cause this failure too.
     Fail,
     /// Waits at most this long. Less than a millisecond counts as one millisecond; 24 days is the maximum.
     Within(Duration),

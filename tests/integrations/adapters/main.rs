@@ -51,6 +51,8 @@ mod mysql {
     type Connection = sqlx::MySqlConnection;
 
     cases!();
+    #[path = "http/on_mysql.rs"]
+    mod http_only;
 }
 
 #[path = "."]
