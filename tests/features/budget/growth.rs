@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use idem::inbox::Queue;
+use idem::internal::Subscription;
 use idem::operator::{Actions, InboxAction};
 use idem::outbox::{Outgoing, PublishError, Publisher};
 use idem::{Backend, DeadLetters, Event, Outbox, Received, failures, inbox};
@@ -68,6 +69,38 @@ async fn sqlite_finds_the_next_message_of_a_key_without_sorting_the_others() {
     assert_eq!(occupied.lanes[0].1.position, 1);
     let steps = steps.load(Relaxed);
     assert!((1..1000).contains(&steps), "{steps} steps");
+}
+
+#[tokio::test]
+async fn postgres_finds_the_next_message_of_a_key_without_reading_the_old_index_entries_of_the_others() {
+    const PAGES: &str =
+        "SELECT idx_blks_hit + idx_blks_read FROM pg_statio_user_tables WHERE relid = 'idem_inbox'::regclass";
+    let fixture = Fixture::<Postgres>::new().await;
+    let pool = with_messages(&fixture).await;
+    // Every search reads the last second's entries.
+    tokio::time::sleep(Duration::from_millis(1100)).await;
+    let mut subscription = Subscription::new(Queue::new(&pool, "billing"), Duration::from_hours(1));
+    let mut take = async || subscription.take(&[("", 8)], true, usize::MAX).await.unwrap();
+    while take().await.has_more[0] {}
+    let pages = async || -> i64 {
+        pool.execute("SELECT pg_stat_force_next_flush()").await.unwrap();
+        sqlx::query_scalar(PAGES).fetch_one(&pool).await.unwrap()
+    };
+
+    // Now and then a search reads everything, so take the cheapest one.
+    let mut fewest = i64::MAX;
+    for position in 1..20 {
+        subscription.settle(&[(position, None)]).await.unwrap();
+        subscription.keep(&[]).await.unwrap();
+        let before = pages().await;
+        let leased = subscription.take(&[("", 8)], true, usize::MAX).await.unwrap();
+        fewest = fewest.min(pages().await - before);
+        assert_eq!(
+            Vec::from_iter(leased.rows.iter().map(|row| row.position)),
+            [position + 1]
+        );
+    }
+    assert!((1..50).contains(&fewest), "{fewest} pages");
 }
 
 #[tokio::test]

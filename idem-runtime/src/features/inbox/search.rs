@@ -5,6 +5,9 @@
 //! another process wakes or releases it. Nothing announces that, so now and then a *sweep* searches without a floor.
 //! Sweeps take a fixed share of the time, and so are frequent for as long as they are cheap.
 //!
+//! The rows that wait behind another one of their key leave such entries too. So once a search has read to the end, the floor
+//! stays up, and the few known rows below it, the *stragglers*, are looked up by their ids.
+//!
 //! A search takes no locks, so it also finds rows that another transaction has locked. If it keeps finding a row that
 //! cannot be leased, it skips locked rows for a while. It does not always skip them, because that would turn each
 //! search into a write.
@@ -17,7 +20,7 @@ use crate::backend::query::Row;
 use crate::error::Error;
 use crate::features::inbox::queue::Queue;
 use crate::features::inbox::row::VERSION;
-use crate::features::inbox::statements::{numbers, on_first_row, read, run_by_index};
+use crate::features::inbox::statements::{MOST_IDS, numbers, on_first_row, read, run_by_index};
 use crate::util::backoff::Pacing;
 
 /// How many milliseconds a search's lower bound on due times (its floor) stays behind the clock, at least. The rows of
@@ -51,13 +54,23 @@ pub(super) struct DueRow {
 /// What one subscription's searches have learned.
 #[derive(Debug)]
 pub(super) struct Search {
-    /// For each handler, the *floor*: the earliest due time that a search reads.
-    floors: BTreeMap<String, i64>,
+    /// For each handler, where its search starts.
+    floors: BTreeMap<String, Floor>,
     next_sweep: Option<Instant>,
     pacing: Pacing,
     missed: Option<MissedRow>,
     /// Whether the last search skipped locked rows.
     skips_locked: bool,
+}
+
+#[derive(Debug)]
+struct Floor {
+    /// The earliest due time that a search reads.
+    due_at: i64,
+    /// The ids and due times of the rows that may be due before that.
+    stragglers: BTreeMap<i64, i64>,
+    /// Whether the last search stopped at its limit. The next one probably does too, so a low floor costs it little.
+    has_backlog: bool,
 }
 
 /// A row that searches keep finding as due, although it should have been leased, or have lost its due time because it
@@ -125,27 +138,46 @@ impl Search {
 
         let (clock, rows) = rows.split_at(rows.len().min(1));
         let now = numbers(clock)?.pop().unwrap_or_default();
-        let due = read(rows, DueRow::read)?;
+        let mut due = read(rows, DueRow::read)?;
+        due.sort_by_key(|row| (row.part, row.since, row.id));
 
-        // Move each floor to the handler's earliest due row, but keep it `MARGIN` behind the clock for late commits.
-        for (part, (handler, _)) in searched() {
-            let earliest = due.iter().find(|row| row.part == part);
-            let floor = earliest.map_or(now, |row| row.since).min(now - MARGIN);
+        // Move each floor to `MARGIN` behind the clock, for late commits, without losing sight of the rows that were found.
+        for (part, (handler, limit)) in searched() {
+            let found = due.iter().filter(|row| row.part == part);
+            let mut floor = Floor {
+                due_at: now - MARGIN,
+                stragglers: BTreeMap::new(),
+                has_backlog: found.clone().count() >= *limit,
+            };
+            for row in found {
+                floor.include(row.id, row.since);
+            }
             self.floors.insert((*handler).to_owned(), floor);
         }
         Ok(due)
     }
 
     fn select<DB: Backend>(&self, queue: &Queue<DB>, part: usize, handler: &str, limit: usize) -> String {
-        let from_floor = self.floor(handler).map(|floor| format!("AND due_at >= {floor}"));
-        format!(
-            "SELECT {} FROM idem_inbox AS l {} WHERE {} {} AND {} ORDER BY l.due_at, l.id LIMIT {limit} {}",
-            DueRow::columns(&part.to_string()),
+        let columns = DueRow::columns(&part.to_string());
+        let are_due = format!("{} AND {}", queue.rows_of(handler), is_due::<DB>());
+        let lock = if self.skips_locked { DB::INBOX.skip_locked } else { "" };
+        let floor = self.floors.get(handler);
+        let from_floor = floor.map(|floor| format!("AND due_at >= {}", floor.due_at));
+        let in_order = format!(
+            "SELECT {columns} FROM idem_inbox AS l {} WHERE {are_due} {} ORDER BY l.due_at, l.id LIMIT {limit} {lock}",
             DB::INBOX.due_index,
-            queue.rows_of(handler),
             from_floor.unwrap_or_default(),
-            is_due::<DB>(),
-            if self.skips_locked { DB::INBOX.skip_locked } else { "" },
+        );
+        let Some(floor) = floor.filter(|floor| !floor.stragglers.is_empty()) else {
+            return in_order;
+        };
+
+        // Only MySQL reads the hint.
+        format!(
+            "{in_order}; SELECT {columns} FROM idem_inbox AS l /*!50720 FORCE INDEX (PRIMARY) */ \
+             WHERE {} AND {are_due} AND due_at < {} ORDER BY l.id {lock}",
+            (DB::INBOX.has_id)(&Vec::from_iter(floor.stragglers.keys().copied())),
+            floor.due_at,
         )
     }
 
@@ -157,14 +189,15 @@ impl Search {
         self.missed.is_none() && self.pacing.last_took() < QUICK_SWEEP
     }
 
+    /// The earliest due time that the handler's next search can find.
     pub(super) fn floor(&self, handler: &str) -> Option<i64> {
-        self.floors.get(handler).copied()
+        self.floors.get(handler).map(Floor::earliest)
     }
 
-    /// Lowers each handler's lower bound on due times, so that the next search finds a row that just got this due time.
-    pub(super) fn lower_floors(&mut self, due_at: i64) {
+    /// Makes the next search find a row that just got this due time.
+    pub(super) fn include(&mut self, id: i64, due_at: i64) {
         for floor in self.floors.values_mut() {
-            *floor = due_at.min(*floor);
+            floor.include(id, due_at);
         }
     }
 
@@ -200,6 +233,22 @@ impl Search {
     pub(super) fn locked_for(&self) -> Duration {
         let missed = self.missed.as_ref();
         missed.map_or(Duration::ZERO, |row| row.last_found.duration_since(row.first_found))
+    }
+}
+
+impl Floor {
+    fn include(&mut self, id: i64, due_at: i64) {
+        if due_at < self.due_at {
+            self.stragglers.insert(id, due_at);
+        }
+        if self.has_backlog || self.stragglers.len() > MOST_IDS {
+            self.due_at = self.earliest();
+            self.stragglers.clear();
+        }
+    }
+
+    fn earliest(&self) -> i64 {
+        self.stragglers.values().copied().fold(self.due_at, i64::min)
     }
 }
 

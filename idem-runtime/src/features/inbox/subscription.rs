@@ -514,7 +514,7 @@ impl<DB: Backend> Subscription<DB> {
         self.has_made_due = true;
         match &mut self.by_type {
             Some(by_type) => by_type.add_straggler(id),
-            None => self.search.lower_floors(due_at),
+            None => self.search.include(id, due_at),
         }
     }
 
