@@ -80,7 +80,7 @@ async fn the_server_reuses_the_plans_of_prepared_claims() {
 
 #[tokio::test]
 async fn the_server_reuses_the_plans_of_a_claim_with_a_fingerprint_and_of_its_read() {
-    #[idempotent(key = "message", consumer = "planned", fingerprint = "5", replay)]
+    #[idempotent(key = "message", consumer = "planned", fingerprint = "message", replay)]
     async fn replayed(#[tx] _: &mut Conn, message: u32) -> Result<u32, Fail> {
         Ok(message)
     }
