@@ -17,7 +17,7 @@ use crate::features::inbox::row::NewRow;
 use crate::features::inbox::statements::numbers;
 use crate::protocol::autonomous;
 
-/// The most rows in one INSERT. SQLite takes 32,766 parameters, and a delayed message needs 25.
+/// The most rows in one INSERT. SQLite takes 32,766 parameters, and a delayed message needs 17.
 pub(super) const MOST_ROWS: usize = 1000;
 
 /// Sends messages to an inbox, a durable queue in your database. `idem-consume`'s `Inbox` adds the consumer, webhooks
