@@ -1,5 +1,7 @@
 //! Table tests of the rule for who is owed messages.
 
+mod simulation;
+
 use std::time::{Duration, UNIX_EPOCH};
 
 use super::*;
