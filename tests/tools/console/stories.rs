@@ -33,6 +33,7 @@ async fn an_operator_fixes_a_dead_letter_a_charge_and_a_blocked_outbox_key() {
     for concern in ["6 dead letters", "1 effect may or may not", "1 event could not be sent"] {
         browser.sees(concern).await;
     }
+    keep_the_focus(&browser).await;
     correct_a_letter(&browser, &pool).await;
     settle_a_charge(&browser, &pool).await;
     unblock_a_key(&browser, &pool).await;
@@ -41,6 +42,19 @@ async fn an_operator_fixes_a_dead_letter_a_charge_and_a_blocked_outbox_key() {
 
 async fn texts(pool: &SqlitePool, query: &'static str) -> Vec<String> {
     sqlx::query_scalar(query).fetch_all(pool).await.unwrap()
+}
+
+/// Focuses the second of two links with one address, and refreshes the page.
+async fn keep_the_focus(browser: &Browser) {
+    let script = "(async () => {
+        const links = () => [...document.querySelectorAll('#live a')];
+        const link = links().find((link, index, all) => all.findIndex((other) => other.href === link.href) < index);
+        const rank = (link) => links().filter((other) => other.href === link.href).indexOf(link);
+        link.focus();
+        while (link.isConnected) await refresh(document.getElementById('live'));
+        return [document.activeElement.href === link.href, rank(document.activeElement)];
+    })()";
+    assert_eq!(browser.evaluate(script).await, serde_json::json!([true, 1]));
 }
 
 async fn correct_a_letter(browser: &Browser, pool: &SqlitePool) {
@@ -63,6 +77,10 @@ async fn correct_a_letter(browser: &Browser, pool: &SqlitePool) {
     browser.sees("Replay finished").await;
     assert_eq!(texts(pool, ORDER).await, ["800 placed"]);
     assert_eq!(texts(pool, LETTER).await, [""; 0]);
+
+    // The review was the answer to a form, which the browser cannot show again.
+    browser.back().await;
+    assert_eq!(browser.evaluate("location.protocol").await, "http:");
 }
 
 async fn settle_a_charge(browser: &Browser, pool: &SqlitePool) {
