@@ -95,10 +95,8 @@ async fn postgres_finds_the_next_message_of_a_key_without_reading_the_old_index_
         let before = pages().await;
         let leased = subscription.take(&[("", 8)], true, usize::MAX).await.unwrap();
         fewest = fewest.min(pages().await - before);
-        assert_eq!(
-            Vec::from_iter(leased.rows.iter().map(|row| row.position)),
-            [position + 1]
-        );
+        let positions: Vec<i64> = leased.rows.iter().map(|row| row.position).collect();
+        assert_eq!(positions, [position + 1]);
     }
     assert!((1..50).contains(&fewest), "{fewest} pages");
 }

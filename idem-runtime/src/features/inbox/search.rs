@@ -173,10 +173,11 @@ impl Search {
         };
 
         // Only MySQL reads the hint.
+        let ids: Vec<i64> = floor.stragglers.keys().copied().collect();
         format!(
             "{in_order}; SELECT {columns} FROM idem_inbox AS l /*!50720 FORCE INDEX (PRIMARY) */ \
              WHERE {} AND {are_due} AND due_at < {} ORDER BY l.id {lock}",
-            (DB::INBOX.has_id)(&Vec::from_iter(floor.stragglers.keys().copied())),
+            (DB::INBOX.has_id)(&ids),
             floor.due_at,
         )
     }
