@@ -271,16 +271,17 @@ impl<'c, DB: Backend> Runs<'c, DB> {
     ) -> SourceAnswer<'c, 'c, DB> {
         let begin = if self.pipelines { begin } else { Begin::Separate };
         source.map_or(SourceAnswer::Nothing, |source| {
-            self.meet_caller(source.received());
+            self.meet_caller(source.received(), source.shared_pool());
+            let without_table = self.sharing_call.clone().filter(|call| !call.note_table());
             if let Some(member) = &mut self.member {
                 member.sharing = source.sharing();
-                member.runs_alone |= self.sharing_call.is_some();
+                member.runs_alone |= without_table.is_some();
             }
-            match &self.sharing_call {
-                // Show the source the request, but ignore its cache, which does not know which handler has made a claim.
+            match without_table {
+                // Show the source the request, but ignore its cache, because only a connection can find the table.
                 Some(call) => {
                     source.look_up(request);
-                    SourceAnswer::Connecting(Arc::clone(call).connect(source.connect()))
+                    SourceAnswer::Connecting(call.connect(source.connect()))
                 }
                 None => self.driver.look_up(source, request, begin),
             }
@@ -293,7 +294,7 @@ impl<'c, DB: Backend> Runs<'c, DB> {
     }
 
     /// Notes who has called the handler, and passes the handler's own settings on to that caller.
-    fn meet_caller(&mut self, received: Option<&Received>) {
+    fn meet_caller(&mut self, received: Option<&Received>, pool: Option<&Pool<DB>>) {
         let mut caller = Caller::Other;
         if let Some(received) = received {
             let mut trail = received.trail();
@@ -308,7 +309,7 @@ impl<'c, DB: Backend> Runs<'c, DB> {
         if let Some(site) = self.site
             && !self.is_logged_by_service
         {
-            self.sharing_call = site.note_call_without_service();
+            self.sharing_call = site.note_call_without_service(pool);
         }
         if let Some(settings) = self.settings {
             settings.warn_if_ignored(caller);

@@ -8,8 +8,10 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
+use sqlx::Pool;
 
 use crate::backend::Backend;
+use crate::backend::pool::shared_by_pool;
 use crate::error::Error;
 use crate::error::cause::Cause;
 use crate::error::step::Step;
@@ -59,7 +61,7 @@ impl Site {
     }
 
     /// Notes that the program has called this handler by itself. Returns `None` unless the handler shares its consumer.
-    pub(super) fn note_call_without_service(&self) -> Option<Arc<SharingCall>> {
+    pub(super) fn note_call_without_service<DB: Backend>(&self, pool: Option<&Pool<DB>>) -> Option<Arc<SharingCall>> {
         if !self.is_called_without_service.load(Relaxed) {
             calls::note(self.consumer);
             self.is_called_without_service.store(true, Relaxed);
@@ -68,7 +70,7 @@ impl Site {
             let own = handlers().find(|handler| self.is_of(handler))?;
             conflict(own, handlers()).map(|_| own)
         }))?;
-        let table = OnceLock::new();
+        let table = pool.map_or_else(Arc::default, |pool| shared_by_pool(pool, OnceLock::new));
         Some(Arc::new(SharingCall { handler, table }))
     }
 
@@ -83,22 +85,32 @@ impl Site {
 /// One call of a handler that shares its consumer by accident.
 pub(super) struct SharingCall {
     handler: &'static Handler,
-    table: OnceLock<Table>,
+    /// All calls on one pool share this, so only the first has to ask.
+    table: Arc<OnceLock<Table>>,
 }
 
 impl SharingCall {
+    /// Notes that the handler uses its table of claims. Returns `false` if that is not known yet.
+    pub(super) fn note_table(&self) -> bool {
+        let Some(table) = self.table.get() else {
+            return false;
+        };
+        let mut called = CALLED.lock();
+        let called = called.entry(table.clone()).or_default();
+        if !called.iter().any(|other| std::ptr::eq(*other, self.handler)) {
+            called.push(self.handler);
+        }
+        true
+    }
+
     /// Connects, and notes which table of claims the connection uses. That costs a round trip.
     pub(super) fn connect<DB: Backend>(self: Arc<Self>, connecting: Connecting<'_, DB>) -> Connecting<'_, DB> {
         Box::pin(async move {
             let mut guard = connecting.await?;
             let store = guard.run(|conn| Store::find::<DB>(conn, "")).await;
             if let Some(store) = store.map_err(Error::database(Step::Begin))? {
-                let table = self.table.get_or_init(|| (DB::NAME, store));
-                let mut called = CALLED.lock();
-                let called = called.entry(table.clone()).or_default();
-                if !called.iter().any(|other| std::ptr::eq(*other, self.handler)) {
-                    called.push(self.handler);
-                }
+                self.table.get_or_init(|| (DB::NAME, store));
+                self.note_table();
             }
             Ok(guard)
         })

@@ -62,6 +62,16 @@ async fn p18_a_duplicate_is_an_error_once_two_handlers_of_one_consumer_have_used
     test.assert_pool_is_clean("shared").await;
 }
 
+#[tokio::test]
+async fn p18_a_memory_does_not_hide_that_another_handler_has_made_the_claim() {
+    let test = Test::new(1).await;
+    let memory = idem::Memory::new(&test.pool, 10, std::time::Duration::from_hours(1));
+    assert!(bill(&memory, "1").await.unwrap().is_processed());
+    assert!(bill(&memory, "2").await.unwrap().is_processed());
+    assert!(bill(&memory, "2").await.unwrap().is_duplicate());
+    assert_shared(&ship(&memory, "2").await.unwrap_err(), "`ship`");
+}
+
 #[track_caller]
 fn assert_placeholder(error: &Fail) {
     let is_placeholder = matches!(error, Fail::Delivery(Error::InvalidKey(InvalidKey::Placeholder { .. })));
