@@ -47,12 +47,6 @@ pub(crate) async fn send_or<DB: Backend>(
     outside_transaction(guard, failed, |conn| DB::query_all(conn, statements)).await
 }
 
-/// Whether statements may stay prepared on this connection, so that a write by itself takes a single round trip.
-pub(crate) fn writes_at_once<DB: Backend>(guard: &ConnectionGuard<'_, DB>) -> bool {
-    let pool = guard.pool().filter(|_| guard.persistent);
-    pool.is_some_and(|pool| DB::writes_at_once(guard.connection_ref(), pool))
-}
-
 /// Runs and commits a single write with parameters, on a connection of a pool.
 #[cfg(any(feature = "effects", feature = "outbox"))]
 pub(crate) async fn write<DB: Backend>(

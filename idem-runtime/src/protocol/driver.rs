@@ -18,13 +18,13 @@ use crate::backend::route::Route;
 use crate::error::Error;
 use crate::protocol::connection::{Cleanup, ConnectionGuard, OnCommit, TransactionHandle};
 use crate::protocol::decide::{Decision, Earlier};
+use crate::protocol::placeholders;
 use crate::protocol::request::Request;
 use crate::protocol::slot::ConnectionSlot;
 use crate::protocol::source::{Cached, Source};
 use crate::protocol::steps::{Nesting, Steps};
 use crate::protocol::trace::Trace;
 use crate::protocol::watchdog::Watch;
-use crate::protocol::{autonomous, placeholders};
 use crate::util::sqlx_internals::nesting;
 use crate::verdict::received::Received;
 
@@ -316,7 +316,7 @@ pub(crate) async fn begin_outer<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
     isolation: Option<Isolation>,
 ) -> Result<Nesting, Error> {
-    let persistent = autonomous::writes_at_once(guard);
+    let persistent = guard.writes_at_once();
     begin_outer_with(guard, DB::begin_outer(isolation), persistent).await
 }
 

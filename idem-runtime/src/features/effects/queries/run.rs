@@ -125,7 +125,7 @@ impl Statements {
         let guard = slot.outside_transaction().await?;
         let exchange = async {
             match change {
-                Some(change) if change.is_fixed && autonomous::writes_at_once(guard) => {
+                Some(change) if change.is_fixed && guard.writes_at_once() => {
                     autonomous::write(guard, change, Error::at_letters).await?;
                     let read = values.fixed_statement(queries.join(" UNION ALL "));
                     autonomous::outside_transaction(guard, Error::at_letters, |conn| DB::run_bound(conn, read)).await
