@@ -79,7 +79,7 @@ async fn p19_a_job_from_a_web_binary_without_routes_waits_for_the_new_worker_als
     let mut world = World::in_short_form().await;
     let old_worker = world.start(&format!("{OLD} ignore"));
     let _web = Web::start(&mut world, "");
-    world.send("new", 0..20).await;
+    world.send_jobs("new", 0..20).await;
     until("the concern", async || {
         world.attention().join("\n").contains("wait for a route")
     })

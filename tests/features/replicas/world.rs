@@ -120,14 +120,18 @@ impl World {
 
     /// Sends messages of this type, whose ids are their numbers, on three keys.
     pub(super) async fn send(&self, kind: &str, numbers: Range<u32>) {
+        let row = |(id, event): (String, Event)| NewRow::message("orders", &id, event).unwrap();
+        let rows: Vec<NewRow> = numbers.map(|number| message(kind, number)).map(row).collect();
+        Queue::new(&self.pool, "orders").put(&rows).await.unwrap();
+    }
+
+    /// Like [`send`](Self::send), as the program's own jobs.
+    pub(super) async fn send_jobs(&self, kind: &str, numbers: Range<u32>) {
         let queue = Queue::new(&self.pool, "orders");
-        let mut rows = Vec::new();
-        for number in numbers {
-            let payload = serde_json::json!({ "kind": if number % 2 == 0 { "even" } else { "odd" } });
-            let event = Event::new(kind, &payload).key(number % 3);
-            rows.push(NewRow::message("orders", &number.to_string(), event).unwrap());
-        }
-        queue.put(&rows).await.unwrap();
+        let mut tx = idem::begin(&self.pool).await.unwrap();
+        let jobs = numbers.map(|number| message(kind, number));
+        queue.send_all(&mut tx, jobs).await.unwrap();
+        tx.commit().await.unwrap();
     }
 
     /// The messages that a handler has applied, in that order.
@@ -190,6 +194,12 @@ pub(super) fn orders() -> Address {
 pub(super) fn stop(mut process: Process) -> Vec<String> {
     process.signal("TERM");
     block_in_place(|| process.wait())
+}
+
+fn message(kind: &str, number: u32) -> (String, Event) {
+    let parity = if number.is_multiple_of(2) { "even" } else { "odd" };
+    let payload = serde_json::json!({ "kind": parity });
+    (number.to_string(), Event::new(kind, &payload).key(number % 3))
 }
 
 /// Whether each key's messages are in order.
