@@ -104,6 +104,8 @@ fn waiting(visit: &Visit, replicas: &Replicas, handler: &str, status: &HandlerSt
                 }
                 @for group in &status.inbox {
                     @let filter = super::inbox::fields_of(group);
+                    // Of the messages that name no handler yet, the group only counts those of this handler's types.
+                    @let filter = if group.handler.is_none() { filter.with("routed_to", handler) } else { filter };
                     li {
                         div.main {
                             a.title href=(visit.url_with("/inbox", &filter)) { (at_least(group.messages, group.may_be_more, "message")) " in the inbox" }

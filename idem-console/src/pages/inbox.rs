@@ -21,7 +21,7 @@ use crate::view::parts::{
 };
 use crate::visit::Visit;
 
-const FIELDS: [&str; 5] = ["inbox", "handler", "for", "state", "position"];
+const FIELDS: [&str; 6] = ["inbox", "handler", "for", "routed_to", "state", "position"];
 
 /// The most messages that one confirmation covers. Its form lists each of them, so no other message is ever changed.
 const MOST: usize = 10_000;
@@ -29,7 +29,7 @@ const MOST: usize = 10_000;
 /// How long the page waits for the counts, before it shows the messages without them.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-fn filter(params: &Params) -> Result<Filter, Problem> {
+async fn filter<DB: Backend>(app: &App<DB>, params: &Params) -> Result<Filter, Problem> {
     let names: Vec<&str> = State::ALL.iter().map(|state| state.name()).collect();
     let state = params.choice("state", &names)?;
     let state = State::ALL.iter().copied().find(|known| Some(known.name()) == state);
@@ -38,7 +38,15 @@ fn filter(params: &Params) -> Result<Filter, Problem> {
     // Limit how many rows a filtered search reads, because it could scan the whole table. A lookup by position and the
     // unfiltered list need no limit, since they use the primary key.
     let is_search = position.is_none() && !params.only(&FIELDS).fields().is_empty();
-    let mut filter = if is_search { first_rows() } else { Filter::all() };
+    let mut filter = if let Some(handler) = params.get("routed_to") {
+        let inbox: String = params.required("inbox")?;
+        let replicas = Replicas::read(&app.pool).await?;
+        replicas.routed_to(&app.pool, &inbox, handler).await?
+    } else if is_search {
+        first_rows()
+    } else {
+        Filter::all()
+    };
     if let Some(state) = state {
         filter = filter.state(state);
     }
@@ -60,7 +68,7 @@ fn filter(params: &Params) -> Result<Filter, Problem> {
 /// Renders the inbox's page: the number of waiting messages by handler and state, and the first messages that match the
 /// filter.
 pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
-    let mut filter = filter(&visit.params)?;
+    let mut filter = filter(app, &visit.params).await?;
     if let Some(position) = visit.params.parsed("after")? {
         filter = filter.after(position);
     }
@@ -237,7 +245,7 @@ pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, action: Inbox
     visit.require_changes()?;
     let plan = app
         .actions(visit)
-        .plan_inbox(action, &filter(&visit.params)?, MOST)
+        .plan_inbox(action, &filter(app, &visit.params).await?, MOST)
         .await?;
     if plan.rows.is_empty() {
         return Err(Problem::not_found(

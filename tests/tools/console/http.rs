@@ -39,6 +39,15 @@ impl Answer {
         value.to_str().unwrap()
     }
 
+    /// The address of the first link whose text starts with this.
+    #[track_caller]
+    pub(crate) fn link(&self, text: &str) -> String {
+        let mut links = self.body.split(" href=\"").filter_map(|rest| rest.split_once("\">"));
+        let link = links.find(|(_, rest)| rest.starts_with(text));
+        let (address, _) = link.unwrap_or_else(|| panic!("no link {text:?} in {self:?}"));
+        address.replace("&amp;", "&")
+    }
+
     /// The hidden fields of the page, as a form. Their values must not need escaping.
     pub(crate) fn form(&self) -> String {
         let inputs = self.body.split("<input type=\"hidden\" name=\"").skip(1);

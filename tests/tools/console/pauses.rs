@@ -15,7 +15,7 @@ use crate::http::Site;
 use crate::store::Store;
 use crate::until;
 
-/// Reports a process whose sources all have the handlers `mail` and `billing`. It stays as it is for an hour.
+/// Reports a process whose sources all have the handlers `mail` and `billing`.
 pub(crate) async fn report<DB: Backend + Server<Db = DB>>(
     store: &Store<DB>,
     service: &str,
@@ -35,7 +35,19 @@ pub(crate) async fn report<DB: Backend + Server<Db = DB>>(
         consumer.handlers = vec![handler("mail"), handler("billing")];
         consumer
     };
-    let member = Member::new(&store.pool, service, sources.iter().map(consumer).collect());
+    report_consumers(store, service, sources.iter().map(consumer).collect(), presence).await;
+}
+
+/// Reports a process with these consumers. It stays as it is for an hour.
+pub(crate) async fn report_consumers<DB: Backend + Server<Db = DB>>(
+    store: &Store<DB>,
+    service: &str,
+    consumers: Vec<replicas::Consumer>,
+    presence: Presence,
+) where
+    for<'c> &'c Pool<DB>: Executor<'c, Database = DB>,
+{
+    let member = Member::new(&store.pool, service, consumers);
     member.report(presence, &Report::default()).await.unwrap();
     let id = member.id();
     let update = format!("UPDATE idem_processes SET seen_at = seen_at + 3600000 WHERE id = {id}");

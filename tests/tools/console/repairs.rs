@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use idem::effects::{Call, Effect, EffectKey, Failed, Provider, Settled, Status};
 use idem::failures::Filter;
 use idem::inbox::Queue;
-use idem::replicas::Presence;
+use idem::replicas::{self, Presence};
 use idem::{Claimed, Delivery, Event};
 use idem_console::Console;
 use serde_json::json;
@@ -14,7 +14,7 @@ use serde_json::json;
 use super::Db;
 use crate::fronts::has;
 use crate::http::Site;
-use crate::pauses::report;
+use crate::pauses::{report, report_consumers};
 use crate::run::Answer;
 use crate::store::Store;
 
@@ -215,25 +215,46 @@ async fn the_group_without_a_handler_is_listed_and_dropped_without_other_handler
     add_messages(&store, "order", 10, "shipping").await;
     add_messages(&store, "noise", 58, "").await;
     let console = Site::of(Console::new(&store.pool)).await;
-    let group = "inbox=shop&amp;state=ready&amp;for=all";
-    console.get("/inbox").await.has(200, &[&format!("/inbox/drop?{group}")]);
-    let group = group.replace("&amp;", "&");
+    let inbox = console.get("/inbox").await;
 
-    let first_page = console.get(&format!("/inbox?{group}")).await;
-    assert!(
-        !first_page
-            .has(200, &[">noise-49<", "after=60"])
-            .body
-            .contains(">order-")
-    );
-    console
-        .get(&format!("/inbox?{group}&after=60"))
-        .await
-        .has(200, &[">noise-57<"]);
-    let question = console.get(&format!("/inbox/drop?{group}")).await;
+    let first_page = console.get(&inbox.link("58 messages in ")).await;
+    assert!(!first_page.has(200, &[">noise-49<"]).body.contains(">order-"));
+    let second_page = console.get(&first_page.link("Next page")).await;
+    assert!(!second_page.has(200, &[">noise-57<"]).body.contains(">noise-49<"));
+
+    // The group without a handler comes first.
+    let question = console.get(&inbox.link("Drop…")).await;
     let form = question.has(200, &["Drop 58 messages?", ">noise-0<"]).form();
     console.post("/inbox/drop", &form).await.has(303, &[]);
     assert_eq!(store.idem("inbox status --json").json()["groups"][0]["messages"], 10);
+}
+
+#[tokio::test]
+async fn each_link_of_a_handler_to_the_inbox_lists_the_messages_that_it_counts() {
+    let store = Store::<Db>::new().await;
+    add_messages(&store, "noise", 10, "").await;
+    add_messages(&store, "order", 8, "").await;
+    add_messages(&store, "parcel", 10, "shipping").await;
+    add_messages(&store, "retry", 3, "billing").await;
+    let retype = "UPDATE idem_inbox SET topic = 'viewed' WHERE message_id LIKE 'noise-%'";
+    store.execute(retype).await;
+
+    let mut handler = replicas::Handler::default();
+    handler.consumer = "billing".into();
+    handler.patterns = vec!["paid".into()];
+    let mut inbox = replicas::Consumer::default();
+    inbox.name = "shop".into();
+    inbox.queue = "idem_inbox shop".into();
+    inbox.handlers = vec![handler];
+    report_consumers(&store, "shop", vec![inbox], Presence::Running).await;
+
+    let console = Site::of(Console::new(&store.pool)).await;
+    let page = console.get("/handler?name=billing").await;
+    for (count, prefix) in [(8, ">order-"), (3, ">retry-")] {
+        let list = console.get(&page.link(&format!("{count} messages in the inbox"))).await;
+        let times = |text: &str| list.body.matches(text).count();
+        assert_eq!((times(prefix), times("/inbox/drop?position=")), (count, count));
+    }
 }
 
 #[tokio::test]

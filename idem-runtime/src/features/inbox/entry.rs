@@ -252,6 +252,7 @@ impl Group {
 pub struct Filter {
     conditions: Conditions,
     state: Option<State>,
+    topics: Option<Vec<String>>,
     most_read: Option<u32>,
 }
 
@@ -330,7 +331,7 @@ impl Filter {
         // fetch those rows.
         let mut positions = Vec::new();
         for table in self.first_rows(pool, most_read).await? {
-            let query = format!("SELECT id FROM {table} WHERE {}", self.has_state(sql));
+            let query = format!("SELECT id FROM {table} WHERE {}", self.unindexed(sql));
             positions.extend(numbers(&run_by_index(pool, &[query]).await?.rows)?);
         }
         positions.sort_unstable();
@@ -360,34 +361,29 @@ impl Filter {
         };
         let mut groups = Vec::new();
         for table in self.first_rows(pool, most_read).await? {
-            let query = Group::select_from(sql, &table, "is_cut", &self.has_state(sql));
+            let query = Group::select_from(sql, &table, "is_cut", &self.unindexed(sql));
             groups.extend(read(&run_by_index(pool, &[query]).await?.rows, Group::read)?);
         }
         Ok(groups)
     }
 
-    /// Like [`groups`](Self::groups) on the first [`OVERVIEW_ROWS`](Self::OVERVIEW_ROWS), for the topics that are wanted.
-    pub(crate) async fn groups_of_topics<DB: Backend>(
-        &self,
+    /// Narrows the filter to the topics that are wanted, among the first [`OVERVIEW_ROWS`](Self::OVERVIEW_ROWS).
+    pub(crate) async fn of_topics<DB: Backend>(
+        mut self,
         pool: &Pool<DB>,
         is_wanted: impl Fn(&str) -> bool,
-    ) -> Result<Vec<Group>, Error> {
-        let sql = DB::SYNTAX;
-        let mut groups = Vec::new();
+    ) -> Result<Self, Error> {
+        let mut topics = Vec::new();
         for table in self.first_rows(pool, Self::OVERVIEW_ROWS).await? {
             let query = format!("SELECT DISTINCT topic FROM {table}");
-            let mut topics = read(&run_by_index(pool, &[query]).await?.rows, |row| row.text(0))?;
-            topics.retain(|topic| is_wanted(topic));
-            if !topics.is_empty() {
-                let condition = one_of("topic", topics.iter().map(|topic| sql.text(topic)));
-                let query = Group::select_from(sql, &table, "is_cut", &condition);
-                groups.extend(read(&run_by_index(pool, &[query]).await?.rows, Group::read)?);
-            }
+            topics.extend(read(&run_by_index(pool, &[query]).await?.rows, |row| row.text(0))?);
         }
-        Ok(groups)
+        topics.retain(|topic| is_wanted(topic));
+        self.topics = Some(topics);
+        Ok(self.reading_at_most(Self::OVERVIEW_ROWS))
     }
 
-    /// Returns one subquery for each queue and handler, with the first rows that meet all conditions except the state.
+    /// Returns one subquery for each queue and handler, with the first rows that meet the conditions which an index serves.
     async fn first_rows<DB: Backend>(&self, pool: &Pool<DB>, limit: u32) -> Result<Vec<String>, Error> {
         let sql = DB::SYNTAX;
         let mut guard = ConnectionGuard::acquire(pool).await?;
@@ -402,14 +398,20 @@ impl Filter {
     }
 
     fn condition(&self, sql: &Syntax) -> String {
-        self.conditions.with(sql, self.has_state(sql))
+        self.conditions.with(sql, self.unindexed(sql))
     }
 
-    fn has_state(&self, sql: &Syntax) -> String {
-        match self.state {
+    /// The condition on the state and the topic. A limited read applies it last, or it might read the whole table.
+    fn unindexed(&self, sql: &Syntax) -> String {
+        let has_state = match self.state {
             Some(state) => format!("{} = '{}'", State::expression(sql), state.name()),
             None => "1 = 1".to_owned(),
-        }
+        };
+        let Some(topics) = &self.topics else {
+            return has_state;
+        };
+        let has_topic = one_of("topic", topics.iter().map(|topic| sql.text(topic)));
+        format!("{has_state} AND {has_topic}")
     }
 }
 

@@ -84,16 +84,30 @@ impl Replicas {
     /// [`Error::Database`], if the inbox cannot be read.
     pub async fn handler<DB: Backend>(&self, pool: &Pool<DB>, name: &str) -> Result<HandlerStatus, Error> {
         let mut status = HandlerStatus::new(self, name, SystemTime::now());
-        let first_rows = || Filter::all().reading_at_most(Filter::OVERVIEW_ROWS);
-        status.inbox = first_rows().handler(name).groups(pool).await?;
+        let copies = Filter::all().reading_at_most(Filter::OVERVIEW_ROWS).handler(name);
+        status.inbox = copies.groups(pool).await?;
 
         // A message that no process has got yet names no handler, so go by its type.
-        for (address, patterns) in status.routes.iter().filter(|(address, _)| address.is_inbox()) {
-            let unrouted = first_rows().queue(&address.consumer).handler("");
-            let groups = unrouted.groups_of_topics(pool, |topic| matches_any(patterns, topic));
-            status.inbox.extend(groups.await?);
+        let addresses = status.routes.keys().filter(|address| address.is_inbox());
+        let inboxes: BTreeSet<&String> = addresses.map(|address| &address.consumer).collect();
+        for inbox in inboxes {
+            let routed = self.routed_to(pool, inbox, name).await?;
+            status.inbox.extend(routed.groups(pool).await?);
         }
         Ok(status)
+    }
+
+    /// Selects the messages of an inbox that name no handler yet, and have a type that the live processes route to this one.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Database`], if the inbox cannot be read.
+    pub async fn routed_to<DB: Backend>(&self, pool: &Pool<DB>, inbox: &str, handler: &str) -> Result<Filter, Error> {
+        let mut routes = HandlerStatus::new(self, handler, SystemTime::now()).routes;
+        routes.retain(|address, _| address.is_inbox() && address.consumer == inbox);
+        let is_routed = |topic: &str| routes.values().any(|patterns| matches_any(patterns, topic));
+        let unrouted = Filter::all().queue(inbox).without_handler();
+        unrouted.of_topics(pool, is_routed).await
     }
 }
 
