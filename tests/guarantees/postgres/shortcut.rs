@@ -85,6 +85,11 @@ async fn the_server_reuses_the_plans_of_a_claim_with_a_fingerprint_and_of_its_re
         Ok(message)
     }
     let test = Test::new(1).await;
+    // On an empty table, the server would keep any plan.
+    let fill = "INSERT INTO processed_messages (consumer, message_id) \
+        SELECT 'planned', 'old-' || n FROM generate_series(1, 20000) AS n; ANALYZE processed_messages";
+    sqlx::raw_sql(fill).execute(&test.pool).await.unwrap();
+
     assert_eq!(replayed(&test.pool, 1).await.unwrap(), Outcome::Processed(1));
     for _ in 0..10 {
         assert_eq!(replayed(&test.pool, 1).await.unwrap(), Outcome::Replayed(1));

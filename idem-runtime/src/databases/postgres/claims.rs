@@ -31,7 +31,7 @@ static INSERT: LazyLock<Claiming> = LazyLock::new(|| {
     )
 });
 
-/// Inserts one claim with its fingerprint. The server plans a statement with `unnest` again for each short array.
+/// Inserts one claim with its fingerprint, without the `unnest` and the sort of [`INSERT_MANY`].
 static INSERT_FINGERPRINT: LazyLock<Claiming> = LazyLock::new(|| {
     Claiming::new(
         "WITH claimed AS (\
