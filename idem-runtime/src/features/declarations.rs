@@ -74,7 +74,7 @@
 //!
 //! Each routed handler belongs to one namespace. Two services that have a handler with the same `consumer` each need their
 //! own schema or database. Within a namespace, processes that read one source
-//! [need the same routes](https://docs.rs/idem-sqlx/latest/idem/guide/workers/index.html#one-source-one-set-of-routes).
+//! [keep messages for each other's handlers](https://docs.rs/idem-sqlx/latest/idem/guide/workers/index.html#two-programs-on-one-source).
 //!
 //! `idem adopt NEW --from OLD` hands a copy of a database to another namespace. In the copy, waiting events become dead
 //! letters, and no dead letter stays marked for replay. A service's inbox and consumers are named after its namespace
