@@ -387,8 +387,10 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
 
     /// Whether statements may stay prepared on this connection, so that a write by itself takes a single round trip.
     pub(crate) fn writes_at_once(&self) -> bool {
-        let pool = self.pool().filter(|_| self.persistent);
-        pool.is_some_and(|pool| DB::writes_at_once(self.connection_ref(), pool))
+        let Some(pool) = self.pool() else {
+            return false;
+        };
+        self.persistent && DB::writes_at_once(self.connection_ref(), pool)
     }
 
     /// Gives the following statements a deadline, until the returned value is dropped. Has no effect unless the
