@@ -230,7 +230,7 @@ impl<DB: Backend> Holds<DB> for ReplayHolds<DB> {
             "it waits for its handler's limit or rate"
         } else if matches!(
             peers.turn(&view, letter, handler, offered_to),
-            Turn::Theirs | Turn::Absent
+            Turn::Theirs | Turn::Restarting | Turn::Absent
         ) {
             THEIRS
         } else {

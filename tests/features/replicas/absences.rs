@@ -8,7 +8,7 @@ use idem::operator::Disposition;
 use idem::replicas::{Presence, Report};
 use idem_tests::consuming::until;
 
-use super::web::count;
+use super::web::{assert_healthy, count};
 use super::world::{World, is_in_order, stop};
 
 const AN_HOUR_PASSES: &str = "UPDATE idem_processes SET seen_at = seen_at - 3600000 WHERE state = 'stopped'";
@@ -38,9 +38,10 @@ async fn p20_a_program_that_is_away_gets_its_messages_later_and_holds_up_no_othe
 #[tokio::test(flavor = "multi_thread")]
 async fn p20_dismissing_one_program_keeps_the_messages_of_another_that_is_away() {
     let world = World::in_short_form().await;
-    stop(world.start("paid=second"));
-    stop(world.start("paid=mail"));
+    let away = [world.start("paid=second"), world.start("paid=mail")];
     let _running = world.start("paid=first");
+    world.let_pass(11).await;
+    drop(away.map(stop));
 
     let actions = world.actions();
     let applied = actions.dismiss_processes(None).await.unwrap();
@@ -61,12 +62,38 @@ async fn p20_dismissing_one_program_keeps_the_messages_of_another_that_is_away()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p20_a_handler_goes_on_while_the_version_with_its_wider_route_is_away() {
+async fn p19_only_its_keys_wait_while_a_version_with_a_wider_route_or_another_handler_restarts() {
+    for (wide, handler) in [("paid=first sent=first", "first"), ("paid=first sent=second", "second")] {
+        let world = World::in_short_form().await;
+        let (_narrow, ready) = world.start_with_findings("paid=first");
+        stop(world.start(wide));
+        tokio::time::sleep(LEASE).await;
+        world.send("sent", 0..2).await;
+        world.send("paid", 2..6).await;
+        world.until_acknowledged().await;
+        until("the third key", async || world.applied("first").await.len() >= 2).await;
+        tokio::time::sleep(2 * LEASE).await;
+        assert_eq!(world.applied("first").await, [2, 5], "{handler}");
+        assert_healthy(ready.strip_prefix("ready ").unwrap()).await;
+
+        let _wide = world.start(wide);
+        until("all messages", async || count(&world, "effects").await == 6).await;
+        let overtaken =
+            "effects AS one, effects AS other WHERE one.id = '3' AND other.id = '0' AND one.number < other.number";
+        assert_eq!(count(&world, overtaken).await, 0, "{handler}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p20_a_handler_goes_on_once_the_program_with_its_wider_route_has_been_away_for_ten_minutes() {
     let world = World::in_short_form().await;
     let _narrow = world.start("paid=first");
-    world.start("paid=first sent=first").kill();
+    let wide = world.start("paid=first sent=first");
+    world.let_pass(11).await;
+    stop(wide);
     world.send("sent", 0..20).await;
     world.send("paid", 20..40).await;
+    world.let_pass(11).await;
     until("its own messages", async || world.applied("first").await.len() == 20).await;
 
     let _wide = world.start("paid=first sent=first");
@@ -97,7 +124,7 @@ async fn p20_an_idle_process_needs_no_report_while_a_program_is_away_and_notices
 #[tokio::test(flavor = "multi_thread")]
 async fn p12_the_copies_for_a_program_that_is_away_keep_only_its_own_claims() {
     let world = World::in_short_form().await;
-    stop(world.start("paid=second"));
+    stop(world.start("paid=second sent=second"));
     let _other = world.start("paid=first");
     world.send("paid", 0..3).await;
     world.until_acknowledged().await;

@@ -16,6 +16,7 @@ mod postgres {
     mod absences;
     mod deploys;
     mod pauses;
+    mod programs;
     mod reports;
     mod restores;
     mod roles;
@@ -36,6 +37,7 @@ mod mysql {
     mod absences;
     mod deploys;
     mod pauses;
+    mod programs;
     mod reports;
     mod restores;
     mod roles;
@@ -55,6 +57,7 @@ mod sqlite {
     mod absences;
     mod deploys;
     mod pauses;
+    mod programs;
     mod reports;
     mod restores;
     mod roles;

@@ -2,14 +2,11 @@
 
 use idem::internal::Member;
 use idem::replicas::{Consumer, Handler, Presence, Report};
-use idem_tests::consuming::until;
 use idem_tests::examples::Process;
 use tokio::task::block_in_place;
 
 use super::Db;
 use super::world::{World, stop};
-
-const TEN_MINUTES_PASS: &str = "UPDATE idem_processes SET started_at = started_at - 600000";
 
 fn wait_for_warning(process: &mut Process) -> String {
     let is_warning = |line: &str| line.contains("[shared-source]");
@@ -42,50 +39,12 @@ async fn report(world: &World, namespace: &str, queue: &str, handlers: &[&str]) 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p17_two_roles_with_a_queue_each_get_no_warning_about_their_inbox_until_a_message_is_sent_there() {
-    let world = World::in_short_form().await;
-    let _first = world.start("mail=first broker");
-    let _second = world.start("mail=first bill=second broker");
-    until("the report of the missing route", async || {
-        world.replicas().await.processes[0].report.unrouted_handlers == ["second"]
-    })
-    .await;
-    world.execute(TEN_MINUTES_PASS).await;
-    assert_eq!(concerns(&world), [""; 0]);
-
-    world.send("mail", 0..1).await;
-    until("the warning", async || !concerns(&world).is_empty()).await;
-    assert!(concerns(&world)[0].contains("both contain (`second`)"));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn p20_a_handler_that_both_binaries_contain_and_only_one_routes_is_reported_after_ten_minutes() {
-    let world = World::in_short_form().await;
-    let mut lacking = world.start("paid=first");
-    // The old version of a rolling deploy has been running for long.
-    world.execute(TEN_MINUTES_PASS).await;
-    let _routing = world.start("paid=first paid=second");
-    until("the report of the missing route", async || {
-        world.replicas().await.processes[0].report.unrouted_handlers == ["second"]
-    })
-    .await;
-    assert_eq!(concerns(&world), [""; 0]);
-
-    world.execute(TEN_MINUTES_PASS).await;
-    let [concern] = concerns(&world).try_into().unwrap();
-    assert!(concern.contains("both contain (`second`)"), "{concern}");
-    // A further replica makes the process look again, as ten minutes of its own time would.
-    let _third = world.start("paid=first paid=second");
-    assert!(wait_for_warning(&mut lacking).contains("for ten minutes"));
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn p20_a_canary_with_a_new_handler_and_a_waived_split_get_no_warning() {
     let world = World::in_short_form().await;
     report(&world, "test", "idem_inbox orders", &["first", "new"]).await;
     let mut old = world.start("paid=first");
     let mut waiving = world.start("paid=second waive");
-    world.execute(TEN_MINUTES_PASS).await;
+    world.let_pass(10).await;
     assert_eq!(concerns(&world), [""; 0]);
     for process in [&mut old, &mut waiving] {
         let lines = process.kill().join("\n");

@@ -1,5 +1,6 @@
 //! A release adds a job and the endpoint that sends it, and the web process is deployed before the workers.
 
+use idem::internal::LEASE;
 use idem_tests::consuming::until;
 use tokio::task::block_in_place;
 
@@ -92,6 +93,22 @@ async fn p19_a_job_from_a_web_binary_without_routes_waits_for_the_new_worker_als
     world.ends_with("second", 0..20).await;
     assert!(is_in_order(&world.applied("second").await));
     assert_eq!(world.attention(), [""; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p19_a_webhook_without_a_route_holds_no_key_and_waits_only_beside_a_new_web_binary() {
+    let mut world = World::in_short_form().await;
+    let _worker = world.start(OLD);
+    let _web = Web::start(&mut world, "");
+    tokio::time::sleep(LEASE).await;
+    world.send("github:new", 0..3).await;
+    world.send("job", 3..6).await;
+    until("the later messages", async || world.applied("first").await.len() == 3).await;
+    tokio::time::sleep(2 * LEASE).await;
+    assert_eq!(world.letters().await, []);
+
+    world.let_pass(11).await;
+    until_letters(&world, 3).await;
 }
 
 /// This test lets the waits end by themselves.

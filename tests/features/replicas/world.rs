@@ -118,6 +118,14 @@ impl World {
         sqlx::raw_sql(AssertSqlSafe(sql)).execute(&self.pool).await.unwrap();
     }
 
+    /// Makes the processes' rows look as if this many minutes had passed, in which none has started or stopped.
+    pub(super) async fn let_pass(&self, minutes: u64) {
+        let time = minutes * 60_000;
+        let seen_at = format!("CASE WHEN state = 'stopped' THEN seen_at - {time} ELSE seen_at END");
+        let update = format!("UPDATE idem_processes SET started_at = started_at - {time}, seen_at = {seen_at}");
+        self.execute(&update).await;
+    }
+
     /// Sends messages of this type, whose ids are their numbers, on three keys.
     pub(super) async fn send(&self, kind: &str, numbers: Range<u32>) {
         let row = |(id, event): (String, Event)| NewRow::message("orders", &id, event).unwrap();

@@ -17,7 +17,7 @@ use crate::delivery::entrance::{HandlerEntrance, Limit};
 use crate::delivery::handler::{Judgement, single};
 use crate::delivery::replicas::{Need, Recipient, Replicas};
 use crate::delivery::routing::{Route, Target, in_order_of_routes};
-use crate::delivery::state::{Standing, Turn};
+use crate::delivery::state::{RouteWait, Standing, Turn};
 use crate::delivery::workload::Workload;
 use crate::health::status::Status;
 use crate::message::Message;
@@ -263,8 +263,8 @@ impl Replicas for World {
     }
 
     /// The simulated source is a broker, where no message waits for a route.
-    fn wait_for_route(&self, _: &Received) -> Duration {
-        Duration::ZERO
+    fn wait_for_route(&self, _: &Received) -> RouteWait {
+        RouteWait::NONE
     }
 
     fn note_wait_for_route(&self, _: &Received) {}

@@ -5,17 +5,22 @@ mod simulation;
 use std::time::{Duration, UNIX_EPOCH};
 
 use super::*;
+use crate::features::replicas::report::Presence::{self, Running, Silent, Stopped};
 use crate::features::replicas::report::{Handler, Report};
-use Presence::{Running, Silent, Stopped};
 
 const NOW: u64 = 100_000;
 
-/// A worker with a handler for each letter, which started and last reported this many seconds ago.
+/// A worker that started and last reported this many seconds ago. Each word is a handler with its patterns, as in `a:paid`. By
+/// default, its name is its only pattern.
 fn worker(handlers: &str, presence: Presence, uptime: u64, silence: u64) -> Process {
-    let handler = |name: char| Handler {
-        consumer: name.to_string(),
-        function: name.to_string(),
-        ..Handler::default()
+    let handler = |word: &str| {
+        let (name, patterns) = word.split_once(':').unwrap_or((word, word));
+        Handler {
+            consumer: name.to_owned(),
+            function: name.to_owned(),
+            patterns: patterns.split(',').map(str::to_owned).collect(),
+            ..Handler::default()
+        }
     };
     Process {
         id: 0,
@@ -27,7 +32,7 @@ fn worker(handlers: &str, presence: Presence, uptime: u64, silence: u64) -> Proc
         consumers: vec![Consumer {
             name: "shop".to_owned(),
             queue: "inbox shop".to_owned(),
-            handlers: handlers.chars().map(handler).collect(),
+            handlers: handlers.split(' ').map(handler).collect(),
             ..Consumer::default()
         }],
         report: Report::default(),
@@ -58,23 +63,50 @@ fn numbered(mut all: Vec<Process>) -> Vec<Process> {
 fn p19_a_worker_owes_programs_that_are_away_and_newer_web_processes_but_no_replaced_version() {
     let own = || worker("a", Running, 1000, 0);
     let cases: [(&str, Vec<Process>, &[i64]); 13] = [
-        ("a running version", vec![own(), worker("ab", Running, 5000, 1)], &[1]),
-        ("the version that it replaces", vec![own(), worker("ab", Stopped, 5000, 1)], &[]),
-        ("a version that has crashed", vec![own(), worker("ab", Silent, 5000, 599)], &[1]),
-        ("the same after ten minutes", vec![own(), worker("ab", Silent, 5000, 600)], &[]),
-        ("a newer version that may be restarting", vec![own(), worker("ab", Stopped, 500, 20)], &[1]),
+        ("a running version", vec![own(), worker("a b", Running, 5000, 1)], &[1]),
+        ("the version that it replaces", vec![own(), worker("a b", Stopped, 5000, 500)], &[]),
+        ("a version that has crashed", vec![own(), worker("a b", Silent, 5000, 599)], &[1]),
+        ("the same after ten minutes", vec![own(), worker("a b", Silent, 5000, 600)], &[]),
+        ("a newer version that may be restarting", vec![own(), worker("a b", Stopped, 500, 20)], &[1]),
         ("another program that has stopped", vec![own(), worker("b", Stopped, 5000, 1)], &[1]),
         ("the same after a day", vec![own(), worker("b", Silent, 99_000, 86_400)], &[1]),
-        ("only its last version", vec![own(), worker("bc", Stopped, 9000, 5000), worker("b", Stopped, 6000, 4000)], &[2]),
-        ("a newer web process", vec![own(), web("ab", Running, 10, 1)], &[1]),
-        ("the same after a restart", vec![restarted(worker("a", Running, 5, 0), 1000), web("ab", Running, 10, 1)], &[1]),
-        ("an old web process that has restarted", vec![own(), restarted(web("ab", Running, 10, 1), 5000)], &[]),
-        ("a web process that may be restarting", vec![own(), web("ab", Stopped, 100, 20)], &[1]),
-        ("one that was rolled back", vec![own(), web("ab", Stopped, 100, 20), web("a", Running, 30, 1)], &[]),
+        ("only its last version", vec![own(), worker("b c", Stopped, 9000, 5900), worker("b", Stopped, 6000, 4000)], &[2]),
+        ("a newer web process", vec![own(), web("a b", Running, 10, 1)], &[1]),
+        ("the same after a restart", vec![restarted(worker("a", Running, 5, 0), 1000), web("a b", Running, 10, 1)], &[1]),
+        ("an old web process that has restarted", vec![own(), restarted(web("a b", Running, 10, 1), 5000)], &[]),
+        ("a web process that may be restarting", vec![own(), web("a b", Stopped, 100, 20)], &[1]),
+        ("one that was rolled back", vec![own(), web("a b", Stopped, 100, 20), web("a", Running, 30, 1)], &[]),
     ];
     for (case, all, expected) in cases {
         let all = numbered(all);
-        let owed: Vec<i64> = creditors(&all[0], &all).iter().map(|process| process.id).collect();
+        let owed: Vec<i64> = creditors(&all[0], &Programs::new(&all)).iter().map(|process| process.id).collect();
+        assert_eq!(owed, expected, "{case}");
+    }
+}
+
+#[test]
+#[rustfmt::skip]
+fn p20_a_worker_is_replaced_by_one_with_its_types_unless_the_two_have_run_side_by_side() {
+    let own = |handlers| worker(handlers, Running, 1000, 0);
+    let stopped_for_it = |handlers| worker(handlers, Stopped, 5000, 990);
+    let just_stopped = |handlers| worker(handlers, Stopped, 1100, 590);
+    let cases: [(&str, Vec<Process>, &[i64]); 12] = [
+        ("a rewritten handler", vec![own("a:paid"), just_stopped("b:paid")], &[]),
+        ("one with another type too", vec![own("a:paid"), stopped_for_it("b:paid,sent")], &[1]),
+        ("a wildcard that may be a new program's", vec![own("a:order.*"), just_stopped("b:order.paid")], &[1]),
+        ("the same after ten minutes", vec![own("a:order.*"), stopped_for_it("b:order.paid")], &[]),
+        ("a script that takes everything", vec![own("a:#"), stopped_for_it("b:paid")], &[1]),
+        ("a rewritten handler that takes everything", vec![own("a:#"), just_stopped("b:#")], &[]),
+        ("a script that has ended", vec![own("a:paid"), worker("b:paid", Stopped, 700, 650)], &[]),
+        ("a program with the same type", vec![own("a:paid"), worker("b:paid", Stopped, 5000, 1)], &[1]),
+        ("a program that shares a handler", vec![own("a"), worker("a b", Stopped, 5000, 1)], &[1]),
+        ("one that only has some of its handlers", vec![own("a b"), worker("a", Stopped, 5000, 1)], &[1]),
+        ("one that has only run beside the last version", vec![own("a c"), stopped_for_it("a b"), stopped_for_it("a c d")], &[1]),
+        ("a rewrite that fits two programs", vec![own("c:paid"), stopped_for_it("a:paid"), stopped_for_it("b:paid")], &[1, 2]),
+    ];
+    for (case, all, expected) in cases {
+        let all = numbered(all);
+        let owed: Vec<i64> = creditors(&all[0], &Programs::new(&all)).iter().map(|process| process.id).collect();
         assert_eq!(owed, expected, "{case}");
     }
 }
@@ -85,15 +117,14 @@ fn p19_a_dismissal_spares_a_program_that_is_away_unless_only_that_can_be_meant()
     let live = || worker("a", Running, 1000, 0);
     let away = |handlers| worker(handlers, Stopped, 5000, 30);
     let cases: [(&str, Vec<Process>, &[i64]); 5] = [
-        ("one program is away", vec![live(), away("b"), away("bc")], &[]),
+        ("one program is away", vec![live(), away("b"), worker("b c", Stopped, 9000, 4990)], &[]),
         ("two are", vec![live(), away("b"), away("c")], &[1, 2]),
         ("one is, beside a crashed replica", vec![live(), away("b"), worker("a", Silent, 5000, 30)], &[1]),
-        ("one is, beside a replaced version", vec![live(), away("b"), away("ac")], &[]),
-        ("the only program is", vec![away("a"), away("ab")], &[]),
+        ("one is, beside a replaced version", vec![live(), away("b"), worker("a c", Stopped, 5000, 900)], &[]),
+        ("the only program is", vec![away("a"), worker("a b", Stopped, 100, 30)], &[]),
     ];
     for (case, all, expected) in cases {
         let all = numbered(all);
-        let spared = all.iter().filter(|process| may_be_merely_away(process, &all));
-        assert_eq!(spared.map(|process| process.id).collect::<Vec<_>>(), expected, "{case}");
+        assert_eq!(Vec::from_iter(away_but_not_meant(&all)), expected, "{case}");
     }
 }

@@ -7,7 +7,7 @@ use crate::error::step::Step;
 use crate::features::history::entry::Action;
 use crate::features::history::recorder::Subject;
 use crate::features::replicas::Process;
-use crate::features::replicas::owed::{gone_with_handler, may_be_merely_away};
+use crate::features::replicas::owed::{away_but_not_meant, gone_with_handler};
 use crate::features::replicas::statements::{VERSION, name};
 use crate::features::replicas::{Address, Replicas};
 use crate::operating::operator::actions::Actions;
@@ -84,8 +84,9 @@ impl<DB: Backend> Actions<DB> {
     /// come back. Its processes stay, as [`Disposition::Away`], until you [name it](Self::dismiss_program).
     pub async fn dismiss_processes(&self, service: Option<&str>) -> Result<Applied, ActionError> {
         let all = self.processes_of(service).await?;
+        let spared = away_but_not_meant(&all);
         let gone = all.iter().filter(|process| !process.presence.is_live());
-        let (away, gone): (Vec<_>, Vec<_>) = gone.partition(|process| may_be_merely_away(process, &all));
+        let (away, gone): (Vec<_>, Vec<_>) = gone.partition(|process| spared.contains(&process.id));
         let mut applied = self.dismiss(&gone).await?;
         let away = away.iter().map(|process| (process.id, Disposition::Away));
         applied.items.extend(away);

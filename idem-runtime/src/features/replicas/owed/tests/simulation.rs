@@ -1,42 +1,120 @@
-//! Starts, stops and kills two programs and a web process at random, and checks whom each worker owes messages.
+//! Deploys, stops and kills programs at random, and checks whom each worker owes messages. The oracle is each process's true
+//! program, which the rule does not know.
 
 use std::collections::BTreeSet;
 
-use super::*;
-use crate::features::replicas::report::SILENT_AFTER;
+use fastrand::Rng;
 
-/// The handlers of each version of two programs. The web process belongs to the first.
-const PROGRAMS: [&[&str]; 2] = [&["a", "ax", "ay"], &["b", "bz"]];
+use super::*;
+use crate::features::replicas::report::{Route, SILENT_AFTER};
+
+/// Pairs of programs on one source, each with the versions that may follow each other. A web process belongs to the first.
+const SERVICES: [[&[&str]; 2]; 6] = [
+    [&["a", "a x", "a y"], &["b", "b z"]],
+    // One program's only handler is rewritten.
+    [&["a:paid", "x:paid"], &["b", "b z"]],
+    [&["a:paid", "x:paid"], &["b:#", "b:# z"]],
+    // The programs share a type, or a handler.
+    [&["a:paid", "a:paid x"], &["b:paid", "b:paid z"]],
+    [&["s a", "s a x", "s a:a,wider"], &["s b", "s b z"]],
+    [&["s a", "s a x"], &["s"]],
+];
+
+const DEPLOY_SECONDS: u64 = DEPLOY.as_secs();
 
 /// One process. Times are in seconds.
+#[derive(Debug)]
 struct Life {
+    program: usize,
     handlers: &'static str,
     is_web: bool,
     started: u64,
     /// When it ended, and whether it was stopped and not killed.
     ended: Option<(u64, bool)>,
+    /// What it has last stored in its report.
+    foreign_routes: BTreeSet<Route>,
+    has_row: bool,
 }
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct World {
+    #[expect(dead_code, reason = "a failure prints it")]
+    seed: u64,
     now: u64,
     lives: Vec<Life>,
 }
 
 impl World {
-    fn start(&mut self, handlers: &'static str, is_web: bool) {
+    /// Starts a process, which stores what it inherits, and removes the rows of those that were replaced long ago.
+    fn start(&mut self, program: usize, handlers: &'static str, is_web: bool) {
         self.now += 1;
         self.lives.push(Life {
+            program,
             handlers,
             is_web,
             started: self.now,
             ended: None,
+            foreign_routes: BTreeSet::new(),
+            has_row: true,
         });
+        self.store_evidence(self.lives.len() - 1);
+        let rows = self.rows();
+        let programs = Programs::new(&rows);
+        for (life, row) in self.lives.iter_mut().filter(|life| life.has_row).zip(&rows) {
+            life.has_row = row.is_web() || row.silence < DEPLOY || !programs.is_replaced(row);
+        }
+        self.assert_nobody_misses_a_message();
     }
 
+    /// A process that is killed while it is idle may have stored nothing since its start.
     fn end(&mut self, index: usize, is_stopped: bool) {
         self.now += 1;
-        self.lives[index].ended.get_or_insert((self.now, is_stopped));
+        if is_stopped {
+            self.store_evidence(index);
+        }
+        self.lives[index].ended = Some((self.now, is_stopped));
+        self.now += 1;
+        self.assert_nobody_misses_a_message();
+    }
+
+    fn wait(&mut self, seconds: u64) {
+        self.now += seconds;
+        self.assert_nobody_misses_a_message();
+    }
+
+    /// Replaces the workers of these programs, either before or after their successors start.
+    fn deploy(&mut self, versions: &[(usize, &'static str)], rng: &mut Rng) {
+        let mut old = self.running_workers();
+        old.retain(|index| {
+            versions
+                .iter()
+                .any(|(program, _)| self.lives[*index].program == *program)
+        });
+        let is_rolling = rng.bool();
+        if !is_rolling {
+            for index in old.drain(..) {
+                self.end(index, rng.bool());
+            }
+        }
+        for (program, handlers) in versions {
+            for _ in 0..rng.usize(1..=2) {
+                self.start(*program, handlers, false);
+            }
+        }
+        self.wait(rng.u64(..DEPLOY_SECONDS / 2));
+        for index in old {
+            self.end(index, rng.bool());
+        }
+    }
+
+    fn running_workers(&self) -> Vec<usize> {
+        let is_running = |index: &usize| !self.lives[*index].is_web && self.lives[*index].ended.is_none();
+        (0..self.lives.len()).filter(is_running).collect()
+    }
+
+    fn store_evidence(&mut self, index: usize) {
+        let rows = self.rows();
+        self.lives[index].foreign_routes = Programs::new(&rows).foreign_routes(&self.row(index));
     }
 
     fn first_start(&self, handlers: &str) -> u64 {
@@ -48,7 +126,8 @@ impl World {
         life.ended.map_or(0, |(at, _)| self.now - at)
     }
 
-    fn row(&self, life: &Life) -> Process {
+    fn row(&self, index: usize) -> Process {
+        let life = &self.lives[index];
         let silence = self.silence(life);
         let presence = match life.ended {
             Some((_, true)) => Stopped,
@@ -56,18 +135,23 @@ impl World {
             _ => Running,
         };
         let process = if life.is_web { web } else { worker };
-        let process = process(life.handlers, presence, self.now - life.started, silence);
+        let mut process = process(life.handlers, presence, self.now - life.started, silence);
+        process.id = index.try_into().unwrap_or_default();
+        process.report.foreign_routes.clone_from(&life.foreign_routes);
         restarted(process, self.now - self.first_start(life.handlers))
     }
 
-    /// The handlers that get a message which this worker takes.
-    fn reached_by(&self, index: usize) -> BTreeSet<char> {
-        let all = numbered(self.lives.iter().map(|life| self.row(life)).collect());
-        let mut reached = creditors(&all[index], &all);
-        reached.push(all[index].clone());
-        let consumers = reached.iter().flat_map(|process| &process.consumers);
-        let handlers = consumers.flat_map(|consumer| &consumer.handlers);
-        handlers.flat_map(|handler| handler.consumer.chars()).collect()
+    fn rows(&self) -> Vec<Process> {
+        let indexes = (0..self.lives.len()).filter(|index| self.lives[*index].has_row);
+        indexes.map(|index| self.row(index)).collect()
+    }
+
+    /// The routes along which a message goes that this worker takes.
+    fn reached_by(&self, index: usize) -> BTreeSet<String> {
+        let own = self.row(index);
+        let mut reached = creditors(&own, &Programs::new(&self.rows()));
+        reached.push(own);
+        reached.iter().flat_map(routes).collect()
     }
 
     /// Whether the handlers of `other` would lose a message that `own` did not keep for them.
@@ -76,55 +160,75 @@ impl World {
             return other.ended.is_none() && self.first_start(other.handlers) > self.first_start(own.handlers);
         }
         let silence = self.silence(other);
-        let may_restart = matches!(other.ended, Some((_, false))) && silence < DEPLOY.as_secs();
-        let is_of_its_program = |life: &&Life| !life.is_web && life.handlers[..1] == other.handlers[..1];
-        let mut program = self.lives.iter().filter(is_of_its_program);
+        let may_restart = matches!(other.ended, Some((_, false))) && silence < DEPLOY_SECONDS;
+        let mut program = self
+            .lives
+            .iter()
+            .filter(|life| !life.is_web && life.program == other.program);
         may_restart || program.all(|life| self.silence(life) >= silence)
     }
 
-    fn assert_nobody_misses_a_message(&self, seed: u64) {
-        for (index, own) in self.lives.iter().enumerate() {
-            if own.is_web || own.ended.is_some() {
-                continue;
-            }
+    fn assert_nobody_misses_a_message(&self) {
+        for index in self.running_workers() {
+            let own = &self.lives[index];
             let reached = self.reached_by(index);
             for other in self.lives.iter().filter(|other| self.expects_messages(own, other)) {
-                let missed = other.handlers.chars().find(|handler| !reached.contains(handler));
-                assert_eq!(missed, None, "seed {seed}: worker {index} at {}", self.now);
+                let expected = routes(&worker(other.handlers, Running, 0, 0));
+                let missed = expected.difference(&reached).next();
+                assert_eq!(missed, None, "worker {index} in {self:?}");
             }
         }
     }
 }
 
+fn routes(process: &Process) -> BTreeSet<String> {
+    let mut routes = BTreeSet::new();
+    for handler in process.consumers.iter().flat_map(|consumer| &consumer.handlers) {
+        let patterns = handler.patterns.iter();
+        routes.extend(patterns.map(|pattern| format!("{}:{pattern}", handler.consumer)));
+    }
+    routes
+}
+
 #[test]
 fn p19_under_random_deploys_no_handler_misses_a_message_and_a_removed_one_is_not_owed_for_ever() {
-    for seed in 0..200 {
-        let mut rng = fastrand::Rng::with_seed(seed);
-        let mut world = World::default();
-        let version = |rng: &mut fastrand::Rng, program: usize| PROGRAMS[program][rng.usize(..PROGRAMS[program].len())];
-        for _ in 0..20 {
-            match rng.usize(..7) {
-                program @ (0 | 1) => world.start(version(&mut rng, program), false),
-                2 => world.start(version(&mut rng, 0), true),
-                _ if world.lives.is_empty() => {}
-                _ => world.end(rng.usize(..world.lives.len()), rng.bool()),
+    for seed in 0..300 {
+        let mut rng = Rng::with_seed(seed);
+        let programs = SERVICES[rng.usize(..SERVICES.len())];
+        let version =
+            |rng: &mut Rng, program: usize| (program, programs[program][rng.usize(..programs[program].len())]);
+        let mut world = World {
+            seed,
+            ..World::default()
+        };
+
+        // Until two programs have run side by side, no rule can tell a restart of one from its replacement.
+        let first = [version(&mut rng, 0), version(&mut rng, 1)];
+        world.deploy(&first, &mut rng);
+        world.wait(DEPLOY_SECONDS);
+        for _ in 0..12 {
+            let running = world.running_workers();
+            match rng.usize(..6) {
+                program @ (0 | 1) => world.deploy(&[version(&mut rng, program)], &mut rng),
+                2 => world.deploy(&[version(&mut rng, 1), version(&mut rng, 0)], &mut rng),
+                3 => world.start(0, version(&mut rng, 0).1, true),
+                _ if running.is_empty() => {}
+                _ => world.end(running[rng.usize(..running.len())], rng.bool()),
             }
-            world.now += [0, 20, 300, 700][rng.usize(..4)];
-            world.assert_nobody_misses_a_message(seed);
+            world.wait([0, 20, 300, 700][rng.usize(..4)]);
         }
 
-        // End with one version of each program, beside a web process that is no newer.
-        for index in 0..world.lives.len() {
-            world.end(index, rng.bool());
-        }
+        // End with one version of each program, and without a web process.
         let last = [version(&mut rng, 0), version(&mut rng, 1)];
-        world.start(last[0], false);
-        world.start(last[1], false);
-        let web = version(&mut rng, 0);
-        let is_older = world.first_start(web) < world.first_start(last[0]);
-        world.start(if is_older { web } else { last[0] }, true);
-        world.now += DEPLOY.as_secs();
-        let expected = last.concat().chars().collect();
-        assert_eq!(world.reached_by(world.lives.len() - 3), expected, "seed {seed}");
+        world.deploy(&last, &mut rng);
+        world.lives.retain(|life| !life.is_web);
+        world.wait(DEPLOY_SECONDS);
+        let expected = last
+            .iter()
+            .flat_map(|(_, handlers)| routes(&worker(handlers, Running, 0, 0)));
+        let expected: BTreeSet<String> = expected.collect();
+        for index in world.running_workers() {
+            assert_eq!(world.reached_by(index), expected, "worker {index} in {world:?}");
+        }
     }
 }
