@@ -56,8 +56,6 @@ pub(crate) struct PoolState {
     pub(crate) may_prepare: Mutex<Option<bool>>,
     /// Whether a service has made sure that no pooler loses the pool's prepared statements.
     pub(crate) is_checked_for_poolers: AtomicBool,
-    /// Whether a write that commits by itself has had no answer in time, and none has succeeded since.
-    pub(crate) has_stuck_write: AtomicBool,
     /// The pairs of search path and tenant whose store (the schema or database with the claims) was already identified.
     pub(crate) known_stores: Mutex<BTreeSet<(String, Option<Tenant>)>>,
 }

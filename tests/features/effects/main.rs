@@ -7,6 +7,7 @@
 )]
 
 mod bank;
+mod locked_ledger;
 
 macro_rules! suite {
     ($($name:ident $database:ident $wire:expr $(, $more:ident)*;)*) => {$(

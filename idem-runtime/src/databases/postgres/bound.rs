@@ -1,8 +1,6 @@
 //! Runs a single [statement](crate::backend::statement) with its values as its own parameters.
 
-use std::io::ErrorKind;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
 use futures_util::TryStreamExt as _;
 use sqlx::{AssertSqlSafe, Either, Executor as _, PgConnection, PgPool};
@@ -14,15 +12,11 @@ use crate::backend::statement::{Columns, Values};
 use crate::backend::statement::{Statement, Value, replace_references};
 use crate::databases::postgres::kept_session::KeptSession;
 use crate::databases::postgres::query::{BRIEF, BoundQuery, keeps_statements, run};
-use crate::util::sqlx_internals::timeout;
 
 /// The condition under which a write may commit by itself. It bounds the write's waits for rows, and is false under another
 /// isolation level than READ COMMITTED, or if the client may have stopped waiting for the table's lock.
 const MAY_COMMIT: &str = "current_setting('transaction_isolation') = 'read committed' AND clock_timestamp() < now() + '10s' \
     AND set_config('lock_timeout', coalesce(nullif(current_setting('lock_timeout'), '0'), '10s'), true) IS NOT NULL";
-
-/// How long the client waits for such a write. The server takes the table's lock before [`MAY_COMMIT`] can bound that wait.
-const PATIENCE: Duration = Duration::from_secs(11);
 
 /// Runs the statement, and keeps it prepared if the connection keeps others.
 pub(super) async fn execute(conn: &mut PgConnection, statement: Statement) -> sqlx::Result<QueryResult> {
@@ -53,25 +47,21 @@ pub(super) async fn insert_if_open(conn: &mut PgConnection, insert: Statement) -
 pub(super) fn writes_at_once(conn: &PgConnection, pool: &PgPool) -> bool {
     let state = PoolState::for_pool(pool);
     let is_safe = || state.is_checked_for_poolers.load(Relaxed) && !KeptSession::new(Some(pool)).is_abandoned();
-    !state.has_stuck_write.load(Relaxed) && (keeps_statements(conn) || is_safe())
+    keeps_statements(conn) || is_safe()
 }
 
 /// Runs and commits a write that has a [guard](Value::Guard).
 ///
-/// If it can, it lets the write commit by itself, in one round trip, so that a frozen process holds no lock. A write that
-/// has waited too long for its table leaves a session behind until that lock is free. The pool's next writes therefore get a
-/// transaction, in which the server bounds the wait.
+/// If it can, it lets the write commit by itself, in one round trip, so that a frozen process holds no lock. The server
+/// takes the table's lock before [`MAY_COMMIT`] can bound that wait, so the write keeps its connection for as long as the table is
+/// locked. If its caller gives up, [`unanswered`](crate::protocol::unanswered) bounds the sessions that are left behind.
 pub(super) async fn write(conn: &mut PgConnection, statement: Statement, pool: Option<&PgPool>) -> sqlx::Result<()> {
-    if let Some(pool) = pool.filter(|pool| statement.is_fixed && writes_at_once(conn, pool)) {
+    if statement.is_fixed && pool.is_some_and(|pool| writes_at_once(conn, pool)) {
         let text = format!(
             "WITH guard AS (SELECT {MAY_COMMIT} AS passes), change AS ({}) SELECT FROM guard WHERE passes",
             spell(&statement, "(SELECT passes FROM guard)")
         );
-        let Ok(result) = timeout(PATIENCE, fetch(conn, bind(text, &statement.values))).await else {
-            PoolState::for_pool(pool).has_stuck_write.store(true, Relaxed);
-            return Err(sqlx::Error::Io(ErrorKind::TimedOut.into()));
-        };
-        if !result?.rows.is_empty() {
+        if !fetch(conn, bind(text, &statement.values)).await?.rows.is_empty() {
             return Ok(());
         }
     }
@@ -79,9 +69,6 @@ pub(super) async fn write(conn: &mut PgConnection, statement: Statement, pool: O
     run(conn, format!("BEGIN ISOLATION LEVEL READ COMMITTED; {BRIEF}")).await?;
     execute(conn, statement).await?;
     run(conn, "COMMIT".to_owned()).await?;
-    if let Some(pool) = pool {
-        PoolState::for_pool(pool).has_stuck_write.store(false, Relaxed);
-    }
     Ok(())
 }
 
