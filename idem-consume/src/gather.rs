@@ -1,9 +1,9 @@
 //! Batches the requests of many tasks, so that one call serves several of them.
 //!
 //! A batch starts as soon as the concurrency limit allows, with the requests that are queued by then. So no request
-//! waits for a batch to fill.
+//! waits for a batch to fill. A request may belong to lanes, each of which is in only one running batch at a time.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::{Arc, Weak};
 
 use futures_util::future::{BoxFuture, join_all};
@@ -25,18 +25,28 @@ pub(crate) struct Gatherer<T, R> {
 
 type Run<T, R> = dyn Fn(Vec<T>, Callers<R>) -> BoxFuture<'static, ()> + Send + Sync;
 
-/// How large a batch may be. Its first request is taken whatever its size.
+/// Which requests a batch may have. Its first request is taken whatever its size.
 pub(crate) struct Bounds<T> {
     pub(crate) most_requests: usize,
     pub(crate) most_bytes: usize,
     pub(crate) bytes: fn(&T) -> usize,
+    /// The lanes in which a request must not overtake an earlier one.
+    pub(crate) lanes: fn(&T) -> Vec<i64>,
 }
 
 struct Queue<T, R> {
-    waiting: VecDeque<(T, oneshot::Sender<R>)>,
+    waiting: VecDeque<Waiting<T, R>>,
+    /// For each lane, the token that its last batch holds while it runs.
+    running: HashMap<i64, Weak<()>>,
     /// Points to a token that the collector task holds while it is starting batches. A plain flag would stay set
     /// forever if that task's runtime were shut down.
     collector: Weak<()>,
+}
+
+struct Waiting<T, R> {
+    request: T,
+    lanes: Vec<i64>,
+    caller: oneshot::Sender<R>,
 }
 
 /// The reply channels of a batch, in the order of its requests.
@@ -72,6 +82,7 @@ impl<T: Send + 'static, R: Send + 'static> Gatherer<T, R> {
             run: Box::new(move |requests, callers| Box::pin(run(requests, callers))),
             queue: Mutex::new(Queue {
                 waiting: VecDeque::new(),
+                running: HashMap::new(),
                 collector: Weak::new(),
             }),
         })
@@ -80,56 +91,83 @@ impl<T: Send + 'static, R: Send + 'static> Gatherer<T, R> {
     /// Queues a request, which is withdrawn if the result is dropped before its batch begins.
     pub(crate) fn submit(self: &Arc<Self>, request: T) -> oneshot::Receiver<R> {
         let (caller, answer) = oneshot::channel();
+        let lanes = (self.bounds.lanes)(&request);
+        self.queue.lock().waiting.push_back(Waiting { request, lanes, caller });
+        self.start_collector();
+        answer
+    }
+
+    /// Spawns the collector task, unless it is running or has nothing to do.
+    fn start_collector(self: &Arc<Self>) {
         let mut queue = self.queue.lock();
-        queue.waiting.push_back((request, caller));
-        if queue.collector.strong_count() == 0 {
+        if queue.collector.strong_count() == 0 && !queue.waiting.is_empty() {
             let token = Arc::new(());
             queue.collector = Arc::downgrade(&token);
             drop(queue);
             tokio::spawn(Arc::clone(self).collect(token));
         }
-        answer
     }
 
-    /// Starts batches until no request waits.
+    /// Starts batches until no request can start.
     async fn collect(self: Arc<Self>, _token: Arc<()>) {
         loop {
             let permit = self.limit.enter().await;
-            let Some((requests, callers)) = self.next_batch() else {
+            let token = Arc::new(());
+            let Some((requests, callers)) = self.next_batch(&token) else {
                 return;
             };
             let batch = (self.run)(requests, callers);
+            let gatherer = Arc::clone(&self);
             tokio::spawn(async move {
                 batch.await;
+                drop(token);
                 drop(permit);
+                // Requests may have waited for this batch's lanes.
+                gatherer.start_collector();
             });
         }
     }
 
-    /// Takes the next batch from the queue. If no request waits, this returns `None` and clears `collector` under the
-    /// same lock, so that the next request spawns a new collector task.
-    fn next_batch(&self) -> Option<(Vec<T>, Callers<R>)> {
+    /// Takes the next batch from the queue. Its lanes are taken until `token` is dropped. If no request can start, this returns
+    /// `None` and clears `collector` under the same lock, so that the next request or the end of a batch spawns a new task.
+    fn next_batch(&self, token: &Arc<()>) -> Option<(Vec<T>, Callers<R>)> {
         let mut queue = self.queue.lock();
+        queue.running.retain(|_, batch| batch.strong_count() > 0);
+        let mut blocked: HashSet<i64> = queue.running.keys().copied().collect();
+        let mut skipped = Vec::new();
         let mut requests = Vec::new();
         let mut callers = Vec::new();
         let mut bytes = 0;
         while requests.len() < self.bounds.most_requests
-            && let Some((request, caller)) = queue.waiting.pop_front()
+            && let Some(next) = queue.waiting.pop_front()
         {
-            // Skip a request whose caller has stopped waiting.
-            if caller.is_closed() {
+            // Drop a request whose caller has stopped waiting.
+            if next.caller.is_closed() {
+                continue;
+            }
+
+            // A request that waits in one of its lanes holds up the others too.
+            if next.lanes.iter().any(|lane| blocked.contains(lane)) {
+                blocked.extend(&next.lanes);
+                skipped.push(next);
                 continue;
             }
 
             // Leave a request that exceeds the byte limit for the next batch, unless it is the first, which would never
             // fit.
-            bytes += (self.bounds.bytes)(&request);
+            bytes += (self.bounds.bytes)(&next.request);
             if bytes > self.bounds.most_bytes && !requests.is_empty() {
-                queue.waiting.push_front((request, caller));
+                skipped.push(next);
                 break;
             }
-            requests.push(request);
-            callers.push(caller);
+            for lane in next.lanes {
+                queue.running.insert(lane, Arc::downgrade(token));
+            }
+            requests.push(next.request);
+            callers.push(next.caller);
+        }
+        for waiting in skipped.into_iter().rev() {
+            queue.waiting.push_front(waiting);
         }
 
         if requests.is_empty() {
@@ -151,6 +189,7 @@ mod tests {
             most_requests: 3,
             most_bytes: 10,
             bytes: |size| *size,
+            lanes: |_| Vec::new(),
         };
         Gatherer::new(Limit::new(1).share(""), bounds, async |requests, callers| {
             callers.answer(std::iter::repeat(requests));

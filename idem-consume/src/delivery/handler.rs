@@ -271,6 +271,7 @@ where
         // A batch needs no limit in bytes, because the consumer's memory budget already bounds the messages.
         most_bytes: usize::MAX,
         bytes: |_| 0,
+        lanes: |_| Vec::new(),
     };
 
     // The gatherer collects single messages into batches. If a batch is aborted, `isolate` runs each of its messages

@@ -21,11 +21,16 @@ pub(crate) const MOST_REQUESTS: usize = 500;
 pub(crate) struct SharedStatement<T, R>(Arc<Gatherer<T, Result<R, String>>>);
 
 impl SharedStatement<Vec<NewRow>, ()> {
-    /// Creates a statement that inserts rows into this queue. Those of one request are committed together. With more than
-    /// one connection, concurrent requests may be stored in any order.
+    /// Creates a statement that inserts rows into this queue. Those of one request are committed together, and those of one
+    /// key in the order of their requests.
     pub(crate) fn inserting<DB: Backend>(queue: Queue<DB>, connections: usize) -> Self {
-        let bytes = |rows: &Vec<NewRow>| rows.iter().map(NewRow::bytes).sum();
-        Self::new(connections, bytes, move |requests| {
+        let bounds = Bounds {
+            most_requests: MOST_REQUESTS,
+            most_bytes: NewRow::MAX_BYTES,
+            bytes: |rows: &Vec<NewRow>| rows.iter().map(NewRow::bytes).sum(),
+            lanes: |rows| rows.iter().filter_map(NewRow::lane).collect(),
+        };
+        Self::with_bounds(connections, bounds, move |requests| {
             let queue = queue.clone();
             async move { queue.store(requests.into_iter().flatten().collect()).await }
         })
@@ -33,19 +38,24 @@ impl SharedStatement<Vec<NewRow>, ()> {
 }
 
 impl<T: Send + 'static, R: Clone + Send + 'static> SharedStatement<T, R> {
-    pub(crate) fn new<F>(
-        connections: usize,
-        bytes: fn(&T) -> usize,
-        run: impl Fn(Vec<T>) -> F + Send + Sync + 'static,
-    ) -> Self
+    /// Creates a statement for small requests, which takes one connection.
+    pub(crate) fn new<F>(run: impl Fn(Vec<T>) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Result<R, idem::Error>> + Send + 'static,
     {
         let bounds = Bounds {
             most_requests: MOST_REQUESTS,
-            most_bytes: NewRow::MAX_BYTES,
-            bytes,
+            most_bytes: usize::MAX,
+            bytes: |_| 0,
+            lanes: |_| Vec::new(),
         };
+        Self::with_bounds(1, bounds, run)
+    }
+
+    fn with_bounds<F>(connections: usize, bounds: Bounds<T>, run: impl Fn(Vec<T>) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<R, idem::Error>> + Send + 'static,
+    {
         let limit = Limit::new(connections).share("");
         Self(Gatherer::new(limit, bounds, move |requests, callers| {
             let running = bounded(run(requests));

@@ -10,6 +10,7 @@
 mod held_up;
 mod index_names;
 mod notifications;
+mod stalled_writes;
 mod statement_log;
 
 #[path = "."]

@@ -32,7 +32,7 @@ use crate::inbox::webhook::{Check, DEFAULT_MAX_BYTES, Webhook};
 
 /// How long the function of [`Webhook::from_fn`] may take.
 const VERIFICATION: Duration = Duration::from_secs(30);
-/// How long one statement of a batch, or of a large message, may take.
+/// How long one statement of a large request may take.
 const STORAGE: Duration = Duration::from_mins(1);
 
 impl<DB: Backend> Inbox<DB> {
@@ -76,7 +76,7 @@ struct Endpoint<DB: Backend> {
     inbox: Inbox<DB>,
     webhook: Webhook,
     bodies: BodyBudget,
-    /// Lets one request at a time store a batch or a large message, because the database's driver copies it.
+    /// Lets one request at a time store a large batch or a large message, because the database's driver copies it.
     storing: Mutex<()>,
     traffic: Arc<Traffic>,
 }
@@ -249,8 +249,9 @@ impl<DB: Backend> Endpoint<DB> {
     /// Commits the rows in their order. If that fails halfway, the sender repeats the whole request, and handlers skip
     /// the rows that were already stored as duplicates.
     async fn store(&self, mut rows: Vec<NewRow>) -> Result<(), String> {
-        if rows.len() == 1 && rows[0].bytes() <= NewRow::MAX_BYTES {
-            // A single message shares its statement with those of other requests, unless its size would hold them up.
+        let bytes: usize = rows.iter().map(NewRow::bytes).sum();
+        if (1..=MOST_REQUESTS).contains(&rows.len()) && bytes <= NewRow::MAX_BYTES {
+            // A request shares its statement with others, which keeps the order of each key, unless its size would hold them up.
             return self.inbox.inserts.submit(rows).await;
         }
         while !rows.is_empty() {

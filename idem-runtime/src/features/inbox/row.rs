@@ -172,6 +172,12 @@ impl NewRow {
         Self { payload, ..self }
     }
 
+    /// The [lane] in which the row keeps its place, if any.
+    #[must_use]
+    pub fn lane(&self) -> Option<i64> {
+        self.lane
+    }
+
     /// The size of the payload and the headers.
     #[must_use]
     pub fn bytes(&self) -> usize {
