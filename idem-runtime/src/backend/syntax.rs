@@ -47,6 +47,9 @@ pub struct Syntax {
     /// Begins a transaction that only reads.
     #[cfg(feature = "effects")]
     pub(crate) begin_reading: &'static str,
+    /// How a statement that stays prepared finds its rows.
+    #[cfg(feature = "effects")]
+    pub(crate) by_key: ByKey,
     /// A NULL of the type for bytes.
     #[cfg(feature = "effects")]
     pub(crate) no_bytes: &'static str,
@@ -84,6 +87,29 @@ pub struct Syntax {
     /// with a low position.
     #[cfg(feature = "outbox")]
     pub(crate) through_gate: fn(schema: &str, value: &str) -> String,
+}
+
+/// Builds the parts of statements that find rows by their table's primary key, and have to do so at any size of the table.
+#[cfg(feature = "effects")]
+#[derive(Debug)]
+pub(crate) struct ByKey {
+    /// Returns the FROM and WHERE clauses for the row that meets `condition`, and has `value` in the key's last `column`.
+    pub(crate) row: fn(table: &str, condition: &str, column: &str, value: &str) -> String,
+    /// The same, for the rows with any value in that column.
+    pub(crate) rows: fn(table: &str, condition: &str, column: &str) -> String,
+    /// Returns a statement that updates such rows. `changes` has to name the table of each column that it reads.
+    pub(crate) update: fn(table: &crate::backend::tables::SideTable, changes: &str, condition: &str) -> String,
+}
+
+#[cfg(feature = "effects")]
+impl ByKey {
+    /// For a database that always prefers a key's index.
+    #[allow(dead_code, reason = "a program may only have another database")]
+    pub(crate) const PLAIN: Self = Self {
+        row: |table, condition, column, value| format!("FROM {table} WHERE {condition} AND {column} = {value}"),
+        rows: |table, condition, _| format!("FROM {table} WHERE {condition}"),
+        update: |table, changes, condition| format!("UPDATE {} SET {changes} WHERE {condition}", table.name),
+    };
 }
 
 impl Syntax {

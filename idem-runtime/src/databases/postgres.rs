@@ -28,6 +28,7 @@ pub(crate) mod prune;
 pub(crate) mod query;
 pub(crate) mod schema;
 mod seal;
+mod seek;
 pub(crate) mod shortcut;
 pub(crate) mod side_queries;
 pub(crate) mod single_statement;

@@ -9,6 +9,8 @@ mod attribute;
 mod bodies;
 mod features;
 mod growth;
+mod plans;
+mod shared_consumers;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -50,6 +50,8 @@ impl Query for MySql {
         #[cfg(feature = "effects")]
         begin_reading: "START TRANSACTION READ ONLY",
         #[cfg(feature = "effects")]
+        by_key: crate::backend::syntax::ByKey::PLAIN,
+        #[cfg(feature = "effects")]
         no_bytes: "NULL",
         #[cfg(feature = "effects")]
         count_changes: None,

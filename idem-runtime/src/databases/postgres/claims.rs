@@ -11,12 +11,11 @@ use sqlx::{PgConnection, Postgres, Row as _};
 use crate::backend::claims::{ClaimKey, ClaimOptions, Claims, Engine, InsertOutcome, Row, StoredClaim, keys};
 use crate::backend::statement::{Statement, Values};
 use crate::backend::transactions::next_nonce;
-use crate::databases::postgres::bound;
 use crate::databases::postgres::claims::by_day::{READ_BY_DAY, insert_by_day};
 use crate::databases::postgres::claims::statement::{Claiming, Value, are_new, require_local};
 use crate::databases::postgres::query::{check, desynced, query};
-use crate::databases::postgres::shortcut;
 use crate::databases::postgres::tx_state::{COLUMNS, TxState};
+use crate::databases::postgres::{bound, seek, shortcut};
 use crate::message::version::ClaimedVersion;
 
 /// Inserts one claim. `processed_at` is `clock_timestamp()` and not `now()`, which is when the transaction began: a
@@ -78,25 +77,33 @@ static INSERT_VERSION: LazyLock<Claiming> = LazyLock::new(|| {
     ))
 });
 
+/// Raises the version of a claim that exists. It locks the claim and inserts it again, so that it can [`seek`] it.
 static UPDATE_VERSION: LazyLock<Claiming> = LazyLock::new(|| {
-    Claiming::new(concat!(
+    let condition = concat!("consumer = $2::text AND ", may_follow!());
+    let claim = seek::row("processed_messages", condition, "message_id", "$3::text");
+    Claiming::new(&format!(
         "WITH claimed AS (\
-               UPDATE processed_messages SET version = $4::int8, processed_at = clock_timestamp() FROM {encoding} \
-               WHERE consumer = $2 AND message_id = $3 AND ",
-        may_follow!(),
-        " RETURNING 1) SELECT {columns}, count(*) FROM claimed"
+           INSERT INTO processed_messages (consumer, message_id, processed_at, version) \
+           SELECT consumer, message_id, clock_timestamp(), $4::int8 FROM {{encoding}}, {claim} FOR UPDATE OF processed_messages \
+           ON CONFLICT (consumer, message_id) DO UPDATE SET version = excluded.version, processed_at = clock_timestamp() \
+           RETURNING 1) \
+         SELECT {{columns}}, count(*) FROM claimed"
     ))
 });
 
 /// Reads claims. It returns a row for each key, even one without a claim, so that the result always has the nonce.
-const READ: &str = "SELECT $1::int8, asked.message_id, claim.message_id IS NOT NULL, claim.version, claim.fingerprint, claim.result \
-    FROM unnest($3::text[]) AS asked (message_id) \
-    LEFT JOIN processed_messages AS claim ON claim.consumer = $2 AND claim.message_id = asked.message_id";
+static READ: LazyLock<String> = LazyLock::new(|| read("unnest($3::text[])"));
 
 /// Does the same as [`READ`] for a single key, with a plan that the server keeps.
-const READ_ONE: &str = "SELECT $1::int8, asked.message_id, claim.message_id IS NOT NULL, claim.version, claim.fingerprint, claim.result \
-    FROM (SELECT ($3::text[])[1]) AS asked (message_id) \
-    LEFT JOIN processed_messages AS claim ON claim.consumer = $2 AND claim.message_id = asked.message_id";
+static READ_ONE: LazyLock<String> = LazyLock::new(|| read("(SELECT ($3::text[])[1])"));
+
+fn read(keys: &str) -> String {
+    format!(
+        "SELECT $1::int8, asked.key, message_id IS NOT NULL, version, fingerprint, result \
+         FROM {keys} AS asked (key) LEFT JOIN LATERAL {} ON true",
+        seek::row("processed_messages", "consumer = $2", "message_id", "asked.key")
+    )
+}
 
 impl Claims for Postgres {
     const HAS_DAYS: bool = true;
@@ -178,10 +185,10 @@ impl Claims for Postgres {
     ) -> sqlx::Result<Vec<StoredClaim>> {
         let nonce = next_nonce();
         let days: Vec<i32> = claim_keys.iter().filter_map(ClaimKey::day_number).collect();
-        let sql = match claim_keys {
-            _ if !days.is_empty() => READ_BY_DAY,
-            [_] => READ_ONE,
-            _ => READ,
+        let sql: &'static str = match claim_keys {
+            _ if !days.is_empty() => &READ_BY_DAY,
+            [_] => &READ_ONE,
+            _ => &READ,
         };
         let query = sqlx::query(sql)
             .persistent(options.persistent)
@@ -232,13 +239,15 @@ fn store_result(consumer: &str, claim: &ClaimKey<'_>, json: &str) -> Statement {
     let json = values.text(json);
     let consumer = values.key(consumer);
     let key = values.key(claim.key);
+    // An upsert always uses the key's index. The kept plan of an UPDATE scans the table if that was small once.
     let text = match claim.day_number() {
         Some(day) => format!(
-            "UPDATE processed_messages_by_day SET result = {json} WHERE consumer = {consumer} AND message_id = {key} \
-               AND day = date '1970-01-01' + {}::int4 AND result IS NULL RETURNING 1::int8",
+            "INSERT INTO processed_messages_by_day AS claim (consumer, message_id, day, processed_at) \
+             VALUES ({consumer}, {key}, date '1970-01-01' + {}::int4, clock_timestamp()) \
+             ON CONFLICT (consumer, message_id, day) DO UPDATE SET result = {json} WHERE claim.result IS NULL \
+             RETURNING (result IS NOT NULL)::int4::int8",
             values.bind(crate::backend::statement::Value::number(day))
         ),
-        // An upsert always uses the key's index. The kept plan of an UPDATE scans the table if that was small once.
         None => format!(
             "INSERT INTO processed_messages AS claim (consumer, message_id, processed_at) \
              VALUES ({consumer}, {key}, clock_timestamp()) \

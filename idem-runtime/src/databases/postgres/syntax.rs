@@ -11,6 +11,8 @@ use crate::backend::syntax::Syntax;
 use crate::databases::postgres::bound;
 use crate::databases::postgres::data::stage;
 use crate::databases::postgres::query::{query, quote};
+#[cfg(feature = "effects")]
+use crate::databases::postgres::seek;
 use crate::util::sqlx_internals::detached::start;
 use crate::util::sqlx_internals::nesting;
 
@@ -55,6 +57,14 @@ impl Query for Postgres {
         },
         #[cfg(feature = "effects")]
         begin_reading: "BEGIN READ ONLY",
+        #[cfg(feature = "effects")]
+        by_key: crate::backend::syntax::ByKey {
+            row: |table, condition, column, value| {
+                format!("FROM {} WHERE true", seek::row(table, condition, column, value))
+            },
+            rows: |table, condition, column| format!("FROM {} WHERE true", seek::rows(table, condition, column)),
+            update: seek::update,
+        },
         #[cfg(feature = "effects")]
         no_bytes: "NULL::bytea",
         #[cfg(feature = "effects")]

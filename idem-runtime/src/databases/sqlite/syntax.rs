@@ -32,6 +32,8 @@ impl Query for Sqlite {
         #[cfg(feature = "effects")]
         begin_reading: "BEGIN",
         #[cfg(feature = "effects")]
+        by_key: crate::backend::syntax::ByKey::PLAIN,
+        #[cfg(feature = "effects")]
         no_bytes: "NULL",
         #[cfg(feature = "effects")]
         count_changes: Some("SELECT total_changes()"),

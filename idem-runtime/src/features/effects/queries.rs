@@ -11,6 +11,7 @@ use crate::backend::ledger::{NOT_APPLIED, REPLACED, UNDONE, has_undone};
 use crate::backend::letters::MARK;
 use crate::backend::statement::{Statement, Value, Values};
 use crate::backend::syntax::{Syntax, or_null};
+use crate::backend::tables::EFFECTS;
 use crate::backend::transactions::random_number;
 use crate::error::Error;
 use crate::features::effects::effect::{Calls, Json, KeyedRequest};
@@ -149,8 +150,7 @@ impl Statements {
         self.sql.text_or_null(self.content.column(None).as_deref())
     }
 
-    /// Returns the FROM and WHERE clauses for each of the message's claims. A statement that stays prepared must not use `IN`:
-    /// a plan that is made while the table is small would read all rows of the consumer.
+    /// Returns the FROM and WHERE clauses for each of the message's claims.
     fn claims(&self, values: &mut Values) -> Vec<String> {
         // A claim normally prevents the call. When a dead letter is replayed, ignore the claim that only marks its
         // message as dead-lettered.
@@ -158,10 +158,9 @@ impl Statements {
             Some(_) => " AND (result IS NULL OR result NOT LIKE '!:given_up:%')",
             None => "",
         };
-        let consumer = values.key(&*self.consumer);
-        let keys = self.claim_keys.iter().map(|key| values.key(&**key));
-        keys.map(|key| format!("FROM processed_messages WHERE consumer = {consumer} AND message_id = {key}{unless}"))
-            .collect()
+        let is_consumers = format!("consumer = {}", values.key(&*self.consumer));
+        let claim = |key: &str| (self.sql.by_key.row)("processed_messages", &is_consumers, "message_id", key) + unless;
+        self.claim_keys.iter().map(|key| claim(&values.key(&**key))).collect()
     }
 
     /// Returns the conditions, each after an AND, that the message has no claim.
@@ -180,8 +179,9 @@ impl Statements {
             return is_unclaimed;
         };
         let id = values.bind(Value::number(id));
-        let revision = values.bind(Value::number(revision));
-        format!("{is_unclaimed} AND EXISTS (SELECT 1 FROM idem_dead_letters WHERE id = {id} AND revision = {revision})")
+        let is_unchanged = format!("revision = {}", values.bind(Value::number(revision)));
+        let letter = (self.sql.by_key.row)("idem_dead_letters", &is_unchanged, "id", &id);
+        format!("{is_unclaimed} AND EXISTS (SELECT 1 {letter})")
     }
 
     /// Returns an INSERT that records the call as started and takes its lease, unless the message has a claim. If the
@@ -357,31 +357,44 @@ impl Statements {
     pub(crate) fn finish(&self, key: EffectKey, result: &Json) -> Statement {
         let mut values = Values::default();
         let condition = format!(
-            "{} AND consumer = {} AND message_id = {} AND effect_key IN ({}, {}) AND result IS NULL",
+            "{} AND consumer = {} AND message_id = {} AND effect_key IN ({}, {}) AND result IS NULL AND {}",
             values.bind(Value::Guard),
             values.key(&*self.consumer),
             values.key(&*self.key),
             values.key(&*key.to_string()),
             values.key(&*key.replaced()),
+            is_not_undone(),
         );
-        let text = finish(self.sql, &mut values, result, "", &condition);
-        values.fixed_statement(text)
+        let changes = finished(self.sql, &mut values, result);
+        values.fixed_statement((self.sql.by_key.update)(&EFFECTS, &changes, &condition))
     }
 }
 
 /// Returns an UPDATE that marks the effects which meet this condition as done, even if their result cannot be stored.
 /// It skips effects that were undone. `more` has further assignments, each after a comma.
 pub(crate) fn finish(sql: &Syntax, values: &mut Values, result: &Json, more: &str, condition: &str) -> String {
+    let changes = finished(sql, values, result);
+    format!(
+        "UPDATE idem_effects SET {changes}{more} WHERE {condition} AND {}",
+        is_not_undone()
+    )
+}
+
+/// Returns the assignments of [`finish`].
+fn finished(sql: &Syntax, values: &mut Values, result: &Json) -> String {
     let error = values.text(result.as_ref().err().map(String::as_str));
     let result = values.text(result.as_deref().ok());
     let now = sql.now;
     // No request is under way any more. `ends_at` comes first, because on MySQL an assignment sees the ones before it.
     format!(
-        "UPDATE idem_effects SET ends_at = CASE WHEN owner = 0 AND ends_at > {now} THEN {now} ELSE ends_at END, \
-           state = 'done', result = {result}, error = {error}, owner = 0, token = token + 1, \
-           applied = CASE WHEN {REPLACED} THEN {NOT_APPLIED} ELSE applied END{more} \
-         WHERE {condition} AND (state <> 'declined' OR error IS NULL OR error <> '{UNDONE}')"
+        "ends_at = CASE WHEN idem_effects.owner = 0 AND idem_effects.ends_at > {now} THEN {now} ELSE idem_effects.ends_at END, \
+         state = 'done', result = {result}, error = {error}, owner = 0, token = idem_effects.token + 1, \
+         applied = CASE WHEN idem_effects.{REPLACED} THEN {NOT_APPLIED} ELSE idem_effects.applied END"
     )
+}
+
+fn is_not_undone() -> String {
+    format!("(state <> 'declined' OR error IS NULL OR error <> '{UNDONE}')")
 }
 
 /// Returns an UPDATE that marks this key's row as not applied. The pruner may have marked it as applied, but the

@@ -6,6 +6,7 @@ use sqlx::{PgConnection, Row as _};
 
 use crate::backend::claims::{ClaimOptions, InsertOutcome, NoDay, Row};
 use crate::databases::postgres::claims::statement::{Claiming, Value, are_new};
+use crate::databases::postgres::seek;
 use crate::databases::postgres::tx_state::{COLUMNS, TxState};
 
 /// The last day that ever had a partition, as a number of days since 1970, if it is known. The day is kept in the
@@ -50,10 +51,14 @@ static INSERT_BY_DAY: LazyLock<Claiming> = LazyLock::new(|| {
     ))
 });
 
-pub(super) const READ_BY_DAY: &str = "SELECT $1::int8, asked.message_id, claim.message_id IS NOT NULL, NULL::int8, claim.fingerprint, claim.result \
-    FROM unnest($3::text[], $4::int[]) AS asked (message_id, number) \
-    LEFT JOIN processed_messages_by_day AS claim \
-      ON claim.consumer = $2 AND claim.message_id = asked.message_id AND claim.day = date '1970-01-01' + asked.number";
+pub(super) static READ_BY_DAY: LazyLock<String> = LazyLock::new(|| {
+    let condition = "consumer = $2 AND day = date '1970-01-01' + asked.number";
+    format!(
+        "SELECT $1::int8, asked.key, message_id IS NOT NULL, NULL::int8, fingerprint, result \
+         FROM unnest($3::text[], $4::int[]) AS asked (key, number) LEFT JOIN LATERAL {} ON true",
+        seek::row("processed_messages_by_day", condition, "message_id", "asked.key")
+    )
+});
 
 /// Inserts claims into the table that is partitioned by day. A day is sent as a number, so no date library is needed.
 ///

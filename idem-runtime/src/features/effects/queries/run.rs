@@ -77,13 +77,14 @@ impl Statements {
             let own = (&self.key, format!("effect = {}", values.key(&*self.name)));
             let earlier = self.own_key.iter().map(|key| (key, "1 = 0".to_owned()));
             for (key, is_own) in [own].into_iter().chain(earlier) {
+                let is_messages = format!("consumer = {consumer} AND message_id = {}", values.key(&**key));
                 queries.push(format!(
-                    "SELECT CASE WHEN {is_own} THEN {first} ELSE {second} END, {}, {}, {}, message_id, effect FROM idem_effects \
-                     WHERE consumer = {consumer} AND message_id = {} AND ({is_own} OR state NOT IN ('rejected', 'declined'))",
+                    "SELECT CASE WHEN {is_own} THEN {first} ELSE {second} END, {}, {}, {}, message_id, effect {} \
+                     AND ({is_own} OR state NOT IN ('rejected', 'declined'))",
                     Record::COLUMNS,
                     sql.now,
                     sql.no_bytes,
-                    values.key(&**key),
+                    (sql.by_key.rows)("idem_effects", &is_messages, "effect"),
                 ));
             }
         }
