@@ -92,19 +92,18 @@ pub(crate) fn open<S: Source>(
     })
 }
 
-/// Fetches messages whenever there is room for them, until the consumer stops or a request fails.
+/// Fetches messages whenever there is room for them, until the consumer stops, the session gives way, or a request fails.
 async fn fetch<S: Source>(mut source: S, intake: &Intake<S::Acker>, outlet: &Outlet<S::Acker>) -> Result<(), Error> {
     let unacked = &intake.unacked;
-    let cancelled = &intake.options().cancelled;
     loop {
         // If an earlier request is still open, ask for nothing more, and only collect its answer. This happens even
         // during a shutdown, or the broker would deliver to a request that nobody reads.
         let room = if source.is_asking() {
             0
         } else {
-            match cancelled.run_until_cancelled(unacked.room()).await {
-                Some(room) if !cancelled.is_cancelled() => room,
-                _ => return Ok(()),
+            match unacked.turn.run_until_cancelled(unacked.room()).await {
+                Some(room) if !unacked.turn.is_cancelled() => room,
+                _ => return unacked.finish_giving_way().await,
             }
         };
 
@@ -130,7 +129,7 @@ impl<A: Acker> Outlet<A> {
     /// Ends the connection with this error. The first error also shrinks later fetches, because any request may have
     /// timed out behind a large fetch on the same connection.
     fn fail(&self, error: Error) {
-        if !self.unacked.abandoned.is_cancelled() {
+        if !self.unacked.abandoned.is_cancelled() && !error.is_resubscribe() {
             self.unacked.options.budget.shrink_fetches();
         }
         self.unacked.abandoned.cancel();
@@ -175,6 +174,11 @@ impl<A: Acker> Session for Subscription<A> {
                 .await
                 .inspect_err(|_| unacked.options.budget.shrink_fetches())
         })
+    }
+
+    fn give_way(&self, reason: Error) -> Result<(), Error> {
+        self.unacked.give_way(reason);
+        Ok(())
     }
 
     /// Waits for the fetch task and the heartbeat task to end, and only then returns the unacknowledged messages to the

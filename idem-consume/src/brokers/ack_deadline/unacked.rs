@@ -37,6 +37,11 @@ pub(crate) trait Acker: Send + Sync + 'static {
     /// Whether the broker would deliver the message again after this delay.
     fn can_postpone(&self, receipt: &Self::Receipt, after: Duration) -> bool;
 
+    /// Whether the message has so few deliveries left that it must not be given back just to keep the order.
+    fn is_nearly_spent(&self, _receipt: &Self::Receipt) -> bool {
+        false
+    }
+
     /// Asks the broker to redeliver these messages after a delay. Returns `false` if the broker refused that for any of
     /// them.
     fn nack(
@@ -77,6 +82,10 @@ pub(super) struct Unacked<A: Acker> {
     /// Cancelled when the connection has failed or was dropped. The ack deadlines of its messages are then left to run
     /// out.
     pub(super) abandoned: CancellationToken,
+    /// Cancelled when the session takes no more messages: it is ending, or it gives way to another.
+    pub(super) turn: CancellationToken,
+    /// Why the session gives way, if it does.
+    reason: Mutex<Option<Error>>,
 }
 
 impl<A: Acker> Intake<A> {
@@ -90,6 +99,8 @@ impl<A: Acker> Intake<A> {
         let unacked = Arc::new(Unacked {
             acker,
             prefetch: options.prefetch(prefetch).into(),
+            turn: options.cancelled.child_token(),
+            reason: Mutex::default(),
             options,
             receipts: Mutex::default(),
             arrivals: AtomicU64::new(0),
@@ -102,6 +113,21 @@ impl<A: Acker> Intake<A> {
 
     pub(crate) fn options(&self) -> &SessionOptions {
         &self.unacked.options
+    }
+
+    /// As [`Session::give_way`](crate::brokers::Session::give_way).
+    #[cfg(feature = "nats")]
+    pub(crate) fn give_way(&self, reason: Error) {
+        self.unacked.give_way(reason);
+    }
+
+    /// Returns the token that cancels a message's delivery. One that is nearly spent goes on when the session gives way.
+    pub(crate) fn cancellation(&self, receipt: &A::Receipt) -> CancellationToken {
+        if self.unacked.acker.is_nearly_spent(receipt) {
+            self.options().cancelled.clone()
+        } else {
+            self.unacked.turn.clone()
+        }
     }
 
     /// Registers a fetched message, and returns the handle that acknowledges or returns it. From now on the heartbeat
@@ -206,6 +232,33 @@ impl<A: Acker> Unacked<A> {
     /// without waiting for their ack deadlines.
     pub(super) async fn nack(&self) -> Result<(), Error> {
         self.acker.nack(&self.all(), Duration::ZERO).await.map(drop)
+    }
+
+    pub(super) fn give_way(&self, reason: Error) {
+        self.reason.lock().get_or_insert(reason);
+        self.turn.cancel();
+    }
+
+    /// If the session gives way, waits until its nearly spent messages are settled, returns the others to the broker, and fails.
+    /// Call this once no request for messages is open. After a shutdown, closing the session returns them instead.
+    pub(super) async fn finish_giving_way(&self) -> Result<(), Error> {
+        let Some(reason) = self.reason.lock().take() else {
+            return Ok(());
+        };
+        let settled = async {
+            while self.all().iter().any(|receipt| self.acker.is_nearly_spent(receipt)) {
+                self.freed.notified().await;
+            }
+        };
+        if self.options.cancelled.run_until_cancelled(settled).await.is_none() {
+            return Ok(());
+        }
+
+        // Forget the messages first. A call may still be running, and must not acknowledge what another session has by then.
+        let _not_extending = self.extending.read().await;
+        let receipts: Vec<_> = std::mem::take(&mut *self.receipts.lock()).into_values().collect();
+        with_timeout("give messages back", self.acker.nack(&receipts, Duration::ZERO)).await?;
+        Err(reason)
     }
 
     /// Stops tracking these acknowledged or returned messages, and wakes the fetch task.

@@ -98,6 +98,12 @@ impl Acker for Acks {
         self.max_deliver.is_none_or(|limit| receipt.deliveries < limit)
     }
 
+    /// A message that is given back keeps one delivery to spare, for a crash or a shutdown.
+    fn is_nearly_spent(&self, receipt: &Receipt) -> bool {
+        let limit = self.max_deliver;
+        limit.is_some_and(|limit| limit.saturating_sub(receipt.deliveries) < 2)
+    }
+
     async fn nack(&self, receipts: &[Arc<Receipt>], after: Duration) -> Result<bool, Error> {
         let delay = Some(after.min(LONGEST_DELAY)).filter(|after| !after.is_zero());
         self.watch.history().ledger.give_back(sequences(receipts), after);

@@ -148,6 +148,8 @@ enum Mode {
     /// Fetches all pending messages, and runs none yet.
     Collecting(Collection),
     Running,
+    /// The order is lost. Passes on what it has collected, and takes no more messages.
+    GivingWay(Vec<Incoming>),
 }
 
 impl Source for StreamReader {
@@ -167,19 +169,21 @@ impl Source for StreamReader {
             self.watch.history().ledger.forget(advisory["stream_seq"].as_u64());
         }
 
-        if !matches!(self.mode, Mode::Running) {
-            return self.take_over(intake).await;
-        }
-
-        let size = Size {
-            messages: room,
-            bytes: intake.options().budget.fetch_bytes(),
-            // Under `MaxDeliver`, send no byte limit: NATS 2.9 counts a redelivery that exceeds it as delivered.
-            spares_redeliveries: self.has_max_deliver,
+        let mut messages = if matches!(self.mode, Mode::Standby(_) | Mode::Collecting(_)) {
+            self.take_over(intake).await?
+        } else {
+            let size = Size {
+                messages: room,
+                bytes: intake.options().budget.fetch_bytes(),
+                // Under `MaxDeliver`, send no byte limit: NATS 2.9 counts a redelivery that exceeds it as delivered.
+                spares_redeliveries: self.has_max_deliver,
+            };
+            in_order(self.receive(size, intake).await?)
         };
-        let mut messages = self.receive(size, intake).await?;
-        messages.sort_by_key(|(sequence, _)| *sequence);
-        Ok(messages.into_iter().map(|(_, incoming)| incoming).collect())
+        if let Mode::GivingWay(collected) = &mut self.mode {
+            messages.splice(..0, collected.drain(..));
+        }
+        Ok(messages)
     }
 
     /// Returns true while a pull request is open, and also while an ordered consumer collects the pending messages at
@@ -203,7 +207,8 @@ impl StreamReader {
             Answer::Messages(messages)
                 if messages.is_empty() && self.delivery.is_some_and(|last| last < self.announced) =>
             {
-                return Err(out_of_order());
+                self.lose_order(intake)?;
+                return Ok(Vec::new());
             }
             Answer::Messages(messages) => {
                 // Note that a message which is due could have arrived by now. The check for overdue messages relies on
@@ -256,10 +261,12 @@ impl StreamReader {
                     spares_redeliveries: true,
                 };
                 let messages = self.receive(size, intake).await?;
-                if let Mode::Collecting(collection) = &mut self.mode {
-                    collection.hold(messages);
+                match &mut self.mode {
+                    Mode::Collecting(collection) => collection.hold(messages),
+                    _ => ready = in_order(messages),
                 }
             }
+            TakeoverStep::GiveUp => self.lose_order(intake)?,
             // All pending messages are here. Release them, and stop showing the wait in the health.
             TakeoverStep::Start => {
                 if let Mode::Collecting(collection) = &mut self.mode {
@@ -294,15 +301,29 @@ impl StreamReader {
         match &mut self.mode {
             Mode::Collecting(collection) => {
                 self.watch.note_takeover(true);
-                return collection.step(&info);
+                return Ok(collection.step(&info));
             }
             Mode::Standby(standby) if standby.has_company => self.watch.note_takeover(false),
-            Mode::Standby(_) | Mode::Running => {}
+            Mode::Standby(_) | Mode::Running | Mode::GivingWay(_) => {}
         }
         Ok(TakeoverStep::Wait)
     }
 
-    /// Converts a NATS message to an `Incoming`, and returns it with its stream sequence. With an order, this fails if
+    /// Ends the session, because an earlier message has gone elsewhere. Usually the next connection takes back what this one
+    /// holds. Under `MaxDeliver` it does not, and some messages may not come again at all, so this one gives way in good order.
+    fn lose_order(&mut self, intake: &Intake<Acks>) -> Result<(), Error> {
+        if !self.has_max_deliver {
+            return Err(out_of_order());
+        }
+        intake.give_way(out_of_order());
+        self.delivery = None;
+        if let Mode::Collecting(collection) = &mut self.mode {
+            self.mode = Mode::GivingWay(collection.finish());
+        }
+        Ok(())
+    }
+
+    /// Converts a NATS message to an `Incoming`, and returns it with its stream sequence. With an order, the session ends if
     /// a delivery was skipped.
     fn read(&mut self, message: Message, intake: &Intake<Acks>) -> Result<(u64, Incoming), Error> {
         const ACTION: &str = "read a message's sequence number";
@@ -315,7 +336,7 @@ impl StreamReader {
         if let Some(last) = &mut self.delivery {
             *last += 1;
             if info.consumer_sequence != *last {
-                return Err(out_of_order());
+                self.lose_order(intake)?;
             }
         }
 
@@ -337,6 +358,12 @@ impl StreamReader {
         let nanos = sent.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
         let headers: Vec<_> = headers.chain([(SUBJECT.to_owned(), subject.to_vec())]).collect();
 
+        let receipt = Receipt {
+            reply: reply.ok_or_else(|| Error::cannot(ACTION)("it has no subject to reply to"))?,
+            sequence: info.stream_sequence,
+            deliveries,
+            is_dead: AtomicBool::new(false),
+        };
         let incoming = Incoming {
             reservation: intake.options().budget.reserve(&message.payload, &headers),
             payload: message.payload.to_vec(),
@@ -348,14 +375,15 @@ impl StreamReader {
             attempt: deliveries,
             is_redelivered: deliveries > 1,
             sent,
-            cancelled: intake.options().cancelled.clone(),
-            handle: intake.track(Receipt {
-                reply: reply.ok_or_else(|| Error::cannot(ACTION)("it has no subject to reply to"))?,
-                sequence: info.stream_sequence,
-                deliveries,
-                is_dead: AtomicBool::new(false),
-            }),
+            cancelled: intake.cancellation(&receipt),
+            handle: intake.track(receipt),
         };
         Ok((info.stream_sequence, incoming))
     }
+}
+
+/// Sorts messages by their sequences in the stream.
+fn in_order(mut messages: Vec<(u64, Incoming)>) -> Vec<Incoming> {
+    messages.sort_by_key(|(sequence, _)| *sequence);
+    messages.into_iter().map(|(_, incoming)| incoming).collect()
 }

@@ -75,6 +75,8 @@ pub(super) enum TakeoverStep {
     Wait,
     /// All pending messages are here, so they can run.
     Start,
+    /// Some pending messages are not coming.
+    GiveUp,
 }
 
 impl Collection {
@@ -90,10 +92,10 @@ impl Collection {
 
     /// Decides the next step of an ordered consumer that collects the messages which an earlier process left pending:
     /// start once it holds them all, and otherwise ask for more or wait. Call this only while no pull request is open.
-    pub(super) fn step(&mut self, info: &Info) -> Result<TakeoverStep, Error> {
+    pub(super) fn step(&mut self, info: &Info) -> TakeoverStep {
         let missing = info.num_ack_pending.saturating_sub(self.held.len());
         if missing == 0 {
-            return Ok(TakeoverStep::Start);
+            return TakeoverStep::Start;
         }
 
         // `request` has the time of the last request, and whether it brought only pending messages (`None` if it
@@ -103,17 +105,17 @@ impl Collection {
             Some((_, Some(true))) => missing,
             // We asked after all of the earlier process's ack deadlines had run out, and the pending messages still did
             // not come. Give up, which ends the connection.
-            Some((asked, _)) if asked >= self.due => return Err(out_of_order()),
+            Some((asked, _)) if asked >= self.due => return TakeoverStep::GiveUp,
             // The server sent a new message, so wait: the other process may still return the pending ones. The pauses
             // double, because each request can bring another new message.
             Some((asked, Some(false))) if Instant::now() < self.due.min(asked + HEARTBEAT + (asked - self.started)) => {
-                return Ok(TakeoverStep::Wait);
+                return TakeoverStep::Wait;
             }
             // Ask for one message, to see whether the server is ready to redeliver the pending ones.
             _ => 1,
         };
         self.request = Some((Instant::now(), None));
-        Ok(TakeoverStep::Ask(count))
+        TakeoverStep::Ask(count)
     }
 
     /// Keeps received messages, each given with its stream sequence, until all pending messages have arrived.

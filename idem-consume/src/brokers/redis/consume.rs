@@ -201,6 +201,9 @@ impl GroupMember {
 
         let payload_index = headers.iter().rposition(|(name, _)| *name == self.group.payload);
         let key = headers.iter().rfind(|(name, _)| name == KEY);
+        let position = format!("{}/{id}", self.group.key);
+        let sent = added(&id);
+        let receipt = Receipt { id, digest };
         Incoming {
             reservation: intake.options().budget.reserve(&[], &headers),
             key: Some(key.map(|(_, key)| key.clone()).unwrap_or_default()),
@@ -213,14 +216,14 @@ impl GroupMember {
                 } else {
                     None
                 },
-                ..Origin::new(self.group.key.as_str(), Some(added(&id)))
+                ..Origin::new(self.group.key.as_str(), Some(sent))
             },
-            position: Some(format!("{}/{id}", self.group.key)),
+            position: Some(position),
             attempt: deliveries,
             is_redelivered: deliveries > 1,
-            sent: added(&id),
-            cancelled: intake.options().cancelled.clone(),
-            handle: intake.track(Receipt { id, digest }),
+            sent,
+            cancelled: intake.cancellation(&receipt),
+            handle: intake.track(receipt),
         }
     }
 

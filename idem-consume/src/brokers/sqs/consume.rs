@@ -139,27 +139,28 @@ fn incoming(
     let headers: Vec<_> = headers.collect();
     let payload: Vec<u8> = message.body.unwrap_or_default().into();
 
+    let receipt = Receipt {
+        handle: message.receipt_handle,
+        asked,
+        receives: receives.unwrap_or(1),
+        id: message.message_id.clone(),
+        group: group.clone(),
+        attributes,
+        _in_flight: in_flight,
+    };
     Incoming {
         reservation: intake.options().budget.reserve(&payload, &headers),
         payload,
         headers,
         producer_id: None,
         origin: Origin::new(url.rsplit('/').next().unwrap_or(url), sent),
-        position: message.message_id.clone(),
-        key: Some(group.clone().unwrap_or_default().into()),
+        position: message.message_id,
+        key: Some(group.unwrap_or_default().into()),
         attempt: receives.unwrap_or(1),
         is_redelivered: receives != Some(1),
         sent: sent.unwrap_or_else(SystemTime::now),
-        cancelled: intake.options().cancelled.clone(),
-        handle: intake.track(Receipt {
-            handle: message.receipt_handle,
-            asked,
-            receives: receives.unwrap_or(1),
-            id: message.message_id,
-            group,
-            attributes,
-            _in_flight: in_flight,
-        }),
+        cancelled: intake.cancellation(&receipt),
+        handle: intake.track(receipt),
     }
 }
 

@@ -1,12 +1,14 @@
 //! P14: a service that reads events by `Id::Event` keeps the order of each key, without being asked to.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use idem::idempotent;
-use idem_consume::service::{Json, MessageId};
+use idem_consume::service::{Json, MessageId, Monitor};
 use idem_consume::{Id, Service};
 use idem_consume_tests::Kind;
 use sqlx::PgConnection;
+use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::flush;
@@ -23,57 +25,118 @@ async fn record(tx: &mut PgConnection, MessageId(id): MessageId, Json(number): J
     insert.execute(tx).await.map(drop)
 }
 
-/// Runs replicas until they have handled the events, checks each key's order, and returns their findings.
-async fn consume_in_order(world: &World, replicas: usize) -> String {
-    let stop = CancellationToken::new();
-    let mut monitors = Vec::new();
-    let mut tasks = Vec::new();
-    let setup = &world.setup;
-    for _ in 0..replicas {
-        let service = Service::new(&world.database.pool(40).await, "consumers");
-        let service = match setup.kind {
-            Kind::Rabbit if replicas > 1 => service.broker(setup.queue().single_active_consumer(), Id::Event),
-            Kind::Rabbit => service.broker(setup.queue(), Id::Event),
-            Kind::Kafka => service.broker(setup.topic(), Id::Event),
-            Kind::Nats => service.broker(setup.nats(), Id::Event),
-            Kind::Redis => service.broker(setup.redis(), Id::Event),
-            Kind::Sqs => service.broker(setup.sqs(), Id::Event),
-        };
-        let service = service.tenant(&idem::Tenant::new(&setup.name).unwrap());
-        let service = service
-            .waive("durability")
-            .waive("tenants")
-            .relay_elsewhere()
-            .on("counted", record);
-        let monitor = service.monitor();
-        let task = tokio::spawn(service.run_until(stop.clone().cancelled_owned()));
-        until("the start", async || {
-            monitor.health().is_healthy() || task.is_finished()
-        })
-        .await;
-        assert!(!task.is_finished(), "{:?}", task.await);
-        monitors.push(monitor);
-        tasks.push(task);
+/// The services that read a world's broker.
+#[derive(Default)]
+struct Replicas {
+    stop: CancellationToken,
+    monitors: Vec<Monitor>,
+    tasks: Vec<JoinHandle<Result<(), idem_consume::Error>>>,
+}
+
+impl Replicas {
+    /// Starts this many more, and waits until they are healthy.
+    async fn add(&mut self, world: &World, replicas: usize) {
+        let setup = &world.setup;
+        for _ in 0..replicas {
+            let service = Service::new(&world.database.pool(40).await, "consumers");
+            let service = match setup.kind {
+                Kind::Rabbit if replicas > 1 => service.broker(setup.queue().single_active_consumer(), Id::Event),
+                Kind::Rabbit => service.broker(setup.queue(), Id::Event),
+                Kind::Kafka => service.broker(setup.topic(), Id::Event),
+                Kind::Nats => service.broker(setup.nats(), Id::Event),
+                Kind::Redis => service.broker(setup.redis(), Id::Event),
+                Kind::Sqs => service.broker(setup.sqs(), Id::Event),
+            };
+            let service = service.tenant(&idem::Tenant::new(&setup.name).unwrap());
+            let service = service
+                .waive("durability")
+                .waive("tenants")
+                .waive("delivery-limit")
+                .relay_elsewhere()
+                .on("counted", record);
+            let monitor = service.monitor();
+            let task = tokio::spawn(service.run_until(self.stop.clone().cancelled_owned()));
+            until("the start", async || {
+                monitor.health().is_healthy() || task.is_finished()
+            })
+            .await;
+            assert!(!task.is_finished(), "{:?}", task.await);
+            self.monitors.push(monitor);
+            self.tasks.push(task);
+        }
     }
 
-    let events = (0..EVENTS).map(|number| world.event(number).key(format!("key-{}", number % KEYS)));
+    /// Stops them, and returns their findings.
+    async fn stop(self) -> String {
+        let findings = self.monitors.iter().flat_map(|monitor| monitor.health().findings);
+        let findings = findings.collect::<Vec<_>>().join("\n");
+        self.stop.cancel();
+        for task in self.tasks {
+            task.await.unwrap().unwrap();
+        }
+        findings
+    }
+}
+
+/// Publishes these events, and waits until they and all earlier ones have taken effect.
+async fn consume(world: &World, numbers: Range<usize>) {
+    let count = numbers.end;
+    let events = numbers.map(|number| world.event(number).key(format!("key-{}", number % KEYS)));
     world.store(events).await;
-    flush(world, setup.relay(&world.pool)).await;
-    until("the events", async || world.effects().await.len() == EVENTS).await;
-    let findings = monitors.iter().flat_map(|monitor| monitor.health().findings);
-    let findings = findings.collect::<Vec<_>>().join("\n");
-    stop.cancel();
-    for task in tasks {
-        task.await.unwrap().unwrap();
-    }
+    flush(world, world.setup.relay(&world.pool)).await;
+    until("the events", async || world.effects().await.len() == count).await;
+}
 
+async fn assert_in_order(world: &World) {
     let effects = crate::stage::effects(&world.pool).await;
     let numbers: Vec<usize> = effects.iter().map(|number| number.parse().unwrap()).collect();
     for key in 0..KEYS {
         let of_key = numbers.iter().filter(|number| *number % KEYS == key);
         assert!(of_key.is_sorted(), "{numbers:?}");
     }
-    findings
+}
+
+/// Runs replicas until they have handled the events, checks each key's order, and returns their findings.
+async fn consume_in_order(world: &World, count: usize) -> String {
+    let mut replicas = Replicas::default();
+    replicas.add(world, count).await;
+    consume(world, 0..EVENTS).await;
+    assert_in_order(world).await;
+    replicas.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p14_four_replicas_lose_no_event_to_a_low_max_deliver_when_they_begin_to_take_turns() {
+    for redeliveries in [0, 2] {
+        let mut world = World::new(Kind::Nats).await;
+        world.setup.delivery_limit = redeliveries;
+        idem::Outbox::new(&world.pool).migrate().await.unwrap();
+        let mut replicas = Replicas::default();
+        replicas.add(&world, 4).await;
+        consume(&world, 0..1).await;
+        consume(&world, 1..EVENTS).await;
+        replicas.stop().await;
+    }
+}
+
+/// The ack deadline is so long that only a returned message can come again.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p14_a_replica_that_begins_to_take_turns_returns_its_events_at_once() {
+    for kind in [Kind::Nats, Kind::Redis] {
+        let mut world = World::new(kind).await;
+        world.setup.delivery_limit = 99;
+        world.setup.session = Duration::from_mins(10);
+        idem::Outbox::new(&world.pool).migrate().await.unwrap();
+        let mut replicas = Replicas::default();
+        replicas.add(&world, 2).await;
+        consume(&world, 0..EVENTS / 2).await;
+
+        // As in a deploy, this one takes events from under the replica whose turn it is.
+        replicas.add(&world, 1).await;
+        consume(&world, EVENTS / 2..EVENTS).await;
+        assert_in_order(&world).await;
+        replicas.stop().await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
