@@ -10,6 +10,7 @@ use sqlx::error::DatabaseError;
 use crate::health::finding::Finding;
 use crate::message::id::{Headers, Id, Order};
 use crate::message::reader::{OpenEnvelope, Reader};
+use idem::internal::is_nil_uuid;
 
 /// Each envelope, and the fields by which it is recognised.
 const ENVELOPES: [(&str, [&str; 2]); 3] = [
@@ -54,6 +55,17 @@ pub(crate) fn without_source(consumer: &str, id: &Id) -> Finding {
 
 fn id_warning(consumer: &str, id: &Id, fault: &str, remedy: &str) -> Finding {
     Finding::warning("id", format!("`Id::{id:?}` of `{consumer}` {fault}"), remedy)
+}
+
+/// Returns a warning if a message's id is the nil UUID. Unlike `null`, it may be a real id, so its duplicates are no error.
+pub(crate) fn nil_id(consumer: &str, id: &str) -> Option<Finding> {
+    if !is_nil_uuid(id) {
+        return None;
+    }
+    let what =
+        format!("a message of `{consumer}` has the id `{id}`; all further ones with that id count as duplicates");
+    let remedy = "have the producer give each message its own id, and send these again";
+    Some(Finding::warning("id", what, remedy))
 }
 
 /// Returns a warning if the consumer switches its `Id` at a certain time, but this envelope has no time to compare.

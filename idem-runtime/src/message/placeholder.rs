@@ -20,6 +20,12 @@ pub(crate) fn find(key: &str) -> Option<&str> {
     ids.find(|id| WORDS.contains(&unquoted(id)) || *id == "\"\"")
 }
 
+/// Whether a message's id is the nil UUID, by itself or after its sender's name.
+#[must_use]
+pub fn is_nil_uuid(id: &str) -> bool {
+    id.rsplit(':').next().map(unquoted) == Some(NIL_UUID)
+}
+
 /// Removes the quotes that `to_string` gives a JSON string.
 fn unquoted(text: &str) -> &str {
     text.trim_matches('"')

@@ -334,3 +334,15 @@ async fn p21_a_first_webhook_route_is_refused_if_its_handler_has_claims_without_
     }
     start_and_stop(service().webhook("/stripe", stripe().unnamed()).on("paid", book)).await;
 }
+
+#[tokio::test]
+async fn p18_a_message_whose_id_is_the_nil_uuid_is_a_finding() {
+    const NIL: &str = "00000000-0000-0000-0000-000000000000";
+    let world = World::new().await;
+    let running = Running::start(world.short_form().on("book", book));
+    world.send("book", [NIL]).await;
+    world.until_applied("book", 1).await;
+    let findings = running.monitor.health().findings.join("\n");
+    assert!(findings.contains(&format!("has the id `{NIL}`")), "{findings}");
+    running.stop().await;
+}
