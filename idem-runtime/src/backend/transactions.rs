@@ -112,18 +112,18 @@ pub trait Transactions: Claims + Query {
 
     /// Returns how to find the claim if the body has committed it. Only needed where a common statement commits without
     /// saying so. `outer` is sqlx's depth before the delivery.
-    fn own_claim(_tx_state: &Self::TxState, _outer: usize) -> Option<OwnClaim> {
+    fn own_claim(_tx_state: &Self::TxState, _outer: usize, _proof: Proof) -> Option<OwnClaim> {
         None
     }
 
-    /// Whether the transaction of an [`OwnClaim`] is still open. If so, this may already send the statements of
+    /// Finds out whether the transaction of an [`OwnClaim`] is still open. If so, this may already send the statements of
     /// [`Transactions::undo`], which follows with the same `outer`.
     fn roll_back_if_open(
         _conn: &mut Self::Connection,
         _tx_state: &mut Self::TxState,
         _outer: usize,
-    ) -> impl Future<Output = bool> + Send {
-        ready(true)
+    ) -> impl Future<Output = Undone> + Send {
+        ready(Undone::Everything)
     }
 
     /// Whether the claim is committed. The connection must not be in the transaction that has made it.
@@ -377,3 +377,22 @@ pub(crate) fn random_number() -> i64 {
 
 /// A database's query for a delivery's own claim, which finds no other delivery's claim with the same key.
 pub struct OwnClaim(pub(crate) String);
+
+/// What counts as a delivery's own claim in a table that stores its times with fewer digits than they have.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Proof {
+    /// Any claim with a time that fits. Another delivery's may, but a needless dead letter is better than a lost message.
+    Fitting,
+    /// Only one with the exact time. This is for a delivery that has lost a conflict, in which its rival goes on to claim.
+    Exact,
+}
+
+/// What [`Transactions::roll_back_if_open`] has undone.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Undone {
+    /// The transaction had ended already.
+    Nothing,
+    /// The body has also written to a table without transactions.
+    Part,
+    Everything,
+}

@@ -3,10 +3,10 @@
 use std::error::Error as StdError;
 
 use crate::error::advice;
-use crate::error::transient::{is_transient, stale};
+use crate::error::transient::{is_conflict, is_transient, stale};
 use crate::util::codes::Stale;
 
-/// The fields are `None` if the error's type reveals nothing.
+/// The fields are empty if the error's type reveals nothing.
 #[derive(Clone, Copy, Default)]
 pub struct BodyError {
     #[cfg_attr(
@@ -14,6 +14,7 @@ pub struct BodyError {
         allow(dead_code, reason = "only they read it")
     )]
     pub(crate) is_transient: Option<bool>,
+    pub(crate) is_conflict: bool,
     pub(crate) stale: Option<Stale>,
     pub(crate) advice: Option<&'static str>,
 }
@@ -31,6 +32,7 @@ impl BodyError {
     pub(crate) fn from_error(error: &(dyn StdError + 'static)) -> Self {
         Self {
             is_transient: Some(is_transient(error)),
+            is_conflict: is_conflict(error),
             // Blame the connection only for an outdated prepared statement or column list. Other errors of the handler,
             // such as a broken connection, may come from another server that it uses. If they do come from this
             // connection, the next delivery fails on it in the same way, and detects the problem.

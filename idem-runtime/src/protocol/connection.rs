@@ -22,7 +22,7 @@ use crate::backend::compiled::entry;
 use crate::backend::pool::address;
 use crate::backend::probe::Interruption;
 use crate::backend::route::Route;
-use crate::backend::transactions::{self, Limit};
+use crate::backend::transactions::{self, Limit, Proof};
 use crate::error::Error;
 use crate::error::transient::stale;
 use crate::protocol::checkout::{self, SILENCE};
@@ -128,7 +128,7 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
     fn clean_up(&mut self) {
         // A body that times out or panics may have committed its claim. Let the call that counts this failure find out.
         if let (Some(received), Some(_)) = (&self.received, &self.cleanup.interruption) {
-            received.trail().dropped_claim = DB::own_claim(&self.cleanup.tx_state, 0);
+            received.trail().dropped_claim = DB::own_claim(&self.cleanup.tx_state, 0, Proof::Fitting);
         }
 
         // Close a connection that was borrowed from a shared worker: it may be set up to send BEGIN with the claim,

@@ -12,7 +12,7 @@ use sqlx::SqlStr;
 use crate::backend::Backend;
 use crate::backend::claims::{ClaimKey, ClaimOptions};
 use crate::backend::options::InFlight;
-use crate::backend::transactions::{CommitFailure, Wait};
+use crate::backend::transactions::{CommitFailure, Proof, Wait};
 use crate::error::Error;
 use crate::error::body::BodyError;
 use crate::error::transient::is_conflict;
@@ -242,7 +242,7 @@ impl<'s, DB: Backend> Steps<'s, DB> {
         if let Some(json) = value
             && let Err(error) = trace.within(self.store(consumer, keys, json)).await
         {
-            let error = match trace.within(Box::pin(self.roll_back_and_check())).await {
+            let error = match trace.within(Box::pin(self.roll_back_and_check(Proof::Fitting))).await {
                 RolledBack::Committed(committed) => committed,
                 RolledBack::Done | RolledBack::Failed(_) => error,
             };
@@ -328,7 +328,7 @@ impl<'s, DB: Backend> Steps<'s, DB> {
                 if self.level.is_outermost() && !error.is_before_commit() {
                     self.claimant = None;
                 }
-                match Box::pin(self.roll_back_and_check()).await {
+                match Box::pin(self.roll_back_and_check(Proof::Fitting)).await {
                     // The connection is returning the results of earlier statements. The error above may then have been
                     // an earlier statement's too, and the COMMIT may have succeeded, so report its outcome as unknown.
                     RolledBack::Failed(error @ sqlx::Error::Protocol(_)) if self.level.is_outermost() => {

@@ -124,8 +124,9 @@ impl Failure {
 
     /// Applies [`Policy::retry_unmarked_errors`]. Call this only if the failure is going to be counted.
     pub(crate) fn retry_if_unmarked(&mut self, received: &Received) {
-        if self.may_use_attempts {
-            received.trail().has_unmarked_error = true;
+        let mut trail = received.trail();
+        if self.may_use_attempts && !trail.has_lasting_write {
+            trail.has_unmarked_error = true;
             self.reason = Reason::Failed;
             self.symptom = Symptom::Unmarked;
         }

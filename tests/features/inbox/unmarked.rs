@@ -88,3 +88,27 @@ async fn p15_an_invalid_key_is_given_up_at_once_even_behind_a_transparent_error(
     running.stop().await;
     assert!(world.letters().await[0].contains("empty"));
 }
+
+#[super::only_on(mysql)]
+#[tokio::test]
+async fn p2_an_unmarked_error_is_not_retried_if_the_rollback_has_left_a_write() {
+    let world = World::new().await;
+    create_family(&world).await;
+    world.execute("CREATE TABLE audit (id integer) ENGINE = MyISAM").await;
+    let procedure = "CREATE PROCEDURE audited() BEGIN INSERT INTO audit VALUES (1); SIGNAL SQLSTATE '45000'; END";
+    world.execute(procedure).await;
+    world.script.fail("book kept", Fault::Needs("CALL audited()"));
+    world.script.fail("book undone", ORPHAN);
+    let service = world.short_form().policy(&with_delay(Duration::from_millis(10)));
+    let running = Running::start(service.on("book", book));
+    for (id, letters) in [("kept", 1), ("undone", 2)] {
+        world.send("book", [id]).await;
+        until("the dead letter", async || world.letters().await.len() == letters).await;
+    }
+    running.stop().await;
+
+    let written = sqlx::query_scalar("SELECT count(*) FROM audit");
+    let written: i64 = written.fetch_one(&world.pool).await.unwrap();
+    assert_eq!(written, 1);
+    assert_eq!(world.script.count("book undone"), 5);
+}

@@ -428,3 +428,20 @@ async fn p15_an_ordinary_dead_letter_is_kept_if_its_replay_commits_the_claim() {
     assert_eq!(replay(&test, CALL).await.len(), 1);
     assert_kept_until_fixed_and_forgotten(&test).await;
 }
+
+#[tokio::test]
+async fn p3_a_committed_claim_is_found_in_a_table_whose_times_have_fewer_digits() {
+    let test = with_procedure().await;
+    for kind in [
+        "timestamp NOT NULL DEFAULT CURRENT_TIMESTAMP",
+        "datetime(3) NOT NULL DEFAULT CURRENT_TIMESTAMP(3)",
+    ] {
+        let alter = format!("ALTER TABLE processed_messages MODIFY processed_at {kind}");
+        sqlx::raw_sql(AssertSqlSafe(alter)).execute(&test.pool).await.unwrap();
+        assert_committed(&runs(&test.pool, kind, CALL).await.unwrap_err());
+
+        // A later version writes its time itself, which MySQL rounds.
+        assert!(versioned(&test.pool, kind, "DO 0").await.unwrap().is_processed());
+        assert_committed(&*versioned(&test.pool, kind, CALL).await.unwrap_err());
+    }
+}

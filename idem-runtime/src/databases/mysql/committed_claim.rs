@@ -4,14 +4,21 @@
 //! that transaction too, and another delivery may then commit a claim with the same key. The two differ in `processed_at`,
 //! which is the microsecond at which the claiming statement began. That statement reports it in its [`Receipt`].
 
+use std::collections::BTreeSet;
+
 use sqlx::{MySqlConnection, Row as _};
 
+use crate::backend::syntax::one_of;
+use crate::backend::transactions::{Proof, Undone};
 use crate::databases::mysql::query::{next_nonce, query};
 use crate::databases::mysql::tx_state::{Settings, TxState, select_settings};
 use crate::util::codes::{self, ErrorClass};
 
 /// One more than the largest [`stamp`].
 const STAMPS: u64 = 100_000_000;
+
+/// The warning that a rollback has left changes in a table without transactions.
+const INCOMPLETE_ROLLBACK: u32 = 1196;
 
 /// Returns the SQL for the second and the microsecond of a time, which are the same in every time zone.
 fn stamp(time: &str) -> String {
@@ -47,18 +54,29 @@ impl Receipt {
     }
 }
 
+/// Returns the stamps that a column may store for this one. A user's own table may have fewer digits, which are cut or rounded.
+fn stored_forms(stamp: u64) -> BTreeSet<u64> {
+    const MINUTE: u64 = 60_000_000;
+    let units = (0..=6).map(|digits| 10_u64.pow(digits));
+    let forms = |unit: u64| [stamp / unit * unit, (stamp + unit / 2) / unit * unit % MINUTE];
+    units.flat_map(forms).collect()
+}
+
 /// Returns a query for one of the delivery's new claims. They are all committed or all undone, so one is enough.
-pub(super) fn lookup(tx_state: &TxState, outer: usize) -> Option<String> {
+pub(super) fn lookup(tx_state: &TxState, outer: usize, proof: Proof) -> Option<String> {
     // A group has an XA transaction, in which the server refuses every statement that would commit.
     let captured = tx_state.captured.as_ref().filter(|_| tx_state.group.is_none())?;
     let own_stamp = captured.stamp?;
     let claim = captured.fresh_claim.as_ref().or(captured.proof.as_ref())?;
+    let has_own_stamp = match proof {
+        Proof::Fitting => one_of(&stamp("processed_at"), stored_forms(own_stamp)),
+        Proof::Exact => one_of(&stamp("processed_at"), [own_stamp]),
+    };
     // The query begins a transaction if the session has `autocommit` off.
     let end = if outer == 0 { "; ROLLBACK" } else { "" };
     Some(format!(
-        "EXISTS (SELECT 1 FROM {}processed_messages WHERE {claim} AND {} = {own_stamp}){end}",
+        "EXISTS (SELECT 1 FROM {}processed_messages WHERE {claim} AND {has_own_stamp}){end}",
         captured.session.schema(),
-        stamp("processed_at"),
     ))
 }
 
@@ -72,12 +90,12 @@ pub(super) async fn exists(conn: &mut MySqlConnection, lookup: &str) -> sqlx::Re
     }
 }
 
-/// Rolls the delivery back to sqlx's depth `outer` if its transaction is still open, and returns whether it was. So an
-/// ordinary failure takes no further round trip.
-pub(super) async fn roll_back_if_open(conn: &mut MySqlConnection, tx_state: &mut TxState, outer: usize) -> bool {
+/// Rolls the delivery back to sqlx's depth `outer` if its transaction is still open. So an ordinary failure takes no
+/// further round trip.
+pub(super) async fn roll_back_if_open(conn: &mut MySqlConnection, tx_state: &mut TxState, outer: usize) -> Undone {
     // The seal fails if the claim's transaction has ended.
     let nonce = next_nonce();
-    let rollback = tx_state.back(&tx_state.rollback_to(outer));
+    let rollback = tx_state.back(&tx_state.rollback_to(outer, "SHOW WARNINGS; "));
     let text = format!("{}; {}{rollback}", select_settings(nonce, ""), tx_state.seal());
     let mut result = query(conn, text.clone()).await;
     // sqlx first reports the failed rollback of each nested transaction that the body has dropped, and sends nothing.
@@ -85,10 +103,18 @@ pub(super) async fn roll_back_if_open(conn: &mut MySqlConnection, tx_state: &mut
         result = query(conn, text.clone()).await;
     }
 
-    let result = result.whole(nonce, 1 + text.matches(';').count());
-    let Ok(now) = result.and_then(|result| Settings::new(result.first(nonce)?)) else {
-        return false;
+    let Ok(result) = result.whole(nonce, 1 + text.matches(';').count()) else {
+        return Undone::Nothing;
+    };
+    let Ok(now) = result.first(nonce).and_then(Settings::new) else {
+        return Undone::Nothing;
     };
     tx_state.is_undone = tx_state.restore(conn, &now).await.is_ok();
-    true
+
+    let mut warnings = result.rows.iter().skip(1);
+    if warnings.any(|warning| warning.try_get_unchecked(1).ok() == Some(INCOMPLETE_ROLLBACK)) {
+        Undone::Part
+    } else {
+        Undone::Everything
+    }
 }

@@ -17,8 +17,7 @@ use crate::backend::options::Isolation;
 use crate::backend::shortcut::Shortcut;
 #[cfg(feature = "outbox")]
 use crate::backend::statement::Statement;
-use crate::backend::transactions::OwnClaim;
-use crate::backend::transactions::{self, CommitFailure, CommitOptions, Transactions, Wait};
+use crate::backend::transactions::{self, CommitFailure, CommitOptions, OwnClaim, Proof, Transactions, Undone, Wait};
 use crate::databases::mysql::commit::commit;
 use crate::databases::mysql::committed_claim;
 #[cfg(feature = "outbox")]
@@ -131,11 +130,11 @@ impl Transactions for MySql {
         tx_state.prove(conn).await
     }
 
-    fn own_claim(tx_state: &TxState, outer: usize) -> Option<OwnClaim> {
-        committed_claim::lookup(tx_state, outer).map(OwnClaim)
+    fn own_claim(tx_state: &TxState, outer: usize, proof: Proof) -> Option<OwnClaim> {
+        committed_claim::lookup(tx_state, outer, proof).map(OwnClaim)
     }
 
-    async fn roll_back_if_open(conn: &mut MySqlConnection, tx_state: &mut TxState, outer: usize) -> bool {
+    async fn roll_back_if_open(conn: &mut MySqlConnection, tx_state: &mut TxState, outer: usize) -> Undone {
         committed_claim::roll_back_if_open(conn, tx_state, outer).await
     }
 

@@ -259,19 +259,19 @@ impl TxState {
     /// Returns the statements that roll back the delivery's own transaction, restore `autocommit`, and release any
     /// table locks.
     pub(crate) fn rollback(&self) -> String {
+        self.rollback_to(0, "")
+    }
+
+    /// Returns the statements that roll back a delivery which began at sqlx's depth `outer`. `check` follows the ROLLBACK itself.
+    pub(super) fn rollback_to(&self, outer: usize, check: &str) -> String {
+        if outer > 0 {
+            return format!("ROLLBACK TO SAVEPOINT {SQLX_SAVEPOINT}{outer}; {check}");
+        }
         let rollback = match &self.group {
             Some(group) => group.rollback(),
             None => "ROLLBACK".to_owned(),
         };
-        format!("{rollback}; SET {}; UNLOCK TABLES; ", self.autocommit())
-    }
-
-    /// Returns the statements that roll back a delivery which began at sqlx's depth `outer`.
-    pub(super) fn rollback_to(&self, outer: usize) -> String {
-        match outer {
-            0 => self.rollback(),
-            _ => format!("ROLLBACK TO SAVEPOINT {SQLX_SAVEPOINT}{outer}; "),
-        }
+        format!("{rollback}; {check}SET {}; UNLOCK TABLES; ", self.autocommit())
     }
 
     /// Runs those statements and restores the session, unless that is already done.
@@ -279,7 +279,7 @@ impl TxState {
         if self.is_undone {
             return Ok(());
         }
-        self.restore_after(conn, &self.rollback_to(outer)).await
+        self.restore_after(conn, &self.rollback_to(outer, "")).await
     }
 
     /// Returns the statement that checks the transaction before COMMIT (the seal). It releases the savepoint that was

@@ -3,7 +3,7 @@
 use sqlx::{Connection as _, Pool};
 
 use crate::backend::Backend;
-use crate::backend::transactions::OwnClaim;
+use crate::backend::transactions::{OwnClaim, Proof, Undone};
 use crate::error::Error;
 use crate::error::body::BodyError;
 use crate::error::step::Step;
@@ -26,7 +26,12 @@ impl<'s, DB: Backend> Steps<'s, DB> {
     /// if the body has committed its claim, and permanent if the connection has crashed under it.
     pub(crate) async fn fail(&mut self, error: BodyError, trace: &mut Trace) -> Option<Error> {
         self.armed.note_failure(error.stale);
-        let explanation = match trace.within(self.roll_back_and_check()).await {
+        let proof = if error.is_conflict {
+            Proof::Exact
+        } else {
+            Proof::Fitting
+        };
+        let explanation = match trace.within(self.roll_back_and_check(proof)).await {
             RolledBack::Committed(committed) => Some(committed),
             RolledBack::Failed(crash @ sqlx::Error::WorkerCrashed) => Some(Error::database(Step::Commit)(crash)),
             RolledBack::Failed(_) | RolledBack::Done => None,
@@ -41,23 +46,29 @@ impl<'s, DB: Backend> Steps<'s, DB> {
     /// Rolls back and waits for the result, since a rollback left to the guard's drop needs an async runtime to be
     /// sent. If the rollback fails, the connection is abandoned.
     pub(crate) async fn roll_back(&mut self) {
-        self.roll_back_and_check().await;
+        self.roll_back_and_check(Proof::Fitting).await;
     }
 
     /// Like [`roll_back`](Self::roll_back), before idem has sent a COMMIT. If the transaction has ended all the same, finds
     /// out whether the body has committed its claim.
-    pub(super) async fn roll_back_and_check(&mut self) -> RolledBack {
+    pub(super) async fn roll_back_and_check(&mut self, proof: Proof) -> RolledBack {
         #[cfg(feature = "testing")]
         failpoints::ends();
         let _watch = Watch::statement(self.level.pool);
         let outer = self.level.outer;
-        let mut suspect = self.claimant.and_then(|_| DB::own_claim(self.armed.parts().1, outer));
+        let mut suspect = self
+            .claimant
+            .and_then(|_| DB::own_claim(self.armed.parts().1, outer, proof));
+        let mut undone = Undone::Nothing;
         let mut answer = None;
 
         // The checks share the rollback's deadline, because they would wait behind the same abandoned query.
         let rollback = Box::pin(async {
             let (conn, tx_state) = self.armed.parts();
-            if suspect.is_some() && DB::roll_back_if_open(conn, tx_state, outer).await {
+            if suspect.is_some() {
+                undone = DB::roll_back_if_open(conn, tx_state, outer).await;
+            }
+            if undone != Undone::Nothing {
                 suspect = None;
             }
             let error = self.armed.roll_back_body().await;
@@ -73,6 +84,9 @@ impl<'s, DB: Backend> Steps<'s, DB> {
         };
         if ended.is_err() {
             self.armed.leave_running();
+        }
+        if let (Undone::Part, Some(received)) = (undone, self.claimant.and_then(|claimant| claimant.received)) {
+            received.trail().has_lasting_write = true;
         }
 
         if let (Some(claimant), Some(claim)) = (self.claimant, &suspect) {
