@@ -47,3 +47,40 @@ async fn a_newtype_is_the_same_key_as_the_value_inside_it() -> anyhow::Result<()
     assert!(idem::once(&db.pool, "newtypes", 7_u64, nothing).await?.is_duplicate());
     db.close_with(0).await
 }
+
+struct Change {
+    product: i64,
+    version: i64,
+    cents: i64,
+}
+
+#[idempotent(key = "change.product", consumer = "prices", version = "change.version", allow_shared_consumer)]
+async fn set_price(tx: &mut PgConnection, change: &Change) -> sqlx::Result<()> {
+    let upsert = sqlx::query("INSERT INTO prices VALUES ($1, $2) ON CONFLICT (product) DO UPDATE SET cents = $2");
+    upsert.bind(change.product).bind(change.cents).execute(tx).await?;
+    Ok(())
+}
+
+#[idempotent(key = "change.product", consumer = "prices", version = "change.version", allow_shared_consumer)]
+async fn delete_price(tx: &mut PgConnection, change: &Change) -> sqlx::Result<()> {
+    let delete = sqlx::query("DELETE FROM prices WHERE product = $1");
+    delete.bind(change.product).execute(tx).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_late_update_does_not_bring_a_deleted_row_back() -> anyhow::Result<()> {
+    let db = crate::sandbox::open().await?;
+    idem::migrate(&db.pool).await?;
+    let table = sqlx::query("CREATE TABLE prices (product bigint PRIMARY KEY, cents bigint)");
+    table.execute(&db.pool).await?;
+    let change = |version| Change {
+        product: 1,
+        version,
+        cents: 100,
+    };
+    assert!(set_price(&db.pool, &change(1)).await?.is_processed());
+    assert!(delete_price(&db.pool, &change(3)).await?.is_processed());
+    assert_eq!(set_price(&db.pool, &change(2)).await?, idem::Outcome::Stale);
+    db.close_with(0).await
+}

@@ -27,6 +27,14 @@ pub(crate) fn handlers_that_share<'h>(handlers: impl Iterator<Item = &'h Handler
             )
         };
         let places: Vec<String> = handlers.iter().map(place).collect();
+        let remedy = if handlers.iter().all(|handler| handler.has_version) {
+            "add `allow_shared_consumer` to the attribute of each. Keep the one consumer if their keys name the same things, as \
+             with an upsert and a delete: its versions are what keeps an older message from undoing a newer one"
+        } else {
+            "give each its own consumer name. Keep this name for the handler that has processed the messages so far, \
+             because a renamed handler loses its claims and would apply a redelivered message again. If they are meant \
+             to share their messages, add `allow_shared_consumer` to the attribute of each"
+        };
         findings.push(Finding::warning(
             "shared-consumer",
             format!(
@@ -35,9 +43,7 @@ pub(crate) fn handlers_that_share<'h>(handlers: impl Iterator<Item = &'h Handler
                 handlers.len(),
                 places.join(", ")
             ),
-            "give each its own consumer name. Keep this name for the handler that has processed the messages so far, \
-             because a renamed handler loses its claims and would apply a redelivered message again. If they are meant \
-             to share their messages, add `allow_shared_consumer` to the attribute of each",
+            remedy,
         ));
     }
 }

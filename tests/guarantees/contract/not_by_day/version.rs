@@ -255,3 +255,22 @@ async fn p4_a_version_cannot_be_combined_with_a_business_key_fingerprint_or_repl
         }
     }
 }
+
+#[idempotent(key = "id", consumer = "mirrored-orders", version = "version")]
+async fn upsert(#[tx] tx: &mut Conn, id: &str, version: u32) -> Result<(), Fail> {
+    Ok(run(tx, "SELECT 1").await?)
+}
+
+#[idempotent(key = "id", consumer = "mirrored-orders", version = "version")]
+async fn delete(#[tx] tx: &mut Conn, id: &str, version: u32) -> Result<(), Fail> {
+    Ok(run(tx, "SELECT 1").await?)
+}
+
+#[tokio::test]
+async fn p18_handlers_that_share_their_versions_are_advised_to_keep_their_consumer() {
+    let test = Test::new(1).await;
+    assert!(delete(&test.pool, "1", 2).await.unwrap().is_processed());
+    let error = upsert(&test.pool, "1", 1).await.unwrap_err().to_string();
+    assert!(error.contains("add `allow_shared_consumer`"), "{error}");
+    assert!(!error.contains("give each its own"), "{error}");
+}
