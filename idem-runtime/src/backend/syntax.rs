@@ -76,6 +76,8 @@ pub struct Syntax {
     pub(crate) store: &'static str,
     /// Selects an id that a primary shares with its standbys.
     pub(crate) cluster: Option<&'static str>,
+    /// Selects the server's name, on a database that has servers but no such id.
+    pub(crate) server: Option<&'static str>,
     /// Builds an INSERT of these rows, in their order. `into` names the table and its columns.
     #[cfg(feature = "outbox")]
     pub(crate) insert: fn(into: &str, rows: Vec<Vec<Value>>, Columns<'_>) -> Statement,

@@ -55,7 +55,7 @@ pub struct Runs<'c, DB: Backend> {
     pipelines: bool,
     is_logged_by_service: bool,
     site: Option<&'static Site>,
-    /// Set if the handler shares its consumer by accident.
+    /// Set if the program has called another handler that shares this one's consumer by accident.
     sharing_call: Option<Arc<SharingCall>>,
     /// Set for a handler with `timeout` or `backoff`.
     settings: Option<&'static HandlerSettings>,
@@ -275,7 +275,6 @@ impl<'c, DB: Backend> Runs<'c, DB> {
             let without_table = self.sharing_call.clone().filter(|call| !call.note_table());
             if let Some(member) = &mut self.member {
                 member.sharing = source.sharing();
-                member.runs_alone |= without_table.is_some();
             }
             match without_table {
                 // Show the source the request, but ignore its cache, because only a connection can find the table.

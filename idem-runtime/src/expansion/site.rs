@@ -20,11 +20,30 @@ use crate::protocol::source::Connecting;
 use crate::protocol::stores::Store;
 use crate::registry::{Handler, calls, handlers};
 
-/// A table of claims, with its database's name.
-type Table = (&'static str, Store);
+/// The places of the handlers that have been called, and that share their consumer by accident.
+static CALLED: Mutex<Vec<(&Site, &Handler)>> = Mutex::new(Vec::new());
 
-/// The handlers that have been called on each table, if the program has another with the same consumer.
-static CALLED: Mutex<BTreeMap<Table, Vec<&Handler>>> = Mutex::new(BTreeMap::new());
+/// Those of them that have been called on each table.
+static TABLES: Mutex<BTreeMap<Table, Handlers>> = Mutex::new(BTreeMap::new());
+
+type Handlers = Vec<&'static Handler>;
+
+/// A table of claims.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Table {
+    database: &'static str,
+    /// Empty unless the store alone could be on any server.
+    server: String,
+    store: Store,
+}
+
+/// What is known about the calls on one pool, or about a single call on a connection that the caller holds.
+#[derive(Default)]
+struct Calls {
+    handlers: Mutex<Handlers>,
+    /// Set once it has been asked for. `None` for a database without a name, which no other pool can be known to use.
+    table: OnceLock<Option<Table>>,
+}
 
 /// The place of one handler in the source.
 pub struct Site {
@@ -35,6 +54,8 @@ pub struct Site {
     is_called_without_service: AtomicBool,
     /// The handler, if it shares its consumer by accident.
     sharing: OnceLock<Option<&'static Handler>>,
+    /// Whether such another handler has been called too. Until then, nothing is asked of the database.
+    has_rival: AtomicBool,
 }
 
 /// Declares a handler's [`Site`]. A macro is needed so that the file and line are those of the user's attribute.
@@ -57,21 +78,41 @@ impl Site {
             line,
             is_called_without_service: AtomicBool::new(false),
             sharing: OnceLock::new(),
+            has_rival: AtomicBool::new(false),
         }
     }
 
-    /// Notes that the program has called this handler by itself. Returns `None` unless the handler shares its consumer.
-    pub(super) fn note_call_without_service<DB: Backend>(&self, pool: Option<&Pool<DB>>) -> Option<Arc<SharingCall>> {
+    /// Notes that the program has called this handler by itself. Returns `None` unless it has called another one with
+    /// the same consumer too.
+    pub(super) fn note_call_without_service<DB: Backend>(
+        &'static self,
+        pool: Option<&Pool<DB>>,
+    ) -> Option<Arc<SharingCall>> {
         if !self.is_called_without_service.load(Relaxed) {
             calls::note(self.consumer);
             self.is_called_without_service.store(true, Relaxed);
         }
-        let handler = (*self.sharing.get_or_init(|| {
-            let own = handlers().find(|handler| self.is_of(handler))?;
-            conflict(own, handlers()).map(|_| own)
-        }))?;
-        let table = pool.map_or_else(Arc::default, |pool| shared_by_pool(pool, OnceLock::new));
-        Some(Arc::new(SharingCall { handler, table }))
+        let handler = (*self.sharing.get_or_init(|| self.note_first_call()))?;
+        let calls: Arc<Calls> = pool.map_or_else(Arc::default, |pool| shared_by_pool(pool, Calls::default));
+        add(&mut calls.handlers.lock(), handler);
+        if !self.has_rival.load(Relaxed) {
+            return None;
+        }
+        Some(Arc::new(SharingCall { handler, calls }))
+    }
+
+    /// Returns the handler if it shares its consumer by accident, and then tells those of the others that have been called.
+    fn note_first_call(&'static self) -> Option<&'static Handler> {
+        let own = handlers().find(|handler| self.is_of(handler))?;
+        conflict(own, handlers())?;
+        let mut called = CALLED.lock();
+        called.push((self, own));
+        if conflict(own, called.iter().map(|(_, handler)| *handler)).is_some() {
+            for (site, _) in called.iter().filter(|(site, _)| site.consumer == self.consumer) {
+                site.has_rival.store(true, Relaxed);
+            }
+        }
+        Some(own)
     }
 
     fn is_of(&self, handler: &Handler) -> bool {
@@ -85,48 +126,79 @@ impl Site {
 /// One call of a handler that shares its consumer by accident.
 pub(super) struct SharingCall {
     handler: &'static Handler,
-    /// All calls on one pool share this, so only the first has to ask.
-    table: Arc<OnceLock<Table>>,
+    /// All calls on one pool share this, so only the first has to ask for its table.
+    calls: Arc<Calls>,
 }
 
 impl SharingCall {
-    /// Notes that the handler uses its table of claims. Returns `false` if that is not known yet.
+    /// Notes that the pool's handlers use its table of claims. Returns `false` if that is not known yet.
     pub(super) fn note_table(&self) -> bool {
-        let Some(table) = self.table.get() else {
+        let Some(table) = self.calls.table.get() else {
             return false;
         };
-        let mut called = CALLED.lock();
-        let called = called.entry(table.clone()).or_default();
-        if !called.iter().any(|other| std::ptr::eq(*other, self.handler)) {
-            called.push(self.handler);
+        if let Some(table) = table {
+            let mut tables = TABLES.lock();
+            let of_table = tables.entry(table.clone()).or_default();
+            for handler in self.calls.handlers.lock().iter() {
+                add(of_table, handler);
+            }
         }
         true
     }
 
-    /// Connects, and notes which table of claims the connection uses. That costs a round trip.
+    /// Connects, and notes which table of claims the connection uses, unless another call has found that out meanwhile.
     pub(super) fn connect<DB: Backend>(self: Arc<Self>, connecting: Connecting<'_, DB>) -> Connecting<'_, DB> {
         Box::pin(async move {
             let mut guard = connecting.await?;
-            let store = guard.run(|conn| Store::find::<DB>(conn, "")).await;
-            if let Some(store) = store.map_err(Error::database(Step::Begin))? {
-                self.table.get_or_init(|| (DB::NAME, store));
-                self.note_table();
+            if self.calls.table.get().is_none() {
+                let table = guard.run(Table::find::<DB>).await;
+                let table = table.map_err(Error::database(Step::Begin))?;
+                self.calls.table.get_or_init(|| table);
             }
+            self.note_table();
             Ok(guard)
         })
     }
 
     /// Fails if a claim that exists may be another handler's.
     pub(super) fn check(&self) -> Result<(), Error> {
-        let called = CALLED.lock();
-        let others = self.table.get().and_then(|table| called.get(table));
-        match conflict(self.handler, others.into_iter().flatten().copied()) {
+        let mut handlers = self.calls.handlers.lock().clone();
+        if let Some(Some(table)) = self.calls.table.get() {
+            handlers.extend(TABLES.lock().get(table).into_iter().flatten());
+        }
+        match conflict(self.handler, handlers.into_iter()) {
             Some(finding) => Err(Error::SharedConsumer {
                 finding,
                 source: Cause::shared_consumer(),
             }),
             None => Ok(()),
         }
+    }
+}
+
+impl Table {
+    async fn find<DB: Backend>(conn: &mut DB::Connection) -> sqlx::Result<Option<Self>> {
+        let Some(store) = Store::find::<DB>(conn, "").await?.filter(Store::has_name) else {
+            return Ok(None);
+        };
+        let mut server = String::new();
+        if let Some(query) = DB::SYNTAX.server
+            && let Some(row) = DB::query(conn, query).await?.rows.pop()
+        {
+            server = row.text(0)?;
+        }
+        let database = DB::NAME;
+        Ok(Some(Self {
+            database,
+            server,
+            store,
+        }))
+    }
+}
+
+fn add(handlers: &mut Handlers, handler: &'static Handler) {
+    if !handlers.iter().any(|other| std::ptr::eq(*other, handler)) {
+        handlers.push(handler);
     }
 }
 

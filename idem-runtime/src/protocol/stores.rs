@@ -210,6 +210,11 @@ pub(crate) struct Store {
 }
 
 impl Store {
+    /// Returns `false` for a database in memory.
+    pub(crate) fn has_name(&self) -> bool {
+        !self.name.is_empty()
+    }
+
     /// Whether `#[sqlx::test]` has created the database, on a server or as a file.
     fn is_of_sqlx_test(&self) -> bool {
         self.name.starts_with("_sqlx_test_") || self.name.replace('\\', "/").contains("target/sqlx/test-dbs/")

@@ -99,6 +99,7 @@ mod db {
     }
 }
 
+mod in_memory;
 mod journals;
 mod new_columns;
 mod particular;

@@ -63,6 +63,7 @@ impl Query for MySql {
         is_embedded: false,
         store: "SELECT DATABASE(), DATABASE(), 0",
         cluster: None,
+        server: Some("SELECT CONCAT_WS(' ', @@hostname, @@port)"),
         #[cfg(feature = "outbox")]
         insert,
         #[cfg(feature = "outbox")]

@@ -81,6 +81,7 @@ impl Query for Postgres {
            current_setting('search_path'), \
            has_function_privilege(to_regprocedure('pg_control_system()'), 'EXECUTE')::int::int8",
         cluster: Some("SELECT system_identifier::text FROM pg_control_system()"),
+        server: None,
         #[cfg(feature = "outbox")]
         insert: bound::insert,
         #[cfg(feature = "outbox")]

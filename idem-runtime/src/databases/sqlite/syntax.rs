@@ -45,6 +45,7 @@ impl Query for Sqlite {
         is_embedded: true,
         store: "SELECT file, '', 0 FROM pragma_database_list WHERE name = 'main'",
         cluster: None,
+        server: None,
         #[cfg(feature = "outbox")]
         insert,
         #[cfg(feature = "outbox")]
