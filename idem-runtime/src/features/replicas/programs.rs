@@ -92,6 +92,17 @@ impl<'p> Programs<'p> {
         others.any(|other| other.service == process.service && replaces(other))
     }
 
+    /// Whether a process is replaced, and its row is no longer the evidence that its successor is a different program.
+    pub(super) fn is_obsolete(&self, process: &Process) -> bool {
+        let is_witness_for = |other: &Process| {
+            let both = self.version(process).zip(self.version(other));
+            other.service == process.service
+                && both.is_some_and(|(own, other)| own.differs(other) && own.routes.is_subset(&other.routes))
+                && !self.is_replaced(other)
+        };
+        self.is_replaced(process) && !self.all.iter().any(is_witness_for)
+    }
+
     fn likeness(&self, survivor: &Process, gone: &Process) -> Likeness {
         match (self.version(survivor), self.version(gone)) {
             (Some(_), Some(_)) if survivor.report.waives_shared_source => Likeness::Close,
@@ -190,7 +201,8 @@ impl Version<'_> {
     }
 
     fn likeness(&self, gone: &Self) -> Likeness {
-        if self.differs(gone) {
+        // A version that has all of the other's routes leaves nothing to keep for it, however long its canary has run.
+        if self.differs(gone) && !gone.routes.is_subset(&self.routes) {
             return Likeness::None;
         }
         if share_a_handler(self.sample, gone.sample) {

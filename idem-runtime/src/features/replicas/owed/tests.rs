@@ -90,6 +90,7 @@ fn p20_a_worker_is_replaced_by_one_with_its_types_unless_the_two_have_run_side_b
     let own = |handlers| worker(handlers, Running, 1000, 0);
     let stopped_for_it = |handlers| worker(handlers, Stopped, 5000, 990);
     let just_stopped = |handlers| worker(handlers, Stopped, 1100, 590);
+    let stopped_for_it_late = |handlers| worker(handlers, Stopped, 5000, 1);
     let cases: [(&str, Vec<Process>, &[i64]); 12] = [
         ("a rewritten handler", vec![own("a:paid"), just_stopped("b:paid")], &[]),
         ("one with another type too", vec![own("a:paid"), stopped_for_it("b:paid,sent")], &[1]),
@@ -100,7 +101,7 @@ fn p20_a_worker_is_replaced_by_one_with_its_types_unless_the_two_have_run_side_b
         ("a script that has ended", vec![own("a:paid"), worker("b:paid", Stopped, 700, 650)], &[]),
         ("a program with the same type", vec![own("a:paid"), worker("b:paid", Stopped, 5000, 1)], &[1]),
         ("a program that shares a handler", vec![own("a"), worker("a b", Stopped, 5000, 1)], &[1]),
-        ("one that only has some of its handlers", vec![own("a b"), worker("a", Stopped, 5000, 1)], &[1]),
+        ("a long canary that has added a handler", vec![own("a b"), stopped_for_it_late("a")], &[]),
         ("one that has only run beside the last version", vec![own("a c"), stopped_for_it("a b"), stopped_for_it("a c d")], &[1]),
         ("a rewrite that fits two programs", vec![own("c:paid"), stopped_for_it("a:paid"), stopped_for_it("b:paid")], &[1, 2]),
     ];

@@ -61,7 +61,7 @@ impl World {
         let rows = self.rows();
         let programs = Programs::new(&rows);
         for (life, row) in self.lives.iter_mut().filter(|life| life.has_row).zip(&rows) {
-            life.has_row = row.is_web() || row.silence < DEPLOY || !programs.is_replaced(row);
+            life.has_row = row.is_web() || row.silence < DEPLOY || !programs.is_obsolete(row);
         }
         self.assert_nobody_misses_a_message();
     }
