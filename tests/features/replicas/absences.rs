@@ -62,26 +62,34 @@ async fn p20_dismissing_one_program_keeps_the_messages_of_another_that_is_away()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p19_only_its_keys_wait_while_a_version_with_a_wider_route_or_another_handler_restarts() {
-    for (wide, handler) in [("paid=first sent=first", "first"), ("paid=first sent=second", "second")] {
-        let world = World::in_short_form().await;
-        let (_narrow, ready) = world.start_with_findings("paid=first");
-        stop(world.start(wide));
-        tokio::time::sleep(LEASE).await;
-        world.send("sent", 0..2).await;
-        world.send("paid", 2..6).await;
-        world.until_acknowledged().await;
-        until("the third key", async || world.applied("first").await.len() >= 2).await;
-        tokio::time::sleep(2 * LEASE).await;
-        assert_eq!(world.applied("first").await, [2, 5], "{handler}");
-        assert_healthy(ready.strip_prefix("ready ").unwrap()).await;
+async fn p19_only_its_keys_wait_while_a_version_with_a_wider_route_restarts() {
+    const WIDE: &str = "paid=first sent=first";
+    let world = World::in_short_form().await;
+    let (_narrow, ready) = world.start_with_findings("paid=first");
+    stop(world.start(WIDE));
+    tokio::time::sleep(LEASE).await;
+    world.send("sent", 0..2).await;
+    world.send("paid", 2..6).await;
+    world.until_acknowledged().await;
+    until("the third key", async || world.applied("first").await.len() >= 2).await;
+    tokio::time::sleep(2 * LEASE).await;
+    assert_eq!(world.applied("first").await, [2, 5]);
+    assert_healthy(ready.strip_prefix("ready ").unwrap()).await;
 
-        let _wide = world.start(wide);
-        until("all messages", async || count(&world, "effects").await == 6).await;
-        let overtaken =
-            "effects AS one, effects AS other WHERE one.id = '3' AND other.id = '0' AND one.number < other.number";
-        assert_eq!(count(&world, overtaken).await, 0, "{handler}");
-    }
+    let _wide = world.start(WIDE);
+    world.ends_with("first", 0..6).await;
+    assert!(is_in_order(&world.applied("first").await));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p20_a_handler_goes_on_after_the_rollback_of_a_canary_with_another_handler() {
+    let world = World::in_short_form().await;
+    let _old = world.start("paid=first");
+    stop(world.start("paid=first sent=second"));
+    tokio::time::sleep(LEASE).await;
+    world.send("sent", 0..3).await;
+    world.send("paid", 3..9).await;
+    until("the payments", async || world.applied("first").await.len() == 6).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
