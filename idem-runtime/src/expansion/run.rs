@@ -55,7 +55,7 @@ pub struct Runs<'c, DB: Backend> {
     pipelines: bool,
     is_logged_by_service: bool,
     site: Option<&'static Site>,
-    /// Set if the program has called another handler that shares this one's consumer by accident.
+    /// Set if another handler shares this one's consumer by accident, and this call has to allow for that.
     sharing_call: Option<Arc<SharingCall>>,
     /// Set for a handler with `timeout` or `backoff`.
     settings: Option<&'static HandlerSettings>,

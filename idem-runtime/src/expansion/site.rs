@@ -54,8 +54,9 @@ pub struct Site {
     is_called_without_service: AtomicBool,
     /// The handler, if it shares its consumer by accident.
     sharing: OnceLock<Option<&'static Handler>>,
-    /// Whether such another handler has been called too. Until then, nothing is asked of the database.
+    /// Whether such another handler has been called too. Until then, only a first call asks for its table.
     has_rival: AtomicBool,
+    is_called_on_connection: AtomicBool,
 }
 
 /// Declares a handler's [`Site`]. A macro is needed so that the file and line are those of the user's attribute.
@@ -79,11 +80,11 @@ impl Site {
             is_called_without_service: AtomicBool::new(false),
             sharing: OnceLock::new(),
             has_rival: AtomicBool::new(false),
+            is_called_on_connection: AtomicBool::new(false),
         }
     }
 
-    /// Notes that the program has called this handler by itself. Returns `None` unless it has called another one with
-    /// the same consumer too.
+    /// Notes that the program has called this handler by itself. Returns `None` if nothing has to be checked or found out.
     pub(super) fn note_call_without_service<DB: Backend>(
         &'static self,
         pool: Option<&Pool<DB>>,
@@ -95,10 +96,13 @@ impl Site {
         let handler = (*self.sharing.get_or_init(|| self.note_first_call()))?;
         let calls: Arc<Calls> = pool.map_or_else(Arc::default, |pool| shared_by_pool(pool, Calls::default));
         add(&mut calls.handlers.lock(), handler);
-        if !self.has_rival.load(Relaxed) {
-            return None;
-        }
-        Some(Arc::new(SharingCall { handler, calls }))
+
+        // The table cannot wait for a rival's first call, because this handler may never be called again.
+        let is_first = match pool {
+            Some(_) => calls.table.get().is_none(),
+            None => !self.is_called_on_connection.swap(true, Relaxed),
+        };
+        (is_first || self.has_rival.load(Relaxed)).then(|| Arc::new(SharingCall { handler, calls }))
     }
 
     /// Returns the handler if it shares its consumer by accident, and then tells those of the others that have been called.

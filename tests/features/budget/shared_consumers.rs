@@ -4,7 +4,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use idem::idempotent;
+use idem::{Error, idempotent};
 use idem_tests::{Fixture, Proxy, Wire};
 use sqlx::{PgConnection, Postgres};
 
@@ -25,13 +25,14 @@ async fn never_called(_: &mut PgConnection, id: u32) -> anyhow::Result<()> {
 }
 
 #[tokio::test]
-async fn a_handler_costs_no_round_trip_more_while_the_other_one_with_its_consumer_is_not_called() {
+async fn a_handler_costs_no_round_trip_more_after_its_first_call_while_the_other_one_with_its_consumer_is_not_called() {
     let fixture = Fixture::<Postgres>::new().await;
     let proxy = Proxy::start(Wire::Postgres, &fixture.url, Duration::ZERO).await;
     let pool = fixture.options(1).connect(&proxy.url(&fixture.url)).await.unwrap();
     idem::migrate(&pool).await.unwrap();
     let mut conn = pool.acquire().await.unwrap();
     assert!(only(&mut conn, 0).await.unwrap().is_processed());
+    assert!(called(&mut conn, 0).await.unwrap().is_processed());
 
     let _ = proxy.take();
     assert!(only(&mut conn, 1).await.unwrap().is_processed());
@@ -65,7 +66,42 @@ async fn the_calls_of_a_lane_keep_their_order_before_and_after_the_other_handler
         for result in join_all((0..20).map(|id| in_lane(&pool, id, &applied))).await {
             assert!(result.unwrap().is_processed());
         }
-        assert_eq!(applied.into_inner().unwrap(), Vec::from_iter(0..20));
+        assert_eq!(applied.into_inner().unwrap(), (0..20).collect::<Vec<_>>());
         assert!(elsewhere(&pool, id).await.unwrap().is_processed());
     }
+}
+
+#[idempotent(key = "id", consumer = "on-two-pools", retain = "forever")]
+async fn early_on_pool(_: &mut PgConnection, id: u32) -> Result<(), Error> {
+    Ok(())
+}
+
+#[idempotent(key = "id", consumer = "on-two-pools", retain = "forever")]
+async fn late_on_pool(_: &mut PgConnection, id: u32) -> Result<(), Error> {
+    Ok(())
+}
+
+#[idempotent(key = "id", consumer = "on-held-connections", retain = "forever")]
+async fn early_on_connection(_: &mut PgConnection, id: u32) -> Result<(), Error> {
+    Ok(())
+}
+
+#[idempotent(key = "id", consumer = "on-held-connections", retain = "forever")]
+async fn late_on_connection(_: &mut PgConnection, id: u32) -> Result<(), Error> {
+    Ok(())
+}
+
+#[tokio::test]
+async fn p18_a_handler_that_is_never_called_again_still_counts_as_the_rival_of_a_later_one() {
+    let fixture = Fixture::<Postgres>::new().await;
+    let pool = fixture.pool(1).await;
+    idem::migrate(&pool).await.unwrap();
+    assert!(early_on_pool(&pool, 1).await.unwrap().is_processed());
+    let result = late_on_pool(&fixture.pool(1).await, 1).await;
+    assert!(matches!(result, Err(Error::SharedConsumer { .. })), "{result:?}");
+
+    let mut conn = pool.acquire().await.unwrap();
+    assert!(early_on_connection(&mut conn, 1).await.unwrap().is_processed());
+    let result = late_on_connection(&mut conn, 1).await;
+    assert!(matches!(result, Err(Error::SharedConsumer { .. })), "{result:?}");
 }
