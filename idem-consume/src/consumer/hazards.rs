@@ -5,12 +5,12 @@ use std::error::Error as StdError;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use idem::internal::decode;
+use idem::internal::{is_nil_uuid, split_sender};
 use sqlx::error::DatabaseError;
 
 use crate::health::finding::Finding;
 use crate::message::id::{Headers, Id, Order};
 use crate::message::reader::{OpenEnvelope, Reader};
-use idem::internal::is_nil_uuid;
 
 /// Each envelope, and the fields by which it is recognised.
 const ENVELOPES: [(&str, [&str; 2]); 3] = [
@@ -58,8 +58,9 @@ fn id_warning(consumer: &str, id: &Id, fault: &str, remedy: &str) -> Finding {
 }
 
 /// Returns a warning if a message's id is the nil UUID. Unlike `null`, it may be a real id, so its duplicates are no error.
-pub(crate) fn nil_id(consumer: &str, id: &str) -> Option<Finding> {
-    if !is_nil_uuid(id) {
+pub(crate) fn nil_id(consumer: &str, topic: &[u8], id: &str) -> Option<Finding> {
+    let (sender, _) = split_sender(str::from_utf8(topic).unwrap_or_default());
+    if !is_nil_uuid(sender, id) {
         return None;
     }
     let what =

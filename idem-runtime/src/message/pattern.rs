@@ -99,7 +99,6 @@ fn split<'a>(text: &'a str, separators: &'a [char]) -> impl Iterator<Item = (Opt
 }
 
 /// Splits a type, an id or a pattern into the name of its sender, which is empty if there is none, and the rest.
-#[cfg(feature = "declarations")]
 #[must_use]
 pub fn split_sender(text: &str) -> (&str, &str) {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);

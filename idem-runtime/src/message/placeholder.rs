@@ -20,10 +20,11 @@ pub(crate) fn find(key: &str) -> Option<&str> {
     ids.find(|id| WORDS.contains(&unquoted(id)) || *id == "\"\"")
 }
 
-/// Whether a message's id is the nil UUID, by itself or after its sender's name.
+/// Whether a message's id is the nil UUID, by itself or after this sender's name.
 #[must_use]
-pub fn is_nil_uuid(id: &str) -> bool {
-    id.rsplit(':').next().map(unquoted) == Some(NIL_UUID)
+pub fn is_nil_uuid(sender: &str, id: &str) -> bool {
+    let own = id.strip_prefix(sender).and_then(|rest| rest.strip_prefix(':'));
+    unquoted(own.unwrap_or(id)) == NIL_UUID
 }
 
 /// Removes the quotes that `to_string` gives a JSON string.

@@ -340,8 +340,11 @@ async fn p18_a_message_whose_id_is_the_nil_uuid_is_a_finding() {
     const NIL: &str = "00000000-0000-0000-0000-000000000000";
     let world = World::new().await;
     let running = Running::start(world.short_form().on("book", book));
-    world.send("book", [NIL]).await;
+    world.send("book", [format!("order-7:{NIL}")]).await;
     world.until_applied("book", 1).await;
+    assert!(!running.monitor.health().findings.concat().contains(NIL));
+    world.send("book", [NIL]).await;
+    world.until_applied("book", 2).await;
     let findings = running.monitor.health().findings.join("\n");
     assert!(findings.contains(&format!("has the id `{NIL}`")), "{findings}");
     running.stop().await;
