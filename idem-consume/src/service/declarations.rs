@@ -175,22 +175,19 @@ fn routes_of<DB: Backend, S>(
         patterns: Vec::new(),
     };
     let mut all = Vec::new();
-    for entry in &routes.entries {
+    for function in routes.by_function() {
         let mut own = common.clone();
-        own.patterns = entry.patterns.iter().map(|pattern| pattern.text.clone()).collect();
+        own.patterns = function.patterns().cloned().collect();
         // A pattern that begins with a wildcard also matches webhook types such as `stripe:invoice.paid`, so record it
         // once more for each sender, as `stripe:#`. A sender's name is part of its messages' ids, so a later start has
         // to be able to see that it changed.
-        for pattern in entry
-            .patterns
-            .iter()
-            .filter(|pattern| pattern.text.starts_with(['*', '#', '>']))
+        for pattern in function.patterns().filter(|pattern| pattern.starts_with(['*', '#', '>']))
         {
             let named = senders.iter().filter(|sender| !sender.is_empty());
             own.patterns
-                .extend(named.map(|sender| format!("{sender}:{}", pattern.text)));
+                .extend(named.map(|sender| format!("{sender}:{pattern}")));
         }
-        all.push((entry.declared, own));
+        all.push((function.declared, own));
     }
     all
 }

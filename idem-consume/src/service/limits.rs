@@ -1,5 +1,6 @@
 //! The settings that bound a service's handlers: defaults for all of them, and a limit and a rate for one.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,8 +11,7 @@ use crate::delivery::pace::Rate;
 use crate::delivery::workload::Workload;
 use crate::error::Error;
 use crate::service::builder::Service;
-use crate::service::handler::{Handler, declared};
-use crate::service::quotas::Quota;
+use crate::service::handler::Handler;
 use crate::service::router::{Router, refusal_or};
 
 impl<DB: Backend, S> Service<DB, S> {
@@ -99,9 +99,7 @@ impl<DB: Backend, S> Service<DB, S> {
         if calls == 0 {
             self.settings.quotas.refuse(NO_CALLS.to_owned());
         }
-        self.settings
-            .quotas
-            .change(declared::<H>(), |quota| quota.limit = Some(calls));
+        self.settings.quotas.change::<H>(|quota| quota.limit = Some(calls));
         self
     }
 
@@ -111,7 +109,7 @@ impl<DB: Backend, S> Service<DB, S> {
     /// The service does not start if the handler has no route.
     pub fn rate_of<H: Handler<DB, P, Kind>, P, Kind>(mut self, _handler: H, calls: u32, period: Duration) -> Self {
         let rate = Some(Rate { starts: calls, period });
-        self.settings.quotas.change(declared::<H>(), |quota| quota.rate = rate);
+        self.settings.quotas.change::<H>(|quota| quota.rate = rate);
         self
     }
 
@@ -136,25 +134,21 @@ impl<DB: Backend, S> Service<DB, S> {
         }
 
         // A handler has one workload, however many consumers call it.
-        let mut workloads = Vec::new();
-        for Quota { declared, limit, rate } in &quotas.of_handlers {
+        let mut workloads = HashMap::new();
+        for quota in &quotas.of_handlers {
             let mut entries = self.routers.iter().flat_map(|router| &router.routes.entries);
-            if !entries.any(|entry| std::ptr::eq(entry.declared, *declared)) {
-                let name = declared.name;
+            if !entries.any(|entry| entry.instance == quota.instance) {
+                let name = quota.declared.name;
                 let what =
                     format!("`{name}` has a limit or a rate, but no route; add one with `on`, or remove the setting");
                 return Err(refusal_or(&self.routers, Error::Settings(what)));
             }
-            workloads.push(Workload::new(declared, *limit, rate.map(Rate::spacing).transpose()?));
+            let spacing = quota.rate.map(Rate::spacing).transpose()?;
+            workloads.insert(quota.instance, Workload::new(quota.declared, quota.limit, spacing));
         }
         for entry in self.routers.iter_mut().flat_map(|router| &mut router.routes.entries) {
-            match workloads
-                .iter()
-                .find(|known| std::ptr::eq(known.declared, entry.declared))
-            {
-                Some(known) => entry.workload = Arc::clone(known),
-                None => workloads.push(Arc::clone(&entry.workload)),
-            }
+            let workload = workloads.entry(entry.instance).or_insert(Arc::clone(&entry.workload));
+            entry.workload = Arc::clone(workload);
         }
 
         for Router { consumer, routes, .. } in &mut self.routers {

@@ -1,5 +1,6 @@
 //! What a service's builder has been told about timeouts, limits and rates, until the service applies it at its start.
 
+use std::any::TypeId;
 use std::time::Duration;
 
 use idem::Policy;
@@ -7,6 +8,7 @@ use idem::retention::Handler as Declared;
 
 use crate::delivery::entrance::Limit;
 use crate::delivery::pace::Rate;
+use crate::service::handler::declared;
 
 #[derive(Default)]
 pub(super) struct Quotas {
@@ -22,6 +24,7 @@ pub(super) struct Quotas {
 /// One handler's limit and rate.
 pub(super) struct Quota {
     pub(super) declared: &'static Declared,
+    pub(super) instance: TypeId,
     pub(super) limit: Option<usize>,
     pub(super) rate: Option<Rate>,
 }
@@ -31,19 +34,18 @@ impl Quotas {
         self.fault.get_or_insert(fault);
     }
 
-    /// Changes a handler's quota. An error says that the function is no handler.
-    pub(super) fn change(&mut self, declared: Result<&'static Declared, String>, change: impl FnOnce(&mut Quota)) {
-        let declared = match declared {
+    /// Changes the quota of the handler `H`.
+    pub(super) fn change<H: 'static>(&mut self, change: impl FnOnce(&mut Quota)) {
+        let instance = TypeId::of::<H>();
+        let declared = match declared::<H>() {
             Ok(declared) => declared,
             Err(fault) => return self.refuse(fault),
         };
-        let known = self
-            .of_handlers
-            .iter()
-            .position(|quota| std::ptr::eq(quota.declared, declared));
+        let known = self.of_handlers.iter().position(|quota| quota.instance == instance);
         let index = known.unwrap_or_else(|| {
             self.of_handlers.push(Quota {
                 declared,
+                instance,
                 limit: None,
                 rate: None,
             });

@@ -1,5 +1,6 @@
 //! The builder of a consumer's routes.
 
+use std::any::TypeId;
 use std::fmt;
 use std::sync::Arc;
 
@@ -138,6 +139,8 @@ impl<DB: Backend, S> Router<DB, S> {
     /// - has to wait for its own limit or rate;
     /// - is in flight for another delivery of the same message. Only a duplicate without an ordering key meets that.
     ///
+    /// Each instance of a generic function is a handler with its own routes and limits, but all share the function's `consumer`.
+    ///
     /// A message that has to be tried again holds up its key, and waits for the longest of its handlers' delays.
     /// Handlers without `attempts` share the broker's count.
     ///
@@ -167,9 +170,10 @@ impl<DB: Backend, S> Router<DB, S> {
         let takes_batches = takes_batches(declared, P::SCOPES)?;
 
         // A handler that is already routed only gains a pattern, so that a message which matches both calls it once.
+        let instance = TypeId::of::<H>();
         let entries = &mut self.routes.entries;
         let number = entries.iter().map(|entry| entry.patterns.len()).sum();
-        if let Some(entry) = entries.iter_mut().find(|entry| std::ptr::eq(entry.declared, declared)) {
+        if let Some(entry) = entries.iter_mut().find(|entry| entry.instance == instance) {
             entry.patterns.push(pattern);
             entry.route_numbers.push(number);
             return Ok(());
@@ -182,6 +186,7 @@ impl<DB: Backend, S> Router<DB, S> {
             patterns: vec![pattern],
             route_numbers: vec![number],
             declared,
+            instance,
             takes_batches,
             is_lagging: false,
             skips_resends: self.is_own && resends::are_duplicates_for(declared),
@@ -220,12 +225,8 @@ impl<DB: Backend, S> Router<DB, S> {
         P: Parameters<S>,
     {
         let mut router = self.on(pattern, handler);
-        // Ignore an error here. It means that the function is not an `#[idempotent]` handler, and `on` has already
-        // saved that error for startup to report.
-        if let Ok(declared) = declared::<H>() {
-            for entry in &mut router.routes.entries {
-                entry.is_lagging |= std::ptr::eq(entry.declared, declared);
-            }
+        for entry in &mut router.routes.entries {
+            entry.is_lagging |= entry.instance == TypeId::of::<H>();
         }
         router
     }

@@ -2,6 +2,7 @@
 
 mod replay;
 
+use std::any::TypeId;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -62,6 +63,8 @@ pub(super) struct RouteEntry<DB: Backend, S = ()> {
     /// For each pattern, how many of the consumer's routes were added before it.
     pub(super) route_numbers: Vec<usize>,
     pub(super) declared: &'static Declared,
+    /// The function's type. The instances of a generic function differ in this, and share `declared`.
+    pub(super) instance: TypeId,
     pub(super) takes_batches: bool,
     pub(super) is_lagging: bool,
     /// Whether a message that the handler sends to the service's own inbox, with its own id and type, comes back to it as a
@@ -69,6 +72,19 @@ pub(super) struct RouteEntry<DB: Backend, S = ()> {
     pub(super) skips_resends: bool,
     pub(super) workload: Arc<Workload>,
     pub(super) call: ErasedHandler<DB, S>,
+}
+
+/// A function under the attribute, as other processes and the database know it.
+pub(super) struct Function<'r, DB: Backend, S> {
+    pub(super) declared: &'static Declared,
+    entries: Vec<&'r RouteEntry<DB, S>>,
+}
+
+impl<DB: Backend, S> Function<'_, DB, S> {
+    pub(super) fn patterns(&self) -> impl Iterator<Item = &String> {
+        let patterns = self.entries.iter().flat_map(|entry| &entry.patterns);
+        patterns.map(|pattern| &pattern.text)
+    }
 }
 
 impl<DB: Backend, S> RouteEntry<DB, S> {
@@ -136,6 +152,7 @@ impl<DB: Backend, S> Routes<DB, S> {
             patterns: entry.patterns,
             route_numbers: entry.route_numbers,
             declared: entry.declared,
+            instance: entry.instance,
             takes_batches: entry.takes_batches,
             is_lagging: entry.is_lagging,
             skips_resends: entry.skips_resends,
@@ -194,6 +211,14 @@ impl<DB: Backend, S> Routes<DB, S> {
         let declared = || self.select(matching).map(|entry| entry.declared);
         for (index, later) in declared().enumerate() {
             for earlier in declared().take(index).filter(|other| other.consumer == later.consumer) {
+                if std::ptr::eq(earlier, later) {
+                    return Err(format!(
+                        "two instances of the generic handler `{}` get the same messages and share the consumer `{}`, so \
+                         the second would skip every message as a duplicate. To fix that, route each type of message to \
+                         only one of them",
+                        later.name, later.consumer
+                    ));
+                }
                 let remedy = if earlier.key == later.key {
                     ""
                 } else if self.allows_shared_consumers {
@@ -232,6 +257,22 @@ impl<DB: Backend, S> Routes<DB, S> {
         let applies = |pattern: &&Pattern| !is_job || !matches!(pattern.text.as_str(), "#" | ">");
         let mut patterns = self.ignored.iter().filter(applies);
         patterns.any(|pattern| types.iter().any(|kind| pattern.matches(kind)))
+    }
+
+    /// Returns the entries of each function, which has several if it is generic.
+    pub(super) fn by_function(&self) -> Vec<Function<'_, DB, S>> {
+        let mut functions: Vec<Function<'_, DB, S>> = Vec::new();
+        for entry in &self.entries {
+            let is_its = |function: &&mut Function<'_, DB, S>| std::ptr::eq(function.declared, entry.declared);
+            match functions.iter_mut().find(is_its) {
+                Some(function) => function.entries.push(entry),
+                None => functions.push(Function {
+                    declared: entry.declared,
+                    entries: vec![entry],
+                }),
+            }
+        }
+        functions
     }
 
     /// The names under which this consumer and its handlers store dead letters.
@@ -475,12 +516,12 @@ impl<DB: Backend> Routes<DB> {
 
     /// Describes the routes to the other processes.
     pub(super) fn describe(&self, consumer: &Consumer) -> replicas::Consumer {
-        let handler = |entry: &RouteEntry<DB>| {
+        let handler = |function: Function<'_, DB, ()>| {
             let mut handler = replicas::Handler::default();
-            entry.declared.consumer.clone_into(&mut handler.consumer);
-            handler.function = format!("{}::{}", entry.declared.module, entry.declared.name);
-            handler.patterns = entry.patterns.iter().map(|pattern| pattern.text.clone()).collect();
-            handler.is_lagging = entry.is_lagging;
+            function.declared.consumer.clone_into(&mut handler.consumer);
+            handler.function = format!("{}::{}", function.declared.module, function.declared.name);
+            handler.patterns = function.patterns().cloned().collect();
+            handler.is_lagging = function.entries.iter().all(|entry| entry.is_lagging);
             handler
         };
         let mut own = replicas::Consumer::default();
@@ -488,7 +529,7 @@ impl<DB: Backend> Routes<DB> {
         own.queue = queue(consumer);
         own.has_inbox = consumer.waiting.is_some();
         own.reading = self.reading();
-        own.handlers = self.entries.iter().map(handler).collect();
+        own.handlers = self.by_function().into_iter().map(handler).collect();
         own
     }
 }

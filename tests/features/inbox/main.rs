@@ -23,6 +23,7 @@ mod postgres {
     mod contract;
     mod fairness;
     mod fetching;
+    mod generics;
     mod handler_order;
     mod ids;
     mod limits;
@@ -55,6 +56,7 @@ mod mysql {
     mod contract;
     mod fairness;
     mod fetching;
+    mod generics;
     mod handler_order;
     mod ids;
     mod logs;
@@ -84,6 +86,7 @@ mod sqlite {
     mod batches;
     mod contract;
     mod fetching;
+    mod generics;
     mod ids;
     mod logs;
     mod order;
